@@ -39,6 +39,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 }
             }
             Event::AckOut { link, intent, .. } => {
+                // Where a disk stands still the answer is that nobody knows, and the message may be stored later.
+                asked.entry(intent).or_default().remove(&link);
                 owed.entry(link).or_default().remove(&intent);
             }
             Event::Stopping { node } => {
@@ -56,8 +58,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             Event::Stopped { node } => {
                 let since = told.get(&node).copied().unwrap_or(*at);
                 ends(h, since, *at)?;
-                let first = began.get(&node).copied().unwrap_or(0);
-                let taken = |c: &crate::history::Call| c.taken.is_some_and(|taken| taken >= first && taken < since);
+                // What was taken in the moment of a crash went with the process before.
+                let before = |taken| began.get(&node).is_some_and(|crash| taken <= *crash);
+                let taken = |c: &crate::history::Call| c.taken.is_some_and(|taken| !before(taken) && taken < since);
                 let open = h.calls.iter().find(|c| c.node == usize::from(node) && c.ended.is_none() && taken(c));
                 judged += 1;
                 if let Some(call) = open.filter(|_| *at < since + GRACE) {
