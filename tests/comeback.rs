@@ -27,7 +27,7 @@ const WAIT: Duration = Duration::from_secs(20);
 type Got = (String, u64, i64);
 
 /// What the server is doing: it serves (0), ends (1), serves again (2).
-struct Stage(AtomicU32);
+struct Phase(AtomicU32);
 
 /// Ends the readers, also when the test fails.
 struct Over<'a>(&'a AtomicBool);
@@ -56,9 +56,9 @@ fn uid(what: &str, n: usize) -> String {
 }
 
 /// Reads and acknowledges all that comes, and connects again at once whenever the connection is gone.
-fn read(addr: &str, uid: &str, stage: &Stage, over: &AtomicBool, told: &Mutex<Reader>) {
+fn read(addr: &str, uid: &str, phase: &Phase, over: &AtomicBool, told: &Mutex<Reader>) {
     while !over.load(SeqCst) {
-        let began = stage.0.load(SeqCst);
+        let began = phase.0.load(SeqCst);
         let Ok(mut client) = Connection::connect(addr, &Login::new(uid)) else {
             thread::sleep(Duration::from_millis(2));
             continue;
@@ -70,7 +70,7 @@ fn read(addr: &str, uid: &str, stage: &Stage, over: &AtomicBool, told: &Mutex<Re
                 Ok(Some(Event::Recv(recv))) => recv,
                 Ok(_) => continue,
                 Err(e) => {
-                    if stage.0.load(SeqCst) == began && began != 1 {
+                    if phase.0.load(SeqCst) == began && began != 1 {
                         told.lock().unwrap().closed.push(format!("{uid}: {e}"));
                     }
                     break;
@@ -129,14 +129,14 @@ fn ends_and_comes_back(end: fn(&mut Server)) -> Vec<Reader> {
     let made = server.api().post("/channel", &json!({"channel_id": "g", "channel_type": GROUP, "subscribers": all}));
     assert_eq!(made.status, 200);
 
-    let (stage, over, acked) = (Stage(AtomicU32::new(0)), AtomicBool::new(false), AtomicU32::new(0));
+    let (phase, over, acked) = (Phase(AtomicU32::new(0)), AtomicBool::new(false), AtomicU32::new(0));
     let told: Vec<Mutex<Reader>> = members.iter().map(|_| Mutex::default()).collect();
     let addr = server.tcp();
     thread::scope(|s| {
         let readers = Over(&over);
         for (uid, told) in members.iter().zip(&told) {
-            let (addr, stage, over) = (&addr, &stage, &over);
-            s.spawn(move || read(addr, uid, stage, over, told));
+            let (addr, phase, over) = (&addr, &phase, &over);
+            s.spawn(move || read(addr, uid, phase, over, told));
         }
         for n in 0..WRITERS {
             let (addr, acked) = (&addr, &acked);
@@ -149,9 +149,9 @@ fn ends_and_comes_back(end: fn(&mut Server)) -> Vec<Reader> {
             let more = || Some(acked.load(SeqCst)).filter(|n| *n > seen);
             seen = wait_for("another SENDACK", WAIT, more);
         }
-        stage.0.store(1, SeqCst);
+        phase.0.store(1, SeqCst);
         end(&mut server);
-        stage.0.store(2, SeqCst);
+        phase.0.store(2, SeqCst);
         server.launch();
 
         // When nothing has come for a while, one thing more reaches everybody.

@@ -99,7 +99,7 @@ fn clients_that_read_nothing_share_a_limit_and_the_others_get_everything() {
         answered(&mut ann, 1);
         sent += 1;
         loop {
-            match bob.recv(WAIT).expect("he reads, and stays").expect("a message") {
+            match bob.recv(WAIT).expect("bob reads, and stays").expect("a message") {
                 Event::Recv(recv) => {
                     assert_eq!((recv.message_seq, recv.payload.len()), (sent, payload.len()));
                     bob.recv_ack(&recv).expect("written");

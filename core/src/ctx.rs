@@ -111,40 +111,40 @@ pub enum RunKey {
     Channel(u32),
     /// The credit it waited for came.
     ChannelCredited(u32),
-    Lane(u32),
+    PushQueue(u32),
     Retry,
 }
 
-/// Machines that have something to do, first come, first served. Lanes stand apart and take turns with all others: whoever sends
-/// while a long fan-out is under way waits for one lane at a time, not for all of them.
+/// Machines that have something to do, first come, first served. Push queues stand apart and take turns with all others: whoever sends
+/// while a long fan-out is under way waits for one push queue at a time, not for all of them.
 #[derive(Clone, Debug, Default)]
 pub struct RunQueue {
     machines: VecDeque<RunKey>,
-    lanes: VecDeque<RunKey>,
-    lane_was_last: bool,
+    queues: VecDeque<RunKey>,
+    queue_was_last: bool,
 }
 
 impl RunQueue {
     pub fn push_back(&mut self, key: RunKey) {
-        if matches!(key, RunKey::Lane(_)) { self.lanes.push_back(key) } else { self.machines.push_back(key) }
+        if matches!(key, RunKey::PushQueue(_)) { self.queues.push_back(key) } else { self.machines.push_back(key) }
     }
 
     pub fn pop_front(&mut self) -> Option<RunKey> {
-        let (first, second) = match self.lane_was_last {
-            true => (&mut self.machines, &mut self.lanes),
-            false => (&mut self.lanes, &mut self.machines),
+        let (first, second) = match self.queue_was_last {
+            true => (&mut self.machines, &mut self.queues),
+            false => (&mut self.queues, &mut self.machines),
         };
         let key = first.pop_front().or_else(|| second.pop_front());
-        self.lane_was_last = matches!(key, Some(RunKey::Lane(_)));
+        self.queue_was_last = matches!(key, Some(RunKey::PushQueue(_)));
         key
     }
 
     pub fn len(&self) -> usize {
-        self.machines.len() + self.lanes.len()
+        self.machines.len() + self.queues.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.machines.is_empty() && self.lanes.is_empty()
+        self.machines.is_empty() && self.queues.is_empty()
     }
 }
 
@@ -754,7 +754,7 @@ impl Ctx {
 
 /// Work of a class that may be in flight to one shard.
 fn full_credit(config: &ShardConfig, class: WorkClass) -> isize {
-    let most = if class == WorkClass::Push { limits::LANE_QUEUE_MAX } else { usize::MAX };
+    let most = if class == WorkClass::Push { limits::PUSHES_MAX } else { usize::MAX };
     config.mail_credit.min(most) as isize
 }
 

@@ -1,6 +1,6 @@
 //! Every decision of the server, as pure machines: no IO, clock, entropy, threads or async.
 //!
-//! A driver owns a [`Shard`] and repeats: hand it inputs while it wants them, drain its outputs (each lane in
+//! A driver owns a [`Shard`] and repeats: hand it inputs while it wants them, drain its outputs (each destination in
 //! order), sleep until its timeout or the next input. The production runtime and the simulator are two such drivers. This one is
 //! smaller; Alice logs in:
 //!
@@ -94,5 +94,5 @@ pub mod user;
 pub use config::{Boot, ShardConfig, TimerKind};
 pub use error::CloseReason;
 pub use input::{CloseCause, Completion, Input, Transport};
-pub use output::{Effect, Frames, Lane, Output, PersistClass};
+pub use output::{Destination, Effect, Frames, Output, PersistClass};
 pub use shard::{Shard, ShardView};

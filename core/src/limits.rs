@@ -95,17 +95,17 @@ pub const PACE_PAUSE_MAX: Duration = Duration::from_secs(1);
 pub const USER_QUEUE_MAX: usize = 1_000;
 /// Events waiting per channel: beyond it SENDACK RateLimit.
 pub const CHANNEL_QUEUE_MAX: usize = 1_000;
-/// Pushes on their way to the lanes of one shard: beyond it the channel's distribution waits.
-pub const LANE_QUEUE_MAX: usize = 4_096;
-/// Pusher lanes of a shard.
-pub const LANES: usize = 64;
+/// Pushes on their way to the push queues of one shard: beyond it the channel's distribution waits.
+pub const PUSHES_MAX: usize = 4_096;
+/// Push queues of a shard.
+pub const PUSH_QUEUES: usize = 64;
 /// Events a drain takes from one queue before the next queue runs.
 pub const DRAIN_EVENTS_MAX: usize = 100;
 /// Events one `handle` runs before it returns to the shell.
 pub const TURN_EVENTS_MAX: usize = 256;
 /// Machines waiting to run, and mail to itself: beyond it the shard takes no new work until it caught up.
 pub const RUN_QUEUE_HIGH: usize = 65_536;
-/// Committed entries that wait for their recipients' lanes: beyond it the channel refuses SENDs with RateLimit.
+/// Committed entries that wait for their recipients' push queues: beyond it the channel refuses SENDs with RateLimit.
 pub const OUTGOING_MAX: usize = 4_096;
 /// Messages of one push.
 pub const PUSH_ENTRIES_MAX: usize = 64;

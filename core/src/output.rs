@@ -1,4 +1,4 @@
-//! Everything that can leave a shard. FIFO within a lane, no order across lanes.
+//! Everything that can leave a shard. FIFO for one destination, no order across destinations.
 
 use crate::api::ApiAnswer;
 use crate::error::CloseReason;
@@ -66,9 +66,9 @@ pub enum Output {
     Note(Note),
 }
 
-/// Outputs of one lane keep their order; lanes are independent.
+/// Outputs for one destination keep their order; destinations are independent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Lane {
+pub enum Destination {
     Conn(ConnId),
     Mail(ShardId),
     Persist,
@@ -80,16 +80,16 @@ pub enum Lane {
 
 impl Output {
     #[must_use]
-    pub const fn lane(&self) -> Lane {
+    pub const fn destination(&self) -> Destination {
         match self {
-            Self::Write { conn, .. } | Self::Close { conn, .. } => Lane::Conn(*conn),
-            Self::Mail { to, .. } => Lane::Mail(*to),
-            Self::Start { effect: Effect::Persist { .. }, .. } => Lane::Persist,
-            Self::Start { effect: Effect::Load(_), .. } => Lane::Load,
-            Self::Answer { .. } => Lane::Answer,
-            Self::PeerFrame { to, class, .. } => Lane::Peer(*to, *class),
-            Self::PeerReset { to, .. } => Lane::Peer(*to, LinkClass::Control),
-            Self::Note(_) => Lane::Note,
+            Self::Write { conn, .. } | Self::Close { conn, .. } => Destination::Conn(*conn),
+            Self::Mail { to, .. } => Destination::Mail(*to),
+            Self::Start { effect: Effect::Persist { .. }, .. } => Destination::Persist,
+            Self::Start { effect: Effect::Load(_), .. } => Destination::Load,
+            Self::Answer { .. } => Destination::Answer,
+            Self::PeerFrame { to, class, .. } => Destination::Peer(*to, *class),
+            Self::PeerReset { to, .. } => Destination::Peer(*to, LinkClass::Control),
+            Self::Note(_) => Destination::Note,
         }
     }
 }

@@ -248,7 +248,7 @@ impl Shard {
             RunKey::User(index) => users.run(ctx, slots, index),
             RunKey::Channel(index) => channels.run(ctx, index),
             RunKey::ChannelCredited(index) => channels.credited(ctx, index),
-            RunKey::Lane(index) => pusher.run(ctx, users, index),
+            RunKey::PushQueue(index) => pusher.run(ctx, users, index),
             RunKey::Retry => {
                 users.on_retry_timer(ctx);
                 1

@@ -27,20 +27,20 @@ fn class_number(item: &Item) -> usize {
 }
 
 /// By group and class, in order.
-fn lanes(items: &[Item]) -> Vec<(String, Vec<Item>)> {
-    let mut lanes: Vec<(String, Vec<Item>)> = Vec::new();
+fn by_group(items: &[Item]) -> Vec<(String, Vec<Item>)> {
+    let mut groups: Vec<(String, Vec<Item>)> = Vec::new();
     for item in items {
         let group = match item {
             Item::Group { group, .. } => format!("{group:?} {}", class_number(item)),
             _ => format!("others {}", class_number(item)),
         };
-        match lanes.iter_mut().find(|(g, _)| *g == group) {
+        match groups.iter_mut().find(|(g, _)| *g == group) {
             Some((_, list)) => list.push(item.clone()),
-            None => lanes.push((group, vec![item.clone()])),
+            None => groups.push((group, vec![item.clone()])),
         }
     }
-    lanes.sort_by(|a, b| a.0.cmp(&b.0));
-    lanes
+    groups.sort_by(|a, b| a.0.cmp(&b.0));
+    groups
 }
 
 #[test]
@@ -69,7 +69,7 @@ proptest! {
                 break;
             }
         }
-        prop_assert_eq!(lanes(&arrived), lanes(&items));
+        prop_assert_eq!(by_group(&arrived), by_group(&items));
     }
 
     /// Whatever comes in is refused or read, never a panic, and a frame that was changed brings nothing down.

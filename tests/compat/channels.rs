@@ -271,7 +271,7 @@ fn who_is_denied_does_not_speak() {
     let verdicts = || [w.verdict("ann", "g", 2), w.verdict("bob", "g", 2)];
     deny("add", &["ann"]);
     assert_eq!(verdicts(), [4, 1]);
-    assert_eq!(w.conversations("ann", json!({})), [json!(null); 0], "his conversation is gone");
+    assert_eq!(w.conversations("ann", json!({})), [json!(null); 0], "their conversation is gone");
     deny("set", &["bob"]);
     assert_eq!(verdicts(), [1, 4]);
     deny("set", &[]);
@@ -393,7 +393,7 @@ fn each_reason_code_is_seen_by_a_client() {
     info("g", 2, json!({"disband": 1}));
     assert_eq!(w.verdict("ann", "g", 2), 24);
     info("ann", 1, json!({"send_ban": 1}));
-    assert_eq!(w.verdict("ann", "bob", 1), 25, "he may not send at all");
+    assert_eq!(w.verdict("ann", "bob", 1), 25, "they may not send at all");
     assert_eq!(w.verdict("bob", "ann", 1), 1, "but is written to");
     assert_eq!(w.verdict("bob", "a@b", 1), 16);
     assert_eq!(w.verdict("bob", "x", 0), 23);
@@ -425,7 +425,7 @@ fn a_banned_user_cannot_connect() {
         Err(ConnectError::Refused(reason)) => assert_eq!(reason.0, 19),
         other => panic!("not refused: {:?}", other.map(|_| ())),
     }
-    assert_eq!(w.verdict("ann", "eve", 1), 1, "others still write to him");
+    assert_eq!(w.verdict("ann", "eve", 1), 1, "others still write to them");
     w.ok("/channel/info", of("eve", 1, json!({})));
     drop(w.client("eve"));
 }

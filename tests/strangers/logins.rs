@@ -218,7 +218,7 @@ fn wrong_logins_leave_one_line_for_each_address() {
 fn the_log_says_why_somebody_cannot_log_in() {
     let server = Server::start(Options::default().arg("--token-auth"));
     server.api().set_token("ann", "right", 0);
-    server.api().set_token("bob", "his", 1);
+    server.api().set_token("bob", "bobs", 1);
     let body = json!({"channel_id": "bob", "channel_type": 1, "ban": 1});
     assert_eq!(server.api().post("/channel/info", &body).status, 200);
     let from = |host: &str| Stranger::web(&server, &format!("X-Forwarded-For: {host}\r\n"));
@@ -227,7 +227,7 @@ fn the_log_says_why_somebody_cannot_log_in() {
         ("203.0.113.2", "ann", "right", 1),
         ("203.0.113.3", "ann", "wrong", 1),
         ("203.0.113.4", "ann", "", 0),
-        ("203.0.113.5", "bob", "his", 1),
+        ("203.0.113.5", "bob", "bobs", 1),
         ("203.0.113.6", "a@b", "right", 0),
     ] {
         let mut stranger = from(host);

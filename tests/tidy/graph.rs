@@ -9,7 +9,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("wukong-client", &["wukong-proto"]),
     ("wukong-runtime", &["wukong-proto", "wukong-core", "wukong-client"]),
     ("wukong-sim", &["wukong-proto", "wukong-core", "wukong-client"]),
-    // The simulator's oracles judge real processes too (tier C).
+    // The simulator's oracles judge real processes too.
     ("wukong-tests", &["wukong-proto", "wukong-client", "wukong-sim"]),
     ("wukong-benches", &["wukong-proto", "wukong-core", "wukong-client", "wukong-runtime"]),
     ("wukong-fuzz", &["wukong-proto", "wukong-core"]),

@@ -62,7 +62,7 @@ enum Asked {
 
 /// What the reads under way are for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum Phase {
     /// To see which rows stay: those from this one on were not looked at.
     Looking(usize),
     Reading,
@@ -76,7 +76,7 @@ pub(super) struct Sync {
     rows: Vec<Row>,
     /// The last row that was read, if there are more.
     behind: Option<Bytes>,
-    stage: Stage,
+    phase: Phase,
     reads: Several,
     /// Of the messages read so far.
     bytes: usize,
@@ -147,8 +147,8 @@ pub(super) fn by_channels(m: &mut Machines<'_>, call: u64, uid: Text, channels: 
 
 impl Sync {
     fn new(query: ConversationSync, asked: Asked, rows: Vec<Row>) -> Self {
-        let (stage, reads) = (Stage::Looking(0), Several::default());
-        Self { query, asked, rows, behind: None, stage, reads, bytes: 0, promised: 0, cut: None }
+        let (phase, reads) = (Phase::Looking(0), Several::default());
+        Self { query, asked, rows, behind: None, phase, reads, bytes: 0, promised: 0, cut: None }
     }
 
     /// The next page of the user's rows.
@@ -206,7 +206,7 @@ impl Sync {
         if self.rows.len() > take && self.rows.iter().any(|row| row.newest.is_none()) {
             // Those that stayed stand before those of this page.
             let known = self.rows.iter().take_while(|row| row.newest.is_some()).count();
-            (self.stage, self.reads) = (Stage::Looking(known), Several::default());
+            (self.phase, self.reads) = (Phase::Looking(known), Several::default());
             self.ask(m, call);
             return Ok(Next::Wait(Task::Conversations(self)));
         }
@@ -244,14 +244,14 @@ impl Sync {
         if self.rows.is_empty() {
             return Ok(Next::Answer(ApiAnswer::Conversations(Vec::new())));
         }
-        (self.stage, self.reads) = (Stage::Reading, Several::default());
+        (self.phase, self.reads) = (Phase::Reading, Several::default());
         self.ask(m, call);
         Ok(Next::Wait(Task::Conversations(self)))
     }
 
     /// Channels are read, as many as may be at once.
     fn ask(&mut self, m: &mut Machines<'_>, call: u64) {
-        let first = if let Stage::Looking(first) = self.stage { first } else { 0 };
+        let first = if let Phase::Looking(first) = self.phase { first } else { 0 };
         while let Some(at) = self.reads.next(&m.ctx.config.pages, self.rows.len() - first) {
             let row = &self.rows[first + at];
             let listed = self.asked == Asked::Listed;
@@ -259,7 +259,7 @@ impl Sync {
             let from = m.ctx.plant(Mutant::DeletedShown, from, 0);
             let count = self.query.msg_count as u64;
             let (part, channel) = ((first + at) as u32, row.channel.clone());
-            if self.stage != Stage::Reading {
+            if self.phase != Phase::Reading {
                 m.read(call, part, channel, Want::Latest { from, count });
                 continue;
             }
@@ -313,17 +313,17 @@ impl Sync {
     pub fn on_read(mut self: Box<Self>, m: &mut Machines<'_>, call: u64, part: u32, answer: Box<ReadAnswer>) -> Step {
         answer.result?;
         self.reads.answered(answer.bytes());
-        if self.stage == Stage::Reading {
+        if self.phase == Phase::Reading {
             self.keep(part as usize, answer)?;
         } else if let Some(row) = self.rows.get_mut(part as usize) {
             row.newest = Some(answer.records.last().map_or(NOTHING, Record::came));
         }
         self.ask(m, call);
-        let first = if let Stage::Looking(first) = self.stage { first } else { 0 };
+        let first = if let Phase::Looking(first) = self.phase { first } else { 0 };
         if !self.reads.done(self.rows.len() - first) {
             return Ok(Next::Wait(Task::Conversations(self)));
         }
-        if self.stage != Stage::Reading {
+        if self.phase != Phase::Reading {
             return self.looked(m, call);
         }
         let Self { query, rows, asked, .. } = *self;

@@ -203,7 +203,7 @@ impl ListTask {
             ListChange::Set(_) => {
                 let first = from == 0;
                 let last = m.ctx.plant(Mutant::SetVisibleHalfWay, last, last || first);
-                ListOp::Stage { by: call, first, last }
+                ListOp::Set { by: call, first, last }
             }
         };
         let uids = self.uids()[from..to].iter().map(Text::detached).collect();

@@ -2,7 +2,7 @@
 //! tables say (cluster-and-raft 4.18, 4.19).
 
 use super::policy::original;
-use super::{Channel, Channels, Stage};
+use super::{Channel, Channels, Phase};
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::error::{Refusal, StoreFault};
 use crate::ids::{ChannelKey, ChannelNo, Epoch, Position, slot_of};
@@ -133,7 +133,7 @@ impl Channels {
         let rows = Found::rows(found).ok();
         let record = keys::assignment(channel.slot, &channel.key);
         let record = slots.read_done(channel.slot, &record, rows.as_ref().map(|rows| rows[2].clone()));
-        if channel.stage == Stage::Stopped {
+        if channel.phase == Phase::Stopped {
             // What the slot says of it could not be read: it is forgotten, and read again as a whole.
             return;
         }
@@ -168,7 +168,7 @@ impl Channels {
         let applied: Vec<Option<Bytes>> = (0..keys.len())
             .map(|i| slots.read_done(channel.slot, &keys[i], loaded.as_ref().map(|rows| rows[i].clone())))
             .collect();
-        if channel.stage == Stage::Stopped {
+        if channel.phase == Phase::Stopped {
             return;
         }
         if loaded.is_none() || channel.learn(&applied).is_err() {
@@ -183,7 +183,7 @@ impl Channels {
     /// A part of the log was read.
     pub fn on_log(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, activation: u64, found: Option<Vec<Found>>) {
         let shared = self.shared(ctx);
-        let Some(channel) = self.get(index, activation).filter(|c| c.stage == Stage::Loading) else { return };
+        let Some(channel) = self.get(index, activation).filter(|c| c.phase == Phase::Loading) else { return };
         let fault = Found::fault(found.as_deref());
         match found.ok_or(Damaged).and_then(|pages| channel.take_pages(pages)) {
             Err(Damaged) => self.stop(ctx, index, Some(fault)),
@@ -202,7 +202,7 @@ impl Channels {
     /// Everything known of the log is in memory: what came meanwhile is handled.
     fn take_part(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let channel = &mut self.slab[index as usize];
-        channel.stage = Stage::Running;
+        channel.phase = Phase::Running;
         channel.last_active = ctx.now.mono;
         // It may have been deleted while its log was read.
         self.end_if_void(ctx, index);
@@ -244,7 +244,7 @@ impl Channels {
         if let Some(fault) = fault {
             ctx.note(Note::ChannelStopped { channel: channel.key.clone(), fault });
         }
-        channel.stage = Stage::Stopped;
+        channel.phase = Phase::Stopped;
         channel.fault = fault;
         channel.group = None;
         channel.control.dismiss();

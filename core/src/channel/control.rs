@@ -2,7 +2,7 @@
 //! that the channel is led where its slot is (cluster-and-raft 4.18).
 
 use super::opening::Opening;
-use super::{Channel, Channels, Stage};
+use super::{Channel, Channels, Phase};
 use crate::ctx::Ctx;
 use crate::error::{Refusal, StoreFault};
 use crate::ids::{Address, ChannelKey, SlotId};
@@ -117,7 +117,7 @@ impl Channels {
     pub(super) fn decide(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let channel = &mut self.slab[index as usize];
         let waits = channel.opening == Opening::Waits;
-        if !channel.control.wanted || !channel.head.is_known() || channel.stage == Stage::Stopped || waits {
+        if !channel.control.wanted || !channel.head.is_known() || channel.phase == Phase::Stopped || waits {
             return;
         }
         let Facts::Known(assignment) = channel.control.facts.clone() else { return };

@@ -5,7 +5,7 @@
 //! has. One that was away hears of it by the slot's log, too, or from a replica of a newer generation.
 
 use super::purge::Doomed;
-use super::{Channel, Channels, Stage};
+use super::{Channel, Channels, Phase};
 use crate::ctx::{Ctx, PersistWaiter};
 use crate::error::Refusal;
 use crate::ids::{Address, ChannelKey, slot_of};
@@ -24,7 +24,7 @@ impl Channels {
     pub fn on_delete(&mut self, ctx: &mut Ctx, slots: &mut Slots, back: Address<u64>, key: &ChannelKey) {
         let leads = slots.leads(slot_of(&key.id, ctx.config.slots));
         let index = if leads { self.want(ctx, slots, key) } else { None };
-        let index = index.filter(|i| self.slab[*i as usize].stage != Stage::Stopped);
+        let index = index.filter(|i| self.slab[*i as usize].phase != Phase::Stopped);
         let Some(index) = index else {
             return ctx.answer(back.shard, Answer::Deleted { call: back.who, result: Err(Refusal::Busy) });
         };
@@ -80,7 +80,7 @@ impl Channels {
         let Some(index) = self.ensure(ctx, slots, key) else { return };
         let channel = &mut self.slab[index as usize];
         channel.head.void(generation);
-        if channel.stage == Stage::Running {
+        if channel.phase == Phase::Running {
             self.end_if_void(ctx, index);
         }
     }

@@ -1,4 +1,4 @@
-//! Committed entries on their way to the recipients' lanes, and `distributed`: what every lane has accepted.
+//! Committed entries on their way to the recipients' push queues, and `distributed`: what every push queue has accepted.
 
 use super::recipients::{Recipients, Targets, Walk, by_shard};
 use super::{Channel, Channels};
@@ -14,7 +14,7 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
 
-/// A push on its way to the lanes of the recipients.
+/// A push on its way to the push queues of the recipients.
 #[derive(Clone, Debug)]
 struct PushInFlight {
     id: u64,
@@ -108,14 +108,14 @@ impl Outgoing {
         (id, deliveries)
     }
 
-    /// Lanes took a push, or a page of it.
+    /// Push queues took a push, or a page of it.
     fn accepted(&mut self, push: u64) {
         if let Some(p) = self.pushes.iter_mut().find(|p| p.id == push) {
             p.waiting = p.waiting.saturating_sub(1);
         }
     }
 
-    /// The last seq of the oldest push, if every lane has accepted it.
+    /// The last seq of the oldest push, if every push queue has accepted it.
     fn take_accepted(&mut self) -> Option<u64> {
         self.pushes.pop_front_if(|p| p.waiting == 0).map(|p| p.upto)
     }
@@ -146,7 +146,7 @@ impl Channels {
         1
     }
 
-    /// A target's lanes took a push.
+    /// A target's push queues took a push.
     pub fn on_accepted(&mut self, at: ChannelRef, push: u64) {
         let Some(channel) = self.get(at.index, at.activation) else {
             return;

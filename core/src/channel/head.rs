@@ -164,7 +164,7 @@ impl Head {
         due
     }
 
-    /// The row on disk is behind what the recipients' lanes accepted.
+    /// The row on disk is behind what the recipients' push queues accepted.
     pub const fn lags(&self, distributed: u64) -> bool {
         self.exists && self.dirty && distributed > self.row.distributed
     }

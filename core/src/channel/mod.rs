@@ -64,7 +64,7 @@ use wukong_proto::{ReasonCode, Text};
 
 /// Where a channel is on its way to taking part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum Phase {
     /// Its rows are being read.
     Loading,
     /// Its replica takes part, or it has no log yet.
@@ -89,7 +89,7 @@ struct Channel {
     /// When SENDs that could not be judged yet are looked at again.
     ask_at: Instant,
     slot: SlotId,
-    stage: Stage,
+    phase: Phase,
     /// Why it is stopped, if the store is to blame.
     fault: Option<StoreFault>,
     /// This replica leads.
@@ -316,7 +316,7 @@ impl Channels {
             return 0;
         };
         channel.scheduled = false;
-        if channel.stage == Stage::Stopped {
+        if channel.phase == Phase::Stopped {
             channel.admission.refuse_all(ctx, &mut self.dedup);
             return 1;
         }
@@ -341,7 +341,7 @@ impl Channel {
             timer_at: Instant::NEVER,
             ask_at: Instant::NEVER,
             slot,
-            stage: Stage::Loading,
+            phase: Phase::Loading,
             fault: None,
             leading: false,
             scheduled: false,
@@ -406,6 +406,6 @@ impl Channel {
     /// Takes SENDs. What came from another leader must be durable first: keys are looked up on disk.
     fn serves(&self) -> bool {
         let caught_up = |g: &GroupCore| !self.admission.has_followed() || g.durable().epoch == g.epoch();
-        self.stage == Stage::Running && self.leading && self.group.as_deref().is_some_and(caught_up)
+        self.phase == Phase::Running && self.leading && self.group.as_deref().is_some_and(caught_up)
     }
 }

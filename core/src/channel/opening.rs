@@ -2,7 +2,7 @@
 //! one after the other. Hundreds that one user opens at once would go through them in step, and everybody's message would wait for
 //! turns and writes that are full of them. So a user opens a few at a time; the others wait here, where they cost nothing.
 
-use super::{Channel, Channels, Stage};
+use super::{Channel, Channels, Phase};
 use crate::ctx::Ctx;
 use crate::limits;
 use crate::mail::Notice;
@@ -139,7 +139,7 @@ impl Channels {
 impl Channel {
     /// It is not there yet, and somebody sees to it that it will be.
     fn is_opening(&self) -> bool {
-        self.control.is_wanted() && self.stage != Stage::Stopped && !(self.leading && self.directory.is_ready())
+        self.control.is_wanted() && self.phase != Phase::Stopped && !(self.leading && self.directory.is_ready())
     }
 
     fn look_again(&mut self, ctx: &mut Ctx, index: u32) {

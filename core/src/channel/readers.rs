@@ -2,7 +2,7 @@
 //! before; whoever asks earlier than it can say waits.
 
 use super::read::{answer, empty};
-use super::{Channels, Stage};
+use super::{Channels, Phase};
 use crate::ctx::Ctx;
 use crate::mail::ReadJob;
 use crate::raft::group::Input;
@@ -61,7 +61,7 @@ impl Channels {
     /// The channel is in memory: its group confirms what is committed.
     pub(super) fn read_warm(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, job: ReadJob) {
         let channel = &mut self.slab[index as usize];
-        if channel.stage == Stage::Stopped {
+        if channel.phase == Phase::Stopped {
             return answer(ctx, &job, empty(Err(channel.refusal())));
         }
         if !channel.leading {

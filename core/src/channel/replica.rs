@@ -1,6 +1,6 @@
 //! The channel as the owner of its replica: inputs in, and what the group wants written, sent, committed and said.
 
-use super::{Channel, Channels, Stage};
+use super::{Channel, Channels, Phase};
 use crate::ctx::{Ctx, LoadWaiter, PersistWaiter};
 use crate::error::{Refusal, StoreFault};
 use crate::ids::{ChannelKey, PeerProcess};
@@ -52,7 +52,7 @@ impl Channels {
     pub(super) fn install(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let channel = &mut self.slab[index as usize];
         let Some(a) = channel.control.assignment().cloned() else { return };
-        if channel.stage != Stage::Running || a.deleted || !a.is_member(ctx.replica()) {
+        if channel.phase != Phase::Running || a.deleted || !a.is_member(ctx.replica()) {
             return;
         }
         self.enter(ctx, slots, index, a.generation, Input::Assign(a));
@@ -94,10 +94,10 @@ impl Channels {
             }
             return;
         }
-        match channel.stage {
-            Stage::Loading => channel.loading.keep(generation, input),
-            Stage::Stopped => {}
-            Stage::Running => self.enter(ctx, slots, index, generation, input),
+        match channel.phase {
+            Phase::Loading => channel.loading.keep(generation, input),
+            Phase::Stopped => {}
+            Phase::Running => self.enter(ctx, slots, index, generation, input),
         }
     }
 
@@ -145,7 +145,7 @@ impl Channels {
     pub fn is_awake(&self, key: &ChannelKey) -> bool {
         let channel = self.by_key.get(key).map(|i| &self.slab[*i as usize]);
         channel.is_some_and(|c| {
-            c.stage == Stage::Loading || (c.leading && c.group.as_ref().is_some_and(|g| !g.is_settled()))
+            c.phase == Phase::Loading || (c.leading && c.group.as_ref().is_some_and(|g| !g.is_settled()))
         })
     }
 
@@ -317,11 +317,11 @@ impl Channel {
 
     /// What readers are told when it does not serve.
     pub(super) fn refusal(&self) -> Refusal {
-        self.fault.filter(|_| self.stage == Stage::Stopped).map_or(Refusal::Busy, Refusal::Store)
+        self.fault.filter(|_| self.phase == Phase::Stopped).map_or(Refusal::Busy, Refusal::Store)
     }
 
     /// Whether the replica takes part in deciding anything now.
     pub(super) fn is_running(&self) -> bool {
-        self.stage == Stage::Running
+        self.phase == Phase::Running
     }
 }

@@ -1,7 +1,7 @@
 //! A channel's timer: its replica and controller, the head row that follows what was handed on, membership rows asked for again,
 //! and leaving memory once the replica has settled (cluster-and-raft 4.19).
 
-use super::{Channel, Channels, Stage};
+use super::{Channel, Channels, Phase};
 use crate::ctx::{Ctx, PersistWaiter, Timer};
 use crate::limits;
 use crate::mutants::Mutant;
@@ -15,7 +15,7 @@ impl Channels {
         let now = ctx.now.mono;
         let Some(channel) = self.slab.get_mut(index as usize) else { return };
         channel.timer_at = Instant::NEVER;
-        if channel.stage != Stage::Stopped && channel.directory.on_time(now) {
+        if channel.phase != Phase::Stopped && channel.directory.on_time(now) {
             channel.ensure_directory(ctx, index);
         }
         let channel = &mut self.slab[index as usize];
@@ -38,7 +38,7 @@ impl Channels {
         }
         let channel = &mut self.slab[index as usize];
         if channel.may_leave(now) {
-            ctx.counters.channels_evicted += u64::from(channel.stage != Stage::Stopped);
+            ctx.counters.channels_evicted += u64::from(channel.phase != Phase::Stopped);
             return self.forget(ctx, slots, index);
         }
         channel.arm(ctx, index);
@@ -53,7 +53,7 @@ impl Channels {
         let (mut written, mut open) = (0, !self.backlog.is_empty());
         for index in from..self.slab.capacity() as u32 {
             let Some(channel) =
-                self.slab.get_mut(index as usize).filter(|c| c.head.is_dirty() && c.stage != Stage::Stopped)
+                self.slab.get_mut(index as usize).filter(|c| c.head.is_dirty() && c.phase != Phase::Stopped)
             else {
                 continue;
             };
@@ -134,21 +134,21 @@ impl Channel {
 
     /// Nothing would be lost with it, were it needed elsewhere; it has done its work a while ago.
     fn has_settled(&self, now: Instant) -> bool {
-        let idle = self.stage == Stage::Running && now >= self.last_active + limits::SETTLE_IDLE;
+        let idle = self.phase == Phase::Running && now >= self.last_active + limits::SETTLE_IDLE;
         idle && self.is_asleep() && !self.head.is_dirty() && self.writes == 0 && self.reading == 0 && self.is_quiet()
     }
 
     fn may_leave(&self, now: Instant) -> bool {
         let asleep = self.is_asleep();
-        let done = match self.stage {
-            Stage::Loading => false,
-            Stage::Stopped => now >= self.last_active + limits::READ_RETRY && self.writes == 0,
-            Stage::Running => now >= self.last_active + limits::EVICT_IDLE && asleep && !self.head.is_dirty(),
+        let done = match self.phase {
+            Phase::Loading => false,
+            Phase::Stopped => now >= self.last_active + limits::READ_RETRY && self.writes == 0,
+            Phase::Running => now >= self.last_active + limits::EVICT_IDLE && asleep && !self.head.is_dirty(),
         };
         done && self.reading == 0 && self.is_quiet()
     }
 
-    /// The head row on disk is behind what the recipients' lanes accepted.
+    /// The head row on disk is behind what the recipients' push queues accepted.
     fn lags(&self) -> bool {
         self.is_running() && self.head.lags(self.distributed())
     }
@@ -156,11 +156,11 @@ impl Channel {
     /// One timer for everything: it may fire early, never late.
     pub(super) fn arm(&mut self, ctx: &mut Ctx, index: u32) {
         let group = self.group.as_ref().map_or(Instant::NEVER, |g| g.deadline());
-        let directory = if self.stage == Stage::Stopped { Instant::NEVER } else { self.directory.deadline() };
-        let leave = match self.stage {
-            Stage::Loading => Instant::NEVER,
-            Stage::Stopped => self.last_active + limits::READ_RETRY,
-            Stage::Running => self.last_active + limits::EVICT_IDLE,
+        let directory = if self.phase == Phase::Stopped { Instant::NEVER } else { self.directory.deadline() };
+        let leave = match self.phase {
+            Phase::Loading => Instant::NEVER,
+            Phase::Stopped => self.last_active + limits::READ_RETRY,
+            Phase::Running => self.last_active + limits::EVICT_IDLE,
         };
         // Reads that a leader could not confirm are tried again.
         let readers =

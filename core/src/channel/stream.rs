@@ -2,7 +2,7 @@
 //! up to is kept here; every other event, and the first delta of a lane, is a command of the slot. Of one message one thing happens
 //! after another: what comes while a command is under way waits behind it.
 
-use super::{Channels, Stage};
+use super::{Channels, Phase};
 use crate::api::EventAnswer;
 use crate::ctx::{Ctx, Timer};
 use crate::error::{Refusal, StoreFault};
@@ -385,7 +385,7 @@ impl Channels {
             return;
         };
         let channel = &mut self.slab[index as usize];
-        if channel.stage == Stage::Stopped || channel.outgoing.len() >= limits::OUTGOING_MAX / 2 {
+        if channel.phase == Phase::Stopped || channel.outgoing.len() >= limits::OUTGOING_MAX / 2 {
             // It hands nothing on, or messages need the room.
             ctx.counters.events_untold += 1;
             return;

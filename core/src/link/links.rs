@@ -1,6 +1,6 @@
 //! The links of a shard to all other nodes.
 
-use super::lane::{Broken, Lane, Me, Route};
+use super::circuit::{Broken, Circuit, Me, Route};
 use super::read::Ends;
 use super::{FrameError, Group, Item, LinkCounters, Output};
 use crate::ids::{Incarnation, LinkClass, NodeId, PeerProcess, ShardId, SlotId, shard_of};
@@ -20,7 +20,7 @@ struct Peer {
     /// Rises with each link to it.
     session: u64,
     /// By its shard. With equal counts of shards there is one.
-    lanes: BTreeMap<u8, Lane>,
+    circuits: BTreeMap<u8, Circuit>,
 }
 
 impl Peer {
@@ -31,9 +31,9 @@ impl Peer {
     /// The link is over. What waits is lost, and counted.
     fn end(&mut self, counters: &mut LinkCounters) {
         self.up = false;
-        for lane in self.lanes.values_mut() {
-            counters.dropped_reset += lane.waiting() as u64;
-            lane.restart();
+        for circuit in self.circuits.values_mut() {
+            counters.dropped_reset += circuit.waiting() as u64;
+            circuit.restart();
         }
     }
 }
@@ -97,7 +97,7 @@ impl Links {
     /// is ignored.
     pub fn up(&mut self, process: PeerProcess) {
         let Some(peer) = self.peers.get_mut(&process.node) else {
-            let peer = Peer { process, up: true, session: 1, lanes: BTreeMap::new() };
+            let peer = Peer { process, up: true, session: 1, circuits: BTreeMap::new() };
             self.peers.insert(process.node, peer);
             return;
         };
@@ -108,7 +108,7 @@ impl Links {
         self.broken.retain(|n| *n != process.node);
         peer.end(&mut self.counters);
         if !same_store || process.incarnation > peer.process.incarnation || process.shards != peer.process.shards {
-            peer.lanes.clear();
+            peer.circuits.clear();
         }
         peer.process = process;
         peer.up = true;
@@ -142,13 +142,13 @@ impl Links {
             return;
         }
         let shard = shard_of(slot, peer.process.shards);
-        let lane = peer.lanes.entry(shard.0).or_insert_with(Lane::new);
+        let circuit = peer.circuits.entry(shard.0).or_insert_with(Circuit::new);
         let route = Route { me: &self.me, peer: &peer.process, shard, session: peer.session };
         self.dirty = true;
-        if lane.push(route, item, &mut self.counters).is_err() {
+        if circuit.push(route, item, &mut self.counters).is_err() {
             peer.end(&mut self.counters);
             self.broken.push(to);
-        } else if lane.data() >= self.pause && !self.full.contains(&to) {
+        } else if circuit.data() >= self.pause && !self.full.contains(&to) {
             self.full.push(to);
             self.counters.data_pauses += 1;
         }
@@ -174,8 +174,8 @@ impl Links {
     fn note_drained(&mut self) {
         let Self { full, pause, peers, drained, .. } = self;
         let before = full.len();
-        let waits = |lane: &Lane| lane.data() >= *pause / 2;
-        full.retain(|n| peers.get(n).is_some_and(|p| p.up && p.lanes.values().any(waits)));
+        let waits = |circuit: &Circuit| circuit.data() >= *pause / 2;
+        full.retain(|n| peers.get(n).is_some_and(|p| p.up && p.circuits.values().any(waits)));
         *drained |= full.len() < before;
     }
 
@@ -190,7 +190,7 @@ impl Links {
                 peer.end(&mut self.counters);
                 self.broken.push(*node);
             }
-            self.dirty |= peer.lanes.values().any(Lane::backlog);
+            self.dirty |= peer.circuits.values().any(Circuit::backlog);
         }
         for node in self.broken.drain(..) {
             if let Some(peer) = self.peers.get(&node) {
@@ -209,8 +209,8 @@ impl Links {
         if self.dirty {
             return Instant(0);
         }
-        let lanes = self.peers.values().filter(|p| p.up).flat_map(|p| p.lanes.values());
-        lanes.map(Lane::deadline).min().unwrap_or(Instant::NEVER)
+        let circuits = self.peers.values().filter(|p| p.up).flat_map(|p| p.circuits.values());
+        circuits.map(Circuit::deadline).min().unwrap_or(Instant::NEVER)
     }
 
     /// What a frame holds is added to `into`, in the order in which it was sent; nothing, if the frame is not for this process or
@@ -274,13 +274,13 @@ impl Links {
             return Err(FrameError::Malformed);
         }
         let ends = Ends { from: peer.replica(), from_incarnation: sender, to: self.me.replica };
-        let lane = peer.lanes.entry(shard).or_insert_with(Lane::new);
+        let circuit = peer.circuits.entry(shard).or_insert_with(Circuit::new);
         let before = into.len();
-        let current = lane.receive(&ends, peer.session, frame, bytes.len(), &mut self.counters, into)?;
+        let current = circuit.receive(&ends, peer.session, frame, bytes.len(), &mut self.counters, into)?;
         if !current {
             self.counters.frames_stale += 1;
         }
-        self.dirty |= lane.backlog();
+        self.dirty |= circuit.backlog();
         self.drop_misrouted(before, into);
         Ok(())
     }
@@ -335,10 +335,10 @@ fn write(
     counters: &mut LinkCounters,
     out: &mut Vec<Output>,
 ) -> Result<(), Broken> {
-    for (shard, lane) in &mut peer.lanes {
+    for (shard, circuit) in &mut peer.circuits {
         let route = Route { me, peer: &peer.process, shard: ShardId(*shard), session: peer.session };
         for class in LinkClass::ALL {
-            if let Some(frame) = lane.frame(now, class, route, buf, counters)? {
+            if let Some(frame) = circuit.frame(now, class, route, buf, counters)? {
                 out.push(Output::Frame { to: peer.process.node, class, frame });
             }
         }

@@ -4,7 +4,7 @@
 //! [`Links`] is the machine of a shard. Nothing here is reliable, and nothing has to be: a link delivers each item at most once,
 //! and in order within a group and class, or not at all; replication repeats what matters.
 
-mod lane;
+mod circuit;
 mod links;
 mod pack;
 mod read;

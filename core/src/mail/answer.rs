@@ -25,7 +25,7 @@ pub enum Answer {
         seq: u64,
         reason: ReasonCode,
     },
-    /// The lanes took the push of this number.
+    /// The push queues took the push of this number.
     PushAccepted {
         channel: ChannelRef,
         number: u64,

@@ -20,9 +20,9 @@ pub enum WorkClass {
     Admit,
     /// User authority → channel authority.
     Route,
-    /// Channel authority → lanes.
+    /// Channel authority → push queues.
     Push,
-    /// Lanes → owner.
+    /// Push queues → owner.
     Deliver,
 }
 

@@ -1,4 +1,4 @@
-//! The pusher pool: lanes of recipients at their authority. A lane is a FIFO, so the first RECVs of a channel reach
+//! The pusher pool: push queues of recipients at their authority. A push queue is a FIFO, so the first RECVs of a channel reach
 //! each connection in the order in which they were pushed (semantics 2.4.2).
 
 use crate::ctx::{Ctx, RunKey};
@@ -25,25 +25,25 @@ struct Item {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Lane {
-    queue: VecDeque<Item>,
+struct PushQueue {
+    items: VecDeque<Item>,
     scheduled: bool,
 }
 
-/// All lanes of one shard.
+/// All push queues of one shard.
 #[derive(Clone, Debug)]
 pub struct Pusher {
-    lanes: Vec<Lane>,
+    queues: Vec<PushQueue>,
 }
 
 impl Default for Pusher {
     fn default() -> Self {
-        Self { lanes: alloc::vec![Lane::default(); limits::LANES] }
+        Self { queues: alloc::vec![PushQueue::default(); limits::PUSH_QUEUES] }
     }
 }
 
 impl Pusher {
-    /// Takes a push into its lanes and says so: from here on this shard owes the deliveries. Who is not connected gets none: what was
+    /// Takes a push into its push queues and says so: from here on this shard owes the deliveries. Who is not connected gets none: what was
     /// committed before they came is theirs to read.
     pub fn accept(&mut self, ctx: &mut Ctx, users: &Users, push: Push) {
         let (back, number) = (push.back, push.number);
@@ -62,7 +62,7 @@ impl Pusher {
         if ctx.mutant(Mutant::CreditOfNobody) && credit.is_none() {
             return ctx.answer(back.shard, Answer::PushAccepted { channel: back.who, number });
         }
-        match credit.and_then(|lane| self.lanes[lane].queue.back_mut()) {
+        match credit.and_then(|queue| self.queues[queue].items.back_mut()) {
             Some(last) => last.credit = true,
             None => ctx.work_done(back.shard, WorkClass::Push),
         }
@@ -80,10 +80,10 @@ impl Pusher {
         self.queue(ctx, uid, Item { push: Arc::new(push), at: 0, served: 0, credit: false });
     }
 
-    /// Items in all lanes.
+    /// Items in all push queues.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.lanes.iter().map(|lane| lane.queue.len()).sum()
+        self.queues.iter().map(|queue| queue.items.len()).sum()
     }
 
     #[must_use]
@@ -91,32 +91,32 @@ impl Pusher {
         self.len() == 0
     }
 
-    /// Queues an item in the lane of its user, which is returned.
+    /// Queues an item in the push queue of its user, which is returned.
     fn queue(&mut self, ctx: &mut Ctx, uid: &Text, item: Item) -> usize {
-        let index = crc32fast::hash(uid.as_bytes()) as usize % limits::LANES;
-        let lane = &mut self.lanes[index];
-        lane.queue.push_back(item);
-        if !lane.scheduled {
-            lane.scheduled = true;
-            ctx.run.push_back(RunKey::Lane(index as u32));
+        let index = crc32fast::hash(uid.as_bytes()) as usize % limits::PUSH_QUEUES;
+        let queue = &mut self.queues[index];
+        queue.items.push_back(item);
+        if !queue.scheduled {
+            queue.scheduled = true;
+            ctx.run.push_back(RunKey::PushQueue(index as u32));
         }
         index
     }
 
-    /// Serves one lane up to a batch. Returns the deliveries made.
+    /// Serves one push queue up to a batch. Returns the deliveries made.
     pub fn run(&mut self, ctx: &mut Ctx, users: &mut Users, index: u32) -> usize {
-        let lane = &mut self.lanes[index as usize];
+        let queue = &mut self.queues[index as usize];
         let mut handled = 0;
-        while let Some(item) = lane.queue.front_mut() {
+        while let Some(item) = queue.items.front_mut() {
             while let Some(delivery) = item.push.deliveries.get(item.served as usize) {
                 if handled >= ctx.config.pages.drain as usize {
-                    ctx.run.push_back(RunKey::Lane(index));
+                    ctx.run.push_back(RunKey::PushQueue(index));
                     return handled;
                 }
                 if let Some(short_of) =
                     users.deliver(ctx, &item.push.uids[item.at as usize], delivery, item.push.missed)
                 {
-                    ctx.wait_credit(short_of, WorkClass::Deliver, RunKey::Lane(index));
+                    ctx.wait_credit(short_of, WorkClass::Deliver, RunKey::PushQueue(index));
                     return handled;
                 }
                 item.served += 1;
@@ -125,9 +125,9 @@ impl Pusher {
             if item.credit {
                 ctx.work_done(item.push.back.shard, WorkClass::Push);
             }
-            lane.queue.pop_front();
+            queue.items.pop_front();
         }
-        lane.scheduled = false;
+        queue.scheduled = false;
         handled
     }
 }

@@ -19,11 +19,11 @@ pub struct Install {
     pub epoch: Epoch,
     /// Bytes written so far.
     pub offset: u64,
-    pub stage: Stage,
+    pub phase: Phase,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub enum Phase {
     /// A chunk is asked for, or being written.
     Fetching,
     /// The log's new base is on its way to the disk.
@@ -99,7 +99,7 @@ impl GroupCore {
         let stale = snapshot.base.index <= self.hw;
         let stale = self.config.plant(RaftMutant::SnapshotBelowHw, stale, false);
         // A snapshot below what is committed is of no use.
-        if stale || self.install.as_ref().is_some_and(|i| i.stage != Stage::Fetching) {
+        if stale || self.install.as_ref().is_some_and(|i| i.phase != Phase::Fetching) {
             return;
         }
         let epoch = self.epoch;
@@ -111,7 +111,7 @@ impl GroupCore {
             return;
         }
         let no_bytes = snapshot.size == 0;
-        self.install = Some(Install { snapshot, epoch, offset: 0, stage: Stage::Fetching });
+        self.install = Some(Install { snapshot, epoch, offset: 0, phase: Phase::Fetching });
         if no_bytes {
             self.base_log();
         } else {
@@ -129,12 +129,12 @@ impl GroupCore {
     /// The log is about to be replaced: its end means nothing to the leader. Not so while a snapshot comes in and another leader
     /// took office: its answer to the position shows what is needed now.
     pub(super) fn installing(&self) -> bool {
-        self.install.as_ref().is_some_and(|i| i.stage != Stage::Fetching || i.epoch == self.epoch)
+        self.install.as_ref().is_some_and(|i| i.phase != Phase::Fetching || i.epoch == self.epoch)
     }
 
     /// The leader was silent.
     pub(super) fn resume_install(&mut self) {
-        if self.install.as_ref().is_some_and(|i| i.stage == Stage::Fetching) {
+        if self.install.as_ref().is_some_and(|i| i.phase == Phase::Fetching) {
             self.fetch_chunk();
         }
     }
@@ -167,7 +167,7 @@ impl GroupCore {
             return;
         }
         let Some(install) = self.install.as_mut() else { return };
-        if install.snapshot.id != id || install.offset != offset || install.stage != Stage::Fetching {
+        if install.snapshot.id != id || install.offset != offset || install.phase != Phase::Fetching {
             return;
         }
         install.offset += bytes.len() as u64;
@@ -177,7 +177,7 @@ impl GroupCore {
     }
 
     pub(super) fn on_snapshot_written(&mut self, id: u64, outcome: Result<bool, ()>) {
-        if !self.install.as_ref().is_some_and(|i| i.snapshot.id == id && i.stage == Stage::Fetching) {
+        if !self.install.as_ref().is_some_and(|i| i.snapshot.id == id && i.phase == Phase::Fetching) {
             return;
         }
         match outcome {
@@ -215,22 +215,22 @@ impl GroupCore {
         self.history.rolled_back(self.log.end().index);
         self.history.rebase(snapshot.config_index, Arc::clone(&snapshot.config));
         let token = self.persist([Op::Rebase { snapshot, keep_log }]);
-        self.install.as_mut().expect("just seen").stage = Stage::Basing(token);
+        self.install.as_mut().expect("just seen").phase = Phase::Basing(token);
         self.follow.retry_at = crate::time::Instant::NEVER;
     }
 
     pub(super) fn install_persisted(&mut self, token: Token) {
         if let Some(install) = self.install.as_mut()
-            && matches!(install.stage, Stage::Basing(base) if base <= token)
+            && matches!(install.phase, Phase::Basing(base) if base <= token)
         {
-            install.stage = Stage::Restoring;
+            install.phase = Phase::Restoring;
             let snapshot = Arc::clone(&install.snapshot);
             self.out.push_back(Output::Restore { snapshot });
         }
     }
 
     pub(super) fn on_restored(&mut self) {
-        if !self.install.as_ref().is_some_and(|i| i.stage == Stage::Restoring) {
+        if !self.install.as_ref().is_some_and(|i| i.phase == Phase::Restoring) {
             return;
         }
         let install = self.install.take().expect("just seen");

@@ -20,7 +20,7 @@ impl ShardView<'_> {
         all.extend(s.channels.under_way());
         all.extend(s.slots.under_way());
         all.extend([
-            ("deliveries in lanes", s.pusher.len()),
+            ("deliveries in push queues", s.pusher.len()),
             ("calls", s.calls.len()),
             ("changes of lists that owe rows", s.outbox.len()),
             ("room for them that is taken", s.outbox.open()),

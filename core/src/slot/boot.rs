@@ -1,6 +1,6 @@
 //! Hydration of a slot: hard state, log shape, entries not yet applied; then the scan for dirty channels.
 
-use super::slots::{Again, Slot, Slots, Stage, Waiter};
+use super::slots::{Again, Phase, Slot, Slots, Waiter};
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::error::StoreFault;
 use crate::ids::{ChannelKey, Epoch, SlotId, StoreId};
@@ -159,7 +159,7 @@ impl Slots {
     /// Everything is read: the replica takes part. A sole voter has nobody to wait for, and stands at once.
     fn run(&mut self, ctx: &mut Ctx, id: u16) {
         if let Some(slot) = self.slots.get_mut(&id) {
-            slot.stage = Stage::Running;
+            slot.phase = Phase::Running;
             slot.apply(ctx, &mut self.done);
             if slot.deadline() <= ctx.now.mono {
                 self.step(ctx, id, Input::Time);
@@ -171,7 +171,7 @@ impl Slots {
 
     pub(super) fn stop_boot(&mut self, ctx: &mut Ctx, id: u16) {
         if let Some(slot) = self.slots.get_mut(&id) {
-            slot.stage = Stage::Stopped;
+            slot.phase = Phase::Stopped;
         }
         self.after_step(ctx, id);
         ctx.note(Note::SlotStopped {
@@ -209,7 +209,7 @@ impl Slots {
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
-        if slot.stage == Stage::Stopped || slot.restoring.is_some() || from != slot.entries_from {
+        if slot.phase == Phase::Stopped || slot.restoring.is_some() || from != slot.entries_from {
             return;
         }
         let Some(found) = readable(found) else { return slot.try_again(ctx, Again::Entries) };
@@ -230,7 +230,7 @@ impl Slots {
         let Ok((rows, more)) = Found::page(Some(found)) else {
             // What these channels owe is unknown: better to serve nothing of this slot than to forget it.
             if let Some(slot) = self.slots.get_mut(&id) {
-                slot.stage = Stage::Stopped;
+                slot.phase = Phase::Stopped;
             }
             ctx.note(Note::SlotStopped { slot: SlotId(id), why: "its list of dirty channels cannot be read" });
             return Vec::new();

@@ -1,6 +1,6 @@
 //! A slot as the owner of its replica: what the group wants written, sent and applied.
 
-use super::slots::{Slot, Stage, Waiter};
+use super::slots::{Phase, Slot, Waiter};
 use super::snapshot::Ask;
 use crate::ctx::{Ctx, LoadWaiter, PersistWaiter};
 use crate::ids::{Epoch, NodeId, Position};
@@ -23,16 +23,16 @@ pub(super) type Told = VecDeque<(Waiter, Outcome)>;
 impl Slot {
     pub(super) fn deadline(&self) -> Instant {
         // One that has stopped hands nothing in: what its replica waits for would stay due for ever.
-        let running = self.group.as_ref().filter(|_| self.stage != Stage::Stopped);
+        let running = self.group.as_ref().filter(|_| self.phase != Phase::Stopped);
         running.map_or(Instant::NEVER, |g| g.deadline())
     }
 
     /// Somebody leads, this replica or another.
     pub(super) fn knows_leader(&self) -> bool {
-        match self.stage {
-            Stage::Serving => true,
-            Stage::Running => self.group.as_ref().is_some_and(|g| !g.is_leader() && g.leader().is_some()),
-            Stage::Loading | Stage::Stopped => false,
+        match self.phase {
+            Phase::Serving => true,
+            Phase::Running => self.group.as_ref().is_some_and(|g| !g.is_leader() && g.leader().is_some()),
+            Phase::Loading | Phase::Stopped => false,
         }
     }
 
@@ -40,14 +40,14 @@ impl Slot {
     pub(super) fn judge(&mut self, now: Instant) -> Option<bool> {
         let group = self.group.as_ref()?;
         let leads = group.epoch_committed() && group.mark_at().is_some_and(|at| self.applied >= at);
-        match (self.stage, leads) {
-            (Stage::Running, true) => {
-                self.stage = Stage::Serving;
+        match (self.phase, leads) {
+            (Phase::Running, true) => {
+                self.phase = Phase::Serving;
                 self.serving_since = now;
                 Some(true)
             }
-            (Stage::Serving, _) if !group.is_leader() => {
-                self.stage = Stage::Running;
+            (Phase::Serving, _) if !group.is_leader() => {
+                self.phase = Phase::Running;
                 Some(false)
             }
             _ => None,
@@ -57,7 +57,7 @@ impl Slot {
     /// Hands an input to the replica, and carries out what it asks for.
     pub(super) fn step(&mut self, ctx: &mut Ctx, told: &mut Told, input: Input) {
         let mut out = core::mem::take(&mut ctx.raft_out);
-        if let Some(group) = self.group.as_mut().filter(|_| self.stage != Stage::Stopped) {
+        if let Some(group) = self.group.as_mut().filter(|_| self.phase != Phase::Stopped) {
             group.pause(ctx.links.full());
             group.step_into(ctx.now.mono, input, &mut out);
         }
@@ -146,7 +146,7 @@ impl Slot {
                 match self.proposing.take() {
                     Some((command, waiter)) => self.enqueue(ctx, index, command, waiter),
                     // Read in order, once what is before it is.
-                    None if self.stage == Stage::Loading => {}
+                    None if self.phase == Phase::Loading => {}
                     None => match Command::from_entry(&row) {
                         Ok((_, command)) => self.enqueue(ctx, index, command, Waiter::Nobody),
                         Err(_) => self.stop(ctx, "an entry of its log is of an unknown kind"),
@@ -160,7 +160,7 @@ impl Slot {
     }
 
     fn stop(&mut self, ctx: &mut Ctx, why: &'static str) {
-        self.stage = Stage::Stopped;
+        self.phase = Phase::Stopped;
         ctx.note(Note::SlotStopped { slot: self.id, why });
     }
 

@@ -3,7 +3,7 @@
 
 use super::boot::readable;
 use super::group::Told;
-use super::slots::{Again, Slot, Slots, Stage};
+use super::slots::{Again, Phase, Slot, Slots};
 use super::snapshot::{Ask, from_chunk};
 use crate::ctx::{Ctx, LoadWaiter, PersistWaiter};
 use crate::ids::{Epoch, Position, SlotId};
@@ -79,7 +79,7 @@ impl Slot {
         ctx.batch().put_with(Family::Raft, &keys::single(self.id, keys::table::HINT), |out| hint.encode(out));
         // Until its rows are in place nothing is applied; what the log kept is read again then.
         self.cut_queue(0, told);
-        self.stage = Stage::Loading;
+        self.phase = Phase::Loading;
         // Whatever this replica was sending when it led is not made of the rows that come now.
         self.outgoing = None;
         self.restoring = Some(Restoring { base: base.index, step: Step::Basing, after: None, more: true });

@@ -67,7 +67,7 @@ pub(super) struct Pending {
 
 /// Where a slot is on its way to serving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum Phase {
     /// Its log and what it applied are being read.
     Loading,
     /// Its replica takes part.
@@ -81,7 +81,7 @@ pub(super) enum Stage {
 #[derive(Clone, Debug)]
 pub(super) struct Slot {
     pub id: SlotId,
-    pub stage: Stage,
+    pub phase: Phase,
     /// When it last began to serve.
     pub serving_since: Instant,
     /// None while loading.
@@ -153,7 +153,7 @@ impl Slots {
                 let overlay = ctx.plant(Mutant::StaleLoadAfterEviction, overlay, Overlay::careless(rows_max));
                 let slot = Slot {
                     id,
-                    stage: Stage::Loading,
+                    phase: Phase::Loading,
                     serving_since: Instant(0),
                     group: None,
                     known: false,
@@ -208,7 +208,7 @@ impl Slots {
     /// Whether the slot takes commands and serves reads.
     #[must_use]
     pub fn leads(&self, id: SlotId) -> bool {
-        self.slots.get(&id.0).is_some_and(|s| s.stage == Stage::Serving)
+        self.slots.get(&id.0).is_some_and(|s| s.phase == Phase::Serving)
     }
 
     /// Who leads the slot, as far as is known here.
@@ -220,7 +220,7 @@ impl Slots {
     /// Whether the slot is led here, and that member was not heard since long: its process is not gone, and does nothing.
     #[must_use]
     pub fn is_silent(&self, ctx: &Ctx, id: SlotId, member: Replica) -> bool {
-        let Some(slot) = self.slots.get(&id.0).filter(|s| s.stage == Stage::Serving && member != ctx.replica()) else {
+        let Some(slot) = self.slots.get(&id.0).filter(|s| s.phase == Phase::Serving && member != ctx.replica()) else {
             return false;
         };
         let heard = slot.group.as_ref().and_then(|g| g.heard(member));
@@ -236,7 +236,7 @@ impl Slots {
     /// Its log and counters are read.
     #[must_use]
     pub fn hydrated(&self, id: SlotId) -> bool {
-        self.slots.get(&id.0).is_some_and(|s| s.stage != Stage::Loading)
+        self.slots.get(&id.0).is_some_and(|s| s.phase != Phase::Loading)
     }
 
     /// Appends a command; `waiter` learns its outcome once it is committed and applied. False: the slot does not take it.
@@ -331,7 +331,7 @@ impl Slots {
             Some(false) => self.lost.push(slot.id),
             None => {}
         }
-        if !slot.known && (slot.stage == Stage::Stopped || slot.knows_leader()) {
+        if !slot.known && (slot.phase == Phase::Stopped || slot.knows_leader()) {
             slot.known = true;
             self.waiting_boot -= 1;
         }
@@ -372,7 +372,7 @@ impl Slots {
                     again.push(key.clone())
                 }
                 // An entry that cannot be applied blocks all later ones: the slot stops, the others go on.
-                Some(_) => slot.stage = Stage::Stopped,
+                Some(_) => slot.phase = Phase::Stopped,
             }
             slot.overlay.unpin(&key);
         }
@@ -408,7 +408,7 @@ impl Slots {
     pub(super) fn note_stopped(&mut self, ctx: &mut Ctx, id: SlotId) {
         let Self { slots, done, .. } = self;
         let Some(slot) = slots.get_mut(&id.0) else { return };
-        if slot.stage == Stage::Stopped && !slot.queue.is_empty() {
+        if slot.phase == Phase::Stopped && !slot.queue.is_empty() {
             for p in slot.queue.drain(..) {
                 if p.waiter != Waiter::Nobody {
                     done.push_back((p.waiter, Outcome::Damaged));
@@ -481,7 +481,7 @@ impl Slot {
         let mut written = Vec::new();
         let before = self.applied;
         while let Some(p) = self.queue.front() {
-            if p.index > hw || self.stage == Stage::Stopped {
+            if p.index > hw || self.phase == Phase::Stopped {
                 break;
             }
             let rows: Vec<_> = p.keys.iter().map_while(|k| self.overlay.peek(k)).collect();
@@ -490,7 +490,7 @@ impl Slot {
             }
             let Applied { outcome, written: puts, touched } = p.command.apply(self.id, p.index, &rows);
             if outcome == Outcome::Damaged {
-                self.stage = Stage::Stopped;
+                self.phase = Phase::Stopped;
                 break;
             }
             let p = self.queue.pop_front().expect("just looked at");

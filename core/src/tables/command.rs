@@ -412,7 +412,7 @@ mod tests {
             edit(ListOp::Add),
             edit(ListOp::Remove),
             edit(ListOp::Replaced),
-            edit(ListOp::Stage { by: 8, first: true, last: false }),
+            edit(ListOp::Set { by: 8, first: true, last: false }),
             Command::Lists(ListCommand::System { uids: vec!["u".into()], add: true }),
             Command::Lists(ListCommand::Paid { indexes: vec![4, 5] }),
             Command::Lists(ListCommand::Sweep {

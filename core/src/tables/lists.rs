@@ -56,7 +56,7 @@ pub enum ListOp {
     Remove,
     /// Adds to a list that is to take the place of the one in force. The first edit begins it, and its index is the generation of the
     /// following ones; the last one puts it in force.
-    Stage {
+    Set {
         by: u64,
         first: bool,
         last: bool,
@@ -72,7 +72,7 @@ impl ListOp {
             Self::Add => out.push(0),
             Self::Remove => out.push(1),
             Self::Replaced => out.push(2),
-            Self::Stage { by, first, last } => {
+            Self::Set { by, first, last } => {
                 out.push(4 | u8::from(first) | u8::from(last) << 1);
                 put_u64(by, out);
             }
@@ -84,7 +84,7 @@ impl ListOp {
             0 => Ok(Self::Add),
             1 => Ok(Self::Remove),
             2 => Ok(Self::Replaced),
-            n @ 4..=7 => Ok(Self::Stage { by: r.u64()?, first: n & 1 != 0, last: n & 2 != 0 }),
+            n @ 4..=7 => Ok(Self::Set { by: r.u64()?, first: n & 1 != 0, last: n & 2 != 0 }),
             _ => Err(Damaged),
         }
     }
@@ -247,7 +247,7 @@ impl ListEdit {
     }
 
     fn begins(&self) -> bool {
-        self.generation == 0 || matches!(self.op, ListOp::Stage { first: true, .. })
+        self.generation == 0 || matches!(self.op, ListOp::Set { first: true, .. })
     }
 
     fn reads(&self, slot: SlotId) -> Vec<Bytes> {
@@ -267,7 +267,7 @@ impl ListEdit {
         let members = if self.list == List::Members { members.staged } else { members.generation };
         let head = record.list_mut(self.list);
         let holds = match self.op {
-            ListOp::Stage { by, first, .. } => first || (head.staged == self.generation && head.staged_by == by),
+            ListOp::Set { by, first, .. } => first || (head.staged == self.generation && head.staged_by == by),
             _ => head.generation == self.generation,
         };
         let of_members = self.asks_members() || (self.list == List::Members && self.op == ListOp::Replaced);
@@ -290,7 +290,7 @@ impl ListEdit {
             ListOp::Add => (head.generation, head.count) = (generation, head.count.saturating_add(n)),
             ListOp::Remove => head.count = head.count.saturating_sub(n),
             ListOp::Replaced => {}
-            ListOp::Stage { by, first, last } => {
+            ListOp::Set { by, first, last } => {
                 let count = if first { n } else { head.staged_count.saturating_add(n) };
                 died.extend((first && head.staged != 0).then_some(head.staged));
                 died.extend((last && head.generation != 0).then_some(head.generation));
@@ -334,7 +334,7 @@ impl ListEdit {
                 Some(gone.map(|(_, u)| u.clone()).collect::<Vec<_>>()).filter(|gone| !gone.is_empty())
             }
             (List::Members, _) if !of_person => Some(self.uids.clone()),
-            (List::Denied, ListOp::Add | ListOp::Stage { .. }) if !of_person => Some(self.uids.clone()),
+            (List::Denied, ListOp::Add | ListOp::Set { .. }) if !of_person => Some(self.uids.clone()),
             (List::Denied, ListOp::Remove | ListOp::Replaced) if !of_person => {
                 let uids: Vec<Text> = self
                     .uids
@@ -431,14 +431,14 @@ mod tests {
     fn a_staged_list_is_in_force_at_once_or_not() {
         let mut rows = Rows::default();
         rows.edit(5, edit(ListOp::Add, 0, &["a", "b"]));
-        let stage = |first, last| ListOp::Stage { by: 77, first, last };
-        assert_eq!(rows.edit(6, edit(stage(true, false), 0, &["c"])), Outcome::Listed { generation: 6, index: 6 });
+        let part = |first, last| ListOp::Set { by: 77, first, last };
+        assert_eq!(rows.edit(6, edit(part(true, false), 0, &["c"])), Outcome::Listed { generation: 6, index: 6 });
         assert_eq!(rows.members(), vec![Text::from("a"), "b".into()]);
-        let other = ListOp::Stage { by: 78, first: false, last: true };
+        let other = ListOp::Set { by: 78, first: false, last: true };
         assert_eq!(rows.edit(7, edit(other, 6, &["x"])), Outcome::Stale);
-        rows.edit(8, edit(stage(false, true), 6, &["d"]));
+        rows.edit(8, edit(part(false, true), 6, &["d"]));
         assert_eq!((rows.members(), rows.record().lists[0].count), (vec!["c".into(), "d".into()], 2));
-        rows.edit(9, edit(stage(true, true), 0, &[]));
+        rows.edit(9, edit(part(true, true), 0, &[]));
         assert_eq!((rows.members(), rows.record().lists[0].count), (vec![], 0));
         // What they took the place of is swept, and nothing is left of it.
         for generation in [5, 6] {

@@ -1,6 +1,6 @@
 //! Connections that read more slowly than messages come (semantics 2.4.4). Their owner says when too much waits to be written, and
 //! when half of that is gone. In between stored messages are only noted; then they are read from the log, page by page, and take
-//! their turn in the lane of the user. What is pushed meanwhile in such a channel is noted behind them.
+//! their turn in the push queue of the user. What is pushed meanwhile in such a channel is noted behind them.
 //!
 //! The owner's word takes its time, and a flood is faster: after a restart thousands of messages may be handed out within a
 //! millisecond. So only so much is on its way to a connection at once ([`Flight`]); what is beyond it counts as missed, too. Nobody
@@ -75,7 +75,7 @@ pub struct Lag {
     turns: VecDeque<ChannelKey>,
     /// Messages, of all channels.
     count: usize,
-    /// So many of the first channel's are being read, or on their way in the lane.
+    /// So many of the first channel's are being read, or on their way in the push queue.
     page: usize,
     /// Reads in a row that nobody could answer yet, and when the next may begin.
     refused: u8,
@@ -265,7 +265,7 @@ impl Users {
         self.catch_up(ctx, index, conn);
     }
 
-    /// A page was read: returns what of it is to take its turn in the lane.
+    /// A page was read: returns what of it is to take its turn in the push queue.
     pub fn on_missed(&mut self, ctx: &mut Ctx, uid: &Text, conn: ConnRef, answer: ReadAnswer) -> Deliveries {
         let Some(index) = self.by_uid.get(uid).copied() else { return Deliveries::new() };
         let p = self.slab[index as usize].conns.iter_mut().find(|p| p.conn == conn);

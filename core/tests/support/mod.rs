@@ -195,8 +195,8 @@ impl Node {
                 }
             }
             if !self.hold_mail {
-                let lanes: Vec<_> = self.mail.keys().copied().collect();
-                for (from, to) in lanes {
+                let pairs: Vec<_> = self.mail.keys().copied().collect();
+                for (from, to) in pairs {
                     while self.shards[to].is_some() && self.pass_mail(from, to) {
                         moved = true;
                     }
@@ -237,8 +237,8 @@ impl Node {
                 self.feed(s, Input::ConnClosed { conn, cause });
             }
             Output::Mail { to, mail } => {
-                let lane = (s, usize::from(to.0));
-                self.mail.entry(lane).or_default().push_back(mail);
+                let pair = (s, usize::from(to.0));
+                self.mail.entry(pair).or_default().push_back(mail);
             }
             Output::Start { op, effect: Effect::Persist { batch, .. } } => {
                 self.persists += 1;
@@ -325,7 +325,7 @@ impl Node {
         true
     }
 
-    /// Delivers the oldest mail of one lane.
+    /// Delivers the oldest mail from one shard to another.
     pub fn mail_one(&mut self, from: usize, to: usize) -> bool {
         let passed = self.shards[to].is_some() && self.pass_mail(from, to);
         self.run();

@@ -2,6 +2,7 @@
 //!
 //! Compiled with `--cfg madsim` only. docs/simulation.md says how to run it and what it can see.
 
+mod bridge;
 mod chat;
 mod check;
 pub mod compare;
@@ -9,7 +10,6 @@ mod counter;
 mod node;
 pub mod plan;
 pub mod runs;
-mod stage;
 mod store;
 mod tape;
 mod watch;

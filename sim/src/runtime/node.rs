@@ -1,8 +1,8 @@
 //! A node of the world: what outlives its processes, and how a process of it starts.
 
+use super::bridge::Shelf;
 use super::counter::Counter;
 use super::plan::{Bug, Drives};
-use super::stage::Shelf;
 use super::store::{Drive, Medium, Storage, lock};
 use super::tape::{Place, Taped};
 use super::watch::Watched;
@@ -71,8 +71,8 @@ impl Site {
 /// A process: starts, and never ends of itself.
 pub async fn run(world: Arc<World>, index: usize) {
     let site = &world.sites[index];
-    let life = match &world.stage {
-        Some(stage) => stage.with(|w| w.life(index)),
+    let life = match &world.bridge {
+        Some(bridge) => bridge.with(|w| w.life(index)),
         None => site.drive.incarnation.load(Ordering::Relaxed) + 1,
     };
     site.drive.incarnation.store(life, Ordering::Relaxed);
@@ -80,8 +80,8 @@ pub async fn run(world: Arc<World>, index: usize) {
     let fork = |name: &str| Rng::fork(world.plan.seed, name, u64::from(site.id) << 32 | life);
     let mut secrets = fork("secrets");
     let inboxes: Vec<Arc<Inbox>> = (0..site.shards).map(|_| Arc::default()).collect();
-    let medium: Arc<dyn Medium> = match world.stage.clone() {
-        Some(stage) => Arc::new(Shelf { stage, node: index, life }),
+    let medium: Arc<dyn Medium> = match world.bridge.clone() {
+        Some(bridge) => Arc::new(Shelf { bridge, node: index, life }),
         None => site.drive.clone(),
     };
     let storage = Storage::new(medium, inboxes.clone(), fork("disk"), world.plan.bug);
@@ -126,15 +126,15 @@ pub async fn run(world: Arc<World>, index: usize) {
         match world.plan.drives {
             Drives::Shard => {
                 let seed = Seed { keys: secrets.bytes32(), jitter: secrets.bytes32() };
-                let config = match &world.stage {
-                    Some(stage) => stage.with(|w| w.shard_config(index, shard.0)),
+                let config = match &world.bridge {
+                    Some(bridge) => bridge.with(|w| w.shard_config(index, shard.0)),
                     None => world.shard_config(index, shard),
                 };
                 let boot = Boot { store: world.replica(index).store, incarnation: Incarnation(life) };
                 let machine = Shard::new(config, boot, seed, clock.now()).expect("the configuration is possible");
-                match world.stage.clone() {
-                    Some(stage) => {
-                        let machine = Watched::new(machine, stage, index, life, shard, world.plan.bug);
+                match world.bridge.clone() {
+                    Some(bridge) => {
+                        let machine = Watched::new(machine, bridge, index, life, shard, world.plan.bug);
                         spawn(&world, place, parts, machine);
                     }
                     None => spawn(&world, place, parts, machine),
@@ -162,8 +162,8 @@ impl World {
     /// The replica that a node is, counted from 0.
     #[must_use]
     pub fn replica(&self, node: usize) -> Replica {
-        match &self.stage {
-            Some(stage) => stage.with(|w| w.replica(node)),
+        match &self.bridge {
+            Some(bridge) => bridge.with(|w| w.replica(node)),
             None => Replica { node: NodeId(node as u16 + 1), store: StoreId((1 << 64) | (node as u128 + 1)) },
         }
     }
@@ -186,8 +186,8 @@ impl World {
 /// started again.
 fn halt_hook(world: &Arc<World>, index: usize) -> HaltHook {
     let world = world.clone();
-    Arc::new(move |shard, fault| match &world.stage {
-        Some(stage) => stage.with(|w| w.halts(index, shard.0)),
+    Arc::new(move |shard, fault| match &world.bridge {
+        Some(bridge) => bridge.with(|w| w.halts(index, shard.0)),
         None => {
             world.tape.violation(format!("HALT shard {shard}: {fault}"));
             panic!("shard {shard} halted: {fault}");

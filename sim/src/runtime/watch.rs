@@ -1,7 +1,7 @@
-//! A shard whose node belongs to a [`Stage`]: the world judges what leaves it at the instant it leaves, and says when it dies.
+//! A shard whose node belongs to a [`Bridge`]: the world judges what leaves it at the instant it leaves, and says when it dies.
 
+use super::bridge::Bridge;
 use super::plan::Bug;
-use super::stage::Stage;
 use crate::history::LinkIx;
 use crate::world::process::{acked_on, conn_of};
 use bytes::BytesMut;
@@ -19,7 +19,7 @@ const STRUCK_OF: u64 = 10;
 
 pub struct Watched {
     shard: Shard,
-    stage: Arc<Stage>,
+    bridge: Arc<Bridge>,
     node: usize,
     life: u64,
     number: ShardId,
@@ -35,10 +35,10 @@ pub struct Watched {
 
 impl Watched {
     #[must_use]
-    pub fn new(shard: Shard, stage: Arc<Stage>, node: usize, life: u64, number: ShardId, bug: Option<Bug>) -> Self {
+    pub fn new(shard: Shard, bridge: Arc<Bridge>, node: usize, life: u64, number: ShardId, bug: Option<Bug>) -> Self {
         Self {
             shard,
-            stage,
+            bridge,
             node,
             life,
             number,
@@ -55,7 +55,7 @@ impl Watched {
     fn dies(&mut self) -> bool {
         let (n, life, handed_out) = (self.node, self.life, self.handed_out.take());
         self.dead = self.dead
-            || self.stage.with(|w| {
+            || self.bridge.with(|w| {
                 if let Some(output) = handed_out.filter(|_| w.runs(n, life)) {
                     w.carried_out(n, &output);
                 }
@@ -68,7 +68,7 @@ impl Watched {
         if let Some(line) = self.lines.get(&conn) {
             return Some(*line);
         }
-        let line = self.stage.line_of(*self.addresses.get(&conn)?)?;
+        let line = self.bridge.line_of(*self.addresses.get(&conn)?)?;
         self.lines.insert(conn, line);
         Some(line)
     }
@@ -80,7 +80,7 @@ impl Watched {
         // Who has said nothing yet is not known.
         let speaks = matches!(input, Input::ConnReceived { .. });
         let link = conn_of(input).and_then(|c| if speaks { self.line(c) } else { self.lines.get(&c).copied() });
-        self.stage.with(|w| w.enters(self.node, self.number.0, self.life, link, input));
+        self.bridge.with(|w| w.enters(self.node, self.number.0, self.life, link, input));
         if let Input::ConnClosed { conn, .. } = input {
             self.addresses.remove(conn);
             self.lines.remove(conn);
@@ -94,13 +94,13 @@ impl Watched {
             _ => None,
         };
         let link = conn.and_then(|conn| self.line(conn));
-        self.stage.with(|w| w.leaves(self.node, link, output));
+        self.bridge.with(|w| w.leaves(self.node, link, output));
     }
 
     /// The version of the protocol that a client speaks; none for JSON-RPC.
     fn version(&mut self, conn: ConnId) -> Option<u8> {
         let link = self.line(conn)? as usize;
-        self.stage.with(|w| (!w.links[link].json).then_some(w.links[link].version.min(6)))
+        self.bridge.with(|w| (!w.links[link].json).then_some(w.links[link].version.min(6)))
     }
 
     /// Whether a planted bug strikes here.
@@ -139,7 +139,7 @@ impl Machine for Watched {
             return;
         }
         self.enters(&input);
-        let now = Now { wall: WallTime(self.stage.with(|w| w.wall_ms(self.node))), ..now };
+        let now = Now { wall: WallTime(self.bridge.with(|w| w.wall_ms(self.node))), ..now };
         self.shard.handle(now, input);
     }
 
@@ -149,14 +149,14 @@ impl Machine for Watched {
                 return None;
             }
             let Some(mut output) = self.shard.poll_output() else {
-                self.stage.with(|w| w.stands(self.node, self.number.0, &self.shard));
+                self.bridge.with(|w| w.stands(self.node, self.number.0, &self.shard));
                 return None;
             };
             let struck = self.strikes(&output).then_some(self.bug).flatten();
             if let (Some(Bug::RefuseStored), Output::Write { conn, .. }) = (struck, &output) {
                 let version = self.version(*conn).unwrap_or_default();
                 refuse(&mut output, version);
-                self.stage.with(|w| w.seen.hit("refused what is stored"));
+                self.bridge.with(|w| w.seen.hit("refused what is stored"));
             }
             self.leaves(&output);
             if struck != Some(Bug::LoseWrite) {

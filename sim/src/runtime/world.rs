@@ -1,10 +1,10 @@
 //! One run: nodes on simulated machines, faults, clients, and what must hold in the end.
 
+use super::bridge::{self, Bridge};
 use super::chat::Chat;
 use super::counter::Counts;
 use super::node::{self, Site};
 use super::plan::{Drives, Keep, Kind, Plan};
-use super::stage::{self, Stage};
 use super::store::lock;
 use super::tape::Tape;
 use super::{chat, check};
@@ -32,7 +32,7 @@ pub struct World {
     pub counts: Arc<Mutex<Counts>>,
     pub chat: Chat,
     /// Of a scenario.
-    pub stage: Option<Arc<Stage>>,
+    pub bridge: Option<Arc<Bridge>>,
     machines: OnceLock<Vec<SimNode>>,
 }
 
@@ -63,7 +63,7 @@ pub async fn drive(plan: Plan, print: bool) -> Outcome {
         sites,
         counts: Arc::default(),
         chat: Chat::new(&plan),
-        stage: plan.scenario.clone().map(Stage::new),
+        bridge: plan.scenario.clone().map(Bridge::new),
         machines: OnceLock::new(),
         plan,
     });
@@ -75,8 +75,8 @@ pub async fn drive(plan: Plan, print: bool) -> Outcome {
     };
     let machines = (0..world.sites.len()).map(machine).collect();
     world.machines.set(machines).expect("set once");
-    if let Some(stage) = &world.stage {
-        return stage::play(world.clone(), stage.clone()).await;
+    if let Some(bridge) = &world.bridge {
+        return bridge::play(world.clone(), bridge.clone()).await;
     }
     let people = (world.plan.drives == Drives::Shard).then(|| chat::start(&world));
 

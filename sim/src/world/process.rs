@@ -515,8 +515,8 @@ impl<M: Machine> World<M> {
     fn mail(&mut self, n: usize, from: u8, to: ShardId, mail: Mail) {
         let (low, high) = self.sc.time.mail;
         let at = self.now + self.rng.mail.between(low, high);
-        let lane = usize::from(from) * self.nodes[n].process.seats.len() + usize::from(to.0);
-        let Some(last) = self.nodes[n].process.mail_last.get_mut(lane) else {
+        let pair = usize::from(from) * self.nodes[n].process.seats.len() + usize::from(to.0);
+        let Some(last) = self.nodes[n].process.mail_last.get_mut(pair) else {
             self.violation("MAIL", format!("shard {from} wrote to shard {to}, which does not exist"));
             return;
         };

@@ -26,7 +26,7 @@ pub(super) struct Me {
     pub shard: ShardId,
 }
 
-/// Where the frames of a lane go.
+/// Where the frames of a circuit go.
 #[derive(Clone, Copy)]
 pub(super) struct Route<'a> {
     pub me: &'a Me,
@@ -144,7 +144,7 @@ struct Incoming {
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub(super) struct Lane {
+pub(super) struct Circuit {
     out: [Outgoing; 3],
     beats: Packer,
     fetches: Packer,
@@ -157,7 +157,7 @@ pub(super) struct Lane {
     owes: bool,
 }
 
-impl Lane {
+impl Circuit {
     pub fn new() -> Self {
         Self {
             out: [Outgoing::new(), Outgoing::new(), Outgoing::new()],

@@ -38,7 +38,7 @@ const DOWN: Duration = Duration::from_millis(5);
 pub type World = crate::world::World<Standing>;
 
 /// See the module.
-pub struct Stage {
+pub struct Bridge {
     world: Mutex<World>,
     start: Instant,
     /// There are orders, or an event that comes earlier.
@@ -49,7 +49,7 @@ pub struct Stage {
     by_address: Mutex<BTreeMap<SocketAddr, LinkIx>>,
 }
 
-impl Stage {
+impl Bridge {
     #[must_use]
     pub fn new(scenario: Scenario) -> Arc<Self> {
         Arc::new(Self {
@@ -108,8 +108,8 @@ impl Stage {
         let (handle, net) = (Handle::current(), NetSim::current());
         match order {
             Order::Start(node) => {
-                let (stage, hull) = (self.clone(), hull.clone());
-                tokio::spawn(async move { stage.start(node, &hull).await });
+                let (bridge, hull) = (self.clone(), hull.clone());
+                tokio::spawn(async move { bridge.start(node, &hull).await });
             }
             Order::Kill(node) => {
                 *lock(&hull.sites[node].process) = None;
@@ -144,8 +144,8 @@ impl Stage {
                 lock(&self.lines).insert(link, to);
                 let (node, shard) = self.with(|w| (w.links[link as usize].node, w.links[link as usize].shard));
                 let addr = hull.sites[node].tcp(shard);
-                let stage = self.clone();
-                people.spawn(async move { stage.line(link, addr, from).await });
+                let bridge = self.clone();
+                people.spawn(async move { bridge.line(link, addr, from).await });
             }
             Order::Write(link, bytes) => {
                 if let Some(line) = lock(&self.lines).get(&link) {
@@ -158,11 +158,11 @@ impl Stage {
                 let inbox = lock(&hull.sites[node].process).as_ref().map(|p| p.inboxes[usize::from(shard)].clone());
                 let (answer, answered) = oneshot::channel();
                 let asked = inbox.is_some_and(|inbox| inbox.call(Call { request, answer }).is_ok());
-                let stage = self.clone();
+                let bridge = self.clone();
                 tokio::spawn(async move {
                     match answered.await {
-                        Ok(answer) if asked => stage.with(|w| w.answered(call, answer)),
-                        _ => stage.with(|w| w.call_lost(call)),
+                        Ok(answer) if asked => bridge.with(|w| w.answered(call, answer)),
+                        _ => bridge.with(|w| w.call_lost(call)),
                     }
                 });
             }
@@ -233,12 +233,12 @@ impl Stage {
 }
 
 /// Runs a scenario to its end, within a simulation of its own.
-pub async fn play(hull: Arc<world::World>, stage: Arc<Stage>) -> Outcome {
+pub async fn play(hull: Arc<world::World>, bridge: Arc<Bridge>) -> Outcome {
     let people = Handle::current().create_node().name("people").ip(Ipv4Addr::new(10, 0, 1, 1).into()).build();
     // It ends with the run.
-    let _ = tokio::spawn(stage.clone().direct(hull.clone(), people)).await;
+    let _ = tokio::spawn(bridge.clone().direct(hull.clone(), people)).await;
     let mut outcome = hull.outcome();
-    let played = finish(&mut lock(&stage.world));
+    let played = finish(&mut lock(&bridge.world));
     outcome.violations.extend(played.violations.iter().map(ToString::to_string));
     outcome.starts = played.seen.starts;
     (outcome.acked, outcome.received) = (played.acked, played.received);
@@ -249,7 +249,7 @@ pub async fn play(hull: Arc<world::World>, stage: Arc<Stage>) -> Outcome {
 
 /// The disk of a node, as its process `life` sees it.
 pub struct Shelf {
-    pub stage: Arc<Stage>,
+    pub bridge: Arc<Bridge>,
     pub node: usize,
     pub life: u64,
 }
@@ -257,7 +257,7 @@ pub struct Shelf {
 impl Shelf {
     /// A process that is dead does nothing, although its tasks may still run within this instant.
     fn with<T>(&self, otherwise: T, act: impl FnOnce(&mut World) -> T) -> T {
-        self.stage.with(|w| if w.runs(self.node, self.life) { act(w) } else { otherwise })
+        self.bridge.with(|w| if w.runs(self.node, self.life) { act(w) } else { otherwise })
     }
 }
 
