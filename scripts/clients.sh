@@ -3,9 +3,11 @@
 #
 #     scripts/clients.sh                  install what is missing; says what it does
 #     scripts/clients.sh --print-python   print the Python that has the Python SDK, or will have it; does nothing
+#     scripts/clients.sh --print-go       print where the driver of the Go SDK is, unless it was skipped; does nothing
 #
 # Those for JavaScript lie in tests/sdk/node_modules, the one for Python in a virtual environment in WUKONG_CACHE. A mark
 # beside each says what was installed, so a changed pin installs anew. Safe to interrupt, and to start twice.
+# The Go SDK is skipped where Go is missing or its modules cannot be downloaded.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -22,7 +24,12 @@ if [ "${1:-}" = --print-python ]; then
     echo "$environment/bin/python"
     exit 0
 fi
-[ $# -eq 0 ] || die "unknown argument '$1' (known: --print-python)"
+go_driver="$cache/clients-go-$(cat "$sdk"/go/{go.mod,go.sum,*.go} | cksum | cut -d' ' -f1)"
+if [ "${1:-}" = --print-go ]; then
+    echo "$go_driver"
+    exit 0
+fi
+[ $# -eq 0 ] || die "unknown argument '$1' (known: --print-python, --print-go)"
 
 # The last lines of what a command printed, when it fails.
 quietly() {
@@ -66,4 +73,20 @@ if [ ! -e "$environment/.installed" ] || ! "$environment/bin/python" -c 'import 
 fi
 
 say "node $(node --version), $(python3 --version): the published SDKs are there"
-say "skipped: the Go SDK has no driver yet (docs/roadmap.md)"
+
+# --- Go ---------------------------------------------------------------------------------------------------------------
+skip_go() { say "skipped: the Go SDK, because $*"; exit 0; }
+if [ ! -x "$go_driver" ]; then
+    have go || skip_go "go is not installed (1.20 or newer is needed)"
+    case "$(go version)" in *" go1.1"[0-9][.\ ]*) skip_go "$(go version) is too old (1.20 or newer is needed)" ;; esac
+    cd "$sdk/go"
+    quietly go mod edit -json || die "tests/sdk/go/go.mod is broken (above)"
+    if ! why=$(go mod download 2>&1); then
+        case "$why" in *"checksum mismatch"* | *go.sum* | *"go mod tidy"*) die "the pins in tests/sdk/go are wrong: $why" ;; esac
+        skip_go "its modules cannot be downloaded: $why"
+    fi
+    say "go build in tests/sdk/go (once)"
+    quietly go build -buildvcs=false -o "$go_driver.new" . || die "the driver of the Go SDK does not compile (above)"
+    mv "$go_driver.new" "$go_driver"
+fi
+say "the Go SDK is there"

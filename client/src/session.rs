@@ -162,7 +162,14 @@ impl Session {
     /// # Errors
     /// A field of `login` is too long for the wire.
     pub fn begin(login: &Login, secret: [u8; 32], now_ms: i64, out: &mut BytesMut) -> Result<Session, EncodeError> {
-        let pair = KeyPair::new(secret);
+        Session::begin_with(login, KeyPair::new(secret), now_ms, out)
+    }
+
+    /// The same with a key pair that is there already.
+    ///
+    /// # Errors
+    /// A field of `login` is too long for the wire.
+    pub fn begin_with(login: &Login, pair: KeyPair, now_ms: i64, out: &mut BytesMut) -> Result<Session, EncodeError> {
         let connect = Connect {
             flags: Flags::default(),
             version: login.version,
@@ -201,7 +208,11 @@ impl Session {
         polled
     }
 
-    fn on_frame(&mut self, frame: Frame) -> Result<Event, Fault> {
+    /// In place of [`feed`](Session::feed) and [`poll`](Session::poll), for whoever has decoded the frame already.
+    ///
+    /// # Errors
+    /// The server broke the protocol.
+    pub fn on_frame(&mut self, frame: Frame) -> Result<Event, Fault> {
         match (frame, &self.state) {
             (Frame::ConnAck(ack), State::Connecting) => self.on_conn_ack(&ack),
             (Frame::SendAck(ack), State::Open) => Ok(Event::SendAck(ack)),
@@ -261,7 +272,7 @@ impl Session {
     /// # Errors
     /// A text or the payload is too long for the wire; nothing was appended.
     pub fn send(&self, message: &Outgoing<'_>, out: &mut BytesMut) -> Result<(), EncodeError> {
-        let mut frame = Send {
+        let frame = Send {
             flags: message.flags,
             setting: Setting::default(),
             client_seq: message.client_seq,
@@ -270,10 +281,18 @@ impl Session {
             channel_type: message.channel_type,
             ..Send::default()
         };
+        self.send_frame(frame, message.payload, out)
+    }
+
+    /// The same for a SEND with more than [`Outgoing`] says, such as a lifetime. `payload`, in clear, takes the place of the frame's.
+    ///
+    /// # Errors
+    /// A text or the payload is too long for the wire; nothing was appended.
+    pub fn send_frame(&self, mut frame: Send, payload: &[u8], out: &mut BytesMut) -> Result<(), EncodeError> {
         if let Some(keys) = &self.keys {
-            keys.seal(&mut frame, message.payload);
+            keys.seal(&mut frame, payload);
         } else {
-            frame.payload = Bytes::copy_from_slice(message.payload);
+            frame.payload = Bytes::copy_from_slice(payload);
         }
         encode_send(&frame, self.version(), out)
     }

@@ -604,6 +604,16 @@ impl Ctx {
         self.persists_in_flight.is_empty() && self.batch.is_empty()
     }
 
+    /// What the next effect will be called.
+    pub const fn next_op(&self) -> OpId {
+        OpId(self.next_op)
+    }
+
+    /// Every write that began before this effect is done.
+    pub fn has_written_before(&self, op: OpId) -> bool {
+        self.persists_in_flight.front().is_none_or(|(oldest, _)| oldest.0 >= op.0)
+    }
+
     // ---- timers
 
     /// Moves a timer: `armed` is where the machine remembers its current instant (`NEVER` = not armed).

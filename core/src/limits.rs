@@ -255,6 +255,8 @@ pub const ID_BLOCK_MS: u64 = 1_000;
 pub const SILENT: Duration = Duration::from_secs(3);
 /// Entries a slot keeps in its log behind the applied one (cluster-and-raft 4.15).
 pub const SLOT_LOG_SUFFIX: u64 = 10_000;
+/// Bytes that a slot reads at once when it begins, of its log or of its dirty channels: the rest comes with the next page.
+pub const SLOT_PAGE_BYTES: u32 = MIB as u32;
 /// Entries that a slot keeps for members that lack them: who lacks more begins at a snapshot.
 pub const SLOT_LOG_MAX: u64 = 50_000;
 /// Bytes of a snapshot's chunk, as far as rows have not changed since; with all that did it fits a frame.

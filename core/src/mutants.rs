@@ -223,11 +223,15 @@ pub enum Mutant {
     FailedLoadCounted,
     /// A stop closes connections whose SENDs are not answered.
     StopCutsOff,
+    /// A channel stops when what it has to hand on after a crash cannot be read at the first try.
+    UnreadArrearsStop,
+    /// The credit of a snapshot's chunks is never given back.
+    BulkCreditKept,
 }
 
 impl Mutant {
     /// Those that several nodes are needed to notice.
-    pub const CLUSTER: [Self; 12] = [
+    pub const CLUSTER: [Self; 13] = [
         Self::TruncateKeepsDedupRows,
         Self::FollowerIndexMissing,
         Self::SendersForgotten,
@@ -240,21 +244,11 @@ impl Mutant {
         Self::SnapshotCutShort,
         Self::OldGenerationKept,
         Self::AntiEntropySkipped,
+        Self::BulkCreditKept,
     ];
 
-    /// Planted, and noticed by no world yet.
-    pub const AT_LARGE: [Self; 8] = [
-        Self::LateHitLost,
-        Self::MembersReadForEver,
-        Self::PageLostWithoutCredit,
-        Self::AskedAgainByNobody,
-        Self::EventsPageShort,
-        Self::OwedSecondPage,
-        Self::SweepGivesUp,
-        Self::DirtyPageEnd,
-    ];
-
-    pub const ALL: [Self; 83] = [
+    /// Those that one node is enough for.
+    pub const ALL: [Self; 92] = [
         Self::AckOnPersistStart,
         Self::TokenCompletesEarlier,
         Self::DedupTailNotRebuilt,
@@ -338,6 +332,15 @@ impl Mutant {
         Self::CreditOfNobody,
         Self::FailedLoadCounted,
         Self::StopCutsOff,
+        Self::LateHitLost,
+        Self::MembersReadForEver,
+        Self::PageLostWithoutCredit,
+        Self::AskedAgainByNobody,
+        Self::EventsPageShort,
+        Self::OwedSecondPage,
+        Self::SweepGivesUp,
+        Self::DirtyPageEnd,
+        Self::UnreadArrearsStop,
     ];
 }
 

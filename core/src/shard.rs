@@ -364,6 +364,9 @@ impl Shard {
         if let Err(error) = self.ctx.links.receive(node, incarnation, frame, &mut items) {
             self.ctx.note(Note::PeerBroken { node, error });
         }
+        if self.ctx.mutant(Mutant::BulkCreditKept) {
+            self.ctx.links.keep_bulk_credit();
+        }
         for item in items.drain(..) {
             self.on_item(item);
         }
@@ -606,6 +609,7 @@ impl Shard {
             let at = self.ctx.now.mono + limits::STOP_GRACE;
             self.stopping = Some(at);
             self.ctx.arm(Timer::Stop, &mut self.stop_timer_at, at);
+            self.outbox.stop();
             self.conns.stop(&mut self.ctx, false);
             if self.ctx.mutant(Mutant::StopCutsOff) {
                 self.conns.stop(&mut self.ctx, true);

@@ -72,13 +72,13 @@ impl SystemAccounts {
 
     /// A page of them was read; `None` = the store could not. After the last one: what to tell, and the calls that wait for it.
     pub fn on_rows(&mut self, ctx: &mut Ctx, found: Option<Vec<Found>>) -> Option<(Forgotten, Vec<u64>)> {
-        let page = match found.and_then(|f| f.into_iter().next()) {
-            Some(Found::Page { rows, more }) => {
+        let page = match Found::page(found) {
+            Ok((rows, more)) => {
                 let uids: Option<Vec<Text>> = rows.iter().map(|(k, _)| keys::parse_system(k)).collect();
                 uids.map(|uids| (uids, rows.last().filter(|_| more).map(|(last, _)| keys::after(last))))
             }
             // The node would wait for them for ever. Without them these accounts are like any other; nobody gains by it.
-            Some(Found::Unreadable(StoreFault::Corrupt)) if ctx.system_uids.is_none() => Some((Vec::new(), None)),
+            Err(StoreFault::Corrupt) if ctx.system_uids.is_none() => Some((Vec::new(), None)),
             _ => None,
         };
         if let Some((uids, rest)) = &page {

@@ -178,7 +178,7 @@ fn every_refusal_has_its_reason_in_order() {
 }
 
 #[test]
-fn a_person_denies_and_allows_who_writes_to_him() {
+fn a_person_denies_and_allows_who_writes_to_them() {
     for shards in [1, 4] {
         let mut n = group(shards);
         assert_eq!(n.say(1, "bob", 1, "1", PLAIN).0, ReasonCode::SUCCESS);

@@ -125,7 +125,7 @@ fn members_are_added() {
 }
 
 #[test]
-fn a_newcomer_has_nothing_unread_and_an_old_member_keeps_what_he_has() {
+fn a_newcomer_has_nothing_unread_and_an_old_member_keeps_what_they_have() {
     let w = World::start();
     w.group("g", &["ann", "bob"]);
     w.chatter("ann", "g", 2, 3);

@@ -151,12 +151,12 @@ pub const SEMANTICS: &[(u8, &str, Proof)] = &[
     (
         42,
         "an upsert lowers the read position",
-        By("channels::a_newcomer_has_nothing_unread_and_an_old_member_keeps_what_he_has"),
+        By("channels::a_newcomer_has_nothing_unread_and_an_old_member_keeps_what_they_have"),
     ),
     (
         43,
         "last seq for newcomers from a node without the log",
-        By("channels::a_newcomer_has_nothing_unread_and_an_old_member_keeps_what_he_has"),
+        By("channels::a_newcomer_has_nothing_unread_and_an_old_member_keeps_what_they_have"),
     ),
     (44, "setUnread underflows", By("conversations::unread_of_an_empty_channel_stays_zero")),
     (45, "a cut command sync skips commands", By("messages::a_cut_hand_out_loses_no_command")),

@@ -87,7 +87,7 @@ pub const ROUTES: &[Line] = &[
         "6.4",
         "POST /channel/subscriber_add",
         Better("10, 27"),
-        "channels::members_are_added channels::all_members_are_removed channels::a_newcomer_has_nothing_unread_and_an_old_member_keeps_what_he_has",
+        "channels::members_are_added channels::all_members_are_removed channels::a_newcomer_has_nothing_unread_and_an_old_member_keeps_what_they_have",
     ),
     line(
         "6.5",
@@ -341,7 +341,7 @@ pub const DEFECTS: &[Line] = &[
         "10",
         "Re-adding a subscriber marks everything read",
         Better("10"),
-        "channels::a_newcomer_has_nothing_unread_and_an_old_member_keeps_what_he_has",
+        "channels::a_newcomer_has_nothing_unread_and_an_old_member_keeps_what_they_have",
     ),
     line(
         "11",

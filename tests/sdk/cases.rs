@@ -16,32 +16,32 @@ macro_rules! cases {
 
             #[test]
             fn two_people_chat() {
-                super::two_people_chat($client);
+                super::run($client, super::two_people_chat);
             }
 
             #[test]
             fn a_group_talks() {
-                super::a_group_talks($client);
+                super::run($client, super::a_group_talks);
             }
 
             #[test]
             fn who_may_not_is_refused() {
-                super::who_may_not_is_refused($client);
+                super::run($client, super::who_may_not_is_refused);
             }
 
             #[test]
             fn who_is_kicked_stays_away() {
-                super::who_is_kicked_stays_away($client);
+                super::run($client, super::who_is_kicked_stays_away);
             }
 
             #[test]
             fn a_crash_loses_nothing() {
-                super::a_crash_loses_nothing($client);
+                super::run($client, super::a_crash_loses_nothing);
             }
 
             #[test]
             fn what_is_sent_again_is_there_once() {
-                super::what_is_sent_again_is_there_once($client);
+                super::run($client, super::what_is_sent_again_is_there_once);
             }
         }
     )*};
@@ -51,13 +51,30 @@ cases!(
     wukongimjssdk_1_3_5: JavaScript,
     wukongimjssdk_1_0_4: OldJavaScript,
     easyjssdk_2_0_5: EasyJavaScript,
-    wukong_easy_sdk_0_1_0: EasyPython
+    wukong_easy_sdk_0_1_0: EasyPython,
+    go_sdk_1_0_0: Go
 );
+
+fn run(client: Client, case: fn(Client)) {
+    if !client.skipped() {
+        case(client);
+    }
+}
+
+/// Sends something. Users of [`Client::Go`] then wait until it was answered and heard; the others talk on.
+fn turn(client: Client, from: &Person, hearers: &[&Person], send: impl FnOnce()) {
+    let heard: Vec<usize> = hearers.iter().map(|p| p.told().received.len()).collect();
+    send();
+    if client == Client::Go {
+        from.wait_settled();
+        hearers.iter().zip(heard).for_each(|(person, count)| hears(person, count + 1));
+    }
+}
 
 /// Users of one SDK with tokens, connected.
 fn people<const N: usize>(server: &Server, client: Client, uids: [&str; N]) -> [Person; N] {
     let all = uids.map(|uid| {
-        server.api().set_token(uid, "t", 1);
+        server.api().set_token(uid, "t", client.device_flag());
         Person::with(client, uid, "t", &server.http(), None)
     });
     all.iter().for_each(Person::wait_connected);
@@ -80,7 +97,8 @@ fn two_people_chat(client: Client) {
     let [ann, bob] = people(&server, client, ["ann", "bob"]);
     for n in 0..20 {
         for (from, to) in [(&ann, &bob), (&bob, &ann)] {
-            from.send(to.uid(), &format!("{n}: 你好 \u{1F600} \"<&>\" from {}", from.uid()));
+            let text = format!("{n}: 你好 \u{1F600} \"<&>\" from {}", from.uid());
+            turn(client, from, &[to], || from.send(to.uid(), &text));
         }
     }
     for (from, to) in [(&ann, &bob), (&bob, &ann)] {
@@ -105,8 +123,8 @@ fn a_group_talks(client: Client) {
     group(&server, &["ann", "bob", "cid"]);
     let [ann, bob, cid] = people(&server, client, ["ann", "bob", "cid"]);
     for n in 0..10 {
-        ann.send_to("g", 2, &format!("ann {n}"));
-        bob.send_to("g", 2, &format!("bob {n}"));
+        turn(client, &ann, &[&bob, &cid], || ann.send_to("g", 2, &format!("ann {n}")));
+        turn(client, &bob, &[&ann, &cid], || bob.send_to("g", 2, &format!("bob {n}")));
     }
     ann.wait_settled();
     bob.wait_settled();
@@ -144,9 +162,12 @@ fn who_is_kicked_stays_away(client: Client) {
     let server = Server::start(tokens());
     let [ann, bob] = people(&server, client, ["ann", "bob"]);
     // A new token of a device that only one may use.
-    ok(&server, "/user/token", &json!({"uid": "ann", "token": "new", "device_flag": 1, "device_level": 1}));
-    let kicked = wait_for("the kick", SOON, || ann.told().statuses.iter().find(|s| s.0 == 4).copied());
-    assert_eq!(kicked.1, 12);
+    let token = json!({"uid": "ann", "token": "new", "device_flag": client.device_flag(), "device_level": 1});
+    ok(&server, "/user/token", &token);
+    // Who ignores it is closed after 10 s, tries again, and is refused.
+    let (status, reason) = if client == Client::Go { (3, 2) } else { (4, 12) };
+    let kicked = wait_for("the kick", 2 * SOON, || ann.told().statuses.iter().find(|s| s.0 == status).copied());
+    assert_eq!(kicked.1, reason);
     // Whoever lost the connection would be back by then.
     sleep(4.0);
     assert_eq!(ann.told().connects(), 1, "kicked is not lost");
@@ -159,6 +180,9 @@ fn who_is_kicked_stays_away(client: Client) {
 }
 
 fn a_crash_loses_nothing(client: Client) {
+    if client == Client::Go {
+        return a_crash_loses_nothing_for_who_is_away(client);
+    }
     let mut server = Server::start(tokens());
     let [ann, bob] = people(&server, client, ["ann", "bob"]);
     talk_through_a_crash(&mut server, [&ann, &bob], |person, text| {
@@ -177,11 +201,28 @@ fn a_crash_loses_nothing(client: Client) {
     assert_no_faults(&[&ann, &bob]);
 }
 
+/// Nobody can take turns through a crash, so both write to a third, and get nothing but their answers.
+fn a_crash_loses_nothing_for_who_is_away(client: Client) {
+    let mut server = Server::start(tokens());
+    let [ann, bob] = people(&server, client, ["ann", "bob"]);
+    talk_through_a_crash(&mut server, [&ann, &bob], |person, text| person.send("cid", text));
+    for person in [&ann, &bob] {
+        let stored = server.api().channel(person.uid(), "cid", 1);
+        let verdict = ledger::compare(&stored, &[&person.told().account]);
+        verdict.assert_clean("after a crash");
+        assert_eq!((verdict.acked, verdict.stored), (60, 60), "each is there once");
+    }
+    ann.send("bob", "goodbye");
+    hears(&bob, 1);
+    assert_no_faults(&[&ann, &bob]);
+}
+
 fn what_is_sent_again_is_there_once(client: Client) {
     let server = Server::start(tokens());
-    let proxy = Proxy::start(&server.ws(), Duration::from_secs(30));
-    server.api().set_token("ann", "t", 1);
-    let ann = Person::with(client, "ann", "t", &server.http(), Some(&proxy.url()));
+    let (scheme, port) = if client == Client::Go { ("tcp", server.tcp()) } else { ("ws", server.ws()) };
+    let proxy = Proxy::start(&port, Duration::from_secs(30));
+    server.api().set_token("ann", "t", client.device_flag());
+    let ann = Person::with(client, "ann", "t", &server.http(), Some(&proxy.url(scheme)));
     ann.wait_connected();
     // The message arrives; its answer does not.
     proxy.mute(true);
@@ -199,15 +240,15 @@ fn what_is_sent_again_is_there_once(client: Client) {
 }
 
 /// Two minutes behind a proxy with a limit of one minute, at half the time: proxies with 30 s exist, so no pause between two
-/// words of the server may be longer. The SDKs and the server keep their own times.
+/// words of the server may be longer. The SDKs and the server keep their own times. [`Client::Go`] cannot do this.
 #[test]
 fn who_is_silent_behind_a_proxy_stays_connected() {
     let server = Server::start(tokens());
     let proxy = Proxy::start(&server.ws(), Duration::from_secs(30));
-    let people = Client::ALL.map(|client| {
+    let people = Client::OVER_WEBSOCKET.map(|client| {
         let uid = format!("{client:?}");
         server.api().set_token(&uid, "t", 1);
-        Person::with(client, &uid, "t", &server.http(), Some(&proxy.url()))
+        Person::with(client, &uid, "t", &server.http(), Some(&proxy.url("ws")))
     });
     people.iter().for_each(Person::wait_connected);
     sleep(60.0);

@@ -2,6 +2,7 @@
 //! reads orders and tells events, all in the same words, so that a case is written once for all of them.
 
 use std::fs::File;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
@@ -16,11 +17,31 @@ pub enum Client {
     EasyJavaScript,
     /// wukong-easy-sdk 0.1.0: JSON-RPC.
     EasyPython,
+    /// WuKongIMGoSDK 1.0.0: version 2 of the protocol, over TCP. What it cannot do:
+    /// - Take more than one frame of a read: the others wait until more arrives. So its users take turns.
+    /// - Tell a kick from a loss: it ignores DISCONNECT.
+    /// - Stay connected in silence: after 30 s without a frame it hangs up, instead of its first ping.
+    Go,
 }
 
 impl Client {
-    pub const ALL: [Client; 4] =
+    pub const OVER_WEBSOCKET: [Client; 4] =
         [Client::JavaScript, Client::OldJavaScript, Client::EasyJavaScript, Client::EasyPython];
+
+    /// Whether its cases cannot run on this machine, which is then said.
+    pub fn skipped(self) -> bool {
+        let skipped = self == Client::Go && !installed().go.exists();
+        if skipped {
+            // Not `eprintln!`, which nobody sees of a test that passes.
+            let _ = writeln!(std::io::stderr(), "skipped: a case of the Go SDK (scripts/clients.sh says why)");
+        }
+        skipped
+    }
+
+    /// The device that it says it is: an app or the web.
+    pub fn device_flag(self) -> u8 {
+        u8::from(self != Client::Go)
+    }
 
     /// A process that waits for orders.
     pub fn command(self) -> Command {
@@ -30,6 +51,7 @@ impl Client {
             Client::OldJavaScript => (Path::new("node"), &installed.old_javascript),
             Client::EasyJavaScript => (Path::new("node"), &installed.easy_javascript),
             Client::EasyPython => (installed.python.as_path(), &installed.easy_python),
+            Client::Go => return Command::new(&installed.go),
         };
         let mut command = Command::new(program);
         command.arg(script);
@@ -43,6 +65,7 @@ struct Installed {
     easy_javascript: PathBuf,
     python: PathBuf,
     easy_python: PathBuf,
+    go: PathBuf,
 }
 
 /// Installs what is missing and makes the scripts. Once per run of the tests.
@@ -68,6 +91,7 @@ fn installed() -> &'static Installed {
             easy_javascript: bundle(&folder, "easy.mjs", "sdk-easy.cjs", &[]),
             python: PathBuf::from(python.trim_end()),
             easy_python: folder.join("easy.py"),
+            go: PathBuf::from(run(Command::new(&script).arg("--print-go")).trim_end()),
         }
     })
 }

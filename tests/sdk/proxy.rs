@@ -45,8 +45,8 @@ impl Proxy {
     }
 
     /// Where clients connect.
-    pub fn url(&self) -> String {
-        format!("ws://{}", self.address)
+    pub fn url(&self, scheme: &str) -> String {
+        format!("{scheme}://{}", self.address)
     }
 
     /// How many connections were cut off for their silence.

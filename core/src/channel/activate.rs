@@ -306,7 +306,7 @@ impl Channel {
     fn take_pages(&mut self, pages: Vec<Found>) -> Result<bool, Damaged> {
         let mut again = false;
         for page in pages {
-            let Found::Page { rows, more } = page else { return Err(Damaged) };
+            let (rows, more) = page.into_page().map_err(|_| Damaged)?;
             let marks = !core::mem::replace(&mut self.loading.tail.marks_read, true);
             again = more;
             for (key, row) in rows {

@@ -7,7 +7,7 @@ use crate::limits;
 use crate::mail::SendEvent;
 use crate::mutants::Mutant;
 use crate::store::Found;
-use crate::store::rows::{DedupRow, Format};
+use crate::store::rows::DedupRow;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -48,12 +48,10 @@ pub(super) enum Lookup {
 
 impl Lookup {
     fn of(row: Option<Found>) -> Self {
-        match row {
-            Some(Found::Point(None)) => Self::Fresh,
-            Some(Found::Point(Some(row))) => DedupRow::decode(&row).map_or(Self::Unreadable, |d| {
-                Self::InLog(Stored { seq: d.seq, message_id: d.message_id, payload_hash: d.payload_hash })
-            }),
-            _ => Self::Unreadable,
+        match Found::decoded::<DedupRow>(row) {
+            Ok(None) => Self::Fresh,
+            Ok(Some(d)) => Self::InLog(Stored { seq: d.seq, message_id: d.message_id, payload_hash: d.payload_hash }),
+            Err(_) => Self::Unreadable,
         }
     }
 }

@@ -73,7 +73,7 @@ impl Appended {
     /// An entry of this leader is in the log: its promise waits for the commit.
     pub fn hold(&mut self, channel: ChannelKey, epoch: Epoch, seq: u64, staged: Staged) {
         let Staged { record, event, key, payload_hash } = staged;
-        let delivery = Arc::new(Delivery { channel, record, origin: Some(event.conn), again: false, event: None });
+        let delivery = Arc::new(Delivery::message(channel, record, Some(event.conn)));
         self.held.hold(epoch, seq, EntryPromise { event, key, delivery, payload_hash });
     }
 

@@ -3,6 +3,7 @@
 use super::recipients::{Recipients, Targets, Walk, by_shard};
 use super::{Channel, Channels};
 use crate::ctx::{Ctx, LoadWaiter, RunKey};
+use crate::error::StoreFault;
 use crate::ids::{ChannelKey, channel, channel_type};
 use crate::limits;
 use crate::mail::{ChannelRef, Deliveries, Delivery, Push, SendEvent, Work, WorkClass};
@@ -28,6 +29,8 @@ enum Arrears {
     None,
     /// They are being read; newer ones wait.
     Loading,
+    /// The store could not read them just now: the channel's timer asks again.
+    Unread,
 }
 
 /// What a channel hands on.
@@ -66,7 +69,7 @@ impl Outgoing {
 
     /// Everything was accepted.
     pub fn is_done(&self) -> bool {
-        self.queue.is_empty() && self.pushes.is_empty()
+        self.queue.is_empty() && self.pushes.is_empty() && self.arrears == Arrears::None
     }
 
     /// This replica does not lead any more: another one hands on.
@@ -77,7 +80,7 @@ impl Outgoing {
     }
 
     fn may_push(&self) -> bool {
-        !self.waits_credit && self.arrears != Arrears::Loading
+        !self.waits_credit && self.arrears == Arrears::None
     }
 
     /// Entries that the next push may take.
@@ -165,13 +168,21 @@ impl Channels {
         let records: Option<Vec<Record>> = Found::page(found).ok().and_then(|(rows, _)| {
             rows.iter().map(|(key, row)| Record::decode(keys::parse_log_seq(key)?, row).ok()).collect()
         });
+        // To stop would forget which connections the newer ones came from, and hand them their own messages later.
+        let passing = fault != StoreFault::Corrupt;
+        let passing = ctx.plant(Mutant::UnreadArrearsStop, passing, false);
+        if records.is_none() && passing {
+            channel.outgoing.arrears = Arrears::Unread;
+            channel.ask_at = channel.ask_at.min(ctx.now.mono + limits::READ_RETRY);
+            return channel.arm(ctx, index);
+        }
         let Some(records) = records else { return self.stop(ctx, index, Some(fault)) };
         // Newer ones may have been committed meanwhile: they are in the queue, or will be.
         let known = channel.outgoing.queue.iter().take_while(|d| d.again).count();
         let mut next = last + 1;
         for (at, record) in (known..).zip(records.into_iter().filter(|r| r.seq <= last)) {
             next = record.seq + 1;
-            let delivery = Delivery { channel: channel.key.clone(), record, origin: None, again: true, event: None };
+            let delivery = Delivery { again: true, ..Delivery::message(channel.key.clone(), record, None) };
             channel.outgoing.queue.insert(at, Arc::new(delivery));
         }
         if ctx.mutant(Mutant::ArrearsSkipOne) && next <= last && next > 1 {
@@ -194,7 +205,7 @@ pub fn push_to(ctx: &mut Ctx, uids: &[Text], event: &mut SendEvent) -> ReasonCod
     }
     let channel = ChannelKey { id: Text::from(channel::ONLINE_CMD), kind: channel_type::TEMP };
     let record = event.take_record(ctx.now.wall, ctx.steady_ms());
-    let delivery = Arc::new(Delivery { channel, record, origin: None, again: false, event: None });
+    let delivery = Arc::new(Delivery::message(channel, record, None));
     // No channel waits for its acceptance: activation 0 is never in memory.
     let nobody = ChannelRef { index: 0, activation: 0 };
     send(ctx, &targets, nobody, 0, &smallvec::smallvec![delivery]);
@@ -217,6 +228,15 @@ impl Channel {
         if self.distributed() < self.last() {
             self.outgoing.arrears = Arrears::Loading;
             self.load_arrears(ctx, index, self.distributed() + 1);
+        }
+    }
+
+    /// Reads on behind the last page that could be read.
+    pub(super) fn retry_arrears(&mut self, ctx: &mut Ctx, index: u32) {
+        if self.outgoing.arrears == Arrears::Unread {
+            self.outgoing.arrears = Arrears::Loading;
+            let read = self.outgoing.queue.iter().take_while(|d| d.again).last();
+            self.load_arrears(ctx, index, read.map_or(self.distributed(), |d| d.record.seq) + 1);
         }
     }
 

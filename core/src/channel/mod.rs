@@ -3,6 +3,11 @@
 //! A channel in memory is a replica of its group, which decides what is committed; this machine owns the entries: rows and
 //! indexes at every replica, and at the leader a queue of admitted SENDs, at most one append in flight, promises held until
 //! committed, pushes until accepted.
+//!
+//! Its parts keep their fields to their own files: `Admission` (SENDs that wait), `Policy` (who may send), `Appended` (promises that are
+//! held), `Head` (the head row), `Outgoing` and `Members` (what is handed on, and to whom), `Readers`, `Directory` (rows of participants),
+//! `Control` (governance: assignment and deletion) and `Loading`. An `impl Channel` joins parts by their methods; an `impl Channels` takes
+//! what the shard hands in.
 
 mod activate;
 mod admission;
@@ -86,7 +91,7 @@ struct Channel {
     replica: u64,
     last_active: Instant,
     timer_at: Instant,
-    /// When SENDs that could not be judged yet are looked at again.
+    /// When SENDs that could not be judged yet, and arrears that could not be read, are looked at again.
     ask_at: Instant,
     slot: SlotId,
     phase: Phase,
@@ -296,7 +301,7 @@ impl Channels {
             return;
         }
         if facts.later {
-            channel.ask_at = ctx.now.mono + limits::READ_RETRY;
+            channel.ask_at = channel.ask_at.min(ctx.now.mono + limits::READ_RETRY);
             return channel.arm(ctx, index);
         }
         self.judged(ctx, index, result);

@@ -263,9 +263,7 @@ impl Channels {
         };
         let slot = slot_of(&job.channel.id, ctx.config.slots);
         let record = matches!(step, Step::Head).then(|| {
-            let loaded = found
-                .as_ref()
-                .and_then(|f| if let Some(Found::Point(row)) = f.get(2) { Some(row.clone()) } else { None });
+            let loaded = found.as_ref().and_then(|f| f.get(2)?.clone().into_row().ok());
             slots.read_done(slot, &keys::assignment(slot, &job.channel), loaded)
         });
         let fault = Found::fault(found.as_deref());

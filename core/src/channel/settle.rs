@@ -33,6 +33,7 @@ impl Channels {
         let channel = &mut self.slab[index as usize];
         if channel.ask_at <= now {
             channel.ask_at = Instant::NEVER;
+            channel.retry_arrears(ctx, index);
             channel.schedule(ctx, index);
             self.on_opening_timer(ctx, slots, index);
         }

@@ -66,8 +66,7 @@ pub(super) fn places(no: ChannelNo, found: &[Found], ids: usize) -> Option<Vec<u
 pub(super) fn decode_points(found: Vec<Found>, seqs: &[u64], last: u64, now_ms: u64) -> Option<ReadAnswer> {
     let mut records = Vec::new();
     for (point, seq) in found.into_iter().zip(seqs) {
-        let Found::Point(row) = point else { return None };
-        if let Some(row) = row {
+        if let Some(row) = point.into_row().ok()? {
             records.push(Record::decode(*seq, &row).ok()?);
         }
     }
@@ -84,9 +83,7 @@ pub(super) fn decode_rows(
     now_ms: u64,
 ) -> Option<ReadAnswer> {
     let mut found = found.into_iter();
-    let Some(Found::Page { rows, more }) = found.next() else {
-        return None;
-    };
+    let (rows, more) = found.next()?.into_page().ok()?;
     let full = more || rows.len() as u64 >= limit;
     let mut records = Vec::with_capacity(rows.len());
     let mut scanned = (u64::MAX, 0);
@@ -104,9 +101,8 @@ pub(super) fn decode_rows(
     }
     records.sort_by_key(|r| r.seq);
     let stored = match found.next() {
-        Some(Found::Point(Some(row))) => Counter::decode(&row).ok()?.value,
-        Some(Found::Point(None)) | None => 0,
-        Some(_) => return None,
+        None => 0,
+        row => Found::decoded::<Counter>(row).ok()?.map_or(0, |c| c.value),
     };
     let newest = stored.max(own.map_or(0, |(_, seq)| seq));
     // It may be one that is not committed; then it is the newest that is, expired or not, if that was scanned.

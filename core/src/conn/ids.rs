@@ -11,7 +11,7 @@ use crate::limits;
 use crate::mutants::Mutant;
 use crate::output::PersistClass;
 use crate::store::keys::{self, NODE_SLOT};
-use crate::store::rows::{Counter, Damaged, Format, SteadyRow};
+use crate::store::rows::{Counter, Format, SteadyRow};
 use crate::store::{Family, Found, Query};
 use crate::time::Steady;
 use alloc::vec::Vec;
@@ -70,11 +70,7 @@ impl Ids {
             return Err(fault);
         }
         let mut found = found.unwrap_or_default().into_iter();
-        let high = match found.next() {
-            Some(Found::Point(Some(row))) => Counter::decode(&row).map(|c| c.value),
-            Some(Found::Point(None)) => Ok(0),
-            _ => Err(Damaged),
-        };
+        let high = Found::decoded::<Counter>(found.next()).map(|row| row.map_or(0, |c| c.value));
         begin_steady(ctx, found.next(), found.next());
         let Ok(high) = high else {
             // A damaged block holds rows of many: one of them must not keep the whole shard from serving.
@@ -99,13 +95,11 @@ impl Ids {
     /// Some of them cannot be read either.
     pub fn on_stored(&mut self, ctx: &mut Ctx, found: Option<Vec<Found>>) -> Result<(), StoreFault> {
         let fault = Found::fault(found.as_deref());
-        let newest = |page: &Found| match page {
-            Found::Page { rows, .. } => {
-                Some(rows.first().and_then(|(key, _)| keys::parse_message_id(key)).unwrap_or(0))
-            }
-            _ => None,
+        let newest = |page: Found| {
+            let (rows, _) = page.into_page().ok()?;
+            Some(rows.first().and_then(|(key, _)| keys::parse_message_id(key)).unwrap_or(0))
         };
-        let newest: Option<Vec<i64>> = found.as_deref().and_then(|pages| pages.iter().map(newest).collect());
+        let newest: Option<Vec<i64>> = found.and_then(|pages| pages.into_iter().map(newest).collect());
         let newest = newest.ok_or(fault)?.into_iter().max().unwrap_or(0);
         self.begin(ctx, (newest.max(0) as u64 >> 22) + ID_EPOCH_MS + 2 * limits::ID_BLOCK_MS);
         Ok(())
@@ -190,16 +184,13 @@ impl Ids {
 
 /// Steady time goes on above every id that was given, at whatever shard. The first shard that begins it says so to the others.
 fn begin_steady(ctx: &mut Ctx, blocks: Option<Found>, begun: Option<Found>) {
-    let begun = match begun {
-        Some(Found::Point(Some(row))) => SteadyRow::decode(&row).ok(),
-        _ => None,
-    };
+    let begun = Found::decoded::<SteadyRow>(begun).ok().flatten();
     let incarnation = ctx.incarnation.0;
     if let Some(row) = begun.filter(|row| row.incarnation == incarnation) {
         ctx.steady = Some(row.steady);
         return;
     }
-    let rows = if let Some(Found::Page { rows, .. }) = blocks { rows } else { Vec::new() };
+    let (rows, _) = blocks.and_then(|page| page.into_page().ok()).unwrap_or_default();
     let ends = rows.iter().filter_map(|(_, row)| Counter::decode(row).ok()).map(|c| c.value);
     let before = ends.max();
     let before = ctx.plant(Mutant::IdBlockNotReserved, before, None);

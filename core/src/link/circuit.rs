@@ -459,6 +459,11 @@ impl Circuit {
         Ok(true)
     }
 
+    /// For a planted bug.
+    pub fn keep_bulk_credit(&mut self) {
+        self.incoming[LinkClass::Bulk as usize] = Incoming::default();
+    }
+
     /// What the peer says of my session.
     fn on_told(&mut self, head: &p::Head) {
         let received = [head.received_control, head.received_data, head.received_bulk];

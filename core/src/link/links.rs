@@ -243,6 +243,11 @@ impl Links {
         result
     }
 
+    /// For a planted bug: no peer hears how much of its snapshots has arrived.
+    pub(crate) fn keep_bulk_credit(&mut self) {
+        self.peers.values_mut().flat_map(|p| p.circuits.values_mut()).for_each(Circuit::keep_bulk_credit);
+    }
+
     fn read(
         &mut self,
         node: NodeId,

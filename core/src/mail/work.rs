@@ -133,6 +133,12 @@ pub struct Delivery {
 }
 
 impl Delivery {
+    /// A message that is handed on for the first time, to everybody but the connection it came from.
+    #[must_use]
+    pub const fn message(channel: ChannelKey, record: Record, origin: Option<ConnRef>) -> Self {
+        Self { channel, record, origin, again: false, event: None }
+    }
+
     /// Bytes that it takes on a connection, about: the payload grows by a third, and JSON names its fields.
     #[must_use]
     pub fn size(&self) -> u32 {

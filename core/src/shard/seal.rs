@@ -2,6 +2,7 @@
 
 use super::Shard;
 use crate::ctx::{PersistWaiter, Timer};
+use crate::ids::OpId;
 use crate::limits;
 use crate::output::PersistClass;
 use crate::time::Instant;
@@ -20,12 +21,19 @@ pub(super) struct Seal {
     done: bool,
     /// The next round does not begin before this.
     again_at: Instant,
+    /// The first effect after the end of the grace.
+    late_from: Option<OpId>,
 }
 
 impl Shard {
     /// Everything that this process has handed on is written down.
     pub(super) fn sealed(&self) -> bool {
         self.seal.done && self.seal.appended == self.ctx.counters.appended_entries
+    }
+
+    /// What was written within the grace is on disk. A backlog may go on writing for long: nobody waits for that.
+    pub(super) fn has_written(&self) -> bool {
+        self.ctx.store_idle() || self.seal.late_from.is_some_and(|op| self.ctx.has_written_before(op))
     }
 
     /// The next batch, when the one before is on disk.
@@ -59,7 +67,10 @@ impl Shard {
         self.stop_timer_at = Instant::NEVER;
         match self.stopping {
             Some(end) if self.ctx.now.mono < end => self.ctx.arm(Timer::Stop, &mut self.stop_timer_at, end),
-            _ => self.conns.stop(&mut self.ctx, true),
+            _ => {
+                self.seal.late_from = Some(self.ctx.next_op());
+                self.conns.stop(&mut self.ctx, true);
+            }
         }
     }
 }

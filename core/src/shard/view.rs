@@ -28,7 +28,7 @@ impl<'a> ShardView<'a> {
         (late || (s.sealed() && s.calls.is_empty()))
             && s.stopping.is_some()
             && s.conns.is_empty()
-            && s.ctx.store_idle()
+            && s.has_written()
             && s.ctx.outputs_waiting() == 0
     }
 

@@ -18,8 +18,6 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-const PAGE_BYTES: u32 = 1 << 20;
-
 impl Slot {
     pub(super) fn begin_boot(&self, ctx: &mut Ctx) {
         use keys::table::{APPLIED, ENTRY, HARD, HINT, MARK, NEXT_CHANNEL_NO, SNAPSHOT};
@@ -29,7 +27,7 @@ impl Slot {
             from: keys::single(self.id, table),
             to: keys::table_end(self.id, table),
             rows_max,
-            bytes_max: 16 * PAGE_BYTES,
+            bytes_max: 16 * limits::SLOT_PAGE_BYTES,
             reverse,
         };
         ctx.load(
@@ -61,12 +59,10 @@ impl Slot {
             self.restore(aside.base.index);
             return Ok(());
         }
-        let last = match found.next() {
-            Some(Found::Page { rows, .. }) => rows.first().map_or(Some(0), |(k, _)| index(k)).ok_or(Damaged)?,
-            _ => return Err(Damaged),
-        };
+        let mut page = || found.next().and_then(|page| page.into_page().ok()).ok_or(Damaged);
+        let last = page()?.0.first().map_or(Some(0), |(k, _)| index(k)).ok_or(Damaged)?;
         // Without the newest epochs the replica would not know what it promised.
-        let Some(Found::Page { rows, more: false }) = found.next() else {
+        let (rows, false) = page()? else {
             return Err(Damaged);
         };
         let mut marks = Vec::with_capacity(rows.len());
@@ -109,7 +105,7 @@ impl Slot {
                 from: keys::slot_entry(self.id, from),
                 to: keys::table_end(self.id, keys::table::ENTRY),
                 rows_max: ctx.config.pages.slot_log,
-                bytes_max: PAGE_BYTES,
+                bytes_max: limits::SLOT_PAGE_BYTES,
                 reverse: false,
             }],
         );
@@ -148,7 +144,7 @@ impl Slot {
                 from,
                 to: keys::table_end(self.id, keys::table::DIRTY),
                 rows_max: ctx.config.pages.dirty,
-                bytes_max: PAGE_BYTES,
+                bytes_max: limits::SLOT_PAGE_BYTES,
                 reverse: false,
             }],
         );
@@ -251,11 +247,7 @@ pub(super) fn readable(found: Option<Vec<Found>>) -> Option<Vec<Found>> {
 }
 
 fn point<T: Format + Default>(found: Option<Found>) -> Result<T, Damaged> {
-    match found {
-        Some(Found::Point(Some(row))) => T::decode(&row),
-        Some(Found::Point(None)) => Ok(T::default()),
-        _ => Err(Damaged),
-    }
+    Found::decoded(found).map(Option::unwrap_or_default)
 }
 
 /// The last eight bytes of a slot's entry or mark key.

@@ -49,6 +49,8 @@ pub struct Outbox {
     /// Slots of which not everything was read: from which command on.
     unread: BTreeMap<SlotId, u64>,
     timer_at: Instant,
+    /// The process stops: what waits for room is on the disk for the next one, and must not keep this one writing.
+    stopping: bool,
     /// Calls that need not wait any more.
     pub answered: Vec<u64>,
 }
@@ -60,6 +62,7 @@ impl Default for Outbox {
             open: 0,
             unread: BTreeMap::new(),
             timer_at: Instant::NEVER,
+            stopping: false,
             answered: Vec::new(),
         }
     }
@@ -115,6 +118,23 @@ impl Outbox {
             reverse: false,
         };
         ctx.load(LoadWaiter::SlotOwed(slot.0), [range]);
+    }
+
+    /// Reads the next page of each slot whose last one is paid, whatever was added since; only those from command `least` on.
+    fn read_on(&mut self, ctx: &mut Ctx, least: u64) {
+        let entries = &self.entries;
+        self.unread.retain(|slot, from| {
+            let due = *from >= least && entries.range((*slot, 0)..(*slot, *from)).next().is_none();
+            if due {
+                Self::read(ctx, *slot, *from);
+            }
+            !due
+        });
+    }
+
+    /// See the field.
+    pub const fn stop(&mut self) {
+        self.stopping = true;
     }
 
     /// What a slot owes was read; `None` = the store could not.
@@ -177,13 +197,7 @@ impl Outbox {
     /// Parts without an answer are asked for again; calls that waited long enough are let go.
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
         self.timer_at = Instant::NEVER;
-        for (slot, from) in core::mem::take(&mut self.unread) {
-            if self.entries.range((slot, 0)..=(slot, u64::MAX)).next().is_none() {
-                Self::read(ctx, slot, from);
-            } else {
-                self.unread.insert(slot, from);
-            }
-        }
+        self.read_on(ctx, 0);
         let now = ctx.now.mono;
         for ((slot, index), entry) in &mut self.entries {
             if now >= entry.since + limits::OUTBOX_WAIT {
@@ -211,7 +225,11 @@ impl Outbox {
             let paid = ListCommand::Paid { indexes: alloc::vec![index] };
             slots.propose(ctx, slot, Command::Lists(paid), Waiter::Nobody);
             ctx.counters.outbox_paid += 1;
-            self.work(ctx);
+            if !self.stopping {
+                // What could not be read begins at 0, and waits for the timer.
+                self.read_on(ctx, 1);
+                self.work(ctx);
+            }
         }
     }
 }

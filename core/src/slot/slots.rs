@@ -366,11 +366,9 @@ impl Slots {
         let mut again = Vec::new();
         let mut found = found.map(Vec::into_iter);
         for key in keys {
-            match found.as_mut().and_then(Iterator::next) {
-                Some(Found::Point(value)) => slot.overlay.loaded(&key, value),
-                None | Some(Found::Unreadable(StoreFault::Io | StoreFault::Full | StoreFault::Limit)) => {
-                    again.push(key.clone())
-                }
+            match found.as_mut().and_then(Iterator::next).map(Found::into_row) {
+                Some(Ok(value)) => slot.overlay.loaded(&key, value),
+                None | Some(Err(StoreFault::Io | StoreFault::Full | StoreFault::Limit)) => again.push(key.clone()),
                 // An entry that cannot be applied blocks all later ones: the slot stops, the others go on.
                 Some(_) => slot.phase = Phase::Stopped,
             }

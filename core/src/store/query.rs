@@ -1,6 +1,7 @@
 //! `Load`: a closed list of bounded queries, answered from one consistent snapshot (decisions A3).
 
 use super::batch::Family;
+use super::rows::{Damaged, Format};
 use crate::error::StoreFault;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -67,6 +68,15 @@ impl Found {
             Self::Unreadable(fault) => Err(fault),
             Self::Point(_) => Err(StoreFault::Corrupt),
         }
+    }
+
+    /// The row of a key as what it says; `Ok(None)` = there is no such row.
+    ///
+    /// # Errors
+    /// There is no answer, the store could not read the row, or it makes no sense.
+    pub fn decoded<T: Format>(found: Option<Self>) -> Result<Option<T>, Damaged> {
+        let row = found.ok_or(Damaged)?.into_row().map_err(|_| Damaged)?;
+        row.as_ref().map(T::decode).transpose()
     }
 
     /// The answer to a load of keys alone; `None` = the store could not answer.

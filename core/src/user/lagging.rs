@@ -199,8 +199,8 @@ impl Lag {
         let mut there = Vec::with_capacity(page.len());
         for m in page {
             if let Some(record) = records.next_if(|r| r.seq == m.seq).filter(|r| r.message_id == m.message_id) {
-                let (channel, origin) = (channel.clone(), None);
-                deliveries.push(Arc::new(Delivery { channel, record, origin, again: m.again, event: None }));
+                let message = Delivery::message(channel.clone(), record, None);
+                deliveries.push(Arc::new(Delivery { again: m.again, ..message }));
                 there.push(m);
             }
         }

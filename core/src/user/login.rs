@@ -141,7 +141,7 @@ fn decide(
 ) -> Result<(u8, ChannelFlags), ConnectVerdict> {
     let event = &auth.event;
     let mut found = found.unwrap_or_default().into_iter();
-    let mut point = || if let Some(Found::Point(row)) = found.next() { Some(row) } else { None };
+    let mut point = || found.next()?.into_row().ok();
     let record = point();
     let loaded = if auth.loads_device { point() } else { None };
     let unreadable = record.is_none() || auth.loads_device && loaded.is_none();
@@ -157,7 +157,7 @@ fn decide(
             return Err(ConnectVerdict::Unavailable);
         }
         // Of a visitor: whether any device has a token.
-        let guarded = if let Some(Found::Page { rows, .. }) = found.next() { Some(!rows.is_empty()) } else { None };
+        let guarded = found.next().and_then(|page| page.into_page().ok()).map(|(rows, _)| !rows.is_empty());
         let guarded = ctx.plant(Mutant::VisitorTokenOptional, guarded, guarded.map(|_| false));
         level = match (judge(row.as_ref(), event), guarded) {
             (Some(judged), _) => judged.map_err(ConnectVerdict::Refused)?,

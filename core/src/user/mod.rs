@@ -17,7 +17,6 @@ use crate::map::{BTreeMap, BTreeSet, Map, hasher};
 use crate::mutants::Mutant;
 use crate::slot::Slots;
 use crate::store::lists::ChannelRecord;
-use crate::store::rows::Format;
 use crate::store::{Family, Found, Query, keys};
 use crate::time::Instant;
 use alloc::boxed::Box;
@@ -240,10 +239,7 @@ impl Users {
     pub fn on_user_record(&mut self, ctx: &mut Ctx, ask: u64, found: Option<Vec<Found>>) {
         let Some(index) = self.asking.remove(&ask) else { return };
         let Some(user) = self.slab.get_mut(index as usize) else { return };
-        let record = match found.and_then(|f| f.into_iter().next()) {
-            Some(Found::Point(row)) => row.map(|r| ChannelRecord::decode(&r)).transpose().ok(),
-            _ => None,
-        };
+        let record = Found::decoded::<ChannelRecord>(found.and_then(|f| f.into_iter().next())).ok();
         match record {
             // A change that came meanwhile is newer.
             Some(record) if !user.known => {

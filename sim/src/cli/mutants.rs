@@ -7,10 +7,11 @@ pub fn mutants(only: Option<&str>, nodes: u8, budget: u64, events: u64) -> bool 
     use wukong_core::mutants::Mutant;
 
     let all: &[Mutant] = if nodes == 1 { &Mutant::ALL } else { &Mutant::CLUSTER };
-    // Those that nothing notices yet are hunted by name.
-    let at_large = Mutant::AT_LARGE.iter().filter(|_| only.is_some());
     let named = |m: &Mutant| only.is_none_or(|o| o == format!("{m:?}"));
-    let wanted: Vec<Mutant> = all.iter().chain(at_large).copied().filter(named).collect();
+    let wanted: Vec<Mutant> = all.iter().copied().filter(named).collect();
+    if wanted.is_empty() {
+        return super::seeds::said("no such planted bug: see core/src/mutants.rs; those of clusters want --nodes 3");
+    }
     let mut survived = 0;
     let hunt = |i| hunt_in_worlds(wanted[i as usize], nodes, budget, events);
     super::seeds::each(0..wanted.len() as u64, 2, hunt, |_, (caught, line)| {
@@ -44,12 +45,16 @@ fn hunt_in_worlds(mutant: wukong_core::mutants::Mutant, nodes: u8, budget: u64, 
         let mut all: Vec<&str> = outcome.violations.iter().map(|v| v.invariant).collect();
         all.sort_unstable();
         all.dedup();
-        outcome.violations.first().map(|v| (all.join(" "), v.what.clone(), scripted, scenario.seed))
+        outcome.violations.first().map(|v| (all.join(" "), v.what.clone(), scripted, scenario))
     });
-    let Some((invariant, what, scripted, seed)) = caught else {
+    let Some((invariant, what, scripted, scenario)) = caught else {
         return (false, format!("SURVIVED {name:<26} {runs} runs"));
     };
-    let by = if scripted { "its scenario".to_owned() } else { format!("seed {seed}") };
+    let by = if scripted { "its scenario".to_owned() } else { format!("seed {}", scenario.seed) };
+    // A world that fails anyway proves nothing.
+    if let Some(v) = run_caught::<Shard>(&scenario, Mode::default()).violations.first() {
+        return (false, format!("UNPROVEN {name:<26} {by} fails without it too: {v}"));
+    }
     let what: String = what.chars().take(90).collect();
     (true, format!("caught   {name:<26} {runs:>5} runs, {by}: {invariant}: {what}"))
 }

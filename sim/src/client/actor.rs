@@ -11,9 +11,10 @@ use crate::scenario::script::Action;
 use crate::world::net::Mark;
 use crate::world::{Event, Phase, World};
 use bytes::BufMut;
+use wukong_client::session::{Login, Session};
 use wukong_core::api::{ApiRequest, ConversationSync, MessageSync};
 use wukong_proto::jsonrpc::{put_connect, put_leave, put_ping};
-use wukong_proto::{Connect, Disconnect, Flags, Text, encode_connect, encode_disconnect, encode_ping};
+use wukong_proto::{Connect, Disconnect, Flags, Text, encode_disconnect, encode_ping};
 
 /// Breaks of the protocol, each closing the connection (wire-protocol 10).
 const GARBAGE: [&[u8]; 6] = [
@@ -144,22 +145,18 @@ impl<M: Machine> World<M> {
         };
         let info = &mut self.history.links[link as usize];
         info.token = Some(token.clone());
-        let connect = Connect {
-            flags: Flags::default(),
-            version: d.version,
-            device_flag: d.flag,
-            device_id: d.id.clone(),
-            uid,
-            token,
-            client_timestamp,
-            client_key: self.keys_public(device),
-        };
+        let (version, device_flag, device_id) = (d.version, d.flag, d.id.clone());
         self.links[link as usize].wrong_token = wrong_token;
-        let (json, out) = (self.links[link as usize].json, self.out(link));
-        if json {
-            put_connect(&CONNECT_ID, &connect, out);
+        let pair = self.key_pair(device);
+        if self.links[link as usize].json {
+            let (flags, client_key) = (Flags::default(), pair.public().clone());
+            let connect = Connect { flags, version, device_flag, device_id, uid, token, client_timestamp, client_key };
+            put_connect(&CONNECT_ID, &connect, self.out(link));
         } else {
-            let _ = encode_connect(&connect, out);
+            let [uid, token, device_id] = [uid, token, device_id].map(|text| text.to_string());
+            let login = Login { uid, token, device_flag, device_id, version };
+            let session = Session::begin_with(&login, pair, client_timestamp, self.out(link));
+            self.links[link as usize].session = session.ok().map(Box::new);
         }
         self.pipelined(device, link);
         self.flush_up(link);

@@ -60,8 +60,9 @@ impl<M: Machine> World<M> {
             let (key, parties) = self.key_of(g.kind, line, n, users[at], users[(at + 1) % users.len()]);
             let channel = self.history.place(key.clone(), parties);
             self.history.commands(channel);
+            let digits = 5 + g.longer as usize;
             let mut members: Vec<Text> = (0..g.pad)
-                .map(|i| Text::from(format!("{}{line}x{i:05}", if i < g.before { "a" } else { "z" })))
+                .map(|i| Text::from(format!("{}{line}x{i:0digits$}", if i < g.before { "a" } else { "z" })))
                 .collect();
             for user in &users {
                 if rng.chance(g.share) {

@@ -1,4 +1,5 @@
-//! Simulated clients: devices that speak the real codec with their own keys and behave like the published SDKs.
+//! Simulated clients: devices that behave like the published SDKs. They log in, send and receive through the `Session` of the client's
+//! crate; what that does not write (JSON-RPC, broken rules, acknowledgements kept for later) they encode themselves.
 
 pub mod actor;
 pub mod backend;

@@ -16,6 +16,11 @@ impl<M: Machine> World<M> {
         let mut refused = false;
         for frame in frames {
             refused |= matches!(&frame, Frame::SendAck(ack) if ack.reason == ReasonCode::SYSTEM_ERROR);
+            if let Some(session) = &mut self.links[link as usize].session
+                && let Err(fault) = session.on_frame(frame.clone())
+            {
+                self.violation("CLIENT", format!("{}: {fault}", self.history.show_link(link)));
+            }
             match frame {
                 Frame::ConnAck(ack) => self.client_connack(device, link, &ack),
                 Frame::SendAck(ack) => self.client_send_ack(device, &ack),

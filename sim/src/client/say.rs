@@ -8,7 +8,7 @@ use crate::scenario::Population;
 use crate::world::World;
 use crate::world::net::Mark;
 use crate::world::truth::payload;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use wukong_core::ids::channel_type;
 use wukong_core::limits;
 use wukong_proto::jsonrpc::put_send;
@@ -181,24 +181,31 @@ impl<M: Machine> World<M> {
             ..Send::default()
         };
         let body = payload(intent, i.bytes);
-        let keys = self.links[link as usize].keys.as_ref().filter(|_| !plain && i.wrong != Wrong::Size);
-        match keys {
-            _ if json => send.payload = Bytes::from(body),
-            Some(keys) => keys.seal(&mut send, &body),
-            None => {
-                send.setting = Setting::NO_ENCRYPT;
-                send.payload = Bytes::from(body);
+        let (l, mut out) = (&self.links[link as usize], BytesMut::new());
+        let clear = plain || i.wrong == Wrong::Size;
+        let encoded = match &l.session {
+            Some(session) if !clear && i.wrong != Wrong::Signature => session.send_frame(send, &body, &mut out),
+            _ => {
+                match l.keys.as_ref().filter(|_| !clear) {
+                    _ if json => send.payload = Bytes::from(body),
+                    Some(keys) => keys.seal(&mut send, &body),
+                    None => (send.setting, send.payload) = (Setting::NO_ENCRYPT, Bytes::from(body)),
+                }
+                if i.wrong == Wrong::Signature {
+                    send.msg_key = Text::from_static("00000000000000000000000000000000");
+                }
+                if json {
+                    put_send(&number_id(send.client_seq), &send, &mut out);
+                    Ok(())
+                } else {
+                    encode_send(&send, version, &mut out)
+                }
             }
-        }
-        if i.wrong == Wrong::Signature {
-            send.msg_key = Text::from_static("00000000000000000000000000000000");
-        }
-        let out = self.out(link);
-        if json {
-            put_send(&number_id(send.client_seq), &send, out);
-        } else if encode_send(&send, version, out).is_err() {
+        };
+        if encoded.is_err() {
             return;
         }
+        self.out(link).extend_from_slice(&out);
         self.mark(link, Mark::Send(intent));
         self.seen.sends += 1;
         self.seen.json_sends += u64::from(json);

@@ -127,7 +127,13 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     for call in &h.calls {
         let Some(ApiAnswer::Messages(page)) = &call.answer else { continue };
         for record in &page.messages {
-            let Some(events) = page.events.get(&record.message_id) else { continue };
+            let Some(events) = page.events.get(&record.message_id) else {
+                if record.setting.stream() && matches!(&call.request, ApiRequest::MessageSync(_)) {
+                    let what = format!("{} is told without what became of it", record.client_msg_no);
+                    return broken(NAME, call.ended.unwrap_or(call.began), what);
+                }
+                continue;
+            };
             let message = messages.get(&record.client_msg_no).map_or(&[][..], Vec::as_slice);
             judged += 1;
             seen(&record.client_msg_no, message, events, call, &boots)?;

@@ -1,4 +1,5 @@
-//! What several nodes cannot do yet, and which oracles therefore pass over something. A node alone is spared nothing.
+//! What several nodes cannot do yet, and which oracles therefore pass over something. A node alone is spared nothing, unless
+//! channels are deleted in its run ([`is_asked`]). That a change of leader counts as a start, with nothing in memory, is no exemption.
 //!
 //! No mail leaves a node: SENDs, CONNECTs, reads and pushes are served by whoever leads the slot, and by nobody else. Clients know that
 //! and look for the right node, but what is on its way while a slot moves meets one that does not serve any more.
@@ -28,6 +29,12 @@ const ANEW: [&str; 13] = [
 #[must_use]
 pub fn is_asked(oracle: &str, h: &History) -> bool {
     !h.deletes || ANEW.contains(&oracle)
+}
+
+/// For `pages`: under another leader whoever reads a channel for the first time has its rows made, which may be while pages are read.
+#[must_use]
+pub const fn lists_may_grow(h: &History) -> bool {
+    h.nodes > 1
 }
 
 /// Something that was said on a connection, or should have been, within a span.

@@ -1,6 +1,7 @@
 //! INV-35 of lists: whoever reads one page by page gets the whole of it, each once and in its order. Judged in the end, when nothing
 //! changes any more.
 
+use super::exemptions::lists_may_grow;
 use super::{Logs, broken};
 use crate::history::{Event, History, Violation};
 use std::collections::BTreeMap;
@@ -42,9 +43,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     for (name, list) in &lists {
         let (Some(whole), Some(pages)) = (&list.whole, &list.pages) else { continue };
         judged += 1;
-        // Under another leader whoever reads a channel for the first time has its rows made, which may be while pages are read.
         let common = |list: &[String], other: &[String]| -> Vec<String> {
-            list.iter().filter(|name| h.nodes <= 1 || other.contains(name)).cloned().collect()
+            list.iter().filter(|name| !lists_may_grow(h) || other.contains(name)).cloned().collect()
         };
         let (whole, pages) = (&common(whole, pages), &common(pages, whole));
         if whole != pages {

@@ -1,13 +1,17 @@
-//! INV-50: when nothing is wrong any more every SEND is answered with a definite reason.
+//! INV-50: when nothing is wrong any more every SEND is answered with a definite reason; and between faults none runs into its
+//! deadline that nothing held up.
 
 use super::exemptions::{Case, spares};
+use super::troubles::Troubles;
 use super::{Logs, broken};
-use crate::clock::SEC;
+use crate::clock::{MS, SEC};
 use crate::history::{Event, History, Violation};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The last fault is over for so long.
 const CALM: u64 = 30 * SEC;
+/// More than any SEND needs.
+const ENOUGH: u64 = 7 * SEC;
 /// The deadline of a SEND, by a clock that may run a little fast.
 const DEADLINE: u64 = wukong_core::limits::OWED_ACK.as_nanos() as u64 / 1000 * 999;
 
@@ -21,6 +25,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     // Whether the process has started, where nothing ever goes wrong; else from when on nothing does.
     let (mut started, mut calm) = (false, None);
     let mut sent: BTreeMap<_, (u64, bool, VecDeque<u64>)> = BTreeMap::new();
+    let troubles = Troubles::of(h);
     let mut judged = 0;
     for (at, event) in &h.events {
         match *event {
@@ -38,7 +43,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 // Of several on one connection the first one runs into its deadline first.
                 let first = open.pop_front().unwrap_or(*at);
                 let late = calm.is_some_and(|c| began >= c);
-                if !(late || h.calm && started) {
+                // The deadline counts from the decoding, which for a connection that is held back is later than the reading.
+                let timed_out = reason == 15 && (DEADLINE..DEADLINE + 50 * MS).contains(&(at - began));
+                let forgotten = timed_out && troubles.due(began, ENOUGH) < *at;
+                if !(late || forgotten || h.calm && started) {
                     continue;
                 }
                 if !late && reason == 15 && overloaded(h, first, *at) {

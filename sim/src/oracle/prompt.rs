@@ -1,21 +1,33 @@
 //! INV-14 in time: what is stored is written to whoever is there within five seconds, or within five seconds after what kept it from that.
-//! In the end the next message may have taken along what was forgotten.
+//! In the end the next message may have taken along what was forgotten. A queue that moves keeps it from that, too: it may be
+//! later for as long as what was said before it is still being written.
 
 use super::exemptions::{Case, spares};
 use super::troubles::Troubles;
 use super::{Logs, broken, first_read, recipient, spans};
 use crate::clock::SEC;
 use crate::history::{Event, History, LinkIx, Violation};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use wukong_core::pages::Pages;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 const WITHIN: u64 = 5 * SEC;
-/// A channel with more messages than that in ten seconds may be behind: each goes through the hands of all its members.
-const FLOODED: usize = 100;
-/// So many channels may be as full at the same time: what is for one user goes through one pair of hands.
-const CHANNELS: usize = 4;
-/// The same where a page is two or three of them.
-const FLOODED_BY_PAGES: usize = 20;
+/// A queue from which nothing comes for so long does not move.
+const MOVES: u64 = 2 * SEC;
+
+/// When a message that was stored `at` is due, behind what was said before. `writes`: when something was first written to somebody, and
+/// when it had been said.
+fn due_in_turn(troubles: &Troubles, writes: &[(u64, u64)], at: u64) -> u64 {
+    let mut due = troubles.due(at, WITHIN);
+    for (written, said) in &writes[writes.partition_point(|(written, _)| *written < at)..] {
+        if *written > due {
+            break;
+        }
+        if *said <= at {
+            due = due.max(troubles.due(*written, MOVES));
+        }
+    }
+    due
+}
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let s = spans(h);
@@ -44,20 +56,11 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut there: Vec<(u64, LinkIx)> =
         s.connected.iter().enumerate().filter_map(|(link, at)| Some(((*at)?, link as LinkIx))).collect();
     there.sort_unstable();
-    let flooded = if h.pages == Pages::default() { FLOODED } else { FLOODED_BY_PAGES };
+    let mut writes: Vec<(u64, u64)> = written.iter().map(|((_, intent), at)| (*at, first[*intent as usize])).collect();
+    writes.sort_unstable();
     let mut judged = 0;
-    let mut lately: BTreeMap<u32, VecDeque<u64>> = BTreeMap::new();
-    let mut lately_all = VecDeque::new();
     for (at, event) in &h.events {
         let Event::Stored { channel, seq, intent, id, .. } = *event else { continue };
-        let recent = |times: &mut VecDeque<u64>| {
-            times.push_back(*at);
-            while times.pop_front_if(|before| *before + 2 * WITHIN < *at).is_some() {}
-            times.len()
-        };
-        if recent(&mut lately_all) > CHANNELS * flooded || recent(lately.entry(channel).or_default()) > flooded {
-            continue;
-        }
         let kept =
             logs.get(channel as usize).and_then(|log| log.get(seq as usize - 1)).is_some_and(|r| r.message_id == id);
         let due = troubles.due(*at, WITHIN);
@@ -66,24 +69,24 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             continue;
         }
         let from = first[intent as usize].min(*at);
+        let in_turn = LazyCell::new(|| due_in_turn(&troubles, &writes, *at));
         for (_, link) in &there[..there.partition_point(|(since, _)| since < at)] {
-            let gone = s.ended[*link as usize].into_iter().chain(leaves.get(link).copied()).any(|at| at <= due);
-            if gone || origins.contains(&(*link, intent)) {
+            let gone = s.ended[*link as usize].into_iter().chain(leaves.get(link).copied()).min().unwrap_or(end);
+            // A client that reads nothing, or too slowly, gets it later.
+            let reads = !s.frozen[*link as usize] && !h.lagged(*link);
+            if gone <= due || !reads || origins.contains(&(*link, intent)) {
                 continue;
             }
             judged += 1;
-            if written.get(&(*link, intent)).is_some_and(|first| *first <= due) {
-                continue;
-            }
-            let case = Case { link: *link, channel: Some(channel), seq, from, to: due };
-            // A client that reads nothing, or too slowly, gets it later.
-            let reads = !s.frozen[*link as usize] && !h.lagged(*link);
+            let waited = written.get(&(*link, intent)).map_or(gone, |first| gone.min(*first));
             let user = h.links[*link as usize].user;
-            if reads && recipient(h, intent, user, from, due).certainly() && !spares("delivery", h, case) {
+            let misses = |due| waited > due && recipient(h, intent, user, from, due).certainly();
+            let spared = |to| spares("delivery", h, Case { link: *link, channel: Some(channel), seq, from, to });
+            if misses(due) && misses(*in_turn) && !spared(*in_turn) {
                 let (name, to) = (h.show_channel(channel), h.show_link(*link));
                 let what =
                     format!("{name} seq {seq} (message {intent}), stored at {at}, was not written to {to} in time");
-                return broken("INV-14", due, what);
+                return broken("INV-14", *in_turn, what);
             }
         }
     }
@@ -95,6 +98,17 @@ mod tests {
     use super::super::synthetic::*;
     use super::*;
     use crate::scenario::fault::Kind;
+
+    #[test]
+    fn only_older_messages_that_keep_coming_put_it_off() {
+        let due = |writes: &[(u64, u64)]| {
+            let writes: Vec<_> = writes.iter().map(|(written, said)| (written * SEC, said * SEC)).collect();
+            due_in_turn(&Troubles::of(&history(&[])), &writes, 10 * SEC) / SEC
+        };
+        assert_eq!(due(&[(11, 9)]), 15);
+        assert_eq!(due(&[(14, 9), (16, 9), (19, 9)]), 18);
+        assert_eq!(due(&[(14, 11), (16, 12)]), 15);
+    }
 
     #[test]
     fn messages_are_written_soon_after_they_are_stored() {

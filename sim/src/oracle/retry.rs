@@ -6,6 +6,7 @@ use crate::clock::SEC;
 use crate::history::{Event, History, Violation};
 use std::collections::BTreeMap;
 use wukong_core::config::UserLimits;
+use wukong_core::limits::{UNACKED_BYTES_MAX, UNACKED_MAX};
 
 const EVERY: u64 = 60 * SEC;
 const TIMES: u32 = 6;
@@ -19,6 +20,8 @@ struct Track {
     acked: Option<u64>,
     /// Another shard was told.
     told: bool,
+    /// The connection had room to keep it, even if it had acknowledged nothing (semantics 5.7.4).
+    kept: bool,
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
@@ -29,7 +32,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let frozen = super::spans(h).frozen;
     let mut tracks: BTreeMap<(u32, i64), Track> = BTreeMap::new();
     let mut judged = 0;
-    let mut held: BTreeMap<u32, u32> = BTreeMap::new();
+    let mut held: BTreeMap<u32, (usize, usize)> = BTreeMap::new();
     for (at, event) in &h.events {
         match *event {
             Event::RecvAckIn { link, id } => {
@@ -50,7 +53,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 t.times += 1;
                 if t.times == 1 {
                     (t.first, t.intent) = (*at, intent);
-                    *held.entry(link).or_default() += 1;
+                    let (count, bytes) = held.entry(link).or_default();
+                    *count += 1;
+                    *bytes += h.intents.get(intent as usize).map_or(0, |i| i.bytes as usize);
+                    t.kept = *count <= UNACKED_MAX && *bytes <= UNACKED_BYTES_MAX;
                 }
                 let name = || format!("{} seq {seq} on {}", h.show_channel(channel), h.show_link(link));
                 if t.times > TIMES {
@@ -78,9 +84,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let end = h.events.last().map_or(0, |(at, _)| *at);
     for ((link, id), t) in &tracks {
         let lasting = h.intents.get(t.intent as usize).is_some_and(|i| !i.flags.no_persist() && i.expire == 0);
-        // Of what a connection may keep unacknowledged there is a limit; clients that do not read hear nothing anyway.
+        // Clients that do not read hear nothing anyway.
         let reads = !frozen[*link as usize] && !h.lagged(*link);
-        if !lasting || t.acked.is_some() || !reads || held.get(link).is_none_or(|n| *n > 500) {
+        if !lasting || t.acked.is_some() || !reads || !t.kept {
             continue;
         }
         let until = s.ended[*link as usize].unwrap_or(end);

@@ -17,11 +17,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use wukong_client::crypto::{KeyPair, Keys};
-use wukong_proto::{
-    ConnAck, Connect, Decoder, Flags, Frame, ReasonCode, Recv, RecvAck, Send, SendAck, Setting, Text, encode_connect,
-    encode_recv_ack, encode_send,
-};
+use wukong_client::crypto::KeyPair;
+use wukong_client::session::{Event, Login, Outgoing, Session};
+use wukong_proto::{Flags, ReasonCode, Recv, SendAck, Text};
 
 const VERSION: u8 = 5;
 /// No CONNACK, or no SENDACK although one is owed: the user connects anew.
@@ -135,8 +133,7 @@ struct User {
 /// An open connection.
 struct Line {
     stream: TcpStream,
-    decoder: Decoder,
-    keys: Option<Keys>,
+    session: Session,
 }
 
 impl User {
@@ -156,9 +153,8 @@ impl User {
             let site = &self.world.sites[self.site];
             let addr = site.tcp(self.rng.below(u64::from(site.shards)) as u8);
             if let Ok(Ok(stream)) = timeout(PATIENCE, TcpStream::connect(addr)).await {
-                let line = Line { stream, decoder: Decoder::new(VERSION), keys: None };
                 // How it ended does not matter: all that is unanswered is sent again.
-                let _ = self.talk(line).await;
+                let _ = self.talk(stream).await;
             }
             if !self.served {
                 self.site = self.rng.index(self.world.sites.len());
@@ -169,10 +165,12 @@ impl User {
     }
 
     /// One connection, to its end.
-    async fn talk(&mut self, mut line: Line) -> std::io::Result<()> {
+    async fn talk(&mut self, stream: TcpStream) -> std::io::Result<()> {
         let mut out = BytesMut::new();
         self.line += 1;
-        let _ = encode_connect(&self.connect(), &mut out);
+        let login = Login { device_id: "d".into(), version: VERSION, ..Login::new(&uid(self.me)) };
+        let session = Session::begin_with(&login, self.keys.clone(), 0, &mut out).map_err(|e| self.broken(&e))?;
+        let mut line = Line { stream, session };
         self.asked = Some(Instant::now());
         line.write(&mut out).await?;
         let mut next = Instant::now();
@@ -186,9 +184,9 @@ impl User {
             match read {
                 Some(0) => return Ok(()),
                 Some(n) => {
-                    line.decoder.feed(Bytes::copy_from_slice(&buffer[..n]));
-                    while let Some(frame) = line.decoder.next().map_err(|v| self.broken(&v))? {
-                        if !self.frame(&mut line, frame, &mut out) {
+                    line.session.feed(Bytes::copy_from_slice(&buffer[..n]));
+                    while let Some(event) = line.session.poll().map_err(|v| self.broken(&v))? {
+                        if !self.on_event(&line, event, &mut out) {
                             return Ok(());
                         }
                     }
@@ -214,21 +212,10 @@ impl User {
         std::io::ErrorKind::InvalidData.into()
     }
 
-    fn connect(&self) -> Connect {
-        Connect {
-            flags: Flags::default(),
-            version: VERSION,
-            device_flag: 0,
-            device_id: Text::from("d"),
-            uid: Text::from(uid(self.me)),
-            token: Text::default(),
-            client_timestamp: 0,
-            client_key: self.keys.public().clone(),
-        }
-    }
-
     fn say_something(&mut self, line: &Line, out: &mut BytesMut) {
-        let Some(keys) = &line.keys else { return };
+        if !line.session.is_open() {
+            return;
+        }
         let chat = &self.world.chat;
         if chat.winding_down.load(Ordering::Relaxed) || chat.open_of(self.me).len() >= OPEN_MAX {
             return;
@@ -236,38 +223,32 @@ impl User {
         for _ in 0..self.rng.between(1, 4) {
             let to = (self.me + 1 + self.rng.index(chat.users - 1)) % chat.users;
             let intent = chat.intend(self.me, to, self.line);
-            send(keys, &intent, out);
+            send(&line.session, &intent, out);
         }
         self.asked.get_or_insert_with(Instant::now);
     }
 
     /// False: the connection is of no more use.
-    fn frame(&mut self, line: &mut Line, frame: Frame, out: &mut BytesMut) -> bool {
-        match frame {
-            Frame::ConnAck(ack) => return self.connected(line, &ack, out),
-            Frame::SendAck(ack) => return self.acked(&ack),
-            Frame::Recv(recv) => self.received(line, &recv, out),
-            Frame::Disconnect(_) => return false,
-            _ => {}
+    fn on_event(&mut self, line: &Line, event: Event, out: &mut BytesMut) -> bool {
+        match event {
+            Event::Open { encrypted: true, .. } => self.connected(line, out),
+            Event::Open { .. } | Event::Refused(_) => {
+                self.world.tape.violation(format!("CONNACK u{}: {event:?}", self.me));
+                return false;
+            }
+            Event::SendAck(ack) => return self.acked(&ack),
+            Event::Recv(recv) => self.received(line, &recv, out),
+            Event::Disconnect { .. } => return false,
+            Event::Pong | Event::Other(_) => {}
         }
         true
     }
 
-    fn connected(&mut self, line: &mut Line, ack: &ConnAck, out: &mut BytesMut) -> bool {
-        if ack.reason != ReasonCode::SUCCESS {
-            self.world.tape.violation(format!("CONNACK u{}: {:?}", self.me, ack.reason));
-            return false;
-        }
-        let Ok(keys) = self.keys.keys(&ack.server_key, &ack.salt) else {
-            self.world.tape.violation(format!("CONNACK u{}: no usable keys", self.me));
-            return false;
-        };
+    fn connected(&mut self, line: &Line, out: &mut BytesMut) {
         self.served = true;
         let open = self.world.chat.open_of(self.me);
-        open.iter().for_each(|intent| send(&keys, intent, out));
-        line.keys = Some(keys);
+        open.iter().for_each(|intent| send(&line.session, intent, out));
         self.asked = (!open.is_empty()).then(Instant::now);
-        true
     }
 
     fn acked(&mut self, ack: &SendAck) -> bool {
@@ -299,16 +280,14 @@ impl User {
     fn received(&mut self, line: &Line, recv: &Recv, out: &mut BytesMut) {
         let chat = &self.world.chat;
         chat.received.fetch_add(1, Ordering::Relaxed);
-        let ack = RecvAck { flags: recv.flags, message_id: recv.message_id, message_seq: recv.message_seq };
-        let _ = encode_recv_ack(&ack, VERSION, out);
+        let _ = line.session.recv_ack(recv, out);
         let intents = lock(&chat.intents);
         // What is distributed again after a crash goes to all who are there, also to a new connection of the sender.
         let mine = |i: &&Intent| i.to == self.me || i.from == self.me && i.line < self.line;
         let intent = intents.iter().filter(mine).find(|i| i.no() == *recv.client_msg_no);
-        let payload =
-            line.keys.as_ref().filter(|keys| keys.is_signed(recv)).and_then(|keys| keys.decrypt(&recv.payload).ok());
         let right = intent.is_some_and(|i| {
-            payload.as_deref() == Some(&i.payload()[..])
+            !recv.msg_key.is_empty()
+                && recv.payload[..] == i.payload()[..]
                 && *recv.from_uid == uid(i.from)
                 && i.acked.is_none_or(|told| told == (recv.message_seq, recv.message_id))
         });
@@ -329,16 +308,14 @@ impl Line {
     }
 }
 
-fn send(keys: &Keys, intent: &Intent, out: &mut BytesMut) {
-    let mut send = Send {
+fn send(session: &Session, intent: &Intent, out: &mut BytesMut) {
+    let message = Outgoing {
         flags: Flags::RED_DOT,
-        setting: Setting::default(),
         client_seq: intent.number,
-        client_msg_no: Text::from(intent.no()),
-        channel_id: Text::from(uid(intent.to)),
+        client_msg_no: &Text::from(intent.no()),
+        channel_id: &Text::from(uid(intent.to)),
         channel_type: 1,
-        ..Send::default()
+        payload: &intent.payload(),
     };
-    keys.seal(&mut send, &intent.payload());
-    let _ = encode_send(&send, VERSION, out);
+    let _ = session.send(&message, out);
 }

@@ -110,13 +110,11 @@ impl Node {
         }
     }
 
-    /// How much the shards do at once. Chunks of snapshots are as `log` says. What waits for the disk, or for a walk over all members,
-    /// takes more, or a shard would be too slow for its clients.
+    /// How much the shards do at once. Chunks of snapshots are as `log` says.
     #[must_use]
     pub fn pages(&self) -> Pages {
         let Some(size) = self.pages.0 else { return Pages::default() };
-        let (snapshot, more) = (Pages::default().snapshot, 8 * size);
-        Pages { snapshot, append: more, push: more, loads: more, ..Pages::all(size) }
+        Pages { snapshot: Pages::default().snapshot, ..Pages::all(size) }
     }
 
     /// Bytes that may wait for all clients of a shard.
@@ -247,6 +245,8 @@ lines! {
         /// Members who never connect, and how many of them come before the users in the order of uids.
         pad: u32 = 0,
         before: u32 = 0,
+        /// Their uids are so many bytes longer.
+        longer: u32 = 0,
     }
 }
 

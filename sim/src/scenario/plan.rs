@@ -47,6 +47,11 @@ pub fn generate(seed: u64, events: u64) -> Scenario {
         s.node.pages = PageSize(Some(size));
         // The users alone are several pages of members.
         s.groups.iter_mut().for_each(|g| (g.before, g.pad) = (0, 0));
+        // Such pages take hundreds of times as many steps. On the slowest machines they could not keep up with the people, and no promise
+        // of time could be judged: here slowness is left to the faults.
+        let (usual, t) = (Timing::default(), &mut s.time);
+        (t.load, t.sync, t.turn) = (t.load.min(usual.load), t.sync.min(usual.sync), t.turn.min(usual.turn));
+        t.mail = t.mail.min((US, 2 * MS));
     }
     // Levels of devices are those of their tokens.
     s.node.tokens |= s.populations.iter().any(|p| p.kind == Sort::Roam) && rng.chance(700);
@@ -84,6 +89,9 @@ pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
     if Rng::fork(seed, "unrest", u64::from(nodes)).chance(400) {
         return unrest(s);
     }
+    if nodes > 2 && Rng::fork(seed, "large snapshot", 0).chance(30) {
+        return large_snapshot(&s, &mut rng);
+    }
     let astray = *rng.pick(&[0, 50, 300]);
     s.populations.iter_mut().for_each(|p| p.astray = astray);
     s.time.wire = Span(*rng.pick(&[50 * US, 300 * US, 2 * MS]));
@@ -113,6 +121,21 @@ pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
     }
     s.faults.sort_by_key(|f| (f.fields.at, f.kind));
     s
+}
+
+/// A node is away while its slot grows by more than a link may have under way, so that credit has to come back during one snapshot.
+fn large_snapshot(s: &Scenario, rng: &mut Rng) -> Scenario {
+    let node = Where::Node(rng.below(u64::from(s.node.nodes)) as u8);
+    let away = Fields { at: Span(MS), node, down: Span(rng.between(8_000, 12_000) * MS), ..Fields::default() };
+    Scenario {
+        seed: s.seed,
+        node: Node { nodes: s.node.nodes, slots: 1, log: 3, ..Node::default() },
+        run: Run { length: Span(15 * SEC), ..Run::default() },
+        populations: vec![Population { users: 3, think: Span(300 * MS), ..Population::default() }],
+        groups: vec![Groups { count: 2, pad: 4_000, longer: 105, ..Groups::default() }],
+        faults: vec![Fault { kind: Kind::Crash, fields: away }],
+        ..Scenario::default()
+    }
 }
 
 /// Channels that are deleted, and made anew by whoever writes to them next.

@@ -259,7 +259,7 @@ impl<M: Machine> World<M> {
         }
     }
 
-    pub(crate) fn keys_public(&self, device: u32) -> Text {
-        self.keys[self.devices[device as usize].key].public().clone()
+    pub(crate) fn key_pair(&self, device: u32) -> KeyPair {
+        self.keys[self.devices[device as usize].key].clone()
     }
 }

@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use wukong_client::crypto::Keys;
+use wukong_client::session::Session;
 use wukong_core::error::CloseReason;
 use wukong_core::ids::ConnId;
 use wukong_core::output::Frames;
@@ -72,6 +73,8 @@ pub struct Link {
     pub errors_due: u32,
     pub connected: bool,
     pub keys: Option<Keys>,
+    /// The client's side of the binary protocol, from CONNECT on.
+    pub session: Option<Box<Session>>,
     pub frozen: bool,
     /// Inputs of it that the shard has left in the socket.
     pub held: u32,
@@ -157,6 +160,7 @@ impl<M: Machine> World<M> {
             errors_due: 0,
             connected: false,
             keys: None,
+            session: None,
             frozen: false,
             held: 0,
             wrong_token: false,

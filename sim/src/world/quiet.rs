@@ -159,6 +159,7 @@ impl<M: Machine> World<M> {
                 return;
             }
             if !std::mem::replace(&mut self.quiet.probed, true) {
+                self.check_dirty();
                 self.probes();
                 self.later(2 * SEC, Event::Check { phase: 1 });
                 return;

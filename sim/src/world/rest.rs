@@ -7,7 +7,9 @@ use crate::disk::Disk;
 use crate::history::LinkIx;
 use crate::machine::Machine;
 use crate::scenario::Quiet;
+use crate::scenario::fault::Kind;
 use wukong_core::CloseCause;
+use wukong_core::ids::slot_of;
 use wukong_core::limits::{STREAM_IDLE, STREAM_SWEEP};
 use wukong_core::store::{Family, keys};
 
@@ -31,6 +33,21 @@ impl<M: Machine> World<M> {
             if l.server_open && !l.client_open && !l.closing && l.life == self.life(l.node) {
                 self.server_forgets(link, CloseCause::Peer);
             }
+        }
+    }
+
+    /// A channel that may owe something is in memory, although nobody has asked for it since the start (INV-14).
+    pub(super) fn check_dirty(&mut self) {
+        // One that could not be read waits until it is wanted. Several nodes are compared instead.
+        let unread = self.history.faults.iter().any(|(kind, ..)| matches!(kind, Kind::Miss | Kind::Read));
+        let ([node], None, false) = (&self.nodes[..], &self.shell, unread) else { return };
+        let forgotten = self.history.channels.iter().map(|c| &c.key).find(|key| {
+            let dirty = keys::dirty(slot_of(&key.id, self.sc.node.slots), key);
+            node.storage.disk.row(Family::Raft, &dirty).is_some()
+                && node.process.seats.iter().all(|seat| seat.machine.replica(key).is_none())
+        });
+        if let Some(key) = forgotten {
+            self.violation("INV-14", format!("{} may owe something, and nobody sees to it", key.id));
         }
     }
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use wukong_core::Input;
 use wukong_core::ids::{Incarnation, LinkClass, PeerProcess};
+use wukong_core::limits::{LINK_BULK_WINDOW, LINK_STALL};
 
 /// A frame on its way.
 #[derive(Clone, Debug)]
@@ -34,6 +35,8 @@ pub struct Wire {
     pub stalled_until: u64,
     pub(crate) last: [[u64; 3]; 2],
     pub(crate) held: [VecDeque<Parcel>; 2],
+    /// Bytes of snapshots on this connection, by direction.
+    bulk: [usize; 2],
 }
 
 impl Wire {
@@ -49,6 +52,7 @@ impl Wire {
             stalled_until: 0,
             last: [[0; 3]; 2],
             held: [VecDeque::new(), VecDeque::new()],
+            bulk: [0; 2],
         }
     }
 
@@ -85,7 +89,7 @@ impl<M: Machine> World<M> {
         }
         w.up = true;
         w.session += 1;
-        w.told = [false; 2];
+        (w.told, w.bulk) = ([false; 2], [0; 2]);
         w.held.iter_mut().for_each(VecDeque::clear);
         let session = w.session;
         for side in 0..2 {
@@ -161,6 +165,11 @@ impl<M: Machine> World<M> {
         let (wire, side) = self.wire(n, to);
         if self.wires[wire].told[side] && self.wires[wire].peer[side] == incarnation.0 {
             self.seen.hit("link reset by a shard");
+            let since = self.now.saturating_sub(LINK_STALL.as_nanos() as u64);
+            let troubled = self.history.faults.iter().any(|(.., over)| *over >= since);
+            if !troubled && self.history.behind_within(since, self.now) == 0 {
+                self.violation("LINK", format!("n{n} gave up its link to n{to}, and nothing was wrong"));
+            }
             self.break_wire(wire, MS, true);
         }
     }
@@ -175,6 +184,12 @@ impl<M: Machine> World<M> {
         let w = &mut self.wires[wire];
         at = at.max(w.stalled_until).max(w.last[side][class as usize]);
         w.last[side][class as usize] = at;
+        if class == LinkClass::Bulk {
+            w.bulk[side] += frame.len();
+            if w.bulk[side] > LINK_BULK_WINDOW {
+                self.seen.hit("snapshots beyond a link's window");
+            }
+        }
         let parcel = Parcel { session: w.session, class, frame };
         self.heap.add(at, Event::Frame { wire, side, parcel });
     }
