@@ -318,6 +318,7 @@ impl Channels {
     /// The slot is led elsewhere from now on: others look after its channels.
     pub fn on_slot_lost(&mut self, ctx: &mut Ctx, slot: SlotId) {
         self.forget_streams(ctx, slot);
+        self.backlog.retain(|key| ctx.home(&key.id).slot != slot);
         let all: Vec<u32> = self.slab.iter().filter(|(_, c)| c.slot == slot).map(|(i, _)| i as u32).collect();
         for index in all {
             let channel = &mut self.slab[index as usize];

@@ -7,6 +7,7 @@ use super::{Logs, broken};
 use crate::clock::{MS, SEC};
 use crate::history::{Event, History, Violation};
 use std::collections::{BTreeMap, VecDeque};
+use wukong_core::config::UserLimits;
 
 /// The last fault is over for so long.
 const CALM: u64 = 30 * SEC;
@@ -45,7 +46,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 let late = calm.is_some_and(|c| began >= c);
                 // The deadline counts from the decoding, which for a connection that is held back is later than the reading.
                 let timed_out = reason == 15 && (DEADLINE..DEADLINE + 50 * MS).contains(&(at - began));
-                let forgotten = timed_out && troubles.due(began, ENOUGH) < *at;
+                let forgotten = timed_out && h.pace == UserLimits::default() && troubles.due(began, ENOUGH) < *at;
                 if !(late || forgotten || h.calm && started) {
                     continue;
                 }
