@@ -198,7 +198,8 @@ impl Rocks {
 /// which every message behind it would feel, yet it has to end before the other memtables are full. RocksDB itself only knows
 /// the lowest priority, so this looks its threads up by name.
 fn lower_flush_priority() {
-    const NICE: i32 = 5;
+    // A tenth of a processor that it shares with a busy reactor; flushing what that one takes in needs a sixteenth.
+    const NICE: i32 = 10;
     let Ok(tasks) = fs::read_dir("/proc/self/task") else { return };
     for task in tasks.flatten() {
         let named = fs::read_to_string(task.path().join("comm")).is_ok_and(|name| name.trim() == "rocksdb:high");
@@ -252,6 +253,19 @@ const fn write_buffer(family: Family) -> usize {
     }
 }
 
+/// Rows that begin alike mostly come in order: the messages of a channel (slot and channel number), the message ids of a slot (slot and
+/// table). So a memtable looks for the place of the next one behind the last, not from the top.
+fn with_insert_hints(family: Family) -> Options {
+    let prefix = match family {
+        Family::Log => 10,
+        Family::Index => 3,
+        _ => return Options::default(),
+    };
+    // The crate has no setter for it.
+    let hints = format!("memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.{prefix}");
+    Options::default().get_options_from_string(hints).expect("the pinned RocksDB knows this option")
+}
+
 fn family_options(family: Family, cache: &Cache) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
@@ -262,7 +276,7 @@ fn family_options(family: Family, cache: &Cache) -> Options {
     if matches!(family, Family::Meta | Family::Index | Family::Raft | Family::Log) {
         table.set_bloom_filter(10.0, false);
     }
-    let mut o = Options::default();
+    let mut o = with_insert_hints(family);
     o.set_compression_type(DBCompressionType::Lz4);
     o.set_write_buffer_size(write_buffer(family));
     let together = if matches!(family, Family::Log | Family::Index) { SMALL_MEMTABLES } else { 1 };
