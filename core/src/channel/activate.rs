@@ -317,7 +317,7 @@ impl Channel {
                 } else {
                     let record = Record::decode(last, &row)?;
                     // The head row, and with it the senders' last seqs, may be older than this entry.
-                    self.head.sent(&record.from_uid, last);
+                    self.head.sent(&record.from_uid, last, self.head.row().hw);
                     self.loading.tail.entries.push(Entry { index: last, epoch: record.epoch, body: Body::Data(row) });
                 }
             }

@@ -10,6 +10,7 @@ use crate::store::rows::{Assignment, ChannelHead, Counter, Damaged, Format};
 use crate::store::{Family, keys};
 use crate::time::Instant;
 use bytes::Bytes;
+use smallvec::{SmallVec, smallvec};
 use wukong_proto::Text;
 
 /// See the module.
@@ -26,8 +27,9 @@ pub(super) struct Head {
     dirty: bool,
     /// End of the log when it was last written.
     written_at: u64,
-    /// Who wrote since then, and the last own seq of each: the rows of it follow with the head row.
-    senders: BTreeMap<Text, u64>,
+    /// Who wrote since then: of each the last own seq that is committed, and those above it, which may still be cut. Only a committed
+    /// one becomes a row, with the head row.
+    senders: BTreeMap<Text, SmallVec<[u64; 2]>>,
     /// When it follows what was handed on.
     hint_at: Instant,
     row: ChannelHead,
@@ -169,19 +171,24 @@ impl Head {
         self.exists && self.dirty && distributed > self.row.distributed
     }
 
-    /// Notes a sender's last own seq.
-    pub fn sent(&mut self, uid: &Text, seq: u64) {
-        match self.senders.get_mut(uid) {
-            Some(last) => *last = seq,
-            None => {
-                self.senders.insert(uid.detached(), seq);
-            }
+    /// Notes a sender's last own seq; the log is committed up to `hw`.
+    pub fn sent(&mut self, uid: &Text, seq: u64, hw: u64) {
+        let Some(seqs) = self.senders.get_mut(uid) else {
+            self.senders.insert(uid.detached(), smallvec![seq]);
+            return;
+        };
+        while seqs.get(1).is_some_and(|next| *next <= hw) {
+            seqs.remove(0);
+        }
+        // A log that is read again names them again.
+        if seqs.last().is_none_or(|last| *last < seq) {
+            seqs.push(seq);
         }
     }
 
-    /// The sender's last entry was cut.
-    pub fn unsent(&mut self, uid: &Text) {
-        self.senders.remove(uid);
+    /// The log was cut behind `keep`.
+    pub fn cut(&mut self, keep: u64) {
+        self.senders.values_mut().for_each(|seqs| seqs.retain(|seq| *seq <= keep));
     }
 
     pub fn forget_senders(&mut self) {
@@ -190,7 +197,7 @@ impl Head {
 
     /// A sender's last own seq, if it is above that on disk.
     pub fn last_of(&self, uid: &Text) -> Option<u64> {
-        self.senders.get(uid).copied()
+        self.senders.get(uid)?.last().copied()
     }
 
     /// Writes the row, with the log's end as of this batch, and the last seqs of those who wrote since the one before.
@@ -203,9 +210,17 @@ impl Head {
         self.row.distributed = group.distributed();
         self.exists = true;
         self.written_at = self.row.end.index;
-        for (uid, value) in core::mem::take(&mut self.senders) {
-            let key = keys::sender(slot, self.row.channel_no, &uid);
-            ctx.batch().put_with(Family::Index, &key, |out| Counter { value }.encode(out));
+        // Of a dirty channel what is above the commit index is read again by whoever loads it.
+        let exact = if self.dirty { self.row.hw } else { self.row.end.index };
+        for (uid, mut seqs) in core::mem::take(&mut self.senders) {
+            if let Some(value) = seqs.iter().copied().rfind(|seq| *seq <= exact) {
+                let key = keys::sender(slot, self.row.channel_no, &uid);
+                ctx.batch().put_with(Family::Index, &key, |out| Counter { value }.encode(out));
+            }
+            seqs.retain(|seq| *seq > exact);
+            if !seqs.is_empty() {
+                self.senders.insert(uid, seqs);
+            }
         }
         ctx.batch().put_with(Family::Raft, &keys::head(slot, key), |out| self.row.encode(out));
     }

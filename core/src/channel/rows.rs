@@ -49,6 +49,7 @@ impl Channels {
                 for entry in &cut {
                     channel.unwrite(ctx, &mut self.scratch, entry)?;
                 }
+                channel.head.cut(keep.index);
                 let (slot, no) = (channel.slot, channel.no());
                 let (from, to) = (keys::log(slot, no, keep.index + 1), keys::log(slot, no, u64::MAX));
                 ctx.batch().delete_range(Family::Log, &from, &to);
@@ -121,21 +122,15 @@ impl Channel {
         }
         let place = Place { channel_no: no, seq };
         batch.put_with(Family::Index, &keys::message_id(slot, record.message_id), |out| place.encode(out));
-        self.head.sent(&record.from_uid, seq);
+        self.head.sent(&record.from_uid, seq, self.hw());
     }
 
-    /// Takes back what [`Self::index_rows`] wrote of an entry that was cut. Whoever sent it has no ack, and will send it again: that
-    /// restores its own last seq.
-    fn unwrite(&mut self, ctx: &mut Ctx, scratch: &mut BytesMut, entry: &Entry) -> Result<(), Damaged> {
+    /// Takes back what [`Self::index_rows`] wrote of an entry that was cut.
+    fn unwrite(&self, ctx: &mut Ctx, scratch: &mut BytesMut, entry: &Entry) -> Result<(), Damaged> {
         let Body::Data(row) = &entry.body else { return Err(Damaged) };
         let record = Record::decode(entry.index, row)?;
         self.unwrite_key(ctx, scratch, &record);
-        let (slot, no) = (self.slot, self.no());
-        let batch = ctx.batch();
-        batch.delete(Family::Index, &keys::message_id(slot, record.message_id));
-        keys::sender_into(scratch, slot, no, &record.from_uid);
-        batch.delete(Family::Index, scratch);
-        self.head.unsent(&record.from_uid);
+        ctx.batch().delete(Family::Index, &keys::message_id(self.slot, record.message_id));
         Ok(())
     }
 

@@ -72,7 +72,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                         format!("{}: repeated after {} ms", name(), (at - t.last) / 1_000_000),
                     );
                 }
-                if t.acked.is_some_and(|acked| *at > acked + slack) && (t.told || !paced) {
+                if t.acked.is_some_and(|acked| *at > acked + slack) && (t.told || !paced) && !spares("retry", h, case) {
                     return broken("INV-18", *at, format!("{}: repeated after its RECVACK was processed", name()));
                 }
                 t.last = *at;

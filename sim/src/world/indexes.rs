@@ -87,11 +87,8 @@ impl<M: Machine> World<M> {
                 return Err(format!("an index row differs from its log: {key:?}, should be {should}"));
             }
         }
-        // A cut takes a sender's last seq along, and what it was before is not known until the sender writes again.
         let is_missing = |key: &Bytes| disk.row(Family::Index, key).is_none();
-        if let Some((key, _)) =
-            senders.iter().find(|(key, s)| s.known > 0 && is_missing(key) && !self.replicas.has_cut(n))
-        {
+        if let Some((key, _)) = senders.iter().find(|(key, s)| s.known > 0 && is_missing(key)) {
             return Err(format!("the sender row {key:?} is missing"));
         }
         match expected.iter().find(|(key, _)| is_missing(key)) {

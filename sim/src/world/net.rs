@@ -520,7 +520,7 @@ impl<M: Machine> World<M> {
 
     /// Every shard of every node was told that space is low.
     fn is_low(&self) -> bool {
-        self.nodes.iter().all(|node| node.process.low)
+        self.nodes.iter().all(|node| node.process.up && node.process.low)
     }
 
     /// The process died: every connection of it breaks.

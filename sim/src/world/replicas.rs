@@ -32,8 +32,6 @@ pub struct Replicas {
     said: Vec<BTreeMap<Generation, u64>>,
     /// By node: channels that it leads, and how far it has handed them on.
     led: Vec<BTreeMap<ChannelIx, u64>>,
-    /// Nodes that cut a log.
-    cut: BTreeSet<usize>,
     /// What was committed, in order.
     committed: BTreeMap<Generation, Vec<Record>>,
     /// Where each committed message is, by its id.
@@ -59,12 +57,6 @@ impl Replicas {
             logs: vec![BTreeMap::new(); nodes],
             ..Self::default()
         }
-    }
-
-    /// A log was cut there.
-    #[must_use]
-    pub fn has_cut(&self, n: usize) -> bool {
-        self.cut.contains(&n)
     }
 
     /// The process died; what it had said was in memory.
@@ -199,7 +191,6 @@ impl<M: Machine> World<M> {
             }
             let ids: BTreeSet<i64> = records.iter().map(|record| record.message_id).collect();
             self.seen.hit("truncated");
-            self.replicas.cut.insert(n);
             let home = |id: &i64| self.replicas.home.get(id).map(|home| (*home, *id));
             let lost = ids.iter().filter_map(home).find(|(home, _)| !self.replicas.ended.contains(home));
             if let Some(((channel, _), id)) = lost {
