@@ -460,17 +460,12 @@ pub fn parse_message_id(key: &[u8]) -> Option<i64> {
 }
 
 /// Last own seq of a sender in a channel.
-pub fn sender_into(k: &mut BytesMut, slot: SlotId, channel: ChannelNo, uid: &Text) {
-    k.clear();
+#[must_use]
+pub fn sender(slot: SlotId, channel: ChannelNo, uid: &Text) -> Bytes {
+    let mut k = BytesMut::with_capacity(11 + uid.len());
     k.put_u16(slot.0);
     k.put_u8(table::SENDER);
     k.put_u64(channel.0);
     k.put_slice(uid.as_bytes());
-}
-
-#[must_use]
-pub fn sender(slot: SlotId, channel: ChannelNo, uid: &Text) -> Bytes {
-    let mut k = BytesMut::with_capacity(11 + uid.len());
-    sender_into(&mut k, slot, channel, uid);
     k.freeze()
 }

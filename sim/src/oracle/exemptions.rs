@@ -52,7 +52,7 @@ pub struct Case {
 type Condition = fn(&History, Case) -> bool;
 
 /// Oracle, condition, reason.
-const ALL: [(&str, Condition, &str); 8] = [
+const ALL: [(&str, Condition, &str); 9] = [
     ("delivery", is_astray, "a push reaches the connections of the node that leads the channel"),
     ("delivery", was_handed_on_elsewhere, "a channel may be led for a while where its slot is not led any more"),
     ("echo", is_astray, "whoever leads again does not know any more which connection a message came from"),
@@ -60,6 +60,7 @@ const ALL: [(&str, Condition, &str); 8] = [
     ("deleted", is_astray, "a leader that is cut off repeats what it said of a message"),
     ("kick", is_astray, "a kick ends connections to the node that leads the slot of the user"),
     ("refusal", has_successor, "a leader that is cut off refuses by what it knows, until it hears of the next one"),
+    ("lagging", is_astray, "what a connection missed can be read only where its channel is led"),
     ("progress", is_astray, "a SEND that arrives where its slot is not led any more is refused with SystemError"),
 ];
 

@@ -1,6 +1,7 @@
 //! The end of INV-14: a connection is closed for being slow only when its client does not read what it has, and as much waited for it as
 //! that takes; and who is to sync because they missed too much is not told DISCONNECT, which SDKs take for a kick.
 
+use super::exemptions::{Case, spares};
 use super::{Logs, broken};
 use crate::clock::{MS, SEC};
 use crate::history::{Event, History, LinkInfo, LinkIx, Violation};
@@ -44,6 +45,13 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                         *at,
                         format!("{} was given up, and takes it for a kick", h.show_link(link)),
                     );
+                }
+                if spares(
+                    "lagging",
+                    h,
+                    Case { link, channel: None, seq: 0, from: at.saturating_sub(CATCHES_UP), to: *at },
+                ) {
+                    continue;
                 }
                 (link, h.outbound.0)
             }
