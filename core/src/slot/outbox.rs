@@ -49,7 +49,8 @@ pub struct Outbox {
     /// Slots of which not everything was read: from which command on.
     unread: BTreeMap<SlotId, u64>,
     timer_at: Instant,
-    /// The process stops: what waits for room is on the disk for the next one, and must not keep this one writing.
+    /// The process stops: an entry that is paid no longer begins the next one, so that the disk comes to rest between two ticks of the
+    /// timer. The rest is there for the next process.
     stopping: bool,
     /// Calls that need not wait any more.
     pub answered: Vec<u64>,
@@ -132,7 +133,7 @@ impl Outbox {
         });
     }
 
-    /// See the field.
+    /// A graceful stop begins.
     pub const fn stop(&mut self) {
         self.stopping = true;
     }

@@ -126,6 +126,6 @@ mod tests {
         assert_eq!(check(&told(9, &[(3, Event::Broken { link: 1 })]), &log(1)), Ok(0));
         let mut lags = told(9, &[]);
         (lags.outbound, lags.links[1].most_waiting) = ((10, 20), 15);
-        fine(check, &lags, &log(1));
+        assert_eq!(check(&lags, &log(1)), Ok(0));
     }
 }
