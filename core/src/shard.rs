@@ -496,7 +496,17 @@ impl Shard {
     }
 
     /// Tells whoever waited for slot commands what they did.
+    #[inline]
     fn drain_slots(&mut self) {
+        // Asked several times for each message, and nearly always there is nothing.
+        let s = &self.slots;
+        let offices = s.lost.len() + s.replaced.len() + s.won.len();
+        if offices + s.done.len() + self.outbox.answered.len() > 0 {
+            self.tell_of_slots();
+        }
+    }
+
+    fn tell_of_slots(&mut self) {
         for slot in core::mem::take(&mut self.slots.lost) {
             self.channels.on_slot_lost(&mut self.ctx, slot);
             self.outbox.on_lost(slot);
