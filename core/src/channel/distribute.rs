@@ -44,12 +44,14 @@ pub(super) struct Outgoing {
     arrears: Arrears,
     /// Its next run comes with a credit.
     waits_credit: bool,
+    /// The last seq of the arrears. A leader may begin another epoch while they are read: what it appended itself is not among them.
+    arrears_to: u64,
 }
 
 impl Default for Outgoing {
     fn default() -> Self {
         let (queue, pushes) = (VecDeque::new(), VecDeque::new());
-        Self { queue, pushes, next_push: 1, arrears: Arrears::None, waits_credit: false }
+        Self { queue, pushes, next_push: 1, arrears: Arrears::None, waits_credit: false, arrears_to: 0 }
     }
 }
 
@@ -163,7 +165,7 @@ impl Channels {
         let Some(channel) = self.get_replica(index, replica).filter(|c| c.outgoing.arrears == Arrears::Loading) else {
             return;
         };
-        let last = channel.group.as_ref().and_then(|g| g.mark_at()).unwrap_or(0);
+        let last = channel.outgoing.arrears_to;
         let fault = Found::fault(found.as_deref());
         let records: Option<Vec<Record>> = Found::page(found).ok().and_then(|(rows, _)| {
             rows.iter().map(|(key, row)| Record::decode(keys::parse_log_seq(key)?, row).ok()).collect()
@@ -226,6 +228,7 @@ impl Channel {
             return;
         }
         if self.distributed() < self.last() {
+            self.outgoing.arrears_to = self.group.as_ref().and_then(|g| g.mark_at()).unwrap_or(0);
             self.outgoing.arrears = Arrears::Loading;
             self.load_arrears(ctx, index, self.distributed() + 1);
         }

@@ -1,6 +1,7 @@
 //! INV-41 of answers: whoever asks who is online is told every device that is connected all the time, and none that is long gone.
 
 use super::exemptions::{Case, spares};
+use super::troubles::stood_still;
 use super::{Logs, SILENT, Spans, broken, spans};
 use crate::clock::SEC;
 use crate::history::{Event, History, LinkIx, Violation};
@@ -25,8 +26,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             let Some(user) = h.user_ix(uid) else { continue };
             let of_user = || h.links.iter().enumerate().filter(move |(_, l)| l.user == user);
             for (ix, l) in of_user() {
-                let there =
-                    s.connected[ix].is_some_and(|at| at < from) && s.ended[ix].is_none_or(|at| at > to + LEAVES);
+                let there = s.connected[ix].is_some_and(|at| at < from)
+                    && s.ended[ix].is_none_or(|at| at > to + LEAVES + stood_still(h, from, at));
                 let case = Case { link: ix as LinkIx, channel: None, seq: 0, from, to };
                 let elsewhere = usize::from(l.shard >> 4) != call.node;
                 if !there || elsewhere || spares("kick", h, case) {
