@@ -5,11 +5,12 @@ use crate::clock::SEC;
 use crate::history::{Event, History, Violation};
 use std::collections::BTreeMap;
 use wukong_core::config::UserLimits;
-use wukong_core::limits::PACE_PAUSE_MAX;
+use wukong_core::limits::{OWED_BYTES_MAX, PACE_PAUSE_MAX};
 
 const OWED: u64 = 10 * SEC;
 /// The ten seconds run from the decoding of a SEND, which nobody outside sees: a shard that is pressed reads less. With
-/// no more than this unanswered in all, it has no reason to, unless users may send little.
+/// no more than this unanswered in all, it has no reason to, unless users may send little, or a connection has as many bytes
+/// unanswered as it may.
 const EASY: usize = 200;
 /// Under pressure an answer may be as late as this.
 const PRESSED: u64 = 60 * SEC;
@@ -21,6 +22,8 @@ struct Owed {
     /// Unanswered per connection, and in all.
     open: BTreeMap<u32, usize>,
     total: usize,
+    /// Their bytes per connection.
+    bytes: BTreeMap<u32, usize>,
 }
 
 impl Owed {
@@ -30,7 +33,8 @@ impl Owed {
         self.total += 1;
         // Of somebody beyond their limits one SEND passes at least in each pause.
         let turns = if paced { *open as u64 * PACE_PAUSE_MAX.as_nanos() as u64 } else { 0 };
-        let within = turns + if self.total <= EASY && !paced { OWED } else { PRESSED };
+        let full = self.bytes.get(&link).is_some_and(|bytes| *bytes >= OWED_BYTES_MAX);
+        let within = turns + if self.total <= EASY && !paced && !full { OWED } else { PRESSED };
         self.due.entry((link, intent)).or_default().0.push(from + within + slack);
     }
 
@@ -56,6 +60,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let slack = 2 * SEC + h.pause_max;
     let paced = h.pace != UserLimits::default();
     let end = h.events.last().map_or(0, |(at, _)| *at);
+    // Encrypted, a payload is a third longer.
+    let size = |intent: u32| h.intents[intent as usize].bytes as usize * 4 / 3;
     let mut owed = Owed::default();
     let mut attempts: BTreeMap<u32, u32> = BTreeMap::new();
     let mut last: BTreeMap<(u32, u32), u64> = BTreeMap::new();
@@ -65,11 +71,13 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             Event::SendIn { link, intent } => {
                 let from = (*at).max(s.connected[link as usize].unwrap_or(0));
                 owed.sent(link, intent, from, slack, paced);
+                *owed.bytes.entry(link).or_default() += size(intent);
                 *attempts.entry(intent).or_default() += 1;
             }
             Event::CloseOut { link, .. } | Event::Broken { link } => owed.ended(link),
             Event::AckOut { link, intent, id, seq, reason, .. } => {
                 judged += 1;
+                owed.bytes.entry(link).and_modify(|bytes| *bytes = bytes.saturating_sub(size(intent)));
                 let Some(due) = owed.answered(link, intent) else {
                     let what = format!("intent {intent} on {}: more SENDACKs than SENDs", h.show_link(link));
                     return broken("INV-7", *at, what);
