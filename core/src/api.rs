@@ -1,6 +1,7 @@
 //! Calls that the HTTP edge makes into the core. The edge parses and formats; the core decides.
 
 mod admit;
+pub mod hooks;
 
 pub(crate) use admit::check_batch;
 
@@ -14,6 +15,7 @@ use crate::store::lists::{ChannelFlags, ChannelRecord, List};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use hooks::{HookReport, HookRequest};
 use serde::{Deserialize, Serialize};
 use wukong_proto::{Flags, ReasonCode, Setting, Text};
 
@@ -77,6 +79,8 @@ pub enum ApiRequest {
     /// S80). The id is in stored form. Done: nothing of the old log is read, and nothing is added to it, any more. A channel that is
     /// not there is deleted already.
     DeleteChannel { channel_id: Text, channel_type: u8 },
+    /// The routes below /hooks.
+    Hooks(HookRequest),
 }
 
 /// A message that a back end sends (http-api 4.1). The sender acts as the system device: lists are not asked, flags are.
@@ -98,6 +102,10 @@ pub struct SendRequest {
     pub payload: Bytes,
     /// Answer once the outcome is known; otherwise at once, with seq 0 and reason 1.
     pub wait: bool,
+    /// It is judged like a SEND of `from_uid`: by their rights, and by whoever is asked before a message is accepted.
+    pub check: bool,
+    /// A plugin sends it.
+    pub by_plugin: bool,
 }
 
 /// An event of a message (http-api 5.2).
@@ -220,6 +228,7 @@ pub enum ApiAnswer {
     Event(EventAnswer),
     /// Lanes by the seq of their last event, and whether there are more.
     Events(Vec<Lane>, bool),
+    Hooks(Box<HookReport>),
 }
 
 /// Events of messages that have any, or may have, by message id (http-api 5.4). Text that is in memory stands over what is stored.
@@ -327,6 +336,7 @@ impl ApiRequest {
             | Self::CommandSync { .. }
             | Self::EventSync(_)
             | Self::EndConn { .. } => false,
+            Self::Hooks(request) => matches!(request, HookRequest::Replay { .. }),
             Self::Send(send) => !send.flags.no_persist(),
             Self::SendBatch { flags, .. } => !flags.no_persist(),
             Self::SetToken { .. }
@@ -403,6 +413,10 @@ impl ApiRequest {
             Self::EventSync(q) => stored(&q.from_uid, &q.channel_id, q.channel_type),
             Self::MessageSync(q) => stored(&q.login_uid, &q.channel_id, q.channel_type),
             Self::DeleteChannel { channel_id, .. } => of(channel_id),
+            Self::Hooks(HookRequest::State { shard }) => return ShardId(shard.0 % shards.max(1)),
+            Self::Hooks(HookRequest::Letters { slot, .. } | HookRequest::Channels { slot, .. }) => *slot,
+            Self::Hooks(HookRequest::Letter(id) | HookRequest::Retry(id) | HookRequest::Drop(id)) => id.slot,
+            Self::Hooks(HookRequest::Replay { channel, .. }) => of(&channel.id),
         };
         shard_of(slot, shards)
     }

@@ -1,5 +1,9 @@
 //! What a shard is told when it is made: what the operator chose, and what the shell knows of the data directory.
 
+mod hooks;
+
+pub use hooks::{ChannelTypes, Checker, FeedConfig, HookConfig};
+
 use crate::ids::{Home, Incarnation, NodeId, ShardId, SlotId, StoreId, channel, shard_of, slot_of};
 use crate::limits;
 #[cfg(feature = "mutants")]
@@ -67,6 +71,8 @@ pub struct ShardConfig {
     pub conversations_max: u32,
     /// How much is done at once where more may follow; results do not depend on it.
     pub pages: Pages,
+    /// Who is told and asked, until `Input::Hooks` says otherwise.
+    pub hooks: HookConfig,
     /// Changes the seeds of hash tables and nothing else; results do not depend on it.
     #[serde(skip)]
     pub hash_salt: u64,
@@ -107,6 +113,7 @@ impl Default for ShardConfig {
             missed_max: limits::MISSED_MAX,
             conversations_max: limits::CONVERSATIONS_MAX,
             pages: Pages::default(),
+            hooks: HookConfig::default(),
             hash_salt: 0,
             #[cfg(feature = "mutants")]
             mutant: None,

@@ -1,10 +1,13 @@
 //! Everything that can enter a shard. All values are owned, so a run can be recorded and replayed.
 
 use crate::api::ApiRequest;
+use crate::api::hooks::HookAnswer;
+use crate::config::HookConfig;
 use crate::error::StoreFault;
-use crate::ids::{CallId, ConnId, Incarnation, NodeId, OpId, PeerProcess, ShardId};
+use crate::ids::{CallId, ConnId, HookId, Incarnation, NodeId, OpId, PeerProcess, ShardId};
 use crate::mail::Mail;
 use crate::store::Found;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::net::SocketAddr;
@@ -82,6 +85,13 @@ pub enum Input {
     Deadline,
     /// Graceful stop: finish what is owed, close connections, accept nothing new.
     Stop,
+    /// How a call to the outside ended. One that comes late, or twice, does nothing.
+    HookAnswered {
+        id: HookId,
+        answer: HookAnswer,
+    },
+    /// Who is told and asked from now on.
+    Hooks(Box<HookConfig>),
     /// Not written to recordings: the sender's replay gives it again. Last, because the numbers of variants
     /// behind a skipped one differ between what serde writes and what it reads.
     #[serde(skip)]

@@ -402,6 +402,65 @@ pub const LINK_STALL: Duration = Duration::from_secs(10);
 /// Bytes of a channel's id in a peer's message: beyond it the frame is refused.
 pub const LINK_CHANNEL_ID_MAX: usize = 512;
 
+/// Items of one call to a receiver that takes several, unless the operator says otherwise (docs/hooks.md); the same for the next five.
+pub const HOOK_BATCH: u32 = 100;
+/// Calls of one shard that are under way to a receiver that takes one item at a time.
+pub const HOOK_CALLS: u32 = 16;
+/// A call without an answer has failed after this.
+pub const HOOK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pauses after failures grow up to this.
+pub const HOOK_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// What fails when it is older than this becomes a dead letter.
+pub const HOOK_HORIZON: Duration = Duration::from_secs(86_400);
+/// Stored messages gather for so long when others were told of just before, and never for longer than `HEAD_HINT`.
+pub const HOOK_GATHER: Duration = Duration::from_millis(500);
+/// What has no time to lose gathers for so long: who is offline, what was accepted, a call that is not full.
+pub const HOOK_LINGER: Duration = Duration::from_millis(5);
+/// Connections that came and went gather for so long.
+pub const STATUS_GATHER: Duration = Duration::from_millis(100);
+/// The pause after the first failure; each further one doubles it.
+pub const HOOK_PAUSE: Duration = Duration::from_millis(25);
+/// An item that failed alone waits for so long, and twice as long after each strike.
+pub const HOOK_SUSPECT_PAUSE: Duration = Duration::from_millis(250);
+/// Failures alone, each after the receiver accepted something else, that make a dead letter.
+pub const HOOK_STRIKES: u8 = 5;
+/// A process tries for so long before it believes that a horizon is over: the receiver may be starting, too.
+pub const HOOK_PATIENCE: Duration = Duration::from_secs(600);
+/// Other shards hear at most this often that a receiver accepts.
+pub const HOOK_NEWS: Duration = Duration::from_millis(100);
+/// Bytes of the items of one call, which has one at least. As JSON they stay below the 4 MiB that servers of gRPC take.
+pub const HOOK_CALL_BYTES: usize = MIB;
+/// Reads for one feed that are under way at a shard, and the bytes of one.
+pub const HOOK_READS: usize = 64;
+pub const HOOK_READ_BYTES: u32 = 256 * KIB as u32;
+/// Bytes of a feed's items in memory from which on no more are read.
+pub const HOOK_ITEMS_BYTES: usize = 8 * MIB;
+/// Debts of one feed in the memory of a shard, where each `DEBT_BYTES` of a row count as one more; others wait on disk.
+pub const DEBTS_MAX: usize = 32_768;
+pub const DEBT_BYTES: usize = 256;
+/// Rows of hooks that are read at once, or changed by one command; and their bytes, beyond one row.
+pub const HOOK_ROWS: usize = 512;
+pub const HOOK_ROWS_BYTES: usize = 512 * KIB;
+/// Recipients that one `msg.offline` names.
+pub const ABSENT_MAX: usize = 512;
+/// Such lists that a channel has not recorded yet: beyond it its pushes wait for the disk.
+pub const ABSENCES_MAX: usize = 1_024;
+/// Status lines of one user that wait for a receiver. Beyond it the oldest goes of which a later one has the device flag.
+pub const STATUS_LINES_MAX: usize = 1_024;
+/// For so long it is tried to tell who was offline for a message that is not stored; and the bytes of those of a feed at a shard.
+pub const TRANSIENT_HORIZON: Duration = Duration::from_secs(60);
+pub const TRANSIENT_BYTES: usize = 16 * MIB;
+/// Of the text that says why a call failed.
+pub const HOOK_ERROR_MAX: usize = 512;
+/// All checkers together have so long for one message.
+pub const CHECKS_TIMEOUT: Duration = Duration::from_secs(5);
+/// Messages of a shard that wait for checkers, and their bytes: beyond it they are refused with RateLimit.
+pub const CHECKS_MAX: usize = 8_192;
+pub const CHECKS_BYTES: usize = 64 * MIB;
+/// Calls in a row whose time ran out while a checker answered nothing: its circuit breaker opens, and lets one through after each pause.
+pub const BREAKER_FAILURES: u8 = 5;
+pub const BREAKER_PAUSE: Duration = Duration::from_secs(2);
+
 const _: () = {
     use wukong_proto::peer::{FRAME_MAX, PACK_ROWS_MAX};
     assert!(LINK_ITEM_MAX + 64 * KIB <= LINK_BULK_WINDOW, "every item fits an empty window");

@@ -1,11 +1,13 @@
 //! Everything that can leave a shard. FIFO for one destination, no order across destinations.
 
 use crate::api::ApiAnswer;
+use crate::api::hooks::HookCall;
 use crate::error::CloseReason;
-use crate::ids::{CallId, ConnId, Incarnation, LinkClass, NodeId, OpId, ShardId};
+use crate::ids::{CallId, ConnId, HookId, Incarnation, LinkClass, NodeId, OpId, ShardId};
 use crate::mail::Mail;
 use crate::note::Note;
 use crate::store::{Load, WriteBatch};
+use alloc::boxed::Box;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
@@ -63,6 +65,11 @@ pub enum Output {
         to: NodeId,
         incarnation: Incarnation,
     },
+    /// A call to the outside, to be made once.
+    Hook {
+        id: HookId,
+        call: Box<HookCall>,
+    },
     Note(Note),
 }
 
@@ -76,6 +83,7 @@ pub enum Destination {
     Answer,
     Peer(NodeId, LinkClass),
     Note,
+    Hook,
 }
 
 impl Output {
@@ -89,6 +97,7 @@ impl Output {
             Self::Answer { .. } => Destination::Answer,
             Self::PeerFrame { to, class, .. } => Destination::Peer(*to, *class),
             Self::PeerReset { to, .. } => Destination::Peer(*to, LinkClass::Control),
+            Self::Hook { .. } => Destination::Hook,
             Self::Note(_) => Destination::Note,
         }
     }

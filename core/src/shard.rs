@@ -142,6 +142,8 @@ impl Shard {
             Input::PeerDown { node, incarnation } => self.on_peer_down(node, incarnation),
             Input::PeerFrame { node, incarnation, frame } => self.on_peer_frame(node, incarnation, &frame),
             Input::Space { low } => self.ctx.space_low = low,
+            Input::HookAnswered { .. } => {}
+            Input::Hooks(config) => self.ctx.config.hooks = *config,
             Input::Deadline => self.on_deadline(),
             Input::Stop => self.begin_stop(),
         }

@@ -47,6 +47,8 @@ fn send(f: &mut Feed<'_>) -> SendRequest {
         topic: f.name(),
         payload: payload(f),
         wait: f.flag(),
+        check: false,
+        by_plugin: false,
     }
 }
 

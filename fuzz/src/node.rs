@@ -321,6 +321,7 @@ impl Nodes {
                     self.frames.push_back((at.0, to, frame));
                 }
             }
+            Output::Hook { .. } => {}
             Output::PeerReset { to, incarnation } => {
                 self.tell(at.0, &Input::PeerDown { node: to, incarnation });
                 let to = usize::from(to.0) - 1;

@@ -141,7 +141,7 @@ impl Setting {
 /// The outcome carried by CONNACK, SENDACK, DISCONNECT and SUBACK (wire-protocol 6.1).
 ///
 /// Any value is legal; clients treat every one except [`SUCCESS`](ReasonCode::SUCCESS) as failure.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
 pub struct ReasonCode(pub u8);
 
 macro_rules! reasons {

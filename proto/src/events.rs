@@ -42,6 +42,13 @@ pub fn text_of(snapshot: &Bytes) -> Option<Text> {
     of_kind_text(snapshot, &["kind", "text"])
 }
 
+/// The member `cmd` of a command's payload, by which back ends name their commands.
+#[must_use]
+pub fn command_name(payload: &Bytes) -> Option<Text> {
+    let [name] = read(payload, &["cmd"]);
+    name.given().and_then(|_| name.string().ok())
+}
+
 const TEXT_BEGINS: &[u8] = br#"{"kind":"text","text":""#;
 const TEXT_ENDS: &[u8] = br#""}"#;
 

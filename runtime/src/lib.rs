@@ -4,6 +4,7 @@
 //! - [`peers`]: links to the other nodes of the cluster;
 //! - [`storage`]: one thread writes and syncs for all shards;
 //! - [`access`]: who may come in, as the operator chose;
+//! - [`hooks`]: webhooks, plugins and search, which the core tells and asks;
 //! - [`http`]: the API for back ends; [`node`] puts these together, [`cli`] is what a person types;
 //! - [`chat`], [`load`]: the other side of the wire, with the client of `client/`.
 
@@ -21,6 +22,8 @@ pub mod clock;
 mod console;
 #[cfg(test)]
 mod garbage;
+#[cfg(not(madsim))]
+pub mod hooks;
 #[cfg(not(madsim))]
 pub mod http;
 #[cfg(not(madsim))]

@@ -68,6 +68,8 @@ impl Trace {
             }
             Input::Deadline => self.num(8),
             Input::Stop => self.num(9),
+            Input::HookAnswered { id, .. } => self.two(40, id.0),
+            Input::Hooks(config) => self.two(41, config.feeds.len() as u64),
             Input::Space { low } => self.two(23, u64::from(*low)),
             Input::PeerUp { peer } => {
                 self.two(10, u64::from(peer.node.0));
@@ -112,6 +114,7 @@ impl Trace {
                 self.num(*class as u64);
                 self.bytes(frame);
             }
+            Output::Hook { id, .. } => self.two(42, id.0),
             Output::PeerReset { to, incarnation } => {
                 self.two(20, u64::from(to.0));
                 self.num(incarnation.0);

@@ -259,6 +259,7 @@ impl Calls {
             ApiRequest::CommandAck { uid } => commands::ack(m, call, uid),
             ApiRequest::AppendEvent(event) => events::append(m, call, event),
             ApiRequest::EventSync(query) => events::sync(m, call, query),
+            ApiRequest::Hooks(_) => Err(Refusal::Busy),
             ApiRequest::DeleteChannel { channel_id, channel_type } => {
                 delete_channel(m, call, ChannelKey { id: channel_id, kind: channel_type })
             }

@@ -11,6 +11,7 @@ use crate::limits;
 use crate::mail::{SendEvent, Work, WorkClass};
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
+use crate::store::record::Extras;
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -161,7 +162,9 @@ fn event(
         expire: send.expire,
         topic: send.topic.clone(),
         payload: send.payload.clone(),
-        system: true,
+        system: !send.check,
+        extras: Extras { by_plugin: send.by_plugin, ..Extras::default() }.if_any(),
+        device: None,
     })
 }
 

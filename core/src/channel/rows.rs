@@ -7,7 +7,6 @@ use crate::limits;
 use crate::mutants::Mutant;
 use crate::raft::group::Op;
 use crate::raft::message::{Body, Entry, Item};
-use crate::store::record::payload_hash;
 use crate::store::rows::{Damaged, DedupRow, Format, Mark, Place};
 use crate::store::{Family, Record, keys};
 use alloc::vec::Vec;
@@ -92,7 +91,7 @@ impl Channels {
                 }
                 let keyed = !record.client_msg_no.is_empty();
                 let keyed = ctx.plant(Mutant::FollowerIndexMissing, keyed, false);
-                let hash = keyed.then(|| payload_hash(&record.payload));
+                let hash = keyed.then(|| record.sent_hash());
                 channel.index_rows(ctx, &mut self.scratch, entry.index, row, &record, hash);
                 channel.admission.follow();
             }

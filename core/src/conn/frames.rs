@@ -311,6 +311,8 @@ impl Conns {
         let (to, paced) = (ctx.home(&conn.uid).shard, conn.pause.is_some());
         let event = SendEvent {
             system: false,
+            extras: None,
+            device: None,
             conn: ctx.here(id),
             message_id,
             deadline,

@@ -1,7 +1,10 @@
 //! Names of things, one type per kind, so that they cannot be mixed up.
 
 pub mod channel;
+mod hook;
 pub mod kind;
+
+pub use hook::{Feed, FeedKind, HookId, LetterId, Receiver};
 
 use core::fmt;
 use serde::{Deserialize, Serialize};

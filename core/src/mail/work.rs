@@ -1,9 +1,11 @@
 //! The way of a message: mail that takes a credit of its target, which comes back when the target has dealt with it.
 
 use super::ChannelRef;
+use crate::api::hooks::SendingDevice;
 use crate::ids::{Address, ChannelKey, ConnRef};
 use crate::limits;
 use crate::store::Record;
+use crate::store::record::Extras;
 use crate::time::{Instant, WallTime};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -93,6 +95,9 @@ pub struct SendEvent {
     pub payload: Bytes,
     /// From the server itself (semantics 1.11, the system device).
     pub system: bool,
+    pub extras: Option<Arc<Extras>>,
+    /// For checkers, if there are any; set at the user authority.
+    pub device: Option<Box<SendingDevice>>,
 }
 
 impl SendEvent {
@@ -113,6 +118,7 @@ impl SendEvent {
             client_msg_no: take(&mut self.client_msg_no),
             topic: take(&mut self.topic),
             stream_no: take(&mut self.stream_no),
+            extras: self.extras.take(),
             payload: take(&mut self.payload),
             ..Record::default()
         }

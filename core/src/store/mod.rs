@@ -2,6 +2,7 @@
 
 pub mod batch;
 pub mod events;
+pub mod hooks;
 pub mod keys;
 pub mod lists;
 mod memory;

@@ -1,11 +1,14 @@
 //! A chat message at rest: the value of a log row, and so the replicated entry itself (docs/storage.md).
 //!
 //! `u8 format=1 | u8 flags | u8 setting | u8 parts | u64 epoch | i64 message_id | u64 timestamp_ms | u32 client_seq |
-//! [u32 expire] | [i64 drift_ms] | text16 from_uid | text16 client_msg_no | [text16 topic] | [text16 stream_no] | payload | u32 crc32`.
-//! Channel and seq are the row's key. `parts`: bit 0 expire, bit 1 topic, bit 2 stream_no, bit 3 drift_ms.
+//! [u32 expire] | [i64 drift_ms] | text16 from_uid | text16 client_msg_no | [text16 topic] | [text16 stream_no] |
+//! [u64 sent_hash] | [u16 count, text16 uid ...] | payload | u32 crc32`.
+//! Channel and seq are the row's key. `parts`: bit 0 expire, bit 1 topic, bit 2 stream_no, bit 3 drift_ms, bit 4 sent_hash,
+//! bit 5 audience, bit 6 sent by a plugin.
 
 use super::rows::{self, Damaged};
 use crate::ids::{Epoch, ID_EPOCH_MS};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::{Flags, Setting, Text};
@@ -15,6 +18,50 @@ const EXPIRE: u8 = 1;
 const TOPIC: u8 = 2;
 const STREAM_NO: u8 = 4;
 const DRIFT: u8 = 8;
+const SENT_HASH: u8 = 16;
+const AUDIENCE: u8 = 32;
+const BY_PLUGIN: u8 = 64;
+
+/// What few messages have.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Extras {
+    /// A checker changed the payload: [`payload_hash`] of the one that was sent, by which a resend is known (semantics 9.2.4).
+    pub sent_hash: Option<u64>,
+    /// Who may see it beside its sender, sorted. Empty: everybody in the channel.
+    pub audience: Vec<Text>,
+    pub by_plugin: bool,
+}
+
+impl Extras {
+    /// As a message holds them.
+    #[must_use]
+    pub fn if_any(self) -> Option<Arc<Self>> {
+        (self.parts() != 0).then(|| Arc::new(self))
+    }
+
+    fn parts(&self) -> u8 {
+        let audience = if self.audience.is_empty() { 0 } else { AUDIENCE };
+        audience | self.sent_hash.map_or(0, |_| SENT_HASH) | if self.by_plugin { BY_PLUGIN } else { 0 }
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        if let Some(hash) = self.sent_hash {
+            rows::put_u64(hash, out);
+        }
+        if !self.audience.is_empty() {
+            let count = u16::try_from(self.audience.len()).expect("an audience is bounded by limits.rs");
+            out.extend_from_slice(&count.to_be_bytes());
+            self.audience.iter().for_each(|uid| rows::put_text(out, uid));
+        }
+    }
+
+    fn decode(parts: u8, r: &mut rows::Row) -> Result<Self, Damaged> {
+        let sent_hash = if parts & SENT_HASH != 0 { Some(r.u64()?) } else { None };
+        let count = if parts & AUDIENCE != 0 { r.u16()? } else { 0 };
+        let audience = (0..count).map(|_| r.text()).collect::<Result<_, _>>()?;
+        Ok(Self { sent_hash, audience, by_plugin: parts & BY_PLUGIN != 0 })
+    }
+}
 
 /// A stored chat message (semantics 1.13).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,6 +84,7 @@ pub struct Record {
     pub client_msg_no: Text,
     pub topic: Text,
     pub stream_no: Text,
+    pub extras: Option<Arc<Extras>>,
     /// Plaintext.
     pub payload: Bytes,
 }
@@ -50,6 +98,25 @@ impl Record {
             + self.topic.len()
             + self.stream_no.len()
             + self.payload.len()
+            + self.extras.as_ref().map_or(0, |e| 10 + e.audience.iter().map(|uid| 2 + uid.len()).sum::<usize>())
+    }
+
+    /// Who may see it beside its sender, sorted. Empty: everybody in the channel.
+    #[must_use]
+    pub fn audience(&self) -> &[Text] {
+        self.extras.as_ref().map_or(&[], |e| &e.audience)
+    }
+
+    /// Whether this member of its channel may see it.
+    #[must_use]
+    pub fn is_visible_to(&self, uid: &Text) -> bool {
+        self.audience().is_empty() || self.from_uid == *uid || self.audience().binary_search(uid).is_ok()
+    }
+
+    /// [`payload_hash`] of the payload as its sender sent it.
+    #[must_use]
+    pub fn sent_hash(&self) -> u64 {
+        self.extras.as_ref().and_then(|e| e.sent_hash).unwrap_or_else(|| payload_hash(&self.payload))
     }
 
     /// Seconds since the epoch, as the wire carries it.
@@ -83,7 +150,8 @@ impl Record {
         let expire = if self.expire != 0 { EXPIRE } else { 0 };
         let topic = if self.topic.is_empty() { 0 } else { TOPIC };
         let drift = if self.drift_ms != 0 { DRIFT } else { 0 };
-        expire | topic | drift | if self.stream_no.is_empty() { 0 } else { STREAM_NO }
+        let extras = self.extras.as_ref().map_or(0, |e| e.parts());
+        expire | topic | drift | extras | if self.stream_no.is_empty() { 0 } else { STREAM_NO }
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -108,6 +176,9 @@ impl Record {
         if parts & STREAM_NO != 0 {
             rows::put_text(out, &self.stream_no);
         }
+        if let Some(extras) = &self.extras {
+            extras.encode(out);
+        }
         out.extend_from_slice(&self.payload);
         rows::seal(out, start);
     }
@@ -131,6 +202,7 @@ impl Record {
             client_msg_no: r.text()?,
             topic: if parts & TOPIC != 0 { r.text()? } else { Text::default() },
             stream_no: if parts & STREAM_NO != 0 { r.text()? } else { Text::default() },
+            extras: if parts >= SENT_HASH { Extras::decode(parts, &mut r)?.if_any() } else { None },
             payload: r.rest(),
         };
         if record.parts() == parts { Ok(record) } else { Err(Damaged) }
@@ -162,6 +234,7 @@ mod tests {
             client_msg_no: Text::from("c0ffee"),
             topic: Text::from("t"),
             stream_no: Text::from("s"),
+            extras: None,
             payload: Bytes::from_static(b"hi"),
         }
     }
@@ -170,7 +243,8 @@ mod tests {
     fn a_record_survives_the_disk() {
         let plain =
             || Record { expire: 0, drift_ms: 0, topic: Text::default(), stream_no: Text::default(), ..sample() };
-        for r in [sample(), plain()] {
+        let extras = Extras { sent_hash: Some(0), audience: alloc::vec!["a".into(), "b".into()], by_plugin: true };
+        for r in [sample(), plain(), Record { extras: extras.if_any(), ..sample() }] {
             let mut row = Vec::new();
             r.encode(&mut row);
             assert!(row.len() <= r.size());
@@ -181,7 +255,7 @@ mod tests {
     #[test]
     fn a_record_has_one_form() {
         // A part that is there and says nothing, and one that is not known.
-        for (parts, part) in [(EXPIRE, &[0; 4][..]), (DRIFT, &[0; 8]), (16, &[])] {
+        for (parts, part) in [(EXPIRE, &[0; 4][..]), (DRIFT, &[0; 8]), (128, &[])] {
             let mut row = Vec::new();
             Record { expire: 0, drift_ms: 0, topic: Text::default(), stream_no: Text::default(), ..sample() }
                 .encode(&mut row);

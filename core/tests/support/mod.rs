@@ -256,6 +256,7 @@ impl Node {
             }
             Output::Answer { answer, .. } => self.answers.push(answer),
             Output::PeerFrame { to, frame, .. } => self.frames.push_back((to, frame)),
+            Output::Hook { .. } => {}
             Output::PeerReset { to, .. } => self.resets.push(to),
             Output::Note(_) => {}
         }

@@ -11,6 +11,7 @@ pub use files::{FileBudget, TooFewFiles};
 pub use start::StartError;
 
 use crate::access::Access;
+use crate::hooks::Hub;
 use crate::http::{Addresses, Settings};
 use crate::peers::{PeerStatus, Peers};
 use crate::reactor::inbox::{Control, Inbox};
@@ -119,6 +120,8 @@ pub struct Node {
     http_stop: watch::Sender<bool>,
     http: JoinHandle<io::Result<()>>,
     links: Option<Links>,
+    hub: Arc<Hub>,
+    hooks: JoinHandle<io::Result<()>>,
 }
 
 /// The thread of the links.
@@ -191,6 +194,8 @@ impl Node {
             report_end("shard", thread);
         }
         report_end("HTTP", self.http);
+        self.hub.stop();
+        report_end("hooks", self.hooks);
         // Last: shards that stop finish what they owe to other nodes.
         if let Some(links) = self.links {
             links.stop.send_replace(true);

@@ -4,9 +4,10 @@ use super::files::{FileBudget, TooFewFiles};
 use super::{External, Links, Listening, Node, NodeConfig, OnHalt, SLOTS, announce, stats};
 use crate::access::{Host, Origins, Pages, TrustedProxies};
 use crate::clock::Clock;
+use crate::hooks::Hub;
 use crate::http::{self, Api, Shards};
 use crate::peers::{Local, PeerLimits, Peers, PeersConfig, thread as links_thread};
-use crate::reactor::inbox::{Control, Inbox};
+use crate::reactor::inbox::{Control, HookOutlet, Inbox};
 use crate::reactor::listen::{Acceptor, bind};
 use crate::reactor::machine::{Machine, MachineState, Store};
 use crate::reactor::refusals::Refusals;
@@ -108,6 +109,7 @@ struct Berth {
     proxies: Arc<TrustedProxies>,
     refusals: Arc<Refusals>,
     peers: Option<Peers>,
+    hooks: HookOutlet,
     state: watch::Sender<MachineState>,
     on_halt: OnHalt,
 }
@@ -169,6 +171,11 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
     };
     let peers = || links.as_ref().map(|links| links.peers.clone());
 
+    let (told, states): (Vec<_>, Vec<_>) = (0..count).map(|_| watch::channel(MachineState::default())).unzip();
+    let core = Arc::new(Shards { slots: SLOTS, inboxes: inboxes.clone(), states: states.clone() });
+    // Before the shards: what they find after a crash is owed to those whom they know when they begin.
+    let (hub, hooks) = Hub::start(inboxes.clone()).map_err(StartError::Threads)?;
+
     let clock = Clock::start();
     let boot = Boot { store: identity.store, incarnation };
     let recorder = match &config.record {
@@ -178,9 +185,9 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
     let sockets_max = files.clients / count;
     let origins = Arc::new(config.access.allowed_origins.clone());
     let (proxies, refusals) = (Arc::new(config.access.proxies.clone()), Arc::<Refusals>::default());
-    let (mut states, mut shards) = (Vec::new(), Vec::new());
-    let sockets = tcp_list.into_iter().zip(web_list);
-    for ((shard, store), (tcp, websocket)) in (0..).map(ShardId).zip(stores).zip(sockets) {
+    let mut shards = Vec::new();
+    let sockets = tcp_list.into_iter().zip(web_list).zip(told);
+    for ((shard, store), ((tcp, websocket), state)) in (0..).map(ShardId).zip(stores).zip(sockets) {
         let shard_config = ShardConfig {
             node: config.node_id,
             shard,
@@ -193,14 +200,13 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
             address_limits: config.address_limits.share(config.shards),
             user_limits: config.user_limits,
             backlog_max: usize::try_from(config.unwritten_max).unwrap_or(usize::MAX) / usize::from(config.shards),
+            hooks: hub.config(),
             ..ShardConfig::default()
         };
         let seed = Seed { keys: random()?, jitter: random()? };
         let header = Header { config: shard_config, boot, seed, started: clock.now() };
         let Header { config, boot, seed, started } = header.clone();
         let machine = Shard::new(config, boot, seed, started).map_err(StartError::Boot)?;
-        let (state, receiver) = watch::channel(MachineState::default());
-        states.push(receiver);
         let inboxes = inboxes.clone();
         let berth = Berth {
             sockets_max,
@@ -208,6 +214,7 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
             proxies: proxies.clone(),
             refusals: refusals.clone(),
             peers: peers(),
+            hooks: hub.outlet(),
             shard,
             store,
             clock,
@@ -228,7 +235,6 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
     }
 
     let addresses = announce::addresses(&config.external, listening);
-    let core = Shards { slots: SLOTS, inboxes: inboxes.clone(), states: states.clone() };
     let more_metrics = {
         let (storage, peers) = (storage.clone(), peers());
         Box::new(move || {
@@ -243,7 +249,7 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
         Box::new(move || storage.notices())
     };
     let node_id = u64::from(config.node_id.0);
-    let api = Api::new(Arc::new(core), config.manager_token.clone(), node_id, addresses.clone(), more_metrics)
+    let api = Api::new(core, config.manager_token.clone(), node_id, addresses.clone(), more_metrics)
         .with_settings(config.http_settings.clone())
         .with_pages(pages(&config))
         .with_notices(notices);
@@ -263,6 +269,8 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
         http_stop,
         http,
         links,
+        hub,
+        hooks,
     })
 }
 
@@ -287,6 +295,7 @@ fn spawn<M: Machine>(berth: Berth, machine: M) -> io::Result<JoinHandle<io::Resu
             refusals: berth.refusals,
             silence_max: SILENCE_MAX,
             peers: berth.peers,
+            hooks: Some(berth.hooks),
             state: berth.state,
             on_halt: berth.on_halt,
         })

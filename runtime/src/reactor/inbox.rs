@@ -7,15 +7,17 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::Waker;
 use std::thread::Thread;
 use std::time::Duration;
 use tokio::sync::oneshot;
+use wukong_core::api::hooks::{HookAnswer, HookCall};
 use wukong_core::api::{ApiAnswer, ApiRequest};
+use wukong_core::config::HookConfig;
 use wukong_core::conn::figures::ConnFigures;
 use wukong_core::error::Refusal;
-use wukong_core::ids::{ConnId, Incarnation, NodeId, OpId, PeerProcess, ShardId};
+use wukong_core::ids::{ConnId, HookId, Incarnation, NodeId, OpId, PeerProcess, ShardId};
 use wukong_core::mail::Mail;
 use wukong_core::{Completion, Input};
 
@@ -28,6 +30,9 @@ pub struct Call {
     pub answer: oneshot::Sender<ApiAnswer>,
 }
 
+/// Takes a shard's call to the outside, whose answer comes to its inbox.
+pub type HookOutlet = Arc<dyn Fn(ShardId, HookId, Box<HookCall>) + Send + Sync>;
+
 /// Orders to a reactor.
 pub enum Control {
     /// Close the listeners and hand `Input::Stop` to the machine.
@@ -38,6 +43,10 @@ pub enum Control {
     Space {
         low: bool,
     },
+    /// Hand `Input::Hooks` to the machine.
+    Hooks(Box<HookConfig>),
+    /// Hand `Input::HookAnswered` to the machine.
+    HookAnswered(HookId, HookAnswer),
     Sample(oneshot::Sender<ShardSample>),
     /// Who is connected, a page at a time: from this place on.
     Connections(usize, oneshot::Sender<ConnPage>),

@@ -28,7 +28,7 @@ use crate::peers::Peers;
 use crate::told::Told;
 use conn::Conn;
 use gather::{Gather, Rest};
-use inbox::{Arrived, CONNS_PER_PAGE, ConnPage, ConnSample, Control, Inbox, ShardSample};
+use inbox::{Arrived, CONNS_PER_PAGE, ConnPage, ConnSample, Control, HookOutlet, Inbox, ShardSample};
 use listen::Acceptor;
 use machine::{Machine, MachineState, Store};
 use ready::{KeyWaker, ReadyList};
@@ -92,6 +92,8 @@ pub struct Parts<S> {
     pub silence_max: Duration,
     /// Links to other nodes; without them frames for these are dropped.
     pub peers: Option<Peers>,
+    /// Without it calls to the outside get no answer.
+    pub hooks: Option<HookOutlet>,
     pub state: watch::Sender<MachineState>,
     pub on_halt: HaltHook,
 }
@@ -112,6 +114,7 @@ pub struct Reactor<M, S> {
     inbox: Arc<Inbox>,
     inboxes: Vec<Arc<Inbox>>,
     peers: Option<Peers>,
+    hooks: Option<HookOutlet>,
     arrived: Arrived,
     /// The machine took an input since its outputs were last drained.
     undrained: bool,
@@ -185,6 +188,7 @@ impl<M: Machine, S: Store> Reactor<M, S> {
             mail: parts.inboxes.iter().map(|_| Vec::new()).collect(),
             inboxes: parts.inboxes,
             peers: parts.peers,
+            hooks: parts.hooks,
             arrived: Arrived::default(),
             undrained: true,
             stopping: false,
@@ -307,6 +311,8 @@ impl<M: Machine, S: Store> Reactor<M, S> {
             match control {
                 Control::Stop => self.stop(),
                 Control::Space { low } => self.handle(Input::Space { low }),
+                Control::Hooks(config) => self.handle(Input::Hooks(config)),
+                Control::HookAnswered(id, answer) => self.handle(Input::HookAnswered { id, answer }),
                 Control::Exit => self.exit = true,
                 Control::Sample(to) => {
                     // Whoever asked may have gone.
@@ -374,6 +380,11 @@ impl<M: Machine, S: Store> Reactor<M, S> {
                 Output::PeerReset { to, incarnation } => {
                     if let Some(peers) = &self.peers {
                         peers.reset(to, incarnation);
+                    }
+                }
+                Output::Hook { id, call } => {
+                    if let Some(outlet) = &self.hooks {
+                        outlet(self.shard, id, call);
                     }
                 }
                 Output::Note(note) => self.note(&note),

@@ -131,7 +131,12 @@ impl Machine for Echo {
                 }
             }
             Input::Stop => self.stopped = true,
-            Input::Space { .. } | Input::PeerUp { .. } | Input::PeerDown { .. } | Input::PeerFrame { .. } => {}
+            Input::Hooks(_)
+            | Input::HookAnswered { .. }
+            | Input::Space { .. }
+            | Input::PeerUp { .. }
+            | Input::PeerDown { .. }
+            | Input::PeerFrame { .. } => {}
         }
     }
 
@@ -217,6 +222,7 @@ impl Server {
                     silence_max,
                     peers: None,
                     state,
+                    hooks: None,
                     on_halt: Arc::new(move |_, fault| halt.send(fault).unwrap_or_default()),
                 })
             };

@@ -108,6 +108,7 @@ pub async fn run(world: Arc<World>, index: usize) {
         let on_halt = halt_hook(&world, index);
         let parts = Parts {
             shard,
+            hooks: None,
             store: storage.shard(shard),
             clock,
             inboxes: inboxes.clone(),

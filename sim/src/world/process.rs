@@ -507,6 +507,7 @@ impl<M: Machine> World<M> {
             Output::Start { op, effect: Effect::Load(load) } => self.load(n, shard, op, load),
             Output::Answer { call, answer } => self.answered(call, answer),
             Output::PeerFrame { to, class, frame } => self.post(n, node_of(to), class, frame),
+            Output::Hook { .. } => {}
             Output::PeerReset { to, incarnation } => self.peer_reset(n, node_of(to), incarnation),
             Output::Note(note) => self.noted(n, &note),
         }

@@ -71,6 +71,8 @@ fn send_request(m: &Members, p: &Params) -> Result<SendRequest, Failed> {
         setting = setting.with(Setting::STREAM);
     }
     Ok(SendRequest {
+        check: false,
+        by_plugin: false,
         from_uid: Text::from(from_uid.unwrap_or_default()),
         channel_id: Text::from(m.text("channel_id")?),
         channel_type: m.u8("channel_type")?,

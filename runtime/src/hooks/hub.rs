@@ -1,0 +1,129 @@
+//! Where the shards' calls meet those who make them, on a thread of its own.
+
+use crate::reactor::inbox::{Control, HookOutlet, Inbox};
+use crate::reactor::ready::lock;
+use std::collections::BTreeMap;
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use wukong_core::api::hooks::{HookAnswer, HookCall};
+use wukong_core::config::HookConfig;
+use wukong_core::ids::{HookId, Receiver, ShardId};
+
+/// The end of a call. It is dropped when the call's time is over.
+pub type Answering = Pin<Box<dyn Future<Output = HookAnswer> + Send>>;
+
+/// Makes the calls to one receiver, each once.
+pub trait Caller: Send + Sync {
+    /// Runs on the hub's thread, and must not block it.
+    fn call(self: Arc<Self>, call: HookCall) -> Answering;
+}
+
+/// Who has a say in what the shards tell and ask. Checkers are asked in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Part {
+    Plugins,
+    Webhooks,
+    DataSource,
+    Search,
+}
+
+/// See the module.
+pub struct Hub {
+    inboxes: Vec<Arc<Inbox>>,
+    runtime: Handle,
+    stop: Arc<Notify>,
+    callers: Mutex<BTreeMap<Receiver, (String, Arc<dyn Caller>)>>,
+    parts: Mutex<BTreeMap<Part, HookConfig>>,
+}
+
+impl Hub {
+    /// # Errors
+    /// There is no thread, or no file for its event loop.
+    pub fn start(inboxes: Vec<Arc<Inbox>>) -> io::Result<(Arc<Self>, JoinHandle<io::Result<()>>)> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let (stop, callers, parts) = (Arc::new(Notify::new()), Mutex::default(), Mutex::default());
+        let hub = Arc::new(Self { inboxes, runtime: runtime.handle().clone(), stop: stop.clone(), callers, parts });
+        let thread = std::thread::Builder::new().name("hooks".to_owned()).spawn(move || {
+            runtime.block_on(stop.notified());
+            // A name that is being looked up must not keep the process.
+            runtime.shutdown_background();
+            Ok(())
+        })?;
+        Ok((hub, thread))
+    }
+
+    /// Ends the thread and every task on it.
+    pub fn stop(&self) {
+        lock(&self.callers).clear();
+        self.stop.notify_one();
+    }
+
+    /// For tasks of callers.
+    #[must_use]
+    pub const fn runtime(&self) -> &Handle {
+        &self.runtime
+    }
+
+    /// From now on `caller` makes the calls to this receiver, which operators know by `name`.
+    pub fn serve(&self, receiver: Receiver, name: &str, caller: Arc<dyn Caller>) {
+        lock(&self.callers).insert(receiver, (name.to_owned(), caller));
+    }
+
+    /// What operators call a receiver.
+    #[must_use]
+    pub fn name(&self, receiver: Receiver) -> String {
+        lock(&self.callers).get(&receiver).map_or_else(|| format!("receiver {}", receiver.0), |(name, _)| name.clone())
+    }
+
+    /// What one part wants, in place of what it wanted before. It holds for every call of the API that is made afterwards.
+    pub fn configure(&self, part: Part, config: HookConfig) {
+        let mut parts = lock(&self.parts);
+        if *parts.entry(part).or_default() != config {
+            parts.insert(part, config);
+            let all = together(&parts);
+            self.inboxes.iter().for_each(|inbox| inbox.control(Control::Hooks(Box::new(all.clone()))));
+        }
+    }
+
+    /// What all parts want.
+    #[must_use]
+    pub fn config(&self) -> HookConfig {
+        together(&lock(&self.parts))
+    }
+
+    /// Where shards leave their calls. The core bounds how many are under way.
+    #[must_use]
+    pub fn outlet(self: &Arc<Self>) -> HookOutlet {
+        let hub = self.clone();
+        Arc::new(move |shard, id, call| drop(hub.runtime.spawn(hub.clone().carry_out(shard, id, call))))
+    }
+
+    async fn carry_out(self: Arc<Self>, shard: ShardId, id: HookId, call: Box<HookCall>) {
+        let caller = lock(&self.callers).get(&call.to).map(|(_, caller)| caller.clone());
+        let answer = match caller {
+            Some(caller) => tokio::time::timeout(call.within, caller.call(*call)).await,
+            None => Ok(HookAnswer::Unavailable("it has not started yet".into())),
+        };
+        // That the time is over the core knows by itself.
+        if let Ok(answer) = answer {
+            self.inboxes[usize::from(shard.0)].control(Control::HookAnswered(id, answer));
+        }
+    }
+}
+
+fn together(parts: &BTreeMap<Part, HookConfig>) -> HookConfig {
+    let mut all = HookConfig::default();
+    for part in parts.values().cloned() {
+        all.feeds.extend(part.feeds);
+        all.checkers.extend(part.checkers);
+        all.system_uids.extend(part.system_uids);
+        all.token_check = all.token_check.or(part.token_check);
+        all.gather = all.gather.or(part.gather);
+    }
+    all.system_uids.sort();
+    all
+}

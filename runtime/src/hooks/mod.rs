@@ -1,0 +1,5 @@
+//! Who speaks to back ends for the core (docs/hooks.md). What is owed, and when it is tried again, is decided there.
+
+mod hub;
+
+pub use hub::{Answering, Caller, Hub, Part};
