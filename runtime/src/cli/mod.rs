@@ -3,6 +3,7 @@
 mod banner;
 mod check_data;
 mod config;
+mod duration;
 mod file;
 mod keys;
 mod layers;

@@ -1,0 +1,48 @@
+//! Settings that are times (webhooks-and-config 4).
+
+use std::time::Duration;
+
+/// Nanoseconds of each unit.
+const UNITS: [(&str, f64); 8] =
+    [("ns", 1.0), ("us", 1e3), ("µs", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3_600e9), ("d", 86_400e9)];
+/// Timers know nothing finer.
+const SHORTEST: Duration = Duration::from_millis(1);
+/// So that no deadline overflows.
+const LONGEST: Duration = Duration::from_secs(3_650 * 86_400);
+
+/// A time as Go writes it, and `d` for days: `500ms`, `1.5s`, `2h45m`, `7d`. A bare number is nanoseconds, as in the reference.
+///
+/// # Errors
+/// It is something else, or not between a millisecond and ten years.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    let time = text.parse().ok().or_else(|| nanoseconds(text)).map(Duration::from_nanos);
+    time.filter(|time| (SHORTEST..=LONGEST).contains(time))
+        .ok_or_else(|| "give a time from 1ms to 3650d with its unit, like 500ms, 10s, 2h45m or 1d".to_owned())
+}
+
+fn nanoseconds(mut rest: &str) -> Option<u64> {
+    let numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let mut sum = 0.0;
+    while !rest.is_empty() {
+        let (number, behind) = rest.split_at(rest.find(|c| !numeric(c))?);
+        let (unit, behind) = behind.split_at(behind.find(numeric).unwrap_or(behind.len()));
+        sum += number.parse::<f64>().ok()? * UNITS.iter().find(|(name, _)| *name == unit)?.1;
+        rest = behind;
+    }
+    Some(sum.round() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_have_units() {
+        for (text, ms) in [("500ms", 500), ("1.5s", 1_500), ("2h45m", 9_900_000), ("1d", 86_400_000), ("2000000", 2)] {
+            assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
+        }
+        for bad in ["", "s", "10", "0s", "-1s", "1m30", "1 s", "1w", "1..2s", "99999999999999999999d"] {
+            assert!(duration(bad).is_err(), "{bad}");
+        }
+    }
+}
