@@ -72,6 +72,10 @@ limits:
   # What may wait to be written to all clients together. Beyond it the client to whom most waits is disconnected, and syncs later.
   #unwritten: 256MiB
 
+# An index of all messages, so that back ends can search in those of a user (search.md).
+search:
+  #on: false
+
 # With less free space than this on the disk of dataDir, messages and changes are refused until there is more; reading goes on.
 storage:
   #reserve: 512MiB

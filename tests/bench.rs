@@ -98,6 +98,13 @@ fn a_store_is_filled_once_and_started_often() {
     std::fs::remove_dir_all(&store).expect("the store was kept");
 }
 
+/// With more groups than one statement names, and more matches than are counted.
+#[test]
+fn search_finds_exactly_what_was_written() {
+    let json = own("--workload search --channels 150 --messages 6000 --repeat 20");
+    assert!(json["figures"]["rebuilt_bytes"].as_u64() > Some(0), "{json}");
+}
+
 #[test]
 fn a_server_that_runs_already_is_found_through_its_api() {
     let (dir, server) = (TempDir::new(), Server::start(Options::default()));

@@ -97,7 +97,7 @@ fn post(api: &Api, path: &str, what: &Value) -> Answer {
 
 #[test]
 fn the_server_does_what_the_description_says() {
-    let server = Server::start(Options::default());
+    let server = Server::start(Options::default().arg("--search"));
     let api = server.api();
     let told = api.get("/openapi.json").json();
     let _ann = Connection::connect(&server.tcp(), &Login::new("ann")).expect("a login");

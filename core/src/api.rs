@@ -81,6 +81,8 @@ pub enum ApiRequest {
     DeleteChannel { channel_id: Text, channel_type: u8 },
     /// The routes below /hooks.
     Hooks(HookRequest),
+    /// Where a user may search: in all their channels, or `only` in this one, in stored form. Answer: `Readable`.
+    ReadableChannels { uid: Text, only: Option<ChannelKey> },
 }
 
 /// A message that a back end sends (http-api 4.1). The sender acts as the system device: lists are not asked, flags are.
@@ -221,6 +223,8 @@ pub enum ApiAnswer {
         more: bool,
     },
     Channels(Vec<ChannelKey>),
+    /// Channels in stored form, each with the seq up to which the user sees nothing of it.
+    Readable(Vec<(ChannelKey, u64)>),
     /// Nothing: it has no record.
     Channel(Option<Box<ChannelRecord>>),
     /// Ascending within each channel, whose stored id stands beside each message.
@@ -333,6 +337,7 @@ impl ApiRequest {
             | Self::SyncByChannels { .. }
             | Self::ConversationChannels { .. }
             | Self::UserChannels { .. }
+            | Self::ReadableChannels { .. }
             | Self::CommandSync { .. }
             | Self::EventSync(_)
             | Self::EndConn { .. } => false,
@@ -391,6 +396,7 @@ impl ApiRequest {
             | Self::SyncByChannels { uid, .. }
             | Self::ConversationChannels { uid }
             | Self::UserChannels { uid, .. }
+            | Self::ReadableChannels { uid, .. }
             | Self::MoveCursor { uid, .. }
             | Self::CommandSync { uid, .. }
             | Self::CommandAck { uid } => of(uid),

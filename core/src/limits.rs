@@ -341,6 +341,8 @@ pub const SWEEP_ROWS: u32 = 256;
 pub const OUTBOX_WAIT: Duration = Duration::from_secs(2);
 /// Uids of one page of a list that is read by a call.
 pub const LIST_PAGE_MAX: u32 = 10_000;
+/// Channels of a user that are searched at once.
+pub const READABLE_MAX: usize = 100_000;
 /// System accounts: beyond it Invalid.
 pub const SYSTEM_UIDS_MAX: usize = 10_000;
 /// Uids of one question who is online.

@@ -380,7 +380,7 @@ fn lower_bound(query: &ConversationSync, row: &Row) -> u64 {
 }
 
 /// Nothing at or below it is visible or counted (semantics 6.3.2).
-fn floor(m: &Membership) -> u64 {
+pub(super) fn floor(m: &Membership) -> u64 {
     m.join_seq.saturating_sub(1).max(m.deleted_to)
 }
 

@@ -7,6 +7,7 @@ mod devices;
 mod events;
 mod lists;
 mod messages;
+mod readable;
 mod send;
 mod several;
 
@@ -60,6 +61,7 @@ enum Task {
     Cursor(cursor::Cursor),
     Commands(Box<commands::CommandSync>),
     CommandAck(wukong_proto::Text),
+    Readable(readable::Readable),
     /// An event whose session is being read.
     Event(Box<EventRequest>),
     EventSync(Box<EventSync>),
@@ -252,6 +254,7 @@ impl Calls {
             ApiRequest::UserChannels { uid, after, limit } => {
                 conversations::channels_behind(m, call, uid, after.as_ref(), limit)
             }
+            ApiRequest::ReadableChannels { uid, only } => readable::channels(m, call, uid, only),
             ApiRequest::MoveCursor { uid, channel_id, channel_type, to } => {
                 cursor::move_cursor(m, call, uid, &channel_id, channel_type, to)
             }
@@ -326,6 +329,7 @@ impl Calls {
             Task::ReadChannel => lists::on_channel(found),
             Task::Conversations(sync) => sync.on_rows(m, call, found),
             Task::Commands(sync) => sync.on_rows(m, call, found),
+            Task::Readable(task) => task.on_rows(m, call, found),
             Task::CommandAck(uid) => commands::on_handed(m, call, uid, found),
             Task::Event(event) => events::on_session(m, call, *event, found),
             Task::EventSync(query) => events::on_lanes(&query, found),

@@ -107,6 +107,12 @@ pub struct RunArgs {
           value_parser = BoolishValueParser::new())]
     disable_cmd_message_sync: bool,
 
+    /// Keep an index of all messages, so that back ends can search in those of a user
+    #[arg(long, env = "WK_SEARCH_ON", value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_value = "false", default_missing_value = "true", hide_default_value = true,
+          value_parser = BoolishValueParser::new())]
+    search: bool,
+
     /// The uid that logs in with the manager token
     #[arg(long, env = "WK_MANAGERUID", value_name = "UID", default_value = MANAGER_UID, value_parser = uid)]
     manager_uid: String,
@@ -293,6 +299,7 @@ impl RunArgs {
             },
             token_auth: self.token_auth,
             person_whitelist: !self.person_whitelist_off,
+            search: self.search,
             manager_uid: self.manager_uid.clone(),
             manager_token,
             access: Access {

@@ -63,6 +63,7 @@ const SERVED: &[Key] = &[
     option("tokenAuthOn", "token_auth", ""),
     option("whitelistOffOfPerson", "person_whitelist_off", ""),
     option("disableCMDMessageSync", "disable_cmd_message_sync", ""),
+    option("search.on", "search", ""),
     option("managerUID", "manager_uid", ""),
     secret("managerToken", "manager_token"),
     list("allowedOrigins", "allowed_origins", "no other web pages"),

@@ -9,6 +9,7 @@ mod keys;
 mod layers;
 mod peers;
 mod run;
+mod search;
 mod show;
 
 use crate::{chat, load};
@@ -41,6 +42,7 @@ enum Command {
     Config(Box<show::Args>),
     CheckData(check_data::Args),
     Chat(chat::Args),
+    Search(search::Args),
     Bench(Box<load::Args>),
 }
 
@@ -63,6 +65,7 @@ pub fn main() -> ExitCode {
             Command::Config(args) => show::run(&args, &layers, &given),
             Command::CheckData(args) => check_data::run(&args),
             Command::Chat(args) => chat::run(&args),
+            Command::Search(args) => search::run(&args),
             Command::Bench(args) => load::run(&args),
         },
         Err(mistakes) => show::complain(&mistakes),

@@ -1,5 +1,6 @@
 //! Who speaks to back ends for the core (docs/hooks.md). What is owed, and when it is tried again, is decided there.
 
 mod hub;
+pub mod search;
 
 pub use hub::{Answering, Caller, Hub, Part};

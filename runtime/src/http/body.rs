@@ -118,6 +118,11 @@ impl<'a> Members<'a> {
         }
     }
 
+    /// The names of all members.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|(name, _)| &**name)
+    }
+
     /// Whether the member is there and not null.
     pub fn has(&self, name: &str) -> bool {
         self.get(name).is_some()

@@ -64,6 +64,12 @@ impl<'a> Message<'a> {
         }
     }
 
+    /// With a person channel named as this one of its two names it, whoever sent the message.
+    #[must_use]
+    pub fn seen_by(self, uid: &str, stored_id: &'a str) -> Self {
+        Self { channel_id: shown_id(stored_id, self.channel_type, uid), ..self }
+    }
+
     /// The same with what became of it, if events may have followed. `full`: with all that they add up to.
     #[must_use]
     pub fn with(record: &'a Record, stored_id: &'a str, kind: u8, events: &'a Events, full: bool) -> Self {

@@ -26,6 +26,7 @@ pub use routes::Addresses;
 pub use serve::serve;
 
 use crate::access::Pages;
+use crate::hooks::search::Search;
 use bodies::Bodies;
 use long::Answers;
 use metrics::Metric;
@@ -47,6 +48,8 @@ pub struct Api {
     pub more_metrics: Box<dyn Fn() -> Vec<Metric> + Send + Sync>,
     /// What `/readyz` says beside that the node serves.
     notices: Notices,
+    /// `None`: search is off.
+    search: Option<Arc<Search>>,
     started: Instant,
     /// When the processor time was last looked at, and how much it was.
     cpu: Mutex<(Instant, Duration)>,
@@ -118,6 +121,7 @@ impl Api {
             settings,
             more_metrics,
             notices: Box::new(Vec::new),
+            search: None,
             started,
             cpu,
             counts,
@@ -130,6 +134,11 @@ impl Api {
     #[must_use]
     pub fn with_settings(self, settings: Settings) -> Self {
         Self { settings, ..self }
+    }
+
+    #[must_use]
+    pub fn with_search(self, search: Option<Arc<Search>>) -> Self {
+        Self { search, ..self }
     }
 
     #[must_use]

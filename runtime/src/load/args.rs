@@ -36,6 +36,8 @@ pub enum Workload {
     SlowReaders,
     /// The first message of new channels, one after the other
     FirstAck,
+    /// Search: time and bytes to index messages, then queries for common and rare words (--self-host only)
+    Search,
 }
 
 /// Puts load on a server and measures it, checking in every run that nothing is lost, doubled, or out of order
@@ -55,6 +57,7 @@ pub enum Workload {
 ///     wukongim bench --workload offline-sync --self-host
 ///     wukongim bench --workload restart --self-host --messages 10000000 --store DIR
 ///     wukongim bench --workload slow-readers --self-host --receivers 1000 --rate 20
+///     wukongim bench --workload search --self-host --messages 1000000
 ///
 /// A server that runs already (any that speaks the WuKongIM protocol); where clients connect is asked of GET /route:
 ///     wukongim bench --workload pairs --api http://host:5001 --token-auth --rate 1000
@@ -145,7 +148,8 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 10_000, help_heading = "Load")]
     pub conns: usize,
 
-    /// many-channels: groups; offline-sync: conversations; restart, first-ack: channels [default: 500; many-channels, restart: 1000]
+    /// many-channels, search: groups; offline-sync: conversations; restart, first-ack: channels
+    /// [default: 500; many-channels, restart: 1000; search: 2000]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub channels: Option<usize>,
 
@@ -165,11 +169,11 @@ pub struct Args {
     #[arg(long, value_name = "PERCENT", default_value_t = 1.0, help_heading = "Load")]
     pub stalled: f64,
 
-    /// offline-sync, restart: messages that are stored [default: 1000000; offline-sync: 10000]
+    /// offline-sync, restart, search: messages that are stored [default: 1000000; offline-sync: 10000]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub messages: Option<u64>,
 
-    /// offline-sync: calls of /conversation/sync; restart: restarts [default: 200; restart: 3]
+    /// offline-sync: calls of /conversation/sync; restart: restarts; search: queries of each kind [default: 200; restart: 3]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub repeat: Option<usize>,
 
@@ -228,10 +232,10 @@ impl Args {
     /// Groups, conversations or channels.
     #[must_use]
     pub fn channels(&self) -> usize {
-        self.channels.unwrap_or(if matches!(self.workload, Workload::ManyChannels | Workload::Restart) {
-            1000
-        } else {
-            500
+        self.channels.unwrap_or(match self.workload {
+            Workload::ManyChannels | Workload::Restart => 1000,
+            Workload::Search => 2000,
+            _ => 500,
         })
     }
 
@@ -264,7 +268,7 @@ impl Args {
             Workload::Idle | Workload::ConnectStorm => self.conns,
             Workload::OfflineSync => self.channels().div_ceil(2),
             Workload::Restart => self.channels(),
-            Workload::FirstAck => 1,
+            Workload::FirstAck | Workload::Search => 1,
         }
     }
 }

@@ -3,6 +3,7 @@
 mod args;
 mod channels;
 mod check;
+mod corpus;
 #[cfg(test)]
 pub(crate) mod fake;
 mod first_ack;
@@ -17,6 +18,7 @@ mod probe;
 mod report;
 mod restart;
 mod saturate;
+mod search;
 mod self_host;
 mod server;
 mod steady;
@@ -99,6 +101,7 @@ fn attempt(args: &Args) -> Result<Report, String> {
             parent: &parent,
             store: args.store.as_deref(),
             cpu: own_cpu.map(|_| args.server_cpu),
+            search: args.workload == Workload::Search,
             token_auth: args.token_auth,
         };
         host = Some(SelfHost::start(&start)?);
@@ -147,11 +150,16 @@ fn check_args(args: &Args) -> Result<(), String> {
     if !(0.0..100.0).contains(&args.stalled) {
         return Err(format!("--stalled {}: expected percent, 0 to below 100", args.stalled));
     }
-    if args.messages() < args.channels() as u64 && matches!(args.workload, Workload::OfflineSync | Workload::Restart) {
+    if args.messages() < args.channels() as u64
+        && matches!(args.workload, Workload::OfflineSync | Workload::Restart | Workload::Search)
+    {
         return Err("--messages: each channel needs at least one".into());
     }
     if args.workload == Workload::Restart && !args.self_host {
         return Err("restart starts the server again: add --self-host".into());
+    }
+    if args.workload == Workload::Search && !args.self_host {
+        return Err("search empties the index of its server: add --self-host".into());
     }
     if args.store.is_some() && args.workload != Workload::Restart {
         return Err("--store is for --workload restart".into());
@@ -263,6 +271,7 @@ fn work(args: &Args, target: &Target, host: Option<&mut SelfHost>, own_cpu: Opti
         Workload::ConnectStorm => storm::run(target, &messages, args.conns, args.rate),
         Workload::OfflineSync => offline::run(args, target, &messages),
         Workload::Restart => restart::run(args, target, host.ok_or("restart needs --self-host")?, own_cpu),
+        Workload::Search => search::run(args, target),
         Workload::FirstAck => first_ack::run(target, &messages, args.channels(), args.payload),
     }
 }

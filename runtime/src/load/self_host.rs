@@ -43,6 +43,7 @@ pub struct Start<'a> {
     /// The processor to keep the server on.
     pub cpu: Option<usize>,
     pub token_auth: bool,
+    pub search: bool,
 }
 
 /// Servers without these limits may take their variables for mistakes.
@@ -69,7 +70,7 @@ impl SelfHost {
         let [tcp, ws, http] = free_ports().map_err(|e| format!("no free ports on 127.0.0.1: {e}"))?;
 
         let mut command = Command::new(&program);
-        command.arg("run").args(start.args);
+        command.arg("run").args(start.args).args(start.search.then_some("--search"));
         for (name, _) in std::env::vars_os() {
             // What is configured for another server must not reach this one.
             if name.to_string_lossy().starts_with("WK_") {

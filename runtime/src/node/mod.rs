@@ -51,6 +51,8 @@ pub struct NodeConfig {
     pub token_auth: bool,
     /// Person channels ask the receiver's allow list.
     pub person_whitelist: bool,
+    /// Messages are indexed, and can be searched.
+    pub search: bool,
     pub manager_uid: String,
     pub manager_token: Option<String>,
     pub access: Access,

@@ -5,6 +5,7 @@ use super::{External, Links, Listening, Node, NodeConfig, OnHalt, SLOTS, announc
 use crate::access::{Host, Origins, Pages, TrustedProxies};
 use crate::clock::Clock;
 use crate::hooks::Hub;
+use crate::hooks::search::{self, Index, Search};
 use crate::http::{self, Api, Shards};
 use crate::peers::{Local, PeerLimits, Peers, PeersConfig, thread as links_thread};
 use crate::reactor::inbox::{Control, HookOutlet, Inbox};
@@ -116,9 +117,11 @@ struct Berth {
 
 pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartError> {
     let nodes = config.peers.as_ref().map_or(0, |peers| peers.nodes.len());
-    let files = FileBudget::new(file_limit().soft, config.shards, nodes).map_err(StartError::Files)?;
+    let limit = file_limit().soft.saturating_sub(if config.search { search::limits::FILES } else { 0 });
+    let files = FileBudget::new(limit, config.shards, nodes).map_err(StartError::Files)?;
     let dir = DataDir::open(&config.data_dir, config.node_id, config.cluster)?;
     let (identity, incarnation) = (dir.identity(), dir.incarnation());
+    let index = config.search.then(|| Index::of(&dir));
 
     let count = usize::from(config.shards);
     let listen = |what, option, addr, count| {
@@ -175,6 +178,8 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
     let core = Arc::new(Shards { slots: SLOTS, inboxes: inboxes.clone(), states: states.clone() });
     // Before the shards: what they find after a crash is owed to those whom they know when they begin.
     let (hub, hooks) = Hub::start(inboxes.clone()).map_err(StartError::Threads)?;
+    let search = index.map(|index| Search::start(index, &hub, core.clone(), &storage));
+    let search = search.transpose().map_err(StartError::Threads)?;
 
     let clock = Clock::start();
     let boot = Boot { store: identity.store, incarnation };
@@ -251,6 +256,7 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
     let node_id = u64::from(config.node_id.0);
     let api = Api::new(core, config.manager_token.clone(), node_id, addresses.clone(), more_metrics)
         .with_settings(config.http_settings.clone())
+        .with_search(search)
         .with_pages(pages(&config))
         .with_notices(notices);
     let (http_stop, stop) = watch::channel(false);

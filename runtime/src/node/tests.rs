@@ -50,6 +50,7 @@ fn config(folder: &Path, shards: u8) -> NodeConfig {
         external: External::default(),
         token_auth: false,
         person_whitelist: false,
+        search: false,
         manager_uid: "____manager".into(),
         manager_token: None,
         access: Access::default(),

@@ -6,6 +6,7 @@
 //! INCARNATION   count of opens, raised durably before anything else happens (cluster-and-raft P8)
 //! floor         what is known to be synced (floor.rs)
 //! db/           RocksDB
+//! search/       the search index, if search is on (docs/search.md)
 //! ```
 
 use super::error::OpenError;
@@ -26,6 +27,7 @@ const IDENTITY: &str = "IDENTITY";
 const IDENTITY_COPY: &str = "IDENTITY.copy";
 const INCARNATION: &str = "INCARNATION";
 const DB: &str = "db";
+const SEARCH: &str = "search";
 const FLOOR: &str = "floor";
 /// Databases of WuKongIM v2, the original server, below its data directory.
 const FOREIGN: [&str; 2] = ["db/wukongimdb", "cluster/logdb"];
@@ -71,6 +73,7 @@ impl DataDir {
         refuse_foreign(path)?;
         let lock = lock(path)?;
         privacy::mend(path, &OWN, DB);
+        privacy::mend(path, &[], SEARCH);
         let found = Found::read(path)?;
         let identity = match &found {
             Some(found) => found.identity,
@@ -112,6 +115,12 @@ impl DataDir {
 
     pub(super) fn db(&self) -> PathBuf {
         self.path.join(DB)
+    }
+
+    /// The folder of the search index.
+    #[must_use]
+    pub fn search(&self) -> PathBuf {
+        self.path.join(SEARCH)
     }
 
     pub(super) fn floor(&self) -> PathBuf {

@@ -39,6 +39,9 @@ async fn no_plugins() -> Answer {
 }
 
 /// ANY /plugins/:plugin/*path
-async fn no_plugin() -> Answer {
+async fn no_plugin(uri: axum::http::Uri) -> Answer {
+    if uri.path() == crate::hooks::search::ROUTE {
+        return Err(Failed::with_status(NOT_FOUND, super::search::OFF));
+    }
     Err(Failed::with_status(NOT_FOUND, "there is no such plugin: plugins are not supported by this version"))
 }

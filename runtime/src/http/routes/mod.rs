@@ -9,6 +9,7 @@ mod lookups;
 mod missing;
 mod node;
 mod reads;
+mod search;
 mod sends;
 mod users;
 
@@ -94,6 +95,7 @@ pub(super) fn table(api: &Api) -> Table {
     .into_iter()
     .fold(Table::default(), |table, add| add(table));
     let table = missing::routes(table);
+    let table = search::routes(table, api);
     if api.settings.bench.is_some() { bench::routes(table) } else { table }
 }
 

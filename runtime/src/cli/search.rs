@@ -1,0 +1,91 @@
+//! `wukongim search`: the search index of a running server, through its HTTP API.
+
+use crate::hooks::search::Status;
+use std::process::ExitCode;
+use std::time::Duration;
+use wukong_client::ApiError;
+use wukong_client::blocking::Api;
+
+/// How often a rebuild is asked how far it is.
+const PROGRESS_EVERY: Duration = Duration::from_millis(500);
+
+/// Shows or rebuilds the search index of a running server
+///
+/// Exit codes: 0 done, 1 the server could not be asked or refused, 2 wrong options.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    action: Action,
+
+    /// The server's HTTP API
+    #[arg(long, global = true, env = "WK_HTTPADDR", value_name = "HOST:PORT", default_value = "127.0.0.1:5001")]
+    api: String,
+
+    /// The manager token, if the server has one
+    #[arg(long, global = true, env = "WK_MANAGERTOKEN", value_name = "SECRET", hide_env_values = true)]
+    manager_token: Option<String>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Action {
+    /// Says how many messages the index has, and how many wait for it
+    Status,
+    /// Empties the index and fills it again from the stored messages. The server goes on with that if this command is ended
+    Rebuild,
+}
+
+pub fn run(args: &Args) -> ExitCode {
+    let api = Api::new(&args.api).with_manager_token(args.manager_token.as_deref().unwrap_or_default());
+    let done = match args.action {
+        Action::Status => status(&api).map(|status| println!("{}", line(&status))),
+        Action::Rebuild => rebuild(&api),
+    };
+    let why = match done {
+        Ok(()) => return ExitCode::SUCCESS,
+        Err(ApiError::Unreachable(why)) => {
+            format!("no server answers at {} ({why}): name its HTTP API with --api", args.api)
+        }
+        Err(ApiError::Status(401, _)) => "the server wants its manager token: give it with --manager-token".to_owned(),
+        Err(ApiError::Status(code, body)) => {
+            let envelope: serde_json::Value = serde_json::from_str(&body).unwrap_or_default();
+            envelope["msg"].as_str().map_or_else(|| format!("status {code}: {body}"), str::to_owned)
+        }
+        Err(other) => other.to_string(),
+    };
+    eprintln!("wukongim: {why}");
+    ExitCode::FAILURE
+}
+
+fn status(api: &Api) -> Result<Status, ApiError> {
+    serde_json::from_str(&api.get("/search/status")?)
+        .map_err(|_| ApiError::Malformed("it is not the status of an index"))
+}
+
+fn rebuild(api: &Api) -> Result<(), ApiError> {
+    api.post("/search/rebuild", &())?;
+    let mut shown = None;
+    loop {
+        let now = status(api)?;
+        if shown.as_ref() != Some(&now) {
+            println!("{}", line(&now));
+        }
+        if !now.rebuilding {
+            return Ok(());
+        }
+        shown = Some(now);
+        std::thread::sleep(PROGRESS_EVERY);
+    }
+}
+
+fn line(status: &Status) -> String {
+    let Status { slots_done, slots, messages, waiting, error, .. } = status;
+    let state = if status.rebuilding {
+        format!("rebuilding ({slots_done} of {slots} slots listed)")
+    } else {
+        "ready".to_owned()
+    };
+    let mib = status.bytes as f64 / f64::from(1 << 20);
+    let more = if status.more_waiting { " or more" } else { "" };
+    let then = if error.is_empty() { "" } else { "; " };
+    format!("{state}: {messages} messages in {mib:.1} MiB, {waiting}{more} waiting{then}{error}")
+}

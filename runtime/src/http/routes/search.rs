@@ -1,0 +1,146 @@
+//! Search in a user's messages, and its index (docs/search.md).
+
+use super::super::long;
+use super::super::message::Message;
+use super::{Answer, Api, Failed, Members, Named, Table, answer};
+use crate::hooks::search::{Error, Hits, Query, ROUTE, Search, limits};
+use axum::extract::State;
+use axum::http::{Method, StatusCode};
+use bytes::Bytes;
+use serde::Serialize;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use wukong_core::ids::{ChannelKey, channel};
+use wukong_proto::Text;
+use wukong_proto::events::is_json;
+
+/// The remedy for whoever searches while search is off.
+pub(super) const OFF: &str = "search is off: start the server with --search, or with search.on in its configuration";
+
+pub(super) fn routes(table: Table, api: &Api) -> Table {
+    let mut table = table.get("/search/status", status).post("/search/rebuild", rebuild);
+    if api.search.is_some() {
+        return table.post(ROUTE, user_search);
+    }
+    // The route of all plugins serves it, so that the reference's own plugin can.
+    table.known.push((Method::POST, ROUTE));
+    table
+}
+
+impl From<Error> for Failed {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Core(refusal) => refusal.into(),
+            Error::Long => Self::new(error.to_string()),
+            _ => Self::with_code(StatusCode::SERVICE_UNAVAILABLE, error.to_string()),
+        }
+    }
+}
+
+fn search(api: &Api) -> Result<&Search, Failed> {
+    api.search.as_deref().ok_or_else(|| Failed::new(OFF))
+}
+
+/// GET /search/status
+async fn status(State(api): State<Arc<Api>>) -> Answer {
+    Ok(answer::raw(&search(&api)?.status().await?))
+}
+
+/// POST /search/rebuild
+async fn rebuild(State(api): State<Arc<Api>>) -> Answer {
+    search(&api)?.rebuild().await?;
+    Ok(answer::ok())
+}
+
+/// The members of `payload` that are not blank.
+fn texts(payload: &Members) -> Result<Vec<(String, String)>, Failed> {
+    if payload.names().count() > limits::FIELDS {
+        return Err(Failed::new(format!("payload may name {} members at most", limits::FIELDS)));
+    }
+    let mut texts = Vec::new();
+    for name in payload.names() {
+        let text = payload.text(name)?;
+        if text.chars().count() > limits::QUERY_CHARS {
+            return Err(Failed::new(format!(
+                "what is searched for may have {} characters at most",
+                limits::QUERY_CHARS
+            )));
+        }
+        if !text.trim().is_empty() {
+            texts.push((name.to_owned(), text));
+        }
+    }
+    Ok(texts)
+}
+
+fn channel_of(m: &Members, uid: &str) -> Result<Option<ChannelKey>, Failed> {
+    if m.text("channel_id")?.trim().is_empty() {
+        return Ok(None);
+    }
+    let Named { id, kind } = Named::of(m)?.typed()?;
+    let wrong =
+        |_| Failed::new("channel_id must be the id of a channel, or the uid of the other one for channel_type 1");
+    channel::read_form(uid, &id, kind).map(Some).map_err(wrong)
+}
+
+fn query(m: &Members) -> Result<Query, Failed> {
+    let uid = Text::from(m.needed("uid")?);
+    let limit = usize::try_from(m.i64("limit")?).ok().filter(|limit| (1..=limits::PAGE_MAX).contains(limit));
+    let limit = limit.unwrap_or(limits::PAGE_DEFAULT);
+    let end = usize::try_from(m.i64("page")?.max(1)).unwrap_or(usize::MAX).saturating_mul(limit);
+    if end > limits::DEPTH {
+        return Err(Failed::new(format!(
+            "pages reach the newest {} matches: give end_time for older ones",
+            limits::DEPTH
+        )));
+    }
+    let end_time = m.i64("end_time")?;
+    Ok(Query {
+        texts: texts(&m.child("payload")?)?,
+        payload_types: m.i64s("payload_types", limits::TYPES)?,
+        from_uid: m.text("from_uid")?,
+        channel: channel_of(m, &uid)?,
+        topic: m.text("topic")?,
+        seconds: m.i64("start_time")?..=if end_time > 0 { end_time } else { i64::MAX },
+        skip: end - limit,
+        limit,
+        uid,
+    })
+}
+
+#[derive(Serialize)]
+struct Hit<'a> {
+    #[serde(flatten)]
+    message: Message<'a>,
+    /// Without highlights.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_json: Option<&'a str>,
+}
+
+/// POST /plugins/wk.plugin.search/usersearch
+async fn user_search(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
+    let m = Members::parse(&body)?;
+    let (search, query) = (search(&api)?, query(&m)?);
+    let highlights = m.texts("highlights", limits::FIELDS)?;
+    let paths: BTreeSet<String> =
+        highlights.iter().filter_map(|h| h.strip_prefix("payload.")).map(str::to_owned).collect();
+    let was_rebuilding = search.is_rebuilding();
+    let matches = search.find(&query).await?;
+    let held = api.answers.reserve(matches.bytes()).await?;
+    let Hits { total, messages, events } = search.read(&query, matches).await?;
+    let (limit, page, rebuilding) =
+        (query.limit, query.skip / query.limit + 1, was_rebuilding || search.is_rebuilding());
+    let head = format!(r#"{{"total":{total},"limit":{limit},"page":{page},"rebuilding":{rebuilding},"messages":["#);
+    let elements = messages.into_iter().map(move |(channel, mut record)| {
+        let sent = record.payload.clone();
+        let payload_json = std::str::from_utf8(&sent).ok().filter(|_| is_json(&sent));
+        if !record.setting.signal()
+            && let Some(payload) = query.highlighted(&record.payload, &paths)
+        {
+            record.payload = payload.into();
+        }
+        let message = Message::with(&record, &channel.id, channel.kind, &events, true).seen_by(&query.uid, &channel.id);
+        long::element(&Hit { message, payload_json })
+    });
+    Ok(long::list(head, elements, "]}", held))
+}
