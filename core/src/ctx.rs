@@ -1,16 +1,18 @@
 //! What the machines of a shard share: outputs, the batch being gathered, effects in flight, timers, mail credit.
 
+use crate::api::hooks::HookCall;
 use crate::config::{Boot, ShardConfig, TimerKind};
 use crate::counters::Counters;
 use crate::error::StoreFault;
 use crate::ids::{
-    Address, ChannelKey, ConnId, Home, Incarnation, NodeId, OpId, PeerProcess, ShardId, SlotId, StoreId, slot_of,
+    Address, ChannelKey, ConnId, Feed, Home, HookId, Incarnation, NodeId, OpId, PeerProcess, ShardId, SlotId, StoreId,
+    slot_of,
 };
 use crate::input::Completion;
 use crate::limits;
 use crate::link::{self, Group, Item, Links};
-use crate::mail::{Answer, Mail, Notice, Question, SendEvent, Work, WorkClass};
-use crate::map::{BTreeSet, Map, hasher};
+use crate::mail::{Absences, Answer, Mail, Notice, Question, SendEvent, Work, WorkClass};
+use crate::map::{BTreeMap, BTreeSet, Map, hasher};
 use crate::mutants::Mutant;
 use crate::note::Note;
 use crate::output::{Effect, Output, PersistClass};
@@ -22,6 +24,7 @@ use crate::rng::Stream;
 use crate::store::rows::Assignment;
 use crate::store::{Found, Load, Query, WriteBatch};
 use crate::time::{Instant, Now, Steady};
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -88,6 +91,8 @@ pub enum LoadWaiter {
     /// Head rows that are compared: the number of the read.
     Audit(u64),
     Read(u64),
+    /// A page of a feed's rows of this table.
+    Feed(Feed, u8),
     /// Rows of a call.
     Call(u64),
     /// Who may do what in a channel: its index and activation.
@@ -112,6 +117,7 @@ pub enum RunKey {
     /// The credit it waited for came.
     ChannelCredited(u32),
     PushQueue(u32),
+    Feeds,
     Retry,
 }
 
@@ -166,6 +172,10 @@ pub enum Timer {
     System,
     /// Text of messages that nobody adds to any more.
     Streams,
+    /// Channels that have debts to record.
+    Debts,
+    Feeds,
+    Checks,
     Stop,
 }
 
@@ -174,9 +184,9 @@ impl Timer {
         match self {
             Self::Conn(_) => TimerKind::Conn,
             Self::Retry => TimerKind::Retry,
-            Self::Channel(_) | Self::Doomed | Self::Audit | Self::Streams => TimerKind::Channel,
+            Self::Channel(_) | Self::Doomed | Self::Audit | Self::Streams | Self::Debts => TimerKind::Channel,
             Self::Slot(_) | Self::Outbox | Self::Sweep | Self::System => TimerKind::Slot,
-            Self::Calls => TimerKind::Call,
+            Self::Calls | Self::Feeds | Self::Checks => TimerKind::Call,
             Self::Stop => TimerKind::Stop,
         }
     }
@@ -205,6 +215,16 @@ struct Account {
     credit: isize,
     owed_back: u32,
     waiting: VecDeque<RunKey>,
+}
+
+/// Who has handed on messages of which receivers are to hear (`channel/owe.rs`).
+#[derive(Clone, Debug, Default)]
+pub struct Debtors {
+    /// Channels whose stored messages gather, and those that record with the next command.
+    pub gathering: Vec<u32>,
+    pub soon: Vec<u32>,
+    /// Pushes of no channel, by the id of their message: how many shards have not accepted, and who was absent at the others.
+    pub without_channel: BTreeMap<u64, (usize, Option<Box<Absences>>)>,
 }
 
 /// See the module.
@@ -239,6 +259,8 @@ pub struct Ctx {
     pub dirty_conns: Vec<ConnId>,
     /// Channels with events to append at the end of the turn.
     pub flush_channels: Vec<u32>,
+    pub debtors: Debtors,
+    next_hook: u64,
     out: VecDeque<Output>,
     batch: WriteBatch,
     batch_sync: bool,
@@ -285,6 +307,8 @@ impl Ctx {
             jitter,
             dirty_conns: Vec::new(),
             flush_channels: Vec::new(),
+            debtors: Debtors::default(),
+            next_hook: 0,
             out: VecDeque::new(),
             batch: WriteBatch::new(),
             batch_sync: false,
@@ -342,8 +366,10 @@ impl Ctx {
 
     /// Whether this is the server itself or a system account (semantics 1.11).
     pub fn is_system(&self, uid: &str) -> bool {
-        let listed = |uids: &Arc<[Text]>| uids.binary_search_by(|u| (**u).cmp(uid)).is_ok();
-        uid == crate::ids::channel::SYSTEM_UID || self.system_uids.as_ref().is_some_and(listed)
+        let listed = |uids: &[Text]| uids.binary_search_by(|u| (**u).cmp(uid)).is_ok();
+        uid == crate::ids::channel::SYSTEM_UID
+            || self.system_uids.as_deref().is_some_and(listed)
+            || listed(&self.config.hooks.system_uids)
     }
 
     const fn person_bucket(hash: u32) -> usize {
@@ -446,6 +472,14 @@ impl Ctx {
 
     pub fn push(&mut self, output: Output) {
         self.out.push_back(output);
+    }
+
+    /// Has the shell call somebody outside.
+    pub fn call_out(&mut self, call: HookCall) -> HookId {
+        self.next_hook += 1;
+        let id = HookId(self.next_hook);
+        self.push(Output::Hook { id, call: Box::new(call) });
+        id
     }
 
     pub fn note(&mut self, note: Note) {

@@ -227,6 +227,34 @@ pub enum Mutant {
     UnreadArrearsStop,
     /// The credit of a snapshot's chunks is never given back.
     BulkCreditKept,
+    /// What a call carries is recorded as told when the call begins.
+    CursorBeforeAnswer,
+    /// The half of a failed call that is accepted stays owed with the rest.
+    BatchRepeatedWhole,
+    /// A checker's answer goes to the oldest message that waits for one.
+    VerdictForAnother,
+    /// The head row says that messages were handed on whose debts are not recorded.
+    DistributedBeforeOwed,
+    /// Nobody remembers how far a log was owed, so its arrears are owed again.
+    OwedAgainAfterCrash,
+    /// Failures alone count although the receiver accepts nothing else.
+    OutageMakesDeadLetters,
+    /// While an item is a suspect, nothing else is told.
+    PoisonBlocksFeed,
+    /// Of the debts on disk only the first page is read.
+    DebtPageForgotten,
+    /// Connections that ended with an earlier leader are not looked for.
+    OnlineAfterCrash,
+    /// The sender of a message is among those who were offline for it.
+    SenderCalledOffline,
+    /// A message whose verdict comes first passes earlier ones of its sender.
+    CheckOvertaken,
+    /// A resend is compared with the payload that a checker made.
+    ChangedPayloadConflicts,
+    /// A checker whose circuit breaker is open is never asked again.
+    BreakerNeverCloses,
+    /// What is given up leaves no dead letter.
+    DeadLetterNotStored,
 }
 
 impl Mutant {
@@ -248,7 +276,7 @@ impl Mutant {
     ];
 
     /// Those that one node is enough for.
-    pub const ALL: [Self; 92] = [
+    pub const ALL: [Self; 106] = [
         Self::AckOnPersistStart,
         Self::TokenCompletesEarlier,
         Self::DedupTailNotRebuilt,
@@ -341,6 +369,20 @@ impl Mutant {
         Self::SweepGivesUp,
         Self::DirtyPageEnd,
         Self::UnreadArrearsStop,
+        Self::CursorBeforeAnswer,
+        Self::BatchRepeatedWhole,
+        Self::VerdictForAnother,
+        Self::DistributedBeforeOwed,
+        Self::OwedAgainAfterCrash,
+        Self::OutageMakesDeadLetters,
+        Self::PoisonBlocksFeed,
+        Self::DebtPageForgotten,
+        Self::OnlineAfterCrash,
+        Self::SenderCalledOffline,
+        Self::CheckOvertaken,
+        Self::ChangedPayloadConflicts,
+        Self::BreakerNeverCloses,
+        Self::DeadLetterNotStored,
     ];
 }
 

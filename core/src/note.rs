@@ -1,7 +1,8 @@
 //! Observations for logs and metrics. Dropping one changes no behaviour.
 
 use crate::error::{CloseReason, LoginFault, StoreFault};
-use crate::ids::{ConnId, SlotId};
+use crate::ids::{ConnId, Feed, Receiver, SlotId};
+use crate::store::hooks::Cause;
 use wukong_proto::{Text, Violation};
 
 /// Something worth telling an operator.
@@ -60,6 +61,22 @@ pub enum Note {
     ChannelStopped {
         channel: crate::ids::ChannelKey,
         fault: StoreFault,
+    },
+    /// Calls of a feed begin to fail, and why; or, with an empty text, to succeed again.
+    FeedTurned {
+        feed: Feed,
+        error: Text,
+    },
+    /// The same of somebody who is asked.
+    CheckerTurned {
+        receiver: Receiver,
+        error: Text,
+    },
+    /// So many items became a dead letter.
+    DeadLetter {
+        feed: Feed,
+        cause: Cause,
+        items: u64,
     },
     SlotStopped {
         slot: SlotId,

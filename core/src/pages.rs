@@ -79,6 +79,9 @@ pages! {
     /// Head rows that are read at once to compare settled channels, and rows of one answer about them.
     audit = limits::AUDIT_PAGE,
     audit_rows = limits::AUDIT_ROWS,
+    /// Rows of hooks that are read or changed at once, and debts of a feed that are in memory.
+    hook_rows = limits::HOOK_ROWS,
+    debts = limits::DEBTS_MAX,
     /// Rows of a slot's snapshot that go at once.
     snapshot = limits::SNAPSHOT_CHUNK_ROWS,
 }

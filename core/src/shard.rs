@@ -15,6 +15,8 @@ use crate::config::{Boot, ShardConfig, TimerKind};
 use crate::conn::Conns;
 use crate::ctx::{Ctx, Done, LoadWaiter, PersistWaiter, RunKey, Timer};
 use crate::error::{BootError, Refusal, StoreFault};
+use crate::hook::Feeds;
+use crate::hook::check::Checks;
 use crate::ids::{
     Address, ChannelKey, ChannelNo, ConnId, Incarnation, NodeId, PeerProcess, ShardId, SlotId, channel, channel_type,
     slot_of,
@@ -57,6 +59,8 @@ pub struct Shard {
     sweep: Sweep,
     pairs: Pairs,
     system: SystemAccounts,
+    feeds: Feeds,
+    checks: Checks,
     /// The machines have handled inputs since the last drain.
     gathered: bool,
     ready: bool,
@@ -92,6 +96,8 @@ impl Shard {
         let slots = Slots::boot(&mut ctx);
         channels.boot(&mut ctx);
         Ok(Self {
+            feeds: Feeds::new(&ctx),
+            checks: Checks::default(),
             ctx,
             conns,
             users,
@@ -142,8 +148,15 @@ impl Shard {
             Input::PeerDown { node, incarnation } => self.on_peer_down(node, incarnation),
             Input::PeerFrame { node, incarnation, frame } => self.on_peer_frame(node, incarnation, &frame),
             Input::Space { low } => self.ctx.space_low = low,
-            Input::HookAnswered { .. } => {}
-            Input::Hooks(config) => self.ctx.config.hooks = *config,
+            Input::HookAnswered { id, answer } => {
+                if !self.checks.on_answer(&mut self.ctx, id, &answer) {
+                    self.feeds.on_answer(&mut self.ctx, id, &answer);
+                }
+            }
+            Input::Hooks(config) => {
+                self.ctx.config.hooks = *config;
+                self.feeds.on_config(&mut self.ctx, &self.users);
+            }
             Input::Deadline => self.on_deadline(),
             Input::Stop => self.begin_stop(),
         }
@@ -251,6 +264,11 @@ impl Shard {
             RunKey::Channel(index) => channels.run(ctx, index),
             RunKey::ChannelCredited(index) => channels.credited(ctx, index),
             RunKey::PushQueue(index) => pusher.run(ctx, users, index),
+            RunKey::Feeds => {
+                self.feeds.run(ctx, slots);
+                self.drain_slots();
+                1
+            }
             RunKey::Retry => {
                 users.on_retry_timer(ctx);
                 1
@@ -283,6 +301,11 @@ impl Shard {
                 Notice::Gone { conn, uid } => users.on_gone(ctx, conn, &uid),
                 Notice::Lagging { conn, uid, behind } => users.on_lagging(ctx, &uid, conn, behind),
                 Notice::SlowDown { conn, until } => conns.on_slow_down(ctx, conn, until),
+                Notice::Status { conn, uid, device_flag, online } => {
+                    self.feeds.on_status(ctx, &uid, (conn, device_flag), online)
+                }
+                Notice::Transient { feed, item } => self.feeds.on_transient(ctx, feed, *item),
+                Notice::Accepting { feed, at } => self.feeds.on_accepting(ctx, feed, at),
                 Notice::NewChat { conn, uid } => users.on_new_chat(ctx, &uid, conn),
                 Notice::Readers { conn, uid, count } => users.on_readers(ctx, &uid, conn, count),
             },
@@ -304,6 +327,8 @@ impl Shard {
             }
             Question::Read(job) => channels.on_read(ctx, slots, job),
             Question::Event(job) => channels.on_event(ctx, slots, job),
+            Question::Check(job) => self.checks.on_send(ctx, job),
+            Question::Token { back, check } => self.checks.on_token(ctx, back, check),
             Question::Propose { back, slot, command } => {
                 if ctx.is_disk_behind() || !slots.propose(ctx, slot, *command, Waiter::FarCall(back)) {
                     ctx.answer(back.shard, Answer::Proposed { call: back.who, outcome: Outcome::Stale.into() });
@@ -324,7 +349,9 @@ impl Shard {
                 }
                 None => conns.on_send_ack(ctx, conn.who, owed_id, message_id, seq, reason),
             },
-            Answer::PushAccepted { channel, number } => channels.on_accepted(channel, number),
+            Answer::PushAccepted { channel, number, absences } => channels.on_accepted(ctx, channel, number, absences),
+            Answer::Checked { channel, message_id, payload } => channels.on_checked(ctx, channel, message_id, *payload),
+            Answer::Token { auth, level } => users.on_token(ctx, auth, level),
             Answer::Probed { uid, conn } => users.on_probed(ctx, &uid, conn),
             Answer::Membership { channel, uid } => channels.on_membership(ctx, slots, channel, &uid),
             Answer::Memberships(owed) => outbox.on_paid(ctx, slots, owed),
@@ -335,6 +362,9 @@ impl Shard {
             Answer::Read { reader: Reader::Lagging { uid, conn }, answer } => {
                 let missed = users.on_missed(ctx, &uid, conn, *answer);
                 pusher.catch_up(ctx, &uid, conn, missed);
+            }
+            Answer::Read { reader: Reader::Feed { feed, ticket }, answer } => {
+                self.feeds.on_read(ctx, feed, ticket, *answer)
             }
             Answer::Forgot { call } => self.with_calls(|calls, m| calls.on_forgot(m, call)),
             Answer::Online { call, devices } => self.with_calls(|calls, m| calls.on_online(m, call, devices)),
@@ -461,6 +491,7 @@ impl Shard {
             LoadWaiter::Call(call) => self.with_calls(|calls, m| calls.on_rows(m, call, found)),
             LoadWaiter::ChannelSenders(index, activation) => channels.on_senders(ctx, index, activation, found),
             LoadWaiter::ChannelMembers(index, number) => channels.on_members(ctx, index, number, found),
+            LoadWaiter::Feed(feed, table) => self.feeds.on_rows(ctx, feed, table, found),
             LoadWaiter::Pair(ticket) => self.pairs.on_rows(ctx, ticket, found),
             LoadWaiter::SlotOwed(id) => self.outbox.on_found(ctx, slots, SlotId(id), found),
             LoadWaiter::SlotDead(id) => self.sweep.on_dead(ctx, slots, SlotId(id), found),
@@ -512,6 +543,7 @@ impl Shard {
         for slot in core::mem::take(&mut self.slots.lost) {
             self.channels.on_slot_lost(&mut self.ctx, slot);
             self.outbox.on_lost(slot);
+            self.feeds.on_lost(&mut self.ctx, slot);
             self.sweep.on_lost(slot);
         }
         for slot in core::mem::take(&mut self.slots.replaced) {
@@ -519,6 +551,7 @@ impl Shard {
         }
         for slot in core::mem::take(&mut self.slots.won) {
             Outbox::on_won(&mut self.ctx, slot);
+            self.feeds.on_won(&mut self.ctx, &self.slots, &self.users, slot);
             Sweep::on_won(&mut self.ctx, slot);
             if slot.0 == 0 {
                 self.system.read(&mut self.ctx);
@@ -534,6 +567,8 @@ impl Shard {
                 }
                 Waiter::Event { ticket } => channels.on_event_applied(ctx, slots, ticket, outcome),
                 Waiter::Touched { slot, index, touched } => self.on_touched(slot, index, touched),
+                Waiter::Debts { number } => channels.on_debts_recorded(ctx, number, &outcome),
+                Waiter::Ledger => self.feeds.on_recorded(ctx),
                 Waiter::Swept { slot, generation, last } => self.sweep.on_swept(ctx, slot, generation, last),
                 Waiter::Replaced { slot, generation } => self.sweep.on_replaced(ctx, slot, generation, &outcome),
                 Waiter::Owed(back) => outbox::on_recorded(ctx, back, &outcome),
@@ -553,8 +588,8 @@ impl Shard {
 
     /// Calls, with the machines that they use.
     fn with_calls<R>(&mut self, run: impl FnOnce(&mut Calls, &mut Machines<'_>) -> R) -> R {
-        let Self { ctx, conns, users, slots, outbox, system, calls, .. } = self;
-        run(calls, &mut Machines { ctx, slots, ids: &mut conns.ids, outbox, users, system })
+        let Self { ctx, conns, users, slots, outbox, system, calls, feeds, checks, .. } = self;
+        run(calls, &mut Machines { ctx, slots, ids: &mut conns.ids, outbox, users, system, feeds, checks })
     }
 
     /// A slot command changed what others keep in memory. They forget it before the change is answered.
@@ -575,6 +610,7 @@ impl Shard {
                     self.sweep.add(ctx, slots, slot, generation, dead);
                 }
             }
+            Touched::Debts(changed) => self.feeds.on_debts(ctx, slot, changed),
             Touched::System => self.system.read(ctx),
         }
     }
@@ -598,6 +634,9 @@ impl Shard {
                 Timer::Streams => channels.on_stream_timer(ctx),
                 Timer::Audit => self.audits.on_timer(&mut Around { ctx, slots, channels }),
                 Timer::Doomed => channels.on_doomed_timer(ctx),
+                Timer::Debts => channels.on_debts_timer(),
+                Timer::Feeds => self.feeds.on_timer(ctx),
+                Timer::Checks => self.checks.on_timer(ctx),
                 Timer::Stop => self.on_stop_timer(),
             }
             self.drain_slots();
@@ -621,6 +660,7 @@ impl Shard {
             let at = self.ctx.now.mono + limits::STOP_GRACE;
             self.stopping = Some(at);
             self.ctx.arm(Timer::Stop, &mut self.stop_timer_at, at);
+            self.feeds.stop(&mut self.ctx);
             self.outbox.stop();
             self.conns.stop(&mut self.ctx, false);
             if self.ctx.mutant(Mutant::StopCutsOff) {

@@ -10,7 +10,7 @@ const FLOORS: &[&[&str]] = &[
     &["api", "config", "raft", "store", "tables"],
     &["input", "link", "mail", "note", "output"],
     &["ctx", "reclaim", "system"],
-    &["conn", "pusher", "slot", "user"],
+    &["conn", "hook", "pusher", "slot", "user"],
     &["audit", "call", "channel", "flight", "shard"],
 ];
 

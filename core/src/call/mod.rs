@@ -5,6 +5,7 @@ mod conversations;
 mod cursor;
 mod devices;
 mod events;
+mod hooks;
 mod lists;
 mod messages;
 mod readable;
@@ -17,6 +18,8 @@ use crate::api::{ApiAnswer, ApiRequest, EventAnswer, EventRequest, EventSync, Se
 use crate::conn::ids::Ids;
 use crate::ctx::{Ctx, LoadWaiter, Timer};
 use crate::error::{Refusal, StoreFault};
+use crate::hook::Feeds;
+use crate::hook::check::Checks;
 use crate::ids::{CallId, ChannelKey, SlotId};
 use crate::limits;
 use crate::mail::{Forgotten, Question, ReadAnswer, ReadJob, Reader, Want};
@@ -67,6 +70,7 @@ enum Task {
     EventSync(Box<EventSync>),
     /// A message that is stored, while its session is.
     Registered(Sent),
+    Hooks(Box<hooks::Waiting>),
 }
 
 #[derive(Clone, Debug)]
@@ -83,6 +87,8 @@ pub struct Machines<'a> {
     pub outbox: &'a mut Outbox,
     pub users: &'a mut Users,
     pub system: &'a mut SystemAccounts,
+    pub feeds: &'a Feeds,
+    pub checks: &'a Checks,
 }
 
 /// Calls in flight at this shard.
@@ -262,7 +268,7 @@ impl Calls {
             ApiRequest::CommandAck { uid } => commands::ack(m, call, uid),
             ApiRequest::AppendEvent(event) => events::append(m, call, event),
             ApiRequest::EventSync(query) => events::sync(m, call, query),
-            ApiRequest::Hooks(_) => Err(Refusal::Busy),
+            ApiRequest::Hooks(request) => hooks::begin(m, call, request),
             ApiRequest::DeleteChannel { channel_id, channel_type } => {
                 delete_channel(m, call, ChannelKey { id: channel_id, kind: channel_type })
             }
@@ -312,6 +318,7 @@ impl Calls {
             Task::Quit(q) => settled(outcome).map(|()| q.cleared(m)),
             Task::Commands(sync) => settled(outcome).map(|()| sync.recorded()),
             Task::Registered(sent) => settled(outcome).map(|()| Next::Answer(ApiAnswer::Sent(sent))),
+            Task::Hooks(_) => hooks::applied(outcome),
             Task::List(list) => list.applied(m, call, outcome),
             Task::System => settled(outcome).map(|()| {
                 m.system.ask(m.ctx, call);
@@ -326,6 +333,7 @@ impl Calls {
         self.go_on(m, call, |_, m, task| match task {
             Task::List(list) => list.on_record(m, call, found),
             Task::ReadList(r) => r.on_rows(m, call, found),
+            Task::Hooks(waiting) => waiting.on_rows(m, call, found),
             Task::ReadChannel => lists::on_channel(found),
             Task::Conversations(sync) => sync.on_rows(m, call, found),
             Task::Commands(sync) => sync.on_rows(m, call, found),
@@ -342,6 +350,7 @@ impl Calls {
         self.go_on(m, call, |_, m, task| match task {
             Task::Messages(task) => task.on_read(*answer),
             Task::Conversations(sync) => sync.on_read(m, call, part, answer),
+            Task::Hooks(waiting) => waiting.on_read(m, call, *answer),
             Task::Cursor(cursor) => cursor.on_read(m, call, &answer),
             Task::List(list) => list.on_read(m, call, part, &answer),
             Task::Commands(sync) => sync.on_read(m, call, part, *answer),

@@ -1,6 +1,7 @@
 //! SENDs of one channel before they are appended: queued until the chain has judged them, parked while dedup looks on disk, ready for
 //! the next append; and what memory knows of the log's keys.
 
+use super::ask::Asking;
 use super::dedup::{Dedup, Fingerprint, Stored};
 use crate::ctx::{Ctx, answer_unstored};
 use crate::limits;
@@ -72,6 +73,7 @@ pub(super) struct Admission {
     created_here: bool,
     parked_loads: usize,
     parked: VecDeque<Parked>,
+    pub asking: Asking,
     /// Duplicates of entries in flight: answered with them.
     attached: Vec<(Fingerprint, Box<SendEvent>)>,
     next_load: u64,
@@ -80,7 +82,8 @@ pub(super) struct Admission {
 impl Admission {
     /// Whether no other SEND is taken; `owed` counts those that are answered later.
     pub fn is_full(&self, owed: usize) -> bool {
-        let waiting = self.queue.len() + self.parked.len() + self.ready.len() + self.attached.len() + owed;
+        let waiting =
+            self.queue.len() + self.parked.len() + self.asking.len() + self.ready.len() + self.attached.len() + owed;
         waiting >= limits::CHANNEL_QUEUE_MAX || self.ready_bytes > limits::UNCOMMITTED_BYTES_MAX
     }
 
@@ -113,7 +116,7 @@ impl Admission {
 
     /// Nothing waits to be appended.
     pub fn is_empty(&self) -> bool {
-        self.queue.is_empty() && self.parked.is_empty() && self.ready.is_empty()
+        self.queue.is_empty() && self.parked.is_empty() && self.asking.len() == 0 && self.ready.is_empty()
     }
 
     /// The queue waits until a load answers.
@@ -212,7 +215,7 @@ impl Admission {
     /// The channel cannot serve: every waiting SEND gets its terminal answer.
     pub fn refuse_all(&mut self, ctx: &mut Ctx, dedup: &mut Dedup) {
         let parked = self.parked.drain(..).map(|p| p.admitted);
-        for a in parked.chain(self.ready.drain(..)) {
+        for a in parked.chain(self.asking.take_all()).chain(self.ready.drain(..)) {
             if let Some(key) = a.key {
                 dedup.abandon(key);
             }

@@ -64,10 +64,8 @@ impl Channels {
                     break;
                 }
             }
-            let passing = event.flags.no_persist();
-            let passing = ctx.plant(Mutant::PassingStored, passing, false);
-            if passing {
-                self.slab[index as usize].pass_through(ctx, event);
+            if is_transient(ctx, &event) {
+                self.ask_and_take(ctx, index, Admitted { event, key: None, payload_hash: 0 });
                 continue;
             }
             let admitted = self.prepare(index, event);
@@ -92,7 +90,7 @@ impl Channels {
             Verdict::Append(admitted) => {
                 let channel = &mut self.slab[index as usize];
                 if let Some(admitted) = channel.admission.line_up(admitted) {
-                    self.take(ctx, index, admitted);
+                    self.ask_and_take(ctx, index, admitted);
                 }
             }
             Verdict::Look(admitted, key) => {
@@ -190,7 +188,7 @@ impl Channels {
     fn release(&mut self, ctx: &mut Ctx, index: u32, p: Parked) {
         let Parked { admitted: a, lookup } = p;
         match (lookup, a.key) {
-            (Lookup::Fresh, _) if a.event.deadline > ctx.now.mono => self.take(ctx, index, a),
+            (Lookup::Fresh, _) if a.event.deadline > ctx.now.mono => self.ask_and_take(ctx, index, a),
             (Lookup::InLog(stored), Some(key)) => {
                 self.remember(key, stored);
                 // Repetitions attached to this one meanwhile.
@@ -202,13 +200,15 @@ impl Channels {
                 }
             }
             // Unreadable, or its owner has answered already: a definite no is better than a late store.
-            (_, Some(key)) => self.refuse_parked(ctx, index, key, a, ReasonCode::SYSTEM_ERROR),
-            (_, None) => answer_unstored(ctx, &a.event, ReasonCode::SYSTEM_ERROR),
+            _ => self.refuse(ctx, index, a, ReasonCode::SYSTEM_ERROR),
         }
     }
 
     /// A message that is new, and is appended; or not, because there is no space for it, or too much waits for the disk.
-    fn take(&mut self, ctx: &mut Ctx, index: u32, a: Admitted) {
+    pub(super) fn take(&mut self, ctx: &mut Ctx, index: u32, a: Admitted) {
+        if is_transient(ctx, &a.event) {
+            return self.slab[index as usize].pass_through(ctx, a.event);
+        }
         let space_low = ctx.space_low;
         let space_low = ctx.plant(Mutant::LowSpaceIgnored, space_low, false);
         let reason = if space_low {
@@ -220,13 +220,12 @@ impl Channels {
         } else {
             return self.slab[index as usize].make_ready(ctx, index, a);
         };
-        match a.key {
-            Some(key) => self.refuse_parked(ctx, index, key, a, reason),
-            None => answer_unstored(ctx, &a.event, reason),
-        }
+        self.refuse(ctx, index, a, reason);
     }
 
-    fn refuse_parked(&mut self, ctx: &mut Ctx, index: u32, key: Fingerprint, a: Admitted, reason: ReasonCode) {
+    /// With its repetitions.
+    pub(super) fn refuse(&mut self, ctx: &mut Ctx, index: u32, a: Admitted, reason: ReasonCode) {
+        let Some(key) = a.key else { return answer_unstored(ctx, &a.event, reason) };
         self.dedup.abandon(key);
         if ctx.mutant(Mutant::KeyKeptWhenRefused) {
             self.dedup.begin(key, a.payload_hash);
@@ -245,6 +244,13 @@ impl Channels {
             }
         }
     }
+}
+
+fn is_transient(ctx: &Ctx, event: &SendEvent) -> bool {
+    if ctx.mutant(Mutant::PassingStored) {
+        return false;
+    }
+    event.flags.no_persist()
 }
 
 impl Channel {

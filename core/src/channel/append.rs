@@ -104,6 +104,7 @@ impl Channels {
                 self.append(ctx, slots, index);
             }
         }
+        self.record_debts(ctx, slots);
     }
 
     fn append(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {

@@ -256,6 +256,10 @@ impl Channels {
         from: Replica,
         report: Report,
     ) {
+        // It may have debts that only the slot's leader can record.
+        if !ctx.config.hooks.feeds.is_empty() && from != ctx.replica() {
+            self.want(ctx, slots, key);
+        }
         let Some(index) = self.by_key.get(key).copied() else { return };
         let channel = &mut self.slab[index as usize];
         let Some(c) = channel.control.controller_of(generation) else { return };

@@ -1,12 +1,14 @@
 //! Committed entries on their way to the recipients' push queues, and `distributed`: what every push queue has accepted.
 
+use super::owe::Owing;
 use super::recipients::{Recipients, Targets, Walk, by_shard};
 use super::{Channel, Channels};
 use crate::ctx::{Ctx, LoadWaiter, RunKey};
 use crate::error::StoreFault;
+use crate::hook::offline;
 use crate::ids::{ChannelKey, channel, channel_type};
 use crate::limits;
-use crate::mail::{ChannelRef, Deliveries, Delivery, Push, SendEvent, Work, WorkClass};
+use crate::mail::{Absences, ChannelRef, Deliveries, Delivery, Push, SendEvent, Work, WorkClass};
 use crate::mutants::Mutant;
 use crate::store::{Found, Record, keys};
 use alloc::boxed::Box;
@@ -15,12 +17,16 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
 
+/// Activation 0 is never in memory.
+const NO_CHANNEL: ChannelRef = ChannelRef { index: 0, activation: 0 };
+
 /// A push on its way to the push queues of the recipients.
 #[derive(Clone, Debug)]
 struct PushInFlight {
     id: u64,
     upto: u64,
     waiting: u32,
+    absences: Option<Box<Absences>>,
 }
 
 /// Entries that were committed before this replica led, and that recipients may lack.
@@ -44,6 +50,8 @@ pub(super) struct Outgoing {
     arrears: Arrears,
     /// Its next run comes with a credit.
     waits_credit: bool,
+    /// Only where receivers are told.
+    pub owing: Option<Box<Owing>>,
     /// The last seq of the arrears. A leader may begin another epoch while they are read: what it appended itself is not among them.
     arrears_to: u64,
 }
@@ -51,7 +59,7 @@ pub(super) struct Outgoing {
 impl Default for Outgoing {
     fn default() -> Self {
         let (queue, pushes) = (VecDeque::new(), VecDeque::new());
-        Self { queue, pushes, next_push: 1, arrears: Arrears::None, waits_credit: false, arrears_to: 0 }
+        Self { queue, pushes, next_push: 1, arrears: Arrears::None, waits_credit: false, owing: None, arrears_to: 0 }
     }
 }
 
@@ -77,12 +85,13 @@ impl Outgoing {
     /// This replica does not lead any more: another one hands on.
     pub fn clear(&mut self) {
         self.queue.clear();
+        self.owing = None;
         self.pushes.clear();
         self.arrears = Arrears::None;
     }
 
     fn may_push(&self) -> bool {
-        !self.waits_credit && self.arrears == Arrears::None
+        !self.waits_credit && self.arrears == Arrears::None && !self.owing.as_deref().is_some_and(Owing::is_full)
     }
 
     /// Entries that the next push may take.
@@ -109,20 +118,21 @@ impl Outgoing {
         let id = self.next_push;
         self.next_push += 1;
         let waiting = ctx.plant(Mutant::DistributedOnSend, waiting, 0);
-        self.pushes.push_back(PushInFlight { id, upto, waiting });
+        self.pushes.push_back(PushInFlight { id, upto, waiting, absences: None });
         (id, deliveries)
     }
 
     /// Push queues took a push, or a page of it.
-    fn accepted(&mut self, push: u64) {
+    fn accepted(&mut self, push: u64, absences: Option<Box<Absences>>) {
         if let Some(p) = self.pushes.iter_mut().find(|p| p.id == push) {
             p.waiting = p.waiting.saturating_sub(1);
+            Absences::gather(&mut p.absences, absences);
         }
     }
 
-    /// The last seq of the oldest push, if every push queue has accepted it.
-    fn take_accepted(&mut self) -> Option<u64> {
-        self.pushes.pop_front_if(|p| p.waiting == 0).map(|p| p.upto)
+    /// The oldest push, if every push queue has accepted it.
+    fn take_accepted(&mut self) -> Option<PushInFlight> {
+        self.pushes.pop_front_if(|p| p.waiting == 0)
     }
 
     /// A page of a push leaves for `targets`; `over`: it is the last one.
@@ -152,12 +162,15 @@ impl Channels {
     }
 
     /// A target's push queues took a push.
-    pub fn on_accepted(&mut self, at: ChannelRef, push: u64) {
+    pub fn on_accepted(&mut self, ctx: &mut Ctx, at: ChannelRef, push: u64, absences: Option<Box<Absences>>) {
+        if at == NO_CHANNEL {
+            return accepted_without_channel(ctx, push, absences);
+        }
         let Some(channel) = self.get(at.index, at.activation) else {
             return;
         };
-        channel.outgoing.accepted(push);
-        channel.advance_distributed();
+        channel.outgoing.accepted(push, absences);
+        channel.advance_distributed(ctx, at.index);
     }
 
     /// Entries that were committed before this replica led.
@@ -208,10 +221,21 @@ pub fn push_to(ctx: &mut Ctx, uids: &[Text], event: &mut SendEvent) -> ReasonCod
     let channel = ChannelKey { id: Text::from(channel::ONLINE_CMD), kind: channel_type::TEMP };
     let record = event.take_record(ctx.now.wall, ctx.steady_ms());
     let delivery = Arc::new(Delivery::message(channel, record, None));
-    // No channel waits for its acceptance: activation 0 is never in memory.
-    let nobody = ChannelRef { index: 0, activation: 0 };
-    send(ctx, &targets, nobody, 0, &smallvec::smallvec![delivery]);
+    let number = event.message_id as u64;
+    ctx.debtors.without_channel.insert(number, (targets.len(), None));
+    send(ctx, &targets, NO_CHANNEL, number, &smallvec::smallvec![delivery]);
     ReasonCode::SUCCESS
+}
+
+fn accepted_without_channel(ctx: &mut Ctx, push: u64, absences: Option<Box<Absences>>) {
+    let Some((waiting, all)) = ctx.debtors.without_channel.get_mut(&push) else { return };
+    Absences::gather(all, absences);
+    *waiting -= 1;
+    if *waiting == 0
+        && let Some((_, Some(all))) = ctx.debtors.without_channel.remove(&push)
+    {
+        offline::owe(ctx, &all, 0);
+    }
 }
 
 fn send(ctx: &mut Ctx, targets: &Targets, from: ChannelRef, number: u64, deliveries: &Deliveries) {
@@ -281,7 +305,7 @@ impl Channel {
         }
         let (push, deliveries) = self.outgoing.take_push(ctx, n, targets.len() as u32);
         send(ctx, &targets, self.at(index), push, &deliveries);
-        self.advance_distributed();
+        self.advance_distributed(ctx, index);
         true
     }
 
@@ -304,18 +328,16 @@ impl Channel {
         self.outgoing.add_page(push, targets.len(), over);
         if over {
             self.members.end_walk();
-            self.advance_distributed();
+            self.advance_distributed(ctx, index);
             return true;
         }
         self.members.walk_on(ctx, (self.slot, &self.key), index);
         false
     }
 
-    fn advance_distributed(&mut self) {
-        while let Some(upto) = self.outgoing.take_accepted() {
-            if let Some(group) = self.group.as_mut() {
-                group.distribute(upto);
-            }
+    fn advance_distributed(&mut self, ctx: &mut Ctx, index: u32) {
+        while let Some(push) = self.outgoing.take_accepted() {
+            self.handed_on(ctx, index, push.upto, push.absences.as_deref());
         }
     }
 }

@@ -141,8 +141,13 @@ impl Head {
             ctx.batch().put(Family::Raft, &keys::dirty(slot, key), &[]);
         }
         self.due |= !self.exists || end - self.written_at >= u64::from(ctx.config.pages.head);
+        self.follow(ctx.now.mono);
+    }
+
+    /// In a while the row follows what was handed on.
+    pub fn follow(&mut self, now: Instant) {
         if self.hint_at == Instant::NEVER {
-            self.hint_at = ctx.now.mono + limits::HEAD_HINT;
+            self.hint_at = now + limits::HEAD_HINT;
         }
     }
 

@@ -13,6 +13,7 @@ mod activate;
 mod admission;
 mod admit;
 mod append;
+mod ask;
 pub mod chain;
 mod control;
 pub mod dedup;
@@ -22,6 +23,7 @@ pub mod distribute;
 pub mod filter;
 mod head;
 mod opening;
+mod owe;
 pub mod pair;
 mod policy;
 mod purge;
@@ -144,6 +146,7 @@ pub struct Channels {
     /// Led here, and stepped while a link was full.
     paused: BTreeSet<u32>,
     openings: opening::Openings,
+    recording: owe::Recording,
     /// Where room was looked for last.
     hand: usize,
     /// Channels found dirty at boot and waiting for room.
@@ -168,6 +171,7 @@ impl Channels {
             scratch: bytes::BytesMut::new(),
             paused: BTreeSet::new(),
             openings: opening::Openings::default(),
+            recording: owe::Recording::default(),
             hand: 0,
             backlog: VecDeque::new(),
         }

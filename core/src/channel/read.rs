@@ -120,6 +120,7 @@ impl Channels {
     pub(super) fn read_rows(&mut self, ctx: &mut Ctx, slot: SlotId, no: ChannelNo, last: u64, job: Box<ReadJob>) {
         let span = match &job.want {
             Want::Window { start, end, limit, up, .. } => window(*start, *end, *limit, *up, last),
+            Want::Log { from, to, .. } => (*from <= last).then_some((*from, last.min(*to), false)),
             Want::Newest { from, count, .. } => newest(*from, *count, last),
             Want::Latest { from, count } => match newest(*from, *count, last) {
                 Some((from, ..)) => {
@@ -151,6 +152,7 @@ impl Channels {
         let (limit, bytes_max, reader) = match &job.want {
             Want::Window { limit, bytes, .. } => (*limit, *bytes, None),
             Want::Newest { count, bytes, uid, .. } => (*count, *bytes, Some(uid)),
+            Want::Log { .. } => (hi + 1 - lo, limits::HOOK_READ_BYTES, None),
             Want::Latest { .. } | Want::Find { .. } => (hi + 1 - lo, ctx.config.pages.look_bytes, None),
         };
         let rows = Query::Range {
@@ -289,7 +291,7 @@ impl Channels {
                     Want::Newest { uid, .. } => Some((uid, own)),
                     _ => None,
                 };
-                let now_ms = ctx.now.wall.0;
+                let now_ms = if matches!(job.want, Want::Log { .. }) { 0 } else { ctx.now.wall.0 };
                 let now_ms = ctx.plant(Mutant::ExpiredServed, now_ms, 0);
                 let result = decode_rows(found, own, last, limit, now_ms);
                 if result.as_ref().is_some_and(|a| a.own_last > last)
@@ -366,7 +368,13 @@ impl Channels {
                     (Ok(head), Ok(void)) if head.generation <= void => answer(ctx, &job, empty(Ok(()))),
                     (Ok(head), Ok(_)) => {
                         let slot = slot_of(&job.channel.id, ctx.config.slots);
-                        self.read_rows(ctx, slot, head.channel_no, head.end.index, job);
+                        self.read_rows(
+                            ctx,
+                            slot,
+                            head.channel_no,
+                            job.want.end_of(head.generation, head.end.index),
+                            job,
+                        );
                     }
                     _ => answer(ctx, &job, empty(Err(Refusal::Store(StoreFault::Corrupt)))),
                 }

@@ -79,7 +79,8 @@ impl Channels {
             // The epoch is not committed yet, or nobody else was heard.
             return channel.readers.wait(job);
         }
-        let (slot, no, last) = (channel.slot, channel.no(), channel.hw());
+        let (slot, no, last) =
+            (channel.slot, channel.no(), job.want.end_of(channel.head.row().generation, channel.hw()));
         self.read_rows(ctx, slot, no, last, Box::new(job));
     }
 

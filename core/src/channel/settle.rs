@@ -51,6 +51,7 @@ impl Channels {
         if ctx.mutant(Mutant::HeadsLeftBehind) {
             return (None, false);
         }
+        self.recording.hurry = true;
         let (mut written, mut open) = (0, !self.backlog.is_empty());
         for index in from..self.slab.capacity() as u32 {
             let Some(channel) =

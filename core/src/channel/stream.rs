@@ -6,7 +6,7 @@ use super::{Channels, Phase};
 use crate::api::EventAnswer;
 use crate::ctx::{Ctx, Timer};
 use crate::error::{Refusal, StoreFault};
-use crate::ids::{ChannelKey, SlotId, slot_of};
+use crate::ids::{ChannelKey, FeedKind, SlotId, slot_of};
 use crate::limits;
 use crate::mail::{Answer, Delivery, EventJob};
 use crate::map::BTreeMap;
@@ -16,6 +16,7 @@ use crate::store::Record;
 use crate::store::events::{MessageEvents, Status};
 use crate::store::record::payload_hash;
 use crate::tables::events::{AppendEvent, Change, EventCommand, EventOutcome, FINISH, Fate};
+use crate::tables::hooks::Announcement;
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
 use alloc::boxed::Box;
@@ -110,6 +111,16 @@ impl EventJob {
         }
     }
 
+    /// Who is told if it ends lanes.
+    fn announcement(&self, ctx: &Ctx) -> Option<Announcement> {
+        let ends = matches!(self.kind(), Kind::Ends(_) | Kind::Finish);
+        let feeds =
+            ctx.config.hooks.feeds_of(FeedKind::Stream).filter(|config| ends && config.takes_channel(&self.channel));
+        let to: Vec<_> = feeds.map(|config| config.feed.to).collect();
+        let (from_uid, message_id) = (self.event.from_uid.clone(), self.event.message_id);
+        (!to.is_empty()).then(|| Announcement { to, from_uid, message_id, now_ms: ctx.steady_ms() })
+    }
+
     fn message(&self) -> MessageKey {
         (self.channel.clone(), self.event.client_msg_no.detached())
     }
@@ -185,6 +196,7 @@ impl Stream {
             occurred_at: event.occurred_at,
             change,
             snapshots,
+            announcement: job.announcement(ctx),
         };
         if ctx.mutant(Mutant::EventAppliedTwice) {
             let event_id = Text::from(alloc::format!("{} of call {}", event.event_id, job.back.who));

@@ -78,7 +78,7 @@ impl Channels {
         let (slot, channel) = (slot_of(&job.channel.id, ctx.config.slots), original(&job.channel));
         let most = match job.want {
             Want::Newest { bytes, .. } | Want::Window { bytes, .. } => bytes,
-            Want::Latest { .. } | Want::Find { .. } => limits::SYNC_BYTES_MAX,
+            Want::Latest { .. } | Want::Find { .. } | Want::Log { .. } => limits::SYNC_BYTES_MAX,
         } as usize;
         let newest = matches!(job.want, Want::Newest { .. });
         let mut found = found.map(Vec::into_iter);

@@ -1,12 +1,14 @@
 //! Answers to work and to questions. They travel on the credit of the work, or on the question, and are never refused.
 
-use super::{ChannelRef, OwedPart, ReadAnswer, Reader};
+use super::{ChannelRef, Deliveries, OwedPart, ReadAnswer, Reader};
 use crate::api::{EventAnswer, OnlineDevice};
 use crate::error::{LoginFault, Refusal};
-use crate::ids::ConnRef;
+use crate::ids::{ConnRef, Feed};
+use crate::store::hooks::Absent;
 use crate::tables::Outcome;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use bytes::Bytes;
 use wukong_proto::{ReasonCode, Text};
 
 /// For whoever sent the work or asked the question.
@@ -29,6 +31,18 @@ pub enum Answer {
     PushAccepted {
         channel: ChannelRef,
         number: u64,
+        absences: Option<Box<Absences>>,
+    },
+    /// The payload with which a message may be sent, or why it may not.
+    Checked {
+        channel: ChannelRef,
+        message_id: i64,
+        payload: Box<Result<Bytes, ReasonCode>>,
+    },
+    /// The level of a device whose token is right.
+    Token {
+        auth: u64,
+        level: Result<u8, ConnectVerdict>,
     },
     Probed {
         uid: Text,
@@ -69,6 +83,24 @@ pub enum Answer {
         call: u64,
         result: Result<(), Refusal>,
     },
+}
+
+/// Who was not online for the messages of a push, as each feed counts that.
+#[derive(Clone, Debug)]
+pub struct Absences {
+    pub deliveries: Deliveries,
+    pub who: Vec<(Feed, Absent)>,
+}
+
+impl Absences {
+    /// Adds what another authority says of the same push.
+    pub fn gather(all: &mut Option<Box<Self>>, more: Option<Box<Self>>) {
+        match (all, more) {
+            (Some(all), Some(mut more)) => all.who.append(&mut more.who),
+            (all @ None, more) => *all = more,
+            (Some(_), None) => {}
+        }
+    }
 }
 
 /// What the user authority says to a CONNECT.

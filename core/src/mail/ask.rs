@@ -1,9 +1,10 @@
 //! Questions between machines. Each says who is owed the answer, and is bounded by what exists: connections, channels, calls.
 
 use super::ChannelRef;
+use crate::api::hooks::{SendCheck, TokenCheck};
 use crate::api::{self, EventRequest, Events};
 use crate::error::Refusal;
-use crate::ids::{Address, ChannelKey, ConnRef, SlotId};
+use crate::ids::{Address, ChannelKey, ConnRef, Feed, SlotId};
 use crate::store::Record;
 use crate::store::lists::Join;
 use crate::tables::Command;
@@ -31,6 +32,10 @@ pub enum Question {
     Read(Box<ReadJob>),
     /// A call → channel authority: an event of a message.
     Event(Box<EventJob>),
+    /// Channel authority → checkers: may this be sent?
+    Check(Box<CheckJob>),
+    /// A login, by its number → whoever judges tokens.
+    Token { back: Address<u64>, check: Box<TokenCheck> },
     /// A call → another slot: a command of that slot.
     Propose { back: Address<u64>, slot: SlotId, command: Box<Command> },
     /// A call → channel authority: the channel has to go.
@@ -65,6 +70,13 @@ pub struct AskPair {
     pub stamp: u32,
 }
 
+/// A message that checkers are asked about.
+#[derive(Clone, Debug)]
+pub struct CheckJob {
+    pub back: Address<ChannelRef>,
+    pub message: SendCheck,
+}
+
 /// What changed in a slot, and others keep in memory.
 #[derive(Clone, Debug)]
 pub enum Forgotten {
@@ -84,6 +96,8 @@ pub enum Want {
     Newest { from: u64, count: u64, uid: Text, bytes: u32 },
     /// The newest of those that `Newest` would give, alone: to see which of many channels are worth reading.
     Latest { from: u64, count: u64 },
+    /// The first messages of these seqs, also those that are hidden from people. None, unless the log is of this generation, or that is 0.
+    Log { generation: u64, from: u64, to: u64 },
     /// These messages, in this order; what is not there is left out. `full`: there may be more, which one answer has no room for.
     Find { seqs: Vec<u64>, ids: Vec<i64>, client_msg_nos: Vec<Text> },
 }
@@ -91,6 +105,12 @@ pub enum Want {
 impl Want {
     /// No message, only where the channel ends.
     pub const END: Self = Self::Newest { from: 0, count: 0, uid: Text::from_static(""), bytes: 0 };
+
+    /// Where a log of this generation that ends at `last` ends for this reader.
+    #[must_use]
+    pub const fn end_of(&self, of: u64, last: u64) -> u64 {
+        if matches!(self, Self::Log { generation, .. } if *generation != 0 && *generation != of) { 0 } else { last }
+    }
 }
 
 /// Who reads, at the shard that is answered.
@@ -98,6 +118,8 @@ impl Want {
 pub enum Reader {
     /// A call, and which part of it.
     Call { call: u64, part: u32 },
+    /// A feed, and its number of the read.
+    Feed { feed: Feed, ticket: u64 },
     /// A connection that missed messages.
     Lagging { uid: Text, conn: ConnRef },
 }

@@ -5,8 +5,10 @@ mod ask;
 mod notice;
 mod work;
 
-pub use answer::{Answer, ConnectVerdict, PairFacts};
-pub use ask::{AskPair, EventJob, Forgotten, MembershipsDue, OwedPart, Question, ReadAnswer, ReadJob, Reader, Want};
+pub use answer::{Absences, Answer, ConnectVerdict, PairFacts};
+pub use ask::{
+    AskPair, CheckJob, EventJob, Forgotten, MembershipsDue, OwedPart, Question, ReadAnswer, ReadJob, Reader, Want,
+};
 pub use notice::Notice;
 pub use work::{ConnectEvent, Deliveries, Delivery, Push, SendEvent, Work, WorkClass};
 

@@ -1,12 +1,14 @@
 //! What one machine tells another that has nothing to answer.
 
+use crate::api::hooks::Item;
 use crate::error::CloseReason;
-use crate::ids::ConnRef;
+use crate::ids::{ConnRef, Feed};
 use crate::time::Instant;
+use alloc::boxed::Box;
 use core::time::Duration;
 use wukong_proto::Text;
 
-/// Bounded by the connections that exist.
+/// Bounded by the connections that exist, or by the work that it follows from.
 #[derive(Clone, Debug)]
 pub enum Notice {
     /// User authority → owner: the connection must go.
@@ -19,6 +21,12 @@ pub enum Notice {
     SlowDown { conn: ConnRef, until: Instant },
     /// Channel authority → user authority: the first message of a channel is this user's, sent on this connection.
     NewChat { conn: ConnRef, uid: Text },
+    /// User authority → its feeds: a connection came or went.
+    Status { conn: ConnRef, uid: Text, device_flag: u8, online: bool },
+    /// Channel authority → its feeds: who was offline for a message that is not stored.
+    Transient { feed: Feed, item: Box<Item> },
+    /// A feed → the same at other shards: its receiver accepted something.
+    Accepting { feed: Feed, at: Instant },
     /// Authority of readers → user authority: messages that this user sent on this connection go to so many, of all messages together.
     Readers { conn: ConnRef, uid: Text, count: u32 },
 }

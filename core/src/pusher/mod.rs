@@ -2,6 +2,7 @@
 //! each connection in the order in which they were pushed (semantics 2.4.2).
 
 use crate::ctx::{Ctx, RunKey};
+use crate::hook::offline;
 use crate::ids::ConnRef;
 use crate::ids::channel::SYSTEM_UID;
 use crate::limits;
@@ -47,6 +48,7 @@ impl Pusher {
     /// committed before they came is theirs to read.
     pub fn accept(&mut self, ctx: &mut Ctx, users: &Users, push: Push) {
         let (back, number) = (push.back, push.number);
+        let absences = offline::absences(ctx, users, &push);
         let push = Arc::new(push);
         let (mut credit, mut readers) = (None, 0);
         for (at, uid) in push.uids.iter().enumerate() {
@@ -60,13 +62,13 @@ impl Pusher {
             tell_senders(ctx, &push.deliveries, readers);
         }
         if ctx.mutant(Mutant::CreditOfNobody) && credit.is_none() {
-            return ctx.answer(back.shard, Answer::PushAccepted { channel: back.who, number });
+            return ctx.answer(back.shard, Answer::PushAccepted { channel: back.who, number, absences });
         }
         match credit.and_then(|queue| self.queues[queue].items.back_mut()) {
             Some(last) => last.credit = true,
             None => ctx.work_done(back.shard, WorkClass::Push),
         }
-        ctx.answer(back.shard, Answer::PushAccepted { channel: back.who, number });
+        ctx.answer(back.shard, Answer::PushAccepted { channel: back.who, number, absences });
     }
 
     /// What a connection missed takes its turn, too.

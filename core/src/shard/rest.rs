@@ -19,7 +19,9 @@ impl ShardView<'_> {
         all.extend(s.users.under_way());
         all.extend(s.channels.under_way());
         all.extend(s.slots.under_way());
+        all.extend(s.feeds.under_way());
         all.extend([
+            ("questions to checkers", s.checks.under_way()),
             ("deliveries in push queues", s.pusher.len()),
             ("calls", s.calls.len()),
             ("changes of lists that owe rows", s.outbox.len()),

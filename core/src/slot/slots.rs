@@ -6,7 +6,7 @@ use super::overlay::Overlay;
 use super::snapshot::{Ask, Outgoing};
 use crate::ctx::{Ctx, LoadWaiter, PersistWaiter, Timer};
 use crate::error::StoreFault;
-use crate::ids::{Address, ChannelKey, PeerProcess, SlotId};
+use crate::ids::{Address, ChannelKey, Epoch, PeerProcess, SlotId};
 use crate::limits;
 use crate::mail::{ChannelRef, OwedPart};
 use crate::map::BTreeMap;
@@ -46,6 +46,10 @@ pub enum Waiter {
     Touched { slot: SlotId, index: u64, touched: Touched },
     /// What a change of a channel's lists owes to users of this slot: one part of it.
     Owed(Address<OwedPart>),
+    /// Channels that owe something to receivers, by their number of the command.
+    Debts { number: u64 },
+    /// The feeds.
+    Ledger,
     /// Rows of a list that came to its end.
     Swept { slot: SlotId, generation: u64, last: bool },
     /// Who was on such a list of denied ones.
@@ -209,6 +213,12 @@ impl Slots {
     #[must_use]
     pub fn leads(&self, id: SlotId) -> bool {
         self.slots.get(&id.0).is_some_and(|s| s.phase == Phase::Serving)
+    }
+
+    /// The epoch in which it does.
+    #[must_use]
+    pub fn epoch_led(&self, id: SlotId) -> Option<Epoch> {
+        self.slots.get(&id.0).filter(|s| s.phase == Phase::Serving)?.group.as_ref().map(|g| g.epoch())
     }
 
     /// Who leads the slot, as far as is known here.

@@ -19,7 +19,7 @@ pub enum Status {
 }
 
 impl Status {
-    const ALL: [Self; 5] = [Self::Told, Self::Open, Self::Closed, Self::Error, Self::Cancelled];
+    pub(super) const ALL: [Self; 5] = [Self::Told, Self::Open, Self::Closed, Self::Error, Self::Cancelled];
 
     /// Nothing changes it any more.
     #[must_use]

@@ -1,6 +1,8 @@
 //! Key layouts (docs/storage.md). Every slot-owned key begins with the slot, big endian, so that a slot
 //! is a range of each column family; integers are big endian so that byte order is numeric order.
 
+pub mod hook;
+
 use super::lists::List;
 use crate::ids::{ChannelKey, ChannelNo, Epoch, ShardId, SlotId};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -34,6 +36,11 @@ pub mod table {
     pub const MEMBERSHIP: u8 = 0x30;
     pub const COMMAND_CURSOR: u8 = 0x31;
     pub const HAND_OUT: u8 = 0x32;
+    /// What is owed to receivers, how far logs ever were, dead letters, and connections that were reported.
+    pub const DEBT: u8 = 0x40;
+    pub const FEED_CURSOR: u8 = 0x41;
+    pub const LETTER: u8 = 0x42;
+    pub const REPORTED: u8 = 0x43;
     /// `raft`: rows of slot groups and of channel replicas.
     pub const HARD: u8 = 0x01;
     pub const MARK: u8 = 0x02;

@@ -1,7 +1,7 @@
 //! Row formats: `u8 format | body | u32 crc32(everything before)`. A row that fails the check is never served. A row has one form only:
 //! one that is decoded is encoded to the same bytes, and everything else is damaged.
 
-use crate::ids::{ChannelNo, Epoch, Incarnation, NodeId, Position, StoreId};
+use crate::ids::{ChannelKey, ChannelNo, Epoch, Incarnation, NodeId, Position, StoreId};
 use crate::time::Steady;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -170,6 +170,15 @@ macro_rules! row {
             }
         }
     };
+}
+
+pub(crate) fn put_channel(c: &ChannelKey, out: &mut Vec<u8>) {
+    put_text(out, &c.id);
+    out.push(c.kind);
+}
+
+pub(crate) fn get_channel(r: &mut Row) -> Result<ChannelKey, Damaged> {
+    Ok(ChannelKey { id: r.text()?, kind: r.u8()? })
 }
 
 pub(crate) fn put_u64(v: u64, out: &mut Vec<u8>) {

@@ -5,6 +5,7 @@
 
 use super::assignment::{AssignCommand, reduce};
 use super::events::{EventCommand, EventOutcome};
+use super::hooks::{ChangedDebt, HookCommand};
 use super::lists::ListCommand;
 use super::user::{UserCommand, reduce_membership};
 use crate::ids::channel::person;
@@ -13,8 +14,8 @@ use crate::limits;
 use crate::store::keys;
 use crate::store::lists::{ChannelRecord, Dead, Join, Owed};
 use crate::store::rows::{
-    Assignment, ChannelMeta, Damaged, Device, Format, Membership, Replica, Row, get_replica, put_replica, put_text,
-    put_u64, seal,
+    Assignment, ChannelMeta, Damaged, Device, Format, Membership, Replica, Row, get_channel, get_replica, put_channel,
+    put_replica, put_text, put_u64, seal,
 };
 use alloc::boxed::Box;
 use alloc::vec;
@@ -43,6 +44,8 @@ pub enum Command {
     User(UserCommand),
     /// Events of messages.
     Events(EventCommand),
+    /// What is owed to receivers.
+    Hooks(HookCommand),
 }
 
 /// What a command did.
@@ -84,6 +87,8 @@ pub enum Touched {
     Channel { channel: ChannelKey, record: Box<ChannelRecord>, owed: Option<Box<Owed>>, died: Vec<(u64, Dead)> },
     /// The system accounts.
     System,
+    /// What is owed to receivers, in the order of the changes.
+    Debts(Vec<ChangedDebt>),
 }
 
 /// What applying a command gives.
@@ -103,15 +108,6 @@ impl Applied {
     const fn with(outcome: Outcome, written: Vec<WrittenRow>) -> Self {
         Self { outcome, written, touched: None }
     }
-}
-
-pub(super) fn put_channel(c: &ChannelKey, out: &mut Vec<u8>) {
-    put_text(out, &c.id);
-    out.push(c.kind);
-}
-
-pub(super) fn get_channel(r: &mut Row) -> Result<ChannelKey, Damaged> {
-    Ok(ChannelKey { id: r.text()?, kind: r.u8()? })
 }
 
 fn put_leader(leader: Replica, incarnation: Incarnation, out: &mut Vec<u8>) {
@@ -139,6 +135,7 @@ impl Command {
             Self::UpsertMembership { .. } => 63,
             Self::Lists(c) => c.kind(),
             Self::User(c) => c.kind(),
+            Self::Hooks(_) => HookCommand::KIND,
             Self::Events(c) => c.kind(),
         };
         out.extend_from_slice(&kind.to_be_bytes());
@@ -169,6 +166,7 @@ impl Command {
             }
             Self::Lists(c) => c.put(&mut out),
             Self::User(c) => c.put(&mut out),
+            Self::Hooks(c) => c.put(&mut out),
             Self::Events(c) => c.put(&mut out),
         }
         seal(&mut out, 0);
@@ -204,7 +202,8 @@ impl Command {
                 join_seq: r.u64()?,
                 now_ms: r.u64()?,
             },
-            kind @ (43 | 68) => Self::Events(EventCommand::get(kind, r)?),
+            HookCommand::KIND => Self::Hooks(HookCommand::get(r)?),
+            kind @ (43 | 68 | 69) => Self::Events(EventCommand::get(kind, r)?),
             kind => match ListCommand::get(kind, r)? {
                 Some(command) => Self::Lists(command),
                 None => Self::User(UserCommand::get(kind, r)?.ok_or(Damaged)?),
@@ -234,6 +233,7 @@ impl Command {
             }
             Self::Lists(c) => c.reads(slot),
             Self::User(c) => c.reads(slot),
+            Self::Hooks(c) => c.reads(slot),
             Self::Events(c) => c.reads(slot),
         }
     }
@@ -305,7 +305,8 @@ impl Command {
             }
             Self::Lists(c) => c.apply(slot, index, rows)?,
             Self::User(c) => c.apply(slot, rows)?,
-            Self::Events(c) => c.apply(slot, rows)?,
+            Self::Hooks(c) => c.apply(slot, index, rows)?,
+            Self::Events(c) => c.apply(slot, index, rows)?,
         })
     }
 }

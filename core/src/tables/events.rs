@@ -3,12 +3,13 @@
 //! What deltas add up to is in the memory of whoever leads the slot. A lane that has some is registered here before the first one is
 //! answered; so a lane whose text went with its leader is not mistaken for one that never had any.
 
-use super::command::{Applied, Outcome, ReadRows, get_channel, put_channel};
+use super::command::{Applied, Outcome, ReadRows};
+use super::hooks::Announcement;
 use crate::ids::{ChannelKey, SlotId};
 use crate::limits;
 use crate::store::events::{AppliedEvent, Lane, MessageEvents, Status, StreamSession};
 use crate::store::keys;
-use crate::store::rows::{Damaged, Format, Row, put_long, put_text};
+use crate::store::rows::{Damaged, Format, Row, get_channel, put_channel, put_long, put_text};
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -22,7 +23,7 @@ const CLOSED_BY_FINISH: &str = "stream.close";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EventCommand {
-    /// 43: an event, or the first delta of a lane.
+    /// 43: an event, or the first delta of a lane. 69: the same with an announcement.
     Append(Box<AppendEvent>),
     /// 68: events of this message may leave out who sent it. `channel` is named as the sender does.
     Register { channel: ChannelKey, client_msg_no: Text, session: StreamSession },
@@ -41,6 +42,8 @@ pub struct AppendEvent {
     pub change: Change,
     /// By lane, as JSON text: what takes the place of the stored ones.
     pub snapshots: Vec<(Text, Bytes)>,
+    /// In the same entry, so that no lane ends without its receivers being owed that.
+    pub announcement: Option<Announcement>,
 }
 
 /// What an event does to its lane.
@@ -113,6 +116,7 @@ impl Change {
 impl EventCommand {
     pub(super) const fn kind(&self) -> u16 {
         match self {
+            Self::Append(e) if e.announcement.is_some() => 69,
             Self::Append(_) => 43,
             Self::Register { .. } => 68,
         }
@@ -133,6 +137,7 @@ impl EventCommand {
                     put_text(out, lane);
                     put_long(out, snapshot);
                 }
+                e.announcement.iter().for_each(|announcement| announcement.put(out));
             }
             Self::Register { channel, client_msg_no, session } => {
                 put_channel(channel, out);
@@ -144,7 +149,7 @@ impl EventCommand {
 
     pub(super) fn get(kind: u16, r: &mut Row) -> Result<Self, Damaged> {
         Ok(match kind {
-            43 => Self::Append(Box::new(AppendEvent {
+            43 | 69 => Self::Append(Box::new(AppendEvent {
                 channel: get_channel(r)?,
                 client_msg_no: r.text()?,
                 lane: r.text()?,
@@ -154,6 +159,7 @@ impl EventCommand {
                 occurred_at: r.u64()? as i64,
                 change: Change::get(r)?,
                 snapshots: (0..r.u8()?).map(|_| Ok((r.text()?, r.long()?))).collect::<Result<_, Damaged>>()?,
+                announcement: (kind == 69).then(|| Announcement::get(r)).transpose()?,
             })),
             68 => {
                 Self::Register { channel: get_channel(r)?, client_msg_no: r.text()?, session: StreamSession::parse(r)? }
@@ -169,17 +175,21 @@ impl EventCommand {
         }]
     }
 
-    pub(super) fn apply(&self, slot: SlotId, rows: &ReadRows) -> Result<Applied, Damaged> {
+    pub(super) fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<Applied, Damaged> {
         let key = self.reads(slot).remove(0);
         let row = rows.first().and_then(Option::as_ref);
         match self {
             Self::Append(e) => {
                 let mut events = row.map(MessageEvents::decode).transpose()?.unwrap_or_default();
+                let before = events.last;
                 let (fate, lane) = e.reduce(&mut events);
                 let outcome = EventOutcome { fate, lane, bytes: events.bytes() };
                 let changed = outcome.fate == Fate::Applied;
-                let written = changed.then(|| (key, Some(events.to_bytes()))).into_iter().collect();
-                Ok(Applied { outcome: Outcome::Event(Box::new(outcome)), ..Applied::done(written) })
+                let announced =
+                    e.announcement.as_ref().filter(|_| changed).map(|a| a.apply((slot, index), e, before, &events));
+                let mut applied = announced.unwrap_or(Applied::done(Vec::new()));
+                applied.written.extend(changed.then(|| (key, Some(events.to_bytes()))));
+                Ok(Applied { outcome: Outcome::Event(Box::new(outcome)), ..applied })
             }
             Self::Register { session, .. } => Ok(Applied::done(vec![(key, Some(session.to_bytes()))])),
         }

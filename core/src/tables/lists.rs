@@ -3,13 +3,13 @@
 //! A list's rows are keyed by its generation, which a command names as its proposer saw it: what it reads is known from its bytes.
 //! Should the list have begun anew meanwhile, nothing happens, and the proposer looks again.
 
-use super::command::{Applied, Outcome, ReadRows, Touched, get_channel, put_channel};
+use super::command::{Applied, Outcome, ReadRows, Touched};
 use crate::ids::{ChannelKey, SlotId, channel_type, kind};
 use crate::store::keys;
 use crate::store::lists::{
     ChannelFlags, ChannelRecord, Dead, Join, List, Listed, Owed, get_flags, get_join, get_uids, put_join, put_uids,
 };
-use crate::store::rows::{Damaged, Format, Row, put_u64};
+use crate::store::rows::{Damaged, Format, Row, get_channel, put_channel, put_u64};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;

@@ -3,6 +3,7 @@
 pub mod assignment;
 pub mod command;
 pub mod events;
+pub mod hooks;
 pub mod lists;
 pub mod registry;
 pub mod user;

@@ -3,6 +3,7 @@
 
 use super::Command;
 use crate::store::events::{MessageEvents, StreamSession};
+use crate::store::hooks::{DeadLetter, Debt, FeedCursor, Reported};
 use crate::store::keys::{NODE_SLOT, parse_log_seq, table};
 use crate::store::lists::{ChannelRecord, CommandCursor, Dead, HandOut, Listed, Owed};
 use crate::store::rows::{
@@ -136,6 +137,24 @@ pub const TABLES: &[Table] = &[
         row::<CommandCursor>,
     ),
     of(Meta, table::HAND_OUT, "commands handed out", "uid", "HandOut", row::<HandOut>),
+    of(
+        Meta,
+        table::DEBT,
+        "debts to receivers",
+        "feed, then 0 channel u64 generation, or 1 uid, or 2 u64 index u16 part",
+        "Debt; a feed is u16 receiver u8 kind",
+        row::<Debt>,
+    ),
+    of(
+        Meta,
+        table::FEED_CURSOR,
+        "cursors of feeds",
+        "feed channel",
+        "FeedCursor: how far the log was ever owed",
+        row::<FeedCursor>,
+    ),
+    of(Meta, table::LETTER, "dead letters", "u64 index u16 part", "DeadLetter", row::<DeadLetter>),
+    of(Meta, table::REPORTED, "users reported online", "feed uid", "Reported", row::<Reported>),
     Table::whole(Log, "messages", "u64 channel_no u64 seq", "Record", message),
     Table::whole(Marks, "marks", "u64 channel_no u64 epoch", "Mark", row::<Mark>),
     of(Index, table::DEDUP, "dedup rows", "u64 channel_no text16(client_msg_no) uid", "Dedup", row::<DedupRow>),

@@ -1,11 +1,11 @@
 //! Commands on the rows of a user, in their slot: membership rows and their cursors, commands taken, devices (semantics 6.2, 6.3, 6.5,
 //! 3.3).
 
-use super::command::{Applied, ReadRows, get_channel, put_channel};
+use super::command::{Applied, ReadRows};
 use crate::ids::{ChannelKey, SlotId};
 use crate::store::keys;
 use crate::store::lists::{CommandCursor, HandOut, Join, get_join, get_uids, put_join, put_uids};
-use crate::store::rows::{Damaged, Device, Format, Membership, Row, put_text, put_u64};
+use crate::store::rows::{Damaged, Device, Format, Membership, Row, get_channel, put_channel, put_text, put_u64};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;

@@ -305,7 +305,7 @@ impl Users {
 
     /// The client has to read by itself what it missed. It is closed without DISCONNECT: SDKs take any for a kick, and stay away.
     pub(super) fn give_up(&mut self, ctx: &mut Ctx, index: u32, conn: ConnRef) {
-        self.unregister(index, conn);
+        self.unregister(ctx, index, conn);
         self.retire(index);
         let (disconnect, after) = (None, Duration::ZERO);
         ctx.tell(conn.shard, Notice::Kick { conn, disconnect, after, reason: CloseReason::Lagging });

@@ -1,12 +1,13 @@
 //! Logins (semantics 3.2). A CONNECT is judged beside the queue of its user: a wrong one disturbs nobody whom it names.
 
 use super::{Users, verdict};
+use crate::api::hooks::TokenCheck;
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::error::LoginFault;
 use crate::ids::channel::person;
 use crate::ids::{ConnId, ConnRef, ShardId, SlotId, kind, slot_of};
 use crate::limits;
-use crate::mail::{ConnectEvent, ConnectVerdict, WorkClass};
+use crate::mail::{ConnectEvent, ConnectVerdict, Question, WorkClass};
 use crate::mutants::Mutant;
 use crate::slot::Slots;
 use crate::store::lists::{ChannelFlags, ChannelRecord};
@@ -28,6 +29,8 @@ pub(super) struct Auth {
     event: Box<ConnectEvent>,
     /// Its token is checked.
     check: bool,
+    /// Of its device, as the back end said that judges tokens.
+    level: u8,
     /// The load brings the row of its device, too.
     loads_device: bool,
     /// The user's record as it was written since.
@@ -51,8 +54,8 @@ impl Users {
             return self.register(ctx, index, &event, 0);
         }
         let slot = slot_of(&event.uid, ctx.config.slots);
-        let check = ctx.config.token_auth;
-        let needed = check || ctx.config.alone();
+        let check = ctx.config.token_auth && ctx.config.hooks.token_check.is_none();
+        let needed = ctx.config.token_auth || ctx.config.alone();
         if !slots.hydrated(slot) || (needed && !slots.leads(slot)) {
             return verdict(ctx, event.conn, ConnectVerdict::Unavailable);
         }
@@ -87,9 +90,33 @@ impl Users {
         self.next_auth += 1;
         let loads_device = missing.is_some();
         let queries = core::iter::once(record).chain(missing.map(get)).chain(others);
-        ctx.load(LoadWaiter::UserAuth(auth), queries);
+        if ctx.config.hooks.token_check.is_some() {
+            let ConnectEvent { uid, token, device_id, device_flag, .. } = (*event).clone();
+            let check = Box::new(TokenCheck { uid, token, device_id, device_flag });
+            ctx.ask_shard(ctx.me(), Question::Token { back: ctx.here(auth), check });
+        } else {
+            ctx.load(LoadWaiter::UserAuth(auth), queries);
+        }
         self.auths_of.insert((index, event.conn), auth);
-        self.auths.insert(auth, Auth { user: index, event, check, loads_device, newer: None, gone: false });
+        self.auths.insert(auth, Auth { user: index, event, check, level: 0, loads_device, newer: None, gone: false });
+    }
+
+    /// The back end has judged a token. Whether its user is banned is still for the record to say.
+    pub fn on_token(&mut self, ctx: &mut Ctx, number: u64, level: Result<u8, ConnectVerdict>) {
+        let Some(auth) = self.auths.get_mut(&number) else { return };
+        let (index, conn, uid) = (auth.user, auth.event.conn, &auth.event.uid);
+        match level {
+            Ok(level) => {
+                auth.level = if kind::is_visitor(uid) { 0 } else { level };
+                let key = keys::record(ctx.home(uid).slot, &person(uid));
+                return ctx.load(LoadWaiter::UserAuth(number), [Query::Get { family: Family::Meta, key }]);
+            }
+            Err(_) if auth.gone => {}
+            Err(no) => verdict(ctx, conn, no),
+        }
+        self.auths.remove(&number);
+        self.auths_of.remove(&(index, conn));
+        self.retire(index);
     }
 
     /// The rows of a CONNECT were read; `None` = the store could not.
@@ -145,7 +172,7 @@ fn decide(
     let record = point();
     let loaded = if auth.loads_device { point() } else { None };
     let unreadable = record.is_none() || auth.loads_device && loaded.is_none();
-    let mut level = 0;
+    let mut level = auth.level;
     if auth.check {
         let slot = slot_of(&event.uid, ctx.config.slots);
         if ctx.mutant(Mutant::RowsKeptOfUnreadable) && unreadable {

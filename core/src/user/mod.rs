@@ -7,6 +7,7 @@ pub mod pace;
 pub mod presence;
 mod register;
 
+use crate::api::hooks::SendingDevice;
 use crate::config::UserLimits;
 use crate::ctx::{Ctx, LoadWaiter, RunKey, answer_unstored};
 use crate::ids::channel::person;
@@ -77,6 +78,11 @@ pub struct Users {
 }
 
 impl User {
+    fn device(&self, conn: ConnRef) -> Option<Box<SendingDevice>> {
+        let p = self.conns.iter().find(|p| p.conn == conn)?;
+        Some(Box::new(SendingDevice { conn, id: p.device_id.clone(), flag: p.device_flag, level: p.level }))
+    }
+
     fn unacked_bytes(&self) -> usize {
         self.conns.iter().map(|p| p.unacked_bytes as usize).sum()
     }
@@ -194,6 +200,9 @@ impl Users {
                 }
                 UserEvent::Send(mut event, from) => match run_chain(ctx, user.send_ban, &mut event) {
                     Flow::Route(to) => {
+                        if !ctx.config.hooks.checkers.is_empty() {
+                            event.device = user.device(event.conn);
+                        }
                         ctx.work_done(from, WorkClass::Admit);
                         self.charge(ctx, index, &event);
                         ctx.work(to, Work::ChannelSend(event));
@@ -215,7 +224,7 @@ impl Users {
                     ctx.work_done(from, WorkClass::Admit);
                     self.clear_retry(ctx, slots, index, conn, message_id);
                 }
-                UserEvent::Gone(conn) => self.unregister(index, conn),
+                UserEvent::Gone(conn) => self.unregister(ctx, index, conn),
             }
         }
         if ctx.mutant(Mutant::UserQueueSleeps) {

@@ -7,7 +7,7 @@ use crate::api::OnlineDevice;
 use crate::ctx::{Ctx, RunKey, Timer};
 use crate::error::CloseReason;
 use crate::ids::channel::origin;
-use crate::ids::{ChannelKey, ConnRef, ShardId, slot_of};
+use crate::ids::{ChannelKey, ConnRef, FeedKind, ShardId, slot_of};
 use crate::limits;
 use crate::mail::{ConnectEvent, ConnectVerdict, Delivery, Notice, Work, WorkClass};
 use crate::mutants::Mutant;
@@ -31,6 +31,8 @@ impl Users {
     pub(super) fn register(&mut self, ctx: &mut Ctx, index: u32, event: &ConnectEvent, level: u8) {
         let user = &mut self.slab[index as usize];
         let (before, unacked) = (user.conns.len(), user.unacked_bytes());
+        // Before those that it replaces end: a user who changes connections is not offline in between.
+        report(ctx, &user.uid, event.conn, event.device_flag, true);
         kick_replaced(ctx, user, event, level);
         if user.conns.len() >= limits::CONNS_PER_UID {
             kick_oldest_slave(ctx, user);
@@ -53,10 +55,12 @@ impl Users {
         verdict(ctx, event.conn, ConnectVerdict::Accepted);
     }
 
-    pub(super) fn unregister(&mut self, index: u32, conn: ConnRef) {
+    pub(super) fn unregister(&mut self, ctx: &mut Ctx, index: u32, conn: ConnRef) {
         let user = &mut self.slab[index as usize];
         let (before, unacked) = (user.conns.len(), user.unacked_bytes());
-        user.conns.retain(|p| p.conn != conn);
+        if let Some(at) = user.conns.iter().position(|p| p.conn == conn) {
+            report(ctx, &user.uid, conn, user.conns.remove(at).device_flag, false);
+        }
         self.unacked_bytes -= unacked - user.unacked_bytes();
         if before > 0 && user.conns.is_empty() {
             self.online -= 1;
@@ -96,6 +100,17 @@ impl Users {
         self.by_uid.get(uid).is_some_and(|i| !self.slab[*i as usize].conns.is_empty())
     }
 
+    /// The connections of a user.
+    #[must_use]
+    pub fn presences(&self, uid: &Text) -> &[Presence] {
+        self.by_uid.get(uid).map_or(&[], |i| &self.slab[*i as usize].conns)
+    }
+
+    /// All connections, with their users and device flags.
+    pub fn connections(&self) -> impl Iterator<Item = (&Text, (ConnRef, u8))> {
+        self.slab.iter().flat_map(|(_, user)| user.conns.iter().map(|p| (&user.uid, (p.conn, p.device_flag))))
+    }
+
     /// The record of a user changed. A ban ends what they have open.
     pub fn on_record(&mut self, ctx: &mut Ctx, uid: &Text, flags: ChannelFlags) {
         if ctx.mutant(Mutant::SendBanStale) {
@@ -129,7 +144,7 @@ impl Users {
         user.conns.retain(|p| {
             let kick = which(p.device_flag);
             if kick {
-                send_kick(ctx, p.conn, Some(text), after);
+                send_kick(ctx, &user.uid, p, Some(text), after);
             }
             kicked |= kick;
             !kick
@@ -268,7 +283,16 @@ impl Users {
     }
 }
 
-fn send_kick(ctx: &mut Ctx, conn: ConnRef, disconnect: Option<&'static str>, after: core::time::Duration) {
+/// A connection came or went (semantics 3.5).
+fn report(ctx: &mut Ctx, uid: &Text, conn: ConnRef, device_flag: u8, online: bool) {
+    if ctx.config.hooks.has(FeedKind::Status) {
+        ctx.tell(ctx.me(), Notice::Status { conn, uid: uid.clone(), device_flag, online });
+    }
+}
+
+fn send_kick(ctx: &mut Ctx, uid: &Text, p: &Presence, disconnect: Option<&'static str>, after: Duration) {
+    let conn = p.conn;
+    report(ctx, uid, conn, p.device_flag, false);
     ctx.tell(conn.shard, Notice::Kick { conn, disconnect, after, reason: CloseReason::Kicked });
 }
 
@@ -281,7 +305,7 @@ fn kick_replaced(ctx: &mut Ctx, user: &mut User, event: &ConnectEvent, level: u8
         let replaced = same_flag && (level == 1 || same_device);
         if replaced {
             let text = (!same_device).then_some(KICKED_TEXT);
-            send_kick(ctx, p.conn, text, limits::KICK_CLOSE);
+            send_kick(ctx, &user.uid, p, text, limits::KICK_CLOSE);
         }
         !replaced
     });
@@ -290,5 +314,5 @@ fn kick_replaced(ctx: &mut Ctx, user: &mut User, event: &ConnectEvent, level: u8
 fn kick_oldest_slave(ctx: &mut Ctx, user: &mut User) {
     let at = user.conns.iter().position(|p| p.level == 0).unwrap_or(0);
     let p = user.conns.remove(at);
-    send_kick(ctx, p.conn, None, limits::KICK_CLOSE);
+    send_kick(ctx, &user.uid, &p, None, limits::KICK_CLOSE);
 }

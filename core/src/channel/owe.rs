@@ -1,0 +1,270 @@
+//! What a channel owes to receivers becomes rows of its slot before `distributed` moves (docs/hooks.md). So what a crash finds
+//! unrecorded is among the arrears, and is owed then. No SENDACK and no RECV waits for this, and none of it for a receiver.
+
+use super::{Channel, Channels};
+use crate::ctx::{Ctx, Timer};
+use crate::hook::offline;
+use crate::ids::{Feed, FeedKind, SlotId};
+use crate::limits;
+use crate::mail::Absences;
+use crate::map::BTreeMap;
+use crate::mutants::Mutant;
+use crate::raft::group::Report;
+use crate::slot::{Slots, Waiter};
+use crate::store::hooks::{Debt, Subject};
+use crate::tables::hooks::{Change, HookCommand};
+use crate::tables::{Command, Outcome};
+use crate::time::Instant;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+/// What one leader has handed on and not recorded.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Owing {
+    /// The last seq that all push queues have accepted.
+    accepted: u64,
+    /// Debts of `Offline` feeds, in the order of their seqs.
+    absences: VecDeque<Change>,
+    /// The number of the command that is under way for it.
+    recording: Option<u64>,
+    /// Its stored messages have gathered long enough.
+    due: bool,
+    /// It is in `Debtors::gathering`, and in `Debtors::soon`.
+    gathering: bool,
+    soon: bool,
+}
+
+impl Owing {
+    /// Pushes wait until the disk has caught up.
+    pub fn is_full(&self) -> bool {
+        self.absences.len() >= limits::ABSENCES_MAX
+    }
+
+    /// Puts the channel on the list that it belongs on, if it has anything above `distributed`.
+    fn list(&mut self, ctx: &mut Ctx, index: u32, distributed: u64) {
+        if self.accepted <= distributed {
+            self.due = false;
+            return;
+        }
+        if (self.due || !self.absences.is_empty())
+            && self.recording.is_none()
+            && !core::mem::replace(&mut self.soon, true)
+        {
+            ctx.debtors.soon.push(index);
+        }
+        if !self.due && !core::mem::replace(&mut self.gathering, true) {
+            ctx.debtors.gathering.push(index);
+        }
+    }
+}
+
+/// A channel's part of a command.
+#[derive(Clone, Copy, Debug)]
+struct Part {
+    index: u32,
+    absences: usize,
+    /// Where `distributed` moves with it.
+    upto: u64,
+}
+
+/// A command that is being put together.
+#[derive(Debug, Default)]
+struct Draft {
+    changes: Vec<Change>,
+    bytes: usize,
+    parts: Vec<Part>,
+}
+
+impl Draft {
+    fn push(&mut self, change: Change) {
+        self.bytes += change.bytes();
+        self.changes.push(change);
+    }
+
+    const fn is_full(&self) -> bool {
+        self.changes.len() >= limits::HOOK_ROWS || self.bytes >= limits::HOOK_ROWS_BYTES
+    }
+}
+
+/// When the channels of a shard record, and their commands that are under way.
+#[derive(Clone, Debug)]
+pub(super) struct Recording {
+    /// Not before this are stored messages recorded, and anything at all.
+    gather_until: Instant,
+    linger_until: Instant,
+    /// The process stops.
+    pub hurry: bool,
+    commands: BTreeMap<u64, Vec<Part>>,
+    next: u64,
+    timer_at: Instant,
+}
+
+impl Default for Recording {
+    fn default() -> Self {
+        let (gather_until, linger_until, commands) = (Instant(0), Instant(0), BTreeMap::new());
+        Self { gather_until, linger_until, hurry: false, commands, next: 0, timer_at: Instant::NEVER }
+    }
+}
+
+impl Channel {
+    fn stored_feeds<'a>(&'a self, ctx: &'a Ctx) -> impl Iterator<Item = Feed> {
+        ctx.config
+            .hooks
+            .feeds_of(FeedKind::Stored)
+            .filter(|config| config.takes_channel(&self.key))
+            .map(|config| config.feed)
+    }
+
+    /// Every push queue has accepted the messages up to `upto`, for which these were absent.
+    pub(super) fn handed_on(&mut self, ctx: &mut Ctx, index: u32, upto: u64, absences: Option<&Absences>) {
+        let debts =
+            absences.map(|absences| offline::owe(ctx, absences, self.head.row().generation)).unwrap_or_default();
+        let behind = self.outgoing.owing.as_ref().is_some_and(|owing| !owing.absences.is_empty());
+        let owes = behind || !debts.is_empty() || self.stored_feeds(ctx).next().is_some();
+        let Some(group) = self.group.as_mut() else { return };
+        if !owes {
+            return group.distribute(upto);
+        }
+        let owing = self.outgoing.owing.get_or_insert_default();
+        owing.accepted = owing.accepted.max(upto);
+        owing.absences.extend(debts);
+        owing.list(ctx, index, group.distributed());
+        if ctx.mutant(Mutant::DistributedBeforeOwed) {
+            // On disk only: without a crash everything is told.
+            let mut ahead = group.clone();
+            ahead.distribute(upto);
+            self.head.write(ctx, self.slot, &self.key, Some(&ahead));
+        }
+    }
+
+    /// Adds what it has to record now, as far as there is room.
+    fn draft(&self, ctx: &Ctx, index: u32, draft: &mut Draft) {
+        let Some(owing) = self.outgoing.owing.as_deref() else { return };
+        let told = self.distributed();
+        let mut part = Part { index, absences: 0, upto: owing.accepted };
+        for change in &owing.absences {
+            if let (Change::Owe { debt, .. }, true) = (change, draft.is_full()) {
+                part.upto = debt.told;
+                break;
+            }
+            draft.push(change.clone());
+            part.absences += 1;
+        }
+        for feed in self.stored_feeds(ctx) {
+            if !owing.due || part.upto <= told {
+                part.upto = told;
+                break;
+            }
+            let subject =
+                Subject::Log { channel: self.key.clone(), generation: self.head.row().generation, absent: Vec::new() };
+            let last = true;
+            let last = ctx.plant(Mutant::OwedAgainAfterCrash, last, false);
+            draft.push(Change::Owe { debt: Debt { feed, told, owed: part.upto, since_ms: 0, subject }, last });
+        }
+        draft.parts.push(part);
+    }
+
+    /// Its slot is led elsewhere, so it cannot record. A leader of the slot that hears of it takes the channel over, with its arrears.
+    fn call_slot_leader(&self, ctx: &mut Ctx, slots: &Slots) {
+        let leader = slots.leader(self.slot).filter(|leader| *leader != ctx.replica());
+        if let (Some(to), Some(group)) = (leader, self.group.as_ref().filter(|group| group.epoch_committed())) {
+            ctx.post_report(to, &self.key, self.head.row().generation, Report::Ready { epoch: group.epoch() });
+        }
+    }
+}
+
+impl Channels {
+    fn owing(&mut self, index: u32) -> Option<&mut Owing> {
+        self.slab.get_mut(index as usize)?.outgoing.owing.as_deref_mut()
+    }
+
+    /// The end of this turn sees to what is due.
+    pub const fn on_debts_timer(&mut self) {
+        self.recording.timer_at = Instant::NEVER;
+    }
+
+    /// End of the turn: one command for each slot whose channels have something to record, if it is time. After a quiet while it is at once.
+    pub(super) fn record_debts(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
+        let now = ctx.now.mono;
+        if !ctx.debtors.gathering.is_empty() && (self.recording.hurry || now >= self.recording.gather_until) {
+            let gather = ctx.config.hooks.gather.unwrap_or(limits::HOOK_GATHER);
+            self.recording.gather_until = now + gather.clamp(limits::HOOK_LINGER, limits::HEAD_HINT);
+            for index in core::mem::take(&mut ctx.debtors.gathering) {
+                let distributed = self.slab.get(index as usize).map_or(0, Channel::distributed);
+                if let Some(owing) = self.owing(index) {
+                    (owing.gathering, owing.due) = (false, true);
+                    owing.list(ctx, index, distributed);
+                }
+            }
+        }
+        if !ctx.debtors.soon.is_empty() && now >= self.recording.linger_until {
+            self.recording.linger_until = now + limits::HOOK_LINGER;
+            self.propose_debts(ctx, slots);
+        }
+        let at = |list: &[u32], at| if list.is_empty() { Instant::NEVER } else { at };
+        let next = at(&ctx.debtors.gathering, self.recording.gather_until)
+            .min(at(&ctx.debtors.soon, self.recording.linger_until));
+        ctx.arm(Timer::Debts, &mut self.recording.timer_at, next);
+    }
+
+    fn propose_debts(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
+        let mut drafts: BTreeMap<SlotId, Draft> = BTreeMap::new();
+        for index in core::mem::take(&mut ctx.debtors.soon) {
+            // The list may name who had this place before.
+            if !self.owing(index).is_some_and(|owing| core::mem::take(&mut owing.soon)) {
+                continue;
+            }
+            let channel = &self.slab[index as usize];
+            let (slot, draft) = (channel.slot, drafts.entry(channel.slot).or_default());
+            channel.draft(ctx, index, draft);
+            if draft.is_full() {
+                self.propose_draft(ctx, slots, slot, core::mem::take(draft));
+            }
+        }
+        for (slot, draft) in drafts.into_iter().filter(|(_, draft)| !draft.parts.is_empty()) {
+            self.propose_draft(ctx, slots, slot, draft);
+        }
+    }
+
+    fn propose_draft(&mut self, ctx: &mut Ctx, slots: &mut Slots, slot: SlotId, draft: Draft) {
+        self.recording.next += 1;
+        let number = self.recording.next;
+        let command = Command::Hooks(HookCommand { now_ms: ctx.steady_ms(), changes: draft.changes });
+        let taken = !ctx.is_disk_behind() && slots.propose(ctx, slot, command, Waiter::Debts { number });
+        for part in &draft.parts {
+            let Some(owing) = self.owing(part.index) else { continue };
+            (owing.recording, owing.due) = (taken.then_some(number), false);
+            if !taken && !core::mem::replace(&mut owing.gathering, true) {
+                ctx.debtors.gathering.push(part.index);
+                self.slab[part.index as usize].call_slot_leader(ctx, slots);
+            }
+        }
+        if taken {
+            self.recording.commands.insert(number, draft.parts);
+        }
+    }
+
+    /// A command of [`Self::record_debts`] has its outcome. If that is unknown it is proposed again, which owes nothing twice.
+    pub fn on_debts_recorded(&mut self, ctx: &mut Ctx, number: u64, outcome: &Outcome) {
+        for Part { index, absences, upto } in self.recording.commands.remove(&number).unwrap_or_default() {
+            let Some(channel) = self.slab.get_mut(index as usize) else { continue };
+            let (Some(owing), Some(group)) = (channel.outgoing.owing.as_mut(), channel.group.as_mut()) else {
+                continue;
+            };
+            if owing.recording.take_if(|of| *of == number).is_none() {
+                continue;
+            }
+            let was_full = owing.is_full();
+            if *outcome == Outcome::Done {
+                owing.absences.drain(..absences);
+                group.distribute(upto);
+                channel.head.follow(ctx.now.mono);
+            }
+            owing.list(ctx, index, group.distributed());
+            if was_full {
+                channel.schedule(ctx, index);
+            }
+            channel.arm(ctx, index);
+        }
+    }
+}
