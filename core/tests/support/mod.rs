@@ -4,9 +4,10 @@
 
 use bytes::{Bytes, BytesMut};
 use std::collections::{BTreeMap, VecDeque};
+use wukong_core::api::hooks::HookCall;
 use wukong_core::api::{ApiAnswer, ApiRequest, MessageSync};
 use wukong_core::error::StoreFault;
-use wukong_core::ids::{CallId, ConnId, Incarnation, NodeId, OpId, ShardId, StoreId, shard_of, slot_of};
+use wukong_core::ids::{CallId, ConnId, HookId, Incarnation, NodeId, OpId, ShardId, StoreId, shard_of, slot_of};
 use wukong_core::mail::Mail;
 use wukong_core::rng::Seed;
 use wukong_core::store::{Family, Load, Query, Snapshot, WriteBatch, answer};
@@ -90,6 +91,8 @@ pub struct Node {
     clients: BTreeMap<u64, Client>,
     pub closed: BTreeMap<u64, CloseReason>,
     pub answers: Vec<ApiAnswer>,
+    /// Calls to the outside that nobody has answered, with their shards.
+    pub hook_calls: VecDeque<(usize, HookId, HookCall)>,
     /// Persists started.
     pub persists: usize,
 }
@@ -130,6 +133,7 @@ impl Node {
             clients: BTreeMap::new(),
             closed: BTreeMap::new(),
             answers: Vec::new(),
+            hook_calls: VecDeque::new(),
             persists: 0,
         }
     }
@@ -256,7 +260,7 @@ impl Node {
             }
             Output::Answer { answer, .. } => self.answers.push(answer),
             Output::PeerFrame { to, frame, .. } => self.frames.push_back((to, frame)),
-            Output::Hook { .. } => {}
+            Output::Hook { id, call } => self.hook_calls.push_back((s, id, *call)),
             Output::PeerReset { to, .. } => self.resets.push(to),
             Output::Note(_) => {}
         }
