@@ -55,6 +55,62 @@ external:
 intranet:
   #tcpAddr: 10.0.0.1:5100
 
+# Where your back end is told of messages, of who missed them and of who is online (hooks.md). Times are like 500ms, 10s, 2h45m, 1d.
+webhook:
+  #httpAddr: http://127.0.0.1:8080/webhook
+  # With this nothing goes over HTTP. For TLS put https:// in front.
+  #grpcAddr: 127.0.0.1:6979
+  #focusEvents: [msg.notify, msg.offline, user.onlinestatus]
+  # These two hold for the calls of the sections below, too. The secret is better kept in WK_WEBHOOK_SECRET; the certificates of the
+  # file are trusted in place of the system's.
+  #secret: change-me
+  #caFile: /etc/wukongim/ca.pem
+  # For so long messages gather for one msg.notify (1s at most), and so many it has at most.
+  #msgNotifyEventPushInterval: 500ms
+  #msgNotifyEventCountPerPush: 100
+  # The time for one call, the longest pause after failures, and the age at which what still fails becomes a dead letter.
+  #timeout: 10s
+  #maxPause: 10s
+  #horizon: 1d
+  # Leave out commands, but for those that make a phone ring.
+  #skipCommands: false
+  #keepCommands: [room.invoke, rtc.p2p.invoke]
+  # msg.offline names everybody without a master device. Leave out who has any connection; or name the devices that they have online.
+  #anyConnectionIsOnline: false
+  #onlineDevices: false
+  # Send msg.stream with the whole text when a stream has ended.
+  #streamEvent: false
+# Calls of msg.offline that may be under way at once. Default: 16 for each shard.
+#eventPoolSize: 64
+# Lists of more recipients than this are compressed in msg.offline; 0: none.
+channel:
+  #subscriberCompressOfCount: 0
+# Where msg.notify of agent channels (type 11) goes instead.
+agent:
+  webhook:
+    #httpAddr: http://127.0.0.1:8080/agents
+
+# Where your back end is asked before a message of a client is accepted, and in which types of channels (default: all).
+beforeSend:
+  #httpAddr: http://127.0.0.1:8080/webhook
+  #grpcAddr: 127.0.0.1:6979
+  #timeout: 1s
+  #channelTypes: [1, 2]
+  # Without its answer a message is refused. Let it pass instead: everywhere, or in these types alone.
+  #failOpen: false
+  #failOpenChannelTypes: [1]
+
+# Where your back end is asked at each login whether the token is right. It turns tokenAuthOn on, and stored tokens are not used.
+tokenCheck:
+  #httpAddr: http://127.0.0.1:8080/webhook
+  #grpcAddr: 127.0.0.1:6979
+  #timeout: 3s
+
+# Where your back end is asked for its system accounts, and how often.
+datasource:
+  #addr: http://127.0.0.1:8080/datasource
+  #interval: 1m
+
 # What one address (or one /64 of IPv6) may do; 0: no limit. The defaults are for providers and proxies with thousands of people
 # behind one address; lower them where clients connect directly. Of those who have not logged in the one that has waited longest makes
 # room for the next.

@@ -68,8 +68,12 @@ image_files() {
     done
     printf '%s\n' 'root:x:0:0:root:/root:/bin/sh' "wukongim:x:$uid:$uid:wukongim:/root/wukongim:/bin/sh" >"$files/etc/passwd"
     printf '%s\n' 'root:x:0:' "wukongim:x:$uid:" >"$files/etc/group"
+    # For back ends behind TLS: the public roots of the package, and none that this machine has added for itself.
+    mkdir -p "$files/etc/ssl/certs"
+    awk 1 /usr/share/ca-certificates/mozilla/*.crt >"$files/etc/ssl/certs/ca-certificates.crt" ||
+        die "there are no root certificates for the image: apt-get install ca-certificates"
     cp "$root/LICENSE" "$files/usr/share/licenses/wukongim"
-    for package in busybox-static libc6 libstdc++6; do
+    for package in busybox-static ca-certificates libc6 libstdc++6; do
         cp -L "/usr/share/doc/$package/copyright" "$files/usr/share/licenses/$package" 2>/dev/null || true
     done
     chmod -R u=rwX,go=rX "$files"

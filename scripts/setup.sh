@@ -83,12 +83,14 @@ have cc || need gcc "linker for Rust"
 have make || need make "the Makefile"
 have flock || need util-linux "flock"
 if [ "$goal" = test ]; then
+    have openssl || need openssl "tests make a certificate for a back end behind TLS"
     have strace || need strace "tests look at the system calls of a running node"
     python3 -c 'import ensurepip' 2>/dev/null || need python3-venv "the published Python SDK has an environment of its own"
 fi
 if [ "$goal" = image ]; then
     have buildah || need buildah "builds the image, without a daemon"
     dpkg -s busybox-static >/dev/null 2>&1 || need busybox-static "the shell of the image"
+    dpkg -s ca-certificates >/dev/null 2>&1 || need ca-certificates "what the image trusts when it calls back ends"
 fi
 
 if [ ${#missing[@]} -eq 0 ]; then

@@ -55,6 +55,14 @@ fn channels_of_every_shape_at_a_rate() {
 }
 
 #[test]
+fn a_webhook_hears_of_every_message_or_is_dead() {
+    let run = |kind: &str| own(&format!("--workload pairs --pairs 4 --rate 40 --webhook {kind} {SHORT}"));
+    let json = run("accepting");
+    assert!(json["accepted"].as_u64() >= Some(40) && json["webhook"]["told"] == json["accepted"], "{json}");
+    assert_eq!(run("dead")["figures"]["accepted"], 40);
+}
+
+#[test]
 fn readers_that_fall_asleep() {
     let json = own(&format!("--workload slow-readers --receivers 12 --stalled 20 --rate 10 {SHORT}"));
     let figures = &json["figures"];

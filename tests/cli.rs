@@ -114,13 +114,13 @@ fn a_file_configures_and_is_judged_alike_by_check_and_run() {
     };
     let path = file.to_str().expect("text");
 
-    write("httpAddr: 127.0.0.1:7\nmanagerToken: very secret\ncluster:\n  nodeId: 5\nwebhook:\n  httpAddr: http://a\n");
+    write("httpAddr: 127.0.0.1:7\nmanagerToken: very secret\ncluster:\n  nodeId: 5\ndemo:\n  on: true\n");
     let shown = config(&["config", "--config", path, "--shards", "3"], &[("WK_CLUSTER_NODEID", "6")]);
     assert!(shown.status.success(), "{}", said(&shown));
     let text = said(&shown);
     assert_says(&text, &["shards: 3 # flag", "nodeId: 6 # env WK_CLUSTER_NODEID", "tokenAuthOn: false # default"]);
     assert_says(&text, &[&format!("httpAddr: \"127.0.0.1:7\" # file {path}:1"), "managerToken: \"***\""]);
-    assert_says(&text, &["webhook.httpAddr", "has no effect", "wk.yaml:6"]);
+    assert_says(&text, &["demo.on", "has no effect", "wk.yaml:6"]);
     assert!(!text.contains("very secret"), "{text}");
     // What it prints is a configuration, too.
     let again = dir.path().join("again.yaml");

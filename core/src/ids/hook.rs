@@ -35,6 +35,17 @@ pub enum FeedKind {
 
 impl FeedKind {
     pub const ALL: [Self; 4] = [Self::Stored, Self::Offline, Self::Status, Self::Stream];
+
+    /// The name of its webhook, by which operators know it.
+    #[must_use]
+    pub const fn event(self) -> &'static str {
+        match self {
+            Self::Stored => "msg.notify",
+            Self::Offline => "msg.offline",
+            Self::Status => "user.onlinestatus",
+            Self::Stream => "msg.stream",
+        }
+    }
 }
 
 /// One kind of event for one receiver. No feed waits for another.

@@ -1,6 +1,7 @@
 //! What `wukongim run` tells at its start, in plain lines on the standard output.
 
 use super::config::{HTTP_PORT, TCP_PORT};
+use crate::access::Host;
 use crate::node::{FileBudget, Node, NodeConfig};
 use crate::storage::SelfCheck;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -55,15 +56,37 @@ pub fn started(config: &NodeConfig, node: &Node) {
         let nodes: Vec<String> = peers.nodes.iter().map(|(node, addr)| format!("{node} at {addr}")).collect();
         let _ = writeln!(text, "Peers       {listen} (cluster {}; {})", id.cluster, nodes.join(", "));
     }
+    for line in config.webhooks.summary() {
+        let _ = writeln!(text, "Back end    {line}");
+    }
     if !config.token_auth && config.access.allowed_origins.0.is_empty() {
         text += "Note        any web page that a person of this network opens can log in at the WebSocket port: --token-auth wants \
                  tokens, --allowed-origins names the pages\n";
     }
     say(&text);
+    config.webhooks.warnings().for_each(|warning| warn(&warning));
+    if let Some(address) = [&told.tcp_addr, &told.ws_addr, &told.wss_addr].into_iter().find(|a| is_placeholder(a)) {
+        warn(&format!(
+            "clients are told to connect to {address}, which looks like a placeholder: set external.ip, \
+             or the address below external, to where they reach this server."
+        ));
+    }
     if !at.http.ip().is_loopback() && config.manager_token.is_none() {
         warn(
             "the HTTP API is open to the network, and whoever reaches it may do everything: set --manager-token, or keep it behind a firewall.",
         );
+    }
+}
+
+/// What samples have where an address belongs: `${EXTERNAL_IP}`, `your-server-ip`, `xx.xx.xx.xx`, `im.example.com`, `0.0.0.0`.
+fn is_placeholder(address: &str) -> bool {
+    match Host::of_address(address) {
+        None => !address.is_empty(),
+        Some(Host::Address(ip)) => ip.is_unspecified(),
+        Some(Host::Name(name)) => {
+            name.split(['.', '-', '_']).any(|word| matches!(word, "your" | "example"))
+                || name.bytes().all(|b| matches!(b, b'x' | b'.' | b'0'..=b'9'))
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 //! reference has keep its names (webhooks-and-config 4), so that an existing deployment goes on with them.
 
 use super::peers::{Members, PeerArg, cluster_id, peer};
+use super::webhook::WebhookArgs;
 use crate::access::{Access, Host, Origin, Origins, Subnet, TrustedProxies};
 use crate::http::{BenchApi, Settings};
 use crate::node::{External, NodeConfig, SHARDS_MAX};
@@ -248,6 +249,9 @@ pub struct RunArgs {
     /// The number in this file is what is free on the disk, while it exists
     #[arg(long, hide = true, value_name = "FILE")]
     test_free_space_file: Option<PathBuf>,
+
+    #[command(flatten)]
+    webhooks: WebhookArgs,
 }
 
 impl RunArgs {
@@ -283,10 +287,12 @@ impl RunArgs {
         // An empty one would be shown by everybody.
         let manager_token = self.manager_token.clone().filter(|token| !token.is_empty());
         let http_ip = if manager_token.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
+        let shards = self.shards.unwrap_or_else(default_shards);
         Ok(NodeConfig {
             data_dir,
             node_id,
-            shards: self.shards.unwrap_or_else(default_shards),
+            shards,
+            webhooks: self.webhooks.settings(node_id, shards),
             tcp: self.tcp_addr,
             websocket: self.ws_addr,
             http: self.http_addr.unwrap_or((http_ip, HTTP_PORT).into()),
@@ -297,7 +303,7 @@ impl RunArgs {
                 wss_addr: self.external_wss_addr.clone(),
                 intranet_tcp_addr: self.intranet_tcp_addr.clone(),
             },
-            token_auth: self.token_auth,
+            token_auth: self.token_auth || self.webhooks.checks_tokens(),
             person_whitelist: !self.person_whitelist_off,
             search: self.search,
             manager_uid: self.manager_uid.clone(),

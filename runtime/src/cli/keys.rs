@@ -1,5 +1,6 @@
 //! Every key of the configuration, ours and the reference's (webhooks-and-config 5), and what it does here.
 
+use crate::hooks::webhook::masked;
 use strsim::normalized_damerau_levenshtein;
 
 /// What a key does.
@@ -11,6 +12,8 @@ pub enum Act {
     List { id: &'static str, unset: &'static str },
     /// An option whose value is not to be shown.
     Secret { id: &'static str },
+    /// An option that is a URL, whose password and query are not to be shown.
+    Url { id: &'static str },
     /// The reference has it; here it has no effect, because of this.
     Nothing(&'static str),
 }
@@ -25,7 +28,7 @@ impl Key {
     /// The option that it sets.
     pub fn option(&self) -> Option<&'static str> {
         match self.act {
-            Act::Option { id, .. } | Act::List { id, .. } | Act::Secret { id } => Some(id),
+            Act::Option { id, .. } | Act::List { id, .. } | Act::Secret { id } | Act::Url { id } => Some(id),
             Act::Nothing(_) => None,
         }
     }
@@ -33,6 +36,15 @@ impl Key {
     /// It may have several values.
     pub fn is_list(&self) -> bool {
         matches!(self.act, Act::List { .. })
+    }
+
+    /// A value of it without what is secret.
+    pub fn shown(&self, value: &str) -> String {
+        match self.act {
+            Act::Secret { .. } => "***".to_owned(),
+            Act::Url { .. } => masked(value),
+            _ => value.to_owned(),
+        }
     }
 
     /// `external.ip` is `WK_EXTERNAL_IP` in the environment.
@@ -51,6 +63,10 @@ const fn list(name: &'static str, id: &'static str, unset: &'static str) -> Key 
 
 const fn secret(name: &'static str, id: &'static str) -> Key {
     Key { name, act: Act::Secret { id } }
+}
+
+const fn url(name: &'static str, id: &'static str) -> Key {
+    Key { name, act: Act::Url { id } }
 }
 
 /// In the order of `wukongim config`.
@@ -72,12 +88,41 @@ const SERVED: &[Key] = &[
     option("shards", "shards", "one per processor, one fewer below four"),
     option("log", "log", "by logger.level"),
     option("record", "record", "nothing is recorded"),
+    option("eventPoolSize", "webhook_calls", "16 for each shard"),
     option("logger.level", "log_level", ""),
     option("external.ip", "external_ip", "the address of the LAN"),
     option("external.tcpAddr", "external_tcp_addr", "external.ip and the port of addr"),
     option("external.wsAddr", "external_ws_addr", "external.ip and the port of wsAddr"),
     option("external.wssAddr", "external_wss_addr", "none"),
     option("intranet.tcpAddr", "intranet_tcp_addr", "none"),
+    url("webhook.httpAddr", "webhook_http_addr"),
+    option("webhook.grpcAddr", "webhook_grpc_addr", "none"),
+    list("webhook.focusEvents", "webhook_focus_events", "msg.notify, msg.offline and user.onlinestatus"),
+    secret("webhook.secret", "webhook_secret"),
+    option("webhook.caFile", "webhook_ca_file", "the certificates of the system"),
+    option("webhook.msgNotifyEventPushInterval", "webhook_interval", ""),
+    option("webhook.msgNotifyEventCountPerPush", "webhook_batch", ""),
+    option("webhook.timeout", "webhook_timeout", ""),
+    option("webhook.maxPause", "webhook_max_pause", ""),
+    option("webhook.horizon", "webhook_horizon", ""),
+    option("webhook.skipCommands", "webhook_skip_commands", ""),
+    list("webhook.keepCommands", "webhook_keep_commands", ""),
+    option("webhook.anyConnectionIsOnline", "webhook_any_connection_is_online", ""),
+    option("webhook.onlineDevices", "webhook_online_devices", ""),
+    option("webhook.streamEvent", "webhook_stream_event", ""),
+    option("channel.subscriberCompressOfCount", "webhook_compress_above", ""),
+    url("agent.webhook.httpAddr", "agent_webhook_http_addr"),
+    url("beforeSend.httpAddr", "before_send_http_addr"),
+    option("beforeSend.grpcAddr", "before_send_grpc_addr", "none"),
+    option("beforeSend.timeout", "before_send_timeout", ""),
+    list("beforeSend.channelTypes", "before_send_channel_types", "all"),
+    option("beforeSend.failOpen", "before_send_fail_open", ""),
+    list("beforeSend.failOpenChannelTypes", "before_send_fail_open_channel_types", "as failOpen says"),
+    url("tokenCheck.httpAddr", "token_check_http_addr"),
+    option("tokenCheck.grpcAddr", "token_check_grpc_addr", "none"),
+    option("tokenCheck.timeout", "token_check_timeout", ""),
+    url("datasource.addr", "datasource_addr"),
+    option("datasource.interval", "datasource_interval", ""),
     option("limits.connectsPerAddress", "connects_per_address", ""),
     option("limits.connectBurstPerAddress", "connect_burst_per_address", ""),
     option("limits.unauthenticatedPerAddress", "unauthenticated_per_address", ""),
@@ -154,22 +199,10 @@ const WITHOUT_EFFECT: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "webhooks and the data source are not called by this version",
-        &[
-            "webhook.httpAddr",
-            "webhook.grpcAddr",
-            "webhook.focusEvents",
-            "webhook.msgNotifyEventPushInterval",
-            "webhook.msgNotifyEventCountPerPush",
-            "webhook.msgNotifyEventRetryMaxCount",
-            "agent.webhook.httpAddr",
-            "agent.webhook.maxPushCount",
-            "datasource.addr",
-            "datasource.channelInfoOn",
-            "channel.subscriberCompressOfCount",
-            "eventPoolSize",
-        ],
+        "a call is tried again until webhook.horizon is over, however often that is",
+        &["webhook.msgNotifyEventRetryMaxCount"],
     ),
+    ("the reference makes no use of it either", &["agent.webhook.maxPushCount", "datasource.channelInfoOn"]),
     ("plugins are not run by this version", &["plugin.timeout", "plugin.socketPath", "plugin.install"]),
     (
         "nodes learn of each other from cluster.initNodes, and pass nothing through the HTTP API",

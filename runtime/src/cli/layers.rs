@@ -227,7 +227,7 @@ fn bad_value(command: &Command, setting: &Setting) -> Option<String> {
         let error = command.clone().try_get_matches_from(line).err()?;
         let arg = command.get_arguments().find(|arg| arg.get_id() == id);
         let expected = arg.and_then(|arg| arg.get_value_names()?.first().map(ToString::to_string));
-        let shown = if matches!(setting.key.act, Act::Secret { .. }) { "***" } else { value };
+        let shown = setting.key.shown(value);
         let why = error.source().map_or_else(String::new, |why| format!(" ({why})"));
         let (at, key, expected) = (&setting.place, setting.key.name, expected.unwrap_or_default());
         Some(format!("{at}: {key} is {shown:?}, but {expected} is expected{why}"))
@@ -295,14 +295,11 @@ mod tests {
 
     #[test]
     fn what_has_no_effect_is_said_once_with_the_reason() {
-        let file =
-            File::new("warn", "webhook:\n  httpAddr: http://a\n  focusEvents: [a]\ndemo:\n  on: false\nmode: \"\"\n");
+        let file = File::new("warn", "wssConfig:\n  certFile: a\n  keyFile: b\ndemo:\n  on: false\nmode: \"\"\n");
         let (_, layers) = resolve(&file, &[], &variables(&[("WK_MODE", "release")])).unwrap();
         assert_eq!(layers.warnings.len(), 3, "{:#?}", layers.warnings);
-        let hooks = layers.warnings.iter().find(|w| w.contains("webhook")).unwrap();
-        assert!(
-            hooks.contains("webhook.httpAddr") && hooks.contains("webhook.focusEvents") && hooks.contains(".yaml:2")
-        );
+        let tls = layers.warnings.iter().find(|w| w.contains("TLS")).unwrap();
+        assert!(tls.contains("wssConfig.certFile") && tls.contains("wssConfig.keyFile") && tls.contains(".yaml:2"));
         assert!(layers.warnings.iter().any(|w| w.starts_with("WK_MODE has no effect: ")));
     }
 

@@ -1,16 +1,18 @@
-//! The command line: `wukongim run`, `config`, `check-data`, `chat`, `bench`.
+//! The command line: `wukongim run`, `config`, `check-data`, `hooks`, `chat`, `bench`.
 
 mod banner;
 mod check_data;
 mod config;
 mod duration;
 mod file;
+mod hooks;
 mod keys;
 mod layers;
 mod peers;
 mod run;
 mod search;
 mod show;
+mod webhook;
 
 use crate::{chat, load};
 use clap::error::ErrorKind;
@@ -40,6 +42,7 @@ struct Cli {
 enum Command {
     Run(Box<config::RunArgs>),
     Config(Box<show::Args>),
+    Hooks(hooks::Args),
     CheckData(check_data::Args),
     Chat(chat::Args),
     Search(search::Args),
@@ -63,6 +66,7 @@ pub fn main() -> ExitCode {
         Ok((cli, layers, given)) => match cli.command {
             Command::Run(args) => run::run(*args, &layers),
             Command::Config(args) => show::run(&args, &layers, &given),
+            Command::Hooks(args) => hooks::run(&args),
             Command::CheckData(args) => check_data::run(&args),
             Command::Chat(args) => chat::run(&args),
             Command::Search(args) => search::run(&args),

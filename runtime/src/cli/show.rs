@@ -110,9 +110,8 @@ fn line(key: &Key, name: &str, layers: &Layers, given: &ArgMatches, computed: &[
             };
         }
         (_, []) => return format!("# {name}: # not set"),
-        (Act::Secret { .. }, _) => "\"***\"".to_owned(),
         (Act::List { .. }, _) => format!("[{}]", values.iter().map(|v| scalar(v)).collect::<Vec<_>>().join(", ")),
-        (_, [value, ..]) => scalar(value),
+        (_, [value, ..]) => scalar(&key.shown(value)),
     };
     format!("{name}: {text} # {source}")
 }

@@ -1,6 +1,7 @@
 //! Where the shards' calls meet those who make them, on a thread of its own.
 
-use crate::reactor::inbox::{Control, HookOutlet, Inbox};
+use super::log::Log;
+use crate::reactor::inbox::{Control, Inbox, Outlet};
 use crate::reactor::ready::lock;
 use std::collections::BTreeMap;
 use std::io;
@@ -12,6 +13,7 @@ use tokio::sync::Notify;
 use wukong_core::api::hooks::{HookAnswer, HookCall};
 use wukong_core::config::HookConfig;
 use wukong_core::ids::{HookId, Receiver, ShardId};
+use wukong_core::note::Note;
 
 /// The end of a call. It is dropped when the call's time is over.
 pub type Answering = Pin<Box<dyn Future<Output = HookAnswer> + Send>>;
@@ -36,6 +38,7 @@ pub struct Hub {
     inboxes: Vec<Arc<Inbox>>,
     runtime: Handle,
     stop: Arc<Notify>,
+    log: Arc<Log>,
     callers: Mutex<BTreeMap<Receiver, (String, Arc<dyn Caller>)>>,
     parts: Mutex<BTreeMap<Part, HookConfig>>,
 }
@@ -46,7 +49,14 @@ impl Hub {
     pub fn start(inboxes: Vec<Arc<Inbox>>) -> io::Result<(Arc<Self>, JoinHandle<io::Result<()>>)> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (stop, callers, parts) = (Arc::new(Notify::new()), Mutex::default(), Mutex::default());
-        let hub = Arc::new(Self { inboxes, runtime: runtime.handle().clone(), stop: stop.clone(), callers, parts });
+        let hub = Arc::new(Self {
+            inboxes,
+            runtime: runtime.handle().clone(),
+            stop: stop.clone(),
+            log: Arc::default(),
+            callers,
+            parts,
+        });
         let thread = std::thread::Builder::new().name("hooks".to_owned()).spawn(move || {
             runtime.block_on(stop.notified());
             // A name that is being looked up must not keep the process.
@@ -95,13 +105,6 @@ impl Hub {
         together(&lock(&self.parts))
     }
 
-    /// Where shards leave their calls. The core bounds how many are under way.
-    #[must_use]
-    pub fn outlet(self: &Arc<Self>) -> HookOutlet {
-        let hub = self.clone();
-        Arc::new(move |shard, id, call| drop(hub.runtime.spawn(hub.clone().carry_out(shard, id, call))))
-    }
-
     async fn carry_out(self: Arc<Self>, shard: ShardId, id: HookId, call: Box<HookCall>) {
         let caller = lock(&self.callers).get(&call.to).map(|(_, caller)| caller.clone());
         let answer = match caller {
@@ -111,6 +114,22 @@ impl Hub {
         // That the time is over the core knows by itself.
         if let Ok(answer) = answer {
             self.inboxes[usize::from(shard.0)].control(Control::HookAnswered(id, answer));
+        }
+    }
+}
+
+impl Outlet for Hub {
+    fn call(self: Arc<Self>, shard: ShardId, id: HookId, call: Box<HookCall>) {
+        self.runtime.spawn(self.clone().carry_out(shard, id, call));
+    }
+
+    fn note(&self, shard: ShardId, note: &Note) {
+        let turned = |to, kind, error| self.log.turned(&self.runtime, shard, (self.name(to), kind), error);
+        match note {
+            Note::FeedTurned { feed, error } => turned(feed.to, Some(feed.kind), error.as_str()),
+            Note::CheckerTurned { receiver, error } => turned(*receiver, None, error.as_str()),
+            Note::DeadLetter { feed, cause, .. } => self.log.dead_letter(&self.name(feed.to), *feed, *cause),
+            _ => {}
         }
     }
 }

@@ -6,6 +6,7 @@ use super::guests::Seat;
 use super::metrics::Metric;
 use super::{Api, routes};
 use crate::access::{Call, Stranger, UNREADABLE};
+use crate::reactor::ready::lock;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Request, State};
@@ -16,6 +17,7 @@ use axum::response::{IntoResponse, Response};
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 use subtle::ConstantTimeEq;
 
 /// Probes are served without the token, and what is the same on every server.
@@ -159,6 +161,11 @@ fn admitted(api: &Api, request: &Request) -> Result<(), Box<Response>> {
         false => {
             let has = if headers.contains_key("token") { "is not the one" } else { "is missing; it has to be the one" };
             let why = format!("the header `token` {has} that is set as managerToken (WK_MANAGERTOKEN) at this server");
+            if let Some(peer) = seat(request).map(|seat| seat.peer.to_canonical())
+                && lock(&api.unauthorized).is_due(peer, Instant::now())
+            {
+                tracing::warn!("the HTTP API refused a request from {peer}: {why}");
+            }
             Err(Box::new(Failed::with_code(StatusCode::UNAUTHORIZED, why).into_response()))
         }
     }

@@ -55,7 +55,7 @@ impl Guests {
     /// Finds a place for a new connection. Waits only while every single connection is being answered.
     pub async fn admit(self: &Arc<Self>, peer: IpAddr) -> Seat {
         loop {
-            if let Some(seat) = self.seat(network(peer)) {
+            if let Some(seat) = self.seat(peer) {
                 return seat;
             }
             // Only the accept loop waits here, so none of its wake-ups is lost.
@@ -63,13 +63,13 @@ impl Guests {
         }
     }
 
-    fn seat(self: &Arc<Self>, network: Network) -> Option<Seat> {
-        let mut places = self.places();
+    fn seat(self: &Arc<Self>, peer: IpAddr) -> Option<Seat> {
+        let (mut places, network) = (self.places(), network(peer));
         if places.len() < self.most {
             let leave = Arc::new(Notify::new());
             let (idle_since, answering, known, leaving) = (Instant::now(), false, false, false);
             let place = places.insert(Guest { network, idle_since, answering, known, leaving, leave: leave.clone() });
-            return Some(Seat { guests: self.clone(), place, leave });
+            return Some(Seat { peer, guests: self.clone(), place, leave });
         }
         if !places.iter().any(|(_, guest)| guest.leaving)
             && let Some(place) = self.idlest(&places)
@@ -117,6 +117,8 @@ fn majority<I: Iterator<Item = Network>>(list: impl Fn() -> I) -> Option<Network
 
 /// The place of one connection, which is free again when this is dropped.
 pub struct Seat {
+    /// Where the connection comes from.
+    pub peer: IpAddr,
     guests: Arc<Guests>,
     place: usize,
     leave: Arc<Notify>,
@@ -188,14 +190,14 @@ mod tests {
 
     /// A seat that has been idle for so many seconds.
     fn seat(guests: &Arc<Guests>, peer: IpAddr, idle: u64) -> Seat {
-        let seat = guests.seat(network(peer)).expect("a free place");
+        let seat = guests.seat(peer).expect("a free place");
         seat.change(|guest| guest.idle_since = Instant::now().checked_sub(Duration::from_secs(idle)).unwrap());
         seat
     }
 
     /// Which of the seats makes room for one more.
     fn leaves(guests: &Arc<Guests>, seats: &[Seat]) -> Option<usize> {
-        assert!(guests.seat(network(B)).is_none(), "all are taken");
+        assert!(guests.seat(B).is_none(), "all are taken");
         let leaving = seats.iter().position(|seat| seat.change(|guest| std::mem::take(&mut guest.leaving)));
         for seat in seats {
             // The connection would have heard it.

@@ -28,8 +28,8 @@ pub struct Message<'a> {
     stream: Stream<'a>,
     message_seq: u64,
     /// Empty for the system uid.
-    from_uid: &'a str,
-    channel_id: &'a str,
+    pub(crate) from_uid: &'a str,
+    pub(crate) channel_id: &'a str,
     channel_type: u8,
     #[serde(skip_serializing_if = "str::is_empty")]
     topic: &'a str,

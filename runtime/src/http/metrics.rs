@@ -92,6 +92,34 @@ pub fn of_shards(shards: &[(usize, ShardSample)]) -> Vec<Metric> {
     metrics
 }
 
+/// Names of the reference, with the figures here that add up to each (webhooks-and-config 9.1). It calls current values counters, too.
+const OF_THE_REFERENCE: [(&str, &[&str]); 13] = [
+    ("app_conn_count", &["sockets"]),
+    ("app_online_user_count", &["users_online"]),
+    ("app_online_device_count", &["connections"]),
+    ("app_send_packet_count", &["sends"]),
+    ("app_sendack_packet_count", &["sendacks_success", "sendacks_refused"]),
+    ("app_recv_packet_count", &["recvs"]),
+    ("app_recvack_packet_count", &["recvacks"]),
+    ("app_conn_packet_count", &["connects_accepted", "connects_refused"]),
+    ("app_connack_packet_count", &["connects_accepted", "connects_refused"]),
+    ("app_ping_count", &["pings"]),
+    ("app_pong_count", &["pings"]),
+    ("system_extranet_incoming_bytes", &["socket_read_bytes"]),
+    ("system_extranet_outgoing_bytes", &["socket_written_bytes"]),
+];
+
+/// Figures of all shards together, under the names that dashboards for the reference use.
+pub fn of_the_reference(shards: &[(usize, ShardSample)]) -> impl Iterator<Item = Metric> {
+    OF_THE_REFERENCE.into_iter().map(|(name, parts)| {
+        let all = shards
+            .iter()
+            .flat_map(|(_, s)| s.machine.counters.iter().chain(&s.machine.gauges).copied().chain(s.reactor.iter()));
+        let sum: u64 = all.filter(|(figure, _)| parts.contains(figure)).map(|(_, value)| value).sum();
+        Metric::counter(name, "Of the whole node, as WuKongIM v2 names it.").with("", sum as f64)
+    })
+}
+
 /// The process as the kernel sees it, where it says so.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Process {

@@ -22,15 +22,18 @@ mod tests;
 pub use self::core::{Core, Shards};
 pub use edge::router;
 pub use guests::CONNECTIONS_MAX;
-pub use routes::Addresses;
+pub use message::Message;
+pub use routes::{Addresses, Hooks, connection_id};
 pub use serve::serve;
 
 use crate::access::Pages;
 use crate::hooks::search::Search;
+use crate::told::Told;
 use bodies::Bodies;
 use long::Answers;
 use metrics::Metric;
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -54,6 +57,9 @@ pub struct Api {
     /// When the processor time was last looked at, and how much it was.
     cpu: Mutex<(Instant, Duration)>,
     counts: Counts,
+    hooks: Hooks,
+    /// Who came without the right manager token.
+    unauthorized: Mutex<Told<IpAddr>>,
     /// Which web pages may use the API while there is no manager token, and by what names it may be called.
     pages: Pages,
     bodies: Bodies,
@@ -125,6 +131,8 @@ impl Api {
             started,
             cpu,
             counts,
+            hooks: Hooks::default(),
+            unauthorized: Mutex::default(),
             pages,
             bodies,
             answers: Answers::default(),
@@ -139,6 +147,11 @@ impl Api {
     #[must_use]
     pub fn with_search(self, search: Option<Arc<Search>>) -> Self {
         Self { search, ..self }
+    }
+
+    #[must_use]
+    pub fn with_hooks(self, hooks: Hooks) -> Self {
+        Self { hooks, ..self }
     }
 
     #[must_use]

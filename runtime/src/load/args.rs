@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::ValueEnum;
 
+use super::webhook::Webhook;
+
 /// What the clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
@@ -123,6 +125,10 @@ pub struct Args {
         help_heading = "Own server"
     )]
     pub server_args: Vec<String>,
+
+    /// Give it a receiver of msg.notify, which runs beside the clients
+    #[arg(long, value_enum, requires = "self_host", help_heading = "Own server")]
+    pub webhook: Option<Webhook>,
 
     /// The processor it is kept on
     #[arg(long, value_name = "CPU", default_value_t = 0, help_heading = "Own server")]

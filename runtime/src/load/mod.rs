@@ -28,6 +28,7 @@ mod targets;
 #[cfg(test)]
 mod tests;
 mod verify;
+mod webhook;
 
 use std::num::NonZeroU64;
 use std::path::Path;
@@ -80,6 +81,9 @@ fn attempt(args: &Args) -> Result<Report, String> {
         _ => None,
     };
 
+    let receiver = args.webhook.map(webhook::Receiver::bind).transpose().map_err(|e| format!("--webhook: {e}"))?;
+    let server_args: Vec<String> =
+        receiver.iter().flat_map(webhook::Receiver::server_args).chain(args.server_args.clone()).collect();
     let mut host = None;
     if args.self_host {
         let parent = args.store.as_ref().or(args.data_dir.as_ref()).cloned().unwrap_or_else(std::env::temp_dir);
@@ -97,7 +101,7 @@ fn attempt(args: &Args) -> Result<Report, String> {
         eprintln!("this machine: sync of 4 KiB P50 {} P99 {} µs; loopback P50 {} µs", sync.p50, sync.p99, trip.p50);
         let start = Start {
             program: args.server_bin.as_deref(),
-            args: &args.server_args,
+            args: &server_args,
             parent: &parent,
             store: args.store.as_deref(),
             cpu: own_cpu.map(|_| args.server_cpu),
@@ -109,12 +113,18 @@ fn attempt(args: &Args) -> Result<Report, String> {
     if let Some(cpu) = own_cpu {
         pin(cpu)?;
     }
+    if let Some(receiver) = &receiver {
+        receiver.serve();
+    }
     let target = target(args, host.as_ref())?;
     let done = work(args, &target, host.as_mut(), own_cpu);
     let mut report = done.map_err(|why| match &host {
         Some(host) => format!("{why}\nThe server said:\n{}", host.said()),
         None => why,
     })?;
+    if let Some(receiver) = &receiver {
+        receiver.report(&mut report);
+    }
     if let Some(host) = &mut host {
         end(host, &mut report, args);
     }

@@ -35,6 +35,8 @@ pub struct FileBudget {
     pub strangers: usize,
     /// Connections of links. One node more or less changes it.
     pub links: usize,
+    /// Connections to back ends.
+    pub hooks: usize,
     /// Tables of the database.
     pub tables: u64,
 }
@@ -81,8 +83,16 @@ impl FileBudget {
             api: count(api),
             strangers: count(strangers),
             links: count(LINK * peers),
+            hooks: 0,
             tables,
         })
+    }
+
+    /// Gives calls to back ends what they can use, as far as a quarter of the clients' part allows.
+    #[must_use]
+    pub fn with_hooks(self, wanted: usize) -> Self {
+        let hooks = wanted.min(self.clients / 4);
+        Self { hooks, clients: self.clients - hooks, ..self }
     }
 }
 
@@ -103,10 +113,13 @@ mod tests {
                     }
                 };
                 let own = OWN + OWN_OF_SHARD * u64::from(shards) + DATABASE_OWN;
-                let FileBudget { clients, api, strangers, links, tables } = files;
-                assert!(own + tables + (clients + api + strangers + links) as u64 <= limit, "{limit}: {files:?}");
+                let FileBudget { clients, api, strangers, links, hooks, tables } = files.with_hooks(1_024);
+                assert!(
+                    own + tables + (clients + api + strangers + links + hooks) as u64 <= limit,
+                    "{limit}: {files:?}"
+                );
                 assert!(tables >= TABLES.0 && api as u64 >= API.0, "{limit}: {files:?}");
-                assert!(clients as u64 >= CLIENTS_MIN * u64::from(shards), "{limit}: {files:?}");
+                assert!(files.clients as u64 >= CLIENTS_MIN * u64::from(shards), "{limit}: {files:?}");
                 assert_eq!(links, 6 * peers);
                 assert!(strangers >= if peers > 0 { 8 } else { 0 }, "{limit}: {files:?}");
                 if let Some(before) = before {

@@ -44,6 +44,7 @@ pub struct NodeConfig {
     pub data_dir: PathBuf,
     pub node_id: NodeId,
     pub shards: u8,
+    pub webhooks: crate::hooks::webhook::Settings,
     pub tcp: SocketAddr,
     pub websocket: SocketAddr,
     pub http: SocketAddr,

@@ -6,6 +6,7 @@ use crate::access::{Host, Origins, Pages, TrustedProxies};
 use crate::clock::Clock;
 use crate::hooks::Hub;
 use crate::hooks::search::{self, Index, Search};
+use crate::hooks::webhook;
 use crate::http::{self, Api, Shards};
 use crate::peers::{Local, PeerLimits, Peers, PeersConfig, thread as links_thread};
 use crate::reactor::inbox::{Control, HookOutlet, Inbox};
@@ -34,6 +35,7 @@ use wukong_proto::Text;
 #[derive(Debug)]
 pub enum StartError {
     Files(TooFewFiles),
+    Webhooks(String),
     Storage(OpenError),
     Listen { what: &'static str, option: &'static str, addr: SocketAddr, error: io::Error },
     Boot(BootError),
@@ -46,6 +48,7 @@ impl fmt::Display for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Files(e) => e.fmt(f),
+            Self::Webhooks(why) => f.write_str(why),
             Self::Storage(e) => e.fmt(f),
             Self::Listen { what, option, addr, error } => {
                 write!(f, "cannot listen on {addr} for {what}: {error}. ")?;
@@ -119,6 +122,7 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
     let nodes = config.peers.as_ref().map_or(0, |peers| peers.nodes.len());
     let limit = file_limit().soft.saturating_sub(if config.search { search::limits::FILES } else { 0 });
     let files = FileBudget::new(limit, config.shards, nodes).map_err(StartError::Files)?;
+    let files = files.with_hooks(config.webhooks.files());
     let dir = DataDir::open(&config.data_dir, config.node_id, config.cluster)?;
     let (identity, incarnation) = (dir.identity(), dir.incarnation());
     let index = config.search.then(|| Index::of(&dir));
@@ -180,6 +184,7 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
     let (hub, hooks) = Hub::start(inboxes.clone()).map_err(StartError::Threads)?;
     let search = index.map(|index| Search::start(index, &hub, core.clone(), &storage));
     let search = search.transpose().map_err(StartError::Threads)?;
+    webhook::start(&hub, &config.webhooks, files.hooks, config.shards).map_err(StartError::Webhooks)?;
 
     let clock = Clock::start();
     let boot = Boot { store: identity.store, incarnation };
@@ -219,7 +224,7 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
             proxies: proxies.clone(),
             refusals: refusals.clone(),
             peers: peers(),
-            hooks: hub.outlet(),
+            hooks: hub.clone(),
             shard,
             store,
             clock,
@@ -257,6 +262,7 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
     let api = Api::new(core, config.manager_token.clone(), node_id, addresses.clone(), more_metrics)
         .with_settings(config.http_settings.clone())
         .with_search(search)
+        .with_hooks(hook_routes(hub.clone(), &config))
         .with_pages(pages(&config))
         .with_notices(notices);
     let (http_stop, stop) = watch::channel(false);
@@ -306,6 +312,16 @@ fn spawn<M: Machine>(berth: Berth, machine: M) -> io::Result<JoinHandle<io::Resu
             on_halt: berth.on_halt,
         })
     })
+}
+
+fn hook_routes(hub: Arc<Hub>, config: &NodeConfig) -> http::Hooks {
+    let style = config.webhooks.style;
+    http::Hooks {
+        shards: config.shards,
+        slots: SLOTS,
+        name: Box::new(move |receiver| hub.name(receiver)),
+        body: Box::new(move |item| style.body(std::slice::from_ref(item))),
+    }
 }
 
 fn serve_http(

@@ -44,6 +44,7 @@ fn config(folder: &Path, shards: u8) -> NodeConfig {
         data_dir: folder.join("data"),
         node_id: NodeId(7),
         shards,
+        webhooks: Default::default(),
         tcp: any,
         websocket: any,
         http: any,

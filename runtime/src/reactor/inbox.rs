@@ -19,6 +19,7 @@ use wukong_core::conn::figures::ConnFigures;
 use wukong_core::error::Refusal;
 use wukong_core::ids::{ConnId, HookId, Incarnation, NodeId, OpId, PeerProcess, ShardId};
 use wukong_core::mail::Mail;
+use wukong_core::note::Note;
 use wukong_core::{Completion, Input};
 
 /// API calls waiting to be handed to one shard: beyond it the caller is told that the shard is busy.
@@ -30,8 +31,17 @@ pub struct Call {
     pub answer: oneshot::Sender<ApiAnswer>,
 }
 
-/// Takes a shard's call to the outside, whose answer comes to its inbox.
-pub type HookOutlet = Arc<dyn Fn(ShardId, HookId, Box<HookCall>) + Send + Sync>;
+/// Who speaks to receivers for the shards.
+pub trait Outlet: Send + Sync {
+    /// Takes a shard's call to the outside, whose answer comes to its inbox. The core bounds how many are under way.
+    fn call(self: Arc<Self>, shard: ShardId, id: HookId, call: Box<HookCall>);
+
+    /// Logs what a shard noticed about a receiver.
+    fn note(&self, shard: ShardId, note: &Note);
+}
+
+/// As all shards share it.
+pub type HookOutlet = Arc<dyn Outlet>;
 
 /// Orders to a reactor.
 pub enum Control {

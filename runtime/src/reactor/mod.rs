@@ -384,7 +384,7 @@ impl<M: Machine, S: Store> Reactor<M, S> {
                 }
                 Output::Hook { id, call } => {
                     if let Some(outlet) = &self.hooks {
-                        outlet(self.shard, id, call);
+                        outlet.clone().call(self.shard, id, call);
                     }
                 }
                 Output::Note(note) => self.note(&note),
@@ -443,6 +443,9 @@ impl<M: Machine, S: Store> Reactor<M, S> {
             }
             Note::NoLogin { conn, what } => self.turned_away(*conn, Cause::Protocol, (*what).to_owned()),
             Note::SlotStopped { slot, why } => tracing::error!(shard, slot = slot.0, "a slot stopped: {why}"),
+            Note::FeedTurned { .. } | Note::CheckerTurned { .. } | Note::DeadLetter { .. } => {
+                self.hooks.iter().for_each(|outlet| outlet.note(self.shard, note));
+            }
             other => tracing::debug!(shard, "{other:?}"),
         }
     }

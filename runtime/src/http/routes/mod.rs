@@ -5,6 +5,7 @@ mod channels;
 mod conversations;
 mod describe;
 mod events;
+mod hooks;
 mod lookups;
 mod missing;
 mod node;
@@ -12,6 +13,9 @@ mod reads;
 mod search;
 mod sends;
 mod users;
+
+pub use hooks::Hooks;
+pub use node::connection_id;
 
 use super::Api;
 use super::answer::{self, Failed};
@@ -88,6 +92,7 @@ pub(super) fn table(api: &Api) -> Table {
         channels::routes,
         lookups::routes,
         describe::routes,
+        hooks::routes,
         conversations::routes,
         users::routes,
         node::routes,

@@ -132,7 +132,10 @@ impl Totals {
 
 /// ANY /metrics
 pub async fn metrics_page(State(api): State<Arc<Api>>) -> Response {
-    let mut all = metrics::of_shards(&samples(&api).await);
+    let samples = samples(&api).await;
+    let mut all = metrics::of_shards(&samples);
+    all.extend(metrics::of_the_reference(&samples));
+    all.extend(tokio::time::timeout(SAMPLE, super::hooks::metrics(&api)).await.unwrap_or_default());
     all.extend(metrics::of_process());
     all.extend(super::super::edge::metrics(&api));
     all.extend((api.more_metrics)());
@@ -158,10 +161,19 @@ struct Row {
 }
 
 impl Row {
-    /// Unique on this node.
-    fn id(&self) -> u64 {
-        self.sample.id.0 << 4 | self.shard as u64
+    fn conn(&self) -> ConnRef {
+        ConnRef { shard: ShardId(u8::try_from(self.shard).unwrap_or_default()), who: self.sample.id }
     }
+
+    fn id(&self) -> u64 {
+        connection_id(self.conn())
+    }
+}
+
+/// The number by which back ends know a connection. Unique on this node.
+#[must_use]
+pub fn connection_id(conn: ConnRef) -> u64 {
+    conn.who.0 << 4 | u64::from(conn.shard.0)
 }
 
 /// The orders of `sort`.
@@ -312,8 +324,7 @@ async fn end(api: &Api, body: &[u8], kick: bool) -> Answer {
     let rows = rows(api, &uid, "id", ROWS_MAX).await;
     let found = rows.iter().find(|row| i64::try_from(row.id()) == Ok(id) && row.sample.figures.uid.as_str() == uid);
     if let Some(row) = found {
-        let shard = ShardId(u8::try_from(row.shard).unwrap_or_default());
-        done(api, ApiRequest::EndConn { conn: ConnRef { shard, who: row.sample.id }, kick }).await?;
+        done(api, ApiRequest::EndConn { conn: row.conn(), kick }).await?;
     }
     Ok(answer::ok())
 }

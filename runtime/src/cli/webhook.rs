@@ -1,0 +1,235 @@
+//! The options of `wukongim run` about calls to back ends (webhooks-and-config 1.1).
+
+use super::duration::duration;
+use crate::hooks::webhook::limits::BATCH_MAX;
+use crate::hooks::webhook::{Address, Role, Secret, Settings, Style};
+use clap::builder::BoolishValueParser;
+use std::path::PathBuf;
+use std::time::Duration;
+use wukong_core::config::{ChannelTypes, Checker, FeedConfig};
+use wukong_core::ids::{FeedKind, NodeId, Receiver, channel_type};
+use wukong_core::limits;
+
+#[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "Calls to your back end (docs/hooks.md)")]
+pub struct WebhookArgs {
+    /// Where your back end is told of messages, of who missed them and of who is online
+    #[arg(long, env = "WK_WEBHOOK_HTTPADDR", value_name = "URL", hide_env_values = true, value_parser = Address::http)]
+    webhook_http_addr: Option<Address>,
+
+    /// The same over gRPC, with https:// in front for TLS; then nothing goes over HTTP
+    #[arg(long, env = "WK_WEBHOOK_GRPCADDR", value_name = "HOST:PORT", value_parser = Address::grpc)]
+    webhook_grpc_addr: Option<Address>,
+
+    /// Tell only of these events [default: msg.notify,msg.offline,user.onlinestatus]
+    #[arg(long, env = "WK_WEBHOOK_FOCUSEVENTS", value_name = "EVENT", value_delimiter = ',', value_parser = event)]
+    webhook_focus_events: Vec<FeedKind>,
+
+    /// Secret by which back ends know that a call is from this server; for all calls of this section
+    #[arg(long, env = "WK_WEBHOOK_SECRET", value_name = "SECRET", hide_env_values = true, value_parser = Secret::new)]
+    webhook_secret: Option<Secret>,
+
+    /// Certificates in PEM that all calls of this section trust [default: those of the system]
+    #[arg(long, env = "WK_WEBHOOK_CAFILE", value_name = "FILE")]
+    webhook_ca_file: Option<PathBuf>,
+
+    /// For so long messages gather for one msg.notify; more than 1s counts as 1s
+    #[arg(long, env = "WK_WEBHOOK_MSGNOTIFYEVENTPUSHINTERVAL", value_name = "TIME", default_value = "500ms", value_parser = duration)]
+    webhook_interval: Duration,
+
+    /// Messages of one msg.notify at most
+    #[arg(long, env = "WK_WEBHOOK_MSGNOTIFYEVENTCOUNTPERPUSH", value_name = "NUMBER", default_value_t = limits::HOOK_BATCH,
+          value_parser = clap::value_parser!(u32).range(1..=i64::from(BATCH_MAX)))]
+    webhook_batch: u32,
+
+    /// A call without an answer has failed after this
+    #[arg(long, env = "WK_WEBHOOK_TIMEOUT", value_name = "TIME", default_value = "10s", value_parser = duration)]
+    webhook_timeout: Duration,
+
+    /// Pauses after failures grow up to this
+    #[arg(long, env = "WK_WEBHOOK_MAXPAUSE", value_name = "TIME", default_value = "10s", value_parser = duration)]
+    webhook_max_pause: Duration,
+
+    /// What still fails when it is so old becomes a dead letter (`wukongim hooks list`)
+    #[arg(long, env = "WK_WEBHOOK_HORIZON", value_name = "TIME", default_value = "1d", value_parser = duration)]
+    webhook_horizon: Duration,
+
+    /// Leave commands (sync_once) out of msg.notify and msg.offline
+    #[arg(long, env = "WK_WEBHOOK_SKIPCOMMANDS", value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_value = "false", default_missing_value = "true", hide_default_value = true, hide_possible_values = true,
+          value_parser = BoolishValueParser::new())]
+    webhook_skip_commands: bool,
+
+    /// Commands that are told all the same, by the `cmd` of their payload: those that make a phone ring
+    #[arg(long, env = "WK_WEBHOOK_KEEPCOMMANDS", value_name = "CMD", value_delimiter = ',',
+          default_values = ["room.invoke", "rtc.p2p.invoke"])]
+    webhook_keep_commands: Vec<String>,
+
+    /// Leave out of msg.offline whoever has any connection, not only who has that of a master device
+    #[arg(long, env = "WK_WEBHOOK_ANYCONNECTIONISONLINE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_value = "false", default_missing_value = "true", hide_default_value = true, hide_possible_values = true,
+          value_parser = BoolishValueParser::new())]
+    webhook_any_connection_is_online: bool,
+
+    /// Name in msg.offline the devices that its recipients have online
+    #[arg(long, env = "WK_WEBHOOK_ONLINEDEVICES", value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_value = "false", default_missing_value = "true", hide_default_value = true, hide_possible_values = true,
+          value_parser = BoolishValueParser::new())]
+    webhook_online_devices: bool,
+
+    /// Send msg.stream with the whole text when a stream has ended
+    #[arg(long, env = "WK_WEBHOOK_STREAMEVENT", value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_value = "false", default_missing_value = "true", hide_default_value = true, hide_possible_values = true,
+          value_parser = BoolishValueParser::new())]
+    webhook_stream_event: bool,
+
+    /// Calls of msg.offline, and of msg.stream, that may be under way at once [default: 16 for each shard]
+    #[arg(long, env = "WK_EVENTPOOLSIZE", value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
+    webhook_calls: Option<u32>,
+
+    /// Compress lists of more recipients than this in msg.offline; 0: none
+    #[arg(long, env = "WK_CHANNEL_SUBSCRIBERCOMPRESSOFCOUNT", value_name = "NUMBER", default_value_t = 0)]
+    webhook_compress_above: usize,
+
+    /// Where msg.notify of agent channels (type 11) goes instead
+    #[arg(long, env = "WK_AGENT_WEBHOOK_HTTPADDR", value_name = "URL", hide_env_values = true, value_parser = Address::http)]
+    agent_webhook_http_addr: Option<Address>,
+
+    /// Where your back end is asked before a message of a client is accepted
+    #[arg(long, env = "WK_BEFORESEND_HTTPADDR", value_name = "URL", hide_env_values = true, value_parser = Address::http)]
+    before_send_http_addr: Option<Address>,
+
+    /// The same over gRPC
+    #[arg(long, env = "WK_BEFORESEND_GRPCADDR", value_name = "HOST:PORT", value_parser = Address::grpc)]
+    before_send_grpc_addr: Option<Address>,
+
+    /// It has so long for a message, 5s at most
+    #[arg(long, env = "WK_BEFORESEND_TIMEOUT", value_name = "TIME", default_value = "1s",
+          value_parser = |text: &str| at_most(text, limits::CHECKS_TIMEOUT))]
+    before_send_timeout: Duration,
+
+    /// Ask only in channels of these types [default: all]
+    #[arg(long, env = "WK_BEFORESEND_CHANNELTYPES", value_name = "TYPE", value_delimiter = ',')]
+    before_send_channel_types: Vec<u8>,
+
+    /// Let messages pass when it does not answer; else they are refused
+    #[arg(long, env = "WK_BEFORESEND_FAILOPEN", value_name = "BOOL", num_args = 0..=1, require_equals = true,
+          default_value = "false", default_missing_value = "true", hide_default_value = true, hide_possible_values = true,
+          value_parser = BoolishValueParser::new())]
+    before_send_fail_open: bool,
+
+    /// Let them pass in channels of these types, and refuse them in all others
+    #[arg(long, env = "WK_BEFORESEND_FAILOPENCHANNELTYPES", value_name = "TYPE", value_delimiter = ',')]
+    before_send_fail_open_channel_types: Vec<u8>,
+
+    /// Where your back end is asked at each login whether the token is right; turns --token-auth on, and stored tokens are not used
+    #[arg(long, env = "WK_TOKENCHECK_HTTPADDR", value_name = "URL", hide_env_values = true, value_parser = Address::http)]
+    token_check_http_addr: Option<Address>,
+
+    /// The same over gRPC
+    #[arg(long, env = "WK_TOKENCHECK_GRPCADDR", value_name = "HOST:PORT", value_parser = Address::grpc)]
+    token_check_grpc_addr: Option<Address>,
+
+    /// It has so long for a login, 5s at most; without its answer nobody gets in
+    #[arg(long, env = "WK_TOKENCHECK_TIMEOUT", value_name = "TIME", default_value = "3s",
+          value_parser = |text: &str| at_most(text, limits::AUTH))]
+    token_check_timeout: Duration,
+
+    /// Where your back end is asked for its system accounts
+    #[arg(long, env = "WK_DATASOURCE_ADDR", value_name = "URL", hide_env_values = true, value_parser = Address::http)]
+    datasource_addr: Option<Address>,
+
+    /// It is asked again after this
+    #[arg(long, env = "WK_DATASOURCE_INTERVAL", value_name = "TIME", default_value = "1m", value_parser = duration)]
+    datasource_interval: Duration,
+}
+
+impl WebhookArgs {
+    /// Logins are judged by the back end.
+    pub fn checks_tokens(&self) -> bool {
+        self.token_check_grpc_addr.is_some() || self.token_check_http_addr.is_some()
+    }
+
+    /// For this node with so many shards.
+    pub fn settings(&self, node: NodeId, shards: u8) -> Settings {
+        let either = |grpc: &Option<Address>, http: &Option<Address>| grpc.as_ref().or(http.as_ref()).cloned();
+        let webhook = |to, kinds: &[FeedKind]| {
+            Role::Webhook(to, kinds.iter().filter(|k| self.tells(**k)).map(|k| self.feed(to, *k, shards)).collect())
+        };
+        let agents = self.agent_webhook_http_addr.clone().filter(|_| self.tells(FeedKind::Stored));
+        let token_check = Role::TokenCheck { timeout: self.token_check_timeout };
+        let all = [
+            (either(&self.webhook_grpc_addr, &self.webhook_http_addr), webhook(Receiver::WEBHOOK, &FeedKind::ALL)),
+            (agents, webhook(Receiver::AGENT_WEBHOOK, &[FeedKind::Stored])),
+            (either(&self.before_send_grpc_addr, &self.before_send_http_addr), Role::BeforeSend(self.checker())),
+            (either(&self.token_check_grpc_addr, &self.token_check_http_addr), token_check),
+            (self.datasource_addr.clone(), Role::DataSource { interval: self.datasource_interval }),
+        ];
+        Settings {
+            receivers: all.into_iter().filter_map(|(address, role)| Some((address?, role))).collect(),
+            secret: self.webhook_secret.clone(),
+            ca_file: self.webhook_ca_file.clone(),
+            gather: Some(self.webhook_interval),
+            style: Style {
+                source_id: node.0,
+                compress_above: self.webhook_compress_above,
+                online_devices: self.webhook_online_devices,
+            },
+        }
+    }
+
+    fn tells(&self, kind: FeedKind) -> bool {
+        let focus = &self.webhook_focus_events;
+        focus.contains(&kind) || if kind == FeedKind::Stream { self.webhook_stream_event } else { focus.is_empty() }
+    }
+
+    fn feed(&self, to: Receiver, kind: FeedKind, shards: u8) -> FeedConfig {
+        let kept = || self.webhook_keep_commands.iter().map(|name| name.as_str().into()).collect();
+        let mut feed = FeedConfig {
+            timeout: self.webhook_timeout,
+            pause_max: self.webhook_max_pause,
+            horizon: self.webhook_horizon,
+            commands: self.webhook_skip_commands.then(kept),
+            any_connection: self.webhook_any_connection_is_online,
+            ..FeedConfig::new(to, kind)
+        };
+        match kind {
+            FeedKind::Stored => {
+                feed.batch = self.webhook_batch;
+                if self.agent_webhook_http_addr.is_some() {
+                    let of = if to == Receiver::AGENT_WEBHOOK { ChannelTypes::Only } else { ChannelTypes::AllBut };
+                    feed.channel_types = of(vec![channel_type::AGENT]);
+                }
+            }
+            FeedKind::Offline | FeedKind::Stream => {
+                feed.calls = self.webhook_calls.map_or(feed.calls, |calls| (calls / u32::from(shards)).max(1));
+            }
+            FeedKind::Status => {}
+        }
+        feed
+    }
+
+    fn checker(&self) -> Checker {
+        let types = |named: &[u8], all: bool| match named {
+            [] if all => ChannelTypes::ALL,
+            named => ChannelTypes::Only(named.to_vec()),
+        };
+        Checker {
+            receiver: Receiver::BEFORE_SEND,
+            timeout: self.before_send_timeout,
+            channel_types: types(&self.before_send_channel_types, true),
+            fail_open: types(&self.before_send_fail_open_channel_types, self.before_send_fail_open),
+        }
+    }
+}
+
+fn event(name: &str) -> Result<FeedKind, String> {
+    let known = FeedKind::ALL.into_iter().find(|kind| kind.event() == name);
+    known.ok_or_else(|| format!("the events are {}", FeedKind::ALL.map(FeedKind::event).join(", ")))
+}
+
+fn at_most(text: &str, most: Duration) -> Result<Duration, String> {
+    Some(duration(text)?)
+        .filter(|time| *time <= most)
+        .ok_or_else(|| format!("a client waits for it, so {most:?} at most"))
+}

@@ -1,0 +1,93 @@
+//! Connections to a receiver, with or without TLS, which are kept for later calls.
+
+use super::address::{Address, Protocol};
+use super::limits::{CONNECT, GRPC_IDLE, GRPC_PING, HTTP_IDLE};
+use super::settings::Settings;
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::Uri;
+use hyper_rustls::{ConfigBuilderExt, HttpsConnector};
+use hyper_util::client::legacy::{self, connect::HttpConnector};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use rustls::pki_types::{CertificateDer, pem::PemObject};
+use rustls::{ClientConfig, RootCertStore};
+use std::path::Path;
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tonic::codegen::{BoxFuture, Service, StdError};
+
+/// A request of which nothing was written when its connection closed goes to another one. No other is sent again.
+pub type Client = legacy::Client<Connector, Full<Bytes>>;
+
+/// Whose certificates are believed.
+pub fn trust(settings: &Settings) -> Result<ClientConfig, String> {
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange; what has one takes too long to build")]
+    let provider = rustls::crypto::ring::default_provider();
+    let builder = ClientConfig::builder_with_provider(provider.into())
+        .with_safe_default_protocol_versions()
+        .map_err(|e| format!("TLS cannot be set up: {e}."))?;
+    let builder = match &settings.ca_file {
+        Some(path) => builder.with_root_certificates(roots(path).map_err(|e| {
+            format!("cannot use webhook.caFile {}: {e}. Name a file with certificates in PEM.", path.display())
+        })?),
+        None if settings.receivers.iter().any(|(address, _)| address.has_tls()) => {
+            builder.with_native_roots().map_err(|e| {
+                format!("cannot call a back end over TLS: {e}. Install ca-certificates, or set webhook.caFile.")
+            })?
+        }
+        None => builder.with_root_certificates(RootCertStore::empty()),
+    };
+    Ok(builder.with_no_client_auth())
+}
+
+fn roots(path: &Path) -> Result<RootCertStore, StdError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in CertificateDer::pem_file_iter(path)? {
+        roots.add(certificate?)?;
+    }
+    if roots.is_empty() { Err("it holds no certificate".into()) } else { Ok(roots) }
+}
+
+/// For so many calls at once, each of which has `timeout`.
+pub fn client(address: &Address, mut tls: ClientConfig, calls: usize, timeout: Duration) -> Client {
+    let grpc = address.protocol == Protocol::Grpc;
+    let within = CONNECT.min(timeout / 2);
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    // It is divided among the addresses of a name, so that a dead one leaves time for the next.
+    tcp.set_connect_timeout(Some(within));
+    tls.alpn_protocols = vec![if grpc { "h2" } else { "http/1.1" }.into()];
+    legacy::Client::builder(TokioExecutor::new())
+        .timer(TokioTimer::new())
+        .pool_timer(TokioTimer::new())
+        .pool_idle_timeout(if grpc { GRPC_IDLE } else { HTTP_IDLE })
+        .pool_max_idle_per_host(calls)
+        .http1_title_case_headers(true)
+        .http2_only(grpc)
+        .http2_keep_alive_interval(GRPC_PING.0)
+        .http2_keep_alive_timeout(GRPC_PING.1)
+        .build(Connector { inner: (tcp, tls).into(), within })
+}
+
+/// Has one deadline for the name, the connection and the handshake.
+#[derive(Clone)]
+pub struct Connector {
+    inner: HttpsConnector<HttpConnector>,
+    within: Duration,
+}
+
+impl Service<Uri> for Connector {
+    type Response = <HttpsConnector<HttpConnector> as Service<Uri>>::Response;
+    type Error = StdError;
+    type Future = BoxFuture<Self::Response, StdError>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), StdError>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let connecting = tokio::time::timeout(self.within, self.inner.call(uri));
+        Box::pin(async { connecting.await? })
+    }
+}

@@ -1,0 +1,153 @@
+//! One call to a back end, over HTTP or gRPC, and how it ended (webhooks-and-config 1.3, 1.4).
+
+use super::address::{Address, Protocol, unescape};
+use super::connect::Client;
+use super::grpc;
+use super::limits::{ANSWER_MAX, DRAIN, QUOTE_MAX};
+use super::settings::Secret;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use hmac::{Hmac, Mac};
+use http_body_util::{BodyExt, Collected, Full, Limited};
+use hyper::body::Incoming;
+use hyper::{Request, Response, StatusCode, header};
+use sha2::Sha256;
+use std::error::Error;
+use tokio::sync::Semaphore;
+
+const USER_AGENT: &str = concat!("wukongim/", env!("CARGO_PKG_VERSION"));
+
+/// What is sent.
+pub struct Call {
+    /// The data source has none.
+    pub event: Option<&'static str>,
+    pub id: String,
+    /// JSON.
+    pub body: Vec<u8>,
+    /// It is a question. Else the status of HTTP is all that counts.
+    pub wants_answer: bool,
+}
+
+/// Why a call did not succeed.
+pub struct Failure {
+    /// Nobody looked at what it carried.
+    pub unavailable: bool,
+    pub why: String,
+    /// The receiver's own words, which may repeat anything that it was sent.
+    pub said: Bytes,
+}
+
+impl Failure {
+    pub fn new(why: impl Into<String>) -> Self {
+        Self { unavailable: false, why: why.into(), said: Bytes::new() }
+    }
+
+    /// Only the innermost cause says something to an operator.
+    fn of(what: &str, error: &(dyn Error + 'static)) -> Self {
+        let cause = std::iter::successors(Some(error), |&e| e.source()).last().unwrap_or(error);
+        Self::new(format!("{what}: {cause}"))
+    }
+}
+
+/// A receiver with the connections to it.
+pub struct Endpoint {
+    pub address: Address,
+    pub secret: Option<Secret>,
+    pub client: Client,
+    /// One for each call that may be under way.
+    pub turns: Semaphore,
+}
+
+impl Endpoint {
+    /// Makes the call once, and gives the data of its answer. The caller has the deadline.
+    pub async fn call(&self, call: Call) -> Result<Bytes, Failure> {
+        let _turn = self.turns.acquire().await;
+        let wants_answer = call.wants_answer;
+        let request = self.request(call).map_err(|e| Failure::of("no request can be made", &e))?;
+        let response = self.client.request(request).await.map_err(|e| match e.is_connect() {
+            true => Failure { unavailable: true, ..Failure::of("no connection", &e) },
+            false => Failure::of("the connection broke", &e),
+        })?;
+        match (response.status(), self.address.protocol) {
+            (status, _) if !status.is_success() => {
+                let unavailable = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
+                let hint =
+                    if status.is_redirection() { " (redirects are not followed: set the final URL)" } else { "" };
+                Err(Failure { unavailable, why: format!("status {status}{hint}"), said: drain(response).await })
+            }
+            (_, Protocol::Grpc) => grpc_answer(response).await,
+            (_, Protocol::Http) if wants_answer => Ok(read(response.into_body()).await?.to_bytes()),
+            (_, Protocol::Http) => Ok(drain(response).await),
+        }
+    }
+
+    fn request(&self, call: Call) -> hyper::http::Result<Request<Full<Bytes>>> {
+        let mut request = Request::post(self.address.target(call.event))
+            .header(header::USER_AGENT, USER_AGENT)
+            .header("x-call-id", call.id);
+        if self.address.protocol == Protocol::Grpc {
+            if let Some(Secret(secret)) = &self.secret {
+                request = request.header("auth_token", secret);
+            }
+            let body = grpc::request(call.event.unwrap_or_default(), call.body);
+            return request
+                .header(header::CONTENT_TYPE, "application/grpc")
+                .header(header::TE, "trailers")
+                .body(body.into());
+        }
+        if let Some(Secret(secret)) = &self.secret {
+            let mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).expect("HMAC takes keys of any length");
+            let signature = mac.chain_update(&call.body).finalize().into_bytes();
+            request = request.header("x-signature-256", format!("sha256={signature:x}"));
+        }
+        if let Some(credentials) = &self.address.credentials {
+            request = request.header(header::AUTHORIZATION, format!("Basic {}", STANDARD.encode(credentials)));
+        }
+        request.header(header::CONTENT_TYPE, "application/json").body(call.body.into())
+    }
+
+    /// A failure as one short line for operators, without our secrets should the receiver have repeated them.
+    pub fn explain(&self, failure: &Failure) -> String {
+        let credentials = self.address.credentials.as_deref().unwrap_or_default();
+        let (clear, encoded) = (String::from_utf8_lossy(credentials), STANDARD.encode(credentials));
+        let password = clear.split_once(':').map(|(_, password)| password);
+        let secrets = [self.secret.as_ref().map(|s| &*s.0), self.address.uri.query(), Some(&*encoded), password];
+        let said = String::from_utf8_lossy(&failure.said).into_owned();
+        let said = secrets.into_iter().flatten().filter(|s| !s.is_empty()).fold(said, |said, s| said.replace(s, "***"));
+        let said: String = said.trim().chars().take(QUOTE_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
+        if said.is_empty() { failure.why.clone() } else { format!("{}: {said}", failure.why) }
+    }
+}
+
+async fn read(body: Incoming) -> Result<Collected<Bytes>, Failure> {
+    Limited::new(body, ANSWER_MAX).collect().await.map_err(|e| Failure::of("the answer cannot be read", &*e))
+}
+
+/// The body of an answer whose status has decided already; nothing if it is slow, long or cut off.
+async fn drain(response: Response<Incoming>) -> Bytes {
+    let body = tokio::time::timeout(DRAIN, read(response.into_body())).await;
+    body.ok().and_then(Result::ok).map(Collected::to_bytes).unwrap_or_default()
+}
+
+async fn grpc_answer(response: Response<Incoming>) -> Result<Bytes, Failure> {
+    let (head, body) = response.into_parts();
+    // An error often comes in the head alone.
+    let body = if head.headers.contains_key("grpc-status") { Collected::default() } else { read(body).await? };
+    let field = |name: &str| body.trailers().unwrap_or(&head.headers).get(name).and_then(|value| value.to_str().ok());
+    let status = field("grpc-status").ok_or_else(|| Failure::new("the answer is not gRPC: it has no grpc-status"))?;
+    if status != grpc::OK {
+        return Err(Failure {
+            unavailable: status == grpc::UNAVAILABLE,
+            why: format!("gRPC status {:?}", tonic::Code::from_bytes(status.as_bytes())),
+            said: unescape(field("grpc-message").unwrap_or_default()).into(),
+        });
+    }
+    let answer = grpc::response(&body.to_bytes()).ok_or_else(|| Failure::new("the answer is no EventResp"))?;
+    match answer.status {
+        grpc::SUCCESS => Ok(answer.data),
+        other => {
+            Err(Failure { said: answer.data, ..Failure::new(format!("EventResp.status is {other}, and success is 1")) })
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Addresses, secrets, connections and TLS (backend-integration 1.2, 1.8).
+
+use super::receiver::{OK, Receiver, Reply};
+use super::world::*;
+use hmac::{Hmac, Mac};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+use tokio_rustls::TlsAcceptor;
+use wukong_tests::support::TempDir;
+
+#[test]
+fn calls_over_http_are_signed_and_keep_what_the_url_says() {
+    let w =
+        World::new("--webhook-http-addr=http://im:pass%40word@ADDR/q?key=sesame&event=x --webhook-secret=hush-hush");
+    w.answer(|_| Reply::Error);
+    w.send(json!({}));
+    w.fails(NOTIFY, "status 500");
+    w.answer(|_| OK);
+    w.told(NOTIFY, 1);
+    w.send(json!({}));
+    w.told(NOTIFY, 2);
+    let calls = w.calls(NOTIFY);
+    for call in &calls {
+        let mac = Hmac::<sha2::Sha256>::new_from_slice(b"hush-hush").unwrap().chain_update(&call.text);
+        assert_eq!(call.header("x-signature-256"), format!("sha256={:x}", mac.finalize().into_bytes()));
+        assert_eq!(format!("{} {}", call.head.method, call.head.uri), "POST /q?key=sesame&event=msg.notify");
+        assert_eq!(call.header("authorization"), format!("Basic {}", base64("im:pass@word")));
+        assert_eq!((call.header("content-type"), call.header("auth_token")), ("application/json", ""));
+        assert_eq!(call.header("x-call-id").len(), 32);
+        assert_eq!(call.header("x-call-id") == calls[0].header("x-call-id"), call.text == calls[0].text);
+    }
+    let log = w.server.log();
+    assert!(log.contains("/q?*** is told of msg.notify, msg.offline, user.onlinestatus"), "{log}");
+    assert!(["sesame", "hush", "pass%40", "pass@", "without TLS"].iter().all(|word| !log.contains(word)), "{log}");
+}
+
+#[test]
+fn grpc_goes_before_http_and_carries_the_secret() {
+    let w = World::new(&format!("{HTTP} {GRPC} --webhook-secret=hush-hush"));
+    say(&mut w.connect("ann", 0), "bob", 1, wukong_client::Flags(0), "hi");
+    for event in [NOTIFY, OFFLINE, STATUS] {
+        w.told(event, 1);
+        for call in w.calls(event) {
+            assert_eq!((call.header("content-type"), call.header("auth_token")), ("application/grpc", "hush-hush"));
+        }
+    }
+}
+
+#[test]
+fn connections_are_used_again_and_a_closed_one_costs_no_call() {
+    for way in [HTTP, GRPC] {
+        let mut w = World::new(&format!("{way} --webhook-focus-events={NOTIFY}"));
+        w.answer(|_| Reply::Yes("[\"read to its end\"]".into()));
+        for n in 1..=12 {
+            if n > 10 {
+                w.listen();
+            }
+            w.send(json!({}));
+            assert_eq!(w.feed(NOTIFY, |feed| feed["accepted"] == n)["calls"], n, "{way}");
+        }
+        let connections: BTreeSet<usize> = w.calls(NOTIFY).iter().map(|call| call.connection).collect();
+        assert!(connections.len() < 10, "{way}: {connections:?}");
+    }
+}
+
+#[test]
+fn any_success_counts_whatever_its_body_is() {
+    let w = World::new(&format!("{HTTP} --webhook-focus-events={NOTIFY}"));
+    for (n, reply) in (1..).zip([Reply::Status(201), Reply::Status(204), Reply::Yes("x".repeat(3 << 20))]) {
+        w.answer(move |_| reply.clone());
+        w.send(json!({}));
+        assert_eq!(w.feed(NOTIFY, |feed| feed["accepted"] == n)["calls"], n);
+    }
+}
+
+/// Makes `cert.pem` for 127.0.0.1 in this folder, and what shows it.
+fn certified(dir: &Path) -> TlsAcceptor {
+    let config = "[req]\nprompt=no\ndistinguished_name=dn\nx509_extensions=x\n[dn]\nCN=back end\n[x]\nsubjectAltName=IP:127.0.0.1\n";
+    std::fs::write(dir.join("config"), config).unwrap();
+    let words = "req -x509 -config config -newkey rsa:2048 -sha256 -nodes -keyout key.pem -out cert.pem";
+    let made = Command::new("openssl").args(words.split(' ')).current_dir(dir).output().expect("openssl is installed");
+    assert!(made.status.success(), "{made:?}");
+    let chain = vec![CertificateDer::from_pem_file(dir.join("cert.pem")).unwrap()];
+    let key = PrivateKeyDer::from_pem_file(dir.join("key.pem")).unwrap();
+    #[allow(deprecated, reason = "the provider that the server has")]
+    let builder = rustls::ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+    let mut tls = builder
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(chain, key)
+        .unwrap();
+    tls.alpn_protocols = vec!["h2".into(), "http/1.1".into()];
+    Arc::new(tls).into()
+}
+
+#[test]
+fn over_tls_only_a_trusted_back_end_is_told() {
+    let (ours, theirs) = (TempDir::new(), TempDir::new());
+    let (trusted, stranger) = (certified(ours.path()), certified(theirs.path()));
+    for way in ["http", "grpc"] {
+        let mut w = World::new(&format!(
+            "--webhook-{way}-addr=https://ADDR --webhook-ca-file={}/cert.pem",
+            ours.path().display()
+        ));
+        let show = |w: &mut World, tls: &TlsAcceptor| {
+            w.receiver = None;
+            w.receiver = Some(Receiver::start(w.port.number(), w.books.clone(), Some(tls.clone())));
+        };
+        show(&mut w, &stranger);
+        w.send(json!({}));
+        w.fails(NOTIFY, "no connection: invalid peer certificate");
+        assert!(w.calls(NOTIFY).is_empty());
+        show(&mut w, &trusted);
+        w.told(NOTIFY, 1);
+    }
+}
