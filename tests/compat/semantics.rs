@@ -14,7 +14,6 @@ pub enum Proof {
 use Proof::{By, Kept, Not};
 
 const NODES: &str = "needs several nodes that pass events on, which this version does not";
-const NO_HOOKS: &str = "there are no webhooks in this version";
 const NO_PLUGINS: &str = "there are no plugins in this version";
 const NO_TAGS: &str = "receivers are read from the members' rows, there are no tags";
 
@@ -49,7 +48,7 @@ pub const SEMANTICS: &[(u8, &str, Proof)] = &[
         By("tests/vectors.rs::a_send_before_connack_is_taken_when_it_is_repeated"),
     ),
     (12, "presence lost on leader change", Not(NODES)),
-    (13, "no offline status line for users of slot 0", Not(NO_HOOKS)),
+    (13, "no offline status line for users of slot 0", By("tests/hooks/bodies.rs::bob_comes_and_goes")),
     (
         14,
         "keys of connections are known in more places than needed",
@@ -135,8 +134,12 @@ pub const SEMANTICS: &[(u8, &str, Proof)] = &[
         By("messages::the_system_sends_without_a_name sim/src/oracle/view.rs"),
     ),
     (36, "command cursor proposed in the wrong slot", By("messages::a_command_that_a_master_device_took_is_taken")),
-    (37, "truncated gzip of to_uids", Not(NO_HOOKS)),
-    (38, "memory could grow for ever", Not(NO_HOOKS)),
+    (37, "truncated gzip of to_uids", By("tests/hooks/bodies.rs::a_compressed_list_has_all_recipients")),
+    (
+        38,
+        "memory could grow for ever",
+        Not("no line is collected while the webhook is off, and those of a user have a limit"),
+    ),
     (
         39,
         "lists of receivers could be read while they change",
@@ -203,9 +206,13 @@ pub const SEMANTICS: &[(u8, &str, Proof)] = &[
     (59, "unused index entries, debug output", Not("nothing that a test could see")),
     (60, "an index key repeats a byte", Not("the layout is our own (docs/storage.md)")),
     (61, "plugin priority", Not(NO_PLUGINS)),
-    (62, "durable queue acknowledged early", Not(NO_HOOKS)),
+    (62, "durable queue acknowledged early", By("tests/hooks/failures.rs::what_is_owed_outlives_a_crash_and_a_stop")),
     (63, "a crashed plugin stays offline", Not(NO_PLUGINS)),
-    (64, "msg.offline has no retry", Not(NO_HOOKS)),
+    (
+        64,
+        "msg.offline has no retry",
+        By("tests/hooks/failures.rs::everything_arrives_in_order_when_the_back_end_is_back"),
+    ),
     (
         65,
         "texts of different messages could be mixed up",
