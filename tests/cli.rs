@@ -127,6 +127,7 @@ fn a_file_configures_and_is_judged_alike_by_check_and_run() {
     std::fs::write(&again, &shown.stdout).expect("written");
     let judged = config(&["config", "--check", again.to_str().expect("text")], &[]);
     assert!(judged.status.success(), "{}", said(&judged));
+    assert!(!text.contains("\n:\n"), "keys without a section stand before all sections: {text}");
 
     for (text, words) in [
         ("cluster:\n  nodeId: 5000\n", "1..1023"),
