@@ -86,7 +86,7 @@ fn find(api: &Api, uid: &str, text: &str) -> Vec<String> {
 
 fn command(server: &Server, action: &str) -> (bool, String) {
     let out =
-        Command::new(server_binary()).args(["search", action, "--api", &server.http()]).output().expect("it runs");
+        Command::new(server_binary()).args(["search", action, "--http", &server.http()]).output().expect("it runs");
     (out.status.success(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
 }
 

@@ -18,11 +18,11 @@ pub struct Args {
     action: Action,
 
     /// The server's HTTP API
-    #[arg(long, global = true, env = "WK_HTTPADDR", value_name = "HOST:PORT", default_value = "127.0.0.1:5001")]
-    api: String,
+    #[arg(long, global = true, value_name = "HOST:PORT", default_value = "127.0.0.1:5001")]
+    http: String,
 
     /// The manager token, if the server has one
-    #[arg(long, global = true, env = "WK_MANAGERTOKEN", value_name = "SECRET", hide_env_values = true)]
+    #[arg(long, global = true, env = "WK_MANAGERTOKEN", value_name = "TOKEN", hide_env_values = true)]
     manager_token: Option<String>,
 }
 
@@ -35,7 +35,7 @@ enum Action {
 }
 
 pub fn run(args: &Args) -> ExitCode {
-    let api = Api::new(&args.api).with_manager_token(args.manager_token.as_deref().unwrap_or_default());
+    let api = Api::new(&args.http).with_manager_token(args.manager_token.as_deref().unwrap_or_default());
     let done = match args.action {
         Action::Status => status(&api).map(|status| println!("{}", line(&status))),
         Action::Rebuild => rebuild(&api),
@@ -43,7 +43,7 @@ pub fn run(args: &Args) -> ExitCode {
     let why = match done {
         Ok(()) => return ExitCode::SUCCESS,
         Err(ApiError::Unreachable(why)) => {
-            format!("no server answers at {} ({why}): name its HTTP API with --api", args.api)
+            format!("no server answers at {} ({why}): name its HTTP API with --http", args.http)
         }
         Err(ApiError::Status(401, _)) => "the server wants its manager token: give it with --manager-token".to_owned(),
         Err(ApiError::Status(code, body)) => {

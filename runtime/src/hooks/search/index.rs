@@ -45,7 +45,6 @@ pub(super) struct Progress {
     /// The slots before this one are done, and its own channels up to `after`.
     pub slot: u16,
     pub after: Option<(String, u8)>,
-    pub channels: u64,
 }
 
 /// See the module.

@@ -113,7 +113,7 @@ impl Search {
                 let progress = self.replay_page(progress).await?;
                 self.on(&self.writer, |index| index.note(Some(progress))).await?;
             }
-            Some(Some(Progress { channels, .. })) => {
+            Some(Some(_)) => {
                 let Status { waiting, more_waiting, messages, error, .. } = self.status().await?;
                 let calm = !more_waiting && waiting < u64::from(limits::BATCH) && (waiting == 0 || error.is_empty());
                 *calm_looks = if calm { *calm_looks + 1 } else { 0 };
@@ -121,7 +121,7 @@ impl Search {
                     return Ok(limits::LOOK);
                 }
                 self.on(&self.writer, |index| index.note(None)).await?;
-                tracing::info!("the search index is complete: {messages} messages of {channels} channels");
+                tracing::info!("the search index is complete: {messages} messages");
             }
             Some(None) => {
                 let more = self.on(&self.writer, |index| index.sweep(super::now_ms())).await?;
@@ -136,12 +136,9 @@ impl Search {
         while progress.slot < self.core.slots {
             let after = progress.after.take().map(|(id, kind)| ChannelKey { id: id.into(), kind });
             let request = ApiRequest::Hooks(HookRequest::Channels { slot: SlotId(progress.slot), after });
-            let ApiAnswer::Channels(mut channels) = self.ask(request).await? else { return Err(Error::Unexpected) };
+            let ApiAnswer::Channels(channels) = self.ask(request).await? else { return Err(Error::Unexpected) };
             if let Some(last) = channels.last() {
                 progress.after = Some((last.id.to_string(), last.kind));
-                let feeds = super::feed::config().feeds;
-                channels.retain(|channel| feeds.iter().any(|feed| feed.takes_channel(channel)));
-                progress.channels += channels.len() as u64;
                 let replay = |channel| ApiRequest::Hooks(HookRequest::Replay { to: Receiver::SEARCH, channel });
                 self.ask_all(channels.into_iter().map(replay).collect()).await?;
                 break;
