@@ -6,7 +6,9 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
-use wukong_client::{Api, ApiError, Channel, Client, Draft, History, Inbox, Login, Message, Notice, Token};
+use wukong_client::{
+    Api, ApiError, Channel, ChannelFlags, Client, Draft, History, Inbox, Login, Message, Notice, SendOptions, Token,
+};
 use wukong_tests::support::{Options, Server};
 
 const SOON: Duration = Duration::from_secs(15);
@@ -135,6 +137,16 @@ async fn a_back_end_runs_a_group() {
             (said.as_slice(), page.more),
             (texts.iter().map(|t| (*t).to_owned()).collect::<Vec<_>>().as_slice(), more)
         );
+    }
+
+    let for_cid = SendOptions { audience: &["cid"], ..SendOptions::default() };
+    api.send_with("ann", &Draft::text(&team, "aside"), for_cid).await.expect("stored");
+    assert_eq!(api.history("bob", &team, History::From(3), 10).await.expect("a page").messages, []);
+    let (cid, checked) = (Channel::person("cid"), SendOptions { check: true, ..SendOptions::default() });
+    api.set_flags(&cid, ChannelFlags { allow_list_only: true, ..ChannelFlags::default() }).await.expect("set");
+    for friends in [&["ann"][..], &[]] {
+        api.set_allow_list(&cid, friends).await.expect("set");
+        assert_eq!(api.send_with("ann", &Draft::text(&cid, "hi"), checked).await.is_err(), friends.is_empty());
     }
 
     api.deny(&team, &["bob"]).await.expect("denied");

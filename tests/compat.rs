@@ -13,6 +13,8 @@ mod events;
 mod messages;
 #[path = "compat/node.rs"]
 mod node;
+#[path = "compat/rights.rs"]
+mod rights;
 #[path = "compat/semantics.rs"]
 mod semantics;
 #[path = "compat/table.rs"]

@@ -64,7 +64,7 @@ pub use wukong_proto::{Flags, ReasonCode, Recv, SendAck, Text};
 
 #[cfg(feature = "net")]
 pub use {
-    api::{Api, ApiError, ChannelFlags, Conversation, History, OnlineDevice, Page, Token},
+    api::{Api, ApiError, ChannelFlags, Conversation, History, OnlineDevice, Page, SendOptions, Token},
     client::{Client, Ended, Inbox, Notice, SendError},
     connection::{ConnectError, Connection, RecvError},
     message::{Channel, Draft, Message, Receipt, text_payload},

@@ -85,15 +85,15 @@ pub enum ApiRequest {
     ReadableChannels { uid: Text, only: Option<ChannelKey> },
 }
 
-/// A message that a back end sends (http-api 4.1). The sender acts as the system device: lists are not asked, flags are.
+/// A message that a back end sends (http-api 4.1). Without `check` the sender acts as the system device: lists are not asked, flags are.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SendRequest {
     /// Empty: the system uid.
     pub from_uid: Text,
-    /// Client form; empty if `subscribers` are given.
+    /// Client form; empty for a command to `subscribers`.
     pub channel_id: Text,
     pub channel_type: u8,
-    /// A command to exactly these.
+    /// Without a channel: a command to exactly these. Beside one: the audience of a message in its log.
     pub subscribers: Vec<Text>,
     pub flags: Flags,
     pub setting: Setting,
@@ -149,6 +149,8 @@ pub struct EventSync {
     pub limit: u32,
     /// Lanes whose last event is not for everybody, too.
     pub include_private: bool,
+    /// The message with which the lanes will be shown: those of another one that has an audience are not told. 0: the back end asks.
+    pub shown_with: i64,
 }
 
 /// A channel as a reader names it.
@@ -403,7 +405,9 @@ impl ApiRequest {
             Self::ConversationSync(q) => of(&q.uid),
             Self::OnlineStatus { uids } => uids.first().map_or(SlotId(0), |u| of(u)),
             Self::ChangeSystemUids { .. } | Self::SystemUids | Self::EndConn { .. } => SlotId(0),
-            Self::Send(s) if s.subscribers.is_empty() => stored(&s.from_uid, &s.channel_id, s.channel_type),
+            Self::Send(s) if s.check && s.from_uid.is_empty() => of(crate::ids::channel::SYSTEM_UID),
+            Self::Send(s) if s.check => of(&s.from_uid),
+            Self::Send(s) if !s.channel_id.is_empty() => stored(&s.from_uid, &s.channel_id, s.channel_type),
             Self::Send(s) => of(&crate::ids::channel::of_list(&s.subscribers)),
             Self::SendBatch { from_uid, .. } => of(from_uid),
             Self::SetChannel { channel, .. }

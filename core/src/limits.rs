@@ -351,6 +351,13 @@ pub const ONLINE_UIDS_MAX: usize = 10_000;
 pub const SAME_NUMBER_MAX: u32 = 16;
 /// Messages named by one call.
 pub const FIND_MAX: usize = 1_000;
+/// Users for whom one message of a channel is: beyond it Invalid. Each is a row of the index.
+pub const AUDIENCE_MAX: usize = 1_000;
+/// Such rows that are read at once, and bytes in which so many have room whatever the uid.
+pub const AUDIENCE_PAGE: u32 = 1_024;
+pub const AUDIENCE_PAGE_BYTES: u32 = AUDIENCE_PAGE * (UID_MAX as u32 + 32);
+/// Hidden messages in a row that are read along with those around them; more are skipped by another load.
+pub const HIDDEN_READ_MAX: u32 = 16;
 /// Users of one batch of messages.
 pub const SEND_BATCH_MAX: usize = 1_000;
 /// Messages per channel of /conversation/syncByChannels when the caller gives none.
@@ -489,6 +496,7 @@ const _: () = {
     // What is on its way when a connection begins to lag has room: a quarter of that, and a page of as much or of one message.
     assert!(OUTBOUND_LAGGING + OUTBOUND_LAGGING / 4 + 3 * PAYLOAD_MAX / 2 + RECV_OVERHEAD_MAX < OUTBOUND_BYTES_MAX);
     assert!(PAYLOAD_MAX < APPEND_BYTES_MAX && APPEND_BYTES_MAX < UNCOMMITTED_BYTES_MAX);
+    assert!(PAYLOAD_MAX + AUDIENCE_MAX * (UID_MAX + 2) + 4 * KIB < APPEND_BYTES_MAX);
     assert!(APPEND_ENTRIES_MAX >= CHANNEL_QUEUE_MAX);
     assert!(OWED_ACKS_MAX < USER_QUEUE_MAX);
     // The limits of the whole shard bound the addresses that cannot be forgotten.

@@ -33,6 +33,24 @@ pub enum Mutant {
     SendackDroppedOnPark,
     /// The connection that sent a message receives it too.
     RecvToOrigin,
+    /// A person's `whitelist_only` holds only where the server asks for allow lists anyway.
+    ClosedBySettingOnly,
+    /// A message with `check` passes although its sender is banned.
+    CheckSparesBanned,
+    /// A message with an audience is pushed together with one for everybody before it.
+    AudienceRidesAlong,
+    /// The head row learns of a message with an audience only when it is written anyway.
+    AudienceHeadLate,
+    /// Events of a message with an audience go to all members.
+    EventsForEverybody,
+    /// Behind the first page of the index nothing counts as hidden.
+    HiddenBeyondPage,
+    /// Whoever names a message that is for others is given it.
+    HiddenFound,
+    /// Messages for others are among those that are marked unread.
+    SetUnreadCountsHidden,
+    /// What a truncation cuts stays in the index of audiences.
+    TruncateKeepsAudience,
     /// RECVACK removes nothing.
     RecvackIgnored,
     /// `distributed` moves when the push is sent, not when it is accepted.
@@ -259,8 +277,9 @@ pub enum Mutant {
 
 impl Mutant {
     /// Those that several nodes are needed to notice.
-    pub const CLUSTER: [Self; 13] = [
+    pub const CLUSTER: [Self; 14] = [
         Self::TruncateKeepsDedupRows,
+        Self::TruncateKeepsAudience,
         Self::FollowerIndexMissing,
         Self::SendersForgotten,
         Self::PromiseKeptOverOffice,
@@ -276,7 +295,7 @@ impl Mutant {
     ];
 
     /// Those that one node is enough for.
-    pub const ALL: [Self; 106] = [
+    pub const ALL: [Self; 114] = [
         Self::AckOnPersistStart,
         Self::TokenCompletesEarlier,
         Self::DedupTailNotRebuilt,
@@ -285,6 +304,14 @@ impl Mutant {
         Self::IdBlockNotReserved,
         Self::SendackDroppedOnPark,
         Self::RecvToOrigin,
+        Self::ClosedBySettingOnly,
+        Self::CheckSparesBanned,
+        Self::AudienceRidesAlong,
+        Self::AudienceHeadLate,
+        Self::EventsForEverybody,
+        Self::HiddenBeyondPage,
+        Self::HiddenFound,
+        Self::SetUnreadCountsHidden,
         Self::RecvackIgnored,
         Self::DistributedOnSend,
         Self::MailLostWhenFull,

@@ -49,6 +49,9 @@ pages! {
     events = limits::EVENT_ROWS,
     /// Bytes in which messages whose lifetime is over are passed over; a page has one message at least.
     look_bytes = limits::LOOK_BYTES,
+    /// Index rows of messages with an audience that are read at once, and hidden messages that are read along between two others.
+    audience = limits::AUDIENCE_PAGE,
+    hidden = limits::HIDDEN_READ_MAX,
     /// Channels that a call reads at once, and the same while it knows nothing of how much a channel brings.
     call_reads = limits::CALL_READS_MAX,
     call_reads_first = limits::CALL_READS_FIRST,

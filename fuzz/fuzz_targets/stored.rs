@@ -169,7 +169,7 @@ fn events(f: &mut Feed<'_>) -> MessageEvents {
     };
     let applied = |f: &mut Feed<'_>| AppliedEvent { lane: 0, id: f.name(), seq: f.number() };
     let applied = if lanes.is_empty() { Vec::new() } else { f.many(applied) };
-    MessageEvents { last: f.number(), lanes, applied }
+    MessageEvents { last: f.number(), lanes, applied, only_of: f.number() }
 }
 
 fn assignment(f: &mut Feed<'_>) -> Assignment {

@@ -47,7 +47,7 @@ fn send(f: &mut Feed<'_>) -> SendRequest {
         topic: f.name(),
         payload: payload(f),
         wait: f.flag(),
-        check: false,
+        check: f.below(4) == 3,
         by_plugin: false,
     }
 }
@@ -171,7 +171,7 @@ pub fn call(f: &mut Feed<'_>) -> ApiRequest {
             event_key: f.name(),
             from: f.number(),
             limit: f.number() as u32,
-            include_private: f.flag(),
+            include_private: f.flag(), shown_with: f.number() as i64,
         })),
         _ => ApiRequest::DeleteChannel { channel_id: f.name(), channel_type: kind(f) },
     }

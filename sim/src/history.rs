@@ -38,8 +38,10 @@ pub struct Intent {
     pub wrong: Wrong,
     pub flags: Flags,
     pub expire: u32,
-    /// Exactly these receive it; nobody is named for a message to a channel.
+    /// Exactly these receive it; nobody is named for a message to everybody in a channel.
     pub only: Vec<UserIx>,
+    /// A back end has it judged by the rights of its sender.
+    pub checked: bool,
     /// A batch is one payload: so many intents from here on carry the tag of this one.
     pub batch: u32,
 }

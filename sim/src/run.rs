@@ -227,7 +227,7 @@ fn count_judgements(seen: &mut Seen, h: &crate::history::History) {
                 let i = &h.intents[intent as usize];
                 seen.recv_of_command += u64::from(h.channels[channel as usize].origin.is_some());
                 seen.recv_not_stored += u64::from(i.flags.no_persist());
-                seen.recv_of_list += u64::from(!i.only.is_empty());
+                seen.recv_of_list += u64::from(!i.only.is_empty() && i.flags.sync_once());
                 seen.recv_of_system += u64::from(h.users[i.from as usize] == *SYSTEM_UID);
             }
             _ => {}

@@ -38,6 +38,7 @@ fn table(out: &mut String, title: &str, column: &str, lines: &[Line]) {
     for line in lines {
         let verdict = match line.verdict {
             Verdict::Same => "same".to_owned(),
+            Verdict::Better("") => "better".to_owned(),
             Verdict::Better(defects) => format!("better ({defects})"),
             Verdict::Missing(why) => format!("missing: {why}"),
         };

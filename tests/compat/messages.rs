@@ -55,7 +55,7 @@ fn send_refuses_what_breaks_its_rules() {
         json!({"channel_id": "a@b"}),
         json!({"channel_id": "a#b"}),
         json!({"channel_id": "a&b"}),
-        json!({"subscribers": ["bob"]}),
+        json!({"subscribers": ["bob"], "channel_type": 1}),
         json!({"subscribers": ["bob"], "header": {"sync_once": 1}}),
         json!({"subscribers": ["bob"], "channel_id": "", "header": {"sync_once": 0}}),
         json!({"header": "x"}),

@@ -39,6 +39,18 @@ pub const ROUTES: &[Line] = &[
         Better("20"),
         "events::a_stream_has_a_session_wherever_its_events_go",
     ),
+    line(
+        "4.1",
+        "POST /message/send with subscribers beside channel_id: for some of a group",
+        Better(""),
+        "rights::a_message_for_some_reaches_them_alone rights::a_message_for_others_is_in_no_page_and_no_count",
+    ),
+    line(
+        "4.1",
+        "POST /message/send with check: by the rights of the sender",
+        Better(""),
+        "rights::check_applies_the_rights_of_the_sender",
+    ),
     line("4.2", "POST /message/sendbatch", Same, "messages::a_batch_is_a_message_to_each"),
     line(
         "4.3",
@@ -82,6 +94,12 @@ pub const ROUTES: &[Line] = &[
         "channels::a_channel_is_made_with_its_members channels::a_write_without_a_flag_resets_it",
     ),
     line("6.2", "POST /channel/info", Same, "channels::a_write_without_a_flag_resets_it"),
+    line(
+        "6.2",
+        "POST /channel/info with whitelist_only: a person whom strangers cannot reach",
+        Better(""),
+        "rights::a_person_may_be_closed_to_strangers",
+    ),
     line("6.3", "POST /channel/delete", Same, "channels::a_deleted_channel_refuses_until_it_is_made_again"),
     line(
         "6.4",

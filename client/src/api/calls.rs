@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use wukong_proto::ReasonCode;
 
 use super::types::{ConversationRow, PageRow, SentRow};
-use super::{Api, ApiError, ChannelFlags, Conversation, History, OnlineDevice, Page, Token};
+use super::{Api, ApiError, ChannelFlags, Conversation, History, OnlineDevice, Page, SendOptions, Token};
 use crate::message::{Channel, Draft, Receipt};
 
 /// Accounts. All errors are those of [`ApiError`].
@@ -59,8 +59,13 @@ impl Api {
     /// # Errors
     /// The call failed.
     pub async fn set_flags(&self, channel: &Channel, flags: ChannelFlags) -> Result<(), ApiError> {
-        let ChannelFlags { ban, disband, send_ban } = flags;
-        let flags = json!({ "ban": u8::from(ban), "disband": u8::from(disband), "send_ban": u8::from(send_ban) });
+        let ChannelFlags { ban, disband, send_ban, allow_list_only } = flags;
+        let flags = json!({
+            "ban": u8::from(ban),
+            "disband": u8::from(disband),
+            "send_ban": u8::from(send_ban),
+            "whitelist_only": u8::from(allow_list_only),
+        });
         self.order("/channel/info", &named(channel, &flags)).await
     }
 
@@ -88,6 +93,15 @@ impl Api {
         self.order("/channel/subscriber_remove", &named(channel, &json!({ "subscribers": uids }))).await
     }
 
+    /// Puts these in the place of the allow list of a channel, or of a person: see [`ChannelFlags::allow_list_only`].
+    ///
+    /// # Errors
+    /// The call failed.
+    pub async fn set_allow_list(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
+        let route = if uids.is_empty() { "/channel/whitelist_remove_all" } else { "/channel/whitelist_set" };
+        self.order(route, &named(channel, &json!({ "uids": uids }))).await
+    }
+
     /// Forbids users to write to a channel or a person.
     ///
     /// # Errors
@@ -113,6 +127,14 @@ impl Api {
     /// # Errors
     /// The channel is banned or disbanded ([`ApiError::Refused`]), or the call failed.
     pub async fn send(&self, from: &str, draft: &Draft) -> Result<Receipt, ApiError> {
+        self.send_with(from, draft, SendOptions::default()).await
+    }
+
+    /// The same by the rights of `from`, or for some of a group only.
+    ///
+    /// # Errors
+    /// As for [`send`](Api::send); with `check` also whatever a client of `from` would be refused for.
+    pub async fn send_with(&self, from: &str, draft: &Draft, options: SendOptions<'_>) -> Result<Receipt, ApiError> {
         let bit = |set: bool| u8::from(set);
         let body = json!({
             "header": {
@@ -121,6 +143,8 @@ impl Api {
                 "sync_once": bit(draft.flags.sync_once()),
             },
             "from_uid": from,
+            "check": options.check,
+            "subscribers": options.audience,
             "client_msg_no": draft.client_msg_no,
             "payload": STANDARD.encode(&draft.payload),
         });

@@ -3,7 +3,7 @@
 mod calls;
 mod types;
 
-pub use types::{ChannelFlags, Conversation, History, OnlineDevice, Page, Token};
+pub use types::{ChannelFlags, Conversation, History, OnlineDevice, Page, SendOptions, Token};
 
 use std::fmt;
 

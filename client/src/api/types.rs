@@ -28,6 +28,17 @@ pub struct ChannelFlags {
     pub disband: bool,
     /// Only the back end may send.
     pub send_ban: bool,
+    /// Of a person: only who is on their allow list may write to them.
+    pub allow_list_only: bool,
+}
+
+/// How a back end's message is treated. Only this server knows these; the reference ignores `check` and refuses an audience.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SendOptions<'a> {
+    /// It is refused if the sender's own client would be.
+    pub check: bool,
+    /// In a group only these and the sender see it. Empty: everybody does.
+    pub audience: &'a [&'a str],
 }
 
 /// Which messages of a conversation.

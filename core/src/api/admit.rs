@@ -4,6 +4,7 @@
 use super::{ApiRequest, EventRequest, EventSync, SendRequest};
 use crate::error::Refusal;
 use crate::ids::channel::{self, has_reserved};
+use crate::ids::kind;
 use crate::limits;
 use crate::tables::events::FINISH;
 use wukong_proto::Text;
@@ -70,7 +71,7 @@ impl SendRequest {
         }
         self.subscribers.retain(|uid| !is_blank(uid));
         self.check()?;
-        if !self.subscribers.is_empty() {
+        if self.channel_id.is_empty() {
             // Messages to a list have numbers of the server's own.
             (self.channel_type, self.client_msg_no) = (0, Text::EMPTY);
         } else if has_reserved(&self.channel_id) {
@@ -85,10 +86,13 @@ impl SendRequest {
         check_payload(&self.payload)?;
         match (self.channel_id.is_empty(), self.subscribers.is_empty()) {
             (true, true) => return invalid("channel_id or subscribers is required"),
-            (_, false) if !self.flags.sync_once() => {
+            (true, false) if !self.flags.sync_once() => {
                 return invalid("subscribers are sent a command: header.sync_once must be 1");
             }
-            (false, false) => return invalid("give channel_id or subscribers, not both"),
+            (true, false) if self.check => {
+                return invalid("check needs a channel_id: no client can send to subscribers");
+            }
+            (false, false) => self.check_audience()?,
             _ => {}
         }
         if self.subscribers.len() > limits::LIST_CHANGE_MAX {
@@ -98,6 +102,19 @@ impl SendRequest {
             return invalid("client_msg_no and topic must be at most 255 bytes");
         }
         check_sender(&self.from_uid)
+    }
+
+    fn check_audience(&self) -> Checked {
+        if self.flags.sync_once() {
+            return invalid("a command (sync_once) goes to channel_id or subscribers, not both");
+        }
+        if !kind::takes_audience(self.channel_type) {
+            return invalid("both see every message of a channel of two (channel_type 1, 11): leave subscribers out");
+        }
+        if self.subscribers.len() > limits::AUDIENCE_MAX {
+            return invalid("at most 1000 subscribers may stand beside channel_id: send several messages");
+        }
+        self.subscribers.iter().try_for_each(|uid| channel::check_uid(uid).map_err(Refusal::Invalid))
     }
 }
 
@@ -180,9 +197,9 @@ mod tests {
         refused(&send, "payload");
         send.payload = payload;
         refused(&send, "channel_id or subscribers");
-        (send.channel_id, send.subscribers) = ("a@b".into(), vec!["u".into()]);
+        send.subscribers = vec!["u".into()];
         refused(&send, "sync_once");
-        send.flags = Flags::SYNC_ONCE;
+        (send.channel_id, send.flags) = ("a@b".into(), Flags::SYNC_ONCE);
         refused(&send, "not both");
         send.subscribers = Vec::new();
         refused(&send, "@, #");

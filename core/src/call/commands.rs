@@ -107,7 +107,7 @@ impl CommandSync {
             let command = ChannelKey { id: channel::command(&channel.id), kind: channel.kind };
             let (limit, bytes) = (self.oldest.limit as u64, limits::COMMAND_READ_BYTES);
             let want = Want::Window { start: taken + 1, end: 0, limit, up: true, bytes };
-            m.read_with_events(call, at as u32, command, want);
+            m.read_with_events(call, at as u32, command, &self.uid, want);
         }
         if !self.reads.done(self.channels.len()) {
             return Ok(Next::Wait(Task::Commands(self)));

@@ -260,15 +260,16 @@ impl Sync {
             let count = self.query.msg_count as u64;
             let (part, channel) = ((first + at) as u32, row.channel.clone());
             if self.phase != Phase::Reading {
-                m.read(call, part, channel, Want::Latest { from, count });
+                m.read(call, part, channel, &self.query.uid, Want::Latest { from, count });
                 continue;
             }
+            let read_to = row.membership.read_seq.max(floor(&row.membership));
             // What else a channel holds can be read there.
             let left = limits::CONVERSATION_BYTES_MAX.saturating_sub(self.bytes + self.promised);
             let bytes = left / (self.rows.len() - at);
             (self.promised, self.rows[at].part) = (self.promised + bytes, bytes);
-            let want = Want::Newest { from, count, uid: self.query.uid.clone(), bytes: bytes as u32 };
-            m.read_with_events(call, part, channel, want);
+            let want = Want::Newest { from, count, read_to, bytes: bytes as u32 };
+            m.read_with_events(call, part, channel, &self.query.uid, want);
         }
     }
 
@@ -397,7 +398,7 @@ fn conversation(ctx: &Ctx, query: &ConversationSync, row: Row) -> Option<Convers
         channel_id: row.client_id,
         stored_id: row.channel.id,
         channel_type: row.channel.kind,
-        unread: last - read_to,
+        unread: (last - read_to).saturating_sub(answer.hidden),
         read_to,
         recents,
         events: answer.events,

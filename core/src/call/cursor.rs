@@ -31,7 +31,9 @@ pub(super) fn move_cursor(
     if channel.id.ends_with(channel::CMD_SUFFIX) {
         return Err(not_served());
     }
-    m.read(call, 0, channel.clone(), Want::END);
+    let want = if let CursorMove::Unread(count) = to { Want::Unread { count } } else { Want::END };
+    let want = m.ctx.plant(Mutant::SetUnreadCountsHidden, want, Want::END);
+    m.read(call, 0, channel.clone(), &uid, want);
     Ok(Next::Wait(Task::Cursor(Cursor { uid, channel, to })))
 }
 
@@ -46,7 +48,13 @@ impl Cursor {
         let slot = m.slot_of(&uid);
         let command = match to {
             CursorMove::Clear => UserCommand::Read { uid, channel, to: last, back: false, now_ms },
-            CursorMove::Unread(n) => UserCommand::Read { uid, channel, to: last - n.min(last), back: true, now_ms },
+            CursorMove::Unread(n) => UserCommand::Read {
+                uid,
+                channel,
+                to: last.saturating_sub(n).saturating_sub(answer.hidden),
+                back: true,
+                now_ms,
+            },
             CursorMove::Delete => UserCommand::Hide { uid, channel, to: last, now_ms },
         };
         m.propose(call, slot, Command::User(command))?;

@@ -4,7 +4,7 @@
 use super::{DAMAGED, Machines, Next, Step, Task, not_served, points};
 use crate::api::{ApiAnswer, EventRequest, EventSync, Sent};
 use crate::error::Refusal;
-use crate::ids::{ChannelKey, channel};
+use crate::ids::{ChannelKey, channel, kind};
 use crate::limits;
 use crate::mail::{EventJob, Question};
 use crate::store::events::{Lane, MessageEvents, StreamSession};
@@ -18,8 +18,9 @@ use wukong_proto::Text;
 
 pub(super) fn append(m: &mut Machines<'_>, call: u64, event: Box<EventRequest>) -> Step {
     event.check()?;
-    if !event.from_uid.is_empty() && event.message_id != 0 {
-        return route(m, call, *event);
+    // Only the session knows whether the message has an audience.
+    if !event.from_uid.is_empty() && event.message_id != 0 && !kind::takes_audience(event.channel_type) {
+        return route(m, call, *event, StreamSession::default());
     }
     let slot = m.slot_of(&event.channel_id);
     if !m.slots.leads(slot) {
@@ -38,19 +39,23 @@ fn named(id: &Text, kind: u8) -> ChannelKey {
 /// The session was read: it fills in what the producer left out.
 pub(super) fn on_session(m: &mut Machines<'_>, call: u64, mut event: EventRequest, found: Option<Vec<Found>>) -> Step {
     let row = points(found)?.pop().flatten();
+    let mut for_some = StreamSession::default();
     if let Some(session) = row.map(|r| StreamSession::decode(&r)).transpose().map_err(|_| DAMAGED)? {
         let same = event.from_uid.is_empty() || event.from_uid == session.from_uid;
         if same {
-            event.from_uid = session.from_uid;
+            event.from_uid = session.from_uid.clone();
         }
         if same && event.message_id == 0 {
             event.message_id = session.message_id;
         }
+        if !session.audience.is_empty() {
+            for_some = session;
+        }
     }
-    route(m, call, event)
+    route(m, call, event, for_some)
 }
 
-fn route(m: &mut Machines<'_>, call: u64, mut event: EventRequest) -> Step {
+fn route(m: &mut Machines<'_>, call: u64, mut event: EventRequest, for_some: StreamSession) -> Step {
     if event.from_uid.is_empty() {
         event.from_uid = Text::from_static(channel::SYSTEM_UID);
     }
@@ -59,7 +64,7 @@ fn route(m: &mut Machines<'_>, call: u64, mut event: EventRequest) -> Step {
     }
     let channel = channel::stored(&event.from_uid, &event.channel_id, event.channel_type).map_err(|_| not_served())?;
     let home = m.ctx.home(&channel.id);
-    m.ctx.ask(home, Question::Event(Box::new(EventJob { back: m.ctx.here(call), channel, event })));
+    m.ctx.ask(home, Question::Event(Box::new(EventJob { back: m.ctx.here(call), channel, event, for_some })));
     Ok(Next::Wait(Task::Command))
 }
 
@@ -79,7 +84,8 @@ pub(super) fn sync(m: &mut Machines<'_>, call: u64, query: Box<EventSync>) -> St
 /// The lanes as they are stored, those that nobody may see left out before anything is counted (semantics 7.5.1).
 pub(super) fn on_lanes(query: &EventSync, found: Option<Vec<Found>>) -> Step {
     let row = points(found)?.pop().flatten();
-    let events = row.map(|r| MessageEvents::decode(&r)).transpose().map_err(|_| DAMAGED)?.unwrap_or_default();
+    let events = row.map(|r| MessageEvents::decode(&r)).transpose().map_err(|_| DAMAGED)?;
+    let events = events.filter(|e| query.shown_with == 0 || e.go_with(query.shown_with)).unwrap_or_default();
     let hidden = |l: &Lane| ["private", "restricted"].iter().any(|v| l.visibility.trim().eq_ignore_ascii_case(v));
     let wanted = |l: &Lane| {
         l.seq > query.from
@@ -95,9 +101,15 @@ pub(super) fn on_lanes(query: &EventSync, found: Option<Vec<Found>>) -> Step {
 }
 
 /// A message that events will follow is stored: who sent it is remembered before they are told.
-pub(super) fn register(m: &mut Machines<'_>, call: u64, channel: ChannelKey, from_uid: Text, sent: Sent) -> Next {
+pub(super) fn register(
+    m: &mut Machines<'_>,
+    call: u64,
+    channel: ChannelKey,
+    session: StreamSession,
+    sent: Sent,
+) -> Next {
     let slot = m.slot_of(&channel.id);
-    let session = StreamSession { from_uid, message_id: sent.message_id };
+    let session = StreamSession { message_id: sent.message_id, ..session };
     let command = EventCommand::Register { channel, client_msg_no: sent.client_msg_no.clone(), session };
     let (home, back) = (m.ctx.config.home_of(slot), m.ctx.here(call));
     m.ctx.ask(home, Question::Propose { back, slot, command: Box::new(Command::Events(command)) });

@@ -18,6 +18,7 @@ use crate::tables::{Command, Outcome};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use wukong_proto::Text;
 
 const NO_LETTER: Refusal =
     Refusal::Invalid("there is no such dead letter: `wukongim hooks list` shows those that there are");
@@ -78,7 +79,7 @@ pub(super) fn begin(m: &mut Machines<'_>, call: u64, request: HookRequest) -> St
                 return Ok(Next::Answer(ApiAnswer::Done));
             }
             let feed = config.feed;
-            m.read(call, 0, channel.clone(), Want::END);
+            m.read(call, 0, channel.clone(), &Text::EMPTY, Want::END);
             wait(Waiting::End(feed, channel))
         }
     }
@@ -119,7 +120,13 @@ impl Waiting {
             let Debt { told, owed, subject: Subject::Log { channel, generation, .. }, .. } = &letter.debt else {
                 return show(m, letter, Vec::new());
             };
-            m.read(call, 0, channel.clone(), Want::Log { generation: *generation, from: told + 1, to: *owed });
+            m.read(
+                call,
+                0,
+                channel.clone(),
+                &Text::EMPTY,
+                Want::Log { generation: *generation, from: told + 1, to: *owed },
+            );
             return wait(Self::Messages(letter));
         }
         let (rows, _) = Found::page(found).map_err(Refusal::Store)?;

@@ -152,7 +152,7 @@ impl ListTask {
         }
         let command = ChannelKey { id: channel::command(&self.channel.id), kind: self.channel.kind };
         for (part, channel) in [self.channel.clone(), command].into_iter().enumerate() {
-            m.read(call, part as u32, channel, Want::END);
+            m.read(call, part as u32, channel, &Text::EMPTY, Want::END);
         }
         self.reads = 2;
         Ok(Next::Wait(Task::List(Box::new(self))))

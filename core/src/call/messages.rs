@@ -6,6 +6,8 @@ use crate::error::Refusal;
 use crate::ids::{ChannelKey, channel};
 use crate::limits;
 use crate::mail::{ReadAnswer, Want};
+use crate::mutants::Mutant;
+use wukong_proto::Text;
 
 /// What the answer is made of.
 #[derive(Clone, Debug)]
@@ -33,7 +35,7 @@ pub(super) fn sync(m: &mut Machines<'_>, call: u64, query: MessageSync) -> Step 
         n => n.min(limits::SYNC_MESSAGES_MAX),
     } as u64;
     let want = Want::Window { start: query.start, end: query.end, limit, up: query.up, bytes: limits::SYNC_BYTES_MAX };
-    m.read_with_events(call, 0, channel.clone(), want);
+    m.read_with_events(call, 0, channel.clone(), &query.login_uid, want);
     Ok(Next::Wait(Task::Messages(Messages { channel, shape: Shape::Window(query) })))
 }
 
@@ -44,17 +46,19 @@ pub(super) fn find(m: &mut Machines<'_>, call: u64, at: &Place, want: Want) -> S
         return Err(Refusal::Invalid("at most 1000 messages may be named at once"));
     }
     let channel = channel::read_form(&at.login_uid, &at.channel_id, at.channel_type).map_err(|_| not_served())?;
-    read(m, call, channel, Shape::Found, want)
+    let viewer = at.login_uid.clone();
+    let viewer = m.ctx.plant(Mutant::HiddenFound, viewer, Text::EMPTY);
+    read(m, call, channel, &viewer, Shape::Found, want)
 }
 
 pub(super) fn last(m: &mut Machines<'_>, call: u64, at: &Place) -> Step {
     let channel = channel::read_form(&at.login_uid, &at.channel_id, at.channel_type).map_err(|_| not_served())?;
-    let want = Want::Newest { from: 0, count: 1, uid: at.login_uid.clone(), bytes: 0 };
-    read(m, call, channel, Shape::Last, want)
+    let want = Want::Newest { from: 0, count: 1, read_to: u64::MAX, bytes: 0 };
+    read(m, call, channel, &at.login_uid, Shape::Last, want)
 }
 
-fn read(m: &mut Machines<'_>, call: u64, channel: ChannelKey, shape: Shape, want: Want) -> Step {
-    m.read(call, 0, channel.clone(), want);
+fn read(m: &mut Machines<'_>, call: u64, channel: ChannelKey, viewer: &Text, shape: Shape, want: Want) -> Step {
+    m.read(call, 0, channel.clone(), viewer, want);
     Ok(Next::Wait(Task::Messages(Messages { channel, shape })))
 }
 

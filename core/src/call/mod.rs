@@ -14,12 +14,13 @@ mod several;
 
 pub use send::Ack;
 
-use crate::api::{ApiAnswer, ApiRequest, EventAnswer, EventRequest, EventSync, Sent};
+use crate::api::{ApiAnswer, ApiRequest, EventAnswer, EventRequest, EventSync, SendRequest, Sent};
 use crate::conn::ids::Ids;
 use crate::ctx::{Ctx, LoadWaiter, Timer};
 use crate::error::{Refusal, StoreFault};
 use crate::hook::Feeds;
 use crate::hook::check::Checks;
+use crate::ids::channel::SYSTEM_UID;
 use crate::ids::{CallId, ChannelKey, SlotId};
 use crate::limits;
 use crate::mail::{Forgotten, Question, ReadAnswer, ReadJob, Reader, Want};
@@ -37,7 +38,7 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use wukong_proto::ReasonCode;
+use wukong_proto::{ReasonCode, Text};
 
 /// What a call is about to do, or waits for.
 #[derive(Clone, Debug)]
@@ -57,13 +58,15 @@ enum Task {
         missing: u8,
     },
     System,
+    /// A message that is judged by its sender's rights, while their record is read.
+    Check(Box<SendRequest>),
     Send(send::Sending),
     Batch(send::Batch),
     Messages(messages::Messages),
     Conversations(Box<conversations::Sync>),
     Cursor(cursor::Cursor),
     Commands(Box<commands::CommandSync>),
-    CommandAck(wukong_proto::Text),
+    CommandAck(Text),
     Readable(readable::Readable),
     /// An event whose session is being read.
     Event(Box<EventRequest>),
@@ -158,18 +161,20 @@ impl Machines<'_> {
         self.ctx.load(LoadWaiter::Call(call), queries);
     }
 
-    fn read(&mut self, call: u64, part: u32, channel: ChannelKey, want: Want) {
-        self.read_for(call, part, channel, want, false);
+    /// Reads a channel as `viewer` sees it. Nobody, and the system, see all of it.
+    fn read(&mut self, call: u64, part: u32, channel: ChannelKey, viewer: &Text, want: Want) {
+        self.read_for(call, part, channel, viewer, want, false);
     }
 
     /// The same, with what became of messages that events followed.
-    fn read_with_events(&mut self, call: u64, part: u32, channel: ChannelKey, want: Want) {
-        self.read_for(call, part, channel, want, true);
+    fn read_with_events(&mut self, call: u64, part: u32, channel: ChannelKey, viewer: &Text, want: Want) {
+        self.read_for(call, part, channel, viewer, want, true);
     }
 
-    fn read_for(&mut self, call: u64, part: u32, channel: ChannelKey, want: Want, events: bool) {
+    fn read_for(&mut self, call: u64, part: u32, channel: ChannelKey, viewer: &Text, want: Want, events: bool) {
+        let viewer = if *viewer == SYSTEM_UID { Text::EMPTY } else { viewer.clone() };
         let (home, back) = (self.ctx.home(&channel.id), self.ctx.here(Reader::Call { call, part }));
-        self.ctx.ask(home, Question::Read(Box::new(ReadJob { back, channel, want, events })));
+        self.ctx.ask(home, Question::Read(Box::new(ReadJob { back, channel, want, events, viewer })));
     }
 
     /// Every shard forgets what it remembers; the call waits for all of them.
@@ -334,6 +339,7 @@ impl Calls {
             Task::List(list) => list.on_record(m, call, found),
             Task::ReadList(r) => r.on_rows(m, call, found),
             Task::Hooks(waiting) => waiting.on_rows(m, call, found),
+            Task::Check(request) => send::on_sender(m, call, *request, found),
             Task::ReadChannel => lists::on_channel(found),
             Task::Conversations(sync) => sync.on_rows(m, call, found),
             Task::Commands(sync) => sync.on_rows(m, call, found),

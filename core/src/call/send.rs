@@ -2,7 +2,7 @@
 //! the connection.
 
 use super::lists::ListTask;
-use super::{Machines, Next, Step, Task, events};
+use super::{DAMAGED, Machines, Next, Step, Task, events, points};
 use crate::api::{ApiAnswer, SendRequest, Sent, check_batch};
 use crate::channel::distribute;
 use crate::error::Refusal;
@@ -11,7 +11,14 @@ use crate::limits;
 use crate::mail::{SendEvent, Work, WorkClass};
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
+use crate::store::events::StreamSession;
+use crate::store::lists::ChannelRecord;
 use crate::store::record::Extras;
+use crate::store::rows::Format;
+use crate::store::{Family, Found, Query, keys};
+use crate::user::chain::Flow;
+use crate::user::run_chain;
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -31,8 +38,8 @@ pub struct Ack {
 #[derive(Clone, Debug)]
 pub(super) struct Sending {
     client_msg_no: Text,
-    /// Events will follow: the channel as its sender named it, and who they are.
-    stream: Option<(ChannelKey, Text)>,
+    /// Events will follow: the channel as its sender named it, and what is remembered for them.
+    stream: Option<(ChannelKey, StreamSession)>,
 }
 
 #[derive(Clone, Debug)]
@@ -44,14 +51,11 @@ pub(super) struct Batch {
 
 pub(super) fn send(m: &mut Machines<'_>, call: u64, send: SendRequest) -> Step {
     send.check()?;
-    if send.subscribers.is_empty() {
-        let from = sender(&send);
-        let stored = channel::stored(&from, &send.channel_id, send.channel_type);
-        let mut channel = stored.map_err(|_| Refusal::Invalid("channel_id or channel_type is not valid"))?;
-        if send.flags.sync_once() && send.channel_type != channel_type::TEMP {
-            channel.id = channel::command(&channel.id);
-        }
-        return one(m, call, channel, send);
+    if send.check {
+        return read_sender(m, call, send);
+    }
+    if !send.channel_id.is_empty() {
+        return one(m, call, log_of(&send)?, send);
     }
     if send.flags.no_persist() {
         let mut event = event(m, call, None, &send)?;
@@ -62,6 +66,41 @@ pub(super) fn send(m: &mut Machines<'_>, call: u64, send: SendRequest) -> Step {
     let channel = ChannelKey { id: channel::of_list(&send.subscribers), kind: channel_type::TEMP };
     let uids = send.subscribers.clone();
     ListTask::then_send(channel, uids, SendRequest { subscribers: Vec::new(), ..send })?.begin(m, call)
+}
+
+/// The channel in whose log it belongs.
+fn log_of(send: &SendRequest) -> Result<ChannelKey, Refusal> {
+    let stored = channel::stored(&sender(send), &send.channel_id, send.channel_type);
+    let mut channel = stored.map_err(|_| Refusal::Invalid("channel_id or channel_type is not valid"))?;
+    if send.flags.sync_once() && send.channel_type != channel_type::TEMP {
+        channel.id = channel::command(&channel.id);
+    }
+    Ok(channel)
+}
+
+/// A message with `check` begins where a client's does: at the home of its sender (semantics 4.11.8).
+fn read_sender(m: &mut Machines<'_>, call: u64, send: SendRequest) -> Step {
+    let from = sender(&send);
+    let slot = m.slot_of(&from);
+    if !m.slots.leads(slot) {
+        return Err(Refusal::Busy);
+    }
+    m.load(call, [Query::Get { family: Family::Meta, key: keys::record(slot, &channel::person(&from)) }]);
+    Ok(Next::Wait(Task::Check(Box::new(send))))
+}
+
+/// The sender's own record was read.
+pub(super) fn on_sender(m: &mut Machines<'_>, call: u64, send: SendRequest, found: Option<Vec<Found>>) -> Step {
+    let record = points(found)?.pop().flatten().map(|row| ChannelRecord::decode(&row));
+    let flags = record.transpose().map_err(|_| DAMAGED)?.unwrap_or_default().flags;
+    let mut event = event(m, call, Some(log_of(&send)?), &send)?;
+    // No stage asks for it: who is banned has no connection to send on.
+    let banned = flags.ban;
+    let banned = m.ctx.plant(Mutant::CheckSparesBanned, banned, false);
+    let flow = if banned { Flow::Stop(ReasonCode::BAN) } else { run_chain(m.ctx, flags.send_ban, &mut event) };
+    let Flow::Stop(reason) = flow else { return hand_on(m, event, &send) };
+    let SendEvent { message_id, client_msg_no, .. } = event;
+    Ok(Next::Answer(ApiAnswer::Sent(Sent { message_id, seq: 0, client_msg_no, reason })))
 }
 
 /// The members of the temporary channel are there: the command follows.
@@ -75,11 +114,16 @@ pub(super) fn to_list(m: &mut Machines<'_>, call: u64, channel: ChannelKey, send
 
 fn one(m: &mut Machines<'_>, call: u64, channel: ChannelKey, send: SendRequest) -> Step {
     let event = event(m, call, Some(channel), &send)?;
+    hand_on(m, event, &send)
+}
+
+fn hand_on(m: &mut Machines<'_>, event: SendEvent, send: &SendRequest) -> Step {
     let (message_id, client_msg_no) = (event.message_id, event.client_msg_no.clone());
     route(m, event)?;
     let named = ChannelKey { id: send.channel_id.clone(), kind: send.channel_type };
-    let stream = send.setting.stream().then(|| (named, sender(&send)));
-    if send.wait || stream.is_some() {
+    let session = || StreamSession { from_uid: sender(send), message_id, audience: audience(send) };
+    let stream = send.setting.stream().then(|| (named, session()));
+    if send.wait || send.check || stream.is_some() {
         return Ok(Next::Wait(Task::Send(Sending { client_msg_no, stream })));
     }
     Ok(Next::Answer(ApiAnswer::Sent(Sent { message_id, seq: 0, client_msg_no, reason: ReasonCode::SUCCESS })))
@@ -133,6 +177,14 @@ fn sender(send: &SendRequest) -> Text {
     if send.from_uid.is_empty() { Text::from(channel::SYSTEM_UID) } else { send.from_uid.clone() }
 }
 
+/// `subscribers` beside a channel, as a record holds them.
+fn audience(send: &SendRequest) -> Vec<Text> {
+    let mut uids = if send.channel_id.is_empty() { Vec::new() } else { send.subscribers.clone() };
+    uids.sort_unstable();
+    uids.dedup();
+    uids
+}
+
 /// The message as its channel's authority takes it.
 fn event(
     m: &mut Machines<'_>,
@@ -163,7 +215,7 @@ fn event(
         topic: send.topic.clone(),
         payload: send.payload.clone(),
         system: !send.check,
-        extras: Extras { by_plugin: send.by_plugin, ..Extras::default() }.if_any(),
+        extras: Extras { audience: audience(send), by_plugin: send.by_plugin, ..Extras::default() }.if_any(),
         device: None,
     })
 }
@@ -182,7 +234,7 @@ impl Sending {
         let Ack { message_id, seq, reason, .. } = ack;
         let sent = Sent { message_id, seq, client_msg_no: self.client_msg_no, reason };
         match self.stream.filter(|_| reason == ReasonCode::SUCCESS) {
-            Some((channel, from_uid)) => events::register(m, call, channel, from_uid, sent),
+            Some((channel, session)) => events::register(m, call, channel, session, sent),
             None => Next::Answer(ApiAnswer::Sent(sent)),
         }
     }

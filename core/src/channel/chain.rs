@@ -133,9 +133,13 @@ fn person(j: &Judged<'_>) -> Flow {
     }
     let pair = j.policy.pair(at).filter(|p| p.stamp == j.ctx.person_stamp(receiver));
     let pair = j.ctx.plant(Mutant::PersonListsKept, pair, j.policy.pair(at));
+    // Nobody has to be on their own list to write notes to themselves.
+    let closed = pair.is_some_and(|p| p.whitelist_only) && a != b;
+    let closed = j.ctx.plant(Mutant::ClosedBySettingOnly, closed, closed && j.person_whitelist);
     match pair {
         None => Flow::Ask,
         Some(p) if p.denied => Flow::Stop(ReasonCode::IN_BLACKLIST),
+        Some(p) if closed && !p.allowed => Flow::Stop(ReasonCode::NOT_IN_WHITELIST),
         Some(p) if j.person_whitelist && !p.allowed && !p.allow_stranger => Flow::Stop(ReasonCode::NOT_IN_WHITELIST),
         Some(_) => Flow::Pass,
     }

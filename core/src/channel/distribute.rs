@@ -94,9 +94,21 @@ impl Outgoing {
         !self.waits_credit && self.arrears == Arrears::None && !self.owing.as_deref().is_some_and(Owing::is_full)
     }
 
-    /// Entries that the next push may take.
+    /// Entries that the next push may take: they have the same recipients.
     fn due(&self, ctx: &Ctx, hw: u64) -> usize {
-        self.queue.iter().take(ctx.config.pages.push as usize).take_while(|d| d.record.seq <= hw).count()
+        let due = self.queue.iter().take(ctx.config.pages.push as usize).take_while(|d| d.record.seq <= hw);
+        if ctx.mutant(Mutant::AudienceRidesAlong) && self.next_for_some().is_none() {
+            return due.count();
+        }
+        match self.next_for_some() {
+            Some(first) => due.take_while(|d| d.record.viewers().eq(first.viewers())).count(),
+            None => due.take_while(|d| d.record.audience().is_empty()).count(),
+        }
+    }
+
+    /// The next entry, if it has an audience: it goes to them, members or not (semantics 4.11.7).
+    fn next_for_some(&self) -> Option<&Record> {
+        self.queue.front().map(|d| &d.record).filter(|record| !record.audience().is_empty())
     }
 
     fn lacks_credit(&mut self, ctx: &mut Ctx, index: u32, targets: &Targets) -> bool {
@@ -281,14 +293,15 @@ impl Channel {
         if n == 0 {
             return false;
         }
-        let targets = match self.members.recipients() {
-            Recipients::Reading => return false,
-            Recipients::Unknown => {
+        let targets = match (self.outgoing.next_for_some(), self.members.recipients()) {
+            (Some(record), _) => by_shard(ctx, record.viewers()),
+            (None, Recipients::Reading) => return false,
+            (None, Recipients::Unknown) => {
                 self.members.read(ctx, (self.slot, &self.key), index, &self.policy);
                 return false;
             }
-            Recipients::Known(targets, _) => targets.clone(),
-            Recipients::Many => {
+            (None, Recipients::Known(targets, _)) => targets.clone(),
+            (None, Recipients::Many) => {
                 let (push, deliveries) = self.outgoing.take_push(ctx, n, 1);
                 self.members.begin_walk(push, deliveries, &self.policy);
                 self.members.walk_on(ctx, (self.slot, &self.key), index);

@@ -5,6 +5,7 @@ use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, ChannelNo, SlotId};
 use crate::limits;
 use crate::map::BTreeMap;
+use crate::mutants::Mutant;
 use crate::raft::group::GroupCore;
 use crate::store::rows::{Assignment, ChannelHead, Counter, Damaged, Format};
 use crate::store::{Family, keys};
@@ -149,6 +150,15 @@ impl Head {
         if self.hint_at == Instant::NEVER {
             self.hint_at = now + limits::HEAD_HINT;
         }
+    }
+
+    /// The message of this seq has an audience. Readers go by the row, so it is written with the message.
+    pub fn note_audience(&mut self, ctx: &Ctx, seq: u64) {
+        self.row.audience_to = self.row.audience_to.max(seq);
+        if ctx.mutant(Mutant::AudienceHeadLate) {
+            return;
+        }
+        self.due = true;
     }
 
     /// Nothing is behind the row any more.

@@ -14,6 +14,7 @@ mod admission;
 mod admit;
 mod append;
 mod ask;
+mod audience;
 pub mod chain;
 mod control;
 pub mod dedup;

@@ -70,6 +70,7 @@ impl Pairs {
                 denied: rows[0].is_some(),
                 allowed: rows[1].is_some(),
                 allow_stranger: record.flags.allow_stranger,
+                whitelist_only: record.flags.whitelist_only,
                 ..PairFacts::default()
             };
             return tell(ctx, &ask, facts);

@@ -70,7 +70,7 @@ fn delete_log(ctx: &mut Ctx, slot: SlotId, no: ChannelNo) {
     let batch = ctx.batch();
     batch.delete_range(Family::Log, &keys::log(slot, no, 0), &keys::log(slot, no, u64::MAX));
     batch.delete_range(Family::Marks, &keys::mark(slot, no, Epoch(0)), &keys::mark(slot, no, Epoch(u64::MAX)));
-    for table in [keys::table::DEDUP, keys::table::SENDER] {
+    for table in [keys::table::DEDUP, keys::table::SENDER, keys::table::AUDIENCE] {
         let (from, to) = keys::index_of(slot, table, no);
         batch.delete_range(Family::Index, &from, &to);
     }

@@ -1,5 +1,6 @@
 //! Reads of a channel's log at its authority: committed entries only (semantics 6.4, 6.6).
 
+use super::audience::View;
 use super::span::{decode_points, decode_rows, log_key, newest, places, window};
 use super::{Channels, summary};
 use crate::api::Events;
@@ -21,6 +22,8 @@ use wukong_proto::Text;
 #[derive(Clone, Debug)]
 enum Step {
     Head,
+    /// Some messages may be hidden from the viewer.
+    View(Box<View>),
     Rows {
         no: ChannelNo,
         last: u64,
@@ -76,6 +79,7 @@ pub(super) fn empty(result: Result<(), Refusal>) -> ReadAnswer {
         result,
         last: 0,
         own_last: 0,
+        hidden: 0,
         records: Vec::new(),
         full: false,
         scanned: (0, 0),
@@ -117,8 +121,14 @@ impl Channels {
         self.reads.reading.insert(ticket, Reading { job, step: Step::Head });
     }
 
-    pub(super) fn read_rows(&mut self, ctx: &mut Ctx, slot: SlotId, no: ChannelNo, last: u64, job: Box<ReadJob>) {
+    pub(super) fn read_rows(&mut self, ctx: &mut Ctx, slot: SlotId, head: &ChannelHead, last: u64, job: Box<ReadJob>) {
+        if let Some(mut view) = View::of(&job, slot, head, last) {
+            let queries = view.next_load(ctx, &job, self.own_last(&job));
+            return self.begin_step(ctx, job, Step::View(Box::new(view)), queries);
+        }
+        let (no, last) = (head.channel_no, job.want.end_of(head.generation, last));
         let span = match &job.want {
+            Want::Unread { .. } => None,
             Want::Window { start, end, limit, up, .. } => window(*start, *end, *limit, *up, last),
             Want::Log { from, to, .. } => (*from <= last).then_some((*from, last.min(*to), false)),
             Want::Newest { from, count, .. } => newest(*from, *count, last),
@@ -151,9 +161,11 @@ impl Channels {
     ) {
         let (limit, bytes_max, reader) = match &job.want {
             Want::Window { limit, bytes, .. } => (*limit, *bytes, None),
-            Want::Newest { count, bytes, uid, .. } => (*count, *bytes, Some(uid)),
             Want::Log { .. } => (hi + 1 - lo, limits::HOOK_READ_BYTES, None),
-            Want::Latest { .. } | Want::Find { .. } => (hi + 1 - lo, ctx.config.pages.look_bytes, None),
+            Want::Newest { count, bytes, .. } => (*count, *bytes, Some(&job.viewer)),
+            Want::Unread { .. } | Want::Latest { .. } | Want::Find { .. } => {
+                (hi + 1 - lo, ctx.config.pages.look_bytes, None)
+            }
         };
         let rows = Query::Range {
             family: Family::Log,
@@ -163,11 +175,15 @@ impl Channels {
             bytes_max,
             reverse,
         };
-        let warm = self.by_key.get(&job.channel).map(|i| &self.slab[*i as usize]);
-        let own = reader.and_then(|uid| warm?.head.last_of(uid)).unwrap_or(0);
+        let own = reader.map_or(0, |_| self.own_last(&job));
         let row = reader.map(|uid| Query::Get { family: Family::Index, key: keys::sender(slot, no, uid) });
         let queries = core::iter::once(rows).chain(row).collect();
         self.begin_step(ctx, job, Step::Rows { no, last, limit, own, first: lo }, queries);
+    }
+
+    /// The viewer's last own seq, if it is above that of their row.
+    fn own_last(&self, job: &ReadJob) -> u64 {
+        self.by_key.get(&job.channel).and_then(|i| self.slab[*i as usize].head.last_of(&job.viewer)).unwrap_or(0)
     }
 
     #[allow(clippy::too_many_arguments)]
@@ -241,7 +257,7 @@ impl Channels {
         let rest = seqs.split_off(found.len().min(seqs.len()));
         match decode_points(found, &seqs, last, ctx.now.wall.0) {
             Some(read) => {
-                records.extend(read.records);
+                records.extend(read.records.into_iter().filter(|r| job.shows(r)));
                 self.find_some(ctx, job, at, last, rest, records);
             }
             None => answer(ctx, &job, empty(Err(Refusal::Store(StoreFault::Corrupt)))),
@@ -283,41 +299,62 @@ impl Channels {
             {
                 answer(ctx, &job, empty(Err(Refusal::Busy)));
             }
+            Step::View(view) => self.on_view(ctx, slots, job, view, found),
             Step::Latest { no, last, from } => self.on_latest(ctx, job, (slot, no), (from, last), found),
             Step::Places { no, last } => self.find_rows(ctx, slot, no, last, job, &found),
             Step::Found { no, .. } => self.on_found(ctx, job, (slot, no), step, found),
             Step::Rows { no, last, limit, own, first } => {
                 let own = match &job.want {
-                    Want::Newest { uid, .. } => Some((uid, own)),
+                    Want::Newest { .. } => Some((&job.viewer, own)),
                     _ => None,
                 };
                 let now_ms = if matches!(job.want, Want::Log { .. }) { 0 } else { ctx.now.wall.0 };
                 let now_ms = ctx.plant(Mutant::ExpiredServed, now_ms, 0);
-                let result = decode_rows(found, own, last, limit, now_ms);
-                if result.as_ref().is_some_and(|a| a.own_last > last)
-                    && let Some(index) = self.by_key.get(&job.channel).copied()
-                {
-                    // Their newest message is not committed: whether it was read with it is not known before it is.
-                    let channel = &mut self.slab[index as usize];
-                    channel.readers.wait(*job);
-                    return channel.arm(ctx, index);
-                }
-                if let Some(next) = result.as_ref().and_then(|a| beyond_hidden(&job, a)) {
-                    return self.on_read(ctx, slots, next);
-                }
-                match result {
+                match decode_rows(found, own, last, limit, now_ms) {
                     // The lifetime of all of them is over; others are behind them.
                     Some(a)
-                        if a.records.is_empty() && a.scanned.0 > first && !matches!(job.want, Want::Window { .. }) =>
+                        if a.records.is_empty()
+                            && a.scanned.0 > first
+                            && matches!(job.want, Want::Newest { .. } | Want::Latest { .. }) =>
                     {
                         self.read_span(ctx, job, (slot, no), last, (first, a.scanned.0 - 1, true));
                     }
-                    Some(read) if matches!(job.want, Want::Latest { .. }) => answer(ctx, &job, latest(read)),
-                    Some(read) if job.events => self.read_events(ctx, slots, job, read),
-                    Some(read) => answer(ctx, &job, read),
+                    Some(read) => self.end_read(ctx, slots, job, read),
                     None => answer(ctx, &job, empty(Err(Refusal::Store(StoreFault::Corrupt)))),
                 }
             }
+        }
+    }
+
+    fn on_view(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: Box<ReadJob>, mut view: Box<View>, found: Vec<Found>) {
+        if self.is_another(&job.channel, view.no()) {
+            return answer(ctx, &job, empty(Err(Refusal::Busy)));
+        }
+        if view.loaded(ctx, &job, found).is_none() {
+            return answer(ctx, &job, empty(Err(Refusal::Store(StoreFault::Corrupt))));
+        }
+        let queries = view.next_load(ctx, &job, self.own_last(&job));
+        if queries.is_empty() {
+            return self.end_read(ctx, slots, job, view.into_answer());
+        }
+        self.begin_step(ctx, job, Step::View(view), queries);
+    }
+
+    /// The messages of a span are there.
+    fn end_read(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: Box<ReadJob>, read: ReadAnswer) {
+        if read.own_last > read.last
+            && let Some(index) = self.by_key.get(&job.channel).copied()
+        {
+            // Their newest message is not committed: whether it was read with it is not known before it is.
+            let channel = &mut self.slab[index as usize];
+            channel.readers.wait(*job);
+            return channel.arm(ctx, index);
+        }
+        match beyond_hidden(&job, &read) {
+            Some(next) => self.on_read(ctx, slots, next),
+            None if matches!(job.want, Want::Latest { .. }) => answer(ctx, &job, latest(read)),
+            None if job.events => self.read_events(ctx, slots, job, read),
+            None => answer(ctx, &job, read),
         }
     }
 
@@ -368,13 +405,7 @@ impl Channels {
                     (Ok(head), Ok(void)) if head.generation <= void => answer(ctx, &job, empty(Ok(()))),
                     (Ok(head), Ok(_)) => {
                         let slot = slot_of(&job.channel.id, ctx.config.slots);
-                        self.read_rows(
-                            ctx,
-                            slot,
-                            head.channel_no,
-                            job.want.end_of(head.generation, head.end.index),
-                            job,
-                        );
+                        self.read_rows(ctx, slot, &head, head.end.index, job);
                     }
                     _ => answer(ctx, &job, empty(Err(Refusal::Store(StoreFault::Corrupt)))),
                 }

@@ -79,9 +79,8 @@ impl Channels {
             // The epoch is not committed yet, or nobody else was heard.
             return channel.readers.wait(job);
         }
-        let (slot, no, last) =
-            (channel.slot, channel.no(), job.want.end_of(channel.head.row().generation, channel.hw()));
-        self.read_rows(ctx, slot, no, last, Box::new(job));
+        let (slot, head, last) = (channel.slot, channel.head.row().clone(), channel.hw());
+        self.read_rows(ctx, slot, &head, last, Box::new(job));
     }
 
     pub(super) fn wake_readers(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {

@@ -121,6 +121,10 @@ impl Channel {
         }
         let place = Place { channel_no: no, seq };
         batch.put_with(Family::Index, &keys::message_id(slot, record.message_id), |out| place.encode(out));
+        if !record.audience().is_empty() {
+            keys::audience_of(slot, no, record).for_each(|key| batch.put(Family::Index, &key, &[]));
+            self.head.note_audience(ctx, seq);
+        }
         self.head.sent(&record.from_uid, seq, self.hw());
     }
 
@@ -130,6 +134,10 @@ impl Channel {
         let record = Record::decode(entry.index, row)?;
         self.unwrite_key(ctx, scratch, &record);
         ctx.batch().delete(Family::Index, &keys::message_id(self.slot, record.message_id));
+        if ctx.mutant(Mutant::TruncateKeepsAudience) {
+            return Ok(());
+        }
+        keys::audience_of(self.slot, self.no(), &record).for_each(|key| ctx.batch().delete(Family::Index, &key));
         Ok(())
     }
 

@@ -1,7 +1,6 @@
 //! Which rows of a log a read needs, and the messages in them (semantics 6.6).
 
 use super::read::empty;
-use crate::api::Events;
 use crate::ids::{ChannelNo, SlotId};
 use crate::mail::ReadAnswer;
 use crate::store::rows::{Counter, DedupRow, Format, Place};
@@ -108,7 +107,7 @@ pub(super) fn decode_rows(
     // It may be one that is not committed; then it is the newest that is, expired or not, if that was scanned.
     let own_last = if newest > last && own_seen > 0 { own_seen } else { newest };
     let scanned = if scanned.1 == 0 { (0, 0) } else { scanned };
-    Some(ReadAnswer { result: Ok(()), last, own_last, records, full, scanned, events: Events::new() })
+    Some(ReadAnswer { last, own_last, records, full, scanned, ..empty(Ok(())) })
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@ use crate::map::BTreeMap;
 use crate::mutants::Mutant;
 use crate::slot::{Slots, Waiter};
 use crate::store::Record;
-use crate::store::events::{MessageEvents, Status};
-use crate::store::record::payload_hash;
+use crate::store::events::{MessageEvents, Status, StreamSession};
+use crate::store::record::{Extras, payload_hash};
 use crate::tables::events::{AppendEvent, Change, EventCommand, EventOutcome, FINISH, Fate};
 use crate::tables::hooks::Announcement;
 use crate::tables::{Command, Outcome};
@@ -197,6 +197,7 @@ impl Stream {
             change,
             snapshots,
             announcement: job.announcement(ctx),
+            only_of: job.for_some.message_id as u64,
         };
         if ctx.mutant(Mutant::EventAppliedTwice) {
             let event_id = Text::from(alloc::format!("{} of call {}", event.event_id, job.back.who));
@@ -402,8 +403,11 @@ impl Channels {
             ctx.counters.events_untold += 1;
             return;
         }
+        let StreamSession { from_uid, audience, .. } = job.for_some.clone();
+        let extras = Extras { audience, ..Extras::default() }.if_any();
+        let extras = ctx.plant(Mutant::EventsForEverybody, extras, None);
         // Without a seq and not stored: nobody acknowledges it.
-        let record = Record { flags: Flags::NO_PERSIST, ..Record::default() };
+        let record = Record { flags: Flags::NO_PERSIST, from_uid, extras, ..Record::default() };
         let (channel_key, event) = (channel.key.clone(), Some(Box::new(event)));
         channel.outgoing.push(Arc::new(Delivery { channel: channel_key, record, origin: None, again: false, event }));
         channel.last_active = ctx.now.mono;

@@ -78,7 +78,7 @@ impl Channels {
         let (slot, channel) = (slot_of(&job.channel.id, ctx.config.slots), original(&job.channel));
         let most = match job.want {
             Want::Newest { bytes, .. } | Want::Window { bytes, .. } => bytes,
-            Want::Latest { .. } | Want::Find { .. } | Want::Log { .. } => limits::SYNC_BYTES_MAX,
+            Want::Latest { .. } | Want::Unread { .. } | Want::Find { .. } | Want::Log { .. } => limits::SYNC_BYTES_MAX,
         } as usize;
         let newest = matches!(job.want, Want::Newest { .. });
         let mut found = found.map(Vec::into_iter);
@@ -94,7 +94,7 @@ impl Channels {
             if cut {
                 continue;
             }
-            let mut events = events.unwrap_or_default();
+            let mut events = events.filter(|e| e.go_with(id)).unwrap_or_default();
             self.streams.lay_over(&(channel.clone(), no), &mut events);
             summary.bytes += events.bytes();
             if summary.bytes > most && !summary.read.events.is_empty() {

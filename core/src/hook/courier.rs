@@ -251,7 +251,7 @@ impl Courier {
                 self.reads.insert(self.next_read, Read { account: number, items, began: ctx.now.mono, trial });
                 let back = ctx.here(Reader::Feed { feed: self.config.feed, ticket: self.next_read });
                 let want = Want::Log { generation: *generation, from, to };
-                let job = ReadJob { back, channel: channel.clone(), want, events: false };
+                let job = ReadJob { back, channel: channel.clone(), want, events: false, viewer: Text::EMPTY };
                 ctx.ask(ctx.home(&channel.id), Question::Read(Box::new(job)));
                 return items;
             }

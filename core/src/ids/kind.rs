@@ -44,6 +44,12 @@ pub const fn of(kind: u8) -> Kind {
     }
 }
 
+/// Whether a message of such a channel may be for some only (semantics 4.11.7): not where two talk.
+#[must_use]
+pub const fn takes_audience(kind: u8) -> bool {
+    !matches!(kind, t::PERSON | t::AGENT)
+}
+
 /// The two whose channel it is, who need no list: of types 1 and 11.
 #[must_use]
 pub fn pair(key: &ChannelKey) -> Option<(&str, &str)> {

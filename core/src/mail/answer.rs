@@ -118,6 +118,7 @@ pub struct PairFacts {
     pub denied: bool,
     pub allowed: bool,
     pub allow_stranger: bool,
+    pub whitelist_only: bool,
     pub stamp: u32,
     /// The store could not say.
     pub unreadable: bool,

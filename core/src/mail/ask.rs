@@ -6,6 +6,7 @@ use crate::api::{self, EventRequest, Events};
 use crate::error::Refusal;
 use crate::ids::{Address, ChannelKey, ConnRef, Feed, SlotId};
 use crate::store::Record;
+use crate::store::events::StreamSession;
 use crate::store::lists::Join;
 use crate::tables::Command;
 use alloc::boxed::Box;
@@ -92,8 +93,11 @@ pub enum Want {
     /// The window of semantics 6.6; `limit` already clamped to 1..=10,000. It ends early, but not before its first message, when it
     /// has more bytes than `bytes`.
     Window { start: u64, end: u64, limit: u64, up: bool, bytes: u32 },
-    /// The newest `count` messages with seq ≥ `from`, and the last own seq of `uid`. Of more than `bytes` only the newest, at least one.
-    Newest { from: u64, count: u64, uid: Text, bytes: u32 },
+    /// The newest `count` messages with seq ≥ `from`, and the last own seq of the viewer, who has read up to `read_to`. Of more than
+    /// `bytes` only the newest, at least one.
+    Newest { from: u64, count: u64, read_to: u64, bytes: u32 },
+    /// No message, only how many are hidden among and behind the newest `count` that the viewer sees.
+    Unread { count: u64 },
     /// The newest of those that `Newest` would give, alone: to see which of many channels are worth reading.
     Latest { from: u64, count: u64 },
     /// The first messages of these seqs, also those that are hidden from people. None, unless the log is of this generation, or that is 0.
@@ -104,7 +108,7 @@ pub enum Want {
 
 impl Want {
     /// No message, only where the channel ends.
-    pub const END: Self = Self::Newest { from: 0, count: 0, uid: Text::from_static(""), bytes: 0 };
+    pub const END: Self = Self::Unread { count: 0 };
 
     /// Where a log of this generation that ends at `last` ends for this reader.
     #[must_use]
@@ -132,6 +136,16 @@ pub struct ReadJob {
     pub want: Want,
     /// With what became of messages that events followed.
     pub events: bool,
+    /// For whom it is read: messages for others are left out. Empty: nothing is.
+    pub viewer: Text,
+}
+
+impl ReadJob {
+    /// Whether its viewer may see this message.
+    #[must_use]
+    pub fn shows(&self, record: &Record) -> bool {
+        self.viewer.is_empty() || record.is_visible_to(&self.viewer)
+    }
 }
 
 /// Its answer.
@@ -142,6 +156,8 @@ pub struct ReadAnswer {
     pub last: u64,
     /// Highest own seq (of `Want::Newest`).
     pub own_last: u64,
+    /// Messages for others among the unread ones (of `Want::Newest` and `Want::Unread`).
+    pub hidden: u64,
     /// Ascending.
     pub records: Vec<Record>,
     /// The window reached its limit, in messages or bytes.
@@ -171,4 +187,6 @@ pub struct EventJob {
     pub back: Address<u64>,
     pub channel: ChannelKey,
     pub event: EventRequest,
+    /// The session of its message if that has an audience; else an empty one.
+    pub for_some: StreamSession,
 }

@@ -1,5 +1,6 @@
 //! Rows of message events (semantics 7): of a message what became of its lanes, and who sent it.
 
+use super::lists::{get_uids, put_uids};
 use super::rows::{Damaged, Format, Row, put_long, put_text, put_u64};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -78,9 +79,17 @@ pub struct MessageEvents {
     pub lanes: Vec<Lane>,
     /// The last ones, oldest first: repeated, they change nothing.
     pub applied: Vec<AppliedEvent>,
+    /// The id of their message if that has an audience, else 0. Anybody can send another one under its number, and is not shown these.
+    pub only_of: u64,
 }
 
 impl MessageEvents {
+    /// Whether they may be shown with this message, which has their number.
+    #[must_use]
+    pub const fn go_with(&self, message_id: i64) -> bool {
+        self.only_of == 0 || self.only_of == message_id as u64
+    }
+
     #[must_use]
     pub fn lane(&self, key: &str) -> Option<&Lane> {
         self.lanes.iter().find(|l| *l.key == *key)
@@ -118,6 +127,9 @@ impl Format for MessageEvents {
             put_text(out, &a.id);
             put_u64(a.seq, out);
         }
+        if self.only_of != 0 {
+            put_u64(self.only_of, out);
+        }
     }
 
     fn parse(r: &mut Row) -> Result<Self, Damaged> {
@@ -144,7 +156,7 @@ impl Format for MessageEvents {
             if known { Ok(AppliedEvent { lane, id: r.text()?, seq: r.u64()? }) } else { Err(Damaged) }
         };
         let applied = (0..r.u16()?).map(|_| applied(r)).collect::<Result<_, _>>()?;
-        Ok(Self { last, lanes, applied })
+        Ok(Self { last, lanes, applied, only_of: r.optional(Row::u64)? })
     }
 }
 
@@ -153,6 +165,8 @@ impl Format for MessageEvents {
 pub struct StreamSession {
     pub from_uid: Text,
     pub message_id: i64,
+    /// Who is told of its events beside its sender, sorted. Empty: everybody in the channel.
+    pub audience: Vec<Text>,
 }
 
 impl Format for StreamSession {
@@ -161,10 +175,13 @@ impl Format for StreamSession {
     fn body(&self, out: &mut Vec<u8>) {
         put_text(out, &self.from_uid);
         out.extend_from_slice(&self.message_id.to_be_bytes());
+        if !self.audience.is_empty() {
+            put_uids(&self.audience, out);
+        }
     }
 
     fn parse(r: &mut Row) -> Result<Self, Damaged> {
-        Ok(Self { from_uid: r.text()?, message_id: r.u64()? as i64 })
+        Ok(Self { from_uid: r.text()?, message_id: r.u64()? as i64, audience: r.optional(get_uids)? })
     }
 }
 
@@ -186,11 +203,11 @@ mod tests {
             ..Lane::default()
         };
         let applied = alloc::vec![AppliedEvent { lane: 0, id: "e".into(), seq: 3 }];
-        let events = MessageEvents { last: 3, lanes: alloc::vec![lane], applied };
+        let events = MessageEvents { last: 3, lanes: alloc::vec![lane], applied, only_of: 7 };
         assert_eq!(MessageEvents::decode(&events.to_bytes()), Ok(events.clone()));
         let of_no_lane = MessageEvents { lanes: Vec::new(), ..events };
         assert_eq!(MessageEvents::decode(&of_no_lane.to_bytes()), Err(Damaged));
-        let session = StreamSession { from_uid: "bot".into(), message_id: -1 };
+        let session = StreamSession { from_uid: "bot".into(), message_id: -1, audience: alloc::vec!["a".into()] };
         assert_eq!(StreamSession::decode(&session.to_bytes()), Ok(session));
     }
 }

@@ -3,6 +3,7 @@
 
 pub mod hook;
 
+use super::Record;
 use super::lists::List;
 use crate::ids::{ChannelKey, ChannelNo, Epoch, ShardId, SlotId};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -62,6 +63,7 @@ pub mod table {
     pub const DEDUP: u8 = 0x01;
     pub const MESSAGE_ID: u8 = 0x02;
     pub const SENDER: u8 = 0x03;
+    pub const AUDIENCE: u8 = 0x04;
 }
 
 fn start(slot: SlotId, table: u8, more: usize) -> BytesMut {
@@ -181,7 +183,7 @@ pub fn parse_doomed(key: &Bytes) -> Option<ChannelNo> {
     Some(ChannelNo(u64::from_be_bytes(key.get(3..11)?.try_into().ok()?)))
 }
 
-/// The range of all rows of a table of `index` that are keyed by a channel: `DEDUP`, `SENDER`.
+/// The range of all rows of a table of `index` that are keyed by a channel: `DEDUP`, `SENDER`, `AUDIENCE`.
 #[must_use]
 pub fn index_of(slot: SlotId, table: u8, channel: ChannelNo) -> (Bytes, Bytes) {
     let bound = |no: u64| {
@@ -464,6 +466,31 @@ pub fn message_id(slot: SlotId, id: i64) -> [u8; 11] {
 #[must_use]
 pub fn parse_message_id(key: &[u8]) -> Option<i64> {
     Some(i64::from_be_bytes(key.get(3..11)?.try_into().ok()?))
+}
+
+/// This user sees the message of this seq, which has an audience. The row of the empty uid says that it has one.
+#[must_use]
+pub fn audience(slot: SlotId, channel: ChannelNo, uid: &str, seq: u64) -> Bytes {
+    let mut k = start(slot, table::AUDIENCE, 17 + uid.len());
+    k.put_u64(channel.0);
+    k.put_slice(uid.as_bytes());
+    // No uid holds this: it is not UTF-8.
+    k.put_u8(0xff);
+    k.put_u64(seq);
+    k.freeze()
+}
+
+/// All `audience` keys of a message; none if it is for everybody.
+pub fn audience_of(slot: SlotId, channel: ChannelNo, record: &Record) -> impl Iterator<Item = Bytes> {
+    let uids = (!record.audience().is_empty()).then_some("").into_iter().chain(record.viewers());
+    uids.map(move |uid| audience(slot, channel, uid, record.seq))
+}
+
+/// The uid and the seq of an `audience` key.
+#[must_use]
+pub fn parse_audience(key: &[u8]) -> Option<(&[u8], u64)> {
+    let (uid, seq) = key.get(11..)?.split_last_chunk()?;
+    Some((uid.strip_suffix(&[0xff])?, u64::from_be_bytes(*seq)))
 }
 
 /// Last own seq of a sender in a channel.

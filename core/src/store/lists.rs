@@ -41,12 +41,14 @@ pub struct ChannelFlags {
     pub send_ban: bool,
     /// The record of a uid: who is not on their allow list may write to them.
     pub allow_stranger: bool,
+    /// The record of a uid: only who is on their allow list may write to them, whatever the server's setting and `allow_stranger` say.
+    pub whitelist_only: bool,
 }
 
 impl ChannelFlags {
     #[must_use]
     pub fn to_bits(self) -> u8 {
-        [self.large, self.ban, self.disband, self.send_ban, self.allow_stranger]
+        [self.large, self.ban, self.disband, self.send_ban, self.allow_stranger, self.whitelist_only]
             .iter()
             .enumerate()
             .fold(0, |bits, (i, on)| bits | u8::from(*on) << i)
@@ -60,12 +62,13 @@ impl ChannelFlags {
             disband: bits & 4 != 0,
             send_ban: bits & 8 != 0,
             allow_stranger: bits & 16 != 0,
+            whitelist_only: bits & 32 != 0,
         }
     }
 }
 
 pub(crate) fn get_flags(r: &mut Row) -> Result<ChannelFlags, Damaged> {
-    Ok(ChannelFlags::from_bits(r.bits(0x1f)?))
+    Ok(ChannelFlags::from_bits(r.bits(0x3f)?))
 }
 
 /// What the record says of one list.
@@ -296,7 +299,7 @@ mod tests {
         *record.list_mut(List::Allowed) =
             ListHead { generation: 4, count: 3, staged: 8, staged_by: 5, staged_count: 2 };
         assert_eq!(ChannelRecord::decode(&record.to_bytes()), Ok(record));
-        for bits in 0..32 {
+        for bits in 0..64 {
             assert_eq!(ChannelFlags::from_bits(bits).to_bits(), bits);
         }
         let owed = Owed {

@@ -39,6 +39,12 @@ impl Extras {
         (self.parts() != 0).then(|| Arc::new(self))
     }
 
+    /// Upper bound of the encoded size.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        10 + self.audience.iter().map(|uid| 2 + uid.len()).sum::<usize>()
+    }
+
     fn parts(&self) -> u8 {
         let audience = if self.audience.is_empty() { 0 } else { AUDIENCE };
         audience | self.sent_hash.map_or(0, |_| SENT_HASH) | if self.by_plugin { BY_PLUGIN } else { 0 }
@@ -98,13 +104,20 @@ impl Record {
             + self.topic.len()
             + self.stream_no.len()
             + self.payload.len()
-            + self.extras.as_ref().map_or(0, |e| 10 + e.audience.iter().map(|uid| 2 + uid.len()).sum::<usize>())
+            + self.extras.as_ref().map_or(0, |e| e.size())
     }
 
     /// Who may see it beside its sender, sorted. Empty: everybody in the channel.
     #[must_use]
     pub fn audience(&self) -> &[Text] {
         self.extras.as_ref().map_or(&[], |e| &e.audience)
+    }
+
+    /// Its audience and its sender, each once; nobody if it is for everybody.
+    pub fn viewers(&self) -> impl Iterator<Item = &str> {
+        let audience = self.audience();
+        let apart = !audience.is_empty() && audience.binary_search(&self.from_uid).is_err();
+        audience.iter().chain(apart.then_some(&self.from_uid)).map(Text::as_str)
     }
 
     /// Whether this member of its channel may see it.

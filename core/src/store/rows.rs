@@ -96,6 +96,17 @@ impl Row {
         self.body.split_off(self.at)
     }
 
+    /// A last part that most rows lack: it is written only when it is not the default.
+    pub fn optional<T: Default + PartialEq>(
+        &mut self,
+        read: fn(&mut Self) -> Result<T, Damaged>,
+    ) -> Result<T, Damaged> {
+        if self.at == self.body.len() {
+            return Ok(T::default());
+        }
+        Some(read(self)?).filter(|part| *part != T::default()).ok_or(Damaged)
+    }
+
     /// # Errors
     /// Something is left.
     pub fn end(self) -> Result<(), Damaged> {
@@ -256,6 +267,8 @@ row! {
         hw: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
         /// Everything up to this seq was accepted by every recipient partition.
         distributed: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
+        /// No message above this seq has an audience, also in a dirty log.
+        audience_to: u64 = |r| r.optional(Row::u64), |v, o| if *v > 0 { put_u64(*v, o) };
     }
 }
 

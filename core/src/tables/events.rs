@@ -44,6 +44,8 @@ pub struct AppendEvent {
     pub snapshots: Vec<(Text, Bytes)>,
     /// In the same entry, so that no lane ends without its receivers being owed that.
     pub announcement: Option<Announcement>,
+    /// As in [`MessageEvents`].
+    pub only_of: u64,
 }
 
 /// What an event does to its lane.
@@ -138,6 +140,9 @@ impl EventCommand {
                     put_long(out, snapshot);
                 }
                 e.announcement.iter().for_each(|announcement| announcement.put(out));
+                if e.only_of != 0 {
+                    out.extend_from_slice(&e.only_of.to_be_bytes());
+                }
             }
             Self::Register { channel, client_msg_no, session } => {
                 put_channel(channel, out);
@@ -160,6 +165,7 @@ impl EventCommand {
                 change: Change::get(r)?,
                 snapshots: (0..r.u8()?).map(|_| Ok((r.text()?, r.long()?))).collect::<Result<_, Damaged>>()?,
                 announcement: (kind == 69).then(|| Announcement::get(r)).transpose()?,
+                only_of: r.optional(Row::u64)?,
             })),
             68 => {
                 Self::Register { channel: get_channel(r)?, client_msg_no: r.text()?, session: StreamSession::parse(r)? }
@@ -183,6 +189,9 @@ impl EventCommand {
                 let mut events = row.map(MessageEvents::decode).transpose()?.unwrap_or_default();
                 let before = events.last;
                 let (fate, lane) = e.reduce(&mut events);
+                if events.only_of == 0 {
+                    events.only_of = e.only_of;
+                }
                 let outcome = EventOutcome { fate, lane, bytes: events.bytes() };
                 let changed = outcome.fate == Fate::Applied;
                 let announced =
@@ -190,6 +199,12 @@ impl EventCommand {
                 let mut applied = announced.unwrap_or(Applied::done(Vec::new()));
                 applied.written.extend(changed.then(|| (key, Some(events.to_bytes()))));
                 Ok(Applied { outcome: Outcome::Event(Box::new(outcome)), ..applied })
+            }
+            // Neither a resend nor another message of this number changes who is told of a message with an audience.
+            Self::Register { .. }
+                if row.is_some_and(|r| StreamSession::decode(r).is_ok_and(|s| !s.audience.is_empty())) =>
+            {
+                Ok(Applied::done(Vec::new()))
             }
             Self::Register { session, .. } => Ok(Applied::done(vec![(key, Some(session.to_bytes()))])),
         }

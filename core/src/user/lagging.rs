@@ -254,7 +254,8 @@ impl Users {
             return;
         };
         let back = ctx.here(Reader::Lagging { uid: user.uid.clone(), conn });
-        ctx.ask(ctx.home(&channel.id), Question::Read(Box::new(ReadJob { back, channel, want, events: false })));
+        let job = ReadJob { back, channel, want, events: false, viewer: user.uid.clone() };
+        ctx.ask(ctx.home(&job.channel.id), Question::Read(Box::new(job)));
     }
 
     /// The shard of a connection has everything that left before it was asked.

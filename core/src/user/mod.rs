@@ -270,7 +270,8 @@ fn verdict(ctx: &mut Ctx, conn: ConnRef, verdict: ConnectVerdict) {
     ctx.answer(conn.shard, Answer::Connected { conn, verdict });
 }
 
-fn run_chain(ctx: &mut Ctx, send_ban: bool, event: &mut SendEvent) -> Flow {
+/// What the sender's own stages make of a SEND.
+pub(crate) fn run_chain(ctx: &mut Ctx, send_ban: bool, event: &mut SendEvent) -> Flow {
     let mut sender = Sender { ctx, send_ban };
     for stage in USER_SEND_CHAIN {
         match (stage.run)(&mut sender, event) {

@@ -159,7 +159,7 @@ mod tests {
         };
         let tool = Lane { key: "tool".into(), status: Status::Open, ahead: true, ..Lane::default() };
         let finish = Lane { key: FINISH.into(), status: Status::Closed, seq: 4, ..Lane::default() };
-        MessageEvents { last: 4, lanes: vec![main, tool, finish], applied: Vec::new() }
+        MessageEvents { last: 4, lanes: vec![main, tool, finish], ..MessageEvents::default() }
     }
 
     #[test]

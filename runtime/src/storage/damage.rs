@@ -158,7 +158,7 @@ fn whose(family: Family, key: &[u8]) -> String {
     let log = |no: Option<u64>| no.map(|no| format!("the channel with log number {no}, slot {slot}"));
     let named = match (family, key.get(2).copied()) {
         (Family::Log | Family::Marks, _) => log(number(2)),
-        (Family::Index, Some(table::DEDUP | table::SENDER)) => log(number(3)),
+        (Family::Index, Some(table::DEDUP | table::SENDER | table::AUDIENCE)) => log(number(3)),
         (Family::Raft, Some(table::HEAD | table::DIRTY))
         | (Family::Meta, Some(table::ASSIGNMENT | table::CHANNEL_META | table::RECORD)) => {
             let channel = keys::parse_channel(&Bytes::copy_from_slice(key));

@@ -198,7 +198,9 @@ impl<M: Machine> World<M> {
         let (_, uid) = self.some_user(index);
         let rng = &mut self.admins[index].rng;
         let (ban, send_ban, allow_stranger) = (rng.chance(300), rng.chance(500), rng.chance(400));
-        self.flagged(index, person(&uid), ChannelFlags { ban, send_ban, allow_stranger, ..ChannelFlags::default() });
+        let whitelist_only = rng.chance(self.sc.backends[index].closed);
+        let flags = ChannelFlags { ban, send_ban, allow_stranger, whitelist_only, ..ChannelFlags::default() };
+        self.flagged(index, person(&uid), flags);
     }
 
     fn change_system(&mut self, index: usize) {
@@ -293,6 +295,20 @@ impl<M: Machine> World<M> {
         ix
     }
 
+    /// Now and then a message is judged by its sender's rights, or is for some only: what the request says of that.
+    pub(super) fn some_rights(&mut self, index: usize, intent: IntentIx) -> SendRequest {
+        let (b, i, rng) =
+            (&self.sc.backends[index], &self.history.intents[intent as usize], &mut self.admins[index].rng);
+        let of_two = i.channel.is_none_or(|c| self.history.channels[c as usize].key.kind == t::PERSON);
+        let check = rng.chance(b.check);
+        let for_some = !of_two && !i.flags.sync_once() && rng.chance(b.audience);
+        let subscribers = if for_some { self.some_uids(index) } else { Vec::new() };
+        let named: Vec<UserIx> = subscribers.iter().map(|uid| self.history.user(uid)).collect();
+        let i = &mut self.history.intents[intent as usize];
+        (i.checked, i.only) = (check, named.into_iter().chain(for_some.then_some(i.from)).collect());
+        SendRequest { subscribers, check, ..SendRequest::default() }
+    }
+
     pub(super) fn message_call(&mut self, request: ApiRequest, intent: IntentIx) -> Option<usize> {
         let log = self.history.intents[intent as usize].channel;
         let call = self.call(request, false, log.into_iter().collect())?;
@@ -337,7 +353,7 @@ impl<M: Machine> World<M> {
             client_msg_no: no.clone(),
             payload: Bytes::from(payload(intent, 12)),
             wait,
-            ..SendRequest::default()
+            ..self.some_rights(index, intent)
         }));
         if !no.is_empty() {
             self.admins[index].sent.push((request.clone(), intent));

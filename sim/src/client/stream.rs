@@ -24,6 +24,8 @@ pub struct Writing {
     /// The call that sent it, and the last event's.
     sent: Option<usize>,
     last: Option<usize>,
+    /// It has an audience.
+    for_some: bool,
 }
 
 impl<M: Machine> World<M> {
@@ -64,6 +66,13 @@ impl<M: Machine> World<M> {
         let known = writing.sent.is_some_and(
             |c| matches!(&self.history.calls[c].answer, Some(ApiAnswer::Sent(s)) if s.reason == ReasonCode::SUCCESS),
         );
+        if writing.for_some && !known {
+            // Only the answer says that the server knows the audience.
+            if writing.sent.is_none_or(|c| self.history.calls[c].ended.is_some() || self.history.calls[c].lost) {
+                self.admins[index].writing.remove(at);
+            }
+            return;
+        }
         let mut event = EventRequest {
             event_id: Text::from(format!("e{n}")),
             event_type: event_type.into(),
@@ -112,10 +121,11 @@ impl<M: Machine> World<M> {
             client_msg_no: base.client_msg_no.clone(),
             payload: Bytes::from(payload(intent, 12)),
             wait: true,
-            ..SendRequest::default()
+            ..self.some_rights(index, intent)
         }));
         let sent = self.message_call(request, intent);
-        self.admins[index].writing.push(Writing { base, sent, last: None });
+        let for_some = !self.history.intents[intent as usize].only.is_empty();
+        self.admins[index].writing.push(Writing { base, sent, last: None, for_some });
     }
 
     /// Somebody who was away asks what became of it.

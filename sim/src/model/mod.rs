@@ -144,7 +144,7 @@ impl Model {
             }
             ApiRequest::MoveCursor { uid, channel_id, channel_type, to } => {
                 if let Some(key) = call.bounds.first().map(|b| h.channels[b.0 as usize].key.clone()) {
-                    let touch = rows::Touch::moved(op, *to, call);
+                    let touch = rows::Touch::moved(op, *to, call, &rows::hidden(h, call.bounds[0].0, uid));
                     self.rows.entry((uid.clone(), key)).or_default().push(touch);
                 }
                 let _ = (channel_id, channel_type);

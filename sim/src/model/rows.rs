@@ -1,7 +1,8 @@
 //! What a user's row of a channel may hold: cursors as ranges, since a row is made and moved while others write.
 
 use super::fate::{Maybe, Op};
-use crate::history::Call;
+use crate::history::{Call, ChannelIx, Event, History};
+use std::collections::BTreeMap;
 use wukong_core::api::CursorMove;
 
 /// A seq that is known up to a range.
@@ -100,6 +101,7 @@ enum Kind {
     /// They are denied no more.
     Readmitted,
     Ended,
+    /// With the seq to which it moves.
     Moved(CursorMove, Range),
 }
 
@@ -119,6 +121,24 @@ fn last(call: &Call, at: usize) -> Range {
     })
 }
 
+/// Whether the seqs of a channel are hidden from a user. After a crash or a cut another message may have taken the place of one.
+pub fn hidden(h: &History, of: ChannelIx, uid: &str) -> BTreeMap<u64, Maybe> {
+    let mut seqs = BTreeMap::new();
+    if h.intents.iter().all(|i| i.only.is_empty() || i.channel != Some(of)) {
+        return seqs;
+    }
+    for (_, event) in &h.events {
+        if let Event::Stored { channel, seq, intent, .. } = *event
+            && channel == of
+        {
+            let only = &h.intents[intent as usize].only;
+            let is = Maybe::is(!only.is_empty() && only.iter().all(|user| h.users[*user as usize] != *uid));
+            seqs.entry(seq).and_modify(|was| *was = if *was == is { is } else { Maybe::ANY }).or_insert(is);
+        }
+    }
+    seqs
+}
+
 impl Touch {
     pub fn joined(op: Op, follows: u64, call: &Call, anew: bool) -> Self {
         Self { op, follows, kind: Kind::Joined(last(call, 0), last(call, 1), anew) }
@@ -132,8 +152,15 @@ impl Touch {
         Self { op, follows, kind: Kind::Ended }
     }
 
-    pub fn moved(op: Op, to: CursorMove, call: &Call) -> Self {
-        Self { op, follows: op.ended, kind: Kind::Moved(to, last(call, 0)) }
+    pub fn moved(op: Op, to: CursorMove, call: &Call, hidden: &BTreeMap<u64, Maybe>) -> Self {
+        let unread = if let CursorMove::Unread(n) = to { n } else { 0 };
+        let back = |last: u64, counts: fn(Maybe) -> bool| {
+            let hidden = hidden.range(..=last).rev().filter(|(_, is)| counts(**is));
+            hidden.fold(last.saturating_sub(unread), |to, (seq, _)| to.saturating_sub(u64::from(*seq > to)))
+        };
+        let last = last(call, 0);
+        let seq = Range::new(back(last.low, |is| is.yes), back(last.high, Maybe::certainly));
+        Self { op, follows: op.ended, kind: Kind::Moved(to, seq) }
     }
 
     const fn over(&self, by: By) -> u64 {
@@ -152,11 +179,7 @@ impl Touch {
             // Even of somebody who had none a row may stay that says so.
             Kind::Ended => RowState { live: Maybe::NO, there: Maybe { yes: true, no: s.there.no }, ..s },
             Kind::Moved(CursorMove::Clear, last) => s.begun(last, RowState { read: s.read.max(last), ..s }),
-            Kind::Moved(CursorMove::Unread(n), last) => {
-                let back = |l: u64| l.saturating_sub(n);
-                let to = Range::new(back(last.low), back(last.high));
-                s.begun(to, RowState { read: to.max(s.floor), ..s })
-            }
+            Kind::Moved(CursorMove::Unread(_), to) => s.begun(to, RowState { read: to.max(s.floor), ..s }),
             Kind::Moved(CursorMove::Delete, last) => {
                 let floor = s.floor.max(last);
                 if s.live.certainly() { RowState { floor, ..s } } else { RowState { floor: s.floor.hull(floor), ..s } }

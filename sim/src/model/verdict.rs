@@ -62,11 +62,14 @@ impl Model {
         };
         let c = &h.channels[h.origin(channel) as usize];
         let (key, uid) = (&c.key, &h.users[i.from as usize]);
-        let device = i.device == BACK_END;
+        let device = i.device == BACK_END && !i.checked;
         if !device {
+            let person = ChannelKey { id: uid.clone(), kind: t::PERSON };
+            if i.checked {
+                v.check(self.flag(&person, |f| f.ban, from, to), ReasonCode::BAN);
+            }
             let own = key.kind == t::VISITORS || (key.kind == t::CUSTOMER_SERVICE && c.users.contains(&i.from));
             v.check(Maybe::is(is_visitor(uid) && !own), ReasonCode::NOT_ALLOW_SEND);
-            let person = ChannelKey { id: uid.clone(), kind: t::PERSON };
             v.check(self.flag(&person, |f| f.send_ban, from, to), ReasonCode::SEND_BAN);
         }
         if !matches!(key.kind, t::CUSTOMER_SERVICE | t::INFO | t::VISITORS | t::AGENT) {
@@ -74,7 +77,7 @@ impl Model {
             v.check(self.flag(key, |f| f.disband, from, to), ReasonCode::DISBAND);
         }
         // Who was named by the back end itself is asked nothing more.
-        v.pass(Maybe::is(device || !i.only.is_empty()));
+        v.pass(Maybe::is(device));
         v.pass(self.is_system(uid, from, to));
         if key.kind != t::PERSON {
             v.check(self.flag(key, |f| f.send_ban, from, to), ReasonCode::SEND_BAN);
@@ -100,8 +103,10 @@ impl Model {
                 let receiver = ChannelKey { id: h.users[peer as usize].clone(), kind: t::PERSON };
                 v.pass(self.is_system(&receiver.id, from, to));
                 v.check(self.on(&receiver, List::Denied, uid, from, to), ReasonCode::IN_BLACKLIST);
+                let allowed = self.on(&receiver, List::Allowed, uid, from, to);
+                let closed = self.flag(&receiver, |f| f.whitelist_only, from, to).and(Maybe::is(peer != from_user));
+                v.check(closed.and(allowed.not()), ReasonCode::NOT_IN_WHITELIST);
                 if self.whitelist {
-                    let allowed = self.on(&receiver, List::Allowed, uid, from, to);
                     let anybody = self.flag(&receiver, |f| f.allow_stranger, from, to);
                     v.check(allowed.or(anybody).not(), ReasonCode::NOT_IN_WHITELIST);
                 }

@@ -1,4 +1,5 @@
-//! INV-44: whoever is a system account, or sends through the API, is never asked whether they may; bans and disbands bind them too.
+//! INV-44: whoever is a system account, or sends through the API without `check`, is never asked whether they may;
+//! bans and disbands bind them too.
 
 use super::exemptions::{Case, spares};
 use super::{Logs, broken, judgements};
@@ -12,9 +13,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     for j in judgements(h) {
         let (Some(reason), i) = (j.reason, &h.intents[j.intent as usize]) else { continue };
         let uid = &h.users[i.from as usize];
-        let system = i.device == BACK_END || h.model().is_system(uid, j.from, j.to).certainly();
+        let unchecked = i.device == BACK_END && !i.checked;
+        let system = unchecked || h.model().is_system(uid, j.from, j.to).certainly();
         // A visitor is one wherever they are named (semantics 3.2.4).
-        let visitor = i.device != BACK_END && crate::model::verdict::is_visitor(uid);
+        let visitor = !unchecked && crate::model::verdict::is_visitor(uid);
         if !system || visitor || i.wrong != crate::history::Wrong::Nothing {
             continue;
         }

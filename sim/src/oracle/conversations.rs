@@ -1,6 +1,7 @@
 //! INV-32, INV-36: a conversation sync lists every channel with messages, its newest ones, and the right unread count. When there are
 //! more than an answer may hold, it has those with the newest messages.
 
+use super::audience::sees;
 use super::rows::{Settled, has_rows};
 use super::{Logs, broken};
 use crate::history::{Call, ChannelIx, History, Violation};
@@ -47,6 +48,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
 /// Whether an answer may leave this channel out because it holds as many as it may, and all of them may have newer messages.
 pub(super) fn no_room(h: &History, logs: &Logs, call: &Call, list: &[Conversation], channel: ChannelIx) -> bool {
     let log = |c: ChannelIx| logs.get(c as usize).map(Vec::as_slice).unwrap_or_default();
+    let ApiRequest::ConversationSync(q) = &call.request else { return false };
     // One that had something to show when it was chosen may have none when it is read.
     let expiring = call.bounds.iter().filter(|(c, ..)| log(*c).iter().any(|r| r.expire > 0)).count();
     if h.conversations_max.is_none_or(|most| list.len() + expiring < most) {
@@ -55,7 +57,9 @@ pub(super) fn no_room(h: &History, logs: &Logs, call: &Call, list: &[Conversatio
     // When what may have been its newest message came, from the one that is shown on if that is older.
     let ids = |c: ChannelIx, shown: u64| {
         let (_, low, high) = call.bounds.iter().find(|(b, ..)| *b == c).copied().unwrap_or((c, 0, u64::MAX));
-        log(c).iter().filter(move |r| r.seq >= low.min(shown) && r.seq <= high).map(Record::came)
+        let seen = log(c).iter().filter(|r| sees(&q.uid, r));
+        let low = seen.clone().rfind(|r| r.seq <= low).map_or(low, |r| r.seq);
+        seen.filter(move |r| r.seq >= low.min(shown) && r.seq <= high).map(Record::came)
     };
     let newest = ids(channel, u64::MAX).min();
     let is_older = |c: &Conversation| {
@@ -119,7 +123,9 @@ fn due(
     let (_, from) = shown_from(h, channel, q, &s);
     let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
     // A page of which everything is hidden leaves the channel out.
-    let hidden = log.iter().any(|r| r.expire > 0 && r.seq as i64 + q.msg_count > low as i64);
+    let log: Vec<&Record> = log.iter().filter(|r| sees(&q.uid, r)).collect();
+    let older = log.partition_point(|r| r.seq <= low).saturating_sub(q.msg_count as usize);
+    let hidden = log[older..].iter().any(|r| r.expire > 0);
     s.live.certainly() && !hidden && log.iter().any(|r| r.seq <= low && r.seq >= from && r.expire == 0)
 }
 
@@ -140,7 +146,7 @@ fn row(h: &History, logs: &Logs, call: &Call, q: &ConversationSync, c: &Conversa
     let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
     let last = c.recents.first().ok_or("no messages")?.seq;
     // What has a lifetime may be hidden, whatever its seq.
-    let missed = log.iter().find(|r| r.seq > last && r.seq <= low && r.expire == 0);
+    let missed = log.iter().find(|r| r.seq > last && r.seq <= low && r.expire == 0 && sees(&q.uid, r));
     if last > high || missed.is_some() {
         return Err(format!("newest is {last}, the log was between {low} and {high}"));
     }
@@ -154,7 +160,7 @@ fn row(h: &History, logs: &Logs, call: &Call, q: &ConversationSync, c: &Conversa
     let lowest = c.recents.last().map_or(0, |r| r.seq);
     // Of a page with what is hidden nobody knows where it ends.
     let short = (c.recents.len() as i64) < q.msg_count && log.iter().all(|r| r.expire == 0);
-    if short && lowest > sure.max(1) {
+    if short && log.iter().any(|r| (sure..lowest).contains(&r.seq) && sees(&q.uid, r)) {
         return Err(format!("shows from {lowest} on, and has room for more above {sure}"));
     }
     if lowest < from {
@@ -171,7 +177,7 @@ fn recents(log: &[Record], recents: &[Record], q: &ConversationSync) -> Result<(
     }
     for pair in recents.windows(2) {
         let between = pair[1].seq + 1..pair[0].seq;
-        let lost = between.clone().any(|s| log.get(s as usize - 1).is_some_and(|r| r.expire == 0));
+        let lost = between.clone().any(|s| log.get(s as usize - 1).is_some_and(|r| r.expire == 0 && sees(&q.uid, r)));
         if pair[1].seq >= pair[0].seq || lost {
             return Err(format!("recents are {:?}", recents.iter().map(|r| r.seq).collect::<Vec<_>>()));
         }
@@ -194,10 +200,13 @@ fn counts(
     let seen = log.get(..last as usize).ok_or("more than the log holds")?;
     let own = seen.iter().rev().find(|r| r.from_uid == q.uid).map_or(0, |r| r.seq);
     let low = own.max(s.read.low).max(s.floor.low).min(last);
-    let top = own.max(s.read.high).max(s.floor.high).min(last);
+    // The log may end with messages for others, and so may what was read.
+    let end = last + log[seen.len()..].iter().take_while(|r| r.seq <= high && !sees(&q.uid, r)).count() as u64;
+    let top = own.max(s.read.high).max(s.floor.high).min(end);
+    let unread = seen.iter().filter(|r| r.seq > c.read_to && sees(&q.uid, r)).count() as u64;
     // An own message that was on its way while the answer was made may count as written: then all is read.
-    let on_its_way = high > last && (c.unread, c.read_to) == (0, last);
-    if on_its_way || (c.unread == last.saturating_sub(c.read_to) && (low..=top).contains(&c.read_to)) {
+    let on_its_way = high > end && c.unread == 0 && (last..=end).contains(&c.read_to);
+    if on_its_way || (c.unread == unread && (low..=top).contains(&c.read_to)) {
         return Ok(());
     }
     Err(format!("unread {} read to {}, expected read to {low}..{top} of {last}", c.unread, c.read_to))

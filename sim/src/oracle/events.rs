@@ -3,7 +3,7 @@
 //!
 //! Texts are made of tokens (`client/stream.rs`): `[n]` of a delta, `(n)` of a snapshot, which takes the place of all before it.
 
-use super::{Logs, broken};
+use super::{Logs, broken, recipient};
 use crate::history::{Call, Event, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_core::api::{ApiAnswer, ApiRequest, EventRequest};
@@ -295,10 +295,9 @@ fn receivers(h: &History) -> Result<(), Violation> {
         let Some(ApiRequest::AppendEvent(e)) = h.calls.get(call as usize).map(|c| &c.request) else {
             return broken(NAME, *at, format!("{} is told of event {call}, which nobody sent", h.show_link(link)));
         };
-        let of_message = |i: &&crate::history::Intent| i.no == e.client_msg_no;
-        let channel = h.intents.iter().find(of_message).and_then(|i| i.channel);
+        let intent = h.intents.iter().position(|i| i.no == e.client_msg_no);
         let began = h.calls[call as usize].began;
-        if channel.is_some_and(|c| !h.model().receives(h, c, user, began, *at).yes) {
+        if intent.is_some_and(|i| recipient(h, i as u32, user, began, *at).never()) {
             return broken(
                 "INV-13",
                 *at,

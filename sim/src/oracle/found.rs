@@ -1,8 +1,10 @@
 //! INV-38 of reads that name messages: what was acknowledged is found, what is found is what the log holds.
 
+use super::audience::sees;
 use super::{Logs, broken};
-use crate::history::{Call, History, Violation};
+use crate::history::{History, Violation};
 use wukong_core::api::{ApiAnswer, ApiRequest, MessagePage};
+use wukong_proto::Text;
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut judged = 0;
@@ -14,15 +16,15 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         };
         let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
         let wrong = match &call.request {
-            ApiRequest::FindMessages { seqs, client_msg_nos, .. } => {
+            ApiRequest::FindMessages { at, seqs, client_msg_nos, .. } => {
                 let asked = |r: &wukong_core::store::Record| {
                     seqs.contains(&r.seq) || (!r.client_msg_no.is_empty() && client_msg_nos.contains(&r.client_msg_no))
                 };
-                let due = log.iter().filter(|r| r.seq <= low && r.expire == 0 && asked(r));
+                let due = log.iter().filter(|r| r.seq <= low && r.expire == 0 && asked(r) && sees(&at.login_uid, r));
                 let missing = due.clone().find(|r| !page.messages.iter().any(|m| m == *r));
                 missing.map(|r| format!("seq {} is not found", r.seq))
             }
-            ApiRequest::LastMessage { .. } => last(call, page, log, low, high),
+            ApiRequest::LastMessage { at } => last(&at.login_uid, page, log, low, high),
             _ => continue,
         };
         judged += 1;
@@ -37,12 +39,12 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     Ok(judged)
 }
 
-fn last(call: &Call, page: &MessagePage, log: &[wukong_core::store::Record], low: u64, high: u64) -> Option<String> {
-    let _ = call;
+fn last(uid: &Text, page: &MessagePage, log: &[wukong_core::store::Record], low: u64, high: u64) -> Option<String> {
     if !(low..=high.max(low)).contains(&page.end) {
         return Some(format!("the last seq is {}, the log was between {low} and {high}", page.end));
     }
-    let expected = (page.end as usize).checked_sub(1).and_then(|i| log.get(i)).filter(|r| r.expire == 0);
+    let expected =
+        log.get(..page.end as usize).and_then(|log| log.iter().rfind(|r| sees(uid, r))).filter(|r| r.expire == 0);
     let missing = expected.is_some_and(|r| page.messages.first() != Some(r)) || page.messages.len() > 1;
     missing.then(|| format!("the message of the last seq {} is not told", page.end))
 }

@@ -3,6 +3,7 @@
 
 mod accounts;
 mod acks;
+mod audience;
 mod batch;
 mod bypass;
 mod calls;
@@ -63,7 +64,7 @@ pub type Logs = [Vec<Record>];
 pub type Check = fn(&History, &Logs) -> Result<u64, Violation>;
 
 /// Every oracle by name.
-pub const ALL: [(&str, Check); 46] = [
+pub const ALL: [(&str, Check); 47] = [
     ("durable", durable::check),
     ("log", log::check),
     ("once", once::check),
@@ -89,6 +90,7 @@ pub const ALL: [(&str, Check); 46] = [
     ("bypass", bypass::check),
     ("disband", disband::check),
     ("members", members::check),
+    ("audience", audience::check),
     ("transient", transient::check),
     ("isolation", isolation::check),
     ("kick", kick::check),
@@ -171,7 +173,7 @@ fn judgements(h: &History) -> Vec<Judged> {
     for call in &h.calls {
         let (Some(intent), ApiRequest::Send(q)) = (call.intent, &call.request) else { continue };
         let known = match &call.answer {
-            Some(ApiAnswer::Sent(s)) if q.wait => Some((s.reason.0, s.message_id, s.seq)),
+            Some(ApiAnswer::Sent(s)) if q.wait || q.check => Some((s.reason.0, s.message_id, s.seq)),
             _ => None,
         };
         let (reason, id, seq) = known.map_or((None, 0, 0), |(r, i, s)| (Some(r), i, s));

@@ -1,29 +1,33 @@
 //! INV-36: who comes back with nothing, lists their conversations and pages their channels, holds everything that is stored for them.
 
+use super::audience::sees;
 use super::rows::has_rows;
 use super::{Logs, broken};
 use crate::history::{Call, Event, History, Violation};
 use crate::model::By;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_core::api::{ApiAnswer, ApiRequest, Conversation};
+use wukong_proto::Text;
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let Some(quiet) = h.events.iter().find(|(_, e)| *e == Event::Quiet).map(|(at, _)| *at) else { return Ok(0) };
     // Reads that began when everything had been said.
     let said = h.events.iter().filter(|(_, e)| matches!(e, Event::Stored { .. })).map(|(at, _)| *at).max().unwrap_or(0);
     let calls = || h.calls.iter().filter(|c| c.began > quiet.max(said) && c.ended.is_some());
-    let mut read: BTreeMap<u32, BTreeSet<u64>> = BTreeMap::new();
+    let mut read: BTreeMap<u32, (BTreeSet<&Text>, BTreeSet<u64>)> = BTreeMap::new();
     for call in calls() {
-        if let (Some(ApiAnswer::Messages(page)), Some((channel, ..)), ApiRequest::MessageSync(_)) =
+        if let (Some(ApiAnswer::Messages(page)), Some((channel, ..)), ApiRequest::MessageSync(q)) =
             (&call.answer, call.bounds.first(), &call.request)
         {
-            read.entry(*channel).or_default().extend(page.messages.iter().map(|m| m.seq));
+            let (readers, seqs) = read.entry(*channel).or_default();
+            readers.insert(&q.login_uid);
+            seqs.extend(page.messages.iter().map(|m| m.seq));
         }
     }
     let mut judged = 0;
-    for (channel, seqs) in &read {
+    for (channel, (readers, seqs)) in &read {
         let log = logs.get(*channel as usize).map(Vec::as_slice).unwrap_or_default();
-        for r in log.iter().filter(|r| r.expire == 0) {
+        for r in log.iter().filter(|r| r.expire == 0 && readers.iter().any(|uid| sees(uid, r))) {
             judged += 1;
             if !seqs.contains(&r.seq) {
                 let what = format!("no page of {} holds seq {}", h.show_channel(*channel), r.seq);
@@ -75,6 +79,7 @@ fn listed(h: &History, logs: &Logs, call: &Call, rows: &[Conversation]) -> Resul
     for (channel, ..) in &call.bounds {
         let c = &h.channels[*channel as usize];
         let log = logs.get(*channel as usize).map(Vec::as_slice).unwrap_or_default();
+        let log: Vec<_> = log.iter().filter(|r| sees(&q.uid, r)).collect();
         // A page of which everything is hidden leaves the channel out.
         let shown = log.last().filter(|_| log.iter().rev().take(q.msg_count.max(1) as usize).all(|r| r.expire == 0));
         let last = shown.map_or(0, |r| r.seq);

@@ -82,7 +82,11 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
 
 /// It does not go on for ever.
 fn ends(h: &History, since: u64, at: u64) -> Result<(), Violation> {
-    let hangs = h.faults.iter().any(|(kind, from, to)| *kind == Kind::Stall && *from <= since + ENDS && *to > since);
+    // What was written within the grace is waited for, which on a slow disk may be a queue of writes.
+    let hangs = h
+        .faults
+        .iter()
+        .any(|(kind, from, to)| matches!(kind, Kind::Stall | Kind::Slow) && *from <= since + ENDS && *to > since);
     if at > since + if hangs { GIVES_UP } else { ENDS } + stood_still(h, since, at) {
         return broken("STOP", at, format!("the process still ran {} ms after it was told to stop", (at - since) / MS));
     }

@@ -1,5 +1,6 @@
 //! INV-35 and INV-38: a message sync returns exactly the window of semantics 6.6, and everything acknowledged before it.
 
+use super::audience::sees;
 use super::{Logs, broken};
 use crate::history::{History, Violation};
 use wukong_core::api::{ApiAnswer, ApiRequest, MessageSync};
@@ -53,16 +54,31 @@ fn fits(q: &MessageSync, log: &[Record], seqs: &[u64], more: bool, last: u64, wa
         let whole = window(&MessageSync { limit: 10_000, ..q.clone() }, last);
         let ascending = seqs.windows(2).all(|w| w[0] < w[1]);
         let inside = whole.map_or(seqs.is_empty(), |(a, b)| seqs.iter().all(|s| (a..=b).contains(s)));
-        let due = |s: &u64| record(*s).is_some_and(|r| !r.expired(wall) && r.expire == 0) && !seqs.contains(s);
+        let due = |s: &u64| {
+            record(*s).is_some_and(|r| !r.expired(wall) && r.expire == 0 && sees(&q.login_uid, r)) && !seqs.contains(s)
+        };
         let gap = seqs.first().zip(seqs.last()).is_some_and(|(a, b)| (*a..=*b).any(|s| due(&s)));
         let skipped = !more && expected.is_some_and(|(a, b)| (a..=b).any(|s| due(&s)));
         return ascending && inside && !gap && !skipped && seqs.len() as u64 <= limit(q);
+    }
+    if log.iter().any(|r| !sees(&q.login_uid, r)) {
+        return fits_without_hidden(q, log, seqs, more, last);
     }
     let n = expected.map_or(0, |(a, b)| b - a + 1);
     seqs.len() as u64 == n
         && expected.is_none_or(|(a, _)| seqs.iter().zip(a..).all(|(s, e)| *s == e))
         && (!more || n >= limit(q))
         && (more || !beyond(q, last, expected))
+}
+
+/// Messages for others take no place on a page.
+fn fits_without_hidden(q: &MessageSync, log: &[Record], seqs: &[u64], more: bool, last: u64) -> bool {
+    let whole = window(&MessageSync { limit: 10_000, ..q.clone() }, last);
+    let inside = log.iter().filter(|r| whole.is_some_and(|(a, b)| (a..=b).contains(&r.seq)));
+    let all: Vec<u64> = inside.filter(|r| sees(&q.login_uid, r)).map(|r| r.seq).collect();
+    let n = all.len().min(limit(q) as usize);
+    let page = if q.up && (q.start, q.end) != (0, 0) { &all[..n] } else { &all[all.len() - n..] };
+    seqs == page && if more { n as u64 == limit(q) } else { n == all.len() }
 }
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {

@@ -11,7 +11,7 @@ use wukong_core::limits::OWED_ACKS_MAX;
 type Corner = fn(&mut Rng, &mut Scenario);
 
 /// Per mille of the worlds that are led there.
-const ALL: [(&str, u32, Corner); 8] = [
+const ALL: [(&str, u32, Corner); 9] = [
     ("flood", 80, flood),
     ("late readers", 200, late_readers),
     ("hang up", 300, hang_up),
@@ -19,6 +19,7 @@ const ALL: [(&str, u32, Corner); 8] = [
     ("cold", 300, cold),
     ("late", 250, late),
     ("stands still", 150, stands_still),
+    ("rights", 120, rights),
     ("stories", 50, stories),
 ];
 
@@ -58,6 +59,15 @@ fn late_readers(rng: &mut Rng, s: &mut Scenario) {
     }
     for p in &mut s.populations {
         (p.expire, p.freeze) = (*rng.pick(&[100, 400]), p.freeze.max(6));
+    }
+}
+
+/// Back ends write to some of a group only, send by the rights of users, and close people to strangers; and much is read.
+fn rights(rng: &mut Rng, s: &mut Scenario) {
+    for b in &mut s.backends {
+        (b.audience, b.check, b.closed) = (*rng.pick(&[200, 600, 950]), *rng.pick(&[100, 500]), 600);
+        (b.send, b.cursor, b.read, b.person, b.ban) = (*rng.pick(&[60, 200]), 20, 20, 8, 8);
+        s.populations[b.of as usize].sync = 30;
     }
 }
 

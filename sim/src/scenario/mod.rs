@@ -281,6 +281,11 @@ lines! {
         /// Share of changes that are taken back soon after, and of messages whose outcome is waited for.
         undo: u32 = 700,
         wait: u32 = 500,
+        /// Share of its messages in groups that have an audience, and of its messages that are judged by the sender's rights.
+        audience: u32 = 0,
+        check: u32 = 0,
+        /// Share of a user's flags with which only those on their allow list may write to them.
+        closed: u32 = 0,
     }
 }
 

@@ -171,5 +171,6 @@ fn backend(rng: &mut Rng, of: u32, p: &Population) -> Backend {
         undo: *rng.pick(&[100, 400, 400, 700]),
         wait: *rng.pick(&[1000, 500]),
         stream: w(rng, 500, 60),
+        ..Backend::default()
     }
 }

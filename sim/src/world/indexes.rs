@@ -66,6 +66,14 @@ impl<M: Machine> World<M> {
                 }
                 let key = Bytes::copy_from_slice(&keys::message_id(slot, r.message_id));
                 expected.insert(key, (Place { channel_no: no, seq }.to_bytes(), what("id row")));
+                if !r.audience().is_empty() {
+                    if seq > head.audience_to {
+                        return Err(format!("the head row does not know of the {}", what("audience")));
+                    }
+                    for uid in r.audience().iter().map(|uid| uid.as_str()).chain(["", &r.from_uid]) {
+                        expected.insert(keys::audience(slot, no, uid, seq), (Bytes::new(), what("audience row")));
+                    }
+                }
                 let sent = senders.entry(keys::sender(slot, no, &r.from_uid)).or_default();
                 if seq <= exact_to {
                     sent.known = seq;

@@ -93,7 +93,13 @@ impl Search {
             return Ok(Vec::new());
         }
         let (channel_id, client_msg_no) = (channel.id.clone(), record.client_msg_no.clone());
-        let query = EventSync { channel_id, channel_type: channel.kind, client_msg_no, ..EventSync::default() };
+        let query = EventSync {
+            channel_id,
+            channel_type: channel.kind,
+            client_msg_no,
+            shown_with: record.message_id,
+            ..EventSync::default()
+        };
         match self.ask(ApiRequest::EventSync(Box::new(query))).await {
             Ok(ApiAnswer::Events(lanes, _)) => Ok(lanes),
             // No event can name such a message.

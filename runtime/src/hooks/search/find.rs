@@ -103,7 +103,7 @@ impl Search {
         for (channel, record) in &messages {
             let lanes = self.lanes(channel, record).await?;
             let Some(last) = lanes.last().map(|lane| lane.seq) else { continue };
-            let of_message = MessageEvents { last, lanes, applied: Vec::new() };
+            let of_message = MessageEvents { last, lanes, ..MessageEvents::default() };
             bytes += of_message.bytes();
             if bytes > limits::PAGE_BYTES {
                 return Err(Error::Long);

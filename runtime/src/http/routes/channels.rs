@@ -50,6 +50,7 @@ pub(super) fn flags(m: &Members) -> Result<ChannelFlags, Failed> {
         disband: m.boolean("disband")?,
         send_ban: m.boolean("send_ban")?,
         allow_stranger: m.boolean("allow_stranger")?,
+        whitelist_only: m.boolean("whitelist_only")?,
     })
 }
 

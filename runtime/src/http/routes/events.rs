@@ -64,6 +64,7 @@ pub async fn sync(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
         from,
         limit,
         include_private: m.u8("include_private")? == 1,
+        shown_with: 0,
     };
     match ask(&api, ApiRequest::EventSync(Box::new(request))).await? {
         ApiAnswer::Events(lanes, more) => Ok(answer::data(&json!({

@@ -66,6 +66,7 @@ pub async fn info(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
         "disband": u8::from(flags.disband),
         "send_ban": u8::from(flags.send_ban),
         "allow_stranger": u8::from(flags.allow_stranger),
+        "whitelist_only": u8::from(flags.whitelist_only),
         "subscriber_count": count(List::Members),
         "blacklist_count": count(List::Denied),
         "whitelist_count": count(List::Allowed),

@@ -71,7 +71,7 @@ fn send_request(m: &Members, p: &Params) -> Result<SendRequest, Failed> {
         setting = setting.with(Setting::STREAM);
     }
     Ok(SendRequest {
-        check: false,
+        check: m.boolean("check")?,
         by_plugin: false,
         from_uid: Text::from(from_uid.unwrap_or_default()),
         channel_id: Text::from(m.text("channel_id")?),

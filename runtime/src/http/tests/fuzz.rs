@@ -32,6 +32,8 @@ const NAMES: &[&str] = &[
     "message_ids",
     "uids",
     "allow_stranger",
+    "whitelist_only",
+    "check",
     "large",
     "ban",
     "disband",

@@ -95,7 +95,7 @@ fn what_a_message_needs_is_asked_in_order() {
         (r#"{"payload":"e!"}"#, "payload"),
         (r#"{"payload":"eA=="}"#, "channel_id or subscribers"),
         (r#"{"payload":"eA==","channel_id":" ","subscribers":[]}"#, "channel_id or subscribers"),
-        (r#"{"payload":"eA==","channel_id":"g","subscribers":["a"]}"#, "sync_once"),
+        (r#"{"payload":"eA==","subscribers":["a"]}"#, "sync_once"),
         (r#"{"payload":"eA==","channel_id":"g@","subscribers":["a"],"header":{"sync_once":1}}"#, "not both"),
         (r#"{"payload":"eA==","channel_id":"g@x","channel_type":2}"#, "@"),
         (r#"{"payload":"eA==","channel_id":"g"}"#, "channel_type"),

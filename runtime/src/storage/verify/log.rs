@@ -66,6 +66,14 @@ impl Check<'_> {
         self.expect(found, || {
             format!("index: {}: message {seq} cannot be found by its id {}", name(), record.message_id)
         });
+        if let Some(head) = channels.heads.get(&no).filter(|_| !record.audience().is_empty()) {
+            let whole =
+                keys::audience_of(slot, ChannelNo(no), &record).all(|key| self.get(Family::Index, &key).is_some());
+            self.expect(whole, || format!("index: {}: message {seq} lacks a row of its audience", name()));
+            self.expect(seq <= head.row.audience_to, || {
+                format!("raft: {}: the head does not know that message {seq} has an audience", name())
+            });
+        }
         if !record.client_msg_no.is_empty() && !channels.doomed.contains(&no) {
             let mut key = BytesMut::new();
             keys::dedup_into(&mut key, slot, ChannelNo(no), &record.from_uid, &record.client_msg_no);

@@ -209,6 +209,13 @@ impl Check<'_> {
                     self.points_at(slot, by_channel, row.value, &what, |record| record.from_uid.as_bytes() == sender);
                 }
             }
+            Some(table::AUDIENCE) if !channels.doomed.contains(&by_channel) => {
+                self.row(slot, FAMILY, key, value);
+                let (uid, seq) = keys::parse_audience(key).unwrap_or_default();
+                let what = format!("audience row of {:?}, slot {slot}", String::from_utf8_lossy(uid));
+                let names = |record: &Record| record.viewers().any(|viewer| uid.is_empty() || viewer.as_bytes() == uid);
+                self.points_at(slot, by_channel, seq, &what, names);
+            }
             _ => self.row(slot, FAMILY, key, value),
         }
     }
