@@ -141,6 +141,18 @@ bench:
   #apiEnable: false
   #apiToken: change-me
 
+# Every executable *.wkp in dir is run as a plugin (plugins.md).
+plugin:
+  #dir: ./wukongim-data/plugins
+  # How long a plugin may take to check a message.
+  #timeout: 1s
+  # A plugin that hangs or dies costs the message that it was checking, and others pass unchecked until it is back. No message passes
+  # without a plugin of failClosed; a plugin of failOpen does not even cost that one.
+  #failClosed: [wk.plugin.filter]
+  #failOpen: [wk.plugin.statistics]
+  # Only needed for plugins that you start by hand. It must have no capital letters.
+  #socketPath: /run/wukongim/plugins.sock
+
 # The number of this node is a part of every message id and is fixed at the first start, like the id of the cluster.
 cluster:
   nodeId: 1001

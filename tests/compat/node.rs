@@ -172,7 +172,7 @@ fn what_this_server_does_not_have_says_so() {
     w.ok("/tag/remove", json!({"tag_key": "x"}));
     let answer = w.api.get("/plugins/some/path");
     assert_eq!((answer.status, answer.json()["status"].clone()), (400, json!(404)));
-    w.err("/plugin/bind", json!({"uid": "a", "plugin_no": "p"}));
+    w.err("/plugin/bind", json!({"uid": "a"}));
 }
 
 #[test]

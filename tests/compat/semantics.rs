@@ -14,7 +14,6 @@ pub enum Proof {
 use Proof::{By, Kept, Not};
 
 const NODES: &str = "needs several nodes that pass events on, which this version does not";
-const NO_PLUGINS: &str = "there are no plugins in this version";
 const NO_TAGS: &str = "receivers are read from the members' rows, there are no tags";
 
 pub const SEMANTICS: &[(u8, &str, Proof)] = &[
@@ -205,9 +204,9 @@ pub const SEMANTICS: &[(u8, &str, Proof)] = &[
     ),
     (59, "unused index entries, debug output", Not("nothing that a test could see")),
     (60, "an index key repeats a byte", Not("the layout is our own (docs/storage.md)")),
-    (61, "plugin priority", Not(NO_PLUGINS)),
+    (61, "plugin priority", By("tests/plugins.rs::send_goes_by_priority_and_ends_at_the_first_refusal")),
     (62, "durable queue acknowledged early", By("tests/hooks/failures.rs::what_is_owed_outlives_a_crash_and_a_stop")),
-    (63, "a crashed plugin stays offline", Not(NO_PLUGINS)),
+    (63, "a crashed plugin stays offline", By("tests/plugins/life.rs::a_plugin_that_dies_costs_one_message")),
     (
         64,
         "msg.offline has no retry",

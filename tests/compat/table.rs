@@ -180,7 +180,6 @@ pub const ROUTES: &[Line] = &[
 ];
 
 const NO_MANAGER: &str = "there is no manager port yet";
-const NO_PLUGINS: &str = "there are no plugins; the routes answer as agreed for a server without them";
 
 /// The other routes, and what version 3 added.
 pub const OTHERS: &[Line] = &[
@@ -197,7 +196,12 @@ pub const OTHERS: &[Line] = &[
         Same,
         "users::system_accounts_pass_every_rule",
     ),
-    line("8.7", "POST /user/update_plugin_no", Missing(NO_PLUGINS), ""),
+    line(
+        "8.7",
+        "POST /user/update_plugin_no",
+        Same,
+        "tests/plugins.rs::the_example_filters_counts_and_streams_its_answer",
+    ),
     line("9", "POST /conn/kick, /conn/remove", Same, "node::one_connection_is_ended"),
     line("11.2", "GET /migrate/result", Same, "node::what_this_server_does_not_have_says_so"),
     line("11.3", "GET /connz", Same, "node::figures_of_connections_and_of_the_node"),
@@ -210,7 +214,12 @@ pub const OTHERS: &[Line] = &[
         "tests/description.rs::the_server_does_what_the_description_says",
     ),
     line("12", "GET /tag, /tags, POST /tag/remove", Same, "node::what_this_server_does_not_have_says_so"),
-    line("13", "Plugins", Missing(NO_PLUGINS), ""),
+    line(
+        "13",
+        "Plugins",
+        Same,
+        "tests/plugins.rs::configuration_and_bindings_are_checked_and_kept tests/plugins.rs::a_plugin_gets_requests_but_no_secret_of_the_server",
+    ),
     line("14", "/stress", Missing("/bench/v1 is there instead"), ""),
     line("15", "POST /manager/login", Missing(NO_MANAGER), ""),
     line("16", "/cluster", Missing(NO_MANAGER), ""),

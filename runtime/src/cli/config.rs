@@ -2,6 +2,7 @@
 //! reference has keep its names (webhooks-and-config 4), so that an existing deployment goes on with them.
 
 use super::peers::{Members, PeerArg, cluster_id, peer};
+use super::plugins::PluginArgs;
 use super::webhook::WebhookArgs;
 use crate::access::{Access, Host, Origin, Origins, Subnet, TrustedProxies};
 use crate::http::{BenchApi, Settings};
@@ -202,6 +203,9 @@ pub struct RunArgs {
     #[arg(long, env = "WK_STORAGE_RESERVE", value_name = "BYTES", default_value = "512MiB", value_parser = bytes)]
     storage_reserve: u64,
 
+    #[command(flatten)]
+    plugins: PluginArgs,
+
     /// Serve the routes below /bench/v1, which load generators use to make users and channels
     #[arg(long, env = "WK_BENCH_APIENABLE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_value = "false", default_missing_value = "true", hide_default_value = true,
@@ -325,6 +329,7 @@ impl RunArgs {
                 ..UserLimits::default()
             },
             unwritten_max: self.unwritten,
+            plugins: self.plugins.options(self.root_dir.as_deref())?,
             http_settings: Settings {
                 manager_uid: self.manager_uid.clone(),
                 command_sync: !self.disable_cmd_message_sync,

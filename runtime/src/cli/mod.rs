@@ -9,6 +9,7 @@ mod hooks;
 mod keys;
 mod layers;
 mod peers;
+mod plugins;
 mod run;
 mod search;
 mod show;

@@ -2,6 +2,7 @@
 
 mod hub;
 mod log;
+pub mod plugins;
 pub mod search;
 pub mod webhook;
 

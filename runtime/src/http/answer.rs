@@ -68,6 +68,11 @@ impl From<Refusal> for Failed {
     }
 }
 
+/// A refusal in the words of the API.
+pub fn refusal_text(refusal: Refusal) -> String {
+    Failed::from(refusal).msg
+}
+
 impl axum::response::IntoResponse for Failed {
     fn into_response(self) -> Response {
         json(self.code, &Failure { msg: &self.msg, status: self.status })

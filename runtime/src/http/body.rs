@@ -279,6 +279,12 @@ impl Params {
         Query::try_from_uri(uri).map(|Query(params)| params).unwrap_or_default()
     }
 
+    /// Names and values, in their order.
+    #[must_use]
+    pub fn into_pairs(self) -> Vec<(String, String)> {
+        self.0
+    }
+
     /// The first value.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {

@@ -20,6 +20,7 @@ mod stream;
 mod tests;
 
 pub use self::core::{Core, Shards};
+pub(crate) use answer::refusal_text;
 pub use edge::router;
 pub use guests::CONNECTIONS_MAX;
 pub use message::Message;
@@ -27,6 +28,7 @@ pub use routes::{Addresses, Hooks, connection_id};
 pub use serve::serve;
 
 use crate::access::Pages;
+use crate::hooks::plugins::Plugins;
 use crate::hooks::search::Search;
 use crate::told::Told;
 use bodies::Bodies;
@@ -62,6 +64,8 @@ pub struct Api {
     unauthorized: Mutex<Told<IpAddr>>,
     /// Which web pages may use the API while there is no manager token, and by what names it may be called.
     pages: Pages,
+    /// `None` where routes are tested without a node.
+    plugins: Option<Arc<Plugins>>,
     bodies: Bodies,
     answers: Answers,
 }
@@ -134,6 +138,7 @@ impl Api {
             hooks: Hooks::default(),
             unauthorized: Mutex::default(),
             pages,
+            plugins: None,
             bodies,
             answers: Answers::default(),
         }
@@ -152,6 +157,11 @@ impl Api {
     #[must_use]
     pub fn with_hooks(self, hooks: Hooks) -> Self {
         Self { hooks, ..self }
+    }
+
+    #[must_use]
+    pub fn with_plugins(self, plugins: Arc<Plugins>) -> Self {
+        Self { plugins: Some(plugins), ..self }
     }
 
     #[must_use]

@@ -12,6 +12,7 @@ pub use start::StartError;
 
 use crate::access::Access;
 use crate::hooks::Hub;
+use crate::hooks::plugins::{PluginOptions, Plugins};
 use crate::http::{Addresses, Settings};
 use crate::peers::{PeerStatus, Peers};
 use crate::reactor::inbox::{Control, Inbox};
@@ -62,6 +63,7 @@ pub struct NodeConfig {
     pub user_limits: UserLimits,
     /// Bytes waiting to be written to all clients.
     pub unwritten_max: u64,
+    pub plugins: PluginOptions,
     pub http_settings: Settings,
     /// Where the flight recorder writes.
     pub record: Option<PathBuf>,
@@ -123,6 +125,7 @@ pub struct Node {
     http_stop: watch::Sender<bool>,
     http: JoinHandle<io::Result<()>>,
     links: Option<Links>,
+    plugins: Arc<Plugins>,
     hub: Arc<Hub>,
     hooks: JoinHandle<io::Result<()>>,
 }
@@ -178,6 +181,8 @@ impl Node {
             }
         };
         let in_time = tokio::time::timeout(limits::STOP_GRACE + STOP_MARGIN, stopped).await.is_ok();
+        // After the shards, so that no message gets past a plugin because that has gone first.
+        self.plugins.stop().await;
         for inbox in &self.inboxes {
             inbox.control(Control::Exit);
         }

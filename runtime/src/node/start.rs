@@ -5,6 +5,7 @@ use super::{External, Links, Listening, Node, NodeConfig, OnHalt, SLOTS, announc
 use crate::access::{Host, Origins, Pages, TrustedProxies};
 use crate::clock::Clock;
 use crate::hooks::Hub;
+use crate::hooks::plugins::{Home, Plugins};
 use crate::hooks::search::{self, Index, Search};
 use crate::hooks::webhook;
 use crate::http::{self, Api, Shards};
@@ -39,6 +40,7 @@ pub enum StartError {
     Storage(OpenError),
     Listen { what: &'static str, option: &'static str, addr: SocketAddr, error: io::Error },
     Boot(BootError),
+    Plugins(String),
     Recorder(io::Error),
     Threads(io::Error),
     Entropy(getrandom::Error),
@@ -69,6 +71,7 @@ impl fmt::Display for StartError {
                     _ => write!(f, "Choose another address with {option}."),
                 }
             }
+            Self::Plugins(why) => f.write_str(why),
             Self::Boot(e) => write!(f, "{e}."),
             Self::Recorder(e) => write!(
                 f,
@@ -185,6 +188,9 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
     let search = index.map(|index| Search::start(index, &hub, core.clone(), &storage));
     let search = search.transpose().map_err(StartError::Threads)?;
     webhook::start(&hub, &config.webhooks, files.hooks, config.shards).map_err(StartError::Webhooks)?;
+    let (data_dir, node_id) = (config.data_dir.clone(), u64::from(config.node_id.0));
+    let home = Home { data_dir, node_id, slots: SLOTS, http, core: core.clone(), hub: hub.clone() };
+    let plugins = Plugins::open(config.plugins.clone(), home).map_err(StartError::Plugins)?;
 
     let clock = Clock::start();
     let boot = Boot { store: identity.store, incarnation };
@@ -258,16 +264,17 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
         let storage = storage.clone();
         Box::new(move || storage.notices())
     };
-    let node_id = u64::from(config.node_id.0);
     let api = Api::new(core, config.manager_token.clone(), node_id, addresses.clone(), more_metrics)
         .with_settings(config.http_settings.clone())
         .with_search(search)
         .with_hooks(hook_routes(hub.clone(), &config))
+        .with_plugins(plugins.clone())
         .with_pages(pages(&config))
         .with_notices(notices);
     let (http_stop, stop) = watch::channel(false);
     let listener = http_list.remove(0);
     let http = serve_http(listener, api, files.api, stop).map_err(StartError::Threads)?;
+    plugins.start();
     Ok(Node {
         listening,
         addresses,
@@ -281,6 +288,7 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
         http_stop,
         http,
         links,
+        plugins,
         hub,
         hooks,
     })

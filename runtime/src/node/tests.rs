@@ -58,6 +58,7 @@ fn config(folder: &Path, shards: u8) -> NodeConfig {
         address_limits: AddressLimits::default(),
         user_limits: UserLimits::default(),
         unwritten_max: 256 << 20,
+        plugins: crate::hooks::plugins::PluginOptions::default(),
         http_settings: Settings::default(),
         record: Some(folder.join("flight")),
         storage: StorageOptions::default(),

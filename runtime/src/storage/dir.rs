@@ -5,6 +5,7 @@
 //! IDENTITY      format, cluster id, node id, store id; written once, and once more as IDENTITY.copy
 //! INCARNATION   count of opens, raised durably before anything else happens (cluster-and-raft P8)
 //! floor         what is known to be synced (floor.rs)
+//! PLUGINS       configuration and bindings of plugins, once there are any
 //! db/           RocksDB
 //! search/       the search index, if search is on (docs/search.md)
 //! ```
@@ -26,13 +27,14 @@ const TITLE: &str = "wukongim data directory";
 const IDENTITY: &str = "IDENTITY";
 const IDENTITY_COPY: &str = "IDENTITY.copy";
 const INCARNATION: &str = "INCARNATION";
+pub const PLUGINS: &str = "PLUGINS";
 const DB: &str = "db";
 const SEARCH: &str = "search";
 const FLOOR: &str = "floor";
 /// Databases of WuKongIM v2, the original server, below its data directory.
 const FOREIGN: [&str; 2] = ["db/wukongimdb", "cluster/logdb"];
 /// All that is ours in a data directory, beside the database.
-const OWN: [&str; 5] = ["LOCK", IDENTITY, IDENTITY_COPY, INCARNATION, FLOOR];
+const OWN: [&str; 6] = ["LOCK", IDENTITY, IDENTITY_COPY, INCARNATION, FLOOR, PLUGINS];
 
 /// The cluster that a store belongs to: given by the operator, or random and made with the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

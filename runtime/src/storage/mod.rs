@@ -11,7 +11,7 @@ mod check;
 mod damage;
 mod dir;
 mod error;
-mod file;
+pub(crate) mod file;
 mod floor;
 mod headroom;
 mod judge;
@@ -34,6 +34,7 @@ mod wal;
 mod tests;
 
 pub use check::{FileLimit, FreeSpace, SelfCheck, SyncLatency, file_limit, free_space, sync_latency};
+pub(crate) use dir::PLUGINS;
 pub use dir::{ClusterId, DataDir, Identity};
 pub use error::OpenError;
 pub use options::{Faults, StorageOptions};

@@ -9,6 +9,7 @@ mod hooks;
 mod lookups;
 mod missing;
 mod node;
+mod plugins;
 mod reads;
 mod search;
 mod sends;
@@ -94,6 +95,7 @@ pub(super) fn table(api: &Api) -> Table {
         describe::routes,
         hooks::routes,
         conversations::routes,
+        plugins::routes,
         users::routes,
         node::routes,
     ]

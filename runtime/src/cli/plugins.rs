@@ -1,0 +1,54 @@
+//! The settings `plugin.*` (docs/plugins.md).
+
+use super::duration::duration;
+use crate::hooks::plugins::{PluginOptions, check_number, check_socket_path};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct PluginArgs {
+    /// Every executable *.wkp in this directory is run as a plugin [default: plugins in the data directory]
+    #[arg(long, env = "WK_PLUGIN_DIR", value_name = "DIR")]
+    plugin_dir: Option<PathBuf>,
+
+    /// Where plugins connect; with it, also those that you start by hand. No capital letters [default: a private one]
+    #[arg(long, env = "WK_PLUGIN_SOCKETPATH", value_name = "FILE", value_parser = socket_path)]
+    plugin_socket_path: Option<PathBuf>,
+
+    /// How long a plugin may take to check a message; more than 4.5s counts as that
+    #[arg(long, env = "WK_PLUGIN_TIMEOUT", value_name = "TIME", default_value = "1s", value_parser = duration)]
+    plugin_timeout: Duration,
+
+    /// A plugin without which no message of a client passes, like wk.plugin.filter; once for each
+    #[arg(long, env = "WK_PLUGIN_FAILCLOSED", value_name = "NUMBER", value_delimiter = ',', value_parser = number)]
+    plugin_fail_closed: Vec<String>,
+
+    /// A plugin whose failures cost no message, not even the one that it was checking; once for each
+    #[arg(long, env = "WK_PLUGIN_FAILOPEN", value_name = "NUMBER", value_delimiter = ',', value_parser = number)]
+    plugin_fail_open: Vec<String>,
+}
+
+impl PluginArgs {
+    /// # Errors
+    /// Settings contradict each other.
+    pub fn options(&self, root_dir: Option<&Path>) -> Result<PluginOptions, String> {
+        if let Some(no) = self.plugin_fail_closed.iter().find(|no| self.plugin_fail_open.contains(no)) {
+            return Err(format!("{no} is in both plugin.failClosed and plugin.failOpen: take it out of one."));
+        }
+        Ok(PluginOptions {
+            dir: self.plugin_dir.clone().or_else(|| root_dir.map(|root| root.join("plugins"))),
+            socket: self.plugin_socket_path.clone(),
+            timeout: self.plugin_timeout,
+            fail_closed: self.plugin_fail_closed.clone(),
+            fail_open: self.plugin_fail_open.clone(),
+        })
+    }
+}
+
+fn socket_path(text: &str) -> Result<PathBuf, String> {
+    check_socket_path(Path::new(text))
+}
+
+fn number(text: &str) -> Result<String, String> {
+    check_number(text).map(|()| text.to_owned())
+}

@@ -1,0 +1,168 @@
+//! The frames of `wkrpc` (backend-integration 3.2): those that a plugin sends are read, those of the server are written.
+
+use super::limits::FRAME_MAX;
+use bytes::{Buf, Bytes, BytesMut};
+
+const MAGIC: &[u8] = b"WUKONG";
+const CONNECT: u8 = 1;
+const CONNACK: u8 = 2;
+const REQUEST: u8 = 3;
+const RESPONSE: u8 = 4;
+const HEARTBEAT: u8 = 5;
+const MESSAGE: u8 = 6;
+
+/// Statuses of a response.
+pub const OK: u8 = 0;
+pub const ERROR: u8 = 1;
+pub const NOT_FOUND: u8 = 2;
+
+/// What a plugin sends.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Frame {
+    Connect {
+        id: u64,
+        uid: String,
+    },
+    Request(Request),
+    Response {
+        id: u64,
+        status: u8,
+        body: Bytes,
+    },
+    Heartbeat,
+    /// A connack or a message, which mean nothing to a server.
+    Other,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Request {
+    pub id: u64,
+    pub path: String,
+    pub body: Bytes,
+}
+
+/// Takes the first frame off `input`, if all of it is there. After an error the connection is of no use.
+pub fn decode(input: &mut BytesMut) -> Result<Option<Frame>, String> {
+    if !input.iter().zip(MAGIC).all(|(is, wanted)| is == wanted) {
+        return Err("it sent a frame that does not begin with WUKONG".to_owned());
+    }
+    let Some((&kind, mut rest)) = input.get(MAGIC.len()..).and_then(<[u8]>::split_first) else { return Ok(None) };
+    if kind == HEARTBEAT {
+        input.advance(MAGIC.len() + 1);
+        return Ok(Some(Frame::Heartbeat));
+    }
+    let Ok(length) = rest.try_get_u32().map(|length| length as usize) else { return Ok(None) };
+    if length > FRAME_MAX {
+        return Err(format!("it sent a frame of {length} bytes, and at most {FRAME_MAX} are allowed"));
+    }
+    let Some(body) = rest.get(..length) else { return Ok(None) };
+    let frame = parse(kind, body).ok_or_else(|| format!("it sent a frame of type {kind} that cannot be read"))?;
+    let used = input.len() - rest.len() + length;
+    input.advance(used);
+    Ok(Some(frame))
+}
+
+fn parse(kind: u8, mut body: &[u8]) -> Option<Frame> {
+    let body = &mut body;
+    let id = body.try_get_u64_le().ok()?;
+    Some(match kind {
+        CONNECT => Frame::Connect { id, uid: text(body)? },
+        REQUEST => Frame::Request(Request { id, path: text(body)?, body: content(body)? }),
+        RESPONSE => {
+            let (status, _timestamp) = (body.try_get_u8().ok()?, body.try_get_i64_le().ok()?);
+            Frame::Response { id, status, body: content(body)? }
+        }
+        CONNACK | MESSAGE => Frame::Other,
+        _ => return None,
+    })
+}
+
+fn text(body: &mut &[u8]) -> Option<String> {
+    let length = usize::from(body.try_get_u16_le().ok()?);
+    String::from_utf8(body.split_off(..length)?.to_vec()).ok()
+}
+
+/// A copy, so that what waits holds no more memory than it is counted with.
+fn content(body: &mut &[u8]) -> Option<Bytes> {
+    let length = body.try_get_u32_le().ok()? as usize;
+    body.get(..length).map(Bytes::copy_from_slice)
+}
+
+/// Every body is an id, some fields, and content behind its length.
+fn encode(kind: u8, id: u64, fields: [&[u8]; 2], content: &[u8]) -> Vec<u8> {
+    let (id, size) = (id.to_le_bytes(), (content.len() as u32).to_le_bytes());
+    let length = (id.len() + fields[0].len() + fields[1].len() + size.len() + content.len()) as u32;
+    [MAGIC, &[kind], &length.to_be_bytes(), &id, fields[0], fields[1], &size, content].concat()
+}
+
+pub fn connack(id: u64) -> Vec<u8> {
+    encode(CONNACK, id, [&[OK], &[]], &[])
+}
+
+pub fn request(id: u64, path: &'static str, body: &[u8]) -> Vec<u8> {
+    encode(REQUEST, id, [&(path.len() as u16).to_le_bytes(), path.as_bytes()], body)
+}
+
+pub fn response(id: u64, status: u8, body: &[u8]) -> Vec<u8> {
+    encode(RESPONSE, id, [&[status], &0_i64.to_le_bytes()], body)
+}
+
+pub fn message(kind: u32, content: &[u8]) -> Vec<u8> {
+    encode(MESSAGE, 0, [&kind.to_le_bytes(), &0_u64.to_le_bytes()], content)
+}
+
+pub fn heartbeat() -> Vec<u8> {
+    [MAGIC, &[HEARTBEAT]].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONNECTS: &str = "57554b4f4e47 01 00000017 0100000000000000 0700 776b2e64656d6f 0000 00000000";
+    const BEATS: &str = "57554b4f4e47 05";
+    const STOPS: &str = "57554b4f4e47 03 00000013 0700000000000000 0500 2f73746f70 00000000";
+    const AGREES: &str = "57554b4f4e47 04 00000015 0700000000000000 00 0000000000000000 00000000";
+    const FAILS: &str = "57554b4f4e47 04 00000019 0700000000000000 01 0000000000000000 04000000 6f6f7073";
+
+    fn hex(text: &str) -> Vec<u8> {
+        let digits = text.replace(' ', "");
+        (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap()).collect()
+    }
+
+    #[test]
+    fn the_vectors_are_written() {
+        assert_eq!(connack(1), hex("57554b4f4e47 02 0000000d 0100000000000000 00 00000000"));
+        assert_eq!(heartbeat(), hex(BEATS));
+        assert_eq!(request(7, "/stop", b""), hex(STOPS));
+        assert_eq!(response(7, OK, b""), hex(AGREES));
+        assert_eq!(response(7, ERROR, b"oops"), hex(FAILS));
+    }
+
+    #[test]
+    fn the_vectors_are_read_a_byte_at_a_time() {
+        let (mut input, mut frames) = (BytesMut::new(), Vec::new());
+        for byte in hex(&[CONNECTS, BEATS, STOPS, AGREES, FAILS].concat()) {
+            input.extend_from_slice(&[byte]);
+            frames.extend(decode(&mut input).unwrap());
+        }
+        let expected = [
+            Frame::Connect { id: 1, uid: "wk.demo".into() },
+            Frame::Heartbeat,
+            Frame::Request(Request { id: 7, path: "/stop".into(), body: Bytes::new() }),
+            Frame::Response { id: 7, status: OK, body: Bytes::new() },
+            Frame::Response { id: 7, status: ERROR, body: "oops".into() },
+        ];
+        assert_eq!(frames, expected);
+        assert!(input.is_empty());
+    }
+
+    #[test]
+    fn what_is_no_frame_is_refused() {
+        let (long_path, long_body) = (STOPS.replace("0500", "ff00"), FAILS.replace("04000000", "05000000"));
+        let unknown = STOPS.replace(" 03 ", " 07 ");
+        for bad in ["47", "57554b4f4e47 03 ffffffff", "57554b4f4e47 03 00000000", &long_path, &long_body, &unknown] {
+            assert!(decode(&mut hex(bad).as_slice().into()).is_err(), "{bad}");
+        }
+    }
+}
