@@ -88,6 +88,12 @@ impl FileBudget {
         })
     }
 
+    /// Leaves plugins what they can use, as far as a quarter of the clients' part allows.
+    #[must_use]
+    pub fn with_plugins(self, wanted: usize) -> Self {
+        Self { clients: self.clients - wanted.min(self.clients / 4), ..self }
+    }
+
     /// Gives calls to back ends what they can use, as far as a quarter of the clients' part allows.
     #[must_use]
     pub fn with_hooks(self, wanted: usize) -> Self {

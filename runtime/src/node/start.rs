@@ -125,7 +125,7 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
     let nodes = config.peers.as_ref().map_or(0, |peers| peers.nodes.len());
     let limit = file_limit().soft.saturating_sub(if config.search { search::limits::FILES } else { 0 });
     let files = FileBudget::new(limit, config.shards, nodes).map_err(StartError::Files)?;
-    let files = files.with_hooks(config.webhooks.files());
+    let files = files.with_hooks(config.webhooks.files()).with_plugins(config.plugins.files(&config.data_dir));
     let dir = DataDir::open(&config.data_dir, config.node_id, config.cluster)?;
     let (identity, incarnation) = (dir.identity(), dir.incarnation());
     let index = config.search.then(|| Index::of(&dir));

@@ -5,6 +5,7 @@ use super::proto::{Conn, Message, MessageBatch, RecvPacket, SendPacket, is_for_p
 use super::records::Records;
 use super::{Plugins, frame, limits};
 use crate::hooks::{Answering, Caller};
+use crate::http::connection_id;
 use crate::reactor::ready::lock;
 use bytes::Bytes;
 use prost::Message as _;
@@ -93,8 +94,7 @@ fn send_packet(message: &SendCheck) -> SendPacket {
     // Also for a back end's message: plugins take it for granted.
     let mut conn = Conn { uid: message.from_uid.to_string(), ..Conn::default() };
     if let Some(device) = &message.device {
-        // As GET /connz shows it.
-        conn.conn_id = (device.conn.who.0 << 4 | u64::from(device.conn.shard.0)) as i64;
+        conn.conn_id = connection_id(device.conn) as i64;
         (conn.device_id, conn.device_flag, conn.device_level) =
             (device.id.to_string(), device.flag.into(), device.level.into());
     }

@@ -9,6 +9,8 @@ const MIB: usize = KIB * KIB;
 pub const FILES_MAX: usize = 32;
 /// Open connections: a plugin may come again before its last one is closed.
 pub const CONNECTIONS_MAX: usize = 2 * FILES_MAX;
+/// Open files of all plugins: connections, a pipe and a handle for each process, the socket and the event loop.
+pub const OPEN_FILES: usize = CONNECTIONS_MAX + 2 * FILES_MAX + 8;
 /// Plugins that are remembered.
 pub const INSTALLED_MAX: usize = 256;
 /// Bindings of all plugins together.

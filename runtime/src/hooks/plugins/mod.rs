@@ -35,7 +35,7 @@ use process::Process;
 use records::Records;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
@@ -55,6 +55,18 @@ pub struct PluginOptions {
     pub fail_closed: Vec<String>,
     /// Numbers of those whose failures cost no message.
     pub fail_open: Vec<String>,
+}
+
+impl PluginOptions {
+    fn dir(&self, data_dir: &Path) -> PathBuf {
+        self.dir.clone().unwrap_or_else(|| data_dir.join("plugins"))
+    }
+
+    /// Open files to set aside for plugins: none where there is no sign of any.
+    #[must_use]
+    pub fn files(&self, data_dir: &Path) -> usize {
+        if self.socket.is_some() || self.dir(data_dir).is_dir() { limits::OPEN_FILES } else { 0 }
+    }
 }
 
 /// The node that plugins run on.
@@ -118,7 +130,7 @@ impl Plugins {
     pub fn open(options: PluginOptions, mut home: Home) -> Result<Arc<Self>, String> {
         let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
         home.data_dir = absolute(home.data_dir);
-        let dir = options.dir.clone().map_or_else(|| home.data_dir.join("plugins"), absolute);
+        let dir = absolute(options.dir(&home.data_dir));
         let records = Arc::new(Records::read(&home.data_dir)?);
         let mut state = State { records: records.clone(), ..State::default() };
         for (no, plugin) in &records.installed {
