@@ -213,7 +213,9 @@ impl Supervisor {
         state.seen.retain(|_, seen| seen.elapsed() < limits::ABSENT_MAX);
         state.retired.retain(|(_, since)| since.elapsed() < limits::ABSENT_MAX);
         if begun.elapsed() >= limits::FIRST_START {
-            state.awaited.clear();
+            for no in state.awaited.drain(..) {
+                tracing::warn!("the plugin {no} does not run yet, and messages wait for it no longer");
+            }
         }
         if before != (state.seen.len(), state.awaited.len(), state.retired.len()) {
             drop(guard);
