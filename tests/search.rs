@@ -158,6 +158,11 @@ fn filters_pages_and_highlights_are_those_of_the_plugin() {
     ] {
         assert_eq!(find_with(&api, "bob", "plan", more.clone()).join(" "), right, "{more}");
     }
+    for (keyword, content_type, right) in [("北京", 0, "text"), ("", 8, "file")] {
+        let list =
+            in_group(&api, "/message/search", json!({"uid": "bob", "keyword": keyword, "content_type": content_type}));
+        assert_eq!(numbers(&json!({"messages": list})), [right]);
+    }
     let page = ask(&api, "bob", "plan", json!({"limit": 2, "page": 2}));
     assert_eq!(json!([numbers(&page), page["total"], page["limit"], page["page"]]), json!([["text"], 3, 2, 2]));
 

@@ -16,6 +16,7 @@ pub use error::Error;
 pub use find::{Hits, Matches};
 pub use index::Index;
 pub use query::Query;
+pub use terms::CONTENT;
 pub use upkeep::Status;
 
 use super::{Hub, Part};

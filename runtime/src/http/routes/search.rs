@@ -1,11 +1,12 @@
 //! Search in a user's messages, and its index (docs/search.md).
 
-use super::super::long;
+use super::super::long::{self, Held};
 use super::super::message::Message;
 use super::{Answer, Api, Failed, Members, Named, Table, answer};
-use crate::hooks::search::{Error, Hits, Query, ROUTE, Search, limits};
+use crate::hooks::search::{CONTENT, Error, Hits, Query, ROUTE, Search, limits};
 use axum::extract::State;
 use axum::http::{Method, StatusCode};
+use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -18,7 +19,8 @@ use wukong_proto::events::is_json;
 pub(super) const OFF: &str = "search is off: start the server with --search, or with search.on in its configuration";
 
 pub(super) fn routes(table: Table, api: &Api) -> Table {
-    let mut table = table.get("/search/status", status).post("/search/rebuild", rebuild);
+    let mut table =
+        table.get("/search/status", status).post("/search/rebuild", rebuild).post("/message/search", keyword_search);
     if api.search.is_some() {
         return table.post(ROUTE, user_search);
     }
@@ -59,18 +61,16 @@ fn texts(payload: &Members) -> Result<Vec<(String, String)>, Failed> {
     }
     let mut texts = Vec::new();
     for name in payload.names() {
-        let text = payload.text(name)?;
-        if text.chars().count() > limits::QUERY_CHARS {
-            return Err(Failed::new(format!(
-                "what is searched for may have {} characters at most",
-                limits::QUERY_CHARS
-            )));
-        }
-        if !text.trim().is_empty() {
-            texts.push((name.to_owned(), text));
-        }
+        texts.extend(wanted(name, payload.text(name)?)?);
     }
     Ok(texts)
+}
+
+fn wanted(path: &str, text: String) -> Result<Option<(String, String)>, Failed> {
+    if text.chars().count() > limits::QUERY_CHARS {
+        return Err(Failed::new(format!("what is searched for may have {} characters at most", limits::QUERY_CHARS)));
+    }
+    Ok((!text.trim().is_empty()).then(|| (path.to_owned(), text)))
 }
 
 fn channel_of(m: &Members, uid: &str) -> Result<Option<ChannelKey>, Failed> {
@@ -125,12 +125,41 @@ async fn user_search(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
     let paths: BTreeSet<String> =
         highlights.iter().filter_map(|h| h.strip_prefix("payload.")).map(str::to_owned).collect();
     let was_rebuilding = search.is_rebuilding();
-    let matches = search.find(&query).await?;
-    let held = api.answers.reserve(matches.bytes()).await?;
-    let Hits { total, messages, events } = search.read(&query, matches).await?;
+    let (hits, held) = hits(&api, &query).await?;
+    let total = hits.total;
     let (limit, page, rebuilding) =
         (query.limit, query.skip / query.limit + 1, was_rebuilding || search.is_rebuilding());
     let head = format!(r#"{{"total":{total},"limit":{limit},"page":{page},"rebuilding":{rebuilding},"messages":["#);
+    Ok(shown((&head, "]}"), hits, query, paths, held))
+}
+
+/// POST /message/search: an older form that back ends still have. The answer is the list alone.
+async fn keyword_search(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
+    let m = Members::parse(&body)?;
+    let mut query = query(&m)?;
+    query.texts.extend(wanted(CONTENT, m.text("keyword")?)?);
+    query.payload_types.extend(Some(m.i64("content_type")?).filter(|number| *number != 0));
+    let (hits, held) = hits(&api, &query).await?;
+    Ok(shown(("[", "]"), hits, query, BTreeSet::new(), held))
+}
+
+/// The page, with its part of the memory.
+async fn hits(api: &Api, query: &Query) -> Result<(Hits, Held), Failed> {
+    let search = search(api)?;
+    let matches = search.find(query).await?;
+    let held = api.answers.reserve(matches.bytes()).await?;
+    Ok((search.read(query, matches).await?, held))
+}
+
+/// `paths`: the members of the payload that get highlights.
+fn shown(
+    (head, tail): (&str, &'static str),
+    hits: Hits,
+    query: Query,
+    paths: BTreeSet<String>,
+    held: Held,
+) -> Response {
+    let Hits { messages, events, .. } = hits;
     let elements = messages.into_iter().map(move |(channel, mut record)| {
         let sent = record.payload.clone();
         let payload_json = std::str::from_utf8(&sent).ok().filter(|_| is_json(&sent));
@@ -142,5 +171,5 @@ async fn user_search(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
         let message = Message::with(&record, &channel.id, channel.kind, &events, true).seen_by(&query.uid, &channel.id);
         long::element(&Hit { message, payload_json })
     });
-    Ok(long::list(head, elements, "]}", held))
+    long::list(head, elements, tail, held)
 }
