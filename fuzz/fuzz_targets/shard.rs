@@ -13,6 +13,7 @@ use wukong_core::{CloseCause, Input, Transport};
 use wukong_fuzz::calls;
 use wukong_fuzz::feed::Feed;
 use wukong_fuzz::frames::{self, Dialect};
+use wukong_fuzz::hooks;
 use wukong_fuzz::node::{Hold, Nodes, Plan};
 
 /// Actions of one run: beyond it the rest of the input is left.
@@ -27,7 +28,14 @@ fuzz_target!(|input: &[u8]| {
     let mut feed = Feed(input);
     let n = feed.u8();
     let (nodes, shards) = [(1, 1), (1, 2), (3, 1), (1, 1)][usize::from(n & 3)];
-    let plan = Plan { nodes, shards, token_auth: n & 4 != 0, person_whitelist: n & 8 != 0, forgetful: n & 16 != 0 };
+    let plan = Plan {
+        nodes,
+        shards,
+        token_auth: n & 4 != 0,
+        person_whitelist: n & 8 != 0,
+        forgetful: n & 16 != 0,
+        hooked: n & 32 != 0,
+    };
     let mut nodes = STARTED.with_borrow_mut(|s| s.entry(plan).or_insert_with(|| Nodes::new(plan)).clone());
     for _ in 0..ACTIONS_MAX {
         if feed.is_empty() {
@@ -77,7 +85,7 @@ fn act(nodes: &mut Nodes, plan: Plan, f: &mut Feed<'_>) {
         28 => links(nodes, plan, node, f),
         29 => nodes.tell(node, &Input::Space { low: f.flag() }),
         30 if f.u8() > 200 => nodes.start(node),
-        30 => {}
+        30 => hook(nodes, node, f),
         _ if f.u8() > 230 => nodes.tell(node, &Input::Stop),
         _ => {}
     }
@@ -118,8 +126,15 @@ fn time(nodes: &mut Nodes, f: &mut Feed<'_>) {
 fn hold(nodes: &mut Nodes, f: &mut Feed<'_>) {
     let n = f.u8();
     let on = |bit: u8| n & (1 << bit) != 0;
-    nodes.hold =
-        Hold { persists: on(0), loads: on(1), mail: on(2), frames: on(3), credit: on(4), drains: on(5) && on(6) };
+    nodes.hold = Hold {
+        persists: on(0),
+        loads: on(1),
+        mail: on(2),
+        frames: on(3),
+        credit: on(4),
+        hooks: on(7),
+        drains: on(5) && on(6),
+    };
     nodes.run();
 }
 
@@ -133,6 +148,17 @@ fn release(nodes: &mut Nodes, f: &mut Feed<'_>) {
         6 => nodes.frame(|_| None),
         _ => nodes.frame(|frame| Some(frames::spoiled(frame, f))),
     };
+    nodes.run();
+}
+
+fn hook(nodes: &mut Nodes, node: usize, f: &mut Feed<'_>) {
+    match f.below(8) {
+        0 => nodes.tell(node, &Input::Hooks(Box::new(hooks::config(f)))),
+        1 | 2 => nodes.call(node, hooks::request(f)),
+        n => {
+            nodes.answer_hook(f.u8(), n == 3, |call| hooks::answer(f, call));
+        }
+    }
     nodes.run();
 }
 

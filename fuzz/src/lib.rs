@@ -3,4 +3,5 @@
 pub mod calls;
 pub mod feed;
 pub mod frames;
+pub mod hooks;
 pub mod node;

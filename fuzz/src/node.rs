@@ -1,11 +1,14 @@
 //! Nodes in memory, each with a store that answers: what leaves a shard comes back as its shell would bring it, at once or when told.
 
 use crate::frames::Dialect;
+use crate::hooks;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use wukong_core::api::ApiRequest;
+use wukong_core::api::hooks::{HookAnswer, HookCall};
+use wukong_core::config::HookConfig;
 use wukong_core::error::StoreFault;
-use wukong_core::ids::{CallId, ConnId, Incarnation, NodeId, OpId, PeerProcess, ShardId, StoreId};
+use wukong_core::ids::{CallId, ConnId, HookId, Incarnation, NodeId, OpId, PeerProcess, ShardId, StoreId};
 use wukong_core::link::WIRE;
 use wukong_core::mail::Mail;
 use wukong_core::raft::config::Replica;
@@ -29,6 +32,8 @@ pub struct Plan {
     pub person_whitelist: bool,
     /// Nothing clean stays in memory.
     pub forgetful: bool,
+    /// Receivers and a checker are there from the start.
+    pub hooked: bool,
 }
 
 #[derive(Clone)]
@@ -55,6 +60,7 @@ pub struct Hold {
     pub mail: bool,
     pub frames: bool,
     pub credit: bool,
+    pub hooks: bool,
     /// Several inputs are handed in before a drain.
     pub drains: bool,
 }
@@ -72,6 +78,7 @@ pub struct Nodes {
     loads: VecDeque<(At, OpId, Load)>,
     mail: VecDeque<(At, usize, Mail)>,
     frames: VecDeque<(usize, usize, Bytes)>,
+    hooks: VecDeque<(At, HookId, Box<HookCall>)>,
     pub conns: BTreeMap<u64, Conn>,
     conns_opened: u64,
     calls: BTreeMap<u64, usize>,
@@ -97,6 +104,7 @@ impl Nodes {
             loads: VecDeque::new(),
             mail: VecDeque::new(),
             frames: VecDeque::new(),
+            hooks: VecDeque::new(),
             conns: BTreeMap::new(),
             conns_opened: 0,
             calls: BTreeMap::new(),
@@ -122,6 +130,7 @@ impl Nodes {
         self.loads.retain(|(at, ..)| at.0 != node);
         self.mail.retain(|(at, ..)| at.0 != node);
         self.frames.retain(|(from, to, _)| *from != node && *to != node);
+        self.hooks.retain(|(at, ..)| at.0 != node);
         self.conns.retain(|_, c| c.node != node);
         self.calls.retain(|_, at| *at != node);
         let Replica { node: id, store } = replica(node);
@@ -142,6 +151,7 @@ impl Nodes {
                 overlay_rows_max: if self.plan.forgetful { 0 } else { 4_096 },
                 dedup_bytes_max: if self.plan.forgetful { 0 } else { 1 << 20 },
                 slot_log_suffix: if self.plan.forgetful { 2 } else { 10_000 },
+                hooks: if self.plan.hooked { hooks::usual() } else { HookConfig::default() },
                 ..ShardConfig::default()
             };
             let jitter = [(node as u8 * 16 + shard).wrapping_add((before as u8).wrapping_mul(37)); 32];
@@ -285,6 +295,7 @@ impl Nodes {
         moved |= !self.hold.loads && self.load(None);
         moved |= !self.hold.persists && self.persist();
         moved |= !self.hold.mail && self.pass_mail();
+        moved |= !self.hold.hooks && self.answer_hook(0, false, hooks::welcome);
         moved |= !self.hold.frames && self.frame(|frame| Some(frame.clone()));
         for node in 0..self.processes.len() {
             for shard in 0..self.processes[node].shards.len() {
@@ -321,7 +332,7 @@ impl Nodes {
                     self.frames.push_back((at.0, to, frame));
                 }
             }
-            Output::Hook { .. } => {}
+            Output::Hook { id, call } => self.hooks.push_back((at, id, call)),
             Output::PeerReset { to, incarnation } => {
                 self.tell(at.0, &Input::PeerDown { node: to, incarnation });
                 let to = usize::from(to.0) - 1;
@@ -366,6 +377,15 @@ impl Nodes {
     pub fn persist(&mut self) -> bool {
         let Some((at, op)) = self.persists.pop_front() else { return false };
         self.feed(at, Input::Completed { op, completion: Completion::Persisted(Ok(())) })
+    }
+
+    /// Answers a call to the outside, by choice; `again`: it will be answered once more.
+    pub fn answer_hook(&mut self, n: u8, again: bool, answer: impl FnOnce(&HookCall) -> HookAnswer) -> bool {
+        let chosen = usize::from(n).checked_rem(self.hooks.len());
+        let Some((at, id, call)) = chosen.and_then(|n| self.hooks.remove(n)) else { return false };
+        let answer = answer(&call);
+        self.hooks.extend(again.then_some((at, id, call)));
+        self.feed(at, Input::HookAnswered { id, answer })
     }
 
     /// Delivers the oldest mail.

@@ -1,5 +1,6 @@
 //! The trace hash: a rolling hash over everything that enters and leaves a machine, equal on every build.
 
+use wukong_core::api::hooks::{Asked, HookCall, Item};
 use wukong_core::api::{ApiAnswer, ApiRequest, Conversation};
 use wukong_core::mail::{Answer, Mail, Work};
 use wukong_core::store::{Found, Query, Record, Write};
@@ -68,8 +69,11 @@ impl Trace {
             }
             Input::Deadline => self.num(8),
             Input::Stop => self.num(9),
-            Input::HookAnswered { id, .. } => self.two(40, id.0),
-            Input::Hooks(config) => self.two(41, config.feeds.len() as u64),
+            Input::HookAnswered { id, answer } => {
+                self.two(24, id.0);
+                self.bytes(format!("{answer:?}").as_bytes());
+            }
+            Input::Hooks(config) => self.bytes(format!("{config:?}").as_bytes()),
             Input::Space { low } => self.two(23, u64::from(*low)),
             Input::PeerUp { peer } => {
                 self.two(10, u64::from(peer.node.0));
@@ -114,7 +118,10 @@ impl Trace {
                 self.num(*class as u64);
                 self.bytes(frame);
             }
-            Output::Hook { id, .. } => self.two(42, id.0),
+            Output::Hook { id, call } => {
+                self.two(25, id.0);
+                self.hook(call);
+            }
             Output::PeerReset { to, incarnation } => {
                 self.two(20, u64::from(to.0));
                 self.num(incarnation.0);
@@ -246,6 +253,37 @@ impl Trace {
                 self.two(c.unread, c.read_to);
                 c.recents.iter().for_each(|r| self.record(r));
             }),
+            other => self.bytes(format!("{other:?}").as_bytes()),
+        }
+    }
+
+    fn hook(&mut self, call: &HookCall) {
+        self.two(u64::from(call.to.0), call.within.as_nanos() as u64);
+        match &call.what {
+            Asked::Tell { feed, items } => {
+                self.num(feed.kind as u64);
+                items.iter().for_each(|item| self.item(item));
+            }
+            Asked::Send(check) => {
+                self.num(check.message_id as u64);
+                self.bytes(check.from_uid.as_bytes());
+                self.bytes(check.channel_id.as_bytes());
+                self.bytes(&check.payload);
+            }
+            Asked::Token(check) => self.bytes(format!("{check:?}").as_bytes()),
+        }
+    }
+
+    fn item(&mut self, item: &Item) {
+        match item {
+            Item::Stored { record, .. } => self.record(record),
+            Item::Offline { record, to, .. } => {
+                self.record(record);
+                for absent in to {
+                    self.bytes(absent.uid.as_bytes());
+                    self.bytes(&absent.devices);
+                }
+            }
             other => self.bytes(format!("{other:?}").as_bytes()),
         }
     }

@@ -425,6 +425,8 @@ pub struct History {
     /// There is a manager token.
     pub manager: bool,
     pub person_whitelist: bool,
+    /// What receivers and checkers saw.
+    pub hooks: crate::hooks::Hooked,
     /// What the accepted changes of a back end amount to, worked out when somebody asks.
     pub model: OnceLock<Model>,
 }

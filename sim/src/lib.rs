@@ -15,6 +15,7 @@ pub mod external;
 pub mod hash;
 pub mod heap;
 pub mod history;
+pub mod hooks;
 pub mod machine;
 pub mod model;
 pub mod oracle;

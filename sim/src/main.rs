@@ -47,6 +47,9 @@ enum Command {
         /// Of so many nodes each
         #[arg(long, default_value_t = 1)]
         nodes: u8,
+        /// Every world has receivers and checkers, not a third of them
+        #[arg(long)]
+        hooks: bool,
         #[command(flatten)]
         how: Sweep,
     },
@@ -127,7 +130,7 @@ enum Command {
 fn main() -> ExitCode {
     let good = match Args::parse().command {
         Command::Run { file, seed, events, nodes, text, all } => run(file, (nodes, seed, events), text, all),
-        Command::Sweep { seeds, events, nodes, how } => sweep(seeds, events, nodes, how),
+        Command::Sweep { seeds, events, nodes, hooks, how } => sweep(seeds, events, nodes, hooks, how),
         Command::Replay { file, all, print_from, print_to } => {
             replay(&file, Mode { print: print_from.map(|f| (f, print_to)), ..Mode::default() }, all)
         }

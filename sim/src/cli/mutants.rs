@@ -37,7 +37,8 @@ fn hunt_in_worlds(mutant: wukong_core::mutants::Mutant, nodes: u8, budget: u64, 
     let scenarios = directed.iter().filter_map(|p| load(p).ok().map(|s| (s, true)));
     // Of several nodes a world lasts longer.
     let budget = if nodes == 1 { budget } else { budget.min(120) };
-    let generated = (0..budget).map(|seed| (plan::generate_on(nodes, seed, events), false));
+    // Bugs of hooks have their scenarios, and the others show sooner without.
+    let generated = (0..budget).map(|seed| (plan::generate_on(nodes, seed, events).without_hooks(), false));
     let mut runs = 0;
     let caught = scenarios.chain(generated).find_map(|(scenario, scripted)| {
         runs += 1;

@@ -54,6 +54,13 @@ impl Shrink {
         left.len() < all.len()
     }
 
+    fn hooks(&mut self) -> bool {
+        let Scenario { feeds, checkers, .. } = self.best.clone();
+        let told = thin(&feeds, |feeds| self.attempt(Scenario { feeds: feeds.to_vec(), ..self.best.clone() }));
+        let asked = thin(&checkers, |left| self.attempt(Scenario { checkers: left.to_vec(), ..self.best.clone() }));
+        told.len() + asked.len() < feeds.len() + checkers.len()
+    }
+
     fn values(&mut self) -> bool {
         let mut any = false;
         let edits: [fn(&mut Scenario); 15] = [
@@ -111,7 +118,7 @@ impl Shrink {
 pub fn shrink(scenario: &Scenario, mode: Mode, budget: Duration) -> Option<Scenario> {
     let first = run_caught::<Shard>(scenario, mode).violations.first()?.invariant;
     let mut s = Shrink { best: scenario.clone(), invariant: first, mode, until: Instant::now() + budget, runs: 0 };
-    while (s.faults() | s.values()) && Instant::now() < s.until {}
+    while (s.hooks() | s.faults() | s.values()) && Instant::now() < s.until {}
     eprintln!("{} runs, {} faults left", s.runs, s.best.faults.len());
     Some(s.best)
 }

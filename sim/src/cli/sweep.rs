@@ -60,10 +60,14 @@ impl Totals {
 
 /// Runs the seeds, each for so many inputs at least; true when all of them passed and everything required was seen.
 #[must_use]
-pub fn sweep(seeds: u64, events: u64, nodes: u8, how: Sweep) -> bool {
+pub fn sweep(seeds: u64, events: u64, nodes: u8, hooks: bool, how: Sweep) -> bool {
     let began = Instant::now();
     let mut t = Totals::default();
-    let run = |seed| run_caught::<Shard>(&plan::generate_on(nodes, seed, events), Mode::default());
+    let draw = |seed| {
+        let scenario = plan::generate_on(nodes, seed, events);
+        if hooks { scenario.with_hooks() } else { scenario }
+    };
+    let run = |seed| run_caught::<Shard>(&draw(seed), Mode::default());
     let mut next = how.from;
     while next == how.from || (t.failed.is_empty() && !t.is_complete() && next < how.from + MORE * seeds) {
         let batch = if next == how.from { seeds } else { seeds / 4 };
@@ -94,7 +98,7 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, how: Sweep) -> bool {
     println!("judged: {}", judged.join(", "));
     print!("{}", report::coverage(&t.seen, how.all));
     for (seed, outcome) in t.failed.iter().take(how.shown()) {
-        let scenario = plan::generate_on(nodes, *seed, events);
+        let scenario = draw(*seed);
         match report::keep(&kept(), &scenario, outcome) {
             Ok(path) if how.keep_going => {
                 let v = &outcome.violations[0];

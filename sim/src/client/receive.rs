@@ -147,6 +147,7 @@ impl<M: Machine> World<M> {
         use wukong_core::api::{ApiAnswer, ApiRequest};
         self.commands_came(call.0 as usize);
         self.turn_page(call.0 as usize);
+        self.operator_hears(call.0 as usize);
         let c = &self.history.calls[call.0 as usize];
         if let (ApiRequest::SetToken { uid, token, device_flag, .. }, Some(ApiAnswer::Refused(_)) | None) =
             (&c.request, &c.answer)

@@ -9,7 +9,7 @@ use wukong_core::ids::slot_of;
 
 /// Oracles that know that a channel may be deleted and made anew, with seqs from 1. What that means for rows of users, such as how
 /// far they have read, is not decided yet, and nothing outside can ask for it.
-const ANEW: [&str; 13] = [
+const ANEW: [&str; 17] = [
     "durable",
     "log",
     "once",
@@ -23,6 +23,10 @@ const ANEW: [&str; 13] = [
     "idle",
     "neighbours",
     "deleted",
+    "notify",
+    "status",
+    "letters",
+    "checks",
 ];
 
 /// Whether an oracle judges such a run.

@@ -1,6 +1,7 @@
 //! INV-28, its other half: whoever has to go is told so, unless the same device has come back, and has time to hear it; what they said
 //! before is answered.
 
+use super::hooks::checks::Checks;
 use super::kick::banned;
 use super::troubles::Troubles;
 use super::{Logs, broken, spans};
@@ -19,6 +20,7 @@ const ANSWERED: u64 = 3 * SEC / 2;
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let s = spans(h);
     let troubles = Troubles::of(h);
+    let checks = Checks::of(h);
     // Where users may send little, what was read long ago is still being decoded.
     let paced = h.pace != UserLimits::default();
     let mut told: BTreeMap<LinkIx, u64> = BTreeMap::new();
@@ -59,8 +61,11 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     let what = format!("{} was closed {} ms after it was told to go", name(), (at - heard) / MS);
                     return broken("INV-28", *at, what);
                 }
-                let late = |asked: &u64| !paced && asked <= heard && troubles.due(*asked, ANSWERED) < *at;
-                if let Some((intent, _)) = open.get(&link).and_then(|o| o.iter().find(|(_, asked)| late(asked))) {
+                let late = |intent, asked: u64| {
+                    !paced && asked <= *heard && troubles.due(asked.max(checks.held(intent, *at)), ANSWERED) < *at
+                };
+                if let Some((intent, _)) = open.get(&link).and_then(|o| o.iter().find(|(i, asked)| late(**i, **asked)))
+                {
                     return broken(
                         "INV-28",
                         *at,

@@ -8,6 +8,7 @@ use crate::history::{Event, History, LinkIx, Violation};
 use crate::model::Maybe;
 use crate::model::verdict::is_visitor;
 use std::collections::{BTreeMap, BTreeSet};
+use wukong_core::api::hooks::HookAnswer;
 use wukong_core::api::{ApiAnswer, ApiRequest};
 use wukong_core::error::CloseReason;
 use wukong_core::ids::channel::person;
@@ -73,6 +74,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
 pub(super) fn master(h: &History, link: LinkIx, at: u64) -> Maybe {
     let l = &h.links[link as usize];
     let uid = &h.users[l.user as usize];
+    if h.hooks.token_check && !is_visitor(uid) {
+        return Maybe::is(h.hooks.logins(uid, l, at).any(|answer| *answer == HookAnswer::LoggedIn { level: 1 }));
+    }
     if !h.tokens || is_visitor(uid) {
         return Maybe::NO;
     }

@@ -23,6 +23,7 @@ mod farewell;
 mod fifo;
 mod found;
 mod halt;
+mod hooks;
 mod idempotent;
 mod idle;
 mod ids;
@@ -64,7 +65,7 @@ pub type Logs = [Vec<Record>];
 pub type Check = fn(&History, &Logs) -> Result<u64, Violation>;
 
 /// Every oracle by name.
-pub const ALL: [(&str, Check); 47] = [
+pub const ALL: [(&str, Check); 54] = [
     ("durable", durable::check),
     ("log", log::check),
     ("once", once::check),
@@ -112,6 +113,13 @@ pub const ALL: [(&str, Check); 47] = [
     ("conversations", conversations::check),
     ("events", events::check),
     ("deleted", deleted::check),
+    ("notify", hooks::notify::check),
+    ("offline", hooks::offline::check),
+    ("status", hooks::status::check),
+    ("streams", hooks::streams::check),
+    ("letters", hooks::letters::check),
+    ("checks", hooks::checks::check),
+    ("unhindered", hooks::unhindered::check),
 ];
 
 /// Longer silences of a connection are noted.

@@ -2,6 +2,7 @@
 //! deadline that nothing held up.
 
 use super::exemptions::{Case, spares};
+use super::hooks::checks::Checks;
 use super::troubles::Troubles;
 use super::{Logs, broken};
 use crate::clock::{MS, SEC};
@@ -27,6 +28,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let (mut started, mut calm) = (false, None);
     let mut sent: BTreeMap<_, (u64, bool, VecDeque<u64>)> = BTreeMap::new();
     let troubles = Troubles::of(h);
+    let checks = Checks::of(h);
     let mut judged = 0;
     for (at, event) in &h.events {
         match *event {
@@ -54,7 +56,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     continue;
                 }
                 let case = Case { link, channel: h.intents[intent as usize].channel, seq: 0, from: began, to: *at };
-                if reason == 15 && spares("progress", h, case) {
+                if reason == 15 && (spares("progress", h, case) || checks.unanswered(intent, first, *at)) {
                     continue;
                 }
                 judged += 1;

@@ -2,6 +2,7 @@
 //! an answered change has silenced; what was refused is not stored.
 
 use super::exemptions::{Case, spares};
+use super::hooks::checks::Checks;
 use super::{Judged, Logs, broken, judgements};
 use crate::history::{History, Violation};
 use crate::world::truth::tag;
@@ -14,6 +15,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         *users_of_key.entry((i.from, i.channel, &i.no)).or_default() += 1;
     }
     let all = judgements(h);
+    let checks = Checks::of(h);
     let stored: BTreeSet<u32> = logs
         .iter()
         .enumerate()
@@ -29,6 +31,9 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         let Some(reason) = j.reason.map(ReasonCode) else { continue };
         judged += 1;
         if matches!(reason, ReasonCode::SYSTEM_ERROR | ReasonCode::RATE_LIMIT) || verdict.allows(reason) {
+            continue;
+        }
+        if verdict.allows(ReasonCode::SUCCESS) && checks.denied(j.intent, reason, j.to) {
             continue;
         }
         let case = |link| Case { link, channel: None, seq: 0, from: j.from, to: j.to };

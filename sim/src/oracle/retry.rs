@@ -1,7 +1,7 @@
 //! INV-18 and INV-19: a RECV is repeated at most five times, a minute apart, not after its RECVACK, and until it comes.
 
 use super::exemptions::{Case, spares};
-use super::{Logs, broken};
+use super::{Logs, broken, first_read};
 use crate::clock::SEC;
 use crate::history::{Event, History, Violation};
 use std::collections::BTreeMap;
@@ -31,6 +31,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     // What waits for a client that does not read is repeated by the clock, not by the write.
     let frozen = super::spans(h).frozen;
     let mut tracks: BTreeMap<(u32, i64), Track> = BTreeMap::new();
+    let first = first_read(h);
     let mut judged = 0;
     let mut held: BTreeMap<u32, (usize, usize)> = BTreeMap::new();
     for (at, event) in &h.events {
@@ -62,8 +63,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 if t.times > TIMES {
                     return broken("INV-18", *at, format!("{}: transmission {}", name(), t.times));
                 }
-                // Whoever leads anew hands on again what may not have been.
-                let case = Case { link, channel: Some(channel), seq, from: t.last, to: *at };
+                // Whoever leads anew hands on again what may not have been. A connection that lagged over that is then written both.
+                let from = if t.times == 2 { first[intent as usize].min(t.last) } else { t.last };
+                let case = Case { link, channel: Some(channel), seq, from, to: *at };
                 let early = t.times > 1 && at + slack < t.last + EVERY && !frozen[link as usize];
                 if early && !spares("retry", h, case) {
                     return broken(

@@ -4,6 +4,7 @@
 use super::{Logs, broken};
 use crate::history::{Event, History, LinkIx, MANAGER_TOKEN, Violation};
 use crate::model::verdict::is_visitor;
+use wukong_core::api::hooks::HookAnswer;
 use wukong_core::ids::channel::MANAGER_UID;
 use wukong_core::ids::{ChannelKey, channel_type};
 
@@ -47,6 +48,11 @@ fn rule(h: &History, link: LinkIx, at: u64) -> ((bool, bool), (bool, bool)) {
     if *uid == *MANAGER_UID {
         let right = h.manager && l.token.as_ref().is_some_and(|t| *t == *MANAGER_TOKEN);
         return ((right, !right), (true, false));
+    }
+    if h.hooks.token_check {
+        let right = h.hooks.logins(uid, l, at).any(|answer| matches!(answer, HookAnswer::LoggedIn { .. }));
+        let wrong = h.hooks.logins(uid, l, at).any(|answer| matches!(answer, HookAnswer::Denied(_)));
+        return ((right, wrong), (ban.no, ban.yes));
     }
     let Some(token) = l.token.as_ref().filter(|_| h.tokens) else {
         return ((true, false), (ban.no, ban.yes));

@@ -1,5 +1,6 @@
 //! Fault episodes: drawn or written beforehand, never rolled per event, so that a run can be shrunk.
 
+use super::hooks::How;
 use super::line::{Line, Span, Value, lines, words};
 use crate::clock::MS;
 use wukong_core::store::keys::table;
@@ -53,6 +54,8 @@ pub enum Kind {
     Idle,
     /// The operator deletes channel `after`, and tries again until it is done.
     Delete,
+    /// Receiver or checker `to` treats a `share` of its calls as `how` says.
+    Hook,
 }
 
 /// What a crash waits for.
@@ -172,7 +175,8 @@ words! {
         "io" = Kind::Io, "read" = Kind::Read, "jump" = Kind::Jump, "pause" = Kind::Pause, "storm" = Kind::Storm,
         "freeze" = Kind::Freeze, "low" = Kind::Low, "miss" = Kind::Miss, "flood" = Kind::Flood,
         "cut" = Kind::Cut, "one-way" = Kind::OneWay, "isolate" = Kind::Isolate, "late" = Kind::Late,
-        "reset" = Kind::Reset, "slow-net" = Kind::SlowNet, "idle" = Kind::Idle, "delete" = Kind::Delete;
+        "reset" = Kind::Reset, "slow-net" = Kind::SlowNet, "idle" = Kind::Idle, "delete" = Kind::Delete,
+        "hook" = Kind::Hook;
     Rows: "record" = Rows::Record, "members" = Rows::Members, "device" = Rows::Device, "user" = Rows::User,
         "place" = Rows::Place, "events" = Rows::Events, "owed" = Rows::Owed, "head" = Rows::Head, "log" = Rows::Log,
         "keys" = Rows::Keys;
@@ -216,7 +220,7 @@ lines! {
         node: Where = Where::Node(0),
         /// Of `node=leader`: the slot.
         slot: u16 = 0,
-        /// The node at the other end of a connection.
+        /// The node at the other end of a connection, or a receiver.
         to: u8 = 1,
         /// How long it lasts.
         span: Span = Span(0),
@@ -230,6 +234,7 @@ lines! {
         /// Per mille.
         share: u32 = 1000,
         rows: Rows = Rows::Record,
+        how: How = How::Down,
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub mod corners;
 pub mod fault;
+pub mod hooks;
 pub mod line;
 pub mod people;
 pub mod plan;
@@ -299,6 +300,9 @@ pub struct Scenario {
     pub populations: Vec<Population>,
     pub groups: Vec<Groups>,
     pub backends: Vec<Backend>,
+    pub hooks: hooks::Hooks,
+    pub feeds: Vec<hooks::Feed>,
+    pub checkers: Vec<hooks::Checker>,
     pub devices: Vec<DeviceLine>,
     pub steps: Vec<Step>,
     pub faults: Vec<Fault>,
@@ -331,6 +335,7 @@ impl Scenario {
             return Err(format!("empty: a scenario begins with `{MAGIC}`"));
         }
         s.check()?;
+        s.check_hooks()?;
         Ok(s)
     }
 
@@ -343,6 +348,9 @@ impl Scenario {
             "population" => self.populations.push(line::made(rest)?),
             "groups" => self.groups.push(line::made(rest)?),
             "backend" => self.backends.push(line::made(rest)?),
+            "hooks" => self.hooks.read(rest)?,
+            "feed" => self.feeds.push(line::made(rest)?),
+            "checker" => self.checkers.push(line::made(rest)?),
             "fault" => self.faults.push(Fault::parse(rest)?),
             "device" => self.devices.push(DeviceLine::parse(rest)?),
             "at" => self.steps.push(Step::parse(rest)?),
@@ -383,7 +391,7 @@ impl Scenario {
     #[must_use]
     pub fn text(&self) -> String {
         let mut out = format!("{MAGIC}\nseed {:#x}\n", self.seed);
-        for line in [self.node.line(), self.time.line(), self.run.line()] {
+        for line in [self.node.line(), self.time.line(), self.run.line(), self.hooks.line()] {
             if line.contains(' ') {
                 let _ = writeln!(out, "{line}");
             }
@@ -392,7 +400,8 @@ impl Scenario {
             let _ = writeln!(out, "{}", p.line());
         });
         let groups = self.groups.iter().map(Line::line).chain(self.backends.iter().map(Line::line));
-        groups.chain(self.devices.iter().map(DeviceLine::line)).for_each(|line| {
+        let hooks = self.feeds.iter().map(Line::line).chain(self.checkers.iter().map(Line::line));
+        groups.chain(hooks).chain(self.devices.iter().map(DeviceLine::line)).for_each(|line| {
             let _ = writeln!(out, "{line}");
         });
         self.steps.iter().for_each(|s| {
@@ -412,7 +421,7 @@ mod tests {
     #[test]
     fn generated_scenarios_survive_their_text() {
         for seed in 0..200 {
-            let s = plan::generate(seed, 10_000);
+            let s = plan::generate_on(1, seed, 10_000);
             let text = s.text();
             assert_eq!(Scenario::parse(&text).as_ref(), Ok(&s), "{text}");
         }

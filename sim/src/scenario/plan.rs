@@ -70,9 +70,14 @@ pub fn generate(seed: u64, events: u64) -> Scenario {
     s
 }
 
-/// The same on several nodes. They do not pass work on to each other, so whoever leads the only slot serves everybody.
+/// The same on so many nodes; now and then with channels that are deleted, and with hooks.
 #[must_use]
 pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
+    on_nodes(nodes, seed, events).perhaps_with_hooks()
+}
+
+/// Several nodes do not pass work on to each other, so whoever leads the only slot serves everybody.
+fn on_nodes(nodes: u8, seed: u64, events: u64) -> Scenario {
     let mut s = generate(seed, events);
     if nodes == 1 {
         let mut rng = Rng::fork(seed, "deletions", 0);

@@ -21,6 +21,10 @@ impl<M: Machine> World<M> {
         }
         let Some(fault) = self.sc.faults.get(index as usize).cloned() else { return };
         self.seen.faults += u64::from(!ends);
+        // Receivers look for theirs at each call. It is no excuse for anything else.
+        if fault.kind == Kind::Hook {
+            return;
+        }
         if !ends {
             self.history.faults.push((fault.kind, self.now, self.now + fault.fields.span.0));
         }

@@ -6,7 +6,6 @@ use crate::machine::Machine;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use wukong_core::ids::{ChannelNo, SlotId, slot_of};
-use wukong_core::store::record::payload_hash;
 use wukong_core::store::rows::{Counter, DedupRow, Format, Place};
 use wukong_core::store::{Family, keys};
 
@@ -60,7 +59,7 @@ impl<M: Machine> World<M> {
                 }
                 let what = |kind: &str| format!("{kind} of {} seq {seq} ({})", channel.id, r.client_msg_no);
                 if !r.client_msg_no.is_empty() {
-                    let row = DedupRow { seq, message_id: r.message_id, payload_hash: payload_hash(&r.payload) };
+                    let row = DedupRow { seq, message_id: r.message_id, payload_hash: r.sent_hash() };
                     let key = keys::dedup(slot, no, &r.from_uid, &r.client_msg_no);
                     expected.insert(key, (row.to_bytes(), what("dedup row")));
                 }

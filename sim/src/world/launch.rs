@@ -28,6 +28,8 @@ impl<M: Machine> World<M> {
     /// With a shell that runs the shards, if there is one.
     #[must_use]
     pub fn with(sc: Scenario, mode: Mode, shell: Option<Shell>) -> Self {
+        // No receivers are attached to the production shell.
+        let sc = if shell.is_some() { sc.without_hooks() } else { sc };
         let seed = sc.seed;
         let fork = |name| Rng::fork(seed, name, 0);
         let mut key_rng = fork("client keys");
@@ -62,7 +64,8 @@ impl<M: Machine> World<M> {
             due: Vec::new(),
             assembled: false,
             admins: Vec::new(),
-            history: History::default(),
+            operator: crate::hooks::Operator::default(),
+            history: History { hooks: crate::hooks::Hooked::of(&sc), ..History::default() },
             seen: crate::sometimes::Seen::default(),
             phase: Phase::Active,
             arms: 0,
@@ -82,7 +85,7 @@ impl<M: Machine> World<M> {
 
     fn launch(&mut self) {
         self.history.deletes = self.sc.faults.iter().any(|f| f.kind == Kind::Delete);
-        self.history.calm = self.sc.faults.is_empty() && self.sc.node.late.0 == 0;
+        self.history.calm = self.sc.faults.iter().all(|f| f.kind == Kind::Hook) && self.sc.node.late.0 == 0;
         // Each process stands still in this way once.
         self.history.pause_max = self.sc.node.late.0;
         let config = self.shard_config(0, 0);
@@ -114,6 +117,9 @@ impl<M: Machine> World<M> {
             self.write_scripts(i, p);
         }
         self.appoint();
+        if self.sc.hooks.operator.0 > 0 {
+            self.later(self.sc.hooks.operator.0, Event::Operator);
+        }
         if self.sc.node.tokens {
             self.first_tokens();
         }

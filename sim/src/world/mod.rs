@@ -120,6 +120,8 @@ pub enum Event {
     },
     /// A list changes, whatever else the back end does.
     Upset,
+    /// The operator looks at dead letters.
+    Operator,
     /// All connections of a population break.
     Storm {
         population: usize,
@@ -251,6 +253,7 @@ pub struct World<M> {
     /// Everybody was connected once: scripts begin.
     pub(crate) assembled: bool,
     pub admins: Vec<crate::client::backend::Admin>,
+    pub(crate) operator: crate::hooks::Operator,
     pub history: History,
     pub seen: Seen,
     pub phase: Phase,
@@ -319,6 +322,7 @@ impl<M: Machine> World<M> {
             Event::Token { index } => self.token_again(index),
             Event::Due { index } => self.due(index),
             Event::Backend { index } => self.administer(index),
+            Event::Operator => self.operate(),
             Event::Upset => self.upset(),
             Event::Storm { population } => self.storm(population),
             Event::Again { device, intent } => self.again(device, intent),

@@ -247,6 +247,7 @@ impl<M: Machine> World<M> {
             user_limits: node.user_limits(),
             backlog_max: node.backlog_max(),
             pages: node.pages(),
+            hooks: self.sc.hook_config(),
             hash_salt: node.hash,
             ..ShardConfig::default()
         };
@@ -431,6 +432,7 @@ impl<M: Machine> World<M> {
         }
         let link = conn_of(&input).map(|conn| conn.0 as LinkIx);
         self.note_input(n, shard, link, &input);
+        self.note_for_hooks(n, shard, &input);
         let now = self.nodes[n].clock.now(self.now);
         self.nodes[n].process.seats[usize::from(shard)].machine.handle(now, input);
     }
@@ -507,7 +509,7 @@ impl<M: Machine> World<M> {
             Output::Start { op, effect: Effect::Load(load) } => self.load(n, shard, op, load),
             Output::Answer { call, answer } => self.answered(call, answer),
             Output::PeerFrame { to, class, frame } => self.post(n, node_of(to), class, frame),
-            Output::Hook { .. } => {}
+            Output::Hook { id, call } => self.hook_called(n, shard, id, *call),
             Output::PeerReset { to, incarnation } => self.peer_reset(n, node_of(to), incarnation),
             Output::Note(note) => self.noted(n, &note),
         }

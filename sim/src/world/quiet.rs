@@ -119,7 +119,8 @@ impl<M: Machine> World<M> {
                 }
             }
             1 => self.check_settled(),
-            2 => self.final_reads(),
+            2 if self.hooks_settle() => self.final_reads(),
+            2 => self.later(SEC, Event::Check { phase }),
             3 => self.check_reads(),
             4 => {
                 self.bury();

@@ -1,7 +1,7 @@
 //! RECV at the tap: right message, right view, right keys (INV-20, INV-21).
 
 use super::World;
-use super::truth::{payload, tag};
+use super::truth::tag;
 use crate::history::{BACK_END, Event as Happened, IntentIx, LinkIx, UserIx, Wrongs};
 use crate::machine::Machine;
 use bytes::Bytes;
@@ -25,8 +25,7 @@ impl<M: Machine> World<M> {
             None => l.json.then(|| recv.payload.clone()),
         };
         let intent = plain.as_deref().and_then(tag).filter(|i| (*i as usize) < self.history.intents.len());
-        let whole = intent.map(|i| payload(i, self.history.intents[i as usize].bytes));
-        if plain.as_deref() != whole.as_deref() || whole.is_none() {
+        if !plain.is_some_and(|plain| self.note_payload(recv.message_id, &plain)) {
             wrong.0 |= Wrongs::PAYLOAD;
         }
         let Some(intent) = intent else {

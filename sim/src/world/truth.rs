@@ -10,6 +10,7 @@ use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, channel_type, slot_of};
 use wukong_core::mail::{Mail, Work};
 use wukong_core::store::keys::{self, table};
 use wukong_core::store::lists::CommandCursor;
+use wukong_core::store::record::payload_hash;
 use wukong_core::store::rows::{ChannelHead, Format, Membership};
 use wukong_core::store::{Family, Record, Write, WriteBatch};
 use wukong_core::tables::command::Command;
@@ -125,7 +126,7 @@ impl<M: Machine> World<M> {
 
     /// Compares the rows of all disks with what is about to be said of them: enough of them must have this one for good, and one that
     /// has not heard may have another, which it will cut. The row, for further questions.
-    pub(super) fn judge_row(&mut self, channel: ChannelIx, seq: u64, id: i64, wrong: &mut Wrongs) -> Option<Record> {
+    pub(crate) fn judge_row(&mut self, channel: ChannelIx, seq: u64, id: i64, wrong: &mut Wrongs) -> Option<Record> {
         // Of a log that was deleted perhaps nothing is left; what was committed of it may still be on its way.
         if let Some(record) = self.replicas.gone(id) {
             wrong.0 |= if record.seq == seq { 0 } else { Wrongs::OTHER_ROW };
@@ -244,6 +245,7 @@ impl<M: Machine> World<M> {
         };
         let place = (SlotId(u16::from_be_bytes([key[0], key[1]])), keys::parse_log_no(key).unwrap_or_default());
         let intent = tag(&record.payload).and_then(|t| self.told_apart(n, t, place));
+        let is_known = self.note_payload(record.message_id, &record.payload);
         let known = intent.and_then(|i| self.history.intents.get(i as usize));
         let Some((intent, known)) = intent.zip(known) else {
             self.happened(Happened::Phantom { batch, what: "a payload that no client sent" });
@@ -252,7 +254,8 @@ impl<M: Machine> World<M> {
         let made = known.device == BACK_END && known.no.is_empty() && super::tap_recv::made_up(&record.client_msg_no);
         let no_right = made || known.no == record.client_msg_no;
         let from_right = self.history.users[known.from as usize] == record.from_uid && no_right;
-        let payload_right = record.payload == payload(tag(&record.payload).unwrap_or_default(), known.bytes)[..];
+        let sent = payload(tag(&record.payload).unwrap_or_default(), known.bytes);
+        let payload_right = is_known && (record.client_msg_no.is_empty() || record.sent_hash() == payload_hash(&sent));
         let allowed = matches!(known.wrong, Wrong::Nothing | Wrong::Conflict);
         match known.channel {
             Some(channel) if from_right && payload_right && allowed => {

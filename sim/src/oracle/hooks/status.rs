@@ -1,0 +1,166 @@
+//! STATUS: the lines of a user are true, in order and counted right. Every online line gets its offline line, after a crash before the
+//! user's newer lines, so that in the end a receiver knows who is there.
+
+use super::{Fact, Fates, Losses, fates, feeds, leads};
+use crate::clock::SEC;
+use crate::history::{Event, History, LinkIx, Violation};
+use crate::model::Maybe;
+use crate::oracle::kick::master;
+use crate::oracle::troubles::Troubles;
+use crate::oracle::{Logs, broken};
+use crate::scenario::hooks::Feed;
+use std::collections::{BTreeMap, BTreeSet};
+use wukong_core::api::hooks::Item;
+use wukong_core::ids::FeedKind;
+use wukong_core::limits::{STATUS_GATHER, STATUS_LINES_MAX, TOKEN_KICK_CLOSE};
+use wukong_core::store::hooks::Subject;
+use wukong_proto::Text;
+
+const NAME: &str = "STATUS";
+/// The home of a user and the owner of a connection hear from each other within this.
+const HEARD: u64 = 5 * SEC;
+
+/// When the home of a user counted a connection.
+pub(super) struct Presence {
+    pub link: LinkIx,
+    pub master: Maybe,
+    opened: u64,
+    connected: Option<u64>,
+    /// When it was closed, or its process ended.
+    ended: u64,
+    /// The earliest and the latest time at which it ceased to count.
+    leaves: (u64, u64),
+}
+
+impl Presence {
+    /// When its node came to lead once more, which reports the connections that it still has.
+    fn reported_anew(&self, h: &History) -> impl Iterator<Item = u64> {
+        let node = h.links[self.link as usize].shard >> 4;
+        let own =
+            h.offices.iter().filter(move |(at, _, of, _)| *of == node && (self.opened..=self.leaves.1).contains(at));
+        own.skip_while(|(.., on)| *on).filter(|(.., on)| *on).map(|(at, ..)| *at)
+    }
+
+    pub fn within(&self, from: u64, to: u64) -> Maybe {
+        let surely = self.connected.is_some_and(|at| at < from) && self.leaves.0 > to;
+        Maybe { yes: self.opened <= to && self.leaves.1 >= from, no: !surely }
+    }
+}
+
+/// Of each user, the connections that said CONNECT and were not refused.
+pub(super) fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
+    let (mut answers, mut closed, mut ends) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    for (at, event) in &h.events {
+        match *event {
+            Event::Connack { link, reason } => answers.extend([(link, (*at, reason))]),
+            Event::CloseOut { link, .. } => closed.extend([(link, *at)]),
+            Event::Crash { node, .. } => ends.push((*at, node)),
+            _ => {}
+        }
+    }
+    let (troubles, mut all) = (Troubles::of(h), BTreeMap::<_, Vec<_>>::new());
+    for (link, l) in (0..).zip(&h.links).filter(|(_, l)| l.token.is_some()) {
+        let answer = answers.get(&link);
+        if answer.is_some_and(|(_, reason)| matches!(reason, 2 | 19)) {
+            continue;
+        }
+        let connected = answer.filter(|(_, reason)| *reason == 1).map(|(at, _)| *at);
+        let crash = ends.iter().find(|(at, node)| *at >= l.opened && *node == l.shard >> 4).map(|(at, _)| *at);
+        let ends = [crash, closed.get(&link).copied(), h.hooks.closed.get(&link).copied()];
+        let ended = ends.into_iter().flatten().min().unwrap_or(u64::MAX);
+        // Whoever has to go counts as gone before the connection ends, in whatever way it then does.
+        let early = TOKEN_KICK_CLOSE.as_nanos() as u64 + HEARD + h.pause_max + h.behind_within(l.opened, ended);
+        let late = if h.hooks.brisk { troubles.due(ended, HEARD) } else { u64::MAX };
+        let leaves = (ended.saturating_sub(early), late.min(crash.unwrap_or(u64::MAX)));
+        let master = master(h, link, connected.unwrap_or(leaves.1));
+        let presence = Presence { link, master, opened: l.opened, connected, ended, leaves };
+        all.entry(&h.users[l.user as usize]).or_default().push(presence);
+    }
+    all
+}
+
+pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
+    let mut judged = 0;
+    for feed in feeds(h, FeedKind::Status) {
+        let (fates, losses, presences) = (fates(h, logs, feed), Losses::of(h), presences(h));
+        judged += in_order(h, feed, &presences)?;
+        for p in presences.values().filter(|all| 2 * all.len() < STATUS_LINES_MAX).flatten() {
+            complete(h, &fates, &losses, p)?;
+            for (fact, fate) in fates.range(Fact::Line(p.link, false)..=Fact::Line(p.link, true)) {
+                losses.once(h, NAME, *fact, fate, 1 + p.reported_anew(h).count())?;
+            }
+        }
+    }
+    Ok(judged)
+}
+
+/// Plays the lines as a receiver does that knows repetitions.
+fn in_order(h: &History, feed: &Feed, presences: &BTreeMap<&Text, Vec<Presence>>) -> Result<u64, Violation> {
+    // From a dead letter on a receiver lacks lines, or has them out of order.
+    let letters = h.hooks.letters.values().filter(|l| l.letter.debt.feed == feed.id());
+    let gaps: BTreeSet<&Text> = letters
+        .filter_map(|l| if let Subject::Status { uid, .. } = &l.letter.debt.subject { Some(uid) } else { None })
+        .collect();
+    let (mut seen, mut views) = (BTreeSet::new(), BTreeMap::<&Text, BTreeSet<usize>>::new());
+    let mut last = BTreeMap::new();
+    let accepted = h.hooks.calls_of(feed).filter(|x| x.accepted);
+    for (x, item) in accepted.flat_map(|x| x.items().iter().map(move |item| (x, item))) {
+        let wrong = |what: &str| broken(NAME, x.at, format!("{what}: {item:?}"));
+        let Item::Status { uid, line } = item else { return wrong("of another kind") };
+        let (link, all) = (line.conn.who.0 as usize, presences.get(uid).map_or(&[][..], Vec::as_slice));
+        let Some(p) = all.iter().find(|p| p.link as usize == link && h.links[link].flag == line.device_flag) else {
+            return wrong("no such login");
+        };
+        let moved = h.offices.iter().any(|(at, ..)| (p.opened..=x.at).contains(at)) || !leads(h, x.node(), x.at);
+        if !line.online && x.at < p.leaves.0 && !moved {
+            return wrong("it is still there");
+        }
+        if gaps.contains(uid) || 2 * all.len() >= STATUS_LINES_MAX {
+            continue;
+        }
+        if leads(h, x.node(), x.at) {
+            last.insert(link, (p, line.online));
+        }
+        // What is reported anew looks like a repetition.
+        if !seen.insert((link, line.online)) || all.iter().any(|p| p.reported_anew(h).any(|at| at <= x.at)) {
+            continue;
+        }
+        let view = views.entry(uid).or_default();
+        if line.online && view.iter().any(|other| h.links[*other].incarnation != h.links[link].incarnation) {
+            return wrong(&format!("connections {view:?} of an earlier process have no offline line yet"));
+        }
+        if !if line.online { view.insert(link) } else { view.remove(&link) } {
+            return wrong("it was not online");
+        }
+        let of_flag = view.iter().filter(|other| h.links[**other].flag == line.device_flag).count();
+        if (usize::from(line.of_flag), usize::from(line.of_user)) != (of_flag, view.len()) {
+            return wrong(&format!("by the lines until now {view:?} are online"));
+        }
+    }
+    for (p, online) in last.into_values() {
+        let there = p.ended == u64::MAX && leads(h, h.links[p.link as usize].shard >> 4, u64::MAX);
+        if if online { is_old(h, p.ended) } else { there } {
+            return broken(NAME, u64::MAX, format!("the last line of {} says online: {online}", h.show_link(p.link)));
+        }
+    }
+    Ok(seen.len() as u64)
+}
+
+/// There was time to tell what happened then.
+fn is_old(h: &History, at: u64) -> bool {
+    h.hooks.settled.is_some_and(|end| at.saturating_add(HEARD) < end)
+}
+
+fn complete(h: &History, fates: &Fates<'_>, losses: &Losses, p: &Presence) -> Result<(), Violation> {
+    let is_told = |online| fates.get(&Fact::Line(p.link, online)).is_some_and(|f| f.is_settled());
+    let recorded = h.hooks.recorded + STATUS_GATHER.as_nanos() as u64;
+    let node = h.links[p.link as usize].shard >> 4;
+    let is_owed = |at: &u64| is_old(h, *at) && leads(h, node, *at) && losses.count(p.opened, *at, recorded) == 0;
+    if let Some(at) = p.connected.filter(is_owed).filter(|_| !is_told(true)) {
+        return broken(NAME, at, format!("{} has no online line", h.show_link(p.link)));
+    }
+    if is_told(true) && is_old(h, p.ended) && !is_told(false) {
+        return broken(NAME, p.ended, format!("{} has no offline line", h.show_link(p.link)));
+    }
+    Ok(())
+}
