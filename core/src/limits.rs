@@ -466,6 +466,10 @@ pub const CHECKS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Messages of a shard that wait for checkers, and their bytes: beyond it they are refused with RateLimit.
 pub const CHECKS_MAX: usize = 8_192;
 pub const CHECKS_BYTES: usize = 64 * MIB;
+/// Of one sender: those that checkers are asked about at once, those that wait in one channel, and the part of the shard's room (one in so many).
+pub const CHECKS_AT_ONCE: usize = 64;
+pub const CHECKS_IN_CHANNEL_MAX: usize = OWED_ACKS_MAX;
+pub const CHECKS_SHARE: usize = 4;
 /// Calls in a row whose time ran out while a checker answered nothing: its circuit breaker opens, and lets one through after each pause.
 pub const BREAKER_FAILURES: u8 = 5;
 pub const BREAKER_PAUSE: Duration = Duration::from_secs(2);

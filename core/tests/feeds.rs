@@ -205,3 +205,44 @@ fn a_phone_that_comes_and_goes_through_an_outage_hides_no_other_device() {
     assert_eq!((lines.len(), last(0), last(2)), (limits::STATUS_LINES_MAX, Some(0), Some(1)));
     assert!(lost(&mut n) > 0);
 }
+
+#[test]
+fn an_old_online_line_that_is_tried_again_leaves_nobody_online() {
+    let mut n = node(FeedKind::Status);
+    n.connected(0, 1, "ann");
+    n.connected(0, 2, "bob");
+    let mut hooks = n.config.hooks.clone();
+    hooks.feeds[0].horizon = core::time::Duration::from_secs(1);
+    (0..2).for_each(|shard| n.input(shard, Input::Hooks(hooks.clone().into())));
+    serve(&mut n, 10, erring);
+    n.close(1);
+    assert_eq!(serve(&mut n, 2, well).len(), 1);
+    for (id, _) in letters(&mut n) {
+        assert_eq!(n.call(ApiRequest::Hooks(HookRequest::Retry(id))), ApiAnswer::Done);
+    }
+    assert!(matches!(&serve(&mut n, 2, well)[..], [Item::Status { uid, line }] if *uid == "bob" && line.online));
+}
+
+#[test]
+fn a_receiver_that_died_in_a_call_has_nothing_more_read_for_it() {
+    let mut n = node(FeedKind::Stored);
+    let groups: Vec<String> = (0..300).map(|i| n.uid_on(0, &format!("g{i}-"))).collect();
+    write(&mut n, &groups[0], "x");
+    serve(&mut n, 1, erring);
+    groups.iter().for_each(|group| write(&mut n, group, "x"));
+    let away: fn(&[Item]) -> HookAnswer = |_| HookAnswer::Unavailable("no connection".into());
+    serve(&mut n, 30, away);
+    n.ranges.clear();
+    serve(&mut n, 60, away);
+    let read: std::collections::BTreeSet<_> = n.ranges.iter().filter(|(family, ..)| *family == Family::Log).collect();
+    assert_eq!(read.len(), 1, "only the suspect");
+}
+
+#[test]
+fn what_is_not_stored_does_not_starve_what_is() {
+    let mut n = node(FeedKind::Offline);
+    n.connected(0, 1, "ann");
+    (0..400).for_each(|_| n.bytes(1, &transient_send("bob", "t")));
+    n.send(1, "bob", "1", "stored");
+    assert!(serve(&mut n, 2, well).iter().position(|item| text(item) == b"stored").is_some_and(|at| at < 100));
+}

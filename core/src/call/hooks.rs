@@ -29,6 +29,7 @@ pub(super) enum Waiting {
     Letters,
     Channels,
     Letter,
+    Retry(LetterId),
     /// The messages of a letter.
     Messages(DeadLetter),
     /// Where the log ends that is owed once more.
@@ -51,8 +52,11 @@ fn led(m: &Machines<'_>, slot: SlotId) -> Result<(), Refusal> {
     if m.slots.leads(slot) { Ok(()) } else { Err(Refusal::Busy) }
 }
 
+const fn removal(id: LetterId, retry: bool) -> Change {
+    Change::Letter { index: id.index, part: id.part, retry }
+}
+
 pub(super) fn begin(m: &mut Machines<'_>, call: u64, request: HookRequest) -> Step {
-    let letter = |id: LetterId, retry| Change::Letter { index: id.index, part: id.part, retry };
     match request {
         HookRequest::State { .. } => {
             report(HookReport::State { feeds: m.feeds.states(), checkers: m.checks.states(m.ctx) })
@@ -65,13 +69,12 @@ pub(super) fn begin(m: &mut Machines<'_>, call: u64, request: HookRequest) -> St
             page(m, call, slot, table::ASSIGNMENT, after.map(|channel| keys::assignment(slot, &channel)))?;
             wait(Waiting::Channels)
         }
-        HookRequest::Letter(id) => {
+        HookRequest::Letter(id) | HookRequest::Retry(id) => {
             led(m, id.slot)?;
             m.load(call, [Query::Get { family: Family::Meta, key: keys::hook::letter(id) }]);
-            wait(Waiting::Letter)
+            wait(if request == HookRequest::Retry(id) { Waiting::Retry(id) } else { Waiting::Letter })
         }
-        HookRequest::Retry(id) => propose(m, call, id.slot, letter(id, true)),
-        HookRequest::Drop(id) => propose(m, call, id.slot, letter(id, false)),
+        HookRequest::Drop(id) => propose(m, call, id.slot, [removal(id, false)]),
         HookRequest::Replay { to, channel } => {
             let config = m.ctx.config.hooks.feeds_of(FeedKind::Stored).find(|config| config.feed.to == to);
             let config = config.ok_or(Refusal::Invalid("this receiver is not told of stored messages"))?;
@@ -94,9 +97,9 @@ fn page(m: &mut Machines<'_>, call: u64, slot: SlotId, table: u8, after: Option<
     Ok(())
 }
 
-fn propose(m: &mut Machines<'_>, call: u64, slot: SlotId, change: Change) -> Step {
+fn propose(m: &mut Machines<'_>, call: u64, slot: SlotId, changes: impl Into<Vec<Change>>) -> Step {
     led(m, slot)?;
-    let command = HookCommand { now_ms: m.ctx.steady_ms(), changes: alloc::vec![change] };
+    let command = HookCommand { now_ms: m.ctx.steady_ms(), changes: changes.into() };
     m.propose(call, slot, Command::Hooks(command))?;
     wait(Waiting::Command)
 }
@@ -115,8 +118,16 @@ fn show(m: &Machines<'_>, letter: DeadLetter, records: Vec<Record>) -> Step {
 
 impl Waiting {
     pub fn on_rows(&self, m: &mut Machines<'_>, call: u64, found: Option<Vec<Found>>) -> Step {
-        if matches!(self, Self::Letter) {
+        if matches!(self, Self::Letter | Self::Retry(_)) {
             let letter = DeadLetter::decode(&points(found)?.pop().flatten().ok_or(NO_LETTER)?).map_err(|_| DAMAGED)?;
+            match (self, letter.debt.feed.kind) {
+                // An old line that came last would leave its user online for ever.
+                (Self::Retry(id), FeedKind::Status) => {
+                    return propose(m, call, id.slot, [removal(*id, false), Change::Restate(letter.debt)]);
+                }
+                (Self::Retry(id), _) => return propose(m, call, id.slot, [removal(*id, true)]),
+                _ => {}
+            }
             let Debt { told, owed, subject: Subject::Log { channel, generation, .. }, .. } = &letter.debt else {
                 return show(m, letter, Vec::new());
             };
@@ -144,7 +155,12 @@ impl Waiting {
             (Self::End(feed, channel), Ok(())) if answer.last > 0 => {
                 let slot = m.slot_of(&channel.id);
                 let subject = Subject::Log { channel, generation: 0, absent: Vec::new() };
-                propose(m, call, slot, Change::Replay(Debt { feed, told: 0, owed: answer.last, since_ms: 0, subject }))
+                propose(
+                    m,
+                    call,
+                    slot,
+                    [Change::Replay(Debt { feed, told: 0, owed: answer.last, since_ms: 0, subject })],
+                )
             }
             (_, result) => result.map(|()| Next::Answer(ApiAnswer::Done)),
         }

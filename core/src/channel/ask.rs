@@ -6,6 +6,7 @@ use super::admission::Admitted;
 use crate::api::hooks::SendCheck;
 use crate::ctx::Ctx;
 use crate::hook::check::is_asked;
+use crate::limits;
 use crate::mail::{ChannelRef, CheckJob, Question, SendEvent};
 use crate::mutants::Mutant;
 use crate::store::record::{Extras, payload_hash};
@@ -28,6 +29,12 @@ impl Asking {
 
     pub fn take_all(&mut self) -> impl Iterator<Item = Admitted> {
         self.0.drain(..).map(|(a, _)| a)
+    }
+
+    /// Nobody fills the channel's queue alone, however many connections they have.
+    fn is_full_of(&self, sender: &Text) -> bool {
+        let most = limits::CHECKS_IN_CHANNEL_MAX;
+        self.0.len() >= most && self.0.iter().filter(|(a, _)| a.event.from_uid == *sender).count() >= most
     }
 
     fn first_of(&self, sender: &Text) -> Option<usize> {
@@ -62,7 +69,15 @@ impl Channels {
     pub(super) fn ask_and_take(&mut self, ctx: &mut Ctx, index: u32, mut a: Admitted) {
         let channel = &mut self.slab[index as usize];
         let verdict = if is_asked(ctx, &a.event) {
-            let job = CheckJob { back: ctx.here(channel.at(index)), message: question(&mut a.event) };
+            if channel.admission.asking.is_full_of(&a.event.from_uid) {
+                ctx.counters.queue_refusals += 1;
+                return self.refuse(ctx, index, a, ReasonCode::RATE_LIMIT);
+            }
+            let job = CheckJob {
+                back: ctx.here(channel.at(index)),
+                deadline: a.event.deadline,
+                message: question(&mut a.event),
+            };
             ctx.ask_shard(ctx.me(), Question::Check(Box::new(job)));
             None
         } else if channel.admission.asking.first_of(&a.event.from_uid).is_some() {

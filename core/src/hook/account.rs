@@ -79,8 +79,8 @@ pub(super) struct Account {
     pub damaged: u8,
     pub in_call: bool,
     idle: bool,
-    /// Its part of `Accounts::weight`.
-    weight: usize,
+    /// Its part of `Accounts::weights`.
+    weights: [usize; 2],
 }
 
 impl Account {
@@ -139,11 +139,12 @@ pub(super) struct Accounts {
     pub all: BTreeMap<u64, Box<Account>>,
     by_key: BTreeMap<Bytes, u64>,
     next: u64,
-    /// The room that rows take, in debts. Suspects take none, or they could keep all others out.
-    pub weight: usize,
+    /// The room that rows take, in debts: ordinary ones, and those with a suspect.
+    weights: [usize; 2],
     pub due: VecDeque<u64>,
     /// Due, and not stored: a call that rings must not wait behind a backlog.
     pub urgent: VecDeque<u64>,
+    urgent_was_last: bool,
     pub ready: Ready,
     resting: BTreeSet<(Instant, u64)>,
     pub suspects: VecDeque<u64>,
@@ -156,6 +157,17 @@ pub(super) struct Accounts {
 impl Accounts {
     pub fn has(&self, key: &Bytes) -> bool {
         self.by_key.contains_key(key)
+    }
+
+    /// The room that is taken. Suspects have some of their own, or a few could keep all others out.
+    pub const fn weight(&self) -> usize {
+        self.weights[0] + self.weights[1].saturating_sub(limits::DEBTS_MAX)
+    }
+
+    /// The next one to read. What is stored and what is not take turns.
+    pub fn next_due(&mut self) -> Option<u64> {
+        self.urgent_was_last = !self.urgent.is_empty() && (!self.urgent_was_last || self.due.is_empty());
+        if self.urgent_was_last { self.urgent.pop_front() } else { self.due.pop_front() }
     }
 
     fn open(&mut self, ctx: &Ctx, source: Source, told: u64) -> u64 {
@@ -171,7 +183,7 @@ impl Accounts {
             damaged: 0,
             in_call: false,
             idle: true,
-            weight: 0,
+            weights: [0; 2],
         };
         self.all.insert(self.next, Box::new(account));
         self.file(self.next);
@@ -214,7 +226,7 @@ impl Accounts {
 
     fn close(&mut self, number: u64) {
         let Some(account) = self.all.remove(&number) else { return };
-        self.weight -= account.weight;
+        self.weights = [0, 1].map(|of| self.weights[of] - account.weights[of]);
         match account.source {
             Source::Row { key, .. } => drop(self.by_key.remove(&key)),
             Source::Memory { item, until } => {
@@ -233,11 +245,11 @@ impl Accounts {
     /// An account that is nowhere goes where it belongs.
     pub fn file(&mut self, number: u64) {
         let Some(account) = self.all.get_mut(&number) else { return };
-        let weight = match &account.source {
-            Source::Row { debt, .. } if account.strikes.is_none() => 1 + debt.bytes() / limits::DEBT_BYTES,
-            _ => 0,
-        };
-        self.weight = self.weight + weight - core::mem::replace(&mut account.weight, weight);
+        let before = core::mem::take(&mut account.weights);
+        if let Source::Row { debt, .. } = &account.source {
+            account.weights[usize::from(account.strikes.is_some())] = 1 + debt.bytes() / limits::DEBT_BYTES;
+        }
+        self.weights = [0, 1].map(|of| self.weights[of] + account.weights[of] - before[of]);
         account.idle = account.items.is_empty() && account.told >= account.owed();
         match account.source {
             Source::Memory { .. } if account.idle => self.close(number),

@@ -11,6 +11,7 @@ use crate::mutants::Mutant;
 use crate::note::Note;
 use crate::time::Instant;
 use alloc::boxed::Box;
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::time::Duration;
@@ -27,6 +28,8 @@ pub fn is_asked(ctx: &Ctx, event: &SendEvent) -> bool {
 #[derive(Clone, Debug)]
 struct Checking {
     job: Box<CheckJob>,
+    /// Of the payload as it was sent.
+    bytes: usize,
     /// Who is still to be asked, the next one last.
     left: SmallVec<[Receiver; 4]>,
     /// Whether it passes if the one who is being asked does not answer.
@@ -49,11 +52,21 @@ struct Call {
     within: Duration,
 }
 
+/// The messages of one sender. A burst of them must not be what everybody else's wait behind at the checker.
+#[derive(Clone, Debug, Default)]
+struct Sender {
+    asked: usize,
+    waiting: VecDeque<Box<CheckJob>>,
+    bytes: usize,
+}
+
 /// Spares senders the wait for a checker that does not answer. Failures that cost no time do not open it.
 #[derive(Clone, Debug)]
 struct Breaker {
     state: CheckerState,
     failures: u8,
+    /// All of them were about messages of this sender, who alone is kept away then.
+    only: Option<Text>,
     answered_at: Instant,
     /// While it is open: when the next call is let through.
     probe_at: Instant,
@@ -62,13 +75,14 @@ struct Breaker {
 impl Breaker {
     const fn new(receiver: Receiver) -> Self {
         let state = CheckerState { receiver, open: false, allowed: 0, denied: 0, unanswered: 0, error: Text::EMPTY };
-        Self { state, failures: 0, answered_at: Instant(0), probe_at: Instant(0) }
+        Self { state, failures: 0, only: None, answered_at: Instant(0), probe_at: Instant(0) }
     }
 
-    fn admits(&mut self, ctx: &Ctx, within: Duration) -> bool {
+    fn admits(&mut self, ctx: &Ctx, within: Duration, sender: Option<&Text>) -> bool {
+        let open = self.state.open && (self.only.is_none() || self.only.as_ref() == sender);
         let probe = ctx.now.mono >= self.probe_at;
         let probe = ctx.plant(Mutant::BreakerNeverCloses, probe, false);
-        if within.is_zero() || self.state.open && !probe {
+        if within.is_zero() || open && !probe {
             self.state.unanswered += 1;
             return false;
         }
@@ -87,7 +101,11 @@ impl Breaker {
             Err(_) => {
                 // Whoever answers others is not dead, whatever one sender makes it think about.
                 let waited = now.since(call.began) >= call.within / 2 && call.began >= self.answered_at;
-                self.failures = self.failures.saturating_add(u8::from(waited));
+                if waited {
+                    let sender = if let About::Send(c) = &call.about { Some(&c.job.message.from_uid) } else { None };
+                    self.only = sender.filter(|uid| self.failures == 0 || self.only.as_ref() == Some(uid)).cloned();
+                    self.failures = self.failures.saturating_add(1);
+                }
                 self.probe_at = now + limits::BREAKER_PAUSE;
                 state.unanswered += 1;
             }
@@ -107,7 +125,8 @@ pub struct Checks {
     calls: BTreeMap<HookId, Call>,
     deadlines: BTreeSet<(Instant, HookId)>,
     breakers: BTreeMap<Receiver, Breaker>,
-    /// Messages in calls, and their payloads' bytes. Logins have a bound of their own, so strangers take no room from messages.
+    senders: BTreeMap<Text, Sender>,
+    /// Their messages, and their payloads' bytes. Logins have a bound of their own, so strangers take no room from messages.
     messages: usize,
     bytes: usize,
     timer_at: Instant,
@@ -116,20 +135,53 @@ pub struct Checks {
 impl Default for Checks {
     fn default() -> Self {
         let (calls, deadlines, breakers) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
-        Self { calls, deadlines, breakers, messages: 0, bytes: 0, timer_at: Instant::NEVER }
+        Self { calls, deadlines, breakers, senders: BTreeMap::new(), messages: 0, bytes: 0, timer_at: Instant::NEVER }
     }
 }
 
 impl Checks {
     pub fn on_send(&mut self, ctx: &mut Ctx, job: Box<CheckJob>) {
-        if self.messages >= limits::CHECKS_MAX || self.bytes >= limits::CHECKS_BYTES {
+        let (uid, bytes) = (job.message.from_uid.clone(), job.message.payload.len());
+        let full = |messages: usize, bytes: usize| messages >= limits::CHECKS_MAX || bytes >= limits::CHECKS_BYTES;
+        let greedy =
+            |s: &Sender| full(limits::CHECKS_SHARE * (s.asked + s.waiting.len()), limits::CHECKS_SHARE * s.bytes);
+        if full(self.messages, self.bytes) || self.senders.get(&uid).is_some_and(greedy) {
             ctx.counters.queue_refusals += 1;
             return decide(ctx, &job, Err(ReasonCode::RATE_LIMIT));
         }
-        let asked = ctx.config.hooks.checkers.iter().filter(|c| c.channel_types.has(job.message.channel_type));
-        let left = asked.rev().map(|checker| checker.receiver).collect();
-        let deadline = ctx.now.mono + limits::CHECKS_TIMEOUT;
-        self.go_on(ctx, Checking { job, left, fail_open: false, deadline });
+        let sender = self.senders.entry(uid.clone()).or_default();
+        (self.messages, self.bytes, sender.bytes) = (self.messages + 1, self.bytes + bytes, sender.bytes + bytes);
+        sender.waiting.push_back(job);
+        self.begin(ctx, &uid);
+    }
+
+    /// Those of a sender's messages whose turn it is.
+    fn begin(&mut self, ctx: &mut Ctx, uid: &Text) {
+        while let Some(sender) = self.senders.get_mut(uid).filter(|sender| sender.asked < limits::CHECKS_AT_ONCE) {
+            let Some(job) = sender.waiting.pop_front() else {
+                if sender.asked == 0 {
+                    self.senders.remove(uid);
+                }
+                return;
+            };
+            sender.asked += 1;
+            let asked = ctx.config.hooks.checkers.iter().filter(|c| c.channel_types.has(job.message.channel_type));
+            let left = asked.rev().map(|checker| checker.receiver).collect();
+            let (bytes, deadline) = (job.message.payload.len(), ctx.now.mono + limits::CHECKS_TIMEOUT);
+            let checking = Checking { job, bytes, left, fail_open: false, deadline };
+            if checking.job.deadline <= ctx.now.mono {
+                self.end(ctx, &checking, Err(ReasonCode::SYSTEM_ERROR));
+            } else {
+                self.go_on(ctx, checking);
+            }
+        }
+    }
+
+    fn end(&mut self, ctx: &mut Ctx, checking: &Checking, payload: Result<Bytes, ReasonCode>) {
+        let sender = self.senders.get_mut(&checking.job.message.from_uid).expect("it stays while it is asked about");
+        (sender.asked, sender.bytes) = (sender.asked - 1, sender.bytes - checking.bytes);
+        (self.messages, self.bytes) = (self.messages - 1, self.bytes - checking.bytes);
+        decide(ctx, &checking.job, payload);
     }
 
     /// Asks the next checker, or lets the message pass.
@@ -138,21 +190,20 @@ impl Checks {
             let Some(checker) = ctx.config.hooks.checkers.iter().find(|c| c.receiver == to) else { continue };
             let within = checker.timeout.min(checking.deadline.since(ctx.now.mono));
             checking.fail_open = checker.fail_open.has(checking.job.message.channel_type);
-            if self.breaker(to).admits(ctx, within) {
-                (self.messages, self.bytes) = (self.messages + 1, self.bytes + checking.job.message.payload.len());
+            if self.breaker(to).admits(ctx, within, Some(&checking.job.message.from_uid)) {
                 let what = Asked::Send(Box::new(checking.job.message.clone()));
                 return self.call(ctx, HookCall { to, within, what }, About::Send(checking));
             }
             if !checking.fail_open {
-                return decide(ctx, &checking.job, Err(ReasonCode::SYSTEM_ERROR));
+                return self.end(ctx, &checking, Err(ReasonCode::SYSTEM_ERROR));
             }
         }
-        decide(ctx, &checking.job, Ok(checking.job.message.payload.clone()));
+        self.end(ctx, &checking, Ok(checking.job.message.payload.clone()));
     }
 
     pub fn on_token(&mut self, ctx: &mut Ctx, back: Address<u64>, check: Box<TokenCheck>) {
         let (to, within) = (Receiver::TOKEN_CHECK, ctx.config.hooks.token_check.unwrap_or_default());
-        if self.breaker(to).admits(ctx, within) {
+        if self.breaker(to).admits(ctx, within, None) {
             return self.call(ctx, HookCall { to, within, what: Asked::Token(check) }, About::Token(back));
         }
         ctx.answer(back.shard, Answer::Token { auth: back.who, level: Err(ConnectVerdict::Unavailable) });
@@ -186,7 +237,11 @@ impl Checks {
         let answer = verdict.is_ok().then_some(answer);
         self.breaker(call.to).on_end(ctx, &call, verdict);
         match call.about {
-            About::Send(checking) => self.on_verdict(ctx, checking, answer),
+            About::Send(checking) => {
+                let uid = checking.job.message.from_uid.clone();
+                self.on_verdict(ctx, checking, answer);
+                self.begin(ctx, &uid);
+            }
             About::Token(back) => {
                 let level = match answer {
                     Some(HookAnswer::LoggedIn { level }) => Ok(u8::from(*level == 1)),
@@ -200,15 +255,14 @@ impl Checks {
     }
 
     fn on_verdict(&mut self, ctx: &mut Ctx, mut checking: Checking, answer: Option<&HookAnswer>) {
-        (self.messages, self.bytes) = (self.messages - 1, self.bytes - checking.job.message.payload.len());
         match answer {
             Some(HookAnswer::Denied(reason)) => {
                 // A refusal must not read as a promise.
                 let reason = if reason.0 <= ReasonCode::SUCCESS.0 { ReasonCode::NOT_ALLOW_SEND } else { *reason };
-                return decide(ctx, &checking.job, Err(reason));
+                return self.end(ctx, &checking, Err(reason));
             }
             Some(HookAnswer::Allowed(Some(payload))) => checking.job.message.payload = payload.clone(),
-            None if !checking.fail_open => return decide(ctx, &checking.job, Err(ReasonCode::SYSTEM_ERROR)),
+            None if !checking.fail_open => return self.end(ctx, &checking, Err(ReasonCode::SYSTEM_ERROR)),
             _ => {}
         }
         self.go_on(ctx, checking);
@@ -232,7 +286,7 @@ impl Checks {
 
     /// Nothing, when all are answered.
     pub fn under_way(&self) -> usize {
-        self.calls.len() + self.messages + self.bytes
+        self.calls.len() + self.senders.len() + self.messages + self.bytes
     }
 }
 

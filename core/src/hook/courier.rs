@@ -113,7 +113,7 @@ impl Courier {
     pub fn on_debt(&mut self, ctx: &Ctx, slot: SlotId, key: Bytes, debt: Option<Debt>) {
         self.debts.on_changed(&key);
         // Half of the room is for those that wait on disk, or new ones would always be first.
-        if debt.is_some() && 2 * self.accounts.weight >= ctx.config.pages.debts as usize && !self.accounts.has(&key) {
+        if debt.is_some() && 2 * self.accounts.weight() >= ctx.config.pages.debts as usize && !self.accounts.has(&key) {
             return self.debts.want(slot);
         }
         self.accounts.set(ctx, slot, key, debt);
@@ -157,7 +157,7 @@ impl Courier {
         }
         let mut next = self.accounts.on_time(now);
         if self.on && (!stopping || self.works_while_stopping()) {
-            if self.accounts.weight < ctx.config.pages.debts as usize {
+            if self.accounts.weight() < ctx.config.pages.debts as usize {
                 next = next.min(self.debts.step(ctx, feed, table::DEBT));
             }
             if !self.reported.is_done() && ledger.under_way() < limits::HOOK_ROWS {
@@ -232,7 +232,7 @@ impl Courier {
         while self.accounts.ready.items + coming < enough
             && self.accounts.ready.bytes < limits::HOOK_ITEMS_BYTES
             && self.reads.len() < limits::HOOK_READS
-            && let Some(number) = self.accounts.urgent.pop_front().or_else(|| self.accounts.due.pop_front())
+            && let Some(number) = self.accounts.next_due()
         {
             coming += self.read(ctx, ledger, number);
         }
@@ -353,6 +353,6 @@ impl Courier {
     /// Nothing, when all is paid.
     pub fn under_way(&self) -> usize {
         let scans = usize::from(!self.debts.is_done() || !self.reported.is_done());
-        self.accounts.all.len().max(self.accounts.weight) + self.calls.len() + scans
+        self.accounts.all.len().max(self.accounts.weight()) + self.calls.len() + scans
     }
 }

@@ -60,6 +60,8 @@ impl Courier {
         let (now, dead) = (ctx.now.mono, self.accounts.counts.dead);
         let items: usize = call.parts.iter().map(|(_, count)| count).sum();
         self.accounts.counts.failed_calls += 1;
+        // Or each try of an outage would read one more debt into memory.
+        self.backoff.newest_first &= blamed;
         if blamed && !call.trial {
             self.backoff.halve(items);
         }

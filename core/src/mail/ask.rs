@@ -9,6 +9,7 @@ use crate::store::Record;
 use crate::store::events::StreamSession;
 use crate::store::lists::Join;
 use crate::tables::Command;
+use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -76,6 +77,8 @@ pub struct AskPair {
 pub struct CheckJob {
     pub back: Address<ChannelRef>,
     pub message: SendCheck,
+    /// Its owner has answered after this.
+    pub deadline: Instant,
 }
 
 /// What changed in a slot, and others keep in memory.

@@ -31,6 +31,8 @@ pub enum Change {
     Owe { debt: Debt, last: bool },
     /// It is owed, whatever was before.
     Replay(Debt),
+    /// Those of these old status lines that are still true are owed behind the newer ones of their user.
+    Restate(Debt),
     /// Places up to this one are owed no more. `name`: see [`keys::debt_name`].
     Told { name: Bytes, upto: u64 },
     /// The same, and they are a dead letter.
@@ -64,7 +66,7 @@ impl Change {
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Owe { debt, .. } | Self::Replay(debt) => debt.bytes(),
+            Self::Owe { debt, .. } | Self::Replay(debt) | Self::Restate(debt) => debt.bytes(),
             _ => limits::DEBT_BYTES + limits::HOOK_ERROR_MAX,
         }
     }
@@ -77,6 +79,10 @@ impl Change {
             }
             Self::Replay(debt) => {
                 out.push(1);
+                debt.body(out);
+            }
+            Self::Restate(debt) => {
+                out.push(6);
                 debt.body(out);
             }
             Self::Told { name, upto } => {
@@ -125,6 +131,7 @@ impl Change {
                 epoch: Epoch(r.u64()?),
                 news: if r.flag()? { Some((get_conn(r)?, r.flag()?)) } else { None },
             },
+            6 => Self::Restate(Debt::parse(r)?),
             _ => return Err(Damaged),
         })
     }
@@ -139,15 +146,17 @@ impl Change {
                     Some(keys::cursor(slot, *feed, channel)),
                 ]
             }
-            Self::Owe { .. } | Self::Replay(_) => [None, None],
+
             Self::Told { name, .. } | Self::Dead { name, .. } => [Some(keys::debt_named(slot, name)), None],
             Self::Letter { index, part, .. } => {
                 [None, Some(keys::letter(LetterId { slot, index: *index, part: *part }))]
             }
-            Self::Status { to, uid, .. } => {
+            Self::Status { to, uid, .. }
+            | Self::Restate(Debt { feed: Feed { to, .. }, subject: Subject::Status { uid, .. }, .. }) => {
                 let feed = Feed { to: *to, kind: FeedKind::Status };
                 [Some(keys::debt_of_user(slot, feed, uid)), Some(keys::reported(slot, feed, uid))]
             }
+            Self::Owe { .. } | Self::Replay(_) | Self::Restate(_) => [None, None],
         }
     }
 }
@@ -298,6 +307,12 @@ impl Table {
                 }
                 self.written.insert(read.key, None);
             }
+            (Change::Restate(Debt { feed, subject: Subject::Status { uid, lines }, .. }), Some(debt), Some(read)) => {
+                let conns = read.decoded::<Reported>()?.unwrap_or_default().conns;
+                let said = lines.iter().map(|line| ((line.conn, line.device_flag), line.online));
+                let holds = said.filter(|(which, online)| conns.contains(which) == *online);
+                self.owe_lines(*feed, uid, holds.map(|(which, online)| line(&conns, which, online)).collect(), debt)?;
+            }
             (Change::Status { to, uid, epoch, news }, Some(debt), Some(read)) => {
                 let mut reported = read.decoded::<Reported>()?.unwrap_or_default();
                 let lines = report(&mut reported, *epoch, *news);
@@ -336,7 +351,7 @@ impl Table {
             Some(_) => return Err(Damaged),
             None => (0, Vec::new()),
         };
-        let of_user = new.last().map_or(0, |line| line.of_user);
+        let Some(of_user) = new.last().map(|line| line.of_user) else { return Ok(()) };
         lines.extend(new);
         while lines.len() > limits::STATUS_LINES_MAX {
             let oldest = lines.remove(0);
@@ -363,9 +378,12 @@ fn report(reported: &mut Reported, epoch: Epoch, news: Option<((ConnRef, u8), bo
             (Some(at), false) => drop(conns.remove(at)),
             _ => continue,
         }
-        let (conn, device_flag) = which;
-        let of_flag = conns.iter().filter(|(_, flag)| *flag == device_flag).count() as u8;
-        lines.push(StatusLine { conn, device_flag, online, of_flag, of_user: conns.len() as u8 });
+        lines.push(line(conns, which, online));
     }
     lines
+}
+
+fn line(conns: &[(ConnRef, u8)], (conn, device_flag): (ConnRef, u8), online: bool) -> StatusLine {
+    let of_flag = conns.iter().filter(|(_, flag)| *flag == device_flag).count() as u8;
+    StatusLine { conn, device_flag, online, of_flag, of_user: conns.len() as u8 }
 }

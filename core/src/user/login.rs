@@ -152,6 +152,18 @@ impl Users {
         auth.map(|auth| auth.gone = true).is_some()
     }
 
+    /// Devices were signed out: what the back end says of their tokens may be older than that. They come again, and it is asked anew.
+    pub(super) fn doubt_tokens(&mut self, ctx: &mut Ctx, uid: &Text, flags: &[u8]) {
+        let Some(index) = self.by_uid.get(uid).filter(|_| ctx.config.hooks.token_check.is_some()) else { return };
+        for number in self.auths_of(*index).collect::<Vec<_>>() {
+            if let Some(auth) = self.auths.get_mut(&number).filter(|a| !a.gone && flags.contains(&a.event.device_flag))
+            {
+                auth.gone = true;
+                verdict(ctx, auth.event.conn, ConnectVerdict::Unavailable);
+            }
+        }
+    }
+
     /// Logins of a user that are under way.
     pub(super) fn auths_of(&self, index: u32) -> impl Iterator<Item = u64> {
         let first = ConnRef { shard: ShardId(0), who: ConnId(0) };

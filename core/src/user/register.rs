@@ -132,6 +132,7 @@ impl Users {
 
     /// Kicks every connection of these device flags (semantics 3.3.1, 3.3.2).
     pub fn kick_devices(&mut self, ctx: &mut Ctx, uid: &Text, flags: &[u8], text: &'static str, after: Duration) {
+        self.doubt_tokens(ctx, uid, flags);
         self.kick(ctx, uid, |flag| flags.contains(&flag), text, after);
     }
 

@@ -33,13 +33,16 @@ pub enum Part {
     Search,
 }
 
+/// A caller, and what operators know it by.
+type Named = (String, Arc<dyn Caller>);
+
 /// See the module.
 pub struct Hub {
     inboxes: Vec<Arc<Inbox>>,
     runtime: Handle,
     stop: Arc<Notify>,
     log: Arc<Log>,
-    callers: Mutex<BTreeMap<Receiver, (String, Arc<dyn Caller>)>>,
+    callers: Mutex<BTreeMap<Receiver, Named>>,
     parts: Mutex<BTreeMap<Part, HookConfig>>,
 }
 

@@ -171,6 +171,7 @@ mod tests {
     fn record(from: &str) -> Record {
         Record {
             seq: 42,
+            extras: None,
             epoch: Epoch(3),
             message_id: 1_783_445_566_778_899_456,
             timestamp_ms: 1_700_000_000_999,

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use wukong_core::api::hooks::{Asked, HookAnswer, HookCall, Item};
 use wukong_core::ids::FeedKind;
+use wukong_proto::ReasonCode;
 
 /// A back end at one address.
 pub struct BackEnd {
@@ -66,7 +67,11 @@ impl Caller for BackEnd {
             let ended = match call.what {
                 Asked::Tell { feed, items } => self.tell(feed.kind, items).await,
                 Asked::Send(send) => {
-                    self.ask(Some(BEFORE_SEND), questions::of_send(&send)).await.and_then(questions::send_answer)
+                    match self.ask(Some(BEFORE_SEND), questions::of_send(&send)).await {
+                        // The sender chooses the length, and a failure might let the message pass.
+                        Err(Failure { too_long: true, .. }) => Ok(HookAnswer::Denied(ReasonCode::NOT_ALLOW_SEND)),
+                        answer => answer.and_then(questions::send_answer),
+                    }
                 }
                 Asked::Token(login) => {
                     let answer = self.ask(Some(CHECK_TOKEN), questions::of_token(&login)).await;

@@ -12,6 +12,7 @@ use wukong_proto::{Flags, ReasonCode, Setting, Text};
 fn record(seq: u64) -> Record {
     Record {
         seq,
+        extras: None,
         epoch: Epoch(1),
         message_id: 100 + seq as i64,
         timestamp_ms: 1_000,
@@ -64,6 +65,8 @@ fn a_message_is_sent_and_its_fate_told_to_every_generation() {
     assert_eq!((got.code, got.json()), (StatusCode::OK, expected));
     let expected = SendRequest {
         from_uid: Text::from("a"),
+        check: false,
+        by_plugin: false,
         channel_id: Text::from("g"),
         channel_type: 2,
         subscribers: Vec::new(),
