@@ -202,6 +202,11 @@ fn a_user_finds_what_they_may_read_now() {
     assert_eq!(find(&api, "dan", "secret"), NOTHING);
     in_group(&api, "/channel/blacklist_add", json!({"uids": ["cat"]}));
     assert_eq!(find(&api, "cat", "secret"), NOTHING);
+    in_group(&api, "/channel/subscriber_remove", json!({"subscribers": ["cat"]}));
+    in_group(&api, "/channel/subscriber_add", json!({"subscribers": ["cat"]}));
+    assert_eq!(find(&api, "cat", "secret"), ["old"], "the later change counts (semantics 6.2.7)");
+    in_group(&api, "/channel/subscriber_remove", json!({"subscribers": ["cat"]}));
+    assert_eq!(find(&api, "cat", "secret"), NOTHING);
 
     in_group(&api, "/conversations/delete", json!({"uid": "bob"}));
     say(&api, "new", "secret", json!({"expire": 3600}));

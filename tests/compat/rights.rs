@@ -40,6 +40,11 @@ fn check_applies_the_rights_of_the_sender() {
     assert_eq!(w.seqs("ann", "g", 2), [1, 2]);
     assert_eq!(reasons(json!({})), [1; 7]);
     w.err("/message/send", json!({"subscribers": ["ann"], "sync_once": 1, "check": true, "payload": "aGk="}));
+    let to_bob = |check| json!({"from_uid": "ann", "subscribers": ["bob"], "check": check, "payload": "aGk="});
+    w.err("/message/send", of("g", 2, to_bob(true)));
+    w.err("/message/sendbatch", to_bob(true));
+    w.read("/message/sendbatch", to_bob(false));
+    assert_eq!(w.seqs("bob", "ann", 1), [1]);
 }
 
 #[test]
@@ -58,16 +63,89 @@ fn a_message_for_some_reaches_them_alone() {
     assert_eq!([&mut ann, &mut bob, &mut removed].map(|person| person.message().message_seq), [1, 2, 1]);
     let told = ann.client.recv(Duration::from_secs(10));
     assert!(matches!(told, Ok(Some(Event::Other(Frame::Event(_))))), "{told:?}");
-    let reads =
-        |uid| w.read("/channel/messagesync", of("g", 2, json!({"login_uid": uid}))).to_string().contains("secret");
-    assert_eq!(["ann", "bob"].map(reads), [true, false]);
+    assert_eq!(["ann", "bob"].map(|uid| reads(&w, uid, "secret")), [true, false]);
 
     let many: Vec<String> = (0..1_001).map(|n| format!("{n:0120}")).collect();
-    for (kind, to) in [(1, json!(["ann"])), (2, json!(["a@b"])), (2, json!(many))] {
+    for (kind, to) in
+        [(1, json!(["ann"])), (2, json!(["a@b"])), (2, json!([""])), (2, json!([" ", null])), (2, json!(many))]
+    {
         w.err("/message/send", of("g", kind, json!({"subscribers": to, "payload": "aGk="})));
     }
     w.say("", "g", 2, json!({"subscribers": many[1..], "payload": base64(&vec![b'x'; 700 * 1024])}));
     assert_eq!((w.seqs(&many[0], "g", 2), w.seqs(&many[1_000], "g", 2)), (vec![2], vec![2, 3]));
+}
+
+/// Whether a delta of the message `no` in the group `g` is taken.
+fn writes(w: &World, no: &str, text: &str, mut event: Value) -> bool {
+    let payload = json!({"kind": "text", "delta": text});
+    merge(&mut event, json!({"client_msg_no": no, "event_id": text, "event_type": "stream.delta", "payload": payload}));
+    let answer = w.api.post("/message/event", &of("g", 2, event));
+    assert!(answer.status == 200 || answer.body.contains("a client_msg_no of its own"), "{answer:?}");
+    answer.status == 200
+}
+
+fn reads(w: &World, uid: &str, text: &str) -> bool {
+    w.read("/channel/messagesync", of("g", 2, json!({"login_uid": uid}))).to_string().contains(text)
+}
+
+#[test]
+fn events_keep_to_the_audience_without_is_stream() {
+    let w = World::start();
+    w.group("g", &["ann", "eve"]);
+    let [mut ann, mut eve] = ["ann", "eve"].map(|uid| w.client(uid));
+    w.say("bot", "g", 2, json!({"subscribers": ["ann"], "client_msg_no": "n", "wait": 0}));
+    assert!(writes(&w, "n", "secret", json!({"from_uid": "bot"})));
+    w.say("eve", "g", 2, json!({"client_msg_no": "n", "is_stream": 1}));
+    assert_eq!(ann.message().message_seq, 1);
+    let next = [&mut ann, &mut eve].map(|person| person.client.recv(Duration::from_secs(10)));
+    assert_eq!(next.map(|told| matches!(told, Ok(Some(Event::Other(Frame::Event(_)))))), [true, false]);
+    assert!(!reads(&w, "eve", "secret"));
+}
+
+#[test]
+fn of_messages_with_one_number_the_first_takes_events() {
+    let w = World::start();
+    w.group("g", &["ann", "eve"]);
+    let stream = |no, to: &[&str]| json!({"subscribers": to, "client_msg_no": no, "is_stream": 1});
+    for (no, to) in [("some", &["eve"][..]), ("all", &[])] {
+        let first = w.say("bot", "g", 2, stream(no, to))["message_id"].take();
+        let second = w.say("other", "g", 2, stream(no, &["ann"]))["message_id"].take();
+        for names in [json!({"from_uid": "other"}), json!({"message_id": second}), json!({})] {
+            assert!(!writes(&w, no, "secret", names), "{no}");
+        }
+        assert!(writes(&w, no, no, json!({"from_uid": "bot"})) && writes(&w, no, "!", json!({"message_id": first})));
+        assert!(reads(&w, "eve", &format!("{no}!")));
+    }
+    // What is not stored is no resend, so one sender can have two messages of one number.
+    let unstored = |to| w.say("bot", "g", 2, json!({"subscribers": [to], "client_msg_no": "twice", "no_persist": 1}));
+    let names = ["eve", "ann"].map(|to| json!({"from_uid": "bot", "message_id": unstored(to)["message_id"]}));
+    assert_eq!(names.map(|names| writes(&w, "twice", "x", names)), [true, false]);
+    // The first has no session, as a client's has none.
+    w.say("eve", "g", 2, json!({"client_msg_no": "plain"}));
+    assert!(writes(&w, "plain", "x", json!({"from_uid": "eve"})));
+    w.say("bot", "g", 2, stream("plain", &["ann"]));
+    assert!(!writes(&w, "plain", "secret", json!({"from_uid": "bot"})));
+    assert!(!reads(&w, "eve", "secret"));
+}
+
+/// What docs/security.md warns of, and what docs/messenger.md says of Clara.
+#[test]
+fn reads_and_cursors_ask_for_no_membership() {
+    let w = World::start();
+    w.group("g", &["ann", "clara"]);
+    w.ok("/channel/subscriber_remove", of("g", 2, json!({"subscribers": ["clara"]})));
+    w.say("ann", "g", 2, json!({}));
+    w.say("", "g", 2, json!({"subscribers": ["clara"]}));
+    assert_eq!(w.seqs("clara", "g", 2), [1, 2]);
+    let calls = [("clara", "clearUnread"), ("dan", "clearUnread"), ("eve", "setUnread"), ("fay", "delete")];
+    for (uid, route) in calls {
+        assert!(w.conversations(uid, json!({})).is_empty());
+        w.ok(&format!("/conversations/{route}"), of("g", 2, json!({"uid": uid, "unread": 1})));
+    }
+    w.say("ann", "g", 2, json!({}));
+    let shown =
+        calls.map(|(uid, _)| w.conversations(uid, json!({})).pop().map(|c| numbers(&c["recents"], "message_seq")));
+    assert_eq!(shown, [None, Some(vec![3, 1]), Some(vec![3, 1]), None]);
 }
 
 #[test]

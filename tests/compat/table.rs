@@ -43,7 +43,9 @@ pub const ROUTES: &[Line] = &[
         "4.1",
         "POST /message/send with subscribers beside channel_id: for some of a group",
         Better(""),
-        "rights::a_message_for_some_reaches_them_alone rights::a_message_for_others_is_in_no_page_and_no_count",
+        "rights::a_message_for_some_reaches_them_alone rights::a_message_for_others_is_in_no_page_and_no_count \
+         rights::events_keep_to_the_audience_without_is_stream rights::of_messages_with_one_number_the_first_takes_events \
+         rights::reads_and_cursors_ask_for_no_membership",
     ),
     line(
         "4.1",

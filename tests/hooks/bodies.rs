@@ -118,6 +118,15 @@ fn a_finished_stream_comes_with_its_whole_text() {
 }
 
 #[test]
+fn a_finished_stream_names_its_audience() {
+    let w = World::new(&format!("{HTTP} --webhook-stream-event"));
+    let message = json!({"channel_id": "g", "channel_type": 2, "client_msg_no": "s"});
+    w.send(with(&message, json!({"is_stream": 1, "subscribers": ["cid", "bob"]})));
+    w.post("/message/event", with(&message, json!({"event_id": "end", "event_type": "stream.close"})));
+    assert_eq!(w.told("msg.stream", 1)[0]["subscribers"], json!(["bob", "cid"]));
+}
+
+#[test]
 fn bob_comes_and_goes() {
     let w = World::new(HTTP);
     let (app, web) = (w.connect("bob", 0), w.connect("bob", 1));

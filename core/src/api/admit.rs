@@ -69,8 +69,14 @@ impl SendRequest {
                 *text = Text::EMPTY;
             }
         }
+        let for_some = !self.subscribers.is_empty();
         self.subscribers.retain(|uid| !is_blank(uid));
         self.check()?;
+        if for_some && self.subscribers.is_empty() {
+            return invalid(
+                "subscribers has only blank uids: name somebody, or leave it out to reach the whole channel",
+            );
+        }
         if self.channel_id.is_empty() {
             // Messages to a list have numbers of the server's own.
             (self.channel_type, self.client_msg_no) = (0, Text::EMPTY);
@@ -110,6 +116,9 @@ impl SendRequest {
         }
         if !kind::takes_audience(self.channel_type) {
             return invalid("both see every message of a channel of two (channel_type 1, 11): leave subscribers out");
+        }
+        if self.check {
+            return invalid("no client can send to subscribers beside channel_id: leave out check or subscribers");
         }
         if self.subscribers.len() > limits::AUDIENCE_MAX {
             return invalid("at most 1000 subscribers may stand beside channel_id: send several messages");

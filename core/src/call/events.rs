@@ -7,7 +7,7 @@ use crate::error::Refusal;
 use crate::ids::{ChannelKey, channel, kind};
 use crate::limits;
 use crate::mail::{EventJob, Question};
-use crate::store::events::{Lane, MessageEvents, StreamSession};
+use crate::store::events::{Lane, MessageEvents, NUMBER_TAKEN, StreamSession};
 use crate::store::rows::Format;
 use crate::store::{Family, Found, Query, keys};
 use crate::tables::Command;
@@ -41,6 +41,9 @@ pub(super) fn on_session(m: &mut Machines<'_>, call: u64, mut event: EventReques
     let row = points(found)?.pop().flatten();
     let mut for_some = StreamSession::default();
     if let Some(session) = row.map(|r| StreamSession::decode(&r)).transpose().map_err(|_| DAMAGED)? {
+        if !session.takes(&event.from_uid, event.message_id) {
+            return Err(NUMBER_TAKEN);
+        }
         let same = event.from_uid.is_empty() || event.from_uid == session.from_uid;
         if same {
             event.from_uid = session.from_uid.clone();
@@ -100,7 +103,7 @@ pub(super) fn on_lanes(query: &EventSync, found: Option<Vec<Found>>) -> Step {
     Ok(Next::Answer(ApiAnswer::Events(lanes, more)))
 }
 
-/// A message that events will follow is stored: who sent it is remembered before they are told.
+/// A message that events may follow is stored: who sent it is remembered before they are told.
 pub(super) fn register(
     m: &mut Machines<'_>,
     call: u64,

@@ -38,7 +38,7 @@ pub struct Ack {
 #[derive(Clone, Debug)]
 pub(super) struct Sending {
     client_msg_no: Text,
-    /// Events will follow: the channel as its sender named it, and what is remembered for them.
+    /// Events may follow: the channel as its sender named it, and what is remembered for them.
     stream: Option<(ChannelKey, StreamSession)>,
 }
 
@@ -121,8 +121,10 @@ fn hand_on(m: &mut Machines<'_>, event: SendEvent, send: &SendRequest) -> Step {
     let (message_id, client_msg_no) = (event.message_id, event.client_msg_no.clone());
     route(m, event)?;
     let named = ChannelKey { id: send.channel_id.clone(), kind: send.channel_type };
-    let session = || StreamSession { from_uid: sender(send), message_id, audience: audience(send) };
-    let stream = send.setting.stream().then(|| (named, session()));
+    let session =
+        || StreamSession { from_uid: sender(send), message_id, audience: audience(send), ..StreamSession::default() };
+    // Events are taken for any message, and without a session they go to everybody.
+    let stream = (send.setting.stream() || !send.subscribers.is_empty()).then(|| (named, session()));
     if send.wait || send.check || stream.is_some() {
         return Ok(Next::Wait(Task::Send(Sending { client_msg_no, stream })));
     }

@@ -13,7 +13,7 @@ use crate::map::BTreeMap;
 use crate::mutants::Mutant;
 use crate::slot::{Slots, Waiter};
 use crate::store::Record;
-use crate::store::events::{MessageEvents, Status, StreamSession};
+use crate::store::events::{MessageEvents, NUMBER_TAKEN, Status, StreamSession};
 use crate::store::record::{Extras, payload_hash};
 use crate::tables::events::{AppendEvent, Change, EventCommand, EventOutcome, FINISH, Fate};
 use crate::tables::hooks::Announcement;
@@ -41,6 +41,8 @@ struct Live {
 #[derive(Clone, Debug, Default)]
 struct Stream {
     live: BTreeMap<Text, Live>,
+    /// The id of the message that `live` is of if that has an audience, else 0.
+    only_of: i64,
     /// Bytes of the snapshots that are stored.
     stored: usize,
     /// The event whose command is under way, and its ticket.
@@ -118,7 +120,13 @@ impl EventJob {
             ctx.config.hooks.feeds_of(FeedKind::Stream).filter(|config| ends && config.takes_channel(&self.channel));
         let to: Vec<_> = feeds.map(|config| config.feed.to).collect();
         let (from_uid, message_id) = (self.event.from_uid.clone(), self.event.message_id);
-        (!to.is_empty()).then(|| Announcement { to, from_uid, message_id, now_ms: ctx.steady_ms() })
+        (!to.is_empty()).then(|| Announcement {
+            to,
+            from_uid,
+            message_id,
+            audience: self.for_some.audience.clone(),
+            now_ms: ctx.steady_ms(),
+        })
     }
 
     fn message(&self) -> MessageKey {
@@ -224,7 +232,7 @@ impl Stream {
 
     /// An event of this job is stored: what memory has of its lanes is stored with it.
     fn stored(&mut self, ctx: &Ctx, job: &EventJob, outcome: &EventOutcome) {
-        self.stored = outcome.bytes;
+        (self.stored, self.only_of) = (outcome.bytes, job.for_some.message_id);
         let lane = job.lane();
         match job.kind() {
             Kind::Delta => {
@@ -282,6 +290,11 @@ impl Channels {
                 }
                 return;
             };
+            // A message without a session is being written under this number, and its readers are shown what is in memory.
+            if !stream.live.is_empty() && stream.only_of != job.for_some.message_id {
+                job.answer(ctx, Err(NUMBER_TAKEN));
+                continue;
+            }
             let repeated = stream.repeats(&job);
             let repeated = ctx.plant(Mutant::DeltaAddedTwice, repeated, None);
             if let Some(seq) = repeated {

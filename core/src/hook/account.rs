@@ -49,7 +49,7 @@ pub(super) fn bytes_of(item: &Item) -> usize {
             Item::Stored { record, .. } => record.size(),
             Item::Offline { record, to, .. } => record.size() + to.iter().map(Absent::bytes).sum::<usize>(),
             Item::Status { .. } => 0,
-            Item::Stream(stream) => stream.snapshot.len(),
+            Item::Stream(stream) => stream.bytes(),
         }
 }
 

@@ -2,6 +2,7 @@
 
 use super::lists::{get_uids, put_uids};
 use super::rows::{Damaged, Format, Row, put_long, put_text, put_u64};
+use crate::error::Refusal;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
@@ -167,6 +168,64 @@ pub struct StreamSession {
     pub message_id: i64,
     /// Who is told of its events beside its sender, sorted. Empty: everybody in the channel.
     pub audience: Vec<Text>,
+    pub must_name: MustName,
+}
+
+/// What tells the events of a message from those of a later one that has its number and other readers. Numbers are stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub enum MustName {
+    /// There is no such message.
+    #[default]
+    Nothing,
+    SenderOrId,
+    /// Both are of one sender.
+    Id,
+}
+
+impl MustName {
+    fn get(r: &mut Row) -> Result<Self, Damaged> {
+        [Self::Nothing, Self::SenderOrId, Self::Id].get(usize::from(r.u8()?)).copied().ok_or(Damaged)
+    }
+}
+
+/// The answer to an event that could reach the readers of another message.
+pub(crate) const NUMBER_TAKEN: Refusal = Refusal::Invalid(
+    "with subscribers, only the first message of a client_msg_no takes events: \
+     name its from_uid and message_id, or send yours again with a client_msg_no of its own",
+);
+
+impl StreamSession {
+    /// No message with an audience has its number.
+    fn is_public(&self) -> bool {
+        self.audience.is_empty() && self.must_name == MustName::Nothing
+    }
+
+    /// The session once `later` was sent under its number. Lanes go by the number, so where readers differ the first message keeps them.
+    pub(crate) fn followed_by(self, later: &Self) -> Self {
+        if self.is_public() && later.is_public() {
+            return later.clone();
+        }
+        let must_name = if later.from_uid != self.from_uid {
+            MustName::SenderOrId
+        } else if later.message_id != self.message_id && later.audience != self.audience {
+            MustName::Id
+        } else {
+            MustName::Nothing
+        };
+        Self { must_name: must_name.max(self.must_name), ..self }
+    }
+
+    /// Whether an event that says this of its message may be added. Empty and 0 say nothing.
+    pub(crate) fn takes(&self, from_uid: &Text, message_id: i64) -> bool {
+        let (by_sender, by_id) = (*from_uid == self.from_uid, message_id == self.message_id);
+        let named = match self.must_name {
+            MustName::Nothing => true,
+            MustName::SenderOrId => by_sender || by_id,
+            MustName::Id => by_id,
+        };
+        self.is_public() || (named && (by_sender || from_uid.is_empty()))
+    }
 }
 
 impl Format for StreamSession {
@@ -175,13 +234,16 @@ impl Format for StreamSession {
     fn body(&self, out: &mut Vec<u8>) {
         put_text(out, &self.from_uid);
         out.extend_from_slice(&self.message_id.to_be_bytes());
-        if !self.audience.is_empty() {
+        if !self.is_public() {
             put_uids(&self.audience, out);
+            out.push(self.must_name as u8);
         }
     }
 
     fn parse(r: &mut Row) -> Result<Self, Damaged> {
-        Ok(Self { from_uid: r.text()?, message_id: r.u64()? as i64, audience: r.optional(get_uids)? })
+        let (from_uid, message_id) = (r.text()?, r.u64()? as i64);
+        let (audience, must_name) = r.optional(|r| Ok((get_uids(r)?, MustName::get(r)?)))?;
+        Ok(Self { from_uid, message_id, audience, must_name })
     }
 }
 
@@ -207,7 +269,12 @@ mod tests {
         assert_eq!(MessageEvents::decode(&events.to_bytes()), Ok(events.clone()));
         let of_no_lane = MessageEvents { lanes: Vec::new(), ..events };
         assert_eq!(MessageEvents::decode(&of_no_lane.to_bytes()), Err(Damaged));
-        let session = StreamSession { from_uid: "bot".into(), message_id: -1, audience: alloc::vec!["a".into()] };
+        let session = StreamSession {
+            from_uid: "bot".into(),
+            message_id: -1,
+            audience: alloc::vec!["a".into()],
+            must_name: MustName::Id,
+        };
         assert_eq!(StreamSession::decode(&session.to_bytes()), Ok(session));
     }
 }

@@ -1,6 +1,7 @@
 //! Rows that say what is owed to receivers (docs/hooks.md). They are tables of the slots, so whoever leads a slot next has them.
 
 use super::events::Status;
+use super::lists::{get_uids, put_uids};
 use super::rows::{Damaged, Format, Row, get_channel, put_channel, put_long, put_text, put_u64};
 use crate::ids::{ChannelKey, ConnId, ConnRef, Epoch, Feed, FeedKind, Receiver, ShardId};
 use alloc::boxed::Box;
@@ -56,6 +57,8 @@ pub struct EndedStream {
     pub channel: ChannelKey,
     pub from_uid: Text,
     pub message_id: i64,
+    /// Who may see the message beside its sender, sorted. Empty: everybody in the channel.
+    pub audience: Vec<Text>,
     pub client_msg_no: Text,
     pub event_key: Text,
     pub status: Status,
@@ -121,7 +124,7 @@ impl Debt {
         64 + match &self.subject {
             Subject::Log { channel, absent, .. } => channel.id.len() + absent.iter().map(Absent::bytes).sum::<usize>(),
             Subject::Status { uid, lines } => uid.len() + size_of::<StatusLine>() * lines.len(),
-            Subject::Stream(stream) => stream.snapshot.len(),
+            Subject::Stream(stream) => stream.bytes(),
         }
     }
 
@@ -137,6 +140,14 @@ impl Debt {
             lines.drain(..(told - self.told) as usize);
         }
         Some(Self { told, owed, ..self })
+    }
+}
+
+impl EndedStream {
+    /// Of what can be long in it.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.snapshot.len() + self.audience.iter().map(|uid| size_of::<Text>() + uid.len()).sum::<usize>()
     }
 }
 
@@ -202,6 +213,7 @@ impl Subject {
                 put_u64(s.message_id as u64, out);
                 out.push(s.status as u8);
                 put_long(out, &s.snapshot);
+                put_uids(&s.audience, out);
             }
         }
     }
@@ -226,6 +238,7 @@ impl Subject {
                 message_id: r.u64()? as i64,
                 status: *Status::ALL.get(usize::from(r.u8()?)).ok_or(Damaged)?,
                 snapshot: r.long()?,
+                audience: get_uids(r)?,
             })),
         })
     }

@@ -200,13 +200,11 @@ impl EventCommand {
                 applied.written.extend(changed.then(|| (key, Some(events.to_bytes()))));
                 Ok(Applied { outcome: Outcome::Event(Box::new(outcome)), ..applied })
             }
-            // Neither a resend nor another message of this number changes who is told of a message with an audience.
-            Self::Register { .. }
-                if row.is_some_and(|r| StreamSession::decode(r).is_ok_and(|s| !s.audience.is_empty())) =>
-            {
-                Ok(Applied::done(Vec::new()))
+            Self::Register { session, .. } => {
+                let first = row.and_then(|r| StreamSession::decode(r).ok());
+                let session = first.map_or_else(|| session.clone(), |first| first.followed_by(session));
+                Ok(Applied::done(vec![(key, Some(session.to_bytes()))]))
             }
-            Self::Register { session, .. } => Ok(Applied::done(vec![(key, Some(session.to_bytes()))])),
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::store::hooks::{
     put_conn,
 };
 use crate::store::keys::hook as keys;
+use crate::store::lists::{get_uids, put_uids};
 use crate::store::rows::{Damaged, Format, Row, put_long, put_text, put_u64};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -49,6 +50,8 @@ pub struct Announcement {
     pub to: Vec<Receiver>,
     pub from_uid: Text,
     pub message_id: i64,
+    /// Who may see the message beside its sender, sorted. Empty: everybody in the channel.
+    pub audience: Vec<Text>,
     /// Steady milliseconds.
     pub now_ms: u64,
 }
@@ -198,12 +201,13 @@ impl Announcement {
         put_all(&self.to, out, |to, out| out.extend_from_slice(&to.0.to_be_bytes()));
         put_text(out, &self.from_uid);
         put_u64(self.message_id as u64, out);
+        put_uids(&self.audience, out);
         put_u64(self.now_ms, out);
     }
 
     pub(super) fn get(r: &mut Row) -> Result<Self, Damaged> {
         let to = get_all(r, |r| r.u16().map(Receiver))?;
-        Ok(Self { to, from_uid: r.text()?, message_id: r.u64()? as i64, now_ms: r.u64()? })
+        Ok(Self { to, from_uid: r.text()?, message_id: r.u64()? as i64, audience: get_uids(r)?, now_ms: r.u64()? })
     }
 
     /// Owes the lanes that `event` ended; `before` is the seq of the event before it.
@@ -221,6 +225,7 @@ impl Announcement {
                 channel: event.channel.clone(),
                 from_uid: self.from_uid.clone(),
                 message_id: self.message_id,
+                audience: self.audience.clone(),
                 client_msg_no: event.client_msg_no.clone(),
                 event_key: lane.key.clone(),
                 status: lane.status,

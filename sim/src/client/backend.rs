@@ -302,6 +302,8 @@ impl<M: Machine> World<M> {
         let of_two = i.channel.is_none_or(|c| self.history.channels[c as usize].key.kind == t::PERSON);
         let check = rng.chance(b.check);
         let for_some = !of_two && !i.flags.sync_once() && rng.chance(b.audience);
+        // The server refuses both at once.
+        let check = check && !for_some;
         let subscribers = if for_some { self.some_uids(index) } else { Vec::new() };
         let named: Vec<UserIx> = subscribers.iter().map(|uid| self.history.user(uid)).collect();
         let i = &mut self.history.intents[intent as usize];

@@ -181,7 +181,9 @@ fn judgements(h: &History) -> Vec<Judged> {
     for call in &h.calls {
         let (Some(intent), ApiRequest::Send(q)) = (call.intent, &call.request) else { continue };
         let known = match &call.answer {
-            Some(ApiAnswer::Sent(s)) if q.wait || q.check => Some((s.reason.0, s.message_id, s.seq)),
+            Some(ApiAnswer::Sent(s)) if q.wait || q.check || !(q.channel_id.is_empty() || q.subscribers.is_empty()) => {
+                Some((s.reason.0, s.message_id, s.seq))
+            }
             _ => None,
         };
         let (reason, id, seq) = known.map_or((None, 0, 0), |(r, i, s)| (Some(r), i, s));

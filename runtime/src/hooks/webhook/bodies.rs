@@ -67,6 +67,8 @@ struct Stream<'a> {
     from_uid: &'a str,
     channel_id: &'a str,
     channel_type: u8,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    subscribers: Vec<&'a str>,
     event_key: &'a str,
     stream_status: &'static str,
     text: String,
@@ -146,6 +148,7 @@ fn stream(ended: &EndedStream) -> Stream<'_> {
         from_uid: &ended.from_uid,
         channel_id: as_addressed(&ended.channel, &ended.from_uid),
         channel_type: ended.channel.kind,
+        subscribers: ended.audience.iter().map(Text::as_str).collect(),
         event_key: &ended.event_key,
         stream_status: ended.status.name(),
         text: text_of(&ended.snapshot).map(|text| text.to_string()).unwrap_or_default(),

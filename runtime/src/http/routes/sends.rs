@@ -127,6 +127,9 @@ impl<'a> From<&'a Sent> for Outcome<'a> {
 /// POST /message/sendbatch
 pub async fn send_batch(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
     let m = Members::parse(&body)?;
+    if m.boolean("check")? {
+        return Err(Failed::new("a batch cannot be checked: call /message/send with check for each recipient"));
+    }
     let request = ApiRequest::SendBatch {
         from_uid: Text::from(m.text("from_uid")?),
         subscribers: m.texts("subscribers", limits::LIST_CHANGE_MAX)?,

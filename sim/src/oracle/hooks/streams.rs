@@ -41,6 +41,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             let same = read.is_none_or(|(lane, r, _)| {
                 (lane.status, &lane.snapshot, &r.from_uid) == (e.status, &e.snapshot, &e.from_uid)
                     && [0, r.message_id].contains(&e.message_id)
+                    && e.audience == r.audience()
             });
             if !same || !e.status.is_terminal() || e.channel.kind == feed.without {
                 return broken(NAME, x.at, format!("told {e:?}, and readers see {read:?}"));
