@@ -47,7 +47,39 @@ fn a_message_is_allowed_refused_or_changed() {
         let asked = w.told(BEFORE_SEND, 0);
         assert_eq!((asked.len(), &asked[0], &asked[7]["device"]), (8, &expected, &Value::Null));
         let state = w.server.api().get("/hooks").json()["checkers"][0].take();
-        assert_eq!([&state["allowed"], &state["denied"], &state["unanswered"]], [2, 4, 2]);
+        assert_eq!([&state["allowed"], &state["denied"], &state["unanswered"]], [2, 5, 1]);
+    }
+}
+
+#[test]
+fn fail_open_lets_nothing_pass_that_the_back_end_objected_to() {
+    let w = World::new("--before-send-http-addr=http://ADDR --before-send-timeout=5s --before-send-fail-open");
+    let rows = [
+        (403, json!({"allow": false}), 11),
+        (429, json!({"allow": false, "reason": 77}), 77),
+        (413, json!("too long"), 11),
+        (200, json!({"allow": false, "payload": {}}), 11),
+        (200, json!({"allow": true, "payload": "***"}), 15),
+        (200, json!({"allow": true, "payload": {"content": "***"}}), 15),
+        (200, json!({"allow": true, "payload": "A".repeat(1 << 20)}), 15),
+        (404, json!("no such page"), 1),
+        (500, json!({"allow": false}), 1),
+    ];
+    for (row, (status, body, reason)) in rows.into_iter().enumerate() {
+        w.answer(move |_| Reply::Body(status, body.to_string()));
+        assert_eq!(say(&mut w.connect("ann", 0), "bob", 1, Flags(0), &row.to_string()).reason.0, reason, "row {row}");
+    }
+    assert_eq!(w.server.api().channel("ann", "bob", 1).len(), 2);
+    w.logs("not base64");
+}
+
+#[test]
+fn status_401_can_refuse_a_login_but_not_allow_one() {
+    let w = World::new("--token-check-http-addr=http://ADDR");
+    for allow in [false, true] {
+        w.answer(move |_| Reply::Body(401, json!({"allow": allow}).to_string()));
+        let (code, said) = wukongim(&format!("chat --uid ann --to bob --token t --addr {}", w.server.tcp()), &[]);
+        assert_eq!((code, said.contains("a token that your back end accepts")), (2, !allow), "{said}");
     }
 }
 

@@ -3,7 +3,7 @@
 use super::receiver::{OK, Reply};
 use super::world::*;
 use serde_json::{Value, json};
-use wukong_tests::support::wait_for;
+use wukong_tests::support::{TempDir, wait_for};
 
 #[test]
 fn messages_that_a_back_end_fails_on_become_dead_letters() {
@@ -51,6 +51,21 @@ fn messages_that_a_back_end_fails_on_become_dead_letters() {
 }
 
 #[test]
+fn a_receiver_that_is_switched_off_keeps_its_name() {
+    let (folder, nobody) = (TempDir::new(), wukong_tests::support::ports::Port::claim());
+    let config = folder.path().join("wukongim.yaml");
+    std::fs::write(&config, format!("webhook:\n  httpAddr: http://127.0.0.1:{}\n", nobody.number())).unwrap();
+    let mut w = World::new(&format!("--config {} --webhook-horizon=100ms", config.display()));
+    w.send(json!({}));
+    let name = |w: &World| w.server.api().get("/hooks/letters").json()["items"][0]["receiver"].clone();
+    wait_for("a dead letter", PATIENCE, || name(&w).is_string().then_some(()));
+    std::fs::write(&config, "").unwrap();
+    w.server.sigterm();
+    w.server.launch();
+    assert_eq!(name(&w), "webhook");
+}
+
+#[test]
 fn dashboards_of_the_reference_find_their_names() {
     let w = World::new("");
     let mut there = [w.connect("ann", 0), w.connect("ann", 1)];
@@ -76,9 +91,14 @@ fn settings_are_judged_and_their_secrets_are_not_shown() {
         ("WK_WEBHOOK_FOCUSEVENTS", "msg.notify msg.ofline", 2, "msg.offline"),
         ("WK_WEBHOOK_HORIZON", "24", 2, "with its unit"),
         ("WK_BEFORESEND_TIMEOUT", "1m", 2, "5s at most"),
+        ("WK_TOKENCHECK_HTTPADDR", "http://a", 0, "tokenAuthOn: true"),
+        ("WK_WEBHOOK_CAFILE", "no-such.pem", 2, "cannot use webhook.caFile"),
+        ("WK_PLUGIN_FAILCLOSED", "true", 2, "numbers of plugins"),
+        ("WK_BEFORESEND_FAILOPEN", "true", 0, "beforeSend.failOpen has no effect"),
     ] {
         let said = wukongim("config", &[(name, value)]);
         assert!(said.0 == code && said.1.contains(words) && !said.1.contains("sesame"), "{name}: {said:?}");
+        assert_eq!(wukongim("config --check /dev/null", &[(name, value)]).0, code, "{name}");
     }
 }
 
@@ -86,9 +106,11 @@ fn settings_are_judged_and_their_secrets_are_not_shown() {
 fn the_log_names_what_an_operator_overlooked() {
     // Nothing happens that this back end would be called for.
     let w = World::new(
-        "--webhook-grpc-addr=192.0.2.1:6979 --webhook-secret=s --external-ip=your-server-ip --manager-token=m",
+        "--webhook-grpc-addr=192.0.2.1:6979 --webhook-secret=s --external-ip=your-server-ip --manager-token=m \
+         --webhook-http-addr=http://ADDR",
     );
     w.logs("can read webhook.secret");
+    w.logs("webhook.httpAddr has no effect");
     w.logs("looks like a placeholder");
     for _ in 0..2 {
         assert!(matches!(w.hooks("list"), (1, said) if said.contains("WK_MANAGERTOKEN")));

@@ -28,6 +28,8 @@ pub enum Reply {
     Busy,
     /// This status of HTTP, with a place to go to.
     Status(u16),
+    /// The same with a body.
+    Body(u16, String),
     /// Of gRPC: an `EventResp` without any field.
     Empty,
     Silence,
@@ -153,6 +155,7 @@ fn over_http(reply: Reply) -> Answer {
         Reply::Error => (500, "out of order".to_owned()),
         Reply::Busy => (503, String::new()),
         Reply::Status(status) => (status, String::new()),
+        Reply::Body(status, text) => (status, text),
         _ => (200, String::new()),
     };
     Response::builder().status(status).header("location", "/elsewhere").body(Full::from(text).boxed()).unwrap()

@@ -255,7 +255,7 @@ pub struct RunArgs {
     test_free_space_file: Option<PathBuf>,
 
     #[command(flatten)]
-    webhooks: WebhookArgs,
+    pub webhooks: WebhookArgs,
 }
 
 impl RunArgs {

@@ -50,5 +50,8 @@ fn socket_path(text: &str) -> Result<PathBuf, String> {
 }
 
 fn number(text: &str) -> Result<String, String> {
+    if ["true", "false", "yes", "no", "on", "off"].iter().any(|word| text.eq_ignore_ascii_case(word)) {
+        return Err("it is no switch: list the numbers of plugins, like wk.plugin.filter".to_owned());
+    }
     check_number(text).map(|()| text.to_owned())
 }

@@ -58,7 +58,7 @@ async fn serve(args: &RunArgs, layers: &Layers) -> ExitCode {
     if let Some(path) = &layers.file {
         banner::say(&format!("config      {}", path.display()));
     }
-    layers.warnings.iter().for_each(|warning| banner::warn(warning));
+    layers.warnings.iter().chain(&args.webhooks.ineffective()).for_each(|warning| banner::warn(warning));
     layers.unknown.iter().for_each(|unknown| tracing::warn!("{unknown}"));
     if args.unsafe_no_sync() {
         banner::warn("writes are not synced (a test switch): a power failure loses acknowledged messages.");

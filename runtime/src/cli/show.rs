@@ -40,10 +40,10 @@ pub fn complain(mistakes: &[String]) -> ExitCode {
 }
 
 pub fn run(args: &Args, layers: &Layers, given: &ArgMatches) -> ExitCode {
-    for warning in layers.warnings.iter().chain(&layers.unknown) {
+    for warning in layers.warnings.iter().chain(&args.run.webhooks.ineffective()).chain(&layers.unknown) {
         let _ = writeln!(std::io::stderr(), "warning: {warning}");
     }
-    let node = match args.run.node() {
+    let node = match args.run.node().and_then(|node| node.webhooks.check_trust().map(|()| node)) {
         Ok(node) => node,
         Err(why) => return complain(&[why]),
     };
@@ -60,7 +60,7 @@ pub fn run(args: &Args, layers: &Layers, given: &ArgMatches) -> ExitCode {
                 ("shards", node.shards.to_string()),
                 ("log", args.run.log().to_owned()),
             ];
-            render(layers, given, &computed)
+            render(layers, given, &computed, args.run.webhooks.checks_tokens())
         }
     };
     // Whoever has read enough of it may be gone.
@@ -69,7 +69,7 @@ pub fn run(args: &Args, layers: &Layers, given: &ArgMatches) -> ExitCode {
 }
 
 /// All served keys as YAML. `given` is what was typed, `layers` the rest.
-fn render(layers: &Layers, given: &ArgMatches, computed: &[(&str, String)]) -> String {
+fn render(layers: &Layers, given: &ArgMatches, computed: &[(&str, String)], checks_tokens: bool) -> String {
     let mut text = match &layers.file {
         Some(path) => format!("# Read: {}\n", path.display()),
         None => "# Read: no file\n".to_owned(),
@@ -82,7 +82,11 @@ fn render(layers: &Layers, given: &ArgMatches, computed: &[(&str, String)]) -> S
             let _ = writeln!(text, "{part}:");
         }
         let indent = if part.is_empty() { "" } else { "  " };
-        let _ = writeln!(text, "{indent}{}", line(key, name, layers, given, computed));
+        let line = match key.option() {
+            Some("token_auth") if checks_tokens => format!("{name}: true # because tokenCheck has an address"),
+            _ => line(key, name, layers, given, computed),
+        };
+        let _ = writeln!(text, "{indent}{line}");
     }
     text
 }

@@ -150,6 +150,32 @@ impl WebhookArgs {
         self.token_check_grpc_addr.is_some() || self.token_check_http_addr.is_some()
     }
 
+    /// A warning for each setting that does nothing because of another one.
+    pub fn ineffective(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (section, http, grpc) in [
+            ("webhook", &self.webhook_http_addr, &self.webhook_grpc_addr),
+            ("beforeSend", &self.before_send_http_addr, &self.before_send_grpc_addr),
+            ("tokenCheck", &self.token_check_http_addr, &self.token_check_grpc_addr),
+        ] {
+            if http.is_some() && grpc.is_some() {
+                warnings.push(format!("{section}.httpAddr has no effect: all calls go to {section}.grpcAddr."));
+            }
+        }
+        for (key, set) in [
+            ("failOpen", self.before_send_fail_open),
+            ("failOpenChannelTypes", !self.before_send_fail_open_channel_types.is_empty()),
+            ("channelTypes", !self.before_send_channel_types.is_empty()),
+        ] {
+            if set && self.before_send_http_addr.is_none() && self.before_send_grpc_addr.is_none() {
+                warnings.push(format!(
+                    "beforeSend.{key} has no effect: nobody is asked without beforeSend.httpAddr or grpcAddr."
+                ));
+            }
+        }
+        warnings
+    }
+
     /// For this node with so many shards.
     pub fn settings(&self, node: NodeId, shards: u8) -> Settings {
         let either = |grpc: &Option<Address>, http: &Option<Address>| grpc.as_ref().or(http.as_ref()).cloned();

@@ -89,7 +89,7 @@ impl Hub {
     /// What operators call a receiver.
     #[must_use]
     pub fn name(&self, receiver: Receiver) -> String {
-        lock(&self.callers).get(&receiver).map_or_else(|| format!("receiver {}", receiver.0), |(name, _)| name.clone())
+        lock(&self.callers).get(&receiver).map_or_else(|| usual_name(receiver), |(name, _)| name.clone())
     }
 
     /// What one part wants, in place of what it wanted before. It holds for every call of the API that is made afterwards.
@@ -134,6 +134,18 @@ impl Outlet for Hub {
             Note::DeadLetter { feed, cause, .. } => self.log.dead_letter(&self.name(feed.to), *feed, *cause),
             _ => {}
         }
+    }
+}
+
+/// Dead letters outlast the setting that switched their receiver on. Built-in ones go by the section of their settings.
+pub(super) fn usual_name(receiver: Receiver) -> String {
+    match receiver {
+        Receiver::WEBHOOK => "webhook".to_owned(),
+        Receiver::AGENT_WEBHOOK => "agent.webhook".to_owned(),
+        Receiver::BEFORE_SEND => "beforeSend".to_owned(),
+        Receiver::TOKEN_CHECK => "tokenCheck".to_owned(),
+        Receiver::SEARCH => "search".to_owned(),
+        Receiver(number) => format!("receiver {number}"),
     }
 }
 

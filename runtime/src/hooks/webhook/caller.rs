@@ -5,6 +5,7 @@ use super::endpoint::{Call, Endpoint, Failure};
 use super::questions::{self, BEFORE_SEND, CHECK_TOKEN};
 use crate::hooks::{Answering, Caller};
 use bytes::Bytes;
+use hyper::StatusCode;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
@@ -69,12 +70,15 @@ impl Caller for BackEnd {
                 Asked::Send(send) => {
                     match self.ask(Some(BEFORE_SEND), questions::of_send(&send)).await {
                         // The sender chooses the length, and a failure might let the message pass.
-                        Err(Failure { too_long: true, .. }) => Ok(HookAnswer::Denied(ReasonCode::NOT_ALLOW_SEND)),
-                        answer => answer.and_then(questions::send_answer),
+                        Err(Failure { status: Some(StatusCode::PAYLOAD_TOO_LARGE), .. }) => {
+                            Ok(HookAnswer::Denied(ReasonCode::NOT_ALLOW_SEND))
+                        }
+                        answer => answer.or_else(questions::refusal).and_then(questions::send_answer),
                     }
                 }
                 Asked::Token(login) => {
-                    let answer = self.ask(Some(CHECK_TOKEN), questions::of_token(&login)).await;
+                    let answer =
+                        self.ask(Some(CHECK_TOKEN), questions::of_token(&login)).await.or_else(questions::refusal);
                     // What it said may hold the token.
                     answer.and_then(questions::token_answer).map_err(|f| Failure { said: Bytes::new(), ..f })
                 }

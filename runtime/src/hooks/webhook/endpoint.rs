@@ -33,8 +33,8 @@ pub struct Call {
 pub struct Failure {
     /// Nobody looked at what it carried.
     pub unavailable: bool,
-    /// The receiver takes no call of this length.
-    pub too_long: bool,
+    /// Of HTTP, if that is what failed.
+    pub status: Option<StatusCode>,
     pub why: String,
     /// The receiver's own words, which may repeat anything that it was sent.
     pub said: Bytes,
@@ -42,7 +42,7 @@ pub struct Failure {
 
 impl Failure {
     pub fn new(why: impl Into<String>) -> Self {
-        Self { unavailable: false, too_long: false, why: why.into(), said: Bytes::new() }
+        Self { unavailable: false, status: None, why: why.into(), said: Bytes::new() }
     }
 
     /// Only the innermost cause says something to an operator.
@@ -76,13 +76,13 @@ impl Endpoint {
                 let unavailable = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
                 let hint =
                     if status.is_redirection() { " (redirects are not followed: set the final URL)" } else { "" };
-                let too_long = status == StatusCode::PAYLOAD_TOO_LARGE;
-                Err(Failure {
-                    unavailable,
-                    too_long,
-                    why: format!("status {status}{hint}"),
-                    said: drain(response).await,
-                })
+                let said = if wants_answer && status.is_client_error() && status != StatusCode::PAYLOAD_TOO_LARGE {
+                    // It may be a refusal, so it has all the time of the call.
+                    read(response.into_body()).await.map(Collected::to_bytes).unwrap_or_default()
+                } else {
+                    drain(response).await
+                };
+                Err(Failure { unavailable, status: Some(status), why: format!("status {status}{hint}"), said })
             }
             (_, Protocol::Grpc) => grpc_answer(response).await,
             (_, Protocol::Http) if wants_answer => Ok(read(response.into_body()).await?.to_bytes()),
@@ -147,7 +147,7 @@ async fn grpc_answer(response: Response<Incoming>) -> Result<Bytes, Failure> {
     if status != grpc::OK {
         return Err(Failure {
             unavailable: status == grpc::UNAVAILABLE,
-            too_long: false,
+            status: None,
             why: format!("gRPC status {:?}", tonic::Code::from_bytes(status.as_bytes())),
             said: unescape(field("grpc-message").unwrap_or_default()).into(),
         });

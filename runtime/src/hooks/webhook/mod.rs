@@ -64,7 +64,7 @@ pub fn start(hub: &Arc<Hub>, settings: &Settings, files: usize, shards: u8) -> R
                 continue;
             }
         };
-        hub.serve(receiver, role.name(), Arc::new(back_end(timeout)?));
+        hub.serve(receiver, &role.name(), Arc::new(back_end(timeout)?));
     }
     hub.configure(Part::Webhooks, config);
     Ok(())

@@ -7,7 +7,9 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use std::sync::Once;
 use wukong_core::api::hooks::{HookAnswer, SendCheck, TokenCheck};
+use wukong_core::limits::PAYLOAD_MAX;
 use wukong_proto::ReasonCode;
 
 pub const BEFORE_SEND: &str = "msg.before_send";
@@ -18,8 +20,8 @@ pub const CHECK_TOKEN: &str = "user.check_token";
 struct Verdict {
     allow: bool,
     reason: Option<Value>,
-    payload: Option<String>,
-    device_level: Option<u8>,
+    payload: Option<Value>,
+    device_level: Option<Value>,
 }
 
 fn verdict(answer: Bytes) -> Result<Verdict, Failure> {
@@ -50,6 +52,13 @@ pub fn of_send(send: &SendCheck) -> Value {
     })
 }
 
+/// The body of a 4xx, if it says no: many back ends refuse with 401 or 403. A yes needs a status of success.
+pub fn refusal(failure: Failure) -> Result<Bytes, Failure> {
+    let refuses = failure.status.is_some_and(|status| status.is_client_error())
+        && verdict(failure.said.clone()).is_ok_and(|verdict| !verdict.allow);
+    if refuses { Ok(failure.said) } else { Err(failure) }
+}
+
 pub fn send_answer(answer: Bytes) -> Result<HookAnswer, Failure> {
     let verdict = verdict(answer)?;
     if !verdict.allow {
@@ -57,8 +66,18 @@ pub fn send_answer(answer: Bytes) -> Result<HookAnswer, Failure> {
         let reason = verdict.reason.and_then(|r| u8::try_from(r.as_u64()?).ok());
         return Ok(HookAnswer::Denied(reason.map_or(ReasonCode::NOT_ALLOW_SEND, ReasonCode)));
     }
-    let payload = verdict.payload.filter(|text| !text.is_empty()).map(|text| STANDARD.decode(text).map(Bytes::from));
-    payload.transpose().map(HookAnswer::Allowed).map_err(|_| Failure::new("the payload of its answer is not base64"))
+    let Some(payload) = verdict.payload.filter(|payload| payload != "") else { return Ok(HookAnswer::Allowed(None)) };
+    match payload.as_str().and_then(|text| STANDARD.decode(text).ok()) {
+        Some(payload) if payload.len() <= PAYLOAD_MAX => Ok(HookAnswer::Allowed(Some(payload.into()))),
+        // The back end does not want the original, which a failure might let pass.
+        _ => {
+            static TOLD: Once = Once::new();
+            TOLD.call_once(|| {
+                tracing::warn!("beforeSend gave a payload that is not base64 of at most {PAYLOAD_MAX} bytes: such messages are refused");
+            });
+            Ok(HookAnswer::Denied(ReasonCode::SYSTEM_ERROR))
+        }
+    }
 }
 
 pub fn of_token(login: &TokenCheck) -> Value {
@@ -72,9 +91,9 @@ pub fn of_token(login: &TokenCheck) -> Value {
 
 pub fn token_answer(answer: Bytes) -> Result<HookAnswer, Failure> {
     let verdict = verdict(answer)?;
-    match (verdict.allow, verdict.device_level.unwrap_or(0)) {
+    match (verdict.allow, verdict.device_level.map_or(Some(0), |level| level.as_u64())) {
         (false, _) => Ok(HookAnswer::Denied(ReasonCode::AUTH_FAIL)),
-        (true, level @ 0..=1) => Ok(HookAnswer::LoggedIn { level }),
+        (true, Some(level @ 0..=1)) => Ok(HookAnswer::LoggedIn { level: level as u8 }),
         (true, _) => Err(Failure::new("the answer's device_level is neither 0 (slave) nor 1 (master)")),
     }
 }

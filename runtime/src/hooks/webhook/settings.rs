@@ -3,6 +3,7 @@
 use super::address::{Address, Protocol};
 use super::bodies::Style;
 use super::limits::{CALLS_MAX, FILES_PER_CALL};
+use crate::hooks::hub::usual_name;
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -45,13 +46,12 @@ pub enum Role {
 
 impl Role {
     /// What operators know it by: the section of its settings.
-    pub(super) fn name(&self) -> &'static str {
+    pub(super) fn name(&self) -> String {
         match self {
-            Self::Webhook(Receiver::AGENT_WEBHOOK, _) => "agent.webhook",
-            Self::Webhook(..) => "webhook",
-            Self::BeforeSend(_) => "beforeSend",
-            Self::TokenCheck { .. } => "tokenCheck",
-            Self::DataSource { .. } => "datasource",
+            Self::Webhook(receiver, _) => usual_name(*receiver),
+            Self::BeforeSend(checker) => usual_name(checker.receiver),
+            Self::TokenCheck { .. } => usual_name(Receiver::TOKEN_CHECK),
+            Self::DataSource { .. } => "datasource".to_owned(),
         }
     }
 
@@ -75,6 +75,14 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Reads the certificates to trust, as a start does.
+    ///
+    /// # Errors
+    /// There are none, with the remedy.
+    pub fn check_trust(&self) -> Result<(), String> {
+        super::connect::trust(self).map(drop)
+    }
+
     /// Open files that all receivers can use.
     #[must_use]
     pub fn files(&self) -> usize {
