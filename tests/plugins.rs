@@ -8,6 +8,7 @@ mod world;
 
 use serde_json::{Value, json};
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -84,6 +85,15 @@ fn the_example_filters_counts_and_streams_its_answer() {
     }
     assert_eq!(ann.event("stream.close")["snapshot"]["text"], "You said: oh ***");
     until("both messages", || w.api.get("/plugins/wk.plugin.example/count").json() == json!({"stored": 2}));
+
+    let words = format!("chat --uid alice --to helper --history 0 --linger 60 --addr {}", w.server.tcp());
+    let mut chat = Command::new(wukong_tests::server_binary());
+    let mut chat = chat.args(words.split(' ')).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    chat.stdin.take().unwrap().write_all(b"oh heck\n").unwrap();
+    let shown =
+        BufReader::new(chat.stdout.take().unwrap()).lines().map(Result::unwrap).find(|l| l.contains("streamed"));
+    chat.kill().and_then(|()| chat.wait()).unwrap();
+    assert_eq!(shown.unwrap().trim(), "helper (streamed): You said: oh ***");
 }
 
 #[test]

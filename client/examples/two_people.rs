@@ -40,6 +40,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
                 Some(Notice::Message(message)) => {
                     println!("{}: {}", message.from, message.text().unwrap_or("(not a text)".to_owned()));
                 }
+                Some(Notice::Streamed(_)) => {}
                 Some(Notice::Disconnected(why)) => println!("  the server is gone: {why}"),
                 Some(Notice::Connected) => println!("  the server is back"),
                 Some(Notice::Missed) => println!("  some messages were not shown"),

@@ -11,7 +11,7 @@ use wukong_proto::{EncodeError, ReasonCode};
 use crate::connection::{ConnectError, Connection};
 use crate::fresh;
 use crate::limits::{INBOX_MAX, UNCONFIRMED_MAX};
-use crate::message::{Channel, Draft, Message, Receipt};
+use crate::message::{Channel, Draft, Message, Receipt, Streamed};
 use crate::session::Login;
 use crate::worker::{Command, Parcel, Receipted, Worker};
 
@@ -85,6 +85,8 @@ impl std::error::Error for Ended {}
 pub enum Notice {
     /// A message came.
     Message(Message),
+    /// A text that was streamed into a message, such as the answer of a bot, has ended.
+    Streamed(Streamed),
     /// The connection is gone, and why. The client connects again by itself.
     Disconnected(String),
     /// The client is connected again, and has sent once more what was not confirmed. What others wrote meanwhile is in

@@ -67,5 +67,5 @@ pub use {
     api::{Api, ApiError, ChannelFlags, Conversation, History, OnlineDevice, Page, SendOptions, Token},
     client::{Client, Ended, Inbox, Notice, SendError},
     connection::{ConnectError, Connection, RecvError},
-    message::{Channel, Draft, Message, Receipt, text_payload},
+    message::{Channel, Draft, Message, Receipt, Streamed, text_payload},
 };

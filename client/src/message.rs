@@ -112,6 +112,31 @@ impl From<&Recv> for Message {
     }
 }
 
+/// The whole text of a lane of a stream that has ended. Only who is connected at that moment is told of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Streamed {
+    /// The sender's uid.
+    pub from: String,
+    /// Of the message that the stream belongs to.
+    pub client_msg_no: String,
+    /// The lane; usually `main`.
+    pub event_key: String,
+    /// What was written.
+    pub text: String,
+}
+
+impl Streamed {
+    /// From the data of an EVENT, if that ends a lane with a text.
+    pub(crate) fn of(data: &[u8]) -> Option<Streamed> {
+        let data: Value = serde_json::from_slice(data).ok()?;
+        data["stream_status"].as_str().filter(|status| matches!(*status, "closed" | "error" | "cancelled"))?;
+        let text = data["payload"]["snapshot"]["text"].as_str()?.to_owned();
+        let [from, client_msg_no, event_key] =
+            ["from_uid", "client_msg_no", "event_key"].map(|name| data[name].as_str().unwrap_or_default().to_owned());
+        Some(Streamed { from, client_msg_no, event_key, text })
+    }
+}
+
 /// The payload of a text message, as the published SDKs write it: `{"type":1,"content":"hello"}`.
 #[must_use]
 pub fn text_payload(text: &str) -> Bytes {

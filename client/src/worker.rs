@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use wukong_proto::{EncodeError, ReasonCode, Recv, SendAck, Text};
+use wukong_proto::{EncodeError, Frame, ReasonCode, Recv, SendAck, Text};
 
 use crate::client::{Ended, Notice, SendError, Shared};
 use crate::connection::{ConnectError, Connection};
 use crate::fresh::random;
 use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, PING_EVERY, PONG_MAX, SEEN_MAX};
-use crate::message::{Draft, Receipt};
+use crate::message::{Draft, Receipt, Streamed};
 use crate::session::{Event, Login, Outgoing};
 
 /// Somebody who waits for the fate of a message, and the place that it takes.
@@ -120,6 +120,7 @@ impl Worker {
                     pong_until = None;
                     match event {
                         Ok(Event::SendAck(ack)) => self.on_ack(ack),
+                        Ok(Event::Other(Frame::Event(event))) => self.on_event(&event.data),
                         Ok(Event::Recv(recv)) => self.on_recv(&recv, connection),
                         Ok(Event::Disconnect { reason, text }) => {
                             return Over::Ended(Ended::Kicked { reason, text: text.as_str().to_owned() });
@@ -217,6 +218,12 @@ impl Worker {
         };
         // Whoever waited may have gone.
         let _ = receipted.answer.send(result);
+    }
+
+    fn on_event(&mut self, data: &[u8]) {
+        if let Some(streamed) = Streamed::of(data) {
+            self.tell(Notice::Streamed(streamed), None);
+        }
     }
 
     fn on_recv(&mut self, recv: &Recv, connection: &mut Connection) {

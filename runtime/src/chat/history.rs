@@ -25,7 +25,12 @@ pub fn text_of(payload: &[u8]) -> String {
         },
         _ => String::from_utf8_lossy(payload).into_owned(),
     };
-    // Nobody else may steer our terminal.
+    printable(&text)
+}
+
+/// Nobody else may steer our terminal.
+#[must_use]
+pub fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 

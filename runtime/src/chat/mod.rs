@@ -41,7 +41,7 @@ pub struct Args {
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:5001")]
     pub http: String,
 
-    /// Your token, where the server asks for one (POST /user/token stores it)
+    /// Your token, where the server asks for one (POST /user/token stores it, unless your back end checks tokens)
     #[arg(long, default_value = "", hide_default_value = true)]
     pub token: String,
 

@@ -13,7 +13,7 @@ use wukong_client::{
 };
 
 use super::Args;
-use super::history::{self, clock, text_of};
+use super::history::{self, clock, printable, text_of};
 
 /// After the end of input, confirmations are waited for this long.
 const CONFIRM_MAX: Duration = Duration::from_secs(30);
@@ -154,6 +154,9 @@ impl<'a, W: Write> Room<'a, W> {
     fn on_notice(&mut self, notice: Option<Notice>) -> Result<(), String> {
         match notice {
             Some(Notice::Message(message)) => self.on_message(&message),
+            Some(Notice::Streamed(stream)) => {
+                self.say(&printable(&format!("         {} (streamed): {}", stream.from, stream.text)));
+            }
             Some(Notice::Disconnected(why)) => {
                 self.connected = false;
                 self.say(&format!("-- the server is gone ({why}); connecting again"));
@@ -194,13 +197,12 @@ fn no_entry(args: &Args, error: &ConnectError) -> String {
         }
         ConnectError::Refused(ReasonCode::AUTH_FAIL) => {
             let why = match args.token.is_empty() {
-                true => "The server asks for tokens. Store one, then add --token SECRET:",
-                false => {
-                    "It is not the token that is stored for this user. Store it, or look for the reason in the server's log:"
-                }
+                true => "The server asks for tokens: add --token SECRET.",
+                false => "The server does not take this token for this user. Its log may say why.",
             };
             format!(
-                "\n{why}\n  curl -d '{{\"uid\":\"{}\",\"token\":\"SECRET\",\"device_flag\":0}}' http://{}/user/token\n\
+                "\n{why}\nIf it has a token check (tokenCheck), only a token that your back end accepts will do. \
+                 Otherwise store one:\n  curl -d '{{\"uid\":\"{}\",\"token\":\"SECRET\",\"device_flag\":0}}' http://{}/user/token\n\
                  A server with a manager token wants it there, too: curl -H 'token: MANAGER-TOKEN' ...",
                 args.uid, args.http
             )
