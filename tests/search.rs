@@ -145,6 +145,7 @@ fn filters_pages_and_highlights_are_those_of_the_plugin() {
     for (more, right) in [
         (json!({"payload_types": [8, 9]}), "file"),
         (json!({"payload_types": [1], "payload": {"content": " "}}), "chat text"),
+        (json!({"payload": null, "keyword": "北京"}), "text"),
         (json!({"payload": null}), "chat file text"),
         (json!({"payload": {"name": "plan"}}), "file"),
         (json!({"payload": {"about.title": "budget"}}), "file"),
@@ -182,6 +183,47 @@ fn filters_pages_and_highlights_are_those_of_the_plugin() {
         let answer = api.post(ROUTE, &with(json!({"uid": "bob"}), more));
         assert!(answer.status == 400 && answer.body.contains(told), "{answer:?}");
     }
+}
+
+#[test]
+fn highlights_escape_every_string_of_a_member_and_leave_the_rest() {
+    let (_server, api) = start(on());
+    let sent = r#"{"n":1e999,"content":["\u003ci> plan",{"<":"\"}"},">"],"u":"<\ud800","type":1,"content":"&"}"#;
+    let html = r#"{"n":1e999,"content":["&lt;i&gt; <mark>plan</mark>",{"&lt;":"&#34;}"},"&gt;"],"u":"<\ud800","type":1,"content":"&amp;"}"#;
+    say(&api, "odd", "", json!({"payload": STANDARD.encode(sent)}));
+    indexed(&api, 1);
+    for path in ["payload.content", "content"] {
+        let answer = ask(&api, "bob", "plan", json!({"highlights": [path], "payload_types": [1]}));
+        assert_eq!(answer["messages"][0]["payload"], STANDARD.encode(html));
+    }
+}
+
+#[test]
+fn the_newest_come_first_whatever_their_ids_are() {
+    let (_server, api) = start(Options::default().arg("--search").arg("--shards=4"));
+    // The blocks of ids that the shards have reserved grow old.
+    std::thread::sleep(Duration::from_millis(2_100));
+    for n in 0..24 {
+        let chat = json!({"from_uid": format!("u{}", n / 2), "channel_id": "dan", "channel_type": 1});
+        say(&api, &n.to_string(), "hi", chat);
+        // Each in a millisecond of its own.
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    // Many in the same one.
+    std::thread::scope(|scope| {
+        for (from, api) in (0..8).map(|n| (format!("u{n}"), &api)) {
+            scope
+                .spawn(move || (0..10).for_each(|n| say(api, &format!("{from}-{n}"), "hi", json!({"from_uid": from}))));
+        }
+    });
+    indexed(&api, 104);
+    let each = |uid: &str, name: &str| -> Vec<u64> {
+        let answer = ask(&api, uid, "hi", json!({}));
+        answer["messages"].as_array().into_iter().flatten().filter_map(|m| m[name].as_u64()).collect()
+    };
+    assert_eq!(find(&api, "dan", "hi"), Vec::from_iter((0..24).rev().map(|n| n.to_string())));
+    assert_eq!(each("bob", "message_seq"), Vec::from_iter((1..=80).rev()));
+    assert!(!each("dan", "message_id").iter().rev().is_sorted(), "ids would have given another order");
 }
 
 #[test]

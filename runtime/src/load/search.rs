@@ -41,7 +41,7 @@ pub fn run(args: &Args, target: &Target) -> Result<Report, String> {
     indexed(&api, 0)?;
 
     let (mut report, mut corpus, start) = (Report::new("search"), Corpus::default(), Instant::now());
-    let payloads = write(target, &mut corpus, count, groups)?;
+    let (payloads, surely_newer) = write(target, &mut corpus, count, groups)?;
     let written = start.elapsed().as_secs_f64();
     let (live_bytes, live) = (indexed(&api, count)?, start.elapsed().as_secs_f64());
     let start = Instant::now();
@@ -57,7 +57,7 @@ pub fn run(args: &Args, target: &Target) -> Result<Report, String> {
         "written_seconds": written, "payload_bytes": payloads, "indexed_seconds": live, "indexed_bytes": live_bytes,
         "rebuilt_seconds": rebuilt, "rebuilt_bytes": bytes,
     });
-    let mut asking = Asking { api, corpus, report, all: latency() };
+    let mut asking = Asking { api, corpus, surely_newer, report, all: latency() };
     for reader in READERS {
         for (name, ranks, two) in QUERIES {
             let took = asking.series(reader, &ranks, two, args.repeat())?;
@@ -74,8 +74,9 @@ pub fn run(args: &Args, target: &Target) -> Result<Report, String> {
     Ok(report)
 }
 
-/// On one connection, so that ids rise with the numbers of the messages. Returns the bytes of the payloads.
-fn write(target: &Target, corpus: &mut Corpus, count: u64, groups: usize) -> Result<u64, String> {
+/// On one connection, so that ids rise with the numbers of the messages. Returns the bytes of the payloads, and `Asking::surely_newer`.
+fn write(target: &Target, corpus: &mut Corpus, count: u64, groups: usize) -> Result<(u64, Vec<usize>), String> {
+    let mut surely_newer = vec![0; count as usize];
     let mut net = target.log_in_all(&[WRITER.to_owned()])?;
     let (mut sent, mut acked, mut bytes, mut heard, mut happened) = (0, 0, 0, Instant::now(), Vec::new());
     while acked < count {
@@ -98,7 +99,9 @@ fn write(target: &Target, corpus: &mut Corpus, count: u64, groups: usize) -> Res
         for event in happened.drain(..) {
             match event.what {
                 What::Event(Event::SendAck(ack)) if ack.reason == ReasonCode::SUCCESS => {
-                    (acked, heard) = (acked + 1, event.at)
+                    let number = (ack.client_seq as usize).wrapping_sub(1);
+                    *surely_newer.get_mut(number).ok_or("a SENDACK came for no message")? = sent as usize;
+                    (acked, heard) = (acked + 1, event.at);
                 }
                 What::Event(Event::SendAck(ack)) => return Err(format!("a message was refused: {}", ack.reason)),
                 What::Lost(why) => return Err(why),
@@ -109,7 +112,7 @@ fn write(target: &Target, corpus: &mut Corpus, count: u64, groups: usize) -> Res
             return Err(format!("no SENDACK came after {acked} messages"));
         }
     }
-    Ok(bytes)
+    Ok((bytes, surely_newer))
 }
 
 /// Waits until the index has exactly so many messages. Returns its bytes.
@@ -133,11 +136,24 @@ fn indexed(api: &Api, count: u64) -> Result<u64, String> {
 struct Asking {
     api: Api,
     corpus: Corpus,
+    /// For each message, the first that was sent after its SENDACK. Those between may have reached their channels before it.
+    surely_newer: Vec<usize>,
     report: Report,
     all: Histogram<u64>,
 }
 
 impl Asking {
+    /// Each is one of the matches, which come last sent first, and stands before none that is surely newer.
+    fn are_newest(&self, found: &[usize], matches: impl Iterator<Item = usize>) -> bool {
+        let Some(oldest) = found.iter().min() else { return true };
+        let mut left: Vec<usize> = matches.take_while(|number| number >= oldest).collect();
+        found.iter().all(|number| {
+            let fits = left.contains(number) && left[0] < self.surely_newer[*number];
+            left.retain(|other| other != number);
+            fits
+        })
+    }
+
     /// Queries of one kind, in both scripts by turns, with the members that a real back end gives.
     fn series(
         &mut self,
@@ -163,7 +179,10 @@ impl Asking {
             let number = |message: &Value| message["client_msg_no"].as_str()?.parse::<usize>().ok();
             let found: Vec<usize> = answer["messages"].as_array().into_iter().flatten().filter_map(number).collect();
             let (page, total) = (&right[..right.len().min(limits::PAGE_DEFAULT)], &answer["total"]);
-            if found != page || *total != right.len() {
+            if found.len() != page.len()
+                || !self.are_newest(&found, self.corpus.matches(words, groups))
+                || *total != right.len()
+            {
                 let example = format!("{uid}, {text}: {found:?} of {total}, and not {page:?} of {}", right.len());
                 self.report.flaw("search: other matches", 1, example);
             }

@@ -4,7 +4,6 @@ use super::query::{Match, Query};
 use super::{Error, Search, limits};
 use crate::reactor::ready::lock;
 use rusqlite::InterruptHandle;
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -97,7 +96,7 @@ impl Search {
             page.messages.retain(|r| r.is_visible_to(&query.uid) && matches.page.iter().any(|m| m.id == r.message_id));
             messages.extend(page.messages.into_iter().map(|record| (channel.clone(), record)));
         }
-        messages.sort_unstable_by_key(|(_, record)| Reverse(record.message_id));
+        messages.sort_by_cached_key(|(_, record)| matches.page.iter().position(|m| m.id == record.message_id));
         messages.dedup_by_key(|(_, record)| record.message_id);
         let (mut events, mut bytes) = (Events::new(), 0);
         for (channel, record) in &messages {

@@ -2,7 +2,7 @@
 //! Whatever touches it here blocks.
 
 use super::terms::{self, Document};
-use super::{Error, limits};
+use super::{Error, limits, order};
 use crate::reactor::ready::lock;
 use crate::storage::DataDir;
 use rusqlite::{Connection, OpenFlags, OptionalExtension, Transaction, params};
@@ -14,15 +14,15 @@ use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError, RwLock};
 
 /// Of tables and terms. An index of another format is rebuilt.
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 /// The database comes first: once it is gone, the others count for nothing.
 const FILES: [&str; 4] = ["index.db", "index.db-wal", "index.db-shm", "index.db-journal"];
 
-/// The rowid of `terms` and the id of `messages` are the message id, which grows with time.
+/// The rowid of `terms` and the id of `messages` are the same, and grow with time (`order.rs`).
 const TABLES: &str = "
     CREATE TABLE state (id INTEGER PRIMARY KEY, json TEXT NOT NULL);
     CREATE TABLE messages (id INTEGER PRIMARY KEY, channel INTEGER NOT NULL, seq INTEGER NOT NULL, second INTEGER NOT NULL,
-        bytes INTEGER NOT NULL, lanes INTEGER NOT NULL, expires_ms INTEGER, audience BLOB);
+        bytes INTEGER NOT NULL, lanes INTEGER NOT NULL, expires_ms INTEGER, audience BLOB, message_id INTEGER NOT NULL UNIQUE);
     CREATE INDEX expiring ON messages (expires_ms) WHERE expires_ms IS NOT NULL;
     CREATE TABLE periods (period INTEGER PRIMARY KEY, lowest INTEGER NOT NULL, highest INTEGER NOT NULL);
     CREATE VIRTUAL TABLE terms USING fts5 (text, content = '', contentless_delete = 1, tokenize = 'ascii');";
@@ -179,21 +179,26 @@ impl Index {
 
     /// Adds messages, durably. One that is there already stays as it is, unless more of its lanes have ended.
     pub(super) fn add(&self, mut documents: Vec<Document>) -> Result<(), Error> {
-        // FTS5 begins a new segment whenever a rowid is not above the one before.
-        documents.sort_unstable_by_key(|document| document.record.message_id);
+        documents.sort_unstable_by_key(|document| order::moment(&document.record));
         self.commit(|db, state| {
-            let mut lanes_of = db.prepare_cached("SELECT lanes FROM messages WHERE id = ?")?;
+            let mut row_of = db.prepare_cached("SELECT id, lanes FROM messages WHERE message_id = ?")?;
             let mut changed = Vec::new();
             for document in &documents {
-                let known: Option<usize> = lanes_of.query_row([document.record.message_id], |r| r.get(0)).optional()?;
-                if known < Some(document.streamed.len()) {
-                    put_row(db, document)?;
-                    state.messages += u64::from(known.is_none());
-                    changed.push(document);
-                }
+                let known: Option<(i64, usize)> =
+                    row_of.query_row([document.record.message_id], |r| r.try_into()).optional()?;
+                let id = match known {
+                    Some((_, lanes)) if lanes >= document.streamed.len() => continue,
+                    Some((id, _)) => id,
+                    None => free_rowid(db, order::moment(&document.record))?,
+                };
+                put_row(db, id, document)?;
+                state.messages += u64::from(known.is_none());
+                changed.push((id, document));
             }
+            // FTS5 begins a new segment whenever a rowid is not above the one before.
+            changed.sort_by_key(|(id, _)| *id);
             let mut put_terms = db.prepare_cached("INSERT OR REPLACE INTO terms (rowid, text) VALUES (?, ?)")?;
-            changed.iter().try_for_each(|d| put_terms.execute(params![d.record.message_id, d.terms()]).map(drop))
+            changed.iter().try_for_each(|(id, document)| put_terms.execute(params![id, document.terms()]).map(drop))
         })
     }
 
@@ -214,13 +219,29 @@ impl Index {
     }
 }
 
-fn put_row(db: &Connection, document: &Document) -> rusqlite::Result<()> {
+fn free_rowid(db: &Connection, moment: i64) -> rusqlite::Result<i64> {
+    let mut last = db.prepare_cached("SELECT id FROM messages WHERE id >= ? AND id < ? ORDER BY id DESC LIMIT 1")?;
+    let last: Option<i64> = last.query_row([moment, moment + limits::ROWS_PER_MS], |row| row.get(0)).optional()?;
+    Ok(last.map_or(moment, |id| id + 1))
+}
+
+fn put_row(db: &Connection, id: i64, document: &Document) -> rusqlite::Result<()> {
     let Document { channel, record, streamed } = document;
-    let (id, second) = (record.message_id, (record.timestamp_ms / 1000) as i64);
+    let second = (record.timestamp_ms / 1000) as i64;
     let expires_ms = (record.expire != 0).then(|| record.timestamp_ms + u64::from(record.expire) * 1000);
     let (channel, audience) = (terms::channel_hash(channel), document.audience());
-    let row = params![id, channel, record.seq, second, document.bytes(), streamed.len(), expires_ms, audience];
-    db.prepare_cached("INSERT OR REPLACE INTO messages VALUES (?, ?, ?, ?, ?, ?, ?, ?)")?.execute(row)?;
+    let row = params![
+        id,
+        channel,
+        record.seq,
+        second,
+        document.bytes(),
+        streamed.len(),
+        expires_ms,
+        audience,
+        record.message_id
+    ];
+    db.prepare_cached("INSERT OR REPLACE INTO messages VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)")?.execute(row)?;
     let widen = "INSERT INTO periods VALUES (?1, ?2, ?2) ON CONFLICT DO UPDATE SET lowest = min(lowest, ?2), highest = max(highest, ?2)";
     db.prepare_cached(widen)?.execute([second / limits::PERIOD_SECONDS, id]).map(drop)
 }

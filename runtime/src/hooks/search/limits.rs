@@ -25,7 +25,9 @@ pub const CACHE_KIB: i64 = 32 * 1024;
 pub const WAL_BYTES: usize = 16 * MIB;
 /// Files that the index has open: two for each connection, their shared memory, and the folder.
 pub const FILES: u64 = 2 * (1 + QUERY_THREADS as u64) + 2;
-/// The index knows the lowest and the highest message id of each period of so many seconds.
+/// Rowids for the messages of one millisecond: far more than a node can store in it.
+pub const ROWS_PER_MS: i64 = 1 << 20;
+/// The index knows the lowest and the highest rowid of each period of so many seconds.
 pub const PERIOD_SECONDS: i64 = 3_600;
 
 /// Characters of a word that count.

@@ -6,6 +6,8 @@ mod feed;
 mod find;
 mod index;
 pub mod limits;
+mod order;
+mod payload;
 mod query;
 mod terms;
 mod upkeep;
@@ -70,7 +72,7 @@ impl Search {
             damaged: AtomicBool::new(false),
             trouble: Mutex::default(),
         });
-        hub.serve(Receiver::SEARCH, "search", search.clone());
+        hub.serve(Receiver::SEARCH, &hub.name(Receiver::SEARCH), search.clone());
         hub.configure(Part::Search, feed::config());
         hub.runtime().spawn(search.clone().keep_up());
         Ok(search)

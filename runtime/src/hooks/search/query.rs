@@ -1,7 +1,8 @@
 //! A query, and how the index answers it. Only what the user may read is ever counted.
 
+use super::terms::{self, Field};
 use super::words::{Phrase, marked};
-use super::{Error, limits, terms};
+use super::{Error, limits, order, payload};
 use rusqlite::{Connection, Row, params};
 use serde_json::Value;
 use std::cmp::Reverse;
@@ -12,7 +13,7 @@ use wukong_core::ids::{ChannelKey, kind};
 use wukong_proto::Text;
 
 /// CROSS JOIN keeps FTS5 the outer loop, which gives the newest first without sorting.
-const MATCHES: &str = "SELECT m.id, m.channel, m.seq, m.second, m.bytes, m.expires_ms, m.audience
+const MATCHES: &str = "SELECT m.id, m.channel, m.seq, m.second, m.bytes, m.expires_ms, m.audience, m.message_id
     FROM terms CROSS JOIN messages m ON m.id = terms.rowid
     WHERE terms MATCH ? AND terms.rowid >= ? AND terms.rowid <= ? ORDER BY terms.rowid DESC";
 
@@ -38,7 +39,10 @@ pub struct Query {
 /// Where a message is that matches.
 #[derive(Clone, Debug)]
 pub(super) struct Match {
+    /// Of the message.
     pub id: i64,
+    /// See [`order::moment`].
+    pub moment: i64,
     pub channel: ChannelKey,
     pub seq: u64,
     pub bytes: usize,
@@ -50,26 +54,36 @@ fn joined(parts: impl Iterator<Item = String>, by: &str) -> Option<String> {
 }
 
 impl Query {
-    /// The payload with the members of these paths as HTML, in which what was searched for is marked. `None`: it has no such member.
+    /// The payload with all strings in the members of these paths as HTML, in which what was searched for is marked. `None`: it has none.
     #[must_use]
     pub fn highlighted(&self, payload: &[u8], paths: &BTreeSet<String>) -> Option<String> {
         paths.first()?;
-        let mark = |path: &str, text: &str| {
-            let wanted = self.texts.iter().filter(|(searched, _)| searched == path);
-            marked(text, &wanted.flat_map(|(_, wanted)| Phrase::all_of(wanted)).collect::<Vec<_>>())
-        };
-        let payload = std::str::from_utf8(payload).ok()?;
-        let Ok(mut object @ Value::Object(_)) = serde_json::from_str(payload) else {
-            return paths.contains(terms::CONTENT).then(|| mark(terms::CONTENT, payload));
-        };
-        let mut changed = false;
-        for path in paths {
-            if let Some(Value::String(text)) = path.split('.').try_fold(&mut object, |value, name| value.get_mut(name))
-            {
-                (*text, changed) = (mark(path, text), true);
-            }
+        let field = |path: &str| Field::PAYLOAD.member(path);
+        let mut wanted: HashMap<Field, Vec<Phrase>> = HashMap::new();
+        for (path, text) in &self.texts {
+            wanted.entry(field(path)).or_default().extend(Phrase::all_of(text));
         }
-        changed.then(|| object.to_string())
+        let phrases = |field| wanted.get(&field).map_or(&[][..], Vec::as_slice);
+        // Back ends read JSON in spite of bytes that are no UTF-8.
+        let json = String::from_utf8_lossy(payload);
+        if !payload::is_object(&json) {
+            let text = std::str::from_utf8(payload).ok().filter(|_| paths.contains(terms::CONTENT))?;
+            return Some(marked(text, phrases(field(terms::CONTENT))));
+        }
+        let fields: Vec<Field> = paths.iter().map(|path| field(path)).collect();
+        let member = |(object, is_html): (Field, bool), name: &str| {
+            let field = object.member(name);
+            (field, is_html || fields.contains(&field))
+        };
+        let (mut shown, mut done) = (String::new(), 0);
+        payload::strings(&json, (Field::PAYLOAD, false), member, |(field, is_html), literal| {
+            if is_html {
+                let html = marked(&literal.text, if literal.is_name { &[] } else { phrases(field) });
+                shown.extend([&json[done..literal.at.start], &Value::from(html).to_string()]);
+                done = literal.at.end;
+            }
+        });
+        (done > 0).then(|| shown + &json[done..])
     }
 
     /// Expressions of FTS5 that must all hold. `None`: what is searched for has no word, so nothing matches.
@@ -122,13 +136,13 @@ impl Query {
             && !conditions.is_empty()
             && scan.collect(db, &conditions.join(" AND "), scopes.len() * limits::MATCHES_PER_SCOPE)?
         {
-            return Ok(scan.found);
+            return Ok(scan.finish());
         }
         for scopes in scopes.chunks(limits::SCOPES_AT_ONCE) {
             let all: Vec<String> = conditions.iter().cloned().chain(joined(scopes.iter().cloned(), " OR ")).collect();
             scan.collect(db, &all.join(" AND "), usize::MAX)?;
         }
-        Ok(scan.found)
+        Ok(scan.finish())
     }
 }
 
@@ -139,9 +153,9 @@ struct Scan<'a> {
     now_ms: u64,
     end: Instant,
     wanted: usize,
-    /// The lowest and the highest id that are still of interest.
+    /// The lowest and the highest rowid that are still of interest.
     ids: (i64, i64),
-    /// Newest first.
+    /// Of the oldest millisecond too it has all, so they may be more than are wanted.
     found: Vec<Match>,
 }
 
@@ -154,32 +168,41 @@ impl Scan<'_> {
         let mut statement = db.prepare_cached(MATCHES)?;
         let mut rows = statement.query(params![expression, self.ids.0, self.ids.1])?;
         let (enough, mut seen) = (self.found.len() + self.wanted, 0);
-        while self.found.len() < enough
-            && let Some(row) = rows.next()?
-        {
+        while let Some(row) = rows.next()? {
+            let rowid: i64 = row.get(0)?;
+            if self.found.get(enough - 1).is_some_and(|oldest| rowid < oldest.moment) {
+                break;
+            }
             if seen == most {
-                self.ids.1 = row.get(0)?;
+                self.ids.1 = rowid;
                 return Ok(false);
             }
             seen += 1;
             self.found.extend(self.admit(row)?);
         }
-        self.found.sort_by_key(|found| Reverse(found.id));
-        self.found.truncate(self.wanted);
+        self.found.sort_by_key(|found| Reverse(found.moment));
         if let Some(oldest) = self.found.get(self.wanted - 1) {
-            self.ids.0 = oldest.id;
+            self.ids.0 = oldest.moment;
+            self.found.retain(|found| found.moment >= self.ids.0);
         }
         Ok(true)
     }
 
+    fn finish(self) -> Vec<Match> {
+        let mut found = order::newest_first(self.found);
+        found.truncate(self.wanted);
+        found
+    }
+
     fn admit(&self, row: &Row) -> rusqlite::Result<Option<Match>> {
         let Some((channel, floor)) = self.readable.get(&row.get::<_, i64>(1)?) else { return Ok(None) };
-        let (id, _, seq, second, bytes, expires_ms, audience): (_, i64, u64, i64, _, Option<u64>, Option<Vec<u8>>) =
+        let (rowid, _, seq, second, bytes, expires_ms, audience): (_, i64, u64, i64, _, Option<u64>, Option<Vec<u8>>) =
             row.try_into()?;
         let shown = seq > *floor
             && self.query.seconds.contains(&second)
             && expires_ms.is_none_or(|end| end >= self.now_ms)
             && audience.is_none_or(|all| all.chunks(self.user.len()).any(|user| user == self.user));
-        Ok(shown.then(|| Match { id, channel: channel.clone(), seq, bytes }))
+        let (id, moment) = (row.get(7)?, order::moment_of(rowid));
+        Ok(shown.then(|| Match { id, moment, channel: channel.clone(), seq, bytes }))
     }
 }

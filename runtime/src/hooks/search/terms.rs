@@ -1,8 +1,9 @@
 //! The terms under which the index knows a message. Channel, sender, topic and type are terms like its words, so that FTS5 skips what
 //! does not fit without a look at any row. Whoever changes them raises `FORMAT` in `index.rs`.
 
+use super::payload;
 use super::words::{Phrase, words};
-use serde_json::Value;
+use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use wukong_core::ids::{ChannelKey, kind};
 use wukong_core::store::Record;
@@ -58,13 +59,13 @@ pub fn payload_type(number: i64) -> String {
 }
 
 /// A member of the payload, by the checksum of its path. The terms of its words begin with that.
-#[derive(Clone, Copy)]
-struct Field(u32);
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Field(u32);
 
 impl Field {
-    const PAYLOAD: Self = Self(0);
+    pub const PAYLOAD: Self = Self(0);
 
-    fn member(self, path: &str) -> Self {
+    pub fn member(self, path: &str) -> Self {
         let mut sum = crc32fast::Hasher::new_with_initial(self.0);
         sum.update(b".");
         sum.update(path.as_bytes());
@@ -103,24 +104,22 @@ impl Terms {
         }
     }
 
-    /// The parser has bounded the depth.
-    fn add_value(&mut self, field: Field, value: &Value) {
-        match value {
-            Value::String(text) => self.add_text(field, text),
-            Value::Array(list) => list.iter().for_each(|value| self.add_value(field, value)),
-            Value::Object(all) => all.iter().for_each(|(name, value)| self.add_value(field.member(name), value)),
-            _ => {}
-        }
-    }
-
     fn add_payload(&mut self, payload: &str) {
-        let Ok(object @ Value::Object(_)) = serde_json::from_str(payload) else {
-            return self.add_text(Field::PAYLOAD.member(CONTENT), payload);
-        };
-        if let Some(number) = object["type"].as_i64() {
-            self.add(&payload_type(number));
+        #[derive(Deserialize)]
+        struct Typed {
+            r#type: i64,
         }
-        self.add_value(Field::PAYLOAD, &object);
+        if !payload::is_object(payload) {
+            return self.add_text(Field::PAYLOAD.member(CONTENT), payload);
+        }
+        if let Ok(Typed { r#type }) = serde_json::from_str(payload) {
+            self.add(&payload_type(r#type));
+        }
+        payload::strings(payload, Field::PAYLOAD, Field::member, |field, literal| {
+            if !literal.is_name {
+                self.add_text(field, &literal.text);
+            }
+        });
     }
 }
 

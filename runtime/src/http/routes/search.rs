@@ -95,9 +95,13 @@ fn query(m: &Members) -> Result<Query, Failed> {
         )));
     }
     let end_time = m.i64("end_time")?;
+    let mut texts = texts(&m.child("payload")?)?;
+    texts.extend(wanted(CONTENT, m.text("keyword")?)?);
+    let mut payload_types = m.i64s("payload_types", limits::TYPES)?;
+    payload_types.extend(Some(m.i64("content_type")?).filter(|number| *number != 0));
     Ok(Query {
-        texts: texts(&m.child("payload")?)?,
-        payload_types: m.i64s("payload_types", limits::TYPES)?,
+        texts,
+        payload_types,
         from_uid: m.text("from_uid")?,
         channel: channel_of(m, &uid)?,
         topic: m.text("topic")?,
@@ -123,7 +127,7 @@ async fn user_search(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
     let (search, query) = (search(&api)?, query(&m)?);
     let highlights = m.texts("highlights", limits::FIELDS)?;
     let paths: BTreeSet<String> =
-        highlights.iter().filter_map(|h| h.strip_prefix("payload.")).map(str::to_owned).collect();
+        highlights.iter().map(|h| h.strip_prefix("payload.").unwrap_or(h)).map(str::to_owned).collect();
     let was_rebuilding = search.is_rebuilding();
     let (hits, held) = hits(&api, &query).await?;
     let total = hits.total;
@@ -136,9 +140,7 @@ async fn user_search(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
 /// POST /message/search: an older form that back ends still have. The answer is the list alone.
 async fn keyword_search(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
     let m = Members::parse(&body)?;
-    let mut query = query(&m)?;
-    query.texts.extend(wanted(CONTENT, m.text("keyword")?)?);
-    query.payload_types.extend(Some(m.i64("content_type")?).filter(|number| *number != 0));
+    let query = query(&m)?;
     let (hits, held) = hits(&api, &query).await?;
     Ok(shown(("[", "]"), hits, query, BTreeSet::new(), held))
 }
