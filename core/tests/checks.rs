@@ -74,3 +74,14 @@ fn a_device_that_is_signed_out_while_its_token_is_judged_stays_out() {
     answer_newest(&mut n, HookAnswer::LoggedIn { level: 1 });
     assert_eq!((n.take(1), n.closed.get(&1)), (Vec::new(), Some(&CloseReason::ConnectUnavailable)));
 }
+
+#[test]
+fn a_payload_that_a_checker_made_too_long_does_not_pass_as_it_was() {
+    let mut n = checked();
+    let mut hooks = n.config.hooks.clone();
+    hooks.checkers[0].fail_open = ChannelTypes::ALL;
+    n.input(0, Input::Hooks(hooks.into()));
+    n.send(1, "bob", "1", "x");
+    answer_newest(&mut n, HookAnswer::Allowed(Some(vec![0; limits::PAYLOAD_MAX + 1].into())));
+    assert!(matches!(&n.take(1)[..], [Frame::SendAck(ack)] if ack.reason == ReasonCode::SYSTEM_ERROR));
+}

@@ -227,9 +227,6 @@ impl Checks {
         let Some(call) = self.calls.remove(&id) else { return false };
         self.deadlines.remove(&(call.began + call.within, id));
         let verdict = match (&call.about, answer) {
-            (About::Send(_), HookAnswer::Allowed(Some(payload))) if payload.len() > limits::PAYLOAD_MAX => {
-                Err(Text::from_static("the payload of its answer is longer than a message may be"))
-            }
             (About::Send(_), HookAnswer::Allowed(_)) | (About::Token(_), HookAnswer::LoggedIn { .. }) => Ok(true),
             (_, HookAnswer::Denied(_)) => Ok(false),
             _ => Err(super::error_of(answer)),
@@ -260,6 +257,10 @@ impl Checks {
                 // A refusal must not read as a promise.
                 let reason = if reason.0 <= ReasonCode::SUCCESS.0 { ReasonCode::NOT_ALLOW_SEND } else { *reason };
                 return self.end(ctx, &checking, Err(reason));
+            }
+            // No failure, which might let the message pass as it was.
+            Some(HookAnswer::Allowed(Some(payload))) if payload.len() > limits::PAYLOAD_MAX => {
+                return self.end(ctx, &checking, Err(ReasonCode::SYSTEM_ERROR));
             }
             Some(HookAnswer::Allowed(Some(payload))) => checking.job.message.payload = payload.clone(),
             None if !checking.fail_open => return self.end(ctx, &checking, Err(ReasonCode::SYSTEM_ERROR)),
