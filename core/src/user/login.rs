@@ -55,7 +55,8 @@ impl Users {
         }
         let slot = slot_of(&event.uid, ctx.config.slots);
         let check = ctx.config.token_auth && ctx.config.hooks.token_check.is_none();
-        let needed = ctx.config.token_auth || ctx.config.alone();
+        // A follower may not know of a ban yet.
+        let needed = ctx.config.token_auth || ctx.config.hooks.token_check.is_some() || ctx.config.alone();
         if !slots.hydrated(slot) || (needed && !slots.leads(slot)) {
             return verdict(ctx, event.conn, ConnectVerdict::Unavailable);
         }

@@ -12,6 +12,7 @@ use crate::scenario::hooks::Feed;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_core::api::hooks::Item;
 use wukong_core::ids::FeedKind;
+use wukong_core::ids::channel::MANAGER_UID;
 use wukong_core::limits::{STATUS_GATHER, STATUS_LINES_MAX, TOKEN_KICK_CLOSE};
 use wukong_core::store::hooks::Subject;
 use wukong_proto::Text;
@@ -155,7 +156,11 @@ fn complete(h: &History, fates: &Fates<'_>, losses: &Losses, p: &Presence) -> Re
     let is_told = |online| fates.get(&Fact::Line(p.link, online)).is_some_and(|f| f.is_settled());
     let recorded = h.hooks.recorded + STATUS_GATHER.as_nanos() as u64;
     let node = h.links[p.link as usize].shard >> 4;
-    let is_owed = |at: &u64| is_old(h, *at) && leads(h, node, *at) && losses.count(p.opened, *at, recorded) == 0;
+    // The manager is let in while the node starts, and may have gone before it leads.
+    let manager = h.users[h.links[p.link as usize].user as usize] == *MANAGER_UID;
+    let early = |at| manager && p.leaves.0 <= losses.troubles.due(at, 0) && at < losses.troubles.due(at, 0);
+    let is_owed =
+        |at: &u64| is_old(h, *at) && !early(*at) && leads(h, node, *at) && losses.count(p.opened, *at, recorded) == 0;
     if let Some(at) = p.connected.filter(is_owed).filter(|_| !is_told(true)) {
         return broken(NAME, at, format!("{} has no online line", h.show_link(p.link)));
     }
