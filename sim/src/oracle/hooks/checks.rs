@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wukong_core::api::ApiRequest;
 use wukong_core::api::hooks::HookAnswer;
 use wukong_core::ids::{Receiver, channel_type};
-use wukong_core::limits::{BREAKER_FAILURES, BREAKER_PAUSE, CHECKS_TIMEOUT};
+use wukong_core::limits::{BREAKER_FAILURES, BREAKER_PAUSE, CHECKS_AT_ONCE, CHECKS_TIMEOUT};
 use wukong_proto::{ReasonCode, Text};
 
 const NAME: &str = "INV-52";
@@ -74,11 +74,14 @@ impl<'a> Checks<'a> {
         self.about(intent, to).any(|x| x.heard.as_ref().is_some_and(|(_, a)| *a == HookAnswer::Denied(reason)))
     }
 
-    /// A checker without whose verdict nothing passes may have given none.
+    /// A checker without whose verdict nothing passes may have given none; or the message waited too long for its turn among its sender's.
     pub fn unanswered(&self, intent: IntentIx, from: u64, to: u64) -> bool {
-        self.checkers(intent).filter(|c| !c.open).any(|c| {
-            self.about(intent, to).any(|x| x.call.to == c.receiver() && !x.succeeded()) || self.may_skip(c, from, to)
-        })
+        let ahead = self.of_sender(intent).filter(|x| x.at <= to && x.over() >= from).count();
+        (to - from >= BUDGET && ahead >= CHECKS_AT_ONCE)
+            || self.checkers(intent).filter(|c| !c.open).any(|c| {
+                self.about(intent, to).any(|x| x.call.to == c.receiver() && !x.succeeded())
+                    || self.may_skip(c, from, to)
+            })
     }
 
     /// Until when calls that were made before `to` may have held back the sender of a message.
@@ -133,14 +136,17 @@ fn may_be_open(troubles: &Troubles, calls: &[&Exchange]) -> Vec<(Receiver, u64, 
     spans
 }
 
-/// A checker that has let enough calls run out, and answers nothing, is asked once in a pause.
+/// A checker that has let enough calls run out, and answers nothing, is asked once in a pause. Calls about one sender
+/// do that for this sender alone.
 fn opens(troubles: &Troubles, calls: &[&Exchange]) -> Result<(), Violation> {
-    let (mut heard, mut silent) = (0, Vec::new());
+    let (mut heard, mut silent) = (0, Vec::<(&Exchange, u64)>::new());
     for x in calls {
-        let open = silent.get(usize::from(BREAKER_FAILURES) - 1).map(|(_, over)| *over);
+        let is_other = |o: &Exchange| silent.first().is_some_and(|(first, _)| sender(first) != sender(o));
+        let enough = silent.iter().position(|(o, _)| is_other(o)).or((!is_other(x)).then_some(0));
+        let open = enough.and_then(|n| silent.get(n.max(usize::from(BREAKER_FAILURES) - 1))).map(|(_, over)| *over);
         if let (Some(open), Some((before, _))) = (open, silent.last())
-            && *before > open
-            && x.at < before + PAUSE / 100 * 99
+            && before.at > open
+            && x.at < before.at + PAUSE / 100 * 99
         {
             return broken(NAME, x.at, format!("{:?} has not answered since {heard}, and is asked as ever", x.call.to));
         }
@@ -149,10 +155,14 @@ fn opens(troubles: &Troubles, calls: &[&Exchange]) -> Result<(), Violation> {
             silent.clear();
         } else if x.at > heard {
             let over = troubles.due(x.deadline(), NOTICED).max(silent.last().map_or(0, |(_, over)| *over));
-            silent.push((x.at, over));
+            silent.push((x, over));
         }
     }
     Ok(())
+}
+
+fn sender(x: &Exchange) -> Option<&Text> {
+    x.check().map(|check| &check.from_uid)
 }
 
 /// A call says who sends what where, and has no more time than it may.

@@ -84,7 +84,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut judged = 0;
     for feed in feeds(h, FeedKind::Status) {
         let (fates, losses, presences) = (fates(h, logs, feed), Losses::of(h), presences(h));
-        judged += in_order(h, feed, &presences)?;
+        judged += in_order(h, feed, &fates, &presences)?;
         for p in presences.values().filter(|all| 2 * all.len() < STATUS_LINES_MAX).flatten() {
             complete(h, &fates, &losses, p)?;
             for (fact, fate) in fates.range(Fact::Line(p.link, false)..=Fact::Line(p.link, true)) {
@@ -96,7 +96,12 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
 }
 
 /// Plays the lines as a receiver does that knows repetitions.
-fn in_order(h: &History, feed: &Feed, presences: &BTreeMap<&Text, Vec<Presence>>) -> Result<u64, Violation> {
+fn in_order(
+    h: &History,
+    feed: &Feed,
+    fates: &Fates<'_>,
+    presences: &BTreeMap<&Text, Vec<Presence>>,
+) -> Result<u64, Violation> {
     // From a dead letter on a receiver lacks lines, or has them out of order.
     let letters = h.hooks.letters.values().filter(|l| l.letter.debt.feed == feed.id());
     let gaps: BTreeSet<&Text> = letters
@@ -116,14 +121,17 @@ fn in_order(h: &History, feed: &Feed, presences: &BTreeMap<&Text, Vec<Presence>>
         if !line.online && x.at < p.leaves.0 && !moved {
             return wrong("it is still there");
         }
-        if gaps.contains(uid) || 2 * all.len() >= STATUS_LINES_MAX {
+        if 2 * all.len() >= STATUS_LINES_MAX {
             continue;
         }
         if leads(h, x.node(), x.at) {
             last.insert(link, (p, line.online));
         }
         // What is reported anew looks like a repetition.
-        if !seen.insert((link, line.online)) || all.iter().any(|p| p.reported_anew(h).any(|at| at <= x.at)) {
+        if !seen.insert((link, line.online))
+            || gaps.contains(uid)
+            || all.iter().any(|p| p.reported_anew(h).any(|at| at <= x.at))
+        {
             continue;
         }
         let view = views.entry(uid).or_default();
@@ -138,7 +146,7 @@ fn in_order(h: &History, feed: &Feed, presences: &BTreeMap<&Text, Vec<Presence>>
             return wrong(&format!("by the lines until now {view:?} are online"));
         }
     }
-    for (p, online) in last.into_values() {
+    for (p, online) in last.into_values().filter(|(p, _)| !lacks_a_line(fates, p.link)) {
         let there = p.ended == u64::MAX && leads(h, h.links[p.link as usize].shard >> 4, u64::MAX);
         if if online { is_old(h, p.ended) } else { there } {
             return broken(NAME, u64::MAX, format!("the last line of {} says online: {online}", h.show_link(p.link)));
@@ -147,13 +155,27 @@ fn in_order(h: &History, feed: &Feed, presences: &BTreeMap<&Text, Vec<Presence>>
     Ok(seen.len() as u64)
 }
 
+/// One of its lines is a dead letter that was not retried.
+fn lacks_a_line(fates: &Fates<'_>, link: LinkIx) -> bool {
+    let both = fates.range(Fact::Line(link, false)..=Fact::Line(link, true));
+    both.flat_map(|(_, fate)| &fate.letters).any(|l| l.retried.is_none() || !l.done)
+}
+
 /// There was time to tell what happened then.
 fn is_old(h: &History, at: u64) -> bool {
     h.hooks.settled.is_some_and(|end| at.saturating_add(HEARD) < end)
 }
 
 fn complete(h: &History, fates: &Fates<'_>, losses: &Losses, p: &Presence) -> Result<(), Violation> {
-    let is_told = |online| fates.get(&Fact::Line(p.link, online)).is_some_and(|f| f.is_settled());
+    // A retry leaves out what is not true any more.
+    let outdated = |online: bool| {
+        online && p.ended < u64::MAX || h.offices.iter().any(|(at, ..)| (p.opened..=p.leaves.1).contains(at))
+    };
+    let is_told = |online| {
+        fates
+            .get(&Fact::Line(p.link, online))
+            .is_some_and(|f| f.is_settled() || !f.letters.is_empty() && outdated(online))
+    };
     let recorded = h.hooks.recorded + STATUS_GATHER.as_nanos() as u64;
     let node = h.links[p.link as usize].shard >> 4;
     // The manager is let in while the node starts, and may have gone before it leads.
