@@ -7,6 +7,7 @@ pub(crate) use operator::Operator;
 
 use crate::clock::MS;
 use crate::history::{IntentIx, LinkInfo, LinkIx};
+use crate::scenario::fault::Kind;
 use crate::scenario::hooks::{Checker, Feed};
 use crate::scenario::{Scenario, Timing};
 use bytes::Bytes;
@@ -128,12 +129,15 @@ impl Hooked {
         let (t, usual) = (&sc.time, Timing::default());
         let quick = t.sync.1 <= usual.sync.1 && t.load.1 <= usual.load.1 && t.turn.1 <= usual.turn.1;
         let brisk = quick && t.mail.1 <= 2 * MS && sc.node.pages.0.is_none();
+        // A slow sync outlasts the fault in which it began.
+        let slow = sc.faults.iter().filter(|f| f.kind == Kind::Slow).map(|f| f.fields.by.unsigned_abs() * MS);
+        let slow = slow.fold(sc.node.cold.0, u64::max);
         Self {
             feeds: sc.feeds.clone(),
             checkers: sc.checkers.clone(),
             token_check: sc.hooks.token.0 > 0,
             brisk,
-            recorded: if brisk && sc.node.nodes == 1 { 100 * MS } else { 3_000 * MS },
+            recorded: slow + if brisk && sc.node.nodes == 1 { 100 * MS } else { 3_000 * MS },
             ..Self::default()
         }
     }

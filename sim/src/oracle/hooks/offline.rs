@@ -1,7 +1,7 @@
 //! INV-22: recipients who surely were not online for a message are named, once, and nobody who surely was, or whom it is not for.
 
 use super::status::{Presence, presences};
-use super::{Fact, Fates, Losses, fates, feeds, is_followed, takes};
+use super::{Fact, Fates, Losses, fates, feeds, is_followed, leads, takes};
 use crate::clock::SEC;
 use crate::history::{ChannelIx, Event, History, IntentIx, Violation};
 use crate::model::Maybe;
@@ -101,10 +101,15 @@ impl Judge<'_> {
             let Some(intent) = intent.filter(|_| !to.is_empty()) else {
                 return broken(NAME, x.at, format!("nobody sent it, or nobody is named: {item:?}"));
             };
+            // A leader that was replaced hands on what is not stored by what it knows, and knows only its own connections.
+            let replaced = record.seq == 0 && !leads(h, x.node(), self.first[intent as usize]);
             for uid in to.iter().map(|absent| &absent.uid) {
                 let fact = Fact::Absent(record.message_id, uid);
                 let Some(fate) = self.fates.get(&fact).filter(|_| seen.insert(fact)) else { continue };
-                if !record.is_visible_to(uid) || self.is_named(intent, record.seq, uid, x.at).never() {
+                if *uid == record.from_uid
+                    || !record.is_visible_to(uid)
+                    || !replaced && self.is_named(intent, record.seq, uid, x.at).never()
+                {
                     let what = format!("{uid} is named for {} seq {} (message {intent})", channel.id, record.seq);
                     return broken(NAME, x.at, format!("{what}, and was online or is no recipient"));
                 }
