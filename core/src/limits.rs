@@ -450,6 +450,11 @@ pub const DEBT_BYTES: usize = 256;
 /// Rows of hooks that are read at once, or changed by one command; and their bytes, beyond one row.
 pub const HOOK_ROWS: usize = 512;
 pub const HOOK_ROWS_BYTES: usize = 512 * KIB;
+/// Channels that record their debts in one turn, unless that would take more than half of `HOOK_GATHER` for all.
+pub const DEBTORS_AT_ONCE: usize = 32;
+/// The newest rows of its logs that a shard with feeds keeps in memory, and their bytes.
+pub const RECENT_ROWS: usize = 32_768;
+pub const RECENT_BYTES: usize = 16 * MIB;
 /// Recipients that one `msg.offline` names.
 pub const ABSENT_MAX: usize = 512;
 /// Such lists that a channel has not recorded yet: beyond it its pushes wait for the disk.

@@ -85,6 +85,10 @@ pages! {
     /// Rows of hooks that are read or changed at once, and debts of a feed that are in memory.
     hook_rows = limits::HOOK_ROWS,
     debts = limits::DEBTS_MAX,
+    /// Channels that record their debts at once, unless there are very many.
+    debtors = limits::DEBTORS_AT_ONCE,
+    /// Rows that a shard keeps in memory for its feeds.
+    recent = limits::RECENT_ROWS,
     /// Rows of a slot's snapshot that go at once.
     snapshot = limits::SNAPSHOT_CHUNK_ROWS,
 }

@@ -30,6 +30,7 @@ mod policy;
 mod purge;
 pub mod read;
 mod readers;
+mod recent;
 mod recipients;
 mod replica;
 mod rows;
@@ -147,6 +148,7 @@ pub struct Channels {
     /// Led here, and stepped while a link was full.
     paused: BTreeSet<u32>,
     openings: opening::Openings,
+    recent: recent::Recent,
     recording: owe::Recording,
     /// Where room was looked for last.
     hand: usize,
@@ -173,6 +175,7 @@ impl Channels {
             paused: BTreeSet::new(),
             openings: opening::Openings::default(),
             recording: owe::Recording::default(),
+            recent: recent::Recent::default(),
             hand: 0,
             backlog: VecDeque::new(),
         }

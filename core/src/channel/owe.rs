@@ -1,6 +1,7 @@
 //! What a channel owes to receivers becomes rows of its slot before `distributed` moves (docs/hooks.md). So what a crash finds
 //! unrecorded is among the arrears, and is owed then. No SENDACK and no RECV waits for this, and none of it for a receiver.
 
+use super::recent::Numbers;
 use super::{Channel, Channels};
 use crate::ctx::{Ctx, Timer};
 use crate::hook::offline;
@@ -23,6 +24,7 @@ use alloc::vec::Vec;
 pub(super) struct Owing {
     /// The last seq that all push queues have accepted.
     accepted: u64,
+    pub recent: Numbers,
     /// Debts of `Offline` feeds, in the order of their seqs.
     absences: VecDeque<Change>,
     /// The number of the command that is under way for it.
@@ -92,6 +94,9 @@ pub(super) struct Recording {
     /// Not before this are stored messages recorded, and anything at all.
     gather_until: Instant,
     linger_until: Instant,
+    /// Channels whose messages have gathered, by slot, and how many of them record at once: all in one turn would make SENDs wait.
+    ripe: Vec<u32>,
+    slice: usize,
     /// The process stops.
     pub hurry: bool,
     commands: BTreeMap<u64, Vec<Part>>,
@@ -102,7 +107,16 @@ pub(super) struct Recording {
 impl Default for Recording {
     fn default() -> Self {
         let (gather_until, linger_until, commands) = (Instant(0), Instant(0), BTreeMap::new());
-        Self { gather_until, linger_until, hurry: false, commands, next: 0, timer_at: Instant::NEVER }
+        Self {
+            gather_until,
+            linger_until,
+            ripe: Vec::new(),
+            slice: 0,
+            hurry: false,
+            commands,
+            next: 0,
+            timer_at: Instant::NEVER,
+        }
     }
 }
 
@@ -187,24 +201,38 @@ impl Channels {
     pub(super) fn record_debts(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         let now = ctx.now.mono;
         if !ctx.debtors.gathering.is_empty() && (self.recording.hurry || now >= self.recording.gather_until) {
-            let gather = ctx.config.hooks.gather.unwrap_or(limits::HOOK_GATHER);
-            self.recording.gather_until = now + gather.clamp(limits::HOOK_LINGER, limits::HEAD_HINT);
-            for index in core::mem::take(&mut ctx.debtors.gathering) {
-                let distributed = self.slab.get(index as usize).map_or(0, Channel::distributed);
-                if let Some(owing) = self.owing(index) {
-                    (owing.gathering, owing.due) = (false, true);
-                    owing.list(ctx, index, distributed);
-                }
-            }
+            let gather =
+                ctx.config.hooks.gather.unwrap_or(limits::HOOK_GATHER).clamp(limits::HOOK_LINGER, limits::HEAD_HINT);
+            self.make_due(ctx, usize::MAX);
+            let r = &mut self.recording;
+            core::mem::swap(&mut r.ripe, &mut ctx.debtors.gathering);
+            r.ripe.sort_by_cached_key(|index| self.slab.get(*index as usize).map(|channel| channel.slot));
+            // Spread over half of the time.
+            let turns = gather.as_millis().div_ceil(2 * limits::HOOK_LINGER.as_millis()) as usize;
+            (r.gather_until, r.slice) =
+                (now + gather, r.ripe.len().div_ceil(turns).max(ctx.config.pages.debtors as usize));
         }
-        if !ctx.debtors.soon.is_empty() && now >= self.recording.linger_until {
+        let waits = |ctx: &Ctx, r: &Recording| !ctx.debtors.soon.is_empty() || !r.ripe.is_empty();
+        if waits(ctx, &self.recording) && now >= self.recording.linger_until {
             self.recording.linger_until = now + limits::HOOK_LINGER;
+            self.make_due(ctx, self.recording.slice);
             self.propose_debts(ctx, slots);
         }
-        let at = |list: &[u32], at| if list.is_empty() { Instant::NEVER } else { at };
-        let next = at(&ctx.debtors.gathering, self.recording.gather_until)
-            .min(at(&ctx.debtors.soon, self.recording.linger_until));
-        ctx.arm(Timer::Debts, &mut self.recording.timer_at, next);
+        let r = &mut self.recording;
+        let times = [waits(ctx, r).then_some(r.linger_until), ctx.debtors.gathering.first().map(|_| r.gather_until)];
+        ctx.arm(Timer::Debts, &mut r.timer_at, times.into_iter().flatten().min().unwrap_or(Instant::NEVER));
+    }
+
+    /// So many ripe channels record with the next command.
+    fn make_due(&mut self, ctx: &mut Ctx, count: usize) {
+        let ripe = &mut self.recording.ripe;
+        for index in ripe.split_off(ripe.len().saturating_sub(count)) {
+            let distributed = self.slab.get(index as usize).map_or(0, Channel::distributed);
+            if let Some(owing) = self.owing(index) {
+                (owing.gathering, owing.due) = (false, true);
+                owing.list(ctx, index, distributed);
+            }
+        }
     }
 
     fn propose_debts(&mut self, ctx: &mut Ctx, slots: &mut Slots) {

@@ -94,6 +94,9 @@ pub(super) fn answer(ctx: &mut Ctx, job: &ReadJob, answer: ReadAnswer) {
 impl Channels {
     /// A read arrived at the authority.
     pub fn on_read(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: Box<ReadJob>) {
+        if let Some(read) = self.read_recent(&job) {
+            return answer(ctx, &job, read);
+        }
         let slot = slot_of(&job.channel.id, ctx.config.slots);
         // With others that might lead, only the group can say what is committed.
         let alone = ctx.config.alone();

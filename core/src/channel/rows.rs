@@ -82,6 +82,9 @@ impl Channels {
             Some(staged) => {
                 let hash = staged.key.is_some().then_some(staged.payload_hash);
                 channel.index_rows(ctx, &mut self.scratch, entry.index, row, &staged.record, hash);
+                if !ctx.config.hooks.feeds.is_empty() {
+                    self.recent.add(ctx, &mut channel.outgoing.owing.get_or_insert_default().recent, entry.index, row);
+                }
                 channel.appended.hold(channel.key.clone(), entry.epoch, entry.index, staged);
             }
             None => {

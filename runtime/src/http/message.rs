@@ -41,6 +41,12 @@ pub struct Message<'a> {
 impl<'a> Message<'a> {
     #[must_use]
     pub fn new(record: &'a Record, stored_id: &'a str, kind: u8) -> Self {
+        Self { payload: STANDARD.encode(&record.payload), ..Self::without_payload(record, stored_id, kind) }
+    }
+
+    /// The same with an empty payload, which is its last member.
+    #[must_use]
+    pub fn without_payload(record: &'a Record, stored_id: &'a str, kind: u8) -> Self {
         let from_uid = if record.from_uid == SYSTEM_UID { "" } else { record.from_uid.as_str() };
         Self {
             header: Header {
@@ -60,7 +66,7 @@ impl<'a> Message<'a> {
             topic: record.topic.as_str(),
             expire: record.expire,
             timestamp: record.timestamp(),
-            payload: STANDARD.encode(&record.payload),
+            payload: String::new(),
         }
     }
 

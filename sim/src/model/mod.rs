@@ -11,6 +11,7 @@ pub use rows::{By, Range, RowState};
 
 use crate::history::{Call, ChannelIx, Event, History, UserIx};
 use crate::oracle::rows::WITHIN;
+use crate::scenario::fault::Kind;
 use fate::{Changed, Register};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_core::api::{ApiAnswer, ApiRequest, ListChange};
@@ -175,12 +176,20 @@ impl Model {
         }
     }
 
+    /// How long after its answer the rows of a change may still be on their way. Each page of them takes a sync, so a slow disk counts.
+    fn slack(h: &History, op: Op) -> u64 {
+        let slack = WITHIN + h.pause_max + h.stall_max;
+        let slow =
+            h.faults.iter().filter(|(kind, from, _)| *kind == Kind::Slow && *from <= op.ended.saturating_add(slack));
+        slack + slow.map(|(_, _, to)| to.saturating_sub(op.ended)).max().unwrap_or(0)
+    }
+
     /// When the rows of other slots follow a change: before its answer, unless the call got tired of waiting for them.
     fn rows_follow(h: &History, op: Op) -> u64 {
         if op.ended.saturating_sub(op.began) < OUTBOX_WAIT.as_nanos() as u64 {
             return op.ended;
         }
-        let slack = WITHIN + h.pause_max + h.stall_max;
+        let slack = Self::slack(h, op);
         let (mut ended, mut down) = (op.ended.saturating_add(slack), false);
         for (at, event) in &h.events {
             match event {
@@ -214,7 +223,7 @@ impl Model {
                 // a call that began later.
                 (List::Members, false, _) if matches!(change, ListChange::Set(_)) => {
                     let member = self.member(key, uid, op.began, op.ended);
-                    let ended = follows.max(op.ended.saturating_add(WITHIN + h.pause_max + h.stall_max));
+                    let ended = follows.max(op.ended.saturating_add(Self::slack(h, op)));
                     rows::Touch::ended(Op { ended, certain: op.certain && member.certainly(), ..op }, ended)
                 }
                 (List::Members, true, false) | (List::Denied, true, true) => rows::Touch::ended(op, follows),

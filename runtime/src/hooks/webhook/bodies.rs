@@ -44,7 +44,7 @@ struct Notice<'a> {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     subscribers: Vec<&'a str>,
     #[serde(flatten)]
-    offline: Option<Offline<'a>>,
+    offline: Offline<'a>,
 }
 
 #[derive(Serialize)]
@@ -75,6 +75,27 @@ struct Stream<'a> {
     snapshot: Option<&'a RawValue>,
 }
 
+/// Every message comes this way, so its base64 is written in place: nothing in it has to be escaped.
+fn write_stored(out: &mut Vec<u8>, channel: &ChannelKey, record: &Record) -> io::Result<()> {
+    let mut message = Message::without_payload(record, &channel.id, channel.kind);
+    // The reference names a note to self by its stored id, in this event alone.
+    if channel::split(&channel.id).is_some_and(|(a, b)| a == b) {
+        message.channel_id = &channel.id;
+    }
+    serde_json::to_writer(&mut *out, &message)?;
+    debug_assert!(out.ends_with(br#""payload":""}"#));
+    let at = out.len() - br#""}"#.len();
+    out.resize(at + 4 * record.payload.len().div_ceil(3), 0);
+    STANDARD.encode_slice(&record.payload, &mut out[at..]).map_err(io::Error::other)?;
+    out.push(b'"');
+    if !record.audience().is_empty() {
+        out.extend_from_slice(br#","subscribers":"#);
+        serde_json::to_writer(&mut *out, &record.audience().iter().map(Text::as_str).collect::<Vec<_>>())?;
+    }
+    out.push(b'}');
+    Ok(())
+}
+
 impl Style {
     /// The body of one call: an array, but for the events that come one at a time.
     ///
@@ -86,39 +107,35 @@ impl Style {
             Item::Status { .. } | Item::Stream(_) => ITEM_BYTES,
         };
         let mut out = Vec::with_capacity(items.iter().map(size).sum());
-        match items {
-            [one @ (Item::Offline { .. } | Item::Stream(_))] => serde_json::to_writer(&mut out, &self.item(one)?)?,
-            _ => serde_json::to_writer(&mut out, &items.iter().map(|i| self.item(i)).collect::<io::Result<Vec<_>>>()?)?,
+        if let [one @ (Item::Offline { .. } | Item::Stream(_))] = items {
+            return self.write(&mut out, one).map(|()| out);
         }
+        out.push(b'[');
+        for (at, item) in items.iter().enumerate() {
+            out.extend((at > 0).then_some(b','));
+            self.write(&mut out, item)?;
+        }
+        out.push(b']');
         Ok(out)
     }
 
-    fn item<'a>(&self, item: &'a Item) -> io::Result<Body<'a>> {
-        let notice = |record: &'a Record, message, offline| {
-            let subscribers = record.audience().iter().map(Text::as_str).collect();
-            Body::Message(Box::new(Notice { message, subscribers, offline }))
-        };
-        Ok(match item {
-            Item::Stored { channel, record } => {
-                let mut message = Message::new(record, &channel.id, channel.kind);
-                // The reference names a note to self by its stored id, in this event alone.
-                if channel::split(&channel.id).is_some_and(|(a, b)| a == b) {
-                    message.channel_id = &channel.id;
-                }
-                notice(record, message, None)
-            }
+    fn write(&self, out: &mut Vec<u8>, item: &Item) -> io::Result<()> {
+        let body = match item {
+            Item::Stored { channel, record } => return write_stored(out, channel, record),
             Item::Offline { channel, record, to } => {
                 let mut message = Message::new(record, &channel.id, channel.kind);
                 message.from_uid = &record.from_uid;
                 message.channel_id = as_addressed(channel, &record.from_uid);
-                notice(record, message, Some(self.offline(to)?))
+                let subscribers = record.audience().iter().map(Text::as_str).collect();
+                Body::Message(Box::new(Notice { message, subscribers, offline: self.offline(to)? }))
             }
             Item::Status { uid, line: StatusLine { conn, device_flag, online, of_flag, of_user } } => {
                 let (online, conn) = (u8::from(*online), connection_id(*conn));
                 Body::Status(format!("{uid}-{device_flag}-{online}-{conn}-{of_flag}-{of_user}"))
             }
             Item::Stream(ended) => Body::Stream(stream(ended)),
-        })
+        };
+        Ok(serde_json::to_writer(out, &body)?)
     }
 
     fn offline<'a>(&self, to: &'a [Absent]) -> io::Result<Offline<'a>> {

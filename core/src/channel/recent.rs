@@ -1,0 +1,71 @@
+//! The rows that a shard's leaders appended last. Feeds want most messages within a second, and finding them in the store again would
+//! take a twentieth of all that a message costs. Results do not depend on what is here.
+
+use super::Channels;
+use super::read::empty;
+use crate::ctx::Ctx;
+use crate::limits;
+use crate::mail::{ReadAnswer, ReadJob, Want};
+use crate::store::Record;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+/// Rows of all channels, numbered in the order in which they came.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Recent {
+    rows: VecDeque<Bytes>,
+    /// Number of the oldest.
+    first: u64,
+    bytes: usize,
+}
+
+/// The numbers of the last rows of one log. It goes when its replica ceases to lead, so none of them was cut.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Numbers {
+    numbers: VecDeque<u64>,
+    /// Of the last one.
+    seq: u64,
+}
+
+impl Recent {
+    pub fn add(&mut self, ctx: &Ctx, of: &mut Numbers, seq: u64, row: &Bytes) {
+        if of.seq + 1 != seq {
+            of.numbers.clear();
+        }
+        while of.numbers.pop_front_if(|number| *number < self.first).is_some() {}
+        of.numbers.push_back(self.first + self.rows.len() as u64);
+        of.seq = seq;
+        self.bytes += row.len();
+        self.rows.push_back(row.clone());
+        while self.bytes > limits::RECENT_BYTES || self.rows.len() > ctx.config.pages.recent as usize {
+            self.bytes -= self.rows.pop_front().map_or(0, |row| row.len());
+            self.first += 1;
+        }
+    }
+
+    fn row(&self, of: &Numbers, seq: u64) -> Option<&Bytes> {
+        let at = (of.numbers.len() as u64).checked_sub(of.seq.checked_sub(seq)? + 1)?;
+        self.rows.get(of.numbers[at as usize].checked_sub(self.first)? as usize)
+    }
+}
+
+impl Channels {
+    /// The answer to a feed's read, if memory has it. What is committed stays so, and no group has to confirm that.
+    pub(super) fn read_recent(&self, job: &ReadJob) -> Option<ReadAnswer> {
+        let Want::Log { from, to, .. } = job.want else { return None };
+        let channel = &self.slab[*self.by_key.get(&job.channel)? as usize];
+        let last = job.want.end_of(channel.head.row().generation, channel.hw());
+        let numbers = &channel.outgoing.owing.as_ref().filter(|_| to <= last)?.recent;
+        let (mut records, mut bytes) = (Vec::with_capacity(numbers.numbers.len().min((to + 1 - from) as usize)), 0);
+        for seq in from..=to {
+            let row = self.recent.row(numbers, seq)?;
+            bytes += row.len();
+            if bytes > limits::HOOK_READ_BYTES as usize && seq > from {
+                break;
+            }
+            records.push(Record::decode(seq, row).ok()?);
+        }
+        Some(ReadAnswer { last, records, ..empty(Ok(())) })
+    }
+}
