@@ -171,7 +171,8 @@ pub fn call(f: &mut Feed<'_>) -> ApiRequest {
             event_key: f.name(),
             from: f.number(),
             limit: f.number() as u32,
-            include_private: f.flag(), shown_with: f.number() as i64,
+            include_private: f.flag(),
+            shown_with: f.number() as i64,
         })),
         _ => ApiRequest::DeleteChannel { channel_id: f.name(), channel_type: kind(f) },
     }
