@@ -166,7 +166,7 @@ fn acknowledged(h: &History) -> Taken {
 /// Up to where the commands of a channel are certainly not for a user; none if nobody knows whether any are.
 fn start(h: &History, settled: &Settled, commands: ChannelIx, user: UserIx, call: &Call) -> Option<u64> {
     let at = call.ended.unwrap_or(call.began);
-    let since = settled.before(call.began, h.pause_max + h.stall_max)?;
+    let since = settled.before(h, call.began)?;
     let c = &h.channels[h.origin(commands) as usize];
     let uid = &h.users[user as usize];
     match c.key.kind {

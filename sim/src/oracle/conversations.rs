@@ -30,7 +30,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         if list.windows(2).any(|pair| newest(&pair[0]) <= newest(&pair[1])) {
             return broken("INV-32", at, format!("conversation sync of {}: not the newest first, or one twice", q.uid));
         }
-        let Some(since) = settled.before(call.began, h.pause_max + h.stall_max) else { continue };
+        let Some(since) = settled.before(h, call.began) else { continue };
         for (channel, low, _) in &call.bounds {
             let key = &h.channels[*channel as usize].key;
             if due(h, logs, call, q, *channel, (since, *low))

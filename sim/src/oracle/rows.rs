@@ -5,6 +5,7 @@ use super::{Logs, broken};
 use crate::clock::SEC;
 use crate::history::{Channel, Event, History, Violation};
 use crate::model::By;
+use crate::scenario::fault::Kind;
 use wukong_core::api::{ApiAnswer, ApiRequest};
 use wukong_core::ids::{ChannelKey, channel_type as t};
 
@@ -29,8 +30,11 @@ impl Settled {
     }
 
     /// The latest moment whose changes must show at `at`; none while the process is just starting.
-    pub fn before(&self, at: u64, slack: u64) -> Option<u64> {
-        let within = WITHIN + slack;
+    pub fn before(&self, h: &History, at: u64) -> Option<u64> {
+        let within = WITHIN + h.pause_max + h.stall_max;
+        // Each page of the outbox takes several syncs: time on a slow disk does not count.
+        let slow = h.faults.iter().filter(|(kind, _, to)| *kind == Kind::Slow && to.saturating_add(within) > at);
+        let within = within + slow.map(|(_, from, to)| at.min(*to).saturating_sub(*from)).max().unwrap_or(0);
         let recent = self.0.iter().any(|(_, up)| *up <= at && *up + within > at && *up > 0);
         (!recent).then(|| at.saturating_sub(within))
     }
@@ -47,7 +51,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             _ => continue,
         };
         let at = call.ended.unwrap_or(call.began);
-        let Some(since) = settled.before(call.began, h.pause_max + h.stall_max) else { continue };
+        let Some(since) = settled.before(h, call.began) else { continue };
         for (channel, low, _) in &call.bounds {
             let c = &h.channels[*channel as usize];
             let listed = list.contains(&c.key);
