@@ -421,8 +421,12 @@ pub const HOOK_TIMEOUT: Duration = Duration::from_secs(10);
 pub const HOOK_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// What fails when it is older than this becomes a dead letter.
 pub const HOOK_HORIZON: Duration = Duration::from_secs(86_400);
-/// Stored messages gather for so long when others were told of just before, and never for longer than `HEAD_HINT`.
+/// Stored messages gather for so long when others were told of just before; operators may choose up to `HEAD_HINT`.
 pub const HOOK_GATHER: Duration = Duration::from_millis(500);
+/// A shard with n times so many channels that gather, and n times so many messages a second, gathers n times as long, up to the third.
+pub const GATHER_CHANNELS: usize = 100;
+pub const GATHER_RATE: usize = 2_000;
+pub const GATHER_STRETCH_MAX: usize = 5;
 /// What has no time to lose gathers for so long: who is offline, what was accepted, a call that is not full.
 pub const HOOK_LINGER: Duration = Duration::from_millis(5);
 /// Connections that came and went gather for so long.
@@ -453,8 +457,8 @@ pub const HOOK_ROWS_BYTES: usize = 512 * KIB;
 /// Channels that record their debts in one turn, unless that would take more than half of `HOOK_GATHER` for all.
 pub const DEBTORS_AT_ONCE: usize = 32;
 /// The newest rows of its logs that a shard with feeds keeps in memory, and their bytes.
-pub const RECENT_ROWS: usize = 32_768;
-pub const RECENT_BYTES: usize = 16 * MIB;
+pub const RECENT_ROWS: usize = 131_072;
+pub const RECENT_BYTES: usize = 32 * MIB;
 /// Recipients that one `msg.offline` names.
 pub const ABSENT_MAX: usize = 512;
 /// Such lists that a channel has not recorded yet: beyond it its pushes wait for the disk.

@@ -18,6 +18,7 @@ use crate::tables::{Command, Outcome};
 use crate::time::Instant;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::time::Duration;
 
 /// What one leader has handed on and not recorded.
 #[derive(Clone, Debug, Default)]
@@ -97,6 +98,8 @@ pub(super) struct Recording {
     /// Channels whose messages have gathered, by slot, and how many of them record at once: all in one turn would make SENDs wait.
     ripe: Vec<u32>,
     slice: usize,
+    /// When the round before began, and how many entries the shard had appended then.
+    round: (Instant, u64),
     /// The process stops.
     pub hurry: bool,
     commands: BTreeMap<u64, Vec<Part>>,
@@ -112,12 +115,31 @@ impl Default for Recording {
             linger_until,
             ripe: Vec::new(),
             slice: 0,
+            round: (Instant(0), 0),
             hurry: false,
             commands,
             next: 0,
             timer_at: Instant::NEVER,
         }
     }
+}
+
+impl Recording {
+    /// How long the round lasts that begins now.
+    fn next_round(&mut self, ctx: &Ctx) -> Duration {
+        let (began, appended) = core::mem::replace(&mut self.round, (ctx.now.mono, ctx.counters.appended_entries));
+        let chosen =
+            ctx.config.hooks.gather.unwrap_or(limits::HOOK_GATHER).clamp(limits::HOOK_LINGER, limits::HEAD_HINT);
+        let rate = u128::from(self.round.1 - appended) * 1_000 / ctx.now.mono.since(began).as_millis().max(1);
+        stretched(chosen, ctx.debtors.gathering.len(), rate as usize)
+    }
+}
+
+/// A round costs each of its channels about as much as a message. So rounds are longer where there are many of both: `channels`, and
+/// messages a second.
+fn stretched(chosen: Duration, channels: usize, rate: usize) -> Duration {
+    let times = (channels / limits::GATHER_CHANNELS).min(rate / limits::GATHER_RATE);
+    chosen * times.clamp(1, limits::GATHER_STRETCH_MAX) as u32
 }
 
 impl Channel {
@@ -201,8 +223,7 @@ impl Channels {
     pub(super) fn record_debts(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         let now = ctx.now.mono;
         if !ctx.debtors.gathering.is_empty() && (self.recording.hurry || now >= self.recording.gather_until) {
-            let gather =
-                ctx.config.hooks.gather.unwrap_or(limits::HOOK_GATHER).clamp(limits::HOOK_LINGER, limits::HEAD_HINT);
+            let gather = self.recording.next_round(ctx);
             self.make_due(ctx, usize::MAX);
             let r = &mut self.recording;
             core::mem::swap(&mut r.ripe, &mut ctx.debtors.gathering);
@@ -294,5 +315,17 @@ impl Channels {
             }
             channel.arm(ctx, index);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_busy_shard_with_many_channels_gathers_longer() {
+        let ms = |channels, rate| stretched(limits::HOOK_GATHER, channels, rate).as_millis();
+        assert_eq!([ms(0, 0), ms(100, 50_000), ms(50_000, 3_000)], [500; 3]);
+        assert_eq!([ms(1_000, 5_000), ms(1_000, 15_000), ms(1 << 20, 1 << 20)], [1_000, 2_500, 2_500]);
     }
 }

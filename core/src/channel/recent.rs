@@ -1,4 +1,4 @@
-//! The rows that a shard's leaders appended last. Feeds want most messages within a second, and finding them in the store again would
+//! The rows that a shard's leaders appended last. Feeds want most messages within seconds, and finding them in the store again would
 //! take a twentieth of all that a message costs. Results do not depend on what is here.
 
 use super::Channels;

@@ -109,7 +109,22 @@ pub fn overload(channels: &mut Channels, sustained: f64, server: Option<Process>
     Ok(channels.settled())
 }
 
+/// A rate that fails is tried once more: one stall of the machine says nothing about the server.
 fn attempt(
+    channels: &mut Channels,
+    rate: f64,
+    warm_up: u64,
+    measured: Duration,
+    server: Option<Process>,
+    say: &mut dyn Say,
+) -> Result<Option<(Phase, bool)>, String> {
+    match try_once(channels, rate, warm_up, measured, server, say)? {
+        Some((_, false)) => try_once(channels, rate, warm_up, measured, server, say),
+        other => Ok(other),
+    }
+}
+
+fn try_once(
     channels: &mut Channels,
     rate: f64,
     warm_up: u64,
