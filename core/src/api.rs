@@ -390,7 +390,7 @@ impl ApiRequest {
             Err(_) => of(uid),
         };
         if let Self::EndConn { conn, .. } = self {
-            return ShardId(conn.shard.0 % shards.max(1));
+            return ShardId(conn.shard.id().0 % shards.max(1));
         }
         let slot = match self {
             Self::SetToken { uid, .. }

@@ -4,7 +4,7 @@ mod hooks;
 
 pub use hooks::{ChannelTypes, Checker, FeedConfig, HookConfig};
 
-use crate::ids::{Home, Incarnation, NodeId, ShardId, SlotId, StoreId, channel, shard_of, slot_of};
+use crate::ids::{Incarnation, NodeId, ShardId, SlotId, StoreId, channel, shard_of};
 use crate::limits;
 #[cfg(feature = "mutants")]
 use crate::mutants::Mutant;
@@ -122,15 +122,10 @@ impl Default for ShardConfig {
 }
 
 impl ShardConfig {
-    /// Where this key (a uid, or a channel's stored id) is at home.
+    /// Whether this shard has a replica of the slot.
     #[must_use]
-    pub fn home(&self, key: impl AsRef<[u8]>) -> Home {
-        self.home_of(slot_of(key, self.slots))
-    }
-
-    #[must_use]
-    pub fn home_of(&self, slot: SlotId) -> Home {
-        Home { slot, shard: shard_of(slot, self.shards) }
+    pub fn hosts(&self, slot: SlotId) -> bool {
+        shard_of(slot, self.shards) == self.shard
     }
 
     /// Nobody else may lead its slots: what this process has not applied yet, nobody has.

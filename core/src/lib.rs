@@ -84,6 +84,7 @@ pub mod pusher;
 pub mod raft;
 mod reclaim;
 pub mod rng;
+pub mod route;
 pub mod shard;
 pub mod slot;
 pub mod store;

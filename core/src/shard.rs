@@ -1,5 +1,7 @@
 //! The shard: routes inputs to machines and drains their outputs. It decides nothing.
 
+mod mail;
+mod peers;
 mod rest;
 mod seal;
 mod view;
@@ -8,7 +10,7 @@ pub use rest::Amounts;
 pub use view::ShardView;
 
 use crate::audit::{Around, Audits};
-use crate::call::{Ack, Calls, Machines};
+use crate::call::{Calls, Machines};
 use crate::channel::Channels;
 use crate::channel::pair::Pairs;
 use crate::config::{Boot, ShardConfig, TimerKind};
@@ -17,32 +19,24 @@ use crate::ctx::{Ctx, Done, LoadWaiter, PersistWaiter, RunKey, Timer};
 use crate::error::{BootError, Refusal, StoreFault};
 use crate::hook::Feeds;
 use crate::hook::check::Checks;
-use crate::ids::{
-    Address, ChannelKey, ChannelNo, ConnId, Incarnation, NodeId, PeerProcess, ShardId, SlotId, channel, channel_type,
-    slot_of,
-};
+use crate::ids::{ChannelNo, ConnId, SlotId, channel_type};
 use crate::input::{Completion, Input};
 use crate::limits;
-use crate::link::{Group, Item};
-use crate::mail::{Answer, ChannelRef, Forgotten, Mail, Notice, Question, Reader, Work, WorkClass};
+use crate::mail::{Answer, Forgotten};
 use crate::mutants::Mutant;
 use crate::note::Note;
 use crate::output::Output;
 use crate::pusher::Pusher;
-use crate::raft::group as raft;
 use crate::rng::{Seed, Stream};
 use crate::slot::outbox::{self, Outbox};
 use crate::slot::sweep::Sweep;
 use crate::slot::{Slots, Waiter};
 use crate::store::Found;
 use crate::system::{self, SystemAccounts};
-use crate::tables::user::UserCommand;
-use crate::tables::{Command, Outcome, Touched};
+use crate::tables::{Outcome, Touched};
 use crate::time::{Instant, Now};
 use crate::user::Users;
 use alloc::vec::Vec;
-use bytes::Bytes;
-use wukong_proto::Text;
 
 /// One shard of a node: all protocol state, no IO.
 #[derive(Clone, Debug)]
@@ -134,7 +128,7 @@ impl Shard {
             Input::ConnReceived { conn, bytes } => self.conns.received(&mut self.ctx, conn, bytes),
             Input::ConnDrained { conn, bytes } => self.conns.drained(&mut self.ctx, conn, bytes),
             Input::ConnClosed { conn, .. } => self.conns.closed(&mut self.ctx, conn),
-            Input::Mail { from, mail } => self.on_mail(from, mail),
+            Input::Mail { from, mail } => self.on_mail(self.ctx.me().beside(from), mail),
             Input::Completed { op, completion } => self.on_completed(op, completion),
             Input::Call { call, request } => {
                 if self.ready && self.stopping.is_none() {
@@ -196,7 +190,7 @@ impl Shard {
         if self.ctx.halted {
             return None;
         }
-        if !self.ctx.run.is_empty() || !self.ctx.local.is_empty() {
+        if !self.ctx.run.is_empty() || !self.ctx.local.is_empty() || self.ctx.routes.has_changed() {
             return Some((self.ctx.now.mono, TimerKind::Run));
         }
         self.ctx.next_timeout()
@@ -236,7 +230,9 @@ impl Shard {
     fn turn(&mut self) {
         let mut budget = limits::TURN_EVENTS_MAX;
         while budget > 0 {
-            if let Some(mail) = self.ctx.local.pop_front() {
+            if self.ctx.routes.has_changed() {
+                self.on_routes();
+            } else if let Some(mail) = self.ctx.local.pop_front() {
                 let me = self.ctx.me();
                 self.on_mail(me, mail);
                 budget -= 1;
@@ -273,161 +269,6 @@ impl Shard {
                 users.on_retry_timer(ctx);
                 1
             }
-        }
-    }
-
-    fn on_mail(&mut self, from: ShardId, mail: Mail) {
-        let Self { ctx, conns, users, channels, pusher, slots, .. } = self;
-        match mail {
-            Mail::Credit { class, count } => ctx.credited(from, class, count),
-            Mail::Work(work) => match work {
-                Work::Connect(event) => users.on_connect(ctx, slots, from, event),
-                Work::Send(event) => users.on_send(ctx, from, event),
-                Work::RecvAck { conn, uid, message_id } => users.on_recv_ack(ctx, from, &uid, conn, message_id),
-                Work::ChannelSend(event) => {
-                    ctx.work_done(from, WorkClass::Route);
-                    channels.on_send(ctx, slots, event);
-                }
-                Work::Push(push) => pusher.accept(ctx, users, *push),
-                Work::Deliver { conn, delivery, dup } => {
-                    ctx.work_done(from, WorkClass::Deliver);
-                    conns.deliver(ctx, conn, &delivery, dup);
-                }
-            },
-            Mail::Question(question) => self.on_question(question),
-            Mail::Answer(answer) => self.on_answer(answer),
-            Mail::Notice(notice) => match notice {
-                Notice::Kick { conn, disconnect, after, reason } => conns.on_kick(ctx, conn, disconnect, after, reason),
-                Notice::Gone { conn, uid } => users.on_gone(ctx, conn, &uid),
-                Notice::Lagging { conn, uid, behind } => users.on_lagging(ctx, &uid, conn, behind),
-                Notice::SlowDown { conn, until } => conns.on_slow_down(ctx, conn, until),
-                Notice::Status { conn, uid, device_flag, online } => {
-                    self.feeds.on_status(ctx, &uid, (conn, device_flag), online)
-                }
-                Notice::Transient { feed, item } => self.feeds.on_transient(ctx, feed, *item),
-                Notice::Accepting { feed, at } => self.feeds.on_accepting(ctx, feed, at),
-                Notice::NewChat { conn, uid } => users.on_new_chat(ctx, &uid, conn),
-                Notice::Readers { conn, uid, count } => users.on_readers(ctx, &uid, conn, count),
-            },
-        }
-        self.drain_slots();
-    }
-
-    fn on_question(&mut self, question: Question) {
-        let Self { ctx, users, channels, slots, pairs, .. } = self;
-        match question {
-            Question::Probe { back, conn } => ctx.answer(back.shard, Answer::Probed { uid: back.who, conn }),
-            Question::Membership { back, uid, channel } => ensure_membership(ctx, slots, back, uid, channel),
-            Question::Memberships(due) => outbox::on_due(ctx, slots, *due),
-            Question::Pair(ask) => pairs.ask(ctx, slots, ask),
-            Question::Forget { back, what } => system::forget(ctx, back, what),
-            Question::Online { back, uids } => {
-                let devices = users.online_devices(&uids);
-                ctx.answer(back.shard, Answer::Online { call: back.who, devices });
-            }
-            Question::Read(job) => channels.on_read(ctx, slots, job),
-            Question::Event(job) => channels.on_event(ctx, slots, job),
-            Question::Check(job) => self.checks.on_send(ctx, job),
-            Question::Token { back, check } => self.checks.on_token(ctx, back, check),
-            Question::Propose { back, slot, command } => {
-                if ctx.is_disk_behind() || !slots.propose(ctx, slot, *command, Waiter::FarCall(back)) {
-                    ctx.answer(back.shard, Answer::Proposed { call: back.who, outcome: Outcome::Stale.into() });
-                }
-            }
-            Question::Delete { back, channel } => channels.on_delete(ctx, slots, back, &channel),
-        }
-    }
-
-    fn on_answer(&mut self, answer: Answer) {
-        let Self { ctx, conns, users, channels, pusher, slots, outbox, .. } = self;
-        match answer {
-            Answer::Connected { conn, verdict } => conns.on_connected(ctx, conn, verdict),
-            Answer::SendAck { conn, owed_id, message_id, seq, reason } => match conn.who.call() {
-                Some(call) => {
-                    let ack = Ack { owed_id, message_id, seq, reason };
-                    self.with_calls(|calls, m| calls.on_send_ack(m, call, ack));
-                }
-                None => conns.on_send_ack(ctx, conn.who, owed_id, message_id, seq, reason),
-            },
-            Answer::PushAccepted { channel, number, absences } => channels.on_accepted(ctx, channel, number, absences),
-            Answer::Checked { channel, message_id, payload } => channels.on_checked(ctx, channel, message_id, *payload),
-            Answer::Token { auth, level } => users.on_token(ctx, auth, level),
-            Answer::Probed { uid, conn } => users.on_probed(ctx, &uid, conn),
-            Answer::Membership { channel, uid } => channels.on_membership(ctx, slots, channel, &uid),
-            Answer::Memberships(owed) => outbox.on_paid(ctx, slots, owed),
-            Answer::Pair { channel, sender, pair } => channels.on_pair(ctx, channel, &sender, pair),
-            Answer::Read { reader: Reader::Call { call, part }, answer } => {
-                self.with_calls(|calls, m| calls.on_read(m, call, part, answer))
-            }
-            Answer::Read { reader: Reader::Lagging { uid, conn }, answer } => {
-                let missed = users.on_missed(ctx, &uid, conn, *answer);
-                pusher.catch_up(ctx, &uid, conn, missed);
-            }
-            Answer::Read { reader: Reader::Feed { feed, ticket }, answer } => {
-                self.feeds.on_read(ctx, feed, ticket, *answer)
-            }
-            Answer::Forgot { call } => self.with_calls(|calls, m| calls.on_forgot(m, call)),
-            Answer::Online { call, devices } => self.with_calls(|calls, m| calls.on_online(m, call, devices)),
-            Answer::Event { call, result } => self.with_calls(|calls, m| calls.on_event(m, call, *result)),
-            Answer::Proposed { call, outcome } => self.with_calls(|calls, m| calls.on_applied(m, call, &outcome)),
-            Answer::Deleted { call, result } => self.with_calls(|calls, m| calls.on_deleted(m, call, result)),
-        }
-    }
-
-    fn on_peer_up(&mut self, peer: PeerProcess) {
-        self.ctx.links.up(peer);
-        let Self { ctx, channels, slots, .. } = self;
-        slots.on_peer_up(ctx, peer);
-        channels.elect_for_lost(ctx, slots);
-        channels.on_peer_up(ctx, slots, peer);
-        self.audits.on_peer_up(&mut self.ctx);
-        self.drain_slots();
-    }
-
-    fn on_peer_down(&mut self, node: NodeId, incarnation: Incarnation) {
-        self.ctx.links.down(node, incarnation);
-        let Self { ctx, channels, slots, .. } = self;
-        channels.elect_for_lost(ctx, slots);
-        self.drain_slots();
-    }
-
-    fn on_peer_frame(&mut self, node: NodeId, incarnation: Incarnation, frame: &Bytes) {
-        let mut items = core::mem::take(&mut self.ctx.link_items);
-        if let Err(error) = self.ctx.links.receive(node, incarnation, frame, &mut items) {
-            self.ctx.note(Note::PeerBroken { node, error });
-        }
-        if self.ctx.mutant(Mutant::BulkCreditKept) {
-            self.ctx.links.keep_bulk_credit();
-        }
-        for item in items.drain(..) {
-            self.on_item(item);
-        }
-        self.ctx.link_items = items;
-        self.drain_slots();
-    }
-
-    fn on_item(&mut self, item: Item) {
-        let Self { ctx, channels, slots, .. } = self;
-        match item {
-            Item::Group { group: Group::Slot(slot), envelope } => slots.on_peer(ctx, slot, envelope),
-            Item::Group { group: Group::Channel { channel, generation }, envelope } => {
-                channels.on_peer(ctx, slots, &channel, generation, raft::Input::Message(envelope));
-            }
-            Item::Assign { channel, assignment } => {
-                let generation = assignment.generation;
-                channels.on_peer(ctx, slots, &channel, generation, raft::Input::Assign(assignment));
-            }
-            Item::Handover { channel, generation, target } => {
-                channels.on_peer(ctx, slots, &channel, generation, raft::Input::Handover { target });
-            }
-            Item::Report { channel, generation, from, report } => {
-                channels.on_report(ctx, slots, &channel, generation, from, report);
-            }
-            Item::Audit { slot, from, scan, said } => {
-                self.audits.on_said(&mut Around { ctx, slots, channels }, slot, from, scan, said);
-            }
-            // Who is alive the links say; load is for placement, which is not decided here yet.
-            Item::Ping(_) => {}
         }
     }
 
@@ -541,6 +382,7 @@ impl Shard {
 
     fn tell_of_slots(&mut self) {
         for slot in core::mem::take(&mut self.slots.lost) {
+            self.announce(slot);
             self.channels.on_slot_lost(&mut self.ctx, slot);
             self.outbox.on_lost(slot);
             self.feeds.on_lost(&mut self.ctx, slot);
@@ -550,6 +392,7 @@ impl Shard {
             self.channels.on_replaced(slot);
         }
         for slot in core::mem::take(&mut self.slots.won) {
+            self.announce(slot);
             Outbox::on_won(&mut self.ctx, slot);
             self.feeds.on_won(&mut self.ctx, &self.slots, &self.users, slot);
             Sweep::on_won(&mut self.ctx, slot);
@@ -668,23 +511,4 @@ impl Shard {
             }
         }
     }
-}
-
-/// A channel wants a user's membership row: the slot of the user records it (semantics 6.2.8).
-#[allow(clippy::too_many_arguments)]
-fn ensure_membership(ctx: &mut Ctx, slots: &mut Slots, back: Address<ChannelRef>, uid: Text, channel: ChannelKey) {
-    let slot = slot_of(&uid, ctx.config.slots);
-    let now_ms = ctx.now.wall.0;
-    let own = channel::origin(&channel.id);
-    let command = if own.len() == channel.id.len() {
-        Command::UpsertMembership { uid: uid.clone(), channel, version: 1, join_seq: 1, now_ms }
-    } else {
-        // Of its commands they have taken none; that they have a conversation does not follow.
-        let channel = ChannelKey { id: Text::from(own), kind: channel.kind };
-        let taken = 0;
-        let taken = ctx.plant(Mutant::FirstCommandSkipped, taken, 1);
-        Command::User(UserCommand::Taken { uid: uid.clone(), upto: alloc::vec![(channel, taken)], handed: false })
-    };
-    // A slot that does not lead stays silent: the channel's acks wait, and its senders' deadlines answer.
-    slots.propose(ctx, slot, command, Waiter::Membership { back, uid });
 }

@@ -3,7 +3,7 @@
 
 use crate::ctx::{Ctx, LoadWaiter, Timer};
 use crate::error::StoreFault;
-use crate::ids::{Address, ShardId, SlotId};
+use crate::ids::{Address, SlotId};
 use crate::limits;
 use crate::mail::{Answer, Forgotten, Question};
 use crate::mutants::Mutant;
@@ -117,8 +117,8 @@ impl SystemAccounts {
 
 /// Every shard is told what is void, and says that it knows; call 0 is nobody's.
 pub fn tell_all(ctx: &mut Ctx, call: u64, what: &Forgotten) {
-    for shard in 0..ctx.config.shards {
-        ctx.ask_shard(ShardId(shard), Question::Forget { back: ctx.here(call), what: what.clone() });
+    for shard in ctx.near_shards() {
+        ctx.ask_shard(shard, Question::Forget { back: ctx.here(call), what: what.clone() });
     }
 }
 

@@ -12,6 +12,7 @@ use wukong_core::error::StoreFault;
 use wukong_core::flight::{
     Bad, Difference, Encoder, Header, Item, Items, OutputHash, Recorded, Recording, SealKey, Seen, Summary, replay,
 };
+use wukong_core::ids::ShardAddr;
 use wukong_core::ids::{CallId, ChannelKey, ConnId, ConnRef, Incarnation, NodeId, OpId, PeerProcess, ShardId, StoreId};
 use wukong_core::rng::Seed;
 use wukong_core::store::{Found, answer};
@@ -280,7 +281,7 @@ fn samples() -> Vec<Input> {
             Found::Page { rows: vec![row(1), row(2)], more: true },
         ])),
         call(ApiRequest::SetToken { uid: Text::from("群"), token: Text::EMPTY, device_flag: 255, device_level: 1 }),
-        call(ApiRequest::EndConn { conn: ConnRef { shard: ShardId(15), who: ConnId(u64::MAX) }, kick: true }),
+        call(ApiRequest::EndConn { conn: ConnRef { shard: ShardAddr(15), who: ConnId(u64::MAX) }, kick: true }),
         call(ApiRequest::MessageSync(MessageSync {
             login_uid: Text::from("a"),
             channel_id: Text::from("b"),

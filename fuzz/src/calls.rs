@@ -5,7 +5,8 @@ use bytes::Bytes;
 use wukong_core::api::{
     ApiRequest, ConversationSync, CursorMove, EventRequest, EventSync, ListChange, MessageSync, Place, SendRequest,
 };
-use wukong_core::ids::{ChannelKey, ConnId, ConnRef, ShardId};
+use wukong_core::ids::ShardAddr;
+use wukong_core::ids::{ChannelKey, ConnId, ConnRef};
 use wukong_core::store::lists::{ChannelFlags, List};
 use wukong_proto::{Flags, Setting};
 
@@ -159,7 +160,7 @@ pub fn call(f: &mut Feed<'_>) -> ApiRequest {
         18 => ApiRequest::CommandSync { uid: f.name(), limit: f.number() as u32 },
         19 => ApiRequest::CommandAck { uid: f.name() },
         20 => ApiRequest::EndConn {
-            conn: ConnRef { shard: ShardId(f.below(3)), who: ConnId(f.number()) },
+            conn: ConnRef { shard: ShardAddr(f.below(3).into()), who: ConnId(f.number()) },
             kick: f.flag(),
         },
         21 | 22 => ApiRequest::AppendEvent(Box::new(event(f))),

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// From the ground to the top.
 const FLOORS: &[&[&str]] = &[
     &["counters", "error", "ids", "limits", "map", "mutants", "pages", "rng", "time"],
-    &["api", "config", "raft", "store", "tables"],
+    &["api", "config", "raft", "route", "store", "tables"],
     &["input", "link", "mail", "note", "output"],
     &["ctx", "reclaim", "system"],
     &["conn", "hook", "pusher", "slot", "user"],

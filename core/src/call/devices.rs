@@ -3,7 +3,7 @@
 use super::{Machines, Next, Step, Task};
 use crate::api::{ApiAnswer, OnlineDevice};
 use crate::error::{CloseReason, Refusal};
-use crate::ids::{ConnRef, ShardId, channel};
+use crate::ids::{ConnRef, ShardAddr, channel};
 use crate::limits;
 use crate::mail::{Notice, Question};
 use crate::map::BTreeMap;
@@ -90,7 +90,7 @@ pub(super) fn online(m: &mut Machines<'_>, call: u64, uids: Vec<Text>) -> Step {
     if uids.len() > limits::ONLINE_UIDS_MAX {
         return Err(Refusal::Invalid("at most 10000 uids may be asked for at once"));
     }
-    let mut by_shard: BTreeMap<ShardId, Vec<Text>> = BTreeMap::new();
+    let mut by_shard: BTreeMap<ShardAddr, Vec<Text>> = BTreeMap::new();
     for uid in uids {
         by_shard.entry(m.ctx.home(&uid).shard).or_default().push(uid);
     }

@@ -114,7 +114,7 @@ pub(super) fn register(
     let slot = m.slot_of(&channel.id);
     let session = StreamSession { message_id: sent.message_id, ..session };
     let command = EventCommand::Register { channel, client_msg_no: sent.client_msg_no.clone(), session };
-    let (home, back) = (m.ctx.config.home_of(slot), m.ctx.here(call));
+    let (home, back) = (m.ctx.home_of(slot), m.ctx.here(call));
     m.ctx.ask(home, Question::Propose { back, slot, command: Box::new(Command::Events(command)) });
     Next::Wait(Task::Registered(sent))
 }

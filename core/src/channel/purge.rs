@@ -80,7 +80,7 @@ fn delete_log(ctx: &mut Ctx, slot: SlotId, no: ChannelNo) {
 impl Channels {
     /// Looks for what an earlier process left.
     pub fn boot(&mut self, ctx: &mut Ctx) {
-        let mine = (0..ctx.config.slots).map(SlotId).filter(|s| ctx.config.home_of(*s).shard == ctx.me());
+        let mine = (0..ctx.config.slots).map(SlotId).filter(|s| ctx.config.hosts(*s));
         let mine: Vec<SlotId> = mine.collect();
         self.doomed.look(ctx, &mine);
     }

@@ -5,7 +5,7 @@ use super::Channels;
 use super::policy::{Policy, original};
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::error::StoreFault;
-use crate::ids::{ChannelKey, ShardId, SlotId, kind};
+use crate::ids::{ChannelKey, ShardAddr, SlotId, kind};
 use crate::limits;
 use crate::mail::Deliveries;
 use crate::map::BTreeMap;
@@ -21,7 +21,7 @@ use smallvec::SmallVec;
 use wukong_proto::Text;
 
 /// Recipients by the shard of their authority.
-pub(super) type Targets = SmallVec<[(ShardId, Arc<[Text]>); 2]>;
+pub(super) type Targets = SmallVec<[(ShardAddr, Arc<[Text]>); 2]>;
 
 /// What is known of the recipients.
 #[derive(Clone, Debug)]
@@ -52,7 +52,7 @@ pub(super) struct Walk {
 
 /// Uids grouped by shard, in order.
 pub(super) fn by_shard<'a>(ctx: &Ctx, uids: impl Iterator<Item = &'a str>) -> Targets {
-    let mut shards: BTreeMap<ShardId, Vec<Text>> = BTreeMap::new();
+    let mut shards: BTreeMap<ShardAddr, Vec<Text>> = BTreeMap::new();
     for uid in uids {
         shards.entry(ctx.home(uid).shard).or_default().push(Text::from(uid));
     }

@@ -56,7 +56,7 @@ impl Ids {
             reverse: false,
         };
         let steady = get(keys::single(NODE_SLOT, keys::table::STEADY));
-        ctx.load(LoadWaiter::IdBlock, [get(keys::id_block(ctx.me())), blocks, steady]);
+        ctx.load(LoadWaiter::IdBlock, [get(keys::id_block(ctx.config.shard)), blocks, steady]);
         Self { current: None, spare: None, reserving: None, high_ms: 0, starved: true }
     }
 
@@ -123,7 +123,7 @@ impl Ids {
         self.reserving = Some((from, to));
         self.starved = class == PersistClass::Sync;
         let row = Counter { value: to };
-        let key = keys::id_block(ctx.me());
+        let key = keys::id_block(ctx.config.shard);
         ctx.batch().put_with(Family::Raft, &key, |out| row.encode(out));
         ctx.persist(PersistWaiter::IdBlock, class);
     }
@@ -169,7 +169,7 @@ impl Ids {
         } else if id.is_none() && self.reserving.is_some() && !self.starved {
             // Now somebody waits: ask for a sync of what is already written.
             self.starved = true;
-            let key = keys::id_block(ctx.me());
+            let key = keys::id_block(ctx.config.shard);
             let row = Counter { value: self.reserving.map_or(self.high_ms, |(_, to)| to) };
             ctx.batch().put_with(Family::Raft, &key, |out| row.encode(out));
             ctx.persist(PersistWaiter::SyncOnly, PersistClass::Sync);
@@ -177,7 +177,7 @@ impl Ids {
         let unit = id?;
         let ms = unit / PER_MS - ID_EPOCH_MS;
         let node = u64::from(ctx.config.node.0) << 12;
-        let shard = u64::from(ctx.me().0 & 0xf) << 8;
+        let shard = u64::from(ctx.config.shard.0 & 0xf) << 8;
         Some(((ms << 22) | node | shard | (unit % PER_MS)) as i64)
     }
 }

@@ -6,7 +6,7 @@ use super::courier::{Call, Courier};
 use super::ledger::Ledger;
 use crate::api::hooks::{HookAnswer, Item};
 use crate::ctx::Ctx;
-use crate::ids::{HookId, ShardId};
+use crate::ids::HookId;
 use crate::limits;
 use crate::mail::Notice;
 use crate::mutants::Mutant;
@@ -49,7 +49,7 @@ impl Courier {
         // A suspect may be all that another shard has for this receiver.
         if at >= self.news_at {
             self.news_at = at + limits::HOOK_NEWS;
-            for shard in (0..ctx.config.shards).map(ShardId).filter(|shard| *shard != me) {
+            for shard in ctx.near_shards().filter(|shard| *shard != me) {
                 ctx.tell(shard, Notice::Accepting { feed: self.config.feed, at });
             }
         }

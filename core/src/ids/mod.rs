@@ -1,9 +1,11 @@
 //! Names of things, one type per kind, so that they cannot be mixed up.
 
+mod addr;
 pub mod channel;
 mod hook;
 pub mod kind;
 
+pub use addr::ShardAddr;
 pub use hook::{Feed, FeedKind, HookId, LetterId, Receiver};
 
 use core::fmt;
@@ -37,6 +39,13 @@ pub struct PeerProcess {
     pub shards: u8,
     /// The version that both ends speak.
     pub wire: u16,
+}
+
+impl PeerProcess {
+    /// The addresses of its shards.
+    pub fn addrs(self) -> impl Iterator<Item = ShardAddr> {
+        (0..self.shards).map(move |shard| ShardAddr::new(self.node, self.incarnation, ShardId(shard)))
+    }
 }
 
 /// What a link between two nodes carries. Each class has a stream of its own, so that bulk never delays votes (4.20).
@@ -99,18 +108,18 @@ id!(
 /// Who is told something, or owed an answer: a shard, and who there. The one form of address that mail knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Address<T> {
-    pub shard: ShardId,
+    pub shard: ShardAddr,
     pub who: T,
 }
 
 /// A socket as other shards know it.
 pub type ConnRef = Address<ConnId>;
 
-/// Where a key is at home: the slot that its rows lie in, and the shard that owns the slot.
+/// Where a key is at home: the slot that its rows lie in, and the shard that leads the slot, or [`ShardAddr::NOWHERE`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Home {
     pub slot: SlotId,
-    pub shard: ShardId,
+    pub shard: ShardAddr,
 }
 
 /// Identity of a channel: stored id (person channels composed, semantics 4.2.1) and type.

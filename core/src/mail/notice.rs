@@ -3,14 +3,20 @@
 use crate::api::hooks::Item;
 use crate::error::CloseReason;
 use crate::ids::{ConnRef, Feed};
+use crate::ids::{Epoch, SlotId};
 use crate::time::Instant;
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use core::time::Duration;
 use wukong_proto::Text;
 
 /// Bounded by the connections that exist, or by the work that it follows from.
 #[derive(Clone, Debug)]
 pub enum Notice {
+    /// A shard → all shards of all linked nodes: it serves these slots.
+    Leads { slots: Vec<(SlotId, Epoch)> },
+    /// The same: it has ceased to.
+    Resigns { slot: SlotId },
     /// User authority → owner: the connection must go.
     Kick { conn: ConnRef, disconnect: Option<&'static str>, after: Duration, reason: CloseReason },
     /// Owner → user authority: an authenticated connection ended.

@@ -260,7 +260,7 @@ fn ask(ctx: &mut Ctx, slot: SlotId, index: u64, entry: &Entry, part: usize) {
         join: entry.owed.join,
         uids: p.uids.clone(),
     };
-    ctx.ask(ctx.config.home_of(p.slot), Question::Memberships(Box::new(due)));
+    ctx.ask(ctx.home_of(p.slot), Question::Memberships(Box::new(due)));
 }
 
 /// Rows that are due in a slot of users: it records them. One that does not lead stays silent, and is asked again.

@@ -152,7 +152,7 @@ impl Slots {
         let mut slots = BTreeMap::new();
         for id in 0..ctx.config.slots {
             let id = SlotId(id);
-            if ctx.config.home_of(id).shard == ctx.me() {
+            if ctx.config.hosts(id) {
                 let overlay = Overlay::new(rows_max);
                 let overlay = ctx.plant(Mutant::StaleLoadAfterEviction, overlay, Overlay::careless(rows_max));
                 let slot = Slot {

@@ -3,7 +3,7 @@
 use super::events::Status;
 use super::lists::{get_uids, put_uids};
 use super::rows::{Damaged, Format, Row, get_channel, put_channel, put_long, put_text, put_u64};
-use crate::ids::{ChannelKey, ConnId, ConnRef, Epoch, Feed, FeedKind, Receiver, ShardId};
+use crate::ids::{ChannelKey, ConnId, ConnRef, Epoch, Feed, FeedKind, Receiver, ShardAddr};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -168,15 +168,23 @@ fn get_feed(r: &mut Row) -> Result<Feed, Damaged> {
     Ok(Feed { to: Receiver(r.u16()?), kind: *FeedKind::ALL.get(usize::from(r.u8()?)).ok_or(Damaged)? })
 }
 
+/// Stands before an address. Older rows have the number of a shard in its place, and no address.
+const ADDRESSED: u8 = 0xff;
+
 /// A connection and its device flag.
 pub(crate) fn put_conn((conn, flag): &(ConnRef, u8), out: &mut Vec<u8>) {
-    out.push(conn.shard.0);
+    out.push(ADDRESSED);
+    put_u64(conn.shard.0, out);
     put_u64(conn.who.0, out);
     out.push(*flag);
 }
 
 pub(crate) fn get_conn(r: &mut Row) -> Result<(ConnRef, u8), Damaged> {
-    Ok((ConnRef { shard: ShardId(r.u8()?), who: ConnId(r.u64()?) }, r.u8()?))
+    let shard = match r.u8()? {
+        ADDRESSED => r.u64()?,
+        number => number.into(),
+    };
+    Ok((ConnRef { shard: ShardAddr(shard), who: ConnId(r.u64()?) }, r.u8()?))
 }
 
 /// Appends `u32 count | each`.

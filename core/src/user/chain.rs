@@ -1,7 +1,7 @@
 //! What a SEND passes at its sender's authority (semantics 2.6, 4.4), in order.
 
 use crate::ctx::Ctx;
-use crate::ids::{ChannelKey, ShardId, channel, kind};
+use crate::ids::{ChannelKey, ShardAddr, channel, kind};
 use crate::limits;
 use crate::mail::{SendEvent, WorkClass};
 use crate::mutants::Mutant;
@@ -12,9 +12,9 @@ use wukong_proto::ReasonCode;
 pub enum Flow {
     Continue,
     /// The last stage: hand the event to this shard.
-    Route(ShardId),
+    Route(ShardAddr),
     /// No credit for this shard: the event waits, and the sender's later events behind it.
-    Wait(ShardId),
+    Wait(ShardAddr),
     Stop(ReasonCode),
 }
 

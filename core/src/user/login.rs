@@ -5,7 +5,7 @@ use crate::api::hooks::TokenCheck;
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::error::LoginFault;
 use crate::ids::channel::person;
-use crate::ids::{ConnId, ConnRef, ShardId, SlotId, kind, slot_of};
+use crate::ids::{ConnId, ConnRef, ShardAddr, SlotId, kind, slot_of};
 use crate::limits;
 use crate::mail::{ConnectEvent, ConnectVerdict, Question, WorkClass};
 use crate::mutants::Mutant;
@@ -40,7 +40,7 @@ pub(super) struct Auth {
 }
 
 impl Users {
-    pub fn on_connect(&mut self, ctx: &mut Ctx, slots: &mut Slots, from: ShardId, event: Box<ConnectEvent>) {
+    pub fn on_connect(&mut self, ctx: &mut Ctx, slots: &mut Slots, from: ShardAddr, event: Box<ConnectEvent>) {
         ctx.work_done(from, WorkClass::Admit);
         if event.uid == ctx.config.manager_uid {
             let token = ctx.config.manager_token.as_ref();
@@ -167,7 +167,7 @@ impl Users {
 
     /// Logins of a user that are under way.
     pub(super) fn auths_of(&self, index: u32) -> impl Iterator<Item = u64> {
-        let first = ConnRef { shard: ShardId(0), who: ConnId(0) };
+        let first = ConnRef { shard: ShardAddr(0), who: ConnId(0) };
         self.auths_of.range((index, first)..).take_while(move |((of, _), _)| *of == index).map(|(_, auth)| *auth)
     }
 }

@@ -11,7 +11,7 @@ use crate::api::hooks::SendingDevice;
 use crate::config::UserLimits;
 use crate::ctx::{Ctx, LoadWaiter, RunKey, answer_unstored};
 use crate::ids::channel::person;
-use crate::ids::{ConnRef, ShardId, slot_of};
+use crate::ids::{ConnRef, ShardAddr, slot_of};
 use crate::limits;
 use crate::mail::{Answer, ConnectVerdict, SendEvent, Work, WorkClass};
 use crate::map::{BTreeMap, BTreeSet, Map, hasher};
@@ -34,11 +34,11 @@ use wukong_proto::{ReasonCode, Text};
 /// An event of one uid, in arrival order.
 #[derive(Clone, Debug)]
 enum UserEvent {
-    Send(Box<SendEvent>, ShardId),
+    Send(Box<SendEvent>, ShardAddr),
     RecvAck {
         conn: ConnRef,
         message_id: i64,
-        from: ShardId,
+        from: ShardAddr,
     },
     /// Never refused.
     Gone(ConnRef),
@@ -155,12 +155,12 @@ impl Users {
         }
     }
 
-    pub fn on_send(&mut self, ctx: &mut Ctx, from: ShardId, event: Box<SendEvent>) {
+    pub fn on_send(&mut self, ctx: &mut Ctx, from: ShardAddr, event: Box<SendEvent>) {
         let uid = event.from_uid.clone();
         self.enqueue(ctx, &uid, UserEvent::Send(event, from));
     }
 
-    pub fn on_recv_ack(&mut self, ctx: &mut Ctx, from: ShardId, uid: &Text, conn: ConnRef, message_id: i64) {
+    pub fn on_recv_ack(&mut self, ctx: &mut Ctx, from: ShardAddr, uid: &Text, conn: ConnRef, message_id: i64) {
         self.enqueue(ctx, uid, UserEvent::RecvAck { conn, message_id, from });
     }
 

@@ -7,7 +7,7 @@ use crate::api::OnlineDevice;
 use crate::ctx::{Ctx, RunKey, Timer};
 use crate::error::CloseReason;
 use crate::ids::channel::origin;
-use crate::ids::{ChannelKey, ConnRef, FeedKind, ShardId, slot_of};
+use crate::ids::{ChannelKey, ConnRef, FeedKind, ShardAddr, slot_of};
 use crate::limits;
 use crate::mail::{ConnectEvent, ConnectVerdict, Delivery, Notice, Work, WorkClass};
 use crate::mutants::Mutant;
@@ -168,10 +168,10 @@ impl Users {
         uid: &Text,
         delivery: &Arc<Delivery>,
         missed: Option<ConnRef>,
-    ) -> Option<ShardId> {
+    ) -> Option<ShardAddr> {
         let index = self.by_uid.get(uid).copied()?;
         let user = &mut self.slab[index as usize];
-        let on = |shard: ShardId| user.conns.iter().filter(|p| p.conn.shard == shard).count();
+        let on = |shard: ShardAddr| user.conns.iter().filter(|p| p.conn.shard == shard).count();
         if let Some(p) = user.conns.iter().find(|p| ctx.credit(p.conn.shard, WorkClass::Deliver) < on(p.conn.shard)) {
             return Some(p.conn.shard);
         }

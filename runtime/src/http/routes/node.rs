@@ -16,7 +16,8 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use wukong_core::api::ApiRequest;
-use wukong_core::ids::{ConnRef, ShardId};
+use wukong_core::ids::ConnRef;
+use wukong_core::ids::ShardAddr;
 use wukong_core::limits;
 
 /// A shard that does not tell its figures within this is left out.
@@ -162,7 +163,7 @@ struct Row {
 
 impl Row {
     fn conn(&self) -> ConnRef {
-        ConnRef { shard: ShardId(u8::try_from(self.shard).unwrap_or_default()), who: self.sample.id }
+        ConnRef { shard: ShardAddr(self.shard as u64), who: self.sample.id }
     }
 
     fn id(&self) -> u64 {
@@ -173,7 +174,7 @@ impl Row {
 /// The number by which back ends know a connection. Unique on this node.
 #[must_use]
 pub fn connection_id(conn: ConnRef) -> u64 {
-    conn.who.0 << 4 | u64::from(conn.shard.0)
+    conn.who.0 << 4 | u64::from(conn.shard.id().0)
 }
 
 /// The orders of `sort`.

@@ -9,7 +9,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 use wukong_core::api::{ApiAnswer, ApiRequest};
 use wukong_core::conn::figures::{ConnFigures, Traffic};
-use wukong_core::ids::{ConnId, ConnRef, ShardId};
+use wukong_core::ids::ShardAddr;
+use wukong_core::ids::{ConnId, ConnRef};
 use wukong_core::time::Instant;
 use wukong_proto::Text;
 
@@ -101,7 +102,7 @@ fn a_connection_is_ended_if_it_is_the_users() {
     let site = busy();
     for (path, kick) in [("/conn/kick", true), ("/conn/remove", false)] {
         let asked = site.does(path, r#"{"uid":"bob","conn_id":16,"node_id":1001}"#);
-        assert_eq!(asked, ApiRequest::EndConn { conn: ConnRef { shard: ShardId(0), who: ConnId(1) }, kick });
+        assert_eq!(asked, ApiRequest::EndConn { conn: ConnRef { shard: ShardAddr(0), who: ConnId(1) }, kick });
         for nobody in [r#"{"uid":"bob","conn_id":32}"#, r#"{"uid":"bo","conn_id":16}"#, r#"{"conn_id":16}"#] {
             assert_eq!(site.post(path, nobody).json(), json!({"status": 200}));
         }

@@ -1,26 +1,32 @@
 //! What the machines of a shard share: outputs, the batch being gathered, effects in flight, timers, mail credit.
 
+mod mail;
+mod waiters;
+
+pub(crate) use mail::answer_unstored;
+pub use waiters::{LoadWaiter, PersistWaiter, RunKey, RunQueue, Timer};
+
 use crate::api::hooks::HookCall;
 use crate::config::{Boot, ShardConfig, TimerKind};
 use crate::counters::Counters;
 use crate::error::StoreFault;
+use crate::ids::ShardAddr;
 use crate::ids::{
-    Address, ChannelKey, ConnId, Feed, Home, HookId, Incarnation, NodeId, OpId, PeerProcess, ShardId, SlotId, StoreId,
-    slot_of,
+    Address, ChannelKey, ConnId, Home, HookId, Incarnation, NodeId, OpId, PeerProcess, SlotId, StoreId, slot_of,
 };
 use crate::input::Completion;
 use crate::limits;
 use crate::link::{self, Group, Item, Links};
-use crate::mail::{Absences, Answer, Mail, Notice, Question, SendEvent, Work, WorkClass};
+use crate::mail::{Absences, Mail};
 use crate::map::{BTreeMap, BTreeSet, Map, hasher};
 use crate::mutants::Mutant;
 use crate::note::Note;
 use crate::output::{Effect, Output, PersistClass};
 use crate::raft::config::Replica;
 use crate::raft::group::{Bounds, GroupConfig, Mode, Report, Timing};
-use crate::raft::journal::Token;
 use crate::raft::message::Envelope;
 use crate::rng::Stream;
+use crate::route::Routes;
 use crate::store::rows::Assignment;
 use crate::store::{Found, Load, Query, WriteBatch};
 use crate::time::{Instant, Now, Steady};
@@ -28,169 +34,7 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use wukong_proto::{ReasonCode, Text};
-
-/// Who is told when a batch is durable. A machine's batches complete in the order in which it asked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PersistWaiter {
-    /// A write of the slot's group.
-    SlotGroup(u16, Token),
-    /// Rows a slot machine applied.
-    SlotApplied(u16),
-    /// A chunk of a slot's snapshot was put aside: the snapshot's id, and whether it is whole now.
-    SlotChunk(u16, u64, bool),
-    /// Rows of a snapshot were put in place.
-    SlotRestored(u16),
-    /// Nobody: only the sync matters.
-    SyncOnly,
-    /// A write of the channel's group: index of the channel, and number of its replica.
-    ChannelGroup(u32, u64, Token),
-    IdBlock,
-}
-
-/// Who asked a load.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LoadWaiter {
-    SlotBoot(u16),
-    /// Entries that are not applied, from this index on.
-    SlotEntries(u16, u64),
-    SlotDirty(u16),
-    /// What the slot owes to users.
-    SlotOwed(u16),
-    /// Lists of the slot that came to their end; then rows of one, by its generation.
-    SlotDead(u16),
-    DeadRows(u16, u64),
-    /// The system accounts.
-    System,
-    /// Entries for a follower: the group's number of the request.
-    SlotLog(u16, u64),
-    /// Rows that queued slot commands read.
-    SlotRows(u16, u64),
-    /// A page of the snapshot that a slot sends: the snapshot's id, and the offset of the chunk.
-    SlotSnapshot(u16, u64, u64),
-    /// Rows of a snapshot that wait aside.
-    SlotAside(u16),
-    /// A device row for a CONNECT or an API call: user machine's ticket.
-    UserAuth(u64),
-    /// The record of a user who sends and is not registered: the number of the question.
-    UserRecord(u64),
-    /// Index and activation of the channel.
-    ChannelHead(u32, u64),
-    /// What the slot's tables say of it.
-    ChannelFacts(u32, u64),
-    ChannelLog(u32, u64),
-    /// What recipients may lack: index of the channel, and number of its replica.
-    ChannelArrears(u32, u64),
-    /// The same, and the group's number of the request: entries for a follower.
-    ChannelEntries(u32, u64, u64),
-    /// Index and activation of the channel, and its number of the load.
-    ChannelDedup(u32, u64, u64),
-    /// Logs that belong to nobody any more; then rows of one, by its number.
-    Doomed,
-    DoomedRows(u16, u64),
-    /// Head rows that are compared: the number of the read.
-    Audit(u64),
-    Read(u64),
-    /// A page of a feed's rows of this table.
-    Feed(Feed, u8),
-    /// Rows of a call.
-    Call(u64),
-    /// Who may do what in a channel: its index and activation.
-    ChannelSenders(u32, u64),
-    /// A page of its members: its index, and the number of the read.
-    ChannelMembers(u32, u64),
-    /// What a person's lists say of a sender: the number of the question.
-    Pair(u64),
-    IdBlock,
-    /// The newest message id of each slot, because that row is damaged.
-    IdsStored,
-}
-
-/// A machine that has something to do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RunKey {
-    Conn(ConnId),
-    /// The credit it waited for came.
-    ConnCredited(ConnId),
-    User(u32),
-    Channel(u32),
-    /// The credit it waited for came.
-    ChannelCredited(u32),
-    PushQueue(u32),
-    Feeds,
-    Retry,
-}
-
-/// Machines that have something to do, first come, first served. Push queues stand apart and take turns with all others: whoever sends
-/// while a long fan-out is under way waits for one push queue at a time, not for all of them.
-#[derive(Clone, Debug, Default)]
-pub struct RunQueue {
-    machines: VecDeque<RunKey>,
-    queues: VecDeque<RunKey>,
-    queue_was_last: bool,
-}
-
-impl RunQueue {
-    pub fn push_back(&mut self, key: RunKey) {
-        if matches!(key, RunKey::PushQueue(_)) { self.queues.push_back(key) } else { self.machines.push_back(key) }
-    }
-
-    pub fn pop_front(&mut self) -> Option<RunKey> {
-        let (first, second) = match self.queue_was_last {
-            true => (&mut self.machines, &mut self.queues),
-            false => (&mut self.queues, &mut self.machines),
-        };
-        let key = first.pop_front().or_else(|| second.pop_front());
-        self.queue_was_last = matches!(key, Some(RunKey::PushQueue(_)));
-        key
-    }
-
-    pub fn len(&self) -> usize {
-        self.machines.len() + self.queues.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.machines.is_empty() && self.queues.is_empty()
-    }
-}
-
-/// A machine's deadline.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Timer {
-    Conn(ConnId),
-    Retry,
-    Channel(u32),
-    /// A slot's reads that are tried again.
-    Slot(u16),
-    Calls,
-    /// Rows that belong to nobody any more, and could not be read.
-    Doomed,
-    Audit,
-    Outbox,
-    Sweep,
-    /// System accounts that could not be read.
-    System,
-    /// Text of messages that nobody adds to any more.
-    Streams,
-    /// Channels that have debts to record.
-    Debts,
-    Feeds,
-    Checks,
-    Stop,
-}
-
-impl Timer {
-    const fn kind(self) -> TimerKind {
-        match self {
-            Self::Conn(_) => TimerKind::Conn,
-            Self::Retry => TimerKind::Retry,
-            Self::Channel(_) | Self::Doomed | Self::Audit | Self::Streams | Self::Debts => TimerKind::Channel,
-            Self::Slot(_) | Self::Outbox | Self::Sweep | Self::System => TimerKind::Slot,
-            Self::Calls | Self::Feeds | Self::Checks => TimerKind::Call,
-            Self::Stop => TimerKind::Stop,
-        }
-    }
-}
+use wukong_proto::Text;
 
 #[derive(Clone, Debug)]
 enum Op {
@@ -209,14 +53,6 @@ pub enum Done {
     Late,
 }
 
-#[derive(Clone, Debug, Default)]
-struct Account {
-    /// Below zero after work that waits for no credit, such as answers to calls: what is under way is bounded, whoever began it.
-    credit: isize,
-    owed_back: u32,
-    waiting: VecDeque<RunKey>,
-}
-
 /// Who has handed on messages of which receivers are to hear (`channel/owe.rs`).
 #[derive(Clone, Debug, Default)]
 pub struct Debtors {
@@ -233,6 +69,8 @@ pub struct Ctx {
     pub config: ShardConfig,
     pub store: StoreId,
     pub incarnation: Incarnation,
+    me: ShardAddr,
+    pub routes: Routes,
     pub now: Now,
     /// None until the store said where it goes on.
     pub steady: Option<Steady>,
@@ -276,18 +114,18 @@ pub struct Ctx {
     pub ready_bytes: usize,
     next_op: u64,
     timers: BTreeSet<(Instant, Timer)>,
-    /// By shard, then by class of work.
-    accounts: Vec<[Account; 4]>,
+    accounts: mail::Accounts,
 }
 
 impl Ctx {
     pub fn new(config: ShardConfig, boot: Boot, now: Now, hash_seed: u64, jitter: Stream) -> Self {
-        let account = WorkClass::ALL.map(|class| Account { credit: full_credit(&config, class), ..Account::default() });
-        let accounts = alloc::vec![account; usize::from(config.shards)];
+        let addr = ShardAddr::new(config.node, boot.incarnation, config.shard);
         let me = Replica { node: config.node, store: boot.store };
         let links =
             Links::new(me, boot.incarnation, config.cluster, config.shards, config.shard).with_pause(config.link_pause);
-        Self {
+        let mut ctx = Self {
+            me: addr,
+            routes: Routes::new(&config, addr),
             config,
             store: boot.store,
             incarnation: boot.incarnation,
@@ -322,8 +160,10 @@ impl Ctx {
             ready_bytes: 0,
             next_op: 1,
             timers: BTreeSet::new(),
-            accounts,
-        }
+            accounts: Vec::new(),
+        };
+        ctx.open_accounts(ctx.near_shards());
+        ctx
     }
 
     /// Whether this bug is planted: see [`crate::mutants`].
@@ -343,18 +183,22 @@ impl Ctx {
         if self.mutant(m) { wrong } else { right }
     }
 
-    pub const fn me(&self) -> ShardId {
-        self.config.shard
+    pub const fn me(&self) -> ShardAddr {
+        self.me
     }
 
     /// The address of somebody at this shard.
     pub const fn here<T>(&self, who: T) -> Address<T> {
-        Address { shard: self.config.shard, who }
+        Address { shard: self.me, who }
     }
 
     /// Where a key is at home.
     pub fn home(&self, key: impl AsRef<[u8]>) -> Home {
-        self.config.home(key)
+        self.home_of(slot_of(key, self.config.slots))
+    }
+
+    pub fn home_of(&self, slot: SlotId) -> Home {
+        Home { slot, shard: self.routes.get(slot).leader }
     }
 
     /// Milliseconds that rise always.
@@ -679,132 +523,4 @@ impl Ctx {
         let (at, _) = *self.timers.first()?;
         (at <= self.now.mono).then(|| self.timers.pop_first().map(|(_, t)| t))?
     }
-
-    // ---- mail
-
-    fn account(&mut self, shard: ShardId, class: WorkClass) -> &mut Account {
-        &mut self.accounts[usize::from(shard.0)][class as usize]
-    }
-
-    /// Whether work for `to` may be sent now.
-    pub fn has_credit(&self, to: ShardId, class: WorkClass) -> bool {
-        self.credit(to, class) > 0
-    }
-
-    /// How much work may be sent to `to` now.
-    pub fn credit(&self, to: ShardId, class: WorkClass) -> usize {
-        usize::try_from(self.accounts[usize::from(to.0)][class as usize].credit).unwrap_or(0)
-    }
-
-    /// Runs `key` again when `to` has credit.
-    pub fn wait_credit(&mut self, to: ShardId, class: WorkClass, key: RunKey) {
-        self.counters.mail_waits += 1;
-        self.account(to, class).waiting.push_back(key);
-    }
-
-    /// Sends work; the caller has checked `has_credit`.
-    pub fn work(&mut self, to: ShardId, work: Work) {
-        let account = self.account(to, work.class());
-        account.credit -= 1;
-        self.mail(to, Mail::Work(work));
-    }
-
-    /// Asks where the thing in question is at home.
-    pub fn ask(&mut self, home: Home, question: Question) {
-        self.ask_shard(home.shard, question);
-    }
-
-    pub fn ask_shard(&mut self, to: ShardId, question: Question) {
-        self.mail(to, Mail::Question(question));
-    }
-
-    /// Answers whoever asked, or whose work it was.
-    pub fn answer(&mut self, to: ShardId, answer: Answer) {
-        self.mail(to, Mail::Answer(answer));
-    }
-
-    /// Tells something that wants no answer.
-    pub fn tell(&mut self, to: ShardId, notice: Notice) {
-        self.mail(to, Mail::Notice(notice));
-    }
-
-    fn mail(&mut self, to: ShardId, mail: Mail) {
-        if to == self.config.shard {
-            self.local.push_back(mail);
-        } else {
-            self.counters.mail_out += 1;
-            self.push(Output::Mail { to, mail });
-        }
-    }
-
-    /// What is under way between machines, and at the store.
-    pub fn under_way(&self) -> [(&'static str, usize); 7] {
-        let accounts = || self.accounts.iter().flat_map(|of| of.iter().zip(WorkClass::ALL));
-        let lent = |(a, class): (&Account, WorkClass)| (full_credit(&self.config, class) - a.credit).unsigned_abs();
-        [
-            ("things to do", self.run.len() + self.local.len()),
-            ("bytes that wait for an append", self.ready_bytes),
-            ("bytes on their way to the disk", self.writing_bytes),
-            ("loads", self.loads_in_flight + self.load_waiters.len()),
-            ("credit for work that is not dealt with", accounts().map(lent).sum()),
-            ("credit that is owed back", accounts().map(|(a, _)| a.owed_back as usize).sum()),
-            ("machines that wait for credit", accounts().map(|(a, _)| a.waiting.len()).sum()),
-        ]
-    }
-
-    /// Work from `from` is dealt with: its credit goes back at the end of the turn.
-    pub fn work_done(&mut self, from: ShardId, class: WorkClass) {
-        self.account(from, class).owed_back += 1;
-    }
-
-    /// Credit came back.
-    pub fn credited(&mut self, from: ShardId, class: WorkClass, count: u32) {
-        let account = &mut self.accounts[usize::from(from.0)][class as usize];
-        account.credit += count as isize;
-        for key in account.waiting.drain(..) {
-            self.run.push_back(key);
-        }
-    }
-
-    /// Returns this shard's own credits to itself; true when some machine may go on.
-    pub fn flush_credit_self(&mut self) -> bool {
-        let me = self.config.shard;
-        for class in WorkClass::ALL {
-            let n = core::mem::take(&mut self.account(me, class).owed_back);
-            if n > 0 {
-                self.credited(me, class, n);
-            }
-        }
-        !self.run.is_empty()
-    }
-
-    /// Returns the other shards' credits.
-    pub fn flush_credit_out(&mut self) {
-        for i in 0..self.accounts.len() {
-            let to = ShardId(i as u8);
-            if to == self.config.shard {
-                continue;
-            }
-            for class in WorkClass::ALL {
-                let count = core::mem::take(&mut self.account(to, class).owed_back);
-                if count > 0 {
-                    self.counters.mail_out += 1;
-                    self.push(Output::Mail { to, mail: Mail::Credit { class, count } });
-                }
-            }
-        }
-    }
-}
-
-/// Work of a class that may be in flight to one shard.
-fn full_credit(config: &ShardConfig, class: WorkClass) -> isize {
-    let most = if class == WorkClass::Push { limits::PUSHES_MAX } else { usize::MAX };
-    config.mail_credit.min(most) as isize
-}
-
-/// The terminal answer of a SEND that is not stored: seq 0, and the id it was given.
-pub(crate) fn answer_unstored(ctx: &mut Ctx, event: &SendEvent, reason: ReasonCode) {
-    let ack =
-        Answer::SendAck { conn: event.conn, owed_id: event.message_id, message_id: event.message_id, seq: 0, reason };
-    ctx.answer(event.conn.shard, ack);
 }

@@ -1,0 +1,168 @@
+//! Names of the machines that wait: for the store, for their turn, for a time.
+
+use crate::config::TimerKind;
+use crate::ids::{ConnId, Feed};
+use crate::raft::journal::Token;
+use alloc::collections::VecDeque;
+
+/// Who is told when a batch is durable. A machine's batches complete in the order in which it asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PersistWaiter {
+    /// A write of the slot's group.
+    SlotGroup(u16, Token),
+    /// Rows a slot machine applied.
+    SlotApplied(u16),
+    /// A chunk of a slot's snapshot was put aside: the snapshot's id, and whether it is whole now.
+    SlotChunk(u16, u64, bool),
+    /// Rows of a snapshot were put in place.
+    SlotRestored(u16),
+    /// Nobody: only the sync matters.
+    SyncOnly,
+    /// A write of the channel's group: index of the channel, and number of its replica.
+    ChannelGroup(u32, u64, Token),
+    IdBlock,
+}
+
+/// Who asked a load.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LoadWaiter {
+    SlotBoot(u16),
+    /// Entries that are not applied, from this index on.
+    SlotEntries(u16, u64),
+    SlotDirty(u16),
+    /// What the slot owes to users.
+    SlotOwed(u16),
+    /// Lists of the slot that came to their end; then rows of one, by its generation.
+    SlotDead(u16),
+    DeadRows(u16, u64),
+    /// The system accounts.
+    System,
+    /// Entries for a follower: the group's number of the request.
+    SlotLog(u16, u64),
+    /// Rows that queued slot commands read.
+    SlotRows(u16, u64),
+    /// A page of the snapshot that a slot sends: the snapshot's id, and the offset of the chunk.
+    SlotSnapshot(u16, u64, u64),
+    /// Rows of a snapshot that wait aside.
+    SlotAside(u16),
+    /// A device row for a CONNECT or an API call: user machine's ticket.
+    UserAuth(u64),
+    /// The record of a user who sends and is not registered: the number of the question.
+    UserRecord(u64),
+    /// Index and activation of the channel.
+    ChannelHead(u32, u64),
+    /// What the slot's tables say of it.
+    ChannelFacts(u32, u64),
+    ChannelLog(u32, u64),
+    /// What recipients may lack: index of the channel, and number of its replica.
+    ChannelArrears(u32, u64),
+    /// The same, and the group's number of the request: entries for a follower.
+    ChannelEntries(u32, u64, u64),
+    /// Index and activation of the channel, and its number of the load.
+    ChannelDedup(u32, u64, u64),
+    /// Logs that belong to nobody any more; then rows of one, by its number.
+    Doomed,
+    DoomedRows(u16, u64),
+    /// Head rows that are compared: the number of the read.
+    Audit(u64),
+    Read(u64),
+    /// A page of a feed's rows of this table.
+    Feed(Feed, u8),
+    /// Rows of a call.
+    Call(u64),
+    /// Who may do what in a channel: its index and activation.
+    ChannelSenders(u32, u64),
+    /// A page of its members: its index, and the number of the read.
+    ChannelMembers(u32, u64),
+    /// What a person's lists say of a sender: the number of the question.
+    Pair(u64),
+    IdBlock,
+    /// The newest message id of each slot, because that row is damaged.
+    IdsStored,
+}
+
+/// A machine that has something to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RunKey {
+    Conn(ConnId),
+    /// The credit it waited for came.
+    ConnCredited(ConnId),
+    User(u32),
+    Channel(u32),
+    /// The credit it waited for came.
+    ChannelCredited(u32),
+    PushQueue(u32),
+    Feeds,
+    Retry,
+}
+
+/// Machines that have something to do, first come, first served. Push queues stand apart and take turns with all others: whoever sends
+/// while a long fan-out is under way waits for one push queue at a time, not for all of them.
+#[derive(Clone, Debug, Default)]
+pub struct RunQueue {
+    machines: VecDeque<RunKey>,
+    queues: VecDeque<RunKey>,
+    queue_was_last: bool,
+}
+
+impl RunQueue {
+    pub fn push_back(&mut self, key: RunKey) {
+        if matches!(key, RunKey::PushQueue(_)) { self.queues.push_back(key) } else { self.machines.push_back(key) }
+    }
+
+    pub fn pop_front(&mut self) -> Option<RunKey> {
+        let (first, second) = match self.queue_was_last {
+            true => (&mut self.machines, &mut self.queues),
+            false => (&mut self.queues, &mut self.machines),
+        };
+        let key = first.pop_front().or_else(|| second.pop_front());
+        self.queue_was_last = matches!(key, Some(RunKey::PushQueue(_)));
+        key
+    }
+
+    pub fn len(&self) -> usize {
+        self.machines.len() + self.queues.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.machines.is_empty() && self.queues.is_empty()
+    }
+}
+
+/// A machine's deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Timer {
+    Conn(ConnId),
+    Retry,
+    Channel(u32),
+    /// A slot's reads that are tried again.
+    Slot(u16),
+    Calls,
+    /// Rows that belong to nobody any more, and could not be read.
+    Doomed,
+    Audit,
+    Outbox,
+    Sweep,
+    /// System accounts that could not be read.
+    System,
+    /// Text of messages that nobody adds to any more.
+    Streams,
+    /// Channels that have debts to record.
+    Debts,
+    Feeds,
+    Checks,
+    Stop,
+}
+
+impl Timer {
+    pub(super) const fn kind(self) -> TimerKind {
+        match self {
+            Self::Conn(_) => TimerKind::Conn,
+            Self::Retry => TimerKind::Retry,
+            Self::Channel(_) | Self::Doomed | Self::Audit | Self::Streams | Self::Debts => TimerKind::Channel,
+            Self::Slot(_) | Self::Outbox | Self::Sweep | Self::System => TimerKind::Slot,
+            Self::Calls | Self::Feeds | Self::Checks => TimerKind::Call,
+            Self::Stop => TimerKind::Stop,
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The address of a shard among all processes of a cluster.
+
+use super::{Incarnation, NodeId, ShardId};
+use core::fmt;
+use serde::{Deserialize, Serialize};
+
+const SHARD_BITS: u32 = 4;
+const INCARNATION_BITS: u32 = 50;
+
+/// Node (10 bits), incarnation (50) and shard (4). It names the process because numbers of connections, calls and channels begin anew in
+/// each: a late answer must not meet whoever has that number now.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ShardAddr(pub u64);
+
+impl ShardAddr {
+    /// Of a slot whose leader is not known. It has no credit, and mail to it is dropped.
+    pub const NOWHERE: Self = Self(0);
+
+    #[must_use]
+    pub const fn new(node: NodeId, incarnation: Incarnation, shard: ShardId) -> Self {
+        let process = (node.0 as u64) << INCARNATION_BITS | incarnation.0 & ((1 << INCARNATION_BITS) - 1);
+        Self(process << SHARD_BITS).beside(shard)
+    }
+
+    #[must_use]
+    pub const fn node(self) -> NodeId {
+        NodeId((self.0 >> (INCARNATION_BITS + SHARD_BITS)) as u16)
+    }
+
+    #[must_use]
+    pub const fn incarnation(self) -> Incarnation {
+        Incarnation(self.0 >> SHARD_BITS & ((1 << INCARNATION_BITS) - 1))
+    }
+
+    /// Its number within its process.
+    #[must_use]
+    pub const fn id(self) -> ShardId {
+        ShardId((self.0 % (1 << SHARD_BITS)) as u8)
+    }
+
+    /// Another shard of the same process.
+    #[must_use]
+    pub const fn beside(self, shard: ShardId) -> Self {
+        Self((self.0 >> SHARD_BITS << SHARD_BITS) + shard.0 as u64 % (1 << SHARD_BITS))
+    }
+
+    /// Whether both are shards of one process.
+    #[must_use]
+    pub const fn is_beside(self, other: Self) -> bool {
+        self.0 >> SHARD_BITS == other.0 >> SHARD_BITS
+    }
+}
+
+impl fmt::Debug for ShardAddr {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}/{}", self.node(), self.incarnation(), self.id())
+    }
+}

@@ -1,0 +1,138 @@
+//! Mail goes to the machine that it is for.
+
+use super::Shard;
+use crate::call::Ack;
+use crate::ctx::Ctx;
+use crate::ids::ShardAddr;
+use crate::ids::{Address, ChannelKey, channel, slot_of};
+use crate::mail::{Answer, ChannelRef, Mail, Notice, Question, Reader, Work, WorkClass};
+use crate::mutants::Mutant;
+use crate::route::Route;
+use crate::slot::outbox::{self};
+use crate::slot::{Slots, Waiter};
+use crate::system::{self};
+use crate::tables::user::UserCommand;
+use crate::tables::{Command, Outcome};
+use wukong_proto::Text;
+
+impl Shard {
+    pub(super) fn on_mail(&mut self, from: ShardAddr, mail: Mail) {
+        let Self { ctx, conns, users, channels, pusher, slots, .. } = self;
+        match mail {
+            Mail::Credit { class, count } => ctx.credited(from, class, count),
+            Mail::Work(work) => match work {
+                Work::Connect(event) => users.on_connect(ctx, slots, from, event),
+                Work::Send(event) => users.on_send(ctx, from, event),
+                Work::RecvAck { conn, uid, message_id } => users.on_recv_ack(ctx, from, &uid, conn, message_id),
+                Work::ChannelSend(event) => {
+                    ctx.work_done(from, WorkClass::Route);
+                    channels.on_send(ctx, slots, event);
+                }
+                Work::Push(push) => pusher.accept(ctx, users, *push),
+                Work::Deliver { conn, delivery, dup } => {
+                    ctx.work_done(from, WorkClass::Deliver);
+                    conns.deliver(ctx, conn, &delivery, dup);
+                }
+            },
+            Mail::Question(question) => self.on_question(question),
+            Mail::Answer(answer) => self.on_answer(answer),
+            Mail::Notice(notice) => match notice {
+                Notice::Leads { slots } => {
+                    slots.into_iter().for_each(|(slot, epoch)| ctx.routes.learn(slot, Route { epoch, leader: from }))
+                }
+                Notice::Resigns { slot } => ctx.routes.vacate(|of, leader| of == slot && leader == from),
+                Notice::Kick { conn, disconnect, after, reason } => conns.on_kick(ctx, conn, disconnect, after, reason),
+                Notice::Gone { conn, uid } => users.on_gone(ctx, conn, &uid),
+                Notice::Lagging { conn, uid, behind } => users.on_lagging(ctx, &uid, conn, behind),
+                Notice::SlowDown { conn, until } => conns.on_slow_down(ctx, conn, until),
+                Notice::Status { conn, uid, device_flag, online } => {
+                    self.feeds.on_status(ctx, &uid, (conn, device_flag), online)
+                }
+                Notice::Transient { feed, item } => self.feeds.on_transient(ctx, feed, *item),
+                Notice::Accepting { feed, at } => self.feeds.on_accepting(ctx, feed, at),
+                Notice::NewChat { conn, uid } => users.on_new_chat(ctx, &uid, conn),
+                Notice::Readers { conn, uid, count } => users.on_readers(ctx, &uid, conn, count),
+            },
+        }
+        self.drain_slots();
+    }
+
+    fn on_question(&mut self, question: Question) {
+        let Self { ctx, users, channels, slots, pairs, .. } = self;
+        match question {
+            Question::Probe { back, conn } => ctx.answer(back.shard, Answer::Probed { uid: back.who, conn }),
+            Question::Membership { back, uid, channel } => ensure_membership(ctx, slots, back, uid, channel),
+            Question::Memberships(due) => outbox::on_due(ctx, slots, *due),
+            Question::Pair(ask) => pairs.ask(ctx, slots, ask),
+            Question::Forget { back, what } => system::forget(ctx, back, what),
+            Question::Online { back, uids } => {
+                let devices = users.online_devices(&uids);
+                ctx.answer(back.shard, Answer::Online { call: back.who, devices });
+            }
+            Question::Read(job) => channels.on_read(ctx, slots, job),
+            Question::Event(job) => channels.on_event(ctx, slots, job),
+            Question::Check(job) => self.checks.on_send(ctx, job),
+            Question::Token { back, check } => self.checks.on_token(ctx, back, check),
+            Question::Propose { back, slot, command } => {
+                if ctx.is_disk_behind() || !slots.propose(ctx, slot, *command, Waiter::FarCall(back)) {
+                    ctx.answer(back.shard, Answer::Proposed { call: back.who, outcome: Outcome::Stale.into() });
+                }
+            }
+            Question::Delete { back, channel } => channels.on_delete(ctx, slots, back, &channel),
+        }
+    }
+
+    fn on_answer(&mut self, answer: Answer) {
+        let Self { ctx, conns, users, channels, pusher, slots, outbox, .. } = self;
+        match answer {
+            Answer::Connected { conn, verdict } => conns.on_connected(ctx, conn, verdict),
+            Answer::SendAck { conn, owed_id, message_id, seq, reason } => match conn.who.call() {
+                Some(call) => {
+                    let ack = Ack { owed_id, message_id, seq, reason };
+                    self.with_calls(|calls, m| calls.on_send_ack(m, call, ack));
+                }
+                None => conns.on_send_ack(ctx, conn.who, owed_id, message_id, seq, reason),
+            },
+            Answer::PushAccepted { channel, number, absences } => channels.on_accepted(ctx, channel, number, absences),
+            Answer::Checked { channel, message_id, payload } => channels.on_checked(ctx, channel, message_id, *payload),
+            Answer::Token { auth, level } => users.on_token(ctx, auth, level),
+            Answer::Probed { uid, conn } => users.on_probed(ctx, &uid, conn),
+            Answer::Membership { channel, uid } => channels.on_membership(ctx, slots, channel, &uid),
+            Answer::Memberships(owed) => outbox.on_paid(ctx, slots, owed),
+            Answer::Pair { channel, sender, pair } => channels.on_pair(ctx, channel, &sender, pair),
+            Answer::Read { reader: Reader::Call { call, part }, answer } => {
+                self.with_calls(|calls, m| calls.on_read(m, call, part, answer))
+            }
+            Answer::Read { reader: Reader::Lagging { uid, conn }, answer } => {
+                let missed = users.on_missed(ctx, &uid, conn, *answer);
+                pusher.catch_up(ctx, &uid, conn, missed);
+            }
+            Answer::Read { reader: Reader::Feed { feed, ticket }, answer } => {
+                self.feeds.on_read(ctx, feed, ticket, *answer)
+            }
+            Answer::Forgot { call } => self.with_calls(|calls, m| calls.on_forgot(m, call)),
+            Answer::Online { call, devices } => self.with_calls(|calls, m| calls.on_online(m, call, devices)),
+            Answer::Event { call, result } => self.with_calls(|calls, m| calls.on_event(m, call, *result)),
+            Answer::Proposed { call, outcome } => self.with_calls(|calls, m| calls.on_applied(m, call, &outcome)),
+            Answer::Deleted { call, result } => self.with_calls(|calls, m| calls.on_deleted(m, call, result)),
+        }
+    }
+}
+
+/// A channel wants a user's membership row: the slot of the user records it (semantics 6.2.8).
+fn ensure_membership(ctx: &mut Ctx, slots: &mut Slots, back: Address<ChannelRef>, uid: Text, channel: ChannelKey) {
+    let slot = slot_of(&uid, ctx.config.slots);
+    let now_ms = ctx.now.wall.0;
+    let own = channel::origin(&channel.id);
+    let command = if own.len() == channel.id.len() {
+        Command::UpsertMembership { uid: uid.clone(), channel, version: 1, join_seq: 1, now_ms }
+    } else {
+        // Of its commands they have taken none; that they have a conversation does not follow.
+        let channel = ChannelKey { id: Text::from(own), kind: channel.kind };
+        let taken = 0;
+        let taken = ctx.plant(Mutant::FirstCommandSkipped, taken, 1);
+        Command::User(UserCommand::Taken { uid: uid.clone(), upto: alloc::vec![(channel, taken)], handed: false })
+    };
+    // A slot that does not lead stays silent: the channel's acks wait, and its senders' deadlines answer.
+    slots.propose(ctx, slot, command, Waiter::Membership { back, uid });
+}

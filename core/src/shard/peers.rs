@@ -1,0 +1,128 @@
+//! Other nodes come, go and speak, and slots change their leaders.
+
+use super::Shard;
+use crate::audit::Around;
+use crate::ids::Epoch;
+use crate::ids::ShardAddr;
+use crate::ids::{Incarnation, NodeId, PeerProcess, SlotId};
+use crate::link::{Group, Item};
+use crate::mail::Notice;
+use crate::mutants::Mutant;
+use crate::note::Note;
+use crate::raft::group as raft;
+use crate::route::Route;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+impl Shard {
+    pub(super) fn on_peer_up(&mut self, peer: PeerProcess) {
+        self.ctx.links.up(peer);
+        if self.ctx.peer(peer.node) == Some(&peer) && !self.ctx.config.alone() {
+            if let Some(before) = self.ctx.linked(peer.node) {
+                self.on_unlinked(before);
+            }
+            self.on_linked(peer);
+        }
+        let Self { ctx, channels, slots, .. } = self;
+        slots.on_peer_up(ctx, peer);
+        channels.elect_for_lost(ctx, slots);
+        channels.on_peer_up(ctx, slots, peer);
+        self.audits.on_peer_up(&mut self.ctx);
+        self.drain_slots();
+    }
+
+    pub(super) fn on_peer_down(&mut self, node: NodeId, incarnation: Incarnation) {
+        self.ctx.links.down(node, incarnation);
+        if let Some(process) = self.ctx.linked(node).filter(|process| process.incarnation() == incarnation) {
+            self.on_unlinked(process);
+        }
+        let Self { ctx, channels, slots, .. } = self;
+        channels.elect_for_lost(ctx, slots);
+        self.drain_slots();
+    }
+
+    pub(super) fn on_peer_frame(&mut self, node: NodeId, incarnation: Incarnation, frame: &Bytes) {
+        let mut items = core::mem::take(&mut self.ctx.link_items);
+        if let Err(error) = self.ctx.links.receive(node, incarnation, frame, &mut items) {
+            self.ctx.note(Note::PeerBroken { node, error });
+        }
+        if self.ctx.mutant(Mutant::BulkCreditKept) {
+            self.ctx.links.keep_bulk_credit();
+        }
+        for item in items.drain(..) {
+            self.on_item(item);
+        }
+        self.ctx.link_items = items;
+        self.drain_slots();
+    }
+
+    fn on_item(&mut self, item: Item) {
+        let Self { ctx, channels, slots, .. } = self;
+        match item {
+            Item::Group { group: Group::Slot(slot), envelope } => slots.on_peer(ctx, slot, envelope),
+            Item::Group { group: Group::Channel { channel, generation }, envelope } => {
+                channels.on_peer(ctx, slots, &channel, generation, raft::Input::Message(envelope));
+            }
+            Item::Assign { channel, assignment } => {
+                let generation = assignment.generation;
+                channels.on_peer(ctx, slots, &channel, generation, raft::Input::Assign(assignment));
+            }
+            Item::Handover { channel, generation, target } => {
+                channels.on_peer(ctx, slots, &channel, generation, raft::Input::Handover { target });
+            }
+            Item::Report { channel, generation, from, report } => {
+                channels.on_report(ctx, slots, &channel, generation, from, report);
+            }
+            Item::Audit { slot, from, scan, said } => {
+                self.audits.on_said(&mut Around { ctx, slots, channels }, slot, from, scan, said);
+            }
+            // Who is alive the links say; load is for placement, which is not decided here yet.
+            Item::Ping(_) => {}
+        }
+    }
+
+    /// Mail reaches this process from now on, once and in order, until [`Self::on_unlinked`].
+    fn on_linked(&mut self, peer: PeerProcess) {
+        self.ctx.open_accounts(peer.addrs());
+        let slots = self.served((0..self.ctx.config.slots).map(SlotId));
+        for to in peer.addrs() {
+            self.ctx.tell(to, Notice::Leads { slots: slots.clone() });
+        }
+    }
+
+    /// Mail to and from the process of this shard may have been lost, and no more of it comes. The same process may be linked again.
+    fn on_unlinked(&mut self, process: ShardAddr) {
+        self.ctx.close_accounts(process);
+        self.ctx.routes.vacate(|_, leader| leader.is_beside(process));
+    }
+
+    /// Slots have another leader, another epoch, or no leader that mail reaches.
+    pub(super) fn on_routes(&mut self) {
+        let _changed = self.ctx.routes.take_changed();
+    }
+
+    /// Tells everybody that this shard has begun or ceased to serve a slot. It knows so itself at once.
+    pub(super) fn announce(&mut self, slot: SlotId) {
+        if self.ctx.config.alone() {
+            return;
+        }
+        let me = self.ctx.me();
+        let notice = match self.slots.epoch_led(slot) {
+            Some(epoch) => {
+                self.ctx.routes.learn(slot, Route { epoch, leader: me });
+                Notice::Leads { slots: alloc::vec![(slot, epoch)] }
+            }
+            None => {
+                self.ctx.routes.vacate(|of, leader| of == slot && leader == me);
+                Notice::Resigns { slot }
+            }
+        };
+        for to in self.ctx.all_shards().into_iter().filter(|to| *to != me) {
+            self.ctx.tell(to, notice.clone());
+        }
+    }
+
+    fn served(&self, among: impl Iterator<Item = SlotId>) -> Vec<(SlotId, Epoch)> {
+        among.filter_map(|slot| Some((slot, self.slots.epoch_led(slot)?))).collect()
+    }
+}
