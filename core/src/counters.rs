@@ -66,6 +66,8 @@ counters! {
     /// Logs of deleted generations that were here.
     generations_ended,
     slot_entries,
+    /// Rounds in which the leader of a slot had a majority confirm it, for all reads of a drain.
+    slot_confirmations,
     /// Changes of lists whose membership rows are all recorded.
     outbox_paid,
     /// Snapshots of slots that began to be sent.

@@ -269,6 +269,8 @@ pub const SNAPSHOTS_OUT_MAX: usize = 2;
 pub const SNAPSHOT_IDLE: Duration = Duration::from_secs(5);
 /// Rows that were overwritten while a snapshot of them is sent. More: it is given up, and the follower begins another one.
 pub const SNAPSHOT_BEFORE_BYTES: usize = 16 * MIB;
+/// Rounds of confirmation that a slot has under way: later reads gather for the next one.
+pub const CONFIRM_ROUNDS_MAX: usize = 4;
 /// Keys one slot command may read.
 pub const READ_SET_MAX: usize = 4_096;
 /// A read of a slot that the store could not answer is tried again after this.

@@ -164,11 +164,13 @@ impl Shard {
     pub fn poll_output(&mut self) -> Option<Output> {
         if self.gathered && !self.ctx.halted {
             self.gathered = false;
+            self.drain_slots();
             self.turn();
             self.channels.flush(&mut self.ctx, &mut self.slots);
             if self.stopping.is_some() {
                 self.seal_channels();
             }
+            self.slots.begin_rounds(&mut self.ctx);
             self.conns.flush(&mut self.ctx);
             self.ctx.flush_credit_out();
             self.ctx.flush_links();
@@ -190,7 +192,11 @@ impl Shard {
         if self.ctx.halted {
             return None;
         }
-        if !self.ctx.run.is_empty() || !self.ctx.local.is_empty() || self.ctx.routes.has_changed() {
+        if !self.ctx.run.is_empty()
+            || !self.ctx.local.is_empty()
+            || self.ctx.routes.has_changed()
+            || self.slots.wants_drain()
+        {
             return Some((self.ctx.now.mono, TimerKind::Run));
         }
         self.ctx.next_timeout()

@@ -98,6 +98,7 @@ impl Slot {
             }
             // A refused one was never queued; a committed one is told when it is applied.
             Output::Outcome { .. } => {}
+            Output::ReadReady { ctx: round, index } => self.confirmations.on_ready(told, round, index.ok()),
             Output::Alarm(alarm) => ctx.note(Note::RaftAlarm { slot: self.id, alarm }),
             Output::SnapshotWanted { to } => self.asks.push_back(Ask::Wanted(to)),
             Output::ReadSnapshot { to, id, offset } => self.asks.push_back(Ask::Part { to, id, offset }),
@@ -106,7 +107,7 @@ impl Slot {
             }
             Output::Restore { snapshot } => self.restore(snapshot.base.index),
             // Roles are looked at after the step, and leaders of slots are not assigned.
-            Output::Role { .. } | Output::ReadReady { .. } | Output::Report(_) | Output::Settled { .. } => {}
+            Output::Role { .. } | Output::Report(_) | Output::Settled { .. } => {}
         }
     }
 

@@ -1,6 +1,7 @@
 //! Slots: the replication groups of the tables that hold all metadata, and what a slot owes to others.
 
 pub mod boot;
+mod confirm;
 pub mod control;
 mod group;
 mod install;

@@ -1,6 +1,7 @@
 //! The slots of this shard: each a replication group whose log feeds a state machine with tables in `meta`. Here: commands, reads
 //! and applying; [`super::group`] drives the group.
 
+use super::confirm::Confirmations;
 use super::install::Restoring;
 use super::overlay::Overlay;
 use super::snapshot::{Ask, Outgoing};
@@ -27,7 +28,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
 
-/// Who is told what a command did.
+/// Who is told what a command did, or whether a slot is confirmed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Waiter {
     /// Nobody: the command repairs or records something.
@@ -99,6 +100,7 @@ pub(super) struct Slot {
     /// The command being proposed, until the group takes it.
     pub(super) proposing: Option<(Command, Waiter)>,
     pub(super) proposals: u64,
+    pub(super) confirmations: Confirmations,
     /// Persists in flight that carry applied rows: applied index and the rows' keys.
     in_flight: VecDeque<(u64, Vec<Bytes>)>,
     loads: BTreeMap<u64, Vec<Bytes>>,
@@ -143,6 +145,8 @@ pub struct Slots {
     /// Slots whose rows were replaced by a snapshot's.
     pub replaced: Vec<SlotId>,
     pub(super) waiting_boot: usize,
+    /// Some slot has a round of confirmation to begin.
+    pub(super) rounds_due: bool,
 }
 
 impl Slots {
@@ -167,6 +171,7 @@ impl Slots {
                     queue: VecDeque::new(),
                     proposing: None,
                     proposals: 0,
+                    confirmations: Confirmations::default(),
                     in_flight: VecDeque::new(),
                     loads: BTreeMap::new(),
                     next_load: 0,
@@ -185,7 +190,15 @@ impl Slots {
             }
         }
         let waiting_boot = slots.len();
-        Self { slots, done: VecDeque::new(), lost: Vec::new(), won: Vec::new(), replaced: Vec::new(), waiting_boot }
+        Self {
+            slots,
+            done: VecDeque::new(),
+            lost: Vec::new(),
+            won: Vec::new(),
+            replaced: Vec::new(),
+            waiting_boot,
+            rounds_due: false,
+        }
     }
 
     /// Every slot has a leader, or has been stopped.
@@ -195,11 +208,12 @@ impl Slots {
     }
 
     /// What the slots have under way.
-    pub fn under_way(&self) -> [(&'static str, usize); 4] {
+    pub fn under_way(&self) -> [(&'static str, usize); 5] {
         let sum = |f: fn(&Slot) -> usize| self.slots.values().map(f).sum::<usize>();
         [
             ("entries that are not applied", sum(|s| s.queue.len())),
             ("reads of slots", sum(|s| s.loads.len() + s.again.len())),
+            ("reads that wait for a beat", sum(|s| s.confirmations.len())),
             ("rows that something needs", sum(|s| s.overlay.busy())),
             ("uncommitted bytes of slots", sum(|s| s.group.as_ref().map_or(0, |g| g.uncommitted()))),
         ]
@@ -341,6 +355,7 @@ impl Slots {
             Some(false) => self.lost.push(slot.id),
             None => {}
         }
+        self.rounds_due |= slot.end_rounds(&mut self.done);
         if !slot.known && (slot.phase == Phase::Stopped || slot.knows_leader()) {
             slot.known = true;
             self.waiting_boot -= 1;
