@@ -199,8 +199,8 @@ pub const UNACKED_BYTES_MAX: usize = 4 * MIB;
 pub const UNACKED_ALL_MAX: usize = 128 * MIB;
 /// RECVs without RECVACK per connection: beyond it they are sent untracked (semantics 5.7.4).
 pub const UNACKED_MAX: usize = 1_024;
-/// From handing a RECV to its connection's shard to handing it over again: the 60 s of semantics 5.7.1, and what the way to the socket
-/// may take when a shard is busy, so that no client sees two within the minute.
+/// From writing a RECV to writing it again: the minute of semantics 5.7.1, and what the way to the socket may take when a shard is busy,
+/// so that no client sees two within the minute.
 pub const RETRY_EVERY: Duration = Duration::from_secs(65);
 /// Time until further RECVs are repeated, when many were.
 pub const REPEAT_PACE: Duration = Duration::from_millis(50);

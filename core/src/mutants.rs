@@ -135,7 +135,7 @@ pub enum Mutant {
     CatchUpOvertaken,
     /// Nobody notices that a lagging connection has room again.
     DrainUnnoticed,
-    /// Any number of messages is on its way to a connection at once.
+    /// Messages are written to a connection however much waits for it.
     FloodUnbounded,
     /// A process that stops does not write down what it handed on.
     HeadsLeftBehind,

@@ -262,7 +262,7 @@ impl Shard {
                 conns.credited(ctx, id);
                 1
             }
-            RunKey::User(index) => users.run(ctx, slots, index),
+            RunKey::User(index) => users.run(ctx, index),
             RunKey::Channel(index) => channels.run(ctx, index),
             RunKey::ChannelCredited(index) => channels.credited(ctx, index),
             RunKey::PushQueue(index) => pusher.run(ctx, users, index),
@@ -271,10 +271,7 @@ impl Shard {
                 self.drain_slots();
                 1
             }
-            RunKey::Retry => {
-                users.on_retry_timer(ctx);
-                1
-            }
+            RunKey::Retry => conns.on_retry_timer(ctx),
         }
     }
 
@@ -470,10 +467,10 @@ impl Shard {
             && let Some(timer) = self.ctx.due()
         {
             budget -= 1;
-            let Self { ctx, conns, users, channels, slots, calls, .. } = self;
+            let Self { ctx, conns, channels, slots, calls, .. } = self;
             match timer {
                 Timer::Conn(id) => conns.on_timer(ctx, id),
-                Timer::Retry => users.on_retry_timer(ctx),
+                Timer::Retry => ctx.run.push_back(RunKey::Retry),
                 Timer::Channel(index) => channels.on_timer(ctx, slots, index),
                 Timer::Slot(id) => slots.on_timer(ctx, id),
                 Timer::Calls => calls.on_timer(ctx),

@@ -202,16 +202,15 @@ impl Trace {
         match mail {
             Mail::Work(Work::Connect(c)) => self.two(41, c.conn.who.0),
             Mail::Work(Work::Send(s)) => self.two(42, s.message_id as u64),
-            Mail::Work(Work::RecvAck { message_id, .. }) => self.two(43, *message_id as u64),
             Mail::Work(Work::ChannelSend(s)) => self.two(44, s.message_id as u64),
             Mail::Work(Work::Push(p)) => {
                 self.two(45, p.number);
                 p.uids.iter().for_each(|u| self.bytes(u.as_bytes()));
                 p.deliveries.iter().for_each(|d| self.num(d.record.message_id as u64));
             }
-            Mail::Work(Work::Deliver { conn, delivery, dup }) => {
+            Mail::Work(Work::Deliver { conn, delivery, .. }) => {
                 self.two(46, conn.who.0);
-                self.two(delivery.record.message_id as u64, u64::from(*dup));
+                self.two(delivery.record.message_id as u64, u64::from(delivery.again));
             }
             Mail::Answer(Answer::Connected { conn, .. }) => self.two(51, conn.who.0),
             Mail::Answer(Answer::SendAck { message_id, seq, reason, .. }) => {

@@ -248,11 +248,6 @@ pub enum Event {
         link: LinkIx,
         id: i64,
     },
-    /// Its shard dealt with it, and tells the one of the user: it may have waited for credit.
-    RecvAckOut {
-        link: LinkIx,
-        id: i64,
-    },
     PingIn {
         link: LinkIx,
     },

@@ -46,7 +46,7 @@ pub trait Machine: Sized {
     /// False: this connection's bytes stay in its socket for now.
     fn wants_bytes(&self, conn: ConnId) -> bool;
     fn look(&self) -> Look;
-    /// Connections that have missed something and will still get it; takes as long as there are users.
+    /// Connections that have missed something and will still get it; takes as long as there are connections.
     fn catching_up(&self) -> usize {
         0
     }

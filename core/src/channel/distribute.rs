@@ -253,7 +253,7 @@ fn accepted_without_channel(ctx: &mut Ctx, push: u64, absences: Option<Box<Absen
 fn send(ctx: &mut Ctx, targets: &Targets, from: ChannelRef, number: u64, deliveries: &Deliveries) {
     for (to, uids) in targets {
         let (back, uids, deliveries) = (ctx.here(from), uids.clone(), deliveries.clone());
-        ctx.work(*to, Work::Push(Box::new(Push { back, number, uids, deliveries, missed: None })));
+        ctx.work(*to, Work::Push(Box::new(Push { back, number, uids, deliveries })));
     }
 }
 

@@ -1,32 +1,50 @@
 //! RECV: the view of one recipient, encrypted and encoded for its connection (semantics 5.6).
 
+use super::lagging::Fate;
 use super::{Conns, State, crypto};
 use crate::ctx::Ctx;
+use crate::error::CloseReason;
 use crate::ids::channel::{SYSTEM_UID, origin, peer};
-use crate::ids::{ConnRef, channel_type};
+use crate::ids::{ConnId, ConnRef, channel_type};
 use crate::mail::Delivery;
+use alloc::sync::Arc;
 use wukong_proto::{Flags, Recv, Text};
 
 impl Conns {
-    /// Writes one RECV to a connection of this shard.
-    pub fn deliver(&mut self, ctx: &mut Ctx, conn_ref: ConnRef, delivery: &Delivery, dup: bool) {
-        let id = conn_ref.who;
-        let Some(conn) = self.map.get_mut(&id) else {
-            return;
-        };
+    /// A message was pushed to a connection of this shard.
+    pub fn deliver(&mut self, ctx: &mut Ctx, conn: ConnRef, delivery: &Arc<Delivery>) {
+        self.give(ctx, conn.who, delivery, false);
+    }
+
+    /// Writes a message and keeps it for retry, or notes it for later. `missed`: it was noted before, and now is its turn.
+    pub(super) fn give(&mut self, ctx: &mut Ctx, id: ConnId, delivery: &Arc<Delivery>, missed: bool) {
+        let sessions = self.map.len().saturating_sub(self.strangers.len() + self.turned_away.len());
+        let Some(conn) = self.map.get_mut(&id) else { return };
         // An expired message is not pushed (semantics 4.7).
         if conn.state != State::Active || delivery.record.expired(ctx.now.wall.0) {
             return;
         }
-        if conn.lagging && delivery.record.flags.no_persist() {
-            // It is not worth a connection whose client reads: the user's authority could not know yet.
-            ctx.counters.recvs_dropped += 1;
+        // It was written, and will be repeated (semantics 5.7.5).
+        if delivery.again && conn.unacked.position(delivery.record.message_id).is_some() {
             return;
+        }
+        match conn.lag.as_mut().filter(|_| !missed).map_or(Fate::Written, |lag| lag.judge(ctx, delivery)) {
+            Fate::Written => {}
+            Fate::Missed => return,
+            // Without DISCONNECT: SDKs take any for a kick, and stay away.
+            Fate::GivenUp => return self.close(ctx, id, CloseReason::Lagging),
         }
         if let Some(event) = &delivery.event {
             return self.put_event(ctx, id, event);
         }
-        let dup = dup || delivery.again;
+        if !delivery.record.flags.no_persist() {
+            self.retries.track(ctx, id, &mut conn.unacked, delivery, sessions);
+        }
+        self.write_recv(ctx, id, delivery, delivery.again);
+    }
+
+    pub(super) fn write_recv(&mut self, ctx: &mut Ctx, id: ConnId, delivery: &Delivery, dup: bool) {
+        let Some(conn) = self.map.get_mut(&id) else { return };
         let mut recv = view(delivery, &conn.uid, conn.version, dup);
         if let Some(keys) = &conn.keys {
             crypto::seal_recv(keys, &mut recv, &mut self.scratch);

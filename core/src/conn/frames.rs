@@ -158,11 +158,9 @@ impl Conns {
             (_, Frame::Send(send)) if !send.early => return self.on_send(ctx, id, send, request),
             (_, Frame::RecvAck(ack)) => {
                 ctx.counters.recvacks += 1;
-                let conn_ref = ctx.here(id);
-                let (to, uid) = (ctx.home(&conn.uid).shard, conn.uid.clone());
                 // NoPersist messages are not tracked (wire-protocol 8.5).
                 if !ack.flags.no_persist() {
-                    ctx.work(to, Work::RecvAck { conn: conn_ref, uid, message_id: ack.message_id });
+                    self.on_recv_ack(ctx, id, ack.message_id);
                 }
             }
             (_, Frame::Ping) => {

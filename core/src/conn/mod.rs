@@ -8,8 +8,10 @@ pub mod deliver;
 pub mod figures;
 pub mod frames;
 pub mod ids;
+mod lagging;
 mod pause;
 mod refusal;
+mod retry;
 mod strangers;
 mod timers;
 mod wire;
@@ -37,8 +39,10 @@ use core::time::Duration;
 use crypto::{Scratch, SessionKeys};
 use figures::Traffic;
 use ids::Ids;
+use lagging::Lag;
 use pause::{Pause, Pings};
 use refusal::TurnedAway;
+use retry::{Retries, Unacked};
 use strangers::Strangers;
 use wire::{Dialect, Wire};
 use wukong_proto::{ConnAck, Disconnect, Flags, ReasonCode, SendAck, Text};
@@ -104,7 +108,9 @@ struct Conn {
     /// Its next run comes with a credit.
     waits_credit: bool,
     device_flag: u8,
-    /// Too much waits to be written: its user's authority was told.
+    /// 0 slave, 1 master.
+    level: u8,
+    /// Too much waits to be written.
     lagging: bool,
     owed_count: usize,
     /// Payload bytes of what is owed.
@@ -124,6 +130,9 @@ struct Conn {
     /// Frames to hand to the shell at the end of the turn.
     frames: Frames,
     owed: VecDeque<Owed>,
+    unacked: Unacked,
+    /// Of one that is read too slowly, until it has caught up.
+    lag: Option<Box<Lag>>,
     keys: Option<SessionKeys>,
     /// Until it has logged in.
     handshake: Option<Box<Handshake>>,
@@ -174,6 +183,7 @@ pub struct Conns {
     turned_away: TurnedAway,
     pings: Pings,
     lagging: usize,
+    retries: Retries,
     addresses: Addresses,
     backlog: Backlog,
     /// Connections whose next SEND waits for a message id.
@@ -194,6 +204,7 @@ impl Conns {
             turned_away: TurnedAway::default(),
             pings: Pings::default(),
             lagging: 0,
+            retries: Retries::new(),
             addresses: Addresses::new(ctx.config.address_limits, ctx.config.shards, hash_seed),
             backlog: Backlog::new(ctx.config.backlog_max),
             starved: Vec::new(),
@@ -248,7 +259,10 @@ impl Conns {
             traffic: Traffic::default(),
             opened: now,
             device_flag: 0,
+            level: 0,
             lagging: false,
+            unacked: Unacked::default(),
+            lag: None,
             device_id: Text::default(),
             pause: None,
         };
@@ -350,6 +364,8 @@ impl Conns {
             self.turned_away.remove(&(conn.deadline, id));
         }
         conn.state = State::Closing;
+        self.retries.forget(&mut conn.unacked);
+        conn.lag = None;
         self.lagging -= usize::from(core::mem::take(&mut conn.lagging));
         conn.owed.clear();
         (conn.owed_count, conn.owed_bytes) = (0, 0);
@@ -390,24 +406,6 @@ impl Conns {
                 self.lag(ctx, id, false);
             }
         }
-    }
-
-    /// Tells the authority of the user whether the connection is lagging (semantics 2.4.4).
-    fn lag(&mut self, ctx: &mut Ctx, id: ConnId, behind: bool) {
-        if behind && self.lagging >= limits::LAGGING_MAX {
-            return self.close(ctx, id, CloseReason::SlowReader);
-        }
-        let Some(conn) = self.map.get_mut(&id) else { return };
-        conn.lagging = behind;
-        if behind {
-            self.lagging += 1;
-            ctx.counters.connections_lagged += 1;
-        } else {
-            self.lagging -= 1;
-        }
-        let uid = conn.uid.clone();
-        let to = ctx.home(&uid).shard;
-        ctx.tell(to, Notice::Lagging { conn: ctx.here(id), uid, behind });
     }
 
     /// Queues one encoded frame; closes the connection when too much waits.
@@ -458,13 +456,13 @@ impl Conns {
     pub fn on_connected(&mut self, ctx: &mut Ctx, conn_ref: ConnRef, verdict: ConnectVerdict) {
         let id = conn_ref.who;
         match verdict {
-            ConnectVerdict::Accepted => self.accept(ctx, id),
+            ConnectVerdict::Accepted { level } => self.accept(ctx, id, level),
             ConnectVerdict::Refused(fault) => self.on_refused(ctx, id, fault),
             ConnectVerdict::Unavailable => self.close(ctx, id, CloseReason::ConnectUnavailable),
         }
     }
 
-    fn accept(&mut self, ctx: &mut Ctx, id: ConnId) {
+    fn accept(&mut self, ctx: &mut Ctx, id: ConnId, level: u8) {
         let Some(conn) = self.map.get_mut(&id) else {
             return;
         };
@@ -492,6 +490,7 @@ impl Conns {
             node_id: u64::from(ctx.config.node.0),
         };
         conn.state = State::Active;
+        conn.level = level;
         conn.early = conn.wire.buffered() > 0;
         conn.deadline = Instant::NEVER;
         self.no_stranger(id);
@@ -539,6 +538,11 @@ impl Conns {
             return;
         }
         conn.state = State::Draining(reason);
+        if ctx.mutant(Mutant::UnackedOfTheKicked) {
+            conn.unacked = Unacked::default();
+        }
+        self.retries.forget(&mut conn.unacked);
+        conn.lag = None;
         let dialect = conn.dialect();
         conn.deadline = ctx.now.mono + after;
         if ctx.mutant(Mutant::KickedAtOnce) {

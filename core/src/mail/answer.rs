@@ -44,10 +44,6 @@ pub enum Answer {
         auth: u64,
         level: Result<u8, ConnectVerdict>,
     },
-    Probed {
-        uid: Text,
-        conn: ConnRef,
-    },
     /// The membership row is committed.
     Membership {
         channel: ChannelRef,
@@ -106,7 +102,9 @@ impl Absences {
 /// What the user authority says to a CONNECT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectVerdict {
-    Accepted,
+    Accepted {
+        level: u8,
+    },
     Refused(LoginFault),
     /// A transient fault: close without CONNACK.
     Unavailable,

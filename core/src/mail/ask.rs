@@ -4,7 +4,7 @@ use super::ChannelRef;
 use crate::api::hooks::{SendCheck, TokenCheck};
 use crate::api::{self, EventRequest, Events};
 use crate::error::Refusal;
-use crate::ids::{Address, ChannelKey, ConnRef, Feed, SlotId};
+use crate::ids::{Address, ChannelKey, ConnId, Feed, SlotId};
 use crate::store::Record;
 use crate::store::events::StreamSession;
 use crate::store::lists::Join;
@@ -18,8 +18,6 @@ use wukong_proto::Text;
 /// Goes to where the thing it is about is at home. Calls are addressed by their number.
 #[derive(Clone, Debug)]
 pub enum Question {
-    /// User authority → owner: has everything arrived that left for the connection before this? Answered at once.
-    Probe { back: Address<Text>, conn: ConnRef },
     /// Channel authority → slot of a user: this user takes part in the channel.
     Membership { back: Address<ChannelRef>, uid: Text, channel: ChannelKey },
     /// Slot of a channel → slot of users: rows of theirs are due.
@@ -30,7 +28,7 @@ pub enum Question {
     Forget { back: Address<u64>, what: Forgotten },
     /// A call → user authority: who of these is online?
     Online { back: Address<u64>, uids: Vec<Text> },
-    /// A call, or a user authority → channel authority.
+    /// A call, a feed or a connection → channel authority.
     Read(Box<ReadJob>),
     /// A call → channel authority: an event of a message.
     Event(Box<EventJob>),
@@ -128,7 +126,7 @@ pub enum Reader {
     /// A feed, and its number of the read.
     Feed { feed: Feed, ticket: u64 },
     /// A connection that missed messages.
-    Lagging { uid: Text, conn: ConnRef },
+    Lagging { conn: ConnId },
 }
 
 /// A read on its way.

@@ -21,8 +21,6 @@ pub enum Notice {
     Kick { conn: ConnRef, disconnect: Option<&'static str>, after: Duration, reason: CloseReason },
     /// Owner → user authority: an authenticated connection ended.
     Gone { conn: ConnRef, uid: Text },
-    /// Owner → user authority: too much waits to be written to the connection, or no longer.
-    Lagging { conn: ConnRef, uid: Text, behind: bool },
     /// User authority → owner: the user is beyond the limits until then; what the connection sends next has to wait.
     SlowDown { conn: ConnRef, until: Instant },
     /// Channel authority → user authority: the first message of a channel is this user's, sent on this connection.

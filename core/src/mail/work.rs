@@ -39,21 +39,19 @@ pub enum Work {
     Connect(Box<ConnectEvent>),
     /// Owner → user authority.
     Send(Box<SendEvent>),
-    /// Owner → user authority.
-    RecvAck { conn: ConnRef, uid: Text, message_id: i64 },
     /// User authority → channel authority.
     ChannelSend(Box<SendEvent>),
     /// Channel authority → user authority: new messages for these users.
     Push(Box<Push>),
     /// User authority → owner: one RECV.
-    Deliver { conn: ConnRef, delivery: Arc<Delivery>, dup: bool },
+    Deliver { conn: ConnRef, delivery: Arc<Delivery> },
 }
 
 impl Work {
     #[must_use]
     pub const fn class(&self) -> WorkClass {
         match self {
-            Self::Connect(_) | Self::Send(_) | Self::RecvAck { .. } => WorkClass::Admit,
+            Self::Connect(_) | Self::Send(_) => WorkClass::Admit,
             Self::ChannelSend(_) => WorkClass::Route,
             Self::Push(_) => WorkClass::Push,
             Self::Deliver { .. } => WorkClass::Deliver,
@@ -163,8 +161,6 @@ pub struct Push {
     pub number: u64,
     pub uids: Arc<[Text]>,
     pub deliveries: Deliveries,
-    /// They are for this connection alone, which missed them before.
-    pub missed: Option<ConnRef>,
 }
 
 /// Messages of one push, in seq order.

@@ -3,10 +3,9 @@
 
 use crate::ctx::{Ctx, RunKey};
 use crate::hook::offline;
-use crate::ids::ConnRef;
 use crate::ids::channel::SYSTEM_UID;
 use crate::limits;
-use crate::mail::{Answer, ChannelRef, Deliveries, Delivery, Notice, Push, WorkClass};
+use crate::mail::{Answer, Deliveries, Delivery, Notice, Push, WorkClass};
 use crate::mutants::Mutant;
 use crate::user::Users;
 use alloc::collections::VecDeque;
@@ -71,17 +70,6 @@ impl Pusher {
         ctx.answer(back.shard, Answer::PushAccepted { channel: back.who, number, absences });
     }
 
-    /// What a connection missed takes its turn, too.
-    pub fn catch_up(&mut self, ctx: &mut Ctx, uid: &Text, conn: ConnRef, deliveries: Deliveries) {
-        if deliveries.is_empty() {
-            return;
-        }
-        // No channel waits for its acceptance, and it took no credit.
-        let back = ctx.here(ChannelRef { index: 0, activation: 0 });
-        let push = Push { back, number: 0, uids: Arc::from([uid.clone()]), deliveries, missed: Some(conn) };
-        self.queue(ctx, uid, Item { push: Arc::new(push), at: 0, served: 0, credit: false });
-    }
-
     /// Items in all push queues.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -106,7 +94,7 @@ impl Pusher {
     }
 
     /// Serves one push queue up to a batch. Returns the deliveries made.
-    pub fn run(&mut self, ctx: &mut Ctx, users: &mut Users, index: u32) -> usize {
+    pub fn run(&mut self, ctx: &mut Ctx, users: &Users, index: u32) -> usize {
         let queue = &mut self.queues[index as usize];
         let mut handled = 0;
         while let Some(item) = queue.items.front_mut() {
@@ -115,9 +103,7 @@ impl Pusher {
                     ctx.run.push_back(RunKey::PushQueue(index));
                     return handled;
                 }
-                if let Some(short_of) =
-                    users.deliver(ctx, &item.push.uids[item.at as usize], delivery, item.push.missed)
-                {
+                if let Some(short_of) = users.deliver(ctx, &item.push.uids[item.at as usize], delivery) {
                     ctx.wait_credit(short_of, WorkClass::Deliver, RunKey::PushQueue(index));
                     return handled;
                 }

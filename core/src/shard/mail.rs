@@ -23,15 +23,14 @@ impl Shard {
             Mail::Work(work) => match work {
                 Work::Connect(event) => users.on_connect(ctx, slots, from, event),
                 Work::Send(event) => users.on_send(ctx, from, event),
-                Work::RecvAck { conn, uid, message_id } => users.on_recv_ack(ctx, from, &uid, conn, message_id),
                 Work::ChannelSend(event) => {
                     ctx.work_done(from, WorkClass::Route);
                     channels.on_send(ctx, slots, event);
                 }
                 Work::Push(push) => pusher.accept(ctx, users, *push),
-                Work::Deliver { conn, delivery, dup } => {
+                Work::Deliver { conn, delivery } => {
                     ctx.work_done(from, WorkClass::Deliver);
-                    conns.deliver(ctx, conn, &delivery, dup);
+                    conns.deliver(ctx, conn, &delivery);
                 }
             },
             Mail::Question(question) => self.on_question(question),
@@ -43,7 +42,6 @@ impl Shard {
                 Notice::Resigns { slot } => ctx.routes.vacate(|of, leader| of == slot && leader == from),
                 Notice::Kick { conn, disconnect, after, reason } => conns.on_kick(ctx, conn, disconnect, after, reason),
                 Notice::Gone { conn, uid } => users.on_gone(ctx, conn, &uid),
-                Notice::Lagging { conn, uid, behind } => users.on_lagging(ctx, &uid, conn, behind),
                 Notice::SlowDown { conn, until } => conns.on_slow_down(ctx, conn, until),
                 Notice::Status { conn, uid, device_flag, online } => {
                     self.feeds.on_status(ctx, &uid, (conn, device_flag), online)
@@ -60,7 +58,6 @@ impl Shard {
     fn on_question(&mut self, question: Question) {
         let Self { ctx, users, channels, slots, pairs, .. } = self;
         match question {
-            Question::Probe { back, conn } => ctx.answer(back.shard, Answer::Probed { uid: back.who, conn }),
             Question::Membership { back, uid, channel } => ensure_membership(ctx, slots, back, uid, channel),
             Question::Memberships(due) => outbox::on_due(ctx, slots, *due),
             Question::Pair(ask) => pairs.ask(ctx, slots, ask),
@@ -83,7 +80,7 @@ impl Shard {
     }
 
     fn on_answer(&mut self, answer: Answer) {
-        let Self { ctx, conns, users, channels, pusher, slots, outbox, .. } = self;
+        let Self { ctx, conns, users, channels, slots, outbox, .. } = self;
         match answer {
             Answer::Connected { conn, verdict } => conns.on_connected(ctx, conn, verdict),
             Answer::SendAck { conn, owed_id, message_id, seq, reason } => match conn.who.call() {
@@ -96,17 +93,13 @@ impl Shard {
             Answer::PushAccepted { channel, number, absences } => channels.on_accepted(ctx, channel, number, absences),
             Answer::Checked { channel, message_id, payload } => channels.on_checked(ctx, channel, message_id, *payload),
             Answer::Token { auth, level } => users.on_token(ctx, auth, level),
-            Answer::Probed { uid, conn } => users.on_probed(ctx, &uid, conn),
             Answer::Membership { channel, uid } => channels.on_membership(ctx, slots, channel, &uid),
             Answer::Memberships(owed) => outbox.on_paid(ctx, slots, owed),
             Answer::Pair { channel, sender, pair } => channels.on_pair(ctx, channel, &sender, pair),
             Answer::Read { reader: Reader::Call { call, part }, answer } => {
                 self.with_calls(|calls, m| calls.on_read(m, call, part, answer))
             }
-            Answer::Read { reader: Reader::Lagging { uid, conn }, answer } => {
-                let missed = users.on_missed(ctx, &uid, conn, *answer);
-                pusher.catch_up(ctx, &uid, conn, missed);
-            }
+            Answer::Read { reader: Reader::Lagging { conn }, answer } => conns.on_missed(ctx, conn, *answer),
             Answer::Read { reader: Reader::Feed { feed, ticket }, answer } => {
                 self.feeds.on_read(ctx, feed, ticket, *answer)
             }

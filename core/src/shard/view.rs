@@ -57,10 +57,10 @@ impl<'a> ShardView<'a> {
         self.shard.conns.lagging()
     }
 
-    /// Connections of users of this shard that have missed something and will still get it. Looks at all users: not for every turn.
+    /// Connections that have missed something and will still get it. Looks at all of them: not for every turn.
     #[must_use]
     pub fn catching_up(&self) -> usize {
-        self.shard.users.catching_up()
+        self.shard.conns.catching_up()
     }
 
     /// Bytes that wait to be written to them.

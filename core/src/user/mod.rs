@@ -1,7 +1,6 @@
 //! The user pool: one bounded queue per uid at its authority, the presence registry, and kicks (semantics 2.2, 3.2–3.4).
 
 pub mod chain;
-mod lagging;
 mod login;
 pub mod pace;
 pub mod presence;
@@ -14,12 +13,10 @@ use crate::ids::channel::person;
 use crate::ids::{ConnRef, ShardAddr, slot_of};
 use crate::limits;
 use crate::mail::{Answer, ConnectVerdict, SendEvent, Work, WorkClass};
-use crate::map::{BTreeMap, BTreeSet, Map, hasher};
+use crate::map::{BTreeMap, Map, hasher};
 use crate::mutants::Mutant;
-use crate::slot::Slots;
 use crate::store::lists::ChannelRecord;
 use crate::store::{Family, Found, Query, keys};
-use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -35,11 +32,6 @@ use wukong_proto::{ReasonCode, Text};
 #[derive(Clone, Debug)]
 enum UserEvent {
     Send(Box<SendEvent>, ShardAddr),
-    RecvAck {
-        conn: ConnRef,
-        message_id: i64,
-        from: ShardAddr,
-    },
     /// Never refused.
     Gone(ConnRef),
 }
@@ -69,11 +61,6 @@ pub struct Users {
     asking: BTreeMap<u64, u32>,
     next_auth: u64,
     online: usize,
-    /// Connections with RECVs to repeat, by when the first of each is due.
-    retrying: BTreeSet<(Instant, u32, ConnRef)>,
-    retry_at: Instant,
-    /// Payload bytes of all RECVs without RECVACK, once for each connection.
-    unacked_bytes: usize,
     paces: Paces,
 }
 
@@ -81,10 +68,6 @@ impl User {
     fn device(&self, conn: ConnRef) -> Option<Box<SendingDevice>> {
         let p = self.conns.iter().find(|p| p.conn == conn)?;
         Some(Box::new(SendingDevice { conn, id: p.device_id.clone(), flag: p.device_flag, level: p.level }))
-    }
-
-    fn unacked_bytes(&self) -> usize {
-        self.conns.iter().map(|p| p.unacked_bytes as usize).sum()
     }
 }
 
@@ -98,9 +81,6 @@ impl Users {
             asking: BTreeMap::new(),
             next_auth: 0,
             online: 0,
-            retrying: BTreeSet::new(),
-            retry_at: Instant::NEVER,
-            unacked_bytes: 0,
             paces: Paces::new(limits),
         }
     }
@@ -160,10 +140,6 @@ impl Users {
         self.enqueue(ctx, &uid, UserEvent::Send(event, from));
     }
 
-    pub fn on_recv_ack(&mut self, ctx: &mut Ctx, from: ShardAddr, uid: &Text, conn: ConnRef, message_id: i64) {
-        self.enqueue(ctx, uid, UserEvent::RecvAck { conn, message_id, from });
-    }
-
     pub fn on_gone(&mut self, ctx: &mut Ctx, conn: ConnRef, uid: &Text) {
         let Some(index) = self.by_uid.get(uid).copied() else { return };
         if ctx.mutant(Mutant::GhostLogin) && self.auths_of.contains_key(&(index, conn)) {
@@ -172,14 +148,14 @@ impl Users {
         if self.abandon(index, conn) {
             return;
         }
-        // What the connection sent and acknowledged before goes first. Of one that was refused or kicked nothing is left to end.
+        // What the connection sent before goes first. Of one that was refused or kicked nothing is left to end.
         if self.slab[index as usize].conns.iter().any(|p| p.conn == conn) {
             self.enqueue(ctx, uid, UserEvent::Gone(conn));
         }
     }
 
     /// Runs one user's queue: up to a batch, strictly in order. Returns the events handled.
-    pub fn run(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) -> usize {
+    pub fn run(&mut self, ctx: &mut Ctx, index: u32) -> usize {
         let mut handled = 0;
         while handled < ctx.config.pages.drain as usize {
             let Some(user) = self.slab.get_mut(index as usize) else {
@@ -220,10 +196,6 @@ impl Users {
                     }
                     Flow::Continue => unreachable!("the chain ends with a decision"),
                 },
-                UserEvent::RecvAck { conn, message_id, from } => {
-                    ctx.work_done(from, WorkClass::Admit);
-                    self.clear_retry(ctx, slots, index, conn, message_id);
-                }
                 UserEvent::Gone(conn) => self.unregister(ctx, index, conn),
             }
         }
@@ -289,7 +261,6 @@ fn refuse(ctx: &mut Ctx, event: UserEvent) {
             ctx.work_done(from, WorkClass::Admit);
             answer_unstored(ctx, &event, ReasonCode::RATE_LIMIT);
         }
-        UserEvent::RecvAck { from, .. } => ctx.work_done(from, WorkClass::Admit),
         UserEvent::Gone(_) => {}
     }
 }

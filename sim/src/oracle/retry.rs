@@ -18,15 +18,15 @@ struct Track {
     intent: u32,
     last: u64,
     acked: Option<u64>,
-    /// Another shard was told.
-    told: bool,
+    /// A SEND that came behind its RECVACK was answered.
+    read: Option<u64>,
     /// The connection had room to keep it, even if it had acknowledged nothing (semantics 5.7.4).
     kept: bool,
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let slack = SEC + h.pause_max;
-    // Where users may send little, what they acknowledge waits behind their SENDs: only that it was passed on says that it was read.
+    // Where users may send little, what they acknowledge waits behind their SENDs: only the answer to a later one says that it was read.
     let paced = h.pace != UserLimits::default();
     // What waits for a client that does not read is repeated by the clock, not by the write.
     let frozen = super::spans(h).frozen;
@@ -34,18 +34,23 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let first = first_read(h);
     let mut judged = 0;
     let mut held: BTreeMap<u32, (usize, usize)> = BTreeMap::new();
+    // The RECVACKs of a link since its last SEND, and those that came just before a SEND.
+    let mut latest: BTreeMap<u32, Vec<i64>> = BTreeMap::new();
+    let mut before: BTreeMap<(u32, u32), Vec<i64>> = BTreeMap::new();
     for (at, event) in &h.events {
         match *event {
             Event::RecvAckIn { link, id } => {
                 if let Some(t) = tracks.get_mut(&(link, id)) {
                     t.acked.get_or_insert(*at);
+                    latest.entry(link).or_default().push(id);
                 }
             }
-            Event::RecvAckOut { link, id } => {
-                if let Some(t) = tracks.get_mut(&(link, id))
-                    && !std::mem::replace(&mut t.told, true)
-                {
-                    t.acked = Some(*at);
+            Event::SendIn { link, intent } if paced => {
+                before.entry((link, intent)).or_insert_with(|| latest.remove(&link).unwrap_or_default());
+            }
+            Event::AckOut { link, intent, .. } => {
+                for id in before.get_mut(&(link, intent)).map(std::mem::take).unwrap_or_default() {
+                    tracks.entry((link, id)).or_default().read.get_or_insert(*at);
                 }
             }
             Event::RecvOut { link, id, seq, channel, intent, .. } => {
@@ -74,7 +79,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                         format!("{}: repeated after {} ms", name(), (at - t.last) / 1_000_000),
                     );
                 }
-                if t.acked.is_some_and(|acked| *at > acked + slack) && (t.told || !paced) && !spares("retry", h, case) {
+                let read = if paced { t.read } else { t.acked };
+                if read.is_some_and(|read| *at > read + slack) && !spares("retry", h, case) {
                     return broken("INV-18", *at, format!("{}: repeated after its RECVACK was processed", name()));
                 }
                 t.last = *at;
@@ -118,9 +124,22 @@ mod tests {
         good(check, &[(1, recv(0, 1)), (61, recv(0, 1)), (62, ack_in)], 1);
         bad(check, &[(1, recv(0, 1)), (50, recv(0, 1))], 1, "INV-18");
         bad(check, &[(1, recv(0, 1)), (2, ack_in), (61, recv(0, 1))], 1, "INV-18");
-        let told = Event::RecvAckOut { link: 1, id: 100 };
-        good(check, &[(1, recv(0, 1)), (59, ack_in), (61, told), (61, recv(0, 1))], 1);
-        bad(check, &[(1, recv(0, 1)), (58, ack_in), (59, told), (61, recv(0, 1)), (62, told)], 1, "INV-18");
+        let paced = |answered| {
+            let answer = Event::AckOut { link: 1, intent: 0, id: 101, seq: 2, reason: 1, wrong: Default::default() };
+            let mut events = [
+                (1, recv(0, 1)),
+                (2, ack_in),
+                (2, Event::SendIn { link: 1, intent: 0 }),
+                (answered, answer),
+                (61, recv(0, 1)),
+            ];
+            events.sort_by_key(|(at, _)| *at);
+            let mut h = history(&events);
+            h.pace.messages = 1;
+            h
+        };
+        fine(check, &paced(62), &log(1));
+        broken_by(check, &paced(3), &log(1), "INV-18");
         let seven: Vec<_> = (0..7).map(|i| (60 * i, recv(0, 1))).collect();
         good(check, &seven[..6], 1);
         bad(check, &seven, 1, "INV-18");

@@ -3,7 +3,7 @@
 use super::bridge::Bridge;
 use super::plan::Bug;
 use crate::history::LinkIx;
-use crate::world::process::{acked_on, conn_of};
+use crate::world::process::conn_of;
 use bytes::BytesMut;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -90,7 +90,6 @@ impl Watched {
     fn leaves(&mut self, output: &Output) {
         let conn = match output {
             Output::Write { conn, .. } | Output::Close { conn, .. } => Some(*conn),
-            Output::Mail { mail, .. } => acked_on(mail),
             _ => None,
         };
         let link = conn.and_then(|conn| self.line(conn));

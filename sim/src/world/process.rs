@@ -17,7 +17,7 @@ use core::time::Duration;
 use std::collections::VecDeque;
 use wukong_core::counters::Counters;
 use wukong_core::ids::{ConnId, Incarnation, ShardId, SlotId, shard_of};
-use wukong_core::mail::{Mail, Work};
+use wukong_core::mail::Mail;
 use wukong_core::note::Note;
 use wukong_core::raft::group::Alarm;
 use wukong_core::rng::Seed;
@@ -525,18 +525,10 @@ impl<M: Machine> World<M> {
         };
         *last = (*last).max(at);
         let at = *last;
-        let link = acked_on(&mail).map(|conn| conn.0 as LinkIx);
-        self.note_mail(n, link, &mail);
+        self.push_departs(n, &mail);
         let life = self.nodes[n].process.life;
         let input = Input::Mail { from: ShardId(from), mail };
         self.heap.add(at, Event::Arrive { node: n, shard: to.0, life, input });
-    }
-
-    pub(super) fn note_mail(&mut self, n: usize, link: Option<LinkIx>, mail: &Mail) {
-        self.push_departs(n, mail);
-        if let (Mail::Work(Work::RecvAck { message_id, .. }), Some(link)) = (mail, link) {
-            self.happened(Happened::RecvAckOut { link, id: *message_id });
-        }
     }
 
     pub(super) fn countdown(&mut self, n: usize, kind: Option<Of>) {
@@ -685,14 +677,6 @@ pub(crate) const fn conn_of(input: &Input) -> Option<ConnId> {
         | Input::ConnReceived { conn, .. }
         | Input::ConnDrained { conn, .. }
         | Input::ConnClosed { conn, .. } => Some(*conn),
-        _ => None,
-    }
-}
-
-/// The connection of a RECVACK that a shard passes on.
-pub(crate) const fn acked_on(mail: &Mail) -> Option<ConnId> {
-    match mail {
-        Mail::Work(Work::RecvAck { conn, .. }) => Some(conn.who),
         _ => None,
     }
 }

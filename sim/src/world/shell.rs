@@ -234,7 +234,7 @@ impl<M: Machine> World<M> {
                 self.violation("CONN", format!("n{n} writes to {conn}, of which nothing was read"));
             }
             (Output::Close { reason, .. }, Some(conn)) => self.close(conn, *reason),
-            (Output::Mail { mail, .. }, _) => self.note_mail(n, link, mail),
+            (Output::Mail { mail, .. }, _) => self.push_departs(n, mail),
             (Output::Note(note), _) => self.noted(n, note),
             _ => {}
         }
