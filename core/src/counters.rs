@@ -70,6 +70,12 @@ counters! {
     slot_confirmations,
     /// Changes of lists whose membership rows are all recorded.
     outbox_paid,
+    /// Leases that were asked for; machines that had to wait for one; questions that a leader in doubt left unanswered.
+    lease_renewals,
+    lease_waits,
+    leases_withheld,
+    /// Changes that were answered when the leases were out, because some node did not say that it forgot.
+    leases_waited_out,
     /// Snapshots of slots that began to be sent.
     snapshots_begun,
     /// Snapshots of slots that were put in place.

@@ -115,6 +115,16 @@ pub const SENDER_FACTS_MAX: usize = 4_096;
 pub const MEMBERS_PAGE: u32 = 512;
 /// Hash buckets of people whose lists changed: two in one bucket only cost a question.
 pub const PERSON_STAMPS: usize = 1_024;
+/// What is remembered of a node's slots holds so long after the sending of a question that it answered (semantics 4.6.9).
+pub const LEASE: Duration = Duration::from_secs(1);
+/// A lease that is used is asked for again after this.
+pub const LEASE_RENEW: Duration = Duration::from_millis(250);
+/// So long after it was granted a lease is out, also by a clock that is slower.
+pub const LEASE_OUT: Duration = Duration::from_millis(1_050);
+/// A leader grants none when no beat that it sent within this time was echoed by a majority.
+pub const LEASE_DOUBT: Duration = Duration::from_secs(2);
+/// So long after a slot's election, all leases of its former leaders are out.
+pub const LEASE_OUT_AFTER_ELECTION: Duration = Duration::from_millis(3_500);
 /// Channels that one user opens at once at a shard, by their first message; others of theirs wait.
 pub const OPENINGS_PER_USER: usize = 32;
 /// Parked loads per channel: beyond it the queue waits.
@@ -521,6 +531,9 @@ const _: () = {
     assert!(IDLE.as_secs() >= 150, "clients ping every 120 s at the slowest");
     assert!(CALL.as_secs() >= OWED_ACK.as_secs());
     assert!(LOAD_POINTS_MAX >= READ_SET_MAX);
+    // Each of two clocks may be off by two in a hundred.
+    assert!(LEASE_OUT.as_millis() * 98 >= LEASE.as_millis() * 102);
+    assert!(LEASE_OUT_AFTER_ELECTION.as_millis() * 98 >= (LEASE_DOUBT.as_millis() + LEASE.as_millis()) * 102);
     // A person channel's composed id is two uids and an `@`.
     assert!(2 * UID_MAX < CHANNEL_ID_MAX);
 };

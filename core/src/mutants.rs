@@ -81,6 +81,12 @@ pub enum Mutant {
     SnapshotCutShort,
     /// A replica goes on with the log that it has when its channel was made anew (M30).
     OldGenerationKept,
+    /// A change is answered although a node that has not forgotten still holds a lease.
+    ChangeBeforeLeaseOut,
+    /// A new leader of a slot does not wait for the leases of the one before.
+    OfficeDoesNotWait,
+    /// The lease of a pair of nodes counts from the arrival of the answer.
+    PairLeaseFromArrival,
     /// Settled channels that differ are not woken.
     AntiEntropySkipped,
     /// Membership rows that are owed count as recorded when they are proposed.

@@ -18,8 +18,14 @@ pub struct Route {
 #[derive(Clone, Debug)]
 pub struct Routes {
     by_slot: Vec<Route>,
+    /// How often each has changed.
+    versions: Vec<u32>,
     /// Slots whose route changed since the machines were last told.
     changed: Vec<SlotId>,
+}
+
+const fn raise(version: &mut u32) {
+    *version = version.wrapping_add(1);
 }
 
 impl Routes {
@@ -29,12 +35,19 @@ impl Routes {
         let own = |slot| me.beside(shard_of(SlotId(slot), config.shards));
         let route =
             |slot| Route { epoch: Epoch(0), leader: if config.alone() { own(slot) } else { ShardAddr::NOWHERE } };
-        Self { by_slot: (0..config.slots).map(route).collect(), changed: Vec::new() }
+        let versions = alloc::vec![0; usize::from(config.slots)];
+        Self { by_slot: (0..config.slots).map(route).collect(), versions, changed: Vec::new() }
     }
 
     #[must_use]
     pub fn get(&self, slot: SlotId) -> Route {
         self.by_slot.get(usize::from(slot.0)).copied().unwrap_or_default()
+    }
+
+    /// Another one after each change of the slot's route, also if that comes back to what it was.
+    #[must_use]
+    pub fn version(&self, slot: SlotId) -> u32 {
+        self.versions.get(usize::from(slot.0)).copied().unwrap_or_default()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (SlotId, Route)> {
@@ -45,6 +58,7 @@ impl Routes {
     pub fn learn(&mut self, slot: SlotId, new: Route) {
         if let Some(route) = self.by_slot.get_mut(usize::from(slot.0)).filter(|r| r.epoch <= new.epoch && **r != new) {
             *route = new;
+            raise(&mut self.versions[usize::from(slot.0)]);
             self.changed.push(slot);
         }
     }
@@ -54,6 +68,7 @@ impl Routes {
         for (slot, route) in (0..).map(SlotId).zip(&mut self.by_slot) {
             if route.leader != ShardAddr::NOWHERE && which(slot, route.leader) {
                 route.leader = ShardAddr::NOWHERE;
+                raise(&mut self.versions[usize::from(slot.0)]);
                 self.changed.push(slot);
             }
         }

@@ -1,5 +1,6 @@
 //! The shard: routes inputs to machines and drains their outputs. It decides nothing.
 
+mod leases;
 mod mail;
 mod peers;
 mod rest;
@@ -28,6 +29,7 @@ use crate::note::Note;
 use crate::output::Output;
 use crate::pusher::Pusher;
 use crate::rng::{Seed, Stream};
+use crate::slot::grants::Grants;
 use crate::slot::outbox::{self, Outbox};
 use crate::slot::sweep::Sweep;
 use crate::slot::{Slots, Waiter};
@@ -53,6 +55,7 @@ pub struct Shard {
     sweep: Sweep,
     pairs: Pairs,
     system: SystemAccounts,
+    grants: Grants,
     feeds: Feeds,
     checks: Checks,
     /// The machines have handled inputs since the last drain.
@@ -104,6 +107,7 @@ impl Shard {
             sweep: Sweep::default(),
             pairs: Pairs::default(),
             system: SystemAccounts::default(),
+            grants: Grants::default(),
             gathered: true,
             ready: false,
             stopping: None,
@@ -399,8 +403,8 @@ impl Shard {
             Outbox::on_won(&mut self.ctx, slot);
             self.feeds.on_won(&mut self.ctx, &self.slots, &self.users, slot);
             Sweep::on_won(&mut self.ctx, slot);
-            if slot.0 == 0 {
-                self.system.read(&mut self.ctx);
+            if let Some(epoch) = self.slots.epoch_led(slot).filter(|_| slot.0 == 0) {
+                self.system.on_won(&mut self.ctx, epoch);
             }
         }
         while let Some((waiter, outcome)) = self.slots.done.pop_front() {
@@ -434,20 +438,24 @@ impl Shard {
 
     /// Calls, with the machines that they use.
     fn with_calls<R>(&mut self, run: impl FnOnce(&mut Calls, &mut Machines<'_>) -> R) -> R {
-        let Self { ctx, conns, users, slots, outbox, system, calls, feeds, checks, .. } = self;
-        run(calls, &mut Machines { ctx, slots, ids: &mut conns.ids, outbox, users, system, feeds, checks })
+        let Self { ctx, conns, users, slots, outbox, system, grants, calls, feeds, checks, .. } = self;
+        run(calls, &mut Machines { ctx, slots, ids: &mut conns.ids, outbox, users, system, grants, feeds, checks })
     }
 
     /// A slot command changed what others keep in memory. They forget it before the change is answered.
     fn on_touched(&mut self, slot: SlotId, index: u64, touched: Touched) {
         let Self { ctx, users, channels, slots, outbox, .. } = self;
+        // What is applied before a leader serves is void with its epoch, which a node that is alone does not announce.
+        let tells = slots.leads(slot) || ctx.config.alone();
         match touched {
             Touched::Channel { channel, record, owed, died } => {
                 channels.on_touched(ctx, &channel, &record);
                 if channel.kind == channel_type::PERSON {
                     users.on_record(ctx, &channel.id, record.flags);
                     // The call may be gone that would tell them.
-                    system::tell_all(ctx, 0, &Forgotten::Person(channel.id));
+                    if tells {
+                        system::tell_all(ctx, 0, &Forgotten::Person(channel.id));
+                    }
                 }
                 if let Some(owed) = owed {
                     outbox.add(ctx, slots, slot, index, owed);
@@ -457,7 +465,8 @@ impl Shard {
                 }
             }
             Touched::Debts(changed) => self.feeds.on_debts(ctx, slot, changed),
-            Touched::System => self.system.read(ctx),
+            Touched::System if tells => self.system.read(ctx),
+            Touched::System => {}
         }
     }
 
@@ -477,6 +486,8 @@ impl Shard {
                 Timer::Outbox => self.outbox.on_timer(ctx),
                 Timer::Sweep => self.sweep.on_timer(ctx),
                 Timer::System => self.system.on_timer(ctx),
+                Timer::Leases => ctx.wake_lease_waiters(),
+                Timer::Grants => self.on_leases_out(),
                 Timer::Streams => channels.on_stream_timer(ctx),
                 Timer::Audit => self.audits.on_timer(&mut Around { ctx, slots, channels }),
                 Timer::Doomed => channels.on_doomed_timer(ctx),
@@ -490,8 +501,9 @@ impl Shard {
     }
 
     fn check_ready(&mut self) {
-        if !self.ready && self.slots.ready() && self.ctx.system_uids.is_none() && self.slots.hosts(SlotId(0)) {
-            // A follower of slot 0 never begins to lead it.
+        let lacks_system = !self.ready && self.slots.ready() && self.ctx.system_uids.is_none();
+        if lacks_system && self.ctx.config.alone() && self.slots.hosts(SlotId(0)) {
+            // A slot that has stopped never begins to lead. In a cluster another node does, and tells them.
             self.system.read_once(&mut self.ctx);
         }
         if !self.ready && self.slots.ready() && self.conns.ids.ready() && self.ctx.system_uids.is_some() {

@@ -1,12 +1,13 @@
-//! The system accounts: rows of slot 0, and a copy at every shard (semantics 1.11, 4.6.2). The shard of slot 0 reads them when it
-//! starts, and after every change; the others are told, and say that they know before the change is answered.
+//! The system accounts: rows of slot 0, and a copy at every shard (semantics 1.11, 4.6.2). The leader of slot 0 reads them when it
+//! begins to lead, when a node is linked, and after every change; all shards of all nodes are told before the change is answered.
 
 use crate::ctx::{Ctx, LoadWaiter, Timer};
 use crate::error::StoreFault;
-use crate::ids::{Address, SlotId};
+use crate::ids::{Address, Epoch, SlotId};
 use crate::limits;
 use crate::mail::{Answer, Forgotten, Question};
 use crate::mutants::Mutant;
+use crate::route::Route;
 use crate::store::{Family, Found, Query, keys};
 use crate::time::Instant;
 use alloc::sync::Arc;
@@ -19,6 +20,9 @@ const SLOT: SlotId = SlotId(0);
 /// See the module. Only at the shard of slot 0.
 #[derive(Clone, Debug)]
 pub struct SystemAccounts {
+    /// The last epoch in which the slot was led here, and what that was when the read under way began.
+    epoch: Epoch,
+    read_in: Epoch,
     reading: bool,
     /// They changed since the read under way began.
     again: bool,
@@ -33,18 +37,34 @@ pub struct SystemAccounts {
 impl Default for SystemAccounts {
     fn default() -> Self {
         let (now, next, uids) = (Vec::new(), Vec::new(), Vec::new());
-        Self { reading: false, again: false, now, next, uids, timer_at: Instant::NEVER }
+        Self {
+            epoch: Epoch(0),
+            read_in: Epoch(0),
+            reading: false,
+            again: false,
+            now,
+            next,
+            uids,
+            timer_at: Instant::NEVER,
+        }
     }
 }
 
 impl SystemAccounts {
-    /// They changed, or were never read.
+    /// Their slot is led here from now on.
+    pub fn on_won(&mut self, ctx: &mut Ctx, epoch: Epoch) {
+        self.epoch = epoch;
+        self.read(ctx);
+    }
+
+    /// They changed, or somebody lacks them.
     pub fn read(&mut self, ctx: &mut Ctx) {
         if self.reading {
             self.again = true;
             return;
         }
         self.reading = true;
+        self.read_in = self.epoch;
         self.now.append(&mut self.next);
         self.uids.clear();
         Self::load(ctx, keys::single(SLOT, keys::table::SYSTEM));
@@ -64,7 +84,7 @@ impl SystemAccounts {
         }
     }
 
-    /// A call changed them: it waits until every shard knows.
+    /// A call waits for them as they are now.
     pub fn ask(&mut self, ctx: &mut Ctx, call: u64) {
         self.next.push(call);
         self.read(ctx);
@@ -98,9 +118,10 @@ impl SystemAccounts {
             ctx.arm(Timer::System, &mut self.timer_at, at);
             return None;
         };
-        let told = Forgotten::System(Arc::from(uids));
+        let told = Forgotten::System(self.read_in, Arc::from(uids));
         let calls = core::mem::take(&mut self.now);
-        if calls.is_empty() {
+        // Calls tell them, too, but may be gone; other nodes would wait in vain.
+        if calls.is_empty() || !ctx.config.alone() {
             tell_all(ctx, 0, &told);
         }
         if core::mem::take(&mut self.again) {
@@ -117,7 +138,7 @@ impl SystemAccounts {
 
 /// Every shard is told what is void, and says that it knows; call 0 is nobody's.
 pub fn tell_all(ctx: &mut Ctx, call: u64, what: &Forgotten) {
-    for shard in ctx.near_shards() {
+    for shard in ctx.all_shards() {
         ctx.ask_shard(shard, Question::Forget { back: ctx.here(call), what: what.clone() });
     }
 }
@@ -126,12 +147,16 @@ pub fn tell_all(ctx: &mut Ctx, call: u64, what: &Forgotten) {
 pub fn forget(ctx: &mut Ctx, back: Address<u64>, what: Forgotten) {
     match what {
         Forgotten::Person(uid) => ctx.forget_person(&uid),
-        Forgotten::System(uids) => {
+        Forgotten::FormerLeader => {}
+        Forgotten::System(epoch, _) if epoch < ctx.system_from.epoch => {}
+        Forgotten::System(epoch, uids) => {
             if ctx.mutant(Mutant::SystemUidsOfOneShard) && ctx.system_uids.is_some() && back.shard != ctx.me() {
-                return ctx.answer(back.shard, Answer::Forgot { call: back.who });
+                return ctx.answer(back.shard, Answer::Forgot { call: back.who, by: ctx.me() });
             }
             ctx.system_uids = Some(uids);
+            ctx.system_from = Route { epoch, leader: back.shard };
+            ctx.wake_lease_waiters();
         }
     }
-    ctx.answer(back.shard, Answer::Forgot { call: back.who });
+    ctx.answer(back.shard, Answer::Forgot { call: back.who, by: ctx.me() });
 }

@@ -47,11 +47,8 @@ pub(super) fn disband(m: &mut Machines<'_>, call: u64, channel: ChannelKey) -> S
     Ok(Next::Wait(flagged(channel)))
 }
 
-/// A person's record is remembered by other shards, and has to be forgotten there.
+/// A record may be remembered elsewhere, and has to be forgotten like a list.
 fn flagged(channel: ChannelKey) -> Task {
-    if channel.kind != channel_type::PERSON {
-        return Task::Command;
-    }
     let list = ListTask { done: true, ..ListTask::new(channel, List::Allowed, ListChange::Add(Vec::new())) };
     Task::List(Box::new(list))
 }
@@ -258,11 +255,9 @@ impl ListTask {
         if let Some(send) = self.then.take() {
             return send::to_list(m, call, self.channel.clone(), *send);
         }
-        if self.channel.kind == channel_type::PERSON {
-            let what = Forgotten::Person(self.channel.id.clone());
-            return Ok(Next::Wait(m.forget(call, &what)));
-        }
-        Ok(Next::Answer(ApiAnswer::Done))
+        let is_person = self.channel.kind == channel_type::PERSON;
+        let what = if is_person { Forgotten::Person(self.channel.id.clone()) } else { Forgotten::FormerLeader };
+        Ok(m.forget(call, slot, &what))
     }
 }
 
@@ -355,7 +350,11 @@ pub(super) fn change_system(m: &mut Machines<'_>, call: u64, mut uids: Vec<Text>
     Ok(Next::Wait(Task::System))
 }
 
-pub(super) fn system_uids(m: &Machines<'_>) -> Next {
+pub(super) fn system_uids(m: &mut Machines<'_>, call: u64) -> Next {
+    if !m.ctx.knows_system() {
+        m.system.ask(m.ctx, call);
+        return Next::Wait(Task::ReadSystem);
+    }
     let uids = m.ctx.system_uids.as_ref().map_or_else(Vec::new, |l| l.to_vec());
     Next::Answer(ApiAnswer::Uids(uids))
 }

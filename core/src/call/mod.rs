@@ -27,10 +27,11 @@ use crate::mail::{Forgotten, Question, ReadAnswer, ReadJob, Reader, Want};
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
 use crate::output::Output;
+use crate::slot::grants::Grants;
 use crate::slot::outbox::Outbox;
 use crate::slot::{Slots, Waiter};
 use crate::store::{Found, Page, Query};
-use crate::system::{self, SystemAccounts};
+use crate::system::SystemAccounts;
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
 use crate::user::Users;
@@ -53,11 +54,11 @@ enum Task {
     ReadList(lists::ReadList),
     ReadChannel,
     List(Box<lists::ListTask>),
-    /// A change of the system accounts, or of a person's lists, that every shard has to know: so many did not say yes yet.
-    Forget {
-        missing: u8,
-    },
+    /// A change of what others remember, until they have forgotten.
+    Forget,
     System,
+    /// The system accounts, which a new leader still has to read.
+    ReadSystem,
     /// A message that is judged by its sender's rights, while their record is read.
     Check(Box<SendRequest>),
     Send(send::Sending),
@@ -90,6 +91,7 @@ pub struct Machines<'a> {
     pub outbox: &'a mut Outbox,
     pub users: &'a mut Users,
     pub system: &'a mut SystemAccounts,
+    pub grants: &'a mut Grants,
     pub feeds: &'a Feeds,
     pub checks: &'a Checks,
 }
@@ -177,10 +179,10 @@ impl Machines<'_> {
         self.ctx.ask(home, Question::Read(Box::new(ReadJob { back, channel, want, events, viewer })));
     }
 
-    /// Every shard forgets what it remembers; the call waits for all of them.
-    fn forget(&mut self, call: u64, what: &Forgotten) -> Task {
-        system::tell_all(self.ctx, call, what);
-        Task::Forget { missing: self.ctx.config.shards }
+    /// Every shard forgets what it remembers; then the call is done.
+    fn forget(&mut self, call: u64, slot: SlotId, what: &Forgotten) -> Next {
+        let waits = self.grants.begin(self.ctx, self.slots, call, slot, what);
+        if waits { Next::Wait(Task::Forget) } else { Next::Answer(ApiAnswer::Done) }
     }
 }
 
@@ -240,7 +242,7 @@ impl Calls {
             ApiRequest::EndConn { conn, kick } => Ok(devices::end(m, conn, kick)),
             ApiRequest::OnlineStatus { uids } => devices::online(m, call, uids),
             ApiRequest::ChangeSystemUids { uids, add } => lists::change_system(m, call, uids, add),
-            ApiRequest::SystemUids => Ok(lists::system_uids(m)),
+            ApiRequest::SystemUids => Ok(lists::system_uids(m, call)),
             ApiRequest::SetChannel { channel, flags } => lists::set_record(m, call, channel, flags),
             ApiRequest::Disband { channel } => lists::disband(m, call, channel),
             ApiRequest::ChangeList { channel, list, change } => lists::change(m, call, channel, list, change),
@@ -373,18 +375,20 @@ impl Calls {
         });
     }
 
-    /// A shard forgot what was void.
-    pub fn on_forgot(&mut self, m: &mut Machines<'_>, call: u64) {
+    /// Nobody goes by what a call made void any more.
+    pub fn on_forgotten(&mut self, m: &mut Machines<'_>, call: u64) {
         self.go_on(m, call, |_, _, task| match task {
-            Task::Forget { missing } if missing <= 1 => Ok(Next::Answer(ApiAnswer::Done)),
-            Task::Forget { missing } => Ok(Next::Wait(Task::Forget { missing: missing - 1 })),
+            Task::Forget => Ok(Next::Answer(ApiAnswer::Done)),
             other => Ok(Next::Wait(other)),
         });
     }
 
     /// The system accounts as they are now are on their way to every shard.
     pub fn on_system(&mut self, m: &mut Machines<'_>, call: u64, told: &Forgotten) {
-        self.go_on(m, call, |_, m, _| Ok(Next::Wait(m.forget(call, told))));
+        self.go_on(m, call, |_, m, task| match (task, told) {
+            (Task::ReadSystem, Forgotten::System(_, uids)) => Ok(Next::Answer(ApiAnswer::Uids(uids.to_vec()))),
+            _ => Ok(m.forget(call, SlotId(0), told)),
+        });
     }
 
     /// Membership rows that a call waited for are recorded, or take too long.

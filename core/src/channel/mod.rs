@@ -308,6 +308,9 @@ impl Channels {
         if ctx.mutant(Mutant::AskedAgainByNobody) && facts.later {
             return;
         }
+        if facts.later && !ctx.config.alone() {
+            return ctx.wait_lease(RunKey::Channel(index));
+        }
         if facts.later {
             channel.ask_at = channel.ask_at.min(ctx.now.mono + limits::READ_RETRY);
             return channel.arm(ctx, index);

@@ -2,7 +2,8 @@
 //! it is void with the change that touches it, before that change is answered.
 
 use super::chain::{self, Flow};
-use crate::ctx::{Ctx, LoadWaiter};
+use crate::ctx::{Ctx, LoadWaiter, RunKey};
+use crate::hook::check::is_asked;
 use crate::ids::{ChannelKey, SlotId, channel, kind};
 use crate::mail::{AskPair, ChannelRef, PairFacts, Question, SendEvent};
 use crate::map::BTreeMap;
@@ -92,7 +93,7 @@ impl Policy {
         self.pair[party]
     }
 
-    /// Judges a SEND with what is known. `Err`: something has to be read first, which was asked for.
+    /// Judges a SEND with what is known. `Err`: something has to be read or renewed first, which was asked for.
     pub fn judge<'a>(
         &mut self,
         ctx: &mut Ctx,
@@ -109,13 +110,20 @@ impl Policy {
             person_whitelist: ctx.config.person_whitelist,
             ctx,
         };
-        match chain::judge(&judged) {
-            Flow::Pass | Flow::Continue => Ok(()),
-            Flow::Stop(reason) => Err(Some(reason)),
+        let flow = chain::judge(&judged);
+        // Also before a question, so that both share a round trip.
+        let leased = ctx.config.alone() || is_leased(ctx, (slot, key), event, flow);
+        match flow {
             Flow::Ask => {
                 self.ask(ctx, (slot, key), at, &event.from_uid, queued);
                 Err(None)
             }
+            _ if !leased => {
+                ctx.wait_lease(RunKey::Channel(at.index));
+                Err(None)
+            }
+            Flow::Pass | Flow::Continue => Ok(()),
+            Flow::Stop(reason) => Err(Some(reason)),
         }
     }
 
@@ -198,6 +206,26 @@ impl Policy {
         }
         Ok(())
     }
+}
+
+/// Whether all that a verdict rests on still holds. Every lease that it needs is renewed, also when an earlier one is cold.
+fn is_leased(ctx: &mut Ctx, (slot, key): (SlotId, &ChannelKey), event: &SendEvent, flow: Flow) -> bool {
+    // The channel's own record and lists are old, too, once its slot has another leader.
+    let mut holds = ctx.lease_holds(ctx.config.node) && ctx.home_of(slot).shard == ctx.me();
+    if event.system {
+        return holds;
+    }
+    let is_person = kind::of(key.kind).rule == kind::Rule::Person;
+    let person = is_person.then(|| channel::peer(channel::origin(&key.id), &event.from_uid)).flatten();
+    let exempt = ctx.is_system(&event.from_uid) || person.is_some_and(|uid| ctx.is_system(uid));
+    if let Some(person) = person.filter(|_| !exempt) {
+        holds &= ctx.lease_holds(ctx.home(person).shard.node());
+    }
+    // What passes anyway does not depend on who is a system account, so the leader of slot 0 does not hold up everybody.
+    if exempt || matches!(flow, Flow::Stop(_)) || is_asked(ctx, event) {
+        holds &= ctx.system_holds();
+    }
+    holds
 }
 
 /// The channel whose record and lists count: a command channel has none of its own (4.6.1).

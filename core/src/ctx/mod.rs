@@ -1,5 +1,6 @@
 //! What the machines of a shard share: outputs, the batch being gathered, effects in flight, timers, mail credit.
 
+mod lease;
 mod mail;
 mod waiters;
 
@@ -26,7 +27,7 @@ use crate::raft::config::Replica;
 use crate::raft::group::{Bounds, GroupConfig, Mode, Report, Timing};
 use crate::raft::message::Envelope;
 use crate::rng::Stream;
-use crate::route::Routes;
+use crate::route::{Route, Routes};
 use crate::store::rows::Assignment;
 use crate::store::{Found, Load, Query, WriteBatch};
 use crate::time::{Instant, Now, Steady};
@@ -80,6 +81,9 @@ pub struct Ctx {
     pub space_low: bool,
     /// System accounts beside the built-in one, sorted; none before slot 0 said so.
     pub system_uids: Option<Arc<[Text]>>,
+    /// Who told them, in which epoch.
+    pub system_from: Route,
+    leases: lease::Leases,
     /// Raised when a person's lists change, by the hash of their uid: what was asked before is void.
     person_stamps: Vec<u32>,
     /// Mail to this shard itself, handled within the turn.
@@ -135,6 +139,8 @@ impl Ctx {
             halted: false,
             space_low: false,
             system_uids: None,
+            system_from: Route::default(),
+            leases: lease::Leases::default(),
             person_stamps: alloc::vec![0; limits::PERSON_STAMPS],
             local: VecDeque::new(),
             run: RunQueue::default(),
@@ -220,9 +226,10 @@ impl Ctx {
         hash as usize % limits::PERSON_STAMPS
     }
 
-    /// What was asked of a person's lists holds as long as this stays the same.
+    /// What was asked of a person's lists is void when this changes: they have changed, or news of that may have been missed.
     pub fn person_stamp(&self, uid: &str) -> u32 {
-        self.person_stamps[Self::person_bucket(crc32fast::hash(uid.as_bytes()))]
+        let changes = self.person_stamps[Self::person_bucket(crc32fast::hash(uid.as_bytes()))];
+        if self.config.alone() { changes } else { changes.wrapping_add(self.routes.version(self.home(uid).slot)) }
     }
 
     /// A person's lists changed.

@@ -82,7 +82,7 @@ pub enum LoadWaiter {
 }
 
 /// A machine that has something to do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RunKey {
     Conn(ConnId),
     /// The credit it waited for came.
@@ -145,6 +145,9 @@ pub enum Timer {
     Sweep,
     /// System accounts that could not be read.
     System,
+    /// Machines that wait for a lease; changes that wait until leases are out.
+    Leases,
+    Grants,
     /// Text of messages that nobody adds to any more.
     Streams,
     /// Channels that have debts to record.
@@ -160,7 +163,7 @@ impl Timer {
             Self::Conn(_) => TimerKind::Conn,
             Self::Retry => TimerKind::Retry,
             Self::Channel(_) | Self::Doomed | Self::Audit | Self::Streams | Self::Debts => TimerKind::Channel,
-            Self::Slot(_) | Self::Outbox | Self::Sweep | Self::System => TimerKind::Slot,
+            Self::Slot(_) | Self::Outbox | Self::Sweep | Self::System | Self::Leases | Self::Grants => TimerKind::Slot,
             Self::Calls | Self::Feeds | Self::Checks => TimerKind::Call,
             Self::Stop => TimerKind::Stop,
         }

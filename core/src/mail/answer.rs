@@ -3,7 +3,7 @@
 use super::{ChannelRef, Deliveries, OwedPart, ReadAnswer, Reader};
 use crate::api::{EventAnswer, OnlineDevice};
 use crate::error::{LoginFault, Refusal};
-use crate::ids::{ConnRef, Feed};
+use crate::ids::{ConnRef, Feed, ShardAddr};
 use crate::store::hooks::Absent;
 use crate::tables::Outcome;
 use alloc::boxed::Box;
@@ -58,6 +58,12 @@ pub enum Answer {
     },
     Forgot {
         call: u64,
+        by: ShardAddr,
+    },
+    /// `sent` is the asker's own clock, which comes back unchanged.
+    Lease {
+        by: ShardAddr,
+        sent: u64,
     },
     Online {
         call: u64,

@@ -4,7 +4,7 @@ use super::ChannelRef;
 use crate::api::hooks::{SendCheck, TokenCheck};
 use crate::api::{self, EventRequest, Events};
 use crate::error::Refusal;
-use crate::ids::{Address, ChannelKey, ConnId, Feed, SlotId};
+use crate::ids::{Address, ChannelKey, ConnId, Epoch, Feed, SlotId};
 use crate::store::Record;
 use crate::store::events::StreamSession;
 use crate::store::lists::Join;
@@ -26,6 +26,8 @@ pub enum Question {
     Pair(Box<AskPair>),
     /// Slot of a person → every shard: what is remembered of that person's lists, or of the system accounts, is void. Call 0 is nobody's.
     Forget { back: Address<u64>, what: Forgotten },
+    /// Any shard → every shard of a node: does what is remembered of your slots still hold? Addressed by the asker's clock, in nanoseconds.
+    Lease { back: Address<u64> },
     /// A call → user authority: who of these is online?
     Online { back: Address<u64>, uids: Vec<Text> },
     /// A call, a feed or a connection → channel authority.
@@ -84,8 +86,10 @@ pub struct CheckJob {
 pub enum Forgotten {
     /// Lists and record of this person.
     Person(Text),
-    /// The system accounts; these are all there are.
-    System(Arc<[Text]>),
+    /// The system accounts; these are all there are, says the leader of their slot in this epoch.
+    System(Epoch, Arc<[Text]>),
+    /// What only the leader of the slot remembers. A former one that gets this was told of its successor before, and judges no more.
+    FormerLeader,
 }
 
 /// What a reader wants.

@@ -82,6 +82,8 @@ pub struct Lead {
     pub beat_seq: u64,
     /// Send times of the beats that are not yet echoed by a quorum.
     pub beats: VecDeque<(u64, Instant)>,
+    /// Send time of the newest one that is; before that, when it began to lead.
+    pub followed_at: Instant,
     pub lease_until: Instant,
     /// No lease for the rest of the epoch.
     pub lease_off: bool,
@@ -163,6 +165,7 @@ impl GroupCore {
             beat_at: self.now,
             beat_wanted: false,
             beats: VecDeque::new(),
+            followed_at: self.now,
             lease_until: Instant(0),
             lease_off: false,
             check_at: self.now + timing.t_min,
@@ -405,7 +408,7 @@ impl GroupCore {
         let grid = every.as_nanos().max(1) as u64;
         lead.beat_at = Instant((now.0 / grid + 1) * grid);
         let seq = lead.beat_seq;
-        if self.config.lease {
+        if self.config.lease || (self.config.mode == Mode::Elected && !lead.peers.is_empty()) {
             lead.beats.push_back((seq, now));
         }
         let peers: Vec<Replica> = lead.peers.iter().map(|p| p.peer).collect();

@@ -151,10 +151,17 @@ impl GroupCore {
         let t_min = self.config.timing.t_min;
         let Some(lead) = self.lead.as_mut() else { return };
         while let Some((_, sent)) = lead.beats.pop_front_if(|(seq, _)| *seq <= echoed) {
+            lead.followed_at = sent;
             let sent = self.config.plant(RaftMutant::LeaseFromArrival, sent, self.now);
             // Clocks drift apart by two in a hundred at most.
             lead.lease_until = lead.lease_until.max(sent + t_min * 49 / 50);
         }
+    }
+
+    /// Of a leader whose epoch is committed: a quorum was still in that epoch after this instant, so nobody had succeeded it by then.
+    #[must_use]
+    pub fn followed_at(&self) -> Option<Instant> {
+        self.lead.as_ref().filter(|lead| lead.epoch_committed).map(|lead| lead.followed_at)
     }
 
     pub(super) fn on_lease_read(&mut self, ctx: u64) {

@@ -13,6 +13,7 @@ use crate::slot::{Slots, Waiter};
 use crate::system::{self};
 use crate::tables::user::UserCommand;
 use crate::tables::{Command, Outcome};
+use crate::time::Instant;
 use wukong_proto::Text;
 
 impl Shard {
@@ -62,6 +63,7 @@ impl Shard {
             Question::Memberships(due) => outbox::on_due(ctx, slots, *due),
             Question::Pair(ask) => pairs.ask(ctx, slots, ask),
             Question::Forget { back, what } => system::forget(ctx, back, what),
+            Question::Lease { back } => self.on_lease_asked(back),
             Question::Online { back, uids } => {
                 let devices = users.online_devices(&uids);
                 ctx.answer(back.shard, Answer::Online { call: back.who, devices });
@@ -103,7 +105,8 @@ impl Shard {
             Answer::Read { reader: Reader::Feed { feed, ticket }, answer } => {
                 self.feeds.on_read(ctx, feed, ticket, *answer)
             }
-            Answer::Forgot { call } => self.with_calls(|calls, m| calls.on_forgot(m, call)),
+            Answer::Forgot { call, by } => self.on_forgot(call, by),
+            Answer::Lease { by, sent } => ctx.on_lease(by, Instant(sent)),
             Answer::Online { call, devices } => self.with_calls(|calls, m| calls.on_online(m, call, devices)),
             Answer::Event { call, result } => self.with_calls(|calls, m| calls.on_event(m, call, *result)),
             Answer::Proposed { call, outcome } => self.with_calls(|calls, m| calls.on_applied(m, call, &outcome)),

@@ -88,16 +88,22 @@ impl Shard {
         for to in peer.addrs() {
             self.ctx.tell(to, Notice::Leads { slots: slots.clone() });
         }
+        if self.slots.leads(SlotId(0)) {
+            self.system.read(&mut self.ctx);
+        }
     }
 
     /// Mail to and from the process of this shard may have been lost, and no more of it comes. The same process may be linked again.
     fn on_unlinked(&mut self, process: ShardAddr) {
         self.ctx.close_accounts(process);
+        self.ctx.end_lease(process);
+        self.grants.on_unlinked();
         self.ctx.routes.vacate(|_, leader| leader.is_beside(process));
     }
 
     /// Slots have another leader, another epoch, or no leader that mail reaches.
     pub(super) fn on_routes(&mut self) {
+        self.ctx.wake_lease_waiters();
         let _changed = self.ctx.routes.take_changed();
     }
 

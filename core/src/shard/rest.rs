@@ -28,6 +28,8 @@ impl ShardView<'_> {
             ("room for them that is taken", s.outbox.open()),
             ("lists that go", s.sweep.len()),
             ("questions about people's lists", s.pairs.len()),
+            ("machines that wait for a lease", s.ctx.lease_waiters()),
+            ("changes that others have to forget", s.grants.under_way()),
         ]);
         all.retain(|(_, amount)| *amount > 0);
         all

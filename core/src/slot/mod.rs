@@ -3,6 +3,7 @@
 pub mod boot;
 mod confirm;
 pub mod control;
+pub mod grants;
 mod group;
 mod install;
 pub mod outbox;
