@@ -85,6 +85,14 @@ pub struct LinkInfo {
     pub pushed: u64,
 }
 
+impl LinkInfo {
+    /// The node at its other end.
+    #[must_use]
+    pub const fn node(&self) -> u8 {
+        self.shard >> 4
+    }
+}
+
 /// A channel, or the commands of one.
 #[derive(Clone, Debug)]
 pub struct Channel {
@@ -411,8 +419,7 @@ pub struct History {
     pub slots: u16,
     /// When which node began to serve a slot, or ceased to.
     pub offices: Vec<(u64, u16, u8, bool)>,
-    /// Of several nodes: those that handed a message on, by its channel and seq.
-    pub handed_on: BTreeMap<(ChannelIx, u64), Vec<u8>>,
+    pub cluster: crate::cluster::Cluster,
     /// Channels that have a head row on the disk in the end.
     pub heads: Vec<ChannelKey>,
     /// CONNECT needs a token; a message needs the receiver's permission.
@@ -427,6 +434,23 @@ pub struct History {
 }
 
 impl History {
+    /// There are several nodes.
+    #[must_use]
+    pub const fn is_cluster(&self) -> bool {
+        self.nodes > 1
+    }
+
+    /// The slot of a uid, or of the id of a channel.
+    #[must_use]
+    pub fn slot(&self, key: &str) -> u16 {
+        wukong_core::ids::slot_of(key, self.slots.max(1)).0
+    }
+
+    /// When which node began to serve a slot, or ceased to.
+    pub fn offices_of(&self, slot: u16) -> impl DoubleEndedIterator<Item = (u64, u8, bool)> {
+        self.offices.iter().filter(move |(_, of, ..)| *of == slot).map(|(at, _, node, on)| (*at, *node, *on))
+    }
+
     /// An input arrived at a shard, which came to read it only now.
     pub fn waited(&mut self, arrived: u64, now: u64) {
         if now - arrived < BEHIND {
@@ -533,9 +557,12 @@ impl History {
     #[must_use]
     pub fn show_link(&self, link: LinkIx) -> String {
         let l = &self.links[link as usize];
+        let (uid, node, shard) = (&self.users[l.user as usize], l.node(), l.shard & 15);
         format!(
-            "connection {link} ({}, device {}, v{}, shard {})",
-            self.users[l.user as usize], l.device, l.version, l.shard
+            "connection {link} ({uid} of slot {}, device {}, v{}, n{node} shard {shard})",
+            self.slot(uid),
+            l.device,
+            l.version
         )
     }
 

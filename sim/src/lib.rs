@@ -9,6 +9,7 @@ extern crate madsim_tokio as tokio;
 pub mod cli;
 pub mod client;
 pub mod clock;
+pub mod cluster;
 pub mod corners;
 pub mod disk;
 pub mod external;

@@ -9,6 +9,7 @@ use wukong_sim::cli::doctor::{What, doctor, trace};
 use wukong_sim::cli::seeds::{Sweep, number};
 use wukong_sim::cli::sweep::sweep;
 use wukong_sim::cli::{load, mutants, raft, replay, show, shrink, speed};
+use wukong_sim::scenario::line::Value;
 use wukong_sim::scenario::plan;
 use wukong_sim::world::Mode;
 
@@ -31,6 +32,12 @@ enum Command {
         /// Of so many nodes
         #[arg(long, default_value_t = 1)]
         nodes: u8,
+        /// With receivers and checkers, as in `sweep --hooks`
+        #[arg(long)]
+        hooks: bool,
+        /// Tell what happens within a span such as 3s..4500ms: faults, links, leaders, far mail, calls, and what clients say and hear
+        #[arg(long, value_parser = <(u64, u64) as Value>::parse)]
+        story: Option<(u64, u64)>,
         /// Print the scenario instead of running it
         #[arg(long)]
         text: bool,
@@ -129,7 +136,9 @@ enum Command {
 
 fn main() -> ExitCode {
     let good = match Args::parse().command {
-        Command::Run { file, seed, events, nodes, text, all } => run(file, (nodes, seed, events), text, all),
+        Command::Run { file, seed, events, nodes, hooks, story, text, all } => {
+            run(file, (nodes, seed, events, hooks), Mode { story, ..Mode::default() }, text, all)
+        }
         Command::Sweep { seeds, events, nodes, hooks, how } => sweep(seeds, events, nodes, hooks, how),
         Command::Replay { file, all, print_from, print_to } => {
             replay(&file, Mode { print: print_from.map(|f| (f, print_to)), ..Mode::default() }, all)
@@ -159,9 +168,16 @@ fn said(result: Result<(), String>) -> bool {
     result.is_ok()
 }
 
-fn run(file: Option<PathBuf>, (nodes, seed, events): (u8, u64, u64), text: bool, all: bool) -> bool {
+fn run(
+    file: Option<PathBuf>,
+    (nodes, seed, events, hooks): (u8, u64, u64, bool),
+    mode: Mode,
+    text: bool,
+    all: bool,
+) -> bool {
     let scenario = match &file {
         Some(path) => load(path),
+        None if hooks => Ok(plan::generate_on(nodes, seed, events).with_hooks()),
         None => Ok(plan::generate_on(nodes, seed, events)),
     };
     match scenario {
@@ -169,9 +185,7 @@ fn run(file: Option<PathBuf>, (nodes, seed, events): (u8, u64, u64), text: bool,
             print!("{}", scenario.text());
             true
         }
-        Ok(scenario) => {
-            show(&scenario, &file.unwrap_or_else(|| "(sim run --text > FILE)".into()), Mode::default(), all)
-        }
+        Ok(scenario) => show(&scenario, &file.unwrap_or_else(|| "(sim run --text > FILE)".into()), mode, all),
         Err(e) => said(Err(e)),
     }
 }

@@ -4,6 +4,7 @@ use crate::run::Outcome;
 use crate::scenario::Scenario;
 use crate::scenario::line::{Span, Value};
 use crate::sometimes::{RARE, Seen, missing, wanting};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -39,6 +40,28 @@ pub fn screen(scenario: &Scenario, outcome: &Outcome, file: &Path) -> String {
     );
     let _ = writeln!(out, "  replay: sim replay {}", file.display());
     let _ = writeln!(out, "  shrink: sim shrink {}", file.display());
+    out
+}
+
+/// Which oracles failed for how many seeds, the most frequent first, each with the seeds that take the fewest inputs.
+#[must_use]
+pub fn table(failed: &[(u64, Outcome)]) -> String {
+    let mut all = BTreeMap::<_, BTreeSet<(u64, u64)>>::new();
+    for (seed, outcome) in failed {
+        for v in &outcome.violations {
+            all.entry((v.invariant, crate::oracle::finder(v).unwrap_or("(world)")))
+                .or_default()
+                .insert((outcome.handled, *seed));
+        }
+    }
+    let mut rows: Vec<_> = all.into_iter().collect();
+    rows.sort_by_key(|(_, seeds)| std::cmp::Reverse(seeds.len()));
+    let mut out = String::from("invariant    oracle         seeds  the cheapest (thousands of inputs)\n");
+    for ((invariant, oracle), seeds) in rows {
+        let cheapest: Vec<String> =
+            seeds.iter().take(5).map(|(inputs, seed)| format!("{seed} ({})", inputs / 1_000)).collect();
+        let _ = writeln!(out, "{invariant:<12} {oracle:<14} {:>5}  {}", seeds.len(), cheapest.join(", "));
+    }
     out
 }
 

@@ -383,14 +383,14 @@ pub const RARE: &[&str] = &[
     "close.AuthTimeout",
 ];
 
-/// Needs several slots; several nodes have one, because they pass nothing on to each other yet.
-const ONE_NODE: &[&str] = &["pushes_between_shards"];
+/// The same of clusters, besides.
+const OF_CLUSTERS: &[&str] = &["stood still in a fan-out", "rolling restart completed"];
 
 /// What a sweep has to see, and has not.
 #[must_use]
 pub fn wanting(seen: &Seen) -> Vec<&'static str> {
-    let several = !seen.hits.is_empty();
-    missing(seen, REQUIRED).into_iter().filter(|name| !(several && ONE_NODE.contains(name))).collect()
+    let more = if seen.hits.contains_key("began to serve") { OF_CLUSTERS } else { &[] };
+    missing(seen, &[REQUIRED, more].concat())
 }
 
 /// Names of a list that were never seen.

@@ -42,7 +42,7 @@ fn those_of_several_nodes_hold() {
 
 #[test]
 fn every_scenario_file_parses() {
-    let files = [scenarios_in("mutants"), scenarios_in("cluster/mutants")].concat();
+    let files = [scenarios_in("mutants"), scenarios_in("cluster/mutants"), scenarios_in("cluster/large")].concat();
     assert!(!files.is_empty());
     files.iter().for_each(|file| drop(load(file).unwrap()));
 }

@@ -32,7 +32,7 @@ fn scripts_look_the_same_from_outside() {
     for seed in 0..4 {
         let mut plan = scripted(seed);
         plan.node.nodes = 3;
-        plan.node.slots = 1;
+        plan.node.slots = 4;
         let mut slower = plan.clone();
         slower.time.wire = Span(3 * plan.time.wire.0 + 400 * US);
         slower.time.sync = (2 * MS, 9 * MS);

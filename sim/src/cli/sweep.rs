@@ -112,5 +112,14 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, hooks: bool, how: Sweep) -> boo
     if t.runs >= JUDGED_FROM && t.is_vacuous() {
         println!("an oracle had nothing to judge in the whole batch");
     }
+    if how.keep_going && !t.failed.is_empty() {
+        print!("{}", report::table(&t.failed));
+        println!(
+            "{} of {} seeds failed; one of them: sim run --nodes {nodes} --events {events}{} --seed N",
+            t.failed.len(),
+            t.runs,
+            if hooks { " --hooks" } else { "" }
+        );
+    }
     t.failed.is_empty() && t.is_complete()
 }

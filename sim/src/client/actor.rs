@@ -38,11 +38,7 @@ impl<M: Machine> World<M> {
         if let (State::Active(link), 1..) = (d.state, p.sends) {
             self.follow_script(device, link);
         } else if let (State::Active(link), false) = (d.state, self.is_idle()) {
-            if self.is_astray(link) && self.devices[device as usize].rng.chance(200) {
-                self.cut(link, true);
-            } else {
-                next += self.choose(device, link, &p);
-            }
+            next += self.choose(device, link, &p);
         }
         self.later(next, Event::Act { device, life });
     }

@@ -11,22 +11,28 @@ use wukong_proto::Text;
 impl<M: Machine> World<M> {
     /// A call of the business backend; none when the node is down.
     pub(crate) fn call(&mut self, request: ApiRequest, anywhere: bool, channels: Vec<ChannelIx>) -> Option<usize> {
-        let Some(n) = self.node_of_call(&request).filter(|n| self.is_up(*n)) else {
+        let Some(n) = self.any_node().filter(|n| self.is_up(*n)) else {
             if let ApiRequest::SetToken { uid, token, device_flag, .. } = request {
                 let user = self.history.user(&uid);
                 self.token_due(user, device_flag, token);
             }
             return None;
         };
+        Some(self.call_at(n, request, anywhere, channels))
+    }
+
+    /// The same at a node that runs.
+    pub(crate) fn call_at(&mut self, n: usize, request: ApiRequest, anywhere: bool, channels: Vec<ChannelIx>) -> usize {
         let shards = self.shards_up(n);
         let home = request.home(self.sc.node.slots, shards).0;
         let shard = if anywhere { self.rng.clients.below(u64::from(shards)) as u8 } else { home };
         let bounds = channels.into_iter().map(|c| (c, self.bounds(c).0, 0)).collect();
         let call = self.history.calls.len();
-        let wall = self.wall_ms(n);
-        self.history.calls.push(Call { node: n, bounds, wall: (wall, wall), ..Call::new(request.clone(), self.now) });
+        let wall = self.calendars();
+        self.narrate(format_args!("call {call} at n{n}: {request:?}"));
+        self.history.calls.push(Call { node: n, bounds, wall, ..Call::new(request.clone(), self.now) });
         self.arrive(n, shard, Input::Call { call: CallId(call as u64), request });
-        Some(call)
+        call
     }
 
     pub(super) fn some_sync(&mut self, device: u32) {

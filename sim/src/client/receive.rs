@@ -13,9 +13,7 @@ use wukong_proto::{ConnAck, Frame, ReasonCode, Recv, RecvAck, SendAck, Text, enc
 impl<M: Machine> World<M> {
     pub(crate) fn client_receives(&mut self, link: LinkIx, frames: Vec<Frame>) {
         let device = self.links[link as usize].device;
-        let mut refused = false;
         for frame in frames {
-            refused |= matches!(&frame, Frame::SendAck(ack) if ack.reason == ReasonCode::SYSTEM_ERROR);
             if let Some(session) = &mut self.links[link as usize].session
                 && let Err(fault) = session.on_frame(frame.clone())
             {
@@ -35,10 +33,6 @@ impl<M: Machine> World<M> {
         }
         if self.links[link as usize].client_open {
             self.flush_up(link);
-        }
-        // Whoever refused may not lead any more.
-        if refused && self.is_astray(link) {
-            self.cut(link, true);
         }
     }
 

@@ -108,6 +108,8 @@ pub struct Hooked {
     unheard: BTreeMap<(u64, u8, HookId), usize>,
     /// By message id, where anybody is told or asked.
     pub passed: BTreeMap<i64, Passed>,
+    /// The same of a SEND that was repeated to another leader, whose checkers gave it another payload.
+    pub passed_anew: BTreeMap<(i64, Bytes), Passed>,
     /// Payloads that checkers made up.
     made_up: BTreeSet<Bytes>,
     /// When a shard was told of the end of a connection.

@@ -51,6 +51,16 @@ impl<M: Machine> World<M> {
         self.operator.open += usize::from(self.call(ApiRequest::Hooks(request), false, Vec::new()).is_some());
     }
 
+    /// Each shard of each node counts for itself.
+    fn ask_states(&mut self) {
+        for n in 0..self.nodes.len() {
+            for shard in (0..self.shards_up(n)).map(ShardId) {
+                self.call_at(n, ApiRequest::Hooks(HookRequest::State { shard }), false, Vec::new());
+                self.operator.open += 1;
+            }
+        }
+    }
+
     fn list_letters(&mut self) {
         (0..self.sc.node.slots).for_each(|slot| self.ask(HookRequest::Letters { slot: SlotId(slot), after: None }));
     }
@@ -79,7 +89,7 @@ impl<M: Machine> World<M> {
             }
             Awaits::Retries if open == 0 && (silent >= LULL || self.history.hooks.letters.is_empty()) => {
                 self.list_letters();
-                (0..self.sc.node.shards).for_each(|shard| self.ask(HookRequest::State { shard: ShardId(shard) }));
+                self.ask_states();
                 Awaits::LastLook
             }
             Awaits::LastLook if open == 0 => {

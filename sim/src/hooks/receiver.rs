@@ -74,14 +74,18 @@ impl<M: Machine> World<M> {
         }
     }
 
-    /// Whether a message may have this payload: its sender's or a checker's, and the same wherever it shows. Which one is for INV-52.
+    /// Whether a message may have this payload: its sender's or a checker's, and on a node alone always the same. Which one is for INV-52.
     pub(crate) fn note_payload(&mut self, id: i64, shown: &Bytes) -> bool {
         let known = tag(shown).and_then(|intent| Some((intent, self.history.intents.get(intent as usize)?.bytes)));
         let Some((intent, bytes)) = known else { return false };
         let hooks = &mut self.history.hooks;
         let first = || Passed { at: self.now, intent, payload: shown.clone() };
         let same = !hooks.is_on() || hooks.passed.entry(id).or_insert_with(first).payload == *shown;
-        same && (*shown == payload(intent, bytes)[..] || hooks.made_up.contains(shown))
+        let anew = !same && self.nodes.len() > 1;
+        if anew {
+            hooks.passed_anew.entry((id, shown.clone())).or_insert_with(first);
+        }
+        (same || anew) && (*shown == payload(intent, bytes)[..] || hooks.made_up.contains(shown))
     }
 
     /// What is true only at this instant: a message that is told of is committed, and is what the disks hold.

@@ -11,13 +11,14 @@ pub use rows::{By, Range, RowState};
 
 use crate::history::{Call, ChannelIx, Event, History, UserIx};
 use crate::oracle::rows::WITHIN;
+use crate::oracle::troubles::Troubles;
 use crate::scenario::fault::Kind;
 use fate::{Changed, Register};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_core::api::{ApiAnswer, ApiRequest, ListChange};
 use wukong_core::error::Refusal;
 use wukong_core::ids::{ChannelKey, channel_type};
-use wukong_core::limits::OUTBOX_WAIT;
+use wukong_core::limits::{CALL, OUTBOX_WAIT};
 use wukong_core::store::lists::{ChannelFlags, List};
 use wukong_proto::Text;
 
@@ -48,6 +49,13 @@ impl Changes {
     }
 }
 
+/// A change of members that began later, at another node, may have come first.
+fn overtaken(h: &History, key: &ChannelKey, op: Op) -> bool {
+    let changes =
+        |c: &Call| matches!(&c.request, ApiRequest::ChangeList { channel, list: List::Members, .. } if channel == key);
+    h.is_cluster() && h.calls.iter().any(|c| (op.began..op.ended).contains(&c.began) && changes(c))
+}
+
 /// A write of a channel's flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flagged {
@@ -66,18 +74,17 @@ pub struct Model {
     tokens: BTreeMap<(Text, u8), Register<(Text, u8)>>,
     rows: BTreeMap<(Text, ChannelKey), Vec<rows::Touch>>,
     crashes: Vec<u64>,
+    /// Of a cluster.
+    troubles: Option<Troubles>,
     whitelist: bool,
 }
 
 impl Model {
     #[must_use]
     pub fn of(h: &History) -> Self {
-        // Of several nodes the next one that serves settles what its predecessor left.
-        let settles = |e: &Event| {
-            if h.nodes > 1 { matches!(e, Event::Office { on: true, .. }) } else { matches!(e, Event::Crash { .. }) }
-        };
-        let crashes = h.events.iter().filter(|(_, e)| settles(e)).map(|(at, _)| *at).collect();
-        let mut m = Self { crashes, whitelist: h.person_whitelist, ..Self::default() };
+        let troubles = h.is_cluster().then(|| Troubles::of(h));
+        let crashes = h.events.iter().filter(|(_, e)| matches!(e, Event::Crash { .. })).map(|(at, _)| *at).collect();
+        let mut m = Self { crashes, troubles, whitelist: h.person_whitelist, ..Self::default() };
         for call in &h.calls {
             if let Some(op) = m.op(call) {
                 m.take(h, call, op);
@@ -104,6 +111,14 @@ impl Model {
     #[must_use]
     pub fn op(&self, call: &Call) -> Option<Op> {
         let unknown = || {
+            // It outlives the node that was asked, in mail or in a log, until the cluster has been well for longer than it may take.
+            if let Some(troubles) = &self.troubles {
+                return Op {
+                    began: call.began,
+                    ended: troubles.due(call.began, 2 * CALL.as_nanos() as u64),
+                    certain: false,
+                };
+            }
             // What a dead process did not finish is on the disk or it is not: later changes come after it.
             let end = self.crashes.partition_point(|at| *at < call.began);
             Op { began: call.began, ended: self.crashes.get(end).copied().unwrap_or(u64::MAX), certain: false }
@@ -185,18 +200,22 @@ impl Model {
     }
 
     /// When the rows of other slots follow a change: before its answer, unless the call got tired of waiting for them.
-    fn rows_follow(h: &History, op: Op) -> u64 {
-        if op.ended.saturating_sub(op.began) < OUTBOX_WAIT.as_nanos() as u64 {
+    fn rows_follow(&self, h: &History, op: Op) -> u64 {
+        // A call that is repeated to the next leader finds its change made, and has nothing to wait for.
+        let repeated = self.troubles.as_ref().is_some_and(|t| t.shaken(op.began, op.ended));
+        if !repeated && op.ended.saturating_sub(op.began) < OUTBOX_WAIT.as_nanos() as u64 {
             return op.ended;
         }
         let slack = Self::slack(h, op);
+        if let Some(troubles) = &self.troubles {
+            return troubles.due(op.ended, slack);
+        }
         let (mut ended, mut down) = (op.ended.saturating_add(slack), false);
         for (at, event) in &h.events {
             match event {
                 Event::Crash { .. } => down = (op.began..=ended).contains(at),
                 // What is owed is on the disk, and paid after the start.
                 Event::Boot { .. } if std::mem::take(&mut down) => ended = ended.max(at + slack),
-                Event::Office { on: true, .. } if (op.began..=ended).contains(at) => ended = at + slack,
                 _ => {}
             }
         }
@@ -205,7 +224,7 @@ impl Model {
 
     /// What a change of a list does to the rows of conversations. Only users of the run are followed.
     fn take_rows(&mut self, h: &History, call: &Call, op: Op, key: &ChannelKey, list: List, change: &ListChange) {
-        let follows = Self::rows_follow(h, op);
+        let follows = self.rows_follow(h, op);
         for uid in &h.users {
             let (named, adds) = match change {
                 ListChange::Add(uids) => (uids.contains(uid), true),
@@ -229,7 +248,8 @@ impl Model {
                 (List::Members, true, false) | (List::Denied, true, true) => rows::Touch::ended(op, follows),
                 // Back from the deny list: their row lives again if they are a member.
                 (List::Denied, true, false) => {
-                    let member = self.member(key, uid, op.began, op.ended);
+                    let member =
+                        if overtaken(h, key, op) { Maybe::ANY } else { self.member(key, uid, op.began, op.ended) };
                     match (member.yes, member.no) {
                         (true, false) => rows::Touch::readmitted(op, follows),
                         (false, _) => continue,

@@ -1,7 +1,6 @@
 //! INV-44: whoever is a system account, or sends through the API without `check`, is never asked whether they may;
 //! bans and disbands bind them too.
 
-use super::exemptions::{Case, spares};
 use super::{Logs, broken, judgements};
 use crate::history::{BACK_END, History, Violation};
 
@@ -22,8 +21,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         }
         judged += 1;
         let shared = || h.intents.iter().filter(|o| o.from == i.from && !i.no.is_empty() && o.no == i.no).count() > 1;
-        let spared = |link| spares("refusal", h, Case { link, channel: None, seq: 0, from: j.from, to: j.to });
-        if LISTS.contains(&reason) && !(reason == 11 && shared()) && !j.link.is_some_and(spared) {
+        if LISTS.contains(&reason) && !(reason == 11 && shared()) {
             return broken(
                 "INV-44",
                 j.to,

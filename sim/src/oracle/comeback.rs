@@ -40,7 +40,17 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 let life = *lives.entry(node).or_default();
                 let first = written.insert((link, id));
                 let before = touched.insert(id, (node, life.number));
-                if life.clean && first && dup && before.is_some_and(|(of, n)| of == node && n + 1 == life.number) {
+                // Another leader of the channel hands on by what it knows, whatever became of this node.
+                let own = || {
+                    h.offices_of(h.slot(&h.channels[channel as usize].key.id))
+                        .all(|(when, of, _)| of == node || when > *at)
+                };
+                if life.clean
+                    && first
+                    && dup
+                    && own()
+                    && before.is_some_and(|(of, n)| of == node && n + 1 == life.number)
+                {
                     let (channel, link) = (h.show_channel(channel), h.show_link(link));
                     let what = format!("{channel} seq {seq} was handed on again to {link} after a graceful stop");
                     return broken("INV-18", *at, what);

@@ -69,7 +69,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 // Of two at once nobody knows which was remembered.
                 let busy = busy.entry(user).or_default();
                 let alone = *busy < call.began;
-                *busy = (*busy).max(call.ended.unwrap_or(u64::MAX));
+                *busy = (*busy).max(over(h, call));
                 handed.insert(user, Some(call).filter(|_| alone && answer.is_some()));
             }
             (ApiRequest::CommandAck { uid }, Some(ApiAnswer::Done)) => {
@@ -77,6 +77,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 let Some(Some(sync)) = handed.insert(user, None) else { continue };
                 if let Some(ApiAnswer::Commands(list, _)) = &sync.answer
                     && sync.ended.is_some_and(|e| e < call.began)
+                    && !overtaken(h, uid, call)
                     && !restarted(h, sync.began, call.ended.unwrap_or(u64::MAX))
                 {
                     for (channel, seqs) in by_channel(h, list.iter().map(|(key, r)| (&key.id, r.seq))) {
@@ -95,6 +96,19 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         }
     }
     Ok(judged)
+}
+
+/// From when on a call does nothing more. What one node has given up another may still carry out.
+fn over(h: &History, call: &Call) -> u64 {
+    let op = if h.is_cluster() { h.model().op(call) } else { None };
+    op.map(|op| op.ended).or(call.ended).unwrap_or(u64::MAX)
+}
+
+/// A sync that began later, at another node, may have come before this acknowledgement.
+fn overtaken(h: &History, user: &Text, ack: &Call) -> bool {
+    let meanwhile = ack.began..ack.ended.unwrap_or(u64::MAX);
+    let syncs = |c: &Call| matches!(&c.request, ApiRequest::CommandSync { uid, .. } if uid == user);
+    h.is_cluster() && h.calls.iter().any(|c| meanwhile.contains(&c.began) && syncs(c))
 }
 
 fn restarted(h: &History, from: u64, to: u64) -> bool {
@@ -123,7 +137,7 @@ fn acknowledged(h: &History) -> Taken {
     for ack in acks {
         let ApiRequest::CommandAck { uid } = &ack.request else { continue };
         let Some(user) = h.user_ix(uid) else { continue };
-        let until = ack.ended.unwrap_or(u64::MAX);
+        let until = over(h, ack);
         for sync in h.calls.iter().filter(|c| c.began <= until) {
             let ApiRequest::CommandSync { uid: of, .. } = &sync.request else { continue };
             if of != uid {

@@ -1,6 +1,5 @@
 //! S80 of the replication transcripts: what was deleted with its channel is neither read any more, nor promised to a SEND made after that.
 
-use super::exemptions::{Case, spares};
 use super::{Judged, Logs, broken, judgements};
 use crate::history::{ChannelIx, Event, History, Violation};
 use std::collections::BTreeMap;
@@ -22,7 +21,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let mut stored: BTreeMap<i64, u64> = BTreeMap::new();
     for (at, event) in &h.events {
         if let Event::Stored { id, .. } = event {
-            stored.entry(*id).or_insert(*at);
+            // The last time counts: a SEND that is repeated to the next leader keeps its id.
+            stored.insert(*id, *at);
         }
     }
     // Whether a message was there before a deletion that was over by then.
@@ -31,11 +31,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         deletions.iter().any(|(of, began, ended)| *of == channel && at < *began && *ended < asked)
     };
     let mut judged = 0;
-    for Judged { intent, id, seq, from, to, link, .. } in judgements(h).into_iter().filter(|j| j.reason == Some(1)) {
-        let (Some(channel), Some(link)) = (h.intents[intent as usize].channel, link) else { continue };
-        let case = Case { link, channel: Some(channel), seq, from, to };
+    for Judged { intent, id, from, to, link, .. } in judgements(h).into_iter().filter(|j| j.reason == Some(1)) {
+        let (Some(channel), Some(_)) = (h.intents[intent as usize].channel, link) else { continue };
         judged += 1;
-        if is_over(channel, id, from) && !spares("deleted", h, case) {
+        if is_over(channel, id, from) {
             let what =
                 format!("{}: a SEND was answered with {id}, which was deleted before it", h.show_channel(channel));
             return broken("S80", to, what);

@@ -1,7 +1,7 @@
 //! INV-14: every stored message is written to every connection of its recipients that was open all the time; one that is not stored too,
 //! if nothing goes wrong meanwhile.
 
-use super::exemptions::{Case, spares};
+use super::troubles::Troubles;
 use super::{Logs, Spans, broken, first_read, recipient, spans};
 use crate::clock::SEC;
 use crate::history::{Event, History, LinkIx, Violation};
@@ -20,6 +20,7 @@ struct Due {
 }
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
+    let troubles = Troubles::of(h);
     let s = spans(h);
     let first = first_read(h);
     let end = h.events.last().map_or(0, |(at, _)| *at);
@@ -56,7 +57,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let dues = stored.into_iter().map(|((channel, seq), (at, intent))| Due { at, intent, channel, seq });
     let calm = passing
         .into_iter()
-        .filter(|_| h.calm)
+        .filter(|(at, _)| h.calm && !h.cluster.scarce_credit && !troubles.shaken(*at, at + WITHIN))
         .filter_map(|(at, intent)| Some(Due { at, intent, channel: h.intents[intent as usize].channel?, seq: 0 }));
     let open: Vec<LinkIx> = (0..h.links.len() as u32)
         .filter(|l| s.connected[*l as usize].is_some() && s.ended[*l as usize].is_none())
@@ -69,8 +70,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         }
         let from = first[due.intent as usize].min(due.at);
         for link in open.iter().copied().filter(|l| !origins.contains(&(*l, due.intent))) {
-            let case = Case { link, channel: Some(due.channel), seq: due.seq, from, to: end };
-            if !reaches(h, &s, &due, link, from, end) || spares("delivery", h, case) {
+            if !reaches(h, &s, &due, link, from, end) {
                 continue;
             }
             judged += 1;

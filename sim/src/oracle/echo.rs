@@ -1,11 +1,12 @@
 //! INV-16: the connection that sent a message never receives it.
 
-use super::exemptions::{Case, spares};
+use super::troubles::Troubles;
 use super::{Logs, broken};
 use crate::history::{Event, History, Violation};
 use std::collections::BTreeMap;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    let troubles = Troubles::of(h);
     // The origin is certain when an intent was read on one connection only.
     let mut origin: BTreeMap<u32, (u64, Option<u32>)> = BTreeMap::new();
     for (at, event) in &h.events {
@@ -15,10 +16,11 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     }
     let mut judged = 0;
     for (at, event) in &h.events {
-        let Event::RecvOut { link, intent, channel, seq, .. } = *event else { continue };
+        let Event::RecvOut { link, intent, channel, seq, dup, .. } = *event else { continue };
         judged += 1;
         let Some((from, _)) = origin.get(&intent).copied().filter(|(_, from)| *from == Some(link)) else { continue };
-        if !spares("echo", h, Case { link, channel: Some(channel), seq, from, to: *at }) {
+        // No log says which connection a message came from: what a cluster hands on again from there is marked as a repetition.
+        if !(dup && troubles.shaken(from, *at)) {
             let what = format!("{} seq {seq} came back to {}", h.show_channel(channel), h.show_link(link));
             return broken("INV-16", *at, what);
         }

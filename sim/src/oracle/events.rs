@@ -124,6 +124,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let mut boots: Vec<u64> = h.events.iter().filter(|(_, e)| e.begins_anew()).map(|(at, _)| *at).collect();
     // Whoever leads a slot anew knows no text that its leader had in memory, also if that was itself.
     boots.extend(h.offices.iter().filter(|_| h.nodes > 1).map(|(at, ..)| *at));
+    // Nor what a leader took that had not heard of its successor yet.
+    boots.extend(h.calls.iter().map(|c| c.began).filter(|at| h.cluster.changing.touch(*at, *at)));
     for call in &h.calls {
         let Some(ApiAnswer::Messages(page)) = &call.answer else { continue };
         for record in &page.messages {

@@ -23,6 +23,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let checks = Checks::of(h);
     // Where users may send little, what was read long ago is still being decoded.
     let paced = h.pace != UserLimits::default();
+    // The first message of a channel takes a cluster a dozen syncs, one after the other.
+    let brisk = h.hooks.brisk || !h.is_cluster();
     let mut told: BTreeMap<LinkIx, u64> = BTreeMap::new();
     let mut open: BTreeMap<LinkIx, BTreeMap<u32, u64>> = BTreeMap::new();
     let mut judged = 0;
@@ -42,6 +44,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 judged += 1;
                 let l = &h.links[link as usize];
                 let since = at.saturating_sub(TOKEN_KICK_CLOSE.as_nanos() as u64 + SEC);
+                let since = if troubles.shaken(since, *at) { since.min(l.opened) } else { since };
                 let name = || h.show_link(link);
                 if banned(h, &h.users[l.user as usize], since, *at).yes {
                     continue;
@@ -62,7 +65,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     return broken("INV-28", *at, what);
                 }
                 let late = |intent, asked: u64| {
-                    !paced && asked <= *heard && troubles.due(asked.max(checks.held(intent, *at)), ANSWERED) < *at
+                    brisk
+                        && !paced
+                        && asked <= *heard
+                        && troubles.due(asked.max(checks.held(intent, *at)), ANSWERED) < *at
                 };
                 if let Some((intent, _)) = open.get(&link).and_then(|o| o.iter().find(|(i, asked)| late(**i, **asked)))
                 {

@@ -4,12 +4,16 @@ use super::{Logs, broken};
 use crate::history::{Event, History, Violation};
 use std::collections::BTreeMap;
 
-pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut times: BTreeMap<u32, u32> = BTreeMap::new();
     let mut stored: BTreeMap<u32, u64> = BTreeMap::new();
+    let kept =
+        |channel: u32, seq: u64, id| logs[channel as usize].get(seq as usize - 1).is_some_and(|r| r.message_id == id);
     for (_, event) in &h.events {
         match *event {
             Event::SendIn { intent, .. } => *times.entry(intent).or_default() += 1,
+            // A leader that is cut off writes rows that it will cut, while the connection goes on.
+            Event::Stored { channel, seq, id, .. } if h.is_cluster() && !kept(channel, seq, id) => {}
             // Written again after a crash took it back: only where it stayed counts.
             Event::Stored { intent, seq, .. } => {
                 stored.insert(intent, seq);

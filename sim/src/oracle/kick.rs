@@ -1,7 +1,6 @@
 //! INV-28: a login ends the earlier connections of its uid and device flag that it must, within five seconds, and no others.
 
-use super::exemptions::{Case, spares};
-use super::troubles::stood_still;
+use super::troubles::{Troubles, stood_still};
 use super::{Logs, Spans, broken, spans};
 use crate::clock::SEC;
 use crate::history::{Event, History, LinkIx, Violation};
@@ -19,6 +18,7 @@ const WITHIN: u64 = 5 * SEC;
 const TOKEN: u64 = 10 * SEC;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    let troubles = Troubles::of(h);
     let s = spans(h);
     let end = h.events.last().map_or(0, |(at, _)| *at);
     let slack = SEC + h.pause_max;
@@ -35,7 +35,13 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 // What is on its way out already keeps its own moment.
                 let uid = &h.users[h.links[*old as usize].user as usize];
                 let leaving = h.model().may_quit(uid, h.links[*old as usize].flag, at.saturating_sub(TOKEN), at);
-                let due = at + if leaving { TOKEN } else { 0 } + WITHIN + slack;
+                let due = troubles.due_by_mail(at, if leaving { TOKEN } else { 0 } + WITHIN + slack);
+                // A registry that is rebuilt knows nothing of a login that has ended since.
+                if troubles.shaken(at, at + SEC)
+                    && s.ended[*new as usize].is_some_and(|gone| gone < due.saturating_add(TOKEN))
+                {
+                    continue;
+                }
                 judged += 1;
                 if due < end && s.ended[*old as usize].is_none_or(|at| at > due) && !s.frozen[*old as usize] {
                     let what = format!("{} still serves after the login of {}", h.show_link(*old), h.show_link(*new));
@@ -66,7 +72,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             }
         }
     }
-    judged += quits(h, &s, end, slack)?;
+    judged += quits(h, &s, &troubles, end, slack)?;
     Ok(judged)
 }
 
@@ -89,7 +95,7 @@ fn displaced(h: &History, s: &Spans, new: LinkIx, old: LinkIx) -> Option<u64> {
     let (n, o) = (&h.links[new as usize], &h.links[old as usize]);
     let (at, before) = (s.connected[new as usize]?, s.connected[old as usize]?);
     let same = n.device_id == o.device_id;
-    let after = before < n.opened && n.incarnation == o.incarnation;
+    let after = before < n.opened && (h.is_cluster() || n.incarnation == o.incarnation);
     (after && (same || master(h, new, at).certainly())).then_some(at)
 }
 
@@ -114,7 +120,7 @@ pub(super) fn banned(h: &History, uid: &Text, from: u64, to: u64) -> Maybe {
 }
 
 /// Connections of flags whose tokens were cleared, or replaced by a master's, end; those of who is banned all do.
-fn quits(h: &History, s: &Spans, end: u64, slack: u64) -> Result<u64, Violation> {
+fn quits(h: &History, s: &Spans, troubles: &Troubles, end: u64, slack: u64) -> Result<u64, Violation> {
     let mut judged = 0;
     for call in h.calls.iter().filter(|c| matches!(c.answer, Some(ApiAnswer::Done))) {
         let (uid, flags, within) = match &call.request {
@@ -128,15 +134,16 @@ fn quits(h: &History, s: &Spans, end: u64, slack: u64) -> Result<u64, Violation>
         // What a token has ended already keeps the longer time it was given.
         let again = flags.iter().any(|f| h.model().may_quit(uid, *f, call.began.saturating_sub(TOKEN), call.began));
         let within = if again { within.max(TOKEN + SEC) } else { within };
-        let due = call.ended.unwrap_or(u64::MAX).saturating_add(within + slack);
+        let due = troubles.due_by_mail(call.ended.unwrap_or(u64::MAX), within + slack);
         let due = due.saturating_add(stood_still(h, call.began, due));
         let Some(user) = h.user_ix(uid).filter(|_| due < end) else { continue };
+        // A ban may be over before the node of a connection can be told of it.
+        let lifted = matches!(call.request, ApiRequest::SetChannel { .. }) && banned(h, uid, due, due).no;
+        if lifted && troubles.shaken(call.began, due) {
+            continue;
+        }
         for (ix, _) in h.links.iter().enumerate().filter(|(_, l)| l.user == user && flags.contains(&l.flag)) {
             if s.connected[ix].is_none_or(|at| at >= call.began) || s.ended[ix].is_some_and(|at| at < call.began) {
-                continue;
-            }
-            let case = Case { link: ix as LinkIx, channel: None, seq: 0, from: call.began, to: due };
-            if spares("kick", h, case) {
                 continue;
             }
             judged += 1;

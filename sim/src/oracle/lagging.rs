@@ -1,7 +1,7 @@
 //! The end of INV-14: a connection is closed for being slow only when its client does not read what it has, and as much waited for it as
 //! that takes; and who is to sync because they missed too much is not told DISCONNECT, which SDKs take for a kick.
 
-use super::exemptions::{Case, spares};
+use super::troubles::Troubles;
 use super::{Logs, broken};
 use crate::clock::{MS, SEC};
 use crate::history::{Event, History, LinkInfo, LinkIx, Violation};
@@ -17,6 +17,7 @@ const CATCHES_UP: u64 = 5 * SEC;
 const LEAVES: u64 = MS;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    let troubles = Troubles::of(h);
     let mut told = BTreeSet::new();
     // Until when a client is excused because it does not read, or did not.
     let mut idle: BTreeMap<LinkIx, u64> = BTreeMap::new();
@@ -46,11 +47,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                         format!("{} was given up, and takes it for a kick", h.show_link(link)),
                     );
                 }
-                if spares(
-                    "lagging",
-                    h,
-                    Case { link, channel: None, seq: 0, from: at.saturating_sub(CATCHES_UP), to: *at },
-                ) {
+                // What it missed may lie at a node that cannot be reached.
+                if troubles.shaken(at.saturating_sub(CATCHES_UP), *at) {
                     continue;
                 }
                 (link, h.outbound.0)

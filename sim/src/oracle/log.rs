@@ -1,9 +1,11 @@
 //! INV-1 and INV-6: logs are gapless and hold nothing that no client sent.
 
+use super::troubles::Troubles;
 use super::{Logs, broken};
 use crate::history::{Event, History, Violation};
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
+    let troubles = Troubles::of(h);
     let mut judged = 0;
     for (channel, log) in logs.iter().enumerate() {
         for (i, record) in log.iter().enumerate() {
@@ -17,7 +19,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     for (at, event) in &h.events {
         match event {
             Event::Phantom { what, .. } => return broken("INV-6", *at, format!("a log row holds {what}")),
-            Event::EarlyDistributed { channel, distributed, in_flight } => {
+            // A push of an earlier leader or link may be on its way when its repetition has been accepted.
+            Event::EarlyDistributed { channel, distributed, in_flight } if !troubles.shaken(*at, *at) => {
                 let name = h.show_channel(*channel);
                 let what = format!(
                     "{name}: distributed {distributed} was written while the push of {in_flight} was on its way"

@@ -6,6 +6,7 @@ mod acks;
 mod audience;
 mod batch;
 mod bypass;
+mod bystanders;
 mod calls;
 mod canonical;
 mod comeback;
@@ -32,6 +33,7 @@ mod kick;
 mod lagging;
 mod lists;
 mod log;
+mod majority;
 mod members;
 mod neighbours;
 mod once;
@@ -44,11 +46,12 @@ mod recovery;
 mod refusal;
 mod retry;
 pub mod rows;
+mod served;
 mod session;
 mod space;
 mod stop;
 mod transient;
-mod troubles;
+pub(crate) mod troubles;
 mod view;
 pub mod window;
 
@@ -122,6 +125,20 @@ pub const ALL: [(&str, Check); 54] = [
     ("unhindered", hooks::unhindered::check),
 ];
 
+/// Those of clusters, each with the number of nodes that it takes.
+const OF_CLUSTERS: [(usize, (&str, Check)); 4] = [
+    (2, ("served", served::check)),
+    (2, ("minority", majority::closes)),
+    (2, ("majority", majority::leads)),
+    (3, ("bystanders", bystanders::check)),
+];
+
+/// The oracle that found a violation; none if the world did while it ran.
+#[must_use]
+pub fn finder(violation: &Violation) -> Option<&str> {
+    Some(violation.what.strip_prefix('[')?.split_once(']')?.0)
+}
+
 /// Longer silences of a connection are noted.
 pub const SILENT: u64 = wukong_core::limits::IDLE.as_nanos() as u64;
 
@@ -129,10 +146,11 @@ pub const SILENT: u64 = wukong_core::limits::IDLE.as_nanos() as u64;
 #[must_use]
 pub fn judge(history: &History, logs: &Logs) -> (Vec<Violation>, Vec<(&'static str, u64)>) {
     let (mut violations, mut judged) = (Vec::new(), Vec::new());
-    for (name, check) in ALL.iter().copied().filter(|(name, _)| exemptions::is_asked(name, history)) {
+    let more = OF_CLUSTERS.into_iter().filter(|(nodes, _)| history.nodes >= *nodes).map(|(_, oracle)| oracle);
+    for (name, check) in ALL.iter().copied().chain(more).filter(|(name, _)| exemptions::is_asked(name, history)) {
         match check(history, logs) {
             Ok(n) => judged.push((name, n)),
-            Err(v) => violations.push(v),
+            Err(v) => violations.push(Violation { what: format!("[{name}] {}", v.what), ..v }),
         }
     }
     violations.sort_by_key(|v| v.at);

@@ -36,7 +36,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             Event::AckOut { link, reason, .. } => {
                 judged += 1;
                 limited += u64::from(ReasonCode(reason) == ReasonCode::RATE_LIMIT);
-                if h.calm && limited > h.no_room {
+                // Of a cluster `served` says what may be refused.
+                if h.calm && !h.is_cluster() && limited > h.no_room {
                     return broken("PACE", *at, format!("{} was refused for its pace", h.show_link(link)));
                 }
                 let user = h.links[link as usize].user;

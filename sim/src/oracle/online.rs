@@ -1,7 +1,6 @@
 //! INV-41 of answers: whoever asks who is online is told every device that is connected all the time, and none that is long gone.
 
-use super::exemptions::{Case, spares};
-use super::troubles::stood_still;
+use super::troubles::{Troubles, stood_still};
 use super::{Logs, SILENT, Spans, broken, spans};
 use crate::clock::SEC;
 use crate::history::{Event, History, LinkIx, Violation};
@@ -13,6 +12,7 @@ use wukong_core::limits::TOKEN_KICK_CLOSE;
 const LEAVES: u64 = TOKEN_KICK_CLOSE.as_nanos() as u64 + SEC;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    let troubles = Troubles::of(h);
     let s = spans(h);
     let broke = |(_, event): &(u64, Event)| if let Event::Broken { link } = event { Some(*link) } else { None };
     let broken_links: BTreeSet<LinkIx> = h.events.iter().filter_map(broke).collect();
@@ -28,9 +28,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             for (ix, l) in of_user() {
                 let there = s.connected[ix].is_some_and(|at| at < from)
                     && s.ended[ix].is_none_or(|at| at > to + LEAVES + stood_still(h, from, at));
-                let case = Case { link: ix as LinkIx, channel: None, seq: 0, from, to };
-                let elsewhere = usize::from(l.shard >> 4) != call.node;
-                if !there || elsewhere || spares("kick", h, case) {
+                if !there || troubles.unheard(from, to) {
                     continue;
                 }
                 judged += 1;
@@ -40,9 +38,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             }
             for device in told.iter().filter(|d| d.uid == *uid) {
                 judged += 1;
-                if !of_user()
-                    .any(|(ix, l)| l.flag == device.device_flag && may_be_there(h, &s, &broken_links, ix, from))
-                {
+                if !of_user().any(|(ix, l)| {
+                    l.flag == device.device_flag && may_be_there(h, &s, &troubles, &broken_links, ix, from)
+                }) {
                     return broken("INV-41", to, format!("{device:?} is told as online, and is long gone"));
                 }
             }
@@ -52,9 +50,16 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
 }
 
 /// The server may not have heard that the connection ended.
-fn may_be_there(h: &History, s: &Spans, broken_links: &BTreeSet<LinkIx>, link: usize, from: u64) -> bool {
+fn may_be_there(
+    h: &History,
+    s: &Spans,
+    troubles: &Troubles,
+    broken_links: &BTreeSet<LinkIx>,
+    link: usize,
+    from: u64,
+) -> bool {
     let late = if broken_links.contains(&(link as LinkIx)) { SILENT } else { 0 } + 2 * SEC + h.pause_max;
-    s.ended[link].is_none_or(|at| at + late >= from)
+    s.ended[link].is_none_or(|at| troubles.due_by_mail(at, late) >= from)
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! INV-35 of lists: whoever reads one page by page gets the whole of it, each once and in its order. Judged in the end, when nothing
 //! changes any more.
 
-use super::exemptions::lists_may_grow;
 use super::{Logs, broken};
 use crate::history::{Event, History, Violation};
 use std::collections::BTreeMap;
@@ -34,7 +33,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         let list = lists.entry(name).or_default();
         list.ended = call.ended.unwrap_or(call.began);
         if limit == WHOLE {
-            list.whole = Some(names);
+            list.whole.get_or_insert_default().extend(names);
         } else {
             list.pages.get_or_insert_default().extend(names);
         }
@@ -43,10 +42,6 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     for (name, list) in &lists {
         let (Some(whole), Some(pages)) = (&list.whole, &list.pages) else { continue };
         judged += 1;
-        let common = |list: &[String], other: &[String]| -> Vec<String> {
-            list.iter().filter(|name| !lists_may_grow(h) || other.contains(name)).cloned().collect()
-        };
-        let (whole, pages) = (&common(whole, pages), &common(pages, whole));
         if whole != pages {
             let at = whole.iter().zip(pages).position(|(a, b)| a != b).unwrap_or(whole.len().min(pages.len()));
             let (there, told) = (whole.get(at), pages.get(at));

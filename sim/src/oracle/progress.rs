@@ -1,7 +1,6 @@
 //! INV-50: when nothing is wrong any more every SEND is answered with a definite reason; and between faults none runs into its
 //! deadline that nothing held up.
 
-use super::exemptions::{Case, spares};
 use super::hooks::checks::Checks;
 use super::troubles::Troubles;
 use super::{Logs, broken};
@@ -49,14 +48,13 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 // The deadline counts from the decoding, which for a connection that is held back is later than the reading.
                 let timed_out = reason == 15 && (DEADLINE..DEADLINE + 50 * MS).contains(&(at - began));
                 let forgotten = timed_out && h.pace == UserLimits::default() && troubles.due(began, ENOUGH) < *at;
-                if !(late || forgotten || h.calm && started) {
+                if !(late || forgotten || h.calm && started && !troubles.shaken(first, *at)) {
                     continue;
                 }
                 if !late && reason == 15 && overloaded(h, first, *at) {
                     continue;
                 }
-                let case = Case { link, channel: h.intents[intent as usize].channel, seq: 0, from: began, to: *at };
-                if reason == 15 && (spares("progress", h, case) || checks.unanswered(intent, first, *at)) {
+                if reason == 15 && checks.unanswered(intent, first, *at) {
                     continue;
                 }
                 judged += 1;

@@ -2,7 +2,6 @@
 //! In the end the next message may have taken along what was forgotten. A queue that moves keeps it from that, too: it may be
 //! later for as long as what was said before it is still being written.
 
-use super::exemptions::{Case, spares};
 use super::troubles::Troubles;
 use super::{Logs, broken, first_read, recipient, spans};
 use crate::clock::SEC;
@@ -81,8 +80,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             let waited = written.get(&(*link, intent)).map_or(gone, |first| gone.min(*first));
             let user = h.links[*link as usize].user;
             let misses = |due| waited > due && recipient(h, intent, user, from, due).certainly();
-            let spared = |to| spares("delivery", h, Case { link: *link, channel: Some(channel), seq, from, to });
-            if misses(due) && misses(*in_turn) && !spared(*in_turn) {
+            if misses(due) && misses(*in_turn) {
                 let (name, to) = (h.show_channel(channel), h.show_link(*link));
                 let what =
                     format!("{name} seq {seq} (message {intent}), stored at {at}, was not written to {to} in time");

@@ -1,7 +1,6 @@
 //! INV-6, INV-13, INV-46: a refusal is earned and names a reason that some state of the back end's changes explains; nobody speaks whom
 //! an answered change has silenced; what was refused is not stored.
 
-use super::exemptions::{Case, spares};
 use super::hooks::checks::Checks;
 use super::{Judged, Logs, broken, judgements};
 use crate::history::{History, Violation};
@@ -34,10 +33,6 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             continue;
         }
         if verdict.allows(ReasonCode::SUCCESS) && checks.denied(j.intent, reason, j.to) {
-            continue;
-        }
-        let case = |link| Case { link, channel: None, seq: 0, from: j.from, to: j.to };
-        if reason != ReasonCode::SUCCESS && j.link.is_some_and(|link| spares("refusal", h, case(link))) {
             continue;
         }
         let i = &h.intents[j.intent as usize];

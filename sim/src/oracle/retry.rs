@@ -1,6 +1,6 @@
 //! INV-18 and INV-19: a RECV is repeated at most five times, a minute apart, not after its RECVACK, and until it comes.
 
-use super::exemptions::{Case, spares};
+use super::troubles::Troubles;
 use super::{Logs, broken, first_read};
 use crate::clock::SEC;
 use crate::history::{Event, History, Violation};
@@ -10,6 +10,8 @@ use wukong_core::limits::{UNACKED_BYTES_MAX, UNACKED_MAX};
 
 const EVERY: u64 = 60 * SEC;
 const TIMES: u32 = 6;
+/// All replicas know within this that a message was handed on.
+const RECORDED: u64 = 60 * SEC;
 
 #[derive(Default)]
 struct Track {
@@ -25,6 +27,7 @@ struct Track {
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    let troubles = Troubles::of(h);
     let slack = SEC + h.pause_max;
     // Where users may send little, what they acknowledge waits behind their SENDs: only the answer to a later one says that it was read.
     let paced = h.pace != UserLimits::default();
@@ -53,7 +56,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     tracks.entry((link, id)).or_default().read.get_or_insert(*at);
                 }
             }
-            Event::RecvOut { link, id, seq, channel, intent, .. } => {
+            Event::RecvOut { link, id, seq, channel, intent, dup, .. } => {
                 judged += 1;
                 let t = tracks.entry((link, id)).or_default();
                 t.times += 1;
@@ -65,14 +68,16 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     t.kept = *count <= UNACKED_MAX && *bytes <= UNACKED_BYTES_MAX;
                 }
                 let name = || format!("{} seq {seq} on {}", h.show_channel(channel), h.show_link(link));
+                // A push whose acceptance was lost with a link or a leader is made again, whatever the connection has had.
+                if dup && troubles.shaken(first[intent as usize].min(t.first), (*at).min(t.first + RECORDED)) {
+                    t.last = *at;
+                    continue;
+                }
                 if t.times > TIMES {
                     return broken("INV-18", *at, format!("{}: transmission {}", name(), t.times));
                 }
-                // Whoever leads anew hands on again what may not have been. A connection that lagged over that is then written both.
-                let from = if t.times == 2 { first[intent as usize].min(t.last) } else { t.last };
-                let case = Case { link, channel: Some(channel), seq, from, to: *at };
                 let early = t.times > 1 && at + slack < t.last + EVERY && !frozen[link as usize];
-                if early && !spares("retry", h, case) {
+                if early {
                     return broken(
                         "INV-18",
                         *at,
@@ -80,7 +85,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     );
                 }
                 let read = if paced { t.read } else { t.acked };
-                if read.is_some_and(|read| *at > read + slack) && !spares("retry", h, case) {
+                if read.is_some_and(|read| *at > read + slack) {
                     return broken("INV-18", *at, format!("{}: repeated after its RECVACK was processed", name()));
                 }
                 t.last = *at;

@@ -1,6 +1,7 @@
 //! INV-34: who is a member for five seconds has a live row of the channel, who is none for five seconds has not; crashes between do not
 //! matter. The parties of a pair have one when the first SENDACK leaves (judged at the tap).
 
+use super::troubles::Troubles;
 use super::{Logs, broken};
 use crate::clock::SEC;
 use crate::history::{Channel, Event, History, Violation};
@@ -12,8 +13,8 @@ use wukong_core::ids::{ChannelKey, channel_type as t};
 /// Time that the outbox may take, while the process is up.
 pub const WITHIN: u64 = 5 * SEC;
 
-/// Moments before which nothing is promised: five seconds after each start of the process.
-pub(super) struct Settled(Vec<(u64, u64)>);
+/// Moments before which nothing is promised: five seconds after each start of the process, and each trouble of a cluster.
+pub(super) struct Settled(Vec<(u64, u64)>, Troubles);
 
 impl Settled {
     pub fn of(h: &History) -> Self {
@@ -26,7 +27,7 @@ impl Settled {
                 _ => {}
             }
         }
-        Self(down)
+        Self(down, Troubles::of(h))
     }
 
     /// The latest moment whose changes must show at `at`; none while the process is just starting.
@@ -36,7 +37,7 @@ impl Settled {
         let slow = h.faults.iter().filter(|(kind, _, to)| *kind == Kind::Slow && to.saturating_add(within) > at);
         let within = within + slow.map(|(_, from, to)| at.min(*to).saturating_sub(*from)).max().unwrap_or(0);
         let recent = self.0.iter().any(|(_, up)| *up <= at && *up + within > at && *up > 0);
-        (!recent).then(|| at.saturating_sub(within))
+        (!recent && !self.1.shaken(at.saturating_sub(WITHIN), at)).then(|| at.saturating_sub(within))
     }
 }
 

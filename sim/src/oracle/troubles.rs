@@ -1,22 +1,47 @@
 //! When something was wrong, and what is promised had to wait.
 
+use crate::clock::SEC;
+use crate::cluster::Periods;
 use crate::history::{Event, History};
 use crate::scenario::fault::Kind;
 
-/// Spans in which a shard or its disk may not have worked, in order and apart.
-pub struct Troubles(Vec<(u64, u64)>);
+/// In a cluster a trouble lasts so much longer than its cause: a roll call takes up to that, and what was lost is asked again within it.
+pub const SETTLES: u64 = 2 * SEC;
+
+/// When a shard, its disk or a link may not have worked. No oracle has another notion of that.
+#[derive(Clone, Debug, Default)]
+pub struct Troubles {
+    all: Periods,
+    /// Of a cluster: those that are more than a failover.
+    hindrances: Option<Periods>,
+}
+
+/// Clocks that jump, little space, and clients that read nothing keep no shard from working. What a crash, a stop or a hang does is
+/// recorded when it happens.
+pub const fn hinders(kind: Kind) -> bool {
+    use Kind::{Crash, Flood, Freeze, Hang, Idle, Jump, Low, Roll, Stop, Storm};
+    !matches!(kind, Jump | Low | Freeze | Storm | Crash | Stop | Flood | Idle | Roll | Hang)
+}
+
+/// Each time that something which runs was kept from working, or from reaching the others; in any order.
+pub fn hindrances(h: &History) -> impl Iterator<Item = (u64, u64)> {
+    let faults = h.faults.iter().filter(|(kind, ..)| hinders(*kind)).map(|(_, from, to)| (*from, *to));
+    faults.chain(h.behind.iter().copied()).chain(h.cluster.apart.since(0))
+}
 
 impl Troubles {
     pub fn of(h: &History) -> Self {
-        let mut all: Vec<(u64, u64)> = h.behind.clone();
-        // Clocks that jump, little space, and clients that read nothing keep no shard from working.
-        let harmless = |kind| {
-            use Kind::{Crash, Flood, Freeze, Idle, Jump, Low, Stop, Storm};
-            matches!(kind, Jump | Low | Freeze | Storm | Crash | Stop | Flood | Idle)
-        };
-        all.extend(h.faults.iter().filter(|(kind, ..)| !harmless(*kind)).map(|(_, from, to)| (*from, *to)));
-        // Other nodes take over, and hand on what they find.
-        all.extend(h.offices.iter().map(|(at, ..)| (*at, *at)));
+        if !h.is_cluster() {
+            return Self::alone(h);
+        }
+        // A node that is down is no trouble once the others have heard of it and lead its slots.
+        let longer = |(from, to): (u64, u64)| (from, to.saturating_add(SETTLES));
+        let all = hindrances(h).chain(h.cluster.changing.since(0)).map(longer).collect();
+        Self { all, hindrances: Some(hindrances(h).map(longer).collect()) }
+    }
+
+    fn alone(h: &History) -> Self {
+        let mut all: Vec<(u64, u64)> = hindrances(h).collect();
         let mut since = h.events.iter().any(|(_, e)| *e == Event::Ready).then_some(0);
         for (at, event) in &h.events {
             match event {
@@ -28,27 +53,27 @@ impl Troubles {
             }
         }
         all.extend(since.map(|from| (from, u64::MAX)));
-        all.sort_unstable();
-        let mut merged: Vec<(u64, u64)> = Vec::new();
-        for (from, to) in all {
-            match merged.last_mut() {
-                Some(last) if from <= last.1 => last.1 = last.1.max(to),
-                _ => merged.push((from, to)),
-            }
-        }
-        Self(merged)
+        Self { all: all.into_iter().collect(), hindrances: None }
     }
 
     /// When `within` has passed since `at`, and since the last trouble: by then it must be done.
     pub fn due(&self, at: u64, within: u64) -> u64 {
-        let mut since = at;
-        for (from, to) in &self.0[self.0.partition_point(|(_, to)| *to < at)..] {
-            if *from > since.saturating_add(within) {
-                break;
-            }
-            since = since.max(*to);
-        }
-        since.saturating_add(within)
+        self.all.due(at, within)
+    }
+
+    /// The same for what a node alone does by its clock, and a cluster by mail.
+    pub fn due_by_mail(&self, at: u64, within: u64) -> u64 {
+        if self.hindrances.is_some() { self.due(at, within) } else { at.saturating_add(within) }
+    }
+
+    /// A cluster was troubled within the span: mail may have been lost, and sent again to another leader. Never of a node alone.
+    pub fn shaken(&self, from: u64, to: u64) -> bool {
+        self.hindrances.is_some() && self.all.touch(from, to)
+    }
+
+    /// Worse than that: a node that runs may not have been heard, so that nobody knew of its connections. A failover alone is not that.
+    pub fn unheard(&self, from: u64, to: u64) -> bool {
+        self.hindrances.as_ref().is_some_and(|all| all.touch(from, to))
     }
 }
 
@@ -63,7 +88,15 @@ pub fn stood_still(h: &History, from: u64, to: u64) -> u64 {
 mod tests {
     use super::super::synthetic::history;
     use super::*;
-    use crate::clock::SEC;
+
+    #[test]
+    fn a_dead_node_troubles_a_cluster_until_its_slots_are_led() {
+        let mut h = history(&[(20, Event::Crash { node: 0, kept: 0 })]);
+        (h.nodes, h.cluster.changing) = (3, [(20 * SEC, 21 * SEC)].into_iter().collect());
+        let t = Troubles::of(&h);
+        assert_eq!(t.due(19 * SEC, 5 * SEC), 26 * SEC + SETTLES);
+        assert!(t.shaken(0, 20 * SEC) && !t.shaken(24 * SEC, u64::MAX) && !t.unheard(0, u64::MAX));
+    }
 
     #[test]
     fn what_is_due_waits_for_the_end_of_troubles() {

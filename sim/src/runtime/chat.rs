@@ -1,7 +1,7 @@
 //! Users that chat over the simulated network, with the real codec and real keys.
 //!
 //! Each sends numbered messages to its neighbours, repeats what was not acknowledged on every new connection, and answers
-//! what it receives. Of several nodes everybody looks for the one that serves.
+//! what it receives. Whoever is failed by one node goes to the next.
 
 use super::plan::Plan;
 use super::store::lock;
@@ -254,7 +254,7 @@ impl User {
     fn acked(&mut self, ack: &SendAck) -> bool {
         let chat = &self.world.chat;
         if ack.reason != ReasonCode::SUCCESS {
-            // Its node may have lost its office; another one serves.
+            // Its node may be cut off from the others.
             self.served = false;
             // Not stored, or unknown: said again on the next connection.
             chat.refused.fetch_add(1, Ordering::Relaxed);

@@ -30,8 +30,6 @@ const LINKED: Duration = Duration::from_secs(20);
 const WATCHED: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(20);
 const PAGE: i64 = 1_000;
-/// The only slot of clusters.
-const SLOT: SlotId = SlotId(0);
 
 /// Every message gets its SENDACK; then each is in its channel once, where the SENDACK said, also after the power fails.
 pub async fn chat(world: &Arc<World>, people: Vec<JoinHandle<()>>) {
@@ -72,7 +70,7 @@ pub async fn chat(world: &Arc<World>, people: Vec<JoinHandle<()>>) {
 async fn replicas(world: &World) {
     let until = Instant::now() + ANSWERED;
     loop {
-        let held: Vec<_> = world.sites.iter().map(|s| channels_of(&lock(&s.drive.disk))).collect();
+        let held: Vec<_> = world.sites.iter().map(|s| channels_of(&lock(&s.drive.disk), world.plan.slots)).collect();
         let differs = held.iter().enumerate().find_map(|(n, one)| {
             one.iter().find_map(|(channel, rows)| {
                 let other = held.iter().position(|other| other.get(channel).is_some_and(|r| r != rows))?;
@@ -90,18 +88,23 @@ async fn replicas(world: &World) {
 /// Each channel's log and index rows as (table, key without the node's number for the channel, value without it).
 type Rows = Vec<(u8, Vec<u8>, Vec<u8>)>;
 
-fn channels_of(disk: &Disk) -> BTreeMap<ChannelKey, Rows> {
+fn channels_of(disk: &Disk, slots: u16) -> BTreeMap<ChannelKey, Rows> {
+    (0..slots).flat_map(|slot| channels_in(disk, SlotId(slot))).collect()
+}
+
+fn channels_in(disk: &Disk, slot: SlotId) -> BTreeMap<ChannelKey, Rows> {
     let mut found = BTreeMap::new();
-    let (from, to) = (keys::single(SLOT, table::HEAD), keys::table_end(SLOT, table::HEAD));
+    let (from, to) = (keys::single(slot, table::HEAD), keys::table_end(slot, table::HEAD));
     for (key, row) in disk.rows(Family::Raft, &from, &to) {
         let key = Bytes::copy_from_slice(key);
         let (Some(channel), Ok(head)) = (keys::parse_channel(&key), ChannelHead::decode(&row.value)) else { continue };
         let no = head.channel_no;
         let mut rows = Rows::new();
-        let log = (keys::log(SLOT, no, 0), keys::log(SLOT, no, u64::MAX));
+        let log = (keys::log(slot, no, 0), keys::log(slot, no, u64::MAX));
         rows.extend(disk.rows(Family::Log, &log.0, &log.1).map(|(k, r)| (0, k[10..].to_vec(), r.value.to_vec())));
         for table in [table::DEDUP, table::SENDER] {
-            let mut from = vec![0, 0, table];
+            let mut from = slot.0.to_be_bytes().to_vec();
+            from.push(table);
             from.extend_from_slice(&no.0.to_be_bytes());
             let mut to = from.clone();
             to.push(u8::MAX);

@@ -169,7 +169,6 @@ impl World {
         }
     }
 
-    /// All nodes replicate everything.
     fn shard_config(&self, index: usize, shard: ShardId) -> ShardConfig {
         ShardConfig {
             node: self.replica(index).node,

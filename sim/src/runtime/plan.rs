@@ -65,7 +65,7 @@ pub struct Plan {
     /// Shards of each node.
     pub nodes: Vec<u8>,
     pub slots: u16,
-    /// Each connects to any node until one serves it.
+    /// Each connects to any node, and to the next when that one fails.
     pub users: usize,
     /// Mean ms between messages of a user.
     pub think: u64,
@@ -94,8 +94,7 @@ impl Plan {
             seed,
             drives,
             nodes: (0..count).map(|_| rng.between(1, 2) as u8).collect(),
-            // Nodes do not pass work on to each other yet: whoever leads the only slot serves everybody.
-            slots: if count > 1 { 1 } else { *rng.pick(&[1, 4, 16, 64]) },
+            slots: *rng.pick(if count > 1 { &[1, 3, 4, 6] } else { &[1, 4, 16, 64] }),
             users: if drives == Drives::Shard { rng.between(2, 8) as usize } else { 0 },
             think: rng.between(5, 300),
             latency: *rng.pick(&[(10, 50), (100, 1_000), (1_000, 10_000), (100, 80_000)]),

@@ -54,6 +54,10 @@ pub enum Kind {
     Idle,
     /// The operator deletes channel `after`, and tries again until it is done.
     Delete,
+    /// All nodes stop gracefully and start again, one after the other. The next one waits until the cluster is whole, and `span` at least.
+    Roll,
+    /// In the middle of a fan-out, when it has written `after` more RECVs, the node stands still.
+    Hang,
     /// Receiver or checker `to` treats a `share` of its calls as `how` says.
     Hook,
 }
@@ -176,6 +180,7 @@ words! {
         "freeze" = Kind::Freeze, "low" = Kind::Low, "miss" = Kind::Miss, "flood" = Kind::Flood,
         "cut" = Kind::Cut, "one-way" = Kind::OneWay, "isolate" = Kind::Isolate, "late" = Kind::Late,
         "reset" = Kind::Reset, "slow-net" = Kind::SlowNet, "idle" = Kind::Idle, "delete" = Kind::Delete,
+        "roll" = Kind::Roll, "hang" = Kind::Hang,
         "hook" = Kind::Hook;
     Rows: "record" = Rows::Record, "members" = Rows::Members, "device" = Rows::Device, "user" = Rows::User,
         "place" = Rows::Place, "events" = Rows::Events, "owed" = Rows::Owed, "head" = Rows::Head, "log" = Rows::Log,

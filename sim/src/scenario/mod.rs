@@ -1,5 +1,6 @@
 //! A scenario: everything that decides a run, as text. The text is the artefact of record; seeds die with generators.
 
+mod cluster;
 pub mod corners;
 pub mod fault;
 pub mod hooks;
@@ -50,7 +51,7 @@ pub enum Quiet {
 lines! {
     /// The node under test.
     Node "node" {
-        /// So many of them, which replicate everything.
+        /// So many of them, which are one cluster.
         nodes: u8 = 1,
         shards: u8 = 1,
         slots: u16 = 64,
@@ -189,8 +190,6 @@ lines! {
         ping: u32 = 900,
         /// Share of devices that speak JSON-RPC.
         json: u32 = 0,
-        /// Of connections the share that goes to any node, whoever serves the user.
-        astray: u32 = 0,
         /// Mean time before a lost connection is made again.
         backoff: line::Span = line::Span(500 * MS),
         send: u32 = 100,

@@ -73,10 +73,13 @@ pub fn generate(seed: u64, events: u64) -> Scenario {
 /// The same on so many nodes; now and then with channels that are deleted, and with hooks.
 #[must_use]
 pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
-    on_nodes(nodes, seed, events).perhaps_with_hooks()
+    let mut s = on_nodes(nodes, seed, events);
+    if nodes > 1 {
+        super::cluster::spread(&mut s);
+    }
+    s.perhaps_with_hooks()
 }
 
-/// Several nodes do not pass work on to each other, so whoever leads the only slot serves everybody.
 fn on_nodes(nodes: u8, seed: u64, events: u64) -> Scenario {
     let mut s = generate(seed, events);
     if nodes == 1 {
@@ -89,16 +92,17 @@ fn on_nodes(nodes: u8, seed: u64, events: u64) -> Scenario {
         return s;
     }
     let mut rng = Rng::fork(seed, "several nodes", u64::from(nodes));
-    (s.node.nodes, s.node.slots, s.node.shards) = (nodes, 1, s.node.shards.min(2));
+    (s.node.nodes, s.node.slots, s.node.shards) = (nodes, super::cluster::slots(seed), s.node.shards.min(2));
     (s.node.audit, s.node.log) = (rng.chance(500), *rng.pick(&[0, 3, 10]));
-    if Rng::fork(seed, "unrest", u64::from(nodes)).chance(400) {
+    if let Some(directed) = super::cluster::directed(&s) {
+        return directed;
+    }
+    if Rng::fork(seed, "unrest", u64::from(nodes)).chance(300) {
         return unrest(s);
     }
     if nodes > 2 && Rng::fork(seed, "large snapshot", 0).chance(30) {
         return large_snapshot(&s, &mut rng);
     }
-    let astray = *rng.pick(&[0, 50, 300]);
-    s.populations.iter_mut().for_each(|p| p.astray = astray);
     s.time.wire = Span(*rng.pick(&[50 * US, 300 * US, 2 * MS]));
     // Time for nodes to elect and to come together.
     s.run.length = Span(s.run.length.0.max(15 * SEC));
@@ -174,8 +178,7 @@ pub fn scripted(seed: u64) -> Scenario {
         ..Scenario::default()
     };
     (sc.node.nodes, sc.node.shards) = (if rng.chance(200) { 1 } else { 3 }, rng.between(1, 4) as u8);
-    // Several nodes do not pass work on to each other yet: whoever leads the only slot serves everybody.
-    sc.node.slots = if sc.node.nodes == 1 { *rng.pick(&[1, 4, 64]) } else { 1 };
+    sc.node.slots = *rng.pick(if sc.node.nodes == 1 { &[1, 4, 64] } else { &[1, 3, 6] });
     if !turns {
         sc.groups = vec![Groups { count: 2, share: 1_000, ..Groups::default() }];
     }
@@ -190,7 +193,7 @@ fn unrest(mut s: Scenario) -> Scenario {
     s.node = Node {
         nodes: s.node.nodes,
         shards: rng.between(1, 2) as u8,
-        slots: 1,
+        slots: s.node.slots,
         overlay: s.node.overlay,
         dedup: s.node.dedup,
         audit: rng.chance(500),
@@ -212,7 +215,6 @@ fn unrest(mut s: Scenario) -> Scenario {
         think: Span(*rng.pick(&[20, 60, 200]) * MS),
         payload: *rng.pick(&[16, 64, 2_000]),
         backoff: Span(120 * MS),
-        astray: 300,
         repeat: 80,
         ..Population::default()
     }];

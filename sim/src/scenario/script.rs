@@ -51,6 +51,8 @@ lines! {
         json: bool = false,
         /// Which shard accepts its connections; 255 = any.
         shard: u8 = 255,
+        /// The node that it connects to, counted from 0; 255 = any.
+        node: u8 = 255,
     }
 }
 

@@ -6,6 +6,7 @@ use super::{Event, Phase, World};
 use crate::clock::{MS, SEC};
 use crate::machine::Machine;
 use crate::scenario::fault::{Fields, Kind, Of, Where};
+use crate::scenario::line::Span;
 use crate::scenario::plan::HOUR_MS;
 use wukong_core::Input;
 use wukong_core::api::ApiRequest;
@@ -29,6 +30,10 @@ impl<M: Machine> World<M> {
             self.history.faults.push((fault.kind, self.now, self.now + fault.fields.span.0));
         }
         let hit = if ends { std::mem::take(&mut self.hit[index as usize]) } else { self.targets(&fault.fields) };
+        self.narrate(format_args!("{} {} at nodes {hit:?}", fault.line(), if ends { "ends" } else { "begins" }));
+        if let (Kind::Pause | Kind::Isolate, [n], false) = (fault.kind, &hit[..], ends) {
+            self.note_still(*n);
+        }
         for n in &hit {
             self.fault_of(*n, fault.kind, &fault.fields, ends);
             self.fault_between(*n, fault.kind, &fault.fields, !ends);
@@ -39,6 +44,43 @@ impl<M: Machine> World<M> {
         } else if fault.kind == Kind::Freeze {
             self.freeze_some(fault.fields.share, false);
         }
+    }
+
+    /// The last fault keeps this node, and no other, from answering.
+    fn note_still(&mut self, n: usize) {
+        if self.nodes.len() > 1 {
+            self.history.cluster.stills.push((self.history.faults.len() - 1, n as u8));
+        }
+    }
+
+    /// A node has written a RECV, and may have waited for that to stand still.
+    pub(super) fn countdown_to_hang(&mut self, n: usize) {
+        match self.nodes[n].hangs.take().filter(|_| self.phase == Phase::Active) {
+            Some((0, span)) => {
+                self.narrate(format_args!("fault hang: n{n} stands still"));
+                self.seen.hit("stood still in a fan-out");
+                self.history.faults.push((Kind::Pause, self.now, self.now + span));
+                self.note_still(n);
+                self.fault_of(n, Kind::Pause, &Fields { span: Span(span), ..Fields::default() }, false);
+            }
+            Some((left, span)) => self.nodes[n].hangs = Some((left - 1, span)),
+            None => {}
+        }
+    }
+
+    /// One step of a rolling restart.
+    pub(super) fn roll(&mut self, node: usize, rest: u64) {
+        if self.phase != Phase::Active {
+            return;
+        }
+        if !self.is_whole() {
+            return self.later(100 * MS, Event::Roll { node, rest });
+        }
+        if node == self.nodes.len() {
+            return self.seen.hit("rolling restart completed");
+        }
+        self.fault_of(node, Kind::Stop, &Fields::default(), false);
+        self.later(rest, Event::Roll { node: node + 1, rest });
     }
 
     /// The nodes that a fault means, as it begins.
@@ -83,6 +125,7 @@ impl<M: Machine> World<M> {
                 self.until_done(ApiRequest::DeleteChannel { channel_id: id, channel_type: kind }, Vec::new(), 0);
             }
             Kind::Freeze => self.freeze_some(f.share, true),
+            Kind::Roll => self.roll(0, f.span.0),
             Kind::Flood => self.flood(f.after, f.by.unsigned_abs() as u32),
             Kind::Storm => {
                 for link in 0..self.links.len() as u32 {
@@ -105,6 +148,7 @@ impl<M: Machine> World<M> {
                 self.tell_space(n);
             }
             _ if ends => {}
+            Kind::Hang => self.nodes[n].hangs = Some((f.after, f.span.0)),
             Kind::Crash => self.arm_crash(n, f),
             Kind::Stop if self.is_up(n) && !self.nodes[n].process.stopping => {
                 self.stop_all(n);

@@ -13,9 +13,10 @@ use crate::machine::Machine;
 use crate::model::verdict::is_visitor;
 use crate::rng::Rng;
 use crate::scenario::fault::Kind;
-use crate::scenario::{Population, Scenario};
+use crate::scenario::{Population, Scenario, Size};
 use std::collections::BTreeMap;
 use wukong_client::crypto::KeyPair;
+use wukong_core::ids::SlotId;
 use wukong_core::ids::channel::MANAGER_UID;
 use wukong_proto::Text;
 
@@ -54,6 +55,7 @@ impl<M: Machine> World<M> {
             shell,
             wires: pairs.collect(),
             replicas: super::replicas::Replicas::new(nodes, sc.faults.iter().any(|f| f.kind == Kind::Delete)),
+            placement: Vec::new(),
             idle: 0,
             slow_net: 1,
             hit: vec![Vec::new(); sc.faults.len()],
@@ -96,6 +98,8 @@ impl<M: Machine> World<M> {
         self.history.pages = self.sc.node.pages();
         (self.history.backlog, self.history.pace) = (config.backlog_max as u64, config.user_limits);
         (self.history.nodes, self.history.slots) = (self.nodes.len(), self.sc.node.slots);
+        self.history.cluster.scarce_credit = self.nodes.len() > 1 && self.sc.node.credit != Size::Large;
+        self.placement = (0..self.sc.node.slots).map(|slot| self.hosts(SlotId(slot))).collect();
         self.history.tokens = self.sc.node.tokens;
         self.history.manager = self.sc.node.manager;
         self.history.person_whitelist = self.sc.node.allowing;

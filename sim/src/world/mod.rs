@@ -134,6 +134,11 @@ pub enum Event {
         index: u32,
         ends: bool,
     },
+    /// A rolling restart has come to this node.
+    Roll {
+        node: usize,
+        rest: u64,
+    },
     /// The armed crash waited long enough.
     CrashNow {
         node: usize,
@@ -184,6 +189,8 @@ pub struct Mode {
     pub oracles: bool,
     /// Print events with these numbers.
     pub print: Option<(u64, u64)>,
+    /// Tell what happens between these times, ns.
+    pub story: Option<(u64, u64)>,
     /// Keep the trace hash every so many events; 0 = never.
     pub checkpoints: u64,
     #[cfg(feature = "mutants")]
@@ -195,6 +202,7 @@ impl Default for Mode {
         Self {
             oracles: true,
             print: None,
+            story: None,
             checkpoints: 0,
             #[cfg(feature = "mutants")]
             mutant: None,
@@ -237,6 +245,8 @@ pub struct World<M> {
     pub shell: Option<shell::Shell>,
     pub wires: Vec<Wire>,
     pub(crate) replicas: replicas::Replicas,
+    /// By slot: the nodes that have a replica of it.
+    placement: Vec<Vec<usize>>,
     /// Faults in force that have everybody pause.
     idle: u32,
     /// Latency between nodes is this many times higher.
@@ -293,10 +303,10 @@ impl<M: Machine> World<M> {
 
     fn active_is_over(&self) -> bool {
         let length = self.sc.run.length.0;
-        if self.has_more_to_say() && self.now < length + SCRIPTS {
+        if self.now < length || (self.now < length + SCRIPTS && self.has_more_to_say()) {
             return false;
         }
-        self.now >= length && (self.handled >= self.sc.run.events || self.now >= 10 * length)
+        self.handled >= self.sc.run.events || self.now >= 10 * length
     }
 
     fn dispatch(&mut self, event: Event) {
@@ -328,6 +338,7 @@ impl<M: Machine> World<M> {
             Event::Again { device, intent } => self.again(device, intent),
             Event::Fault { index, ends } => self.fault(index, ends),
             Event::CrashNow { node, arm } => self.crash_now(node, arm),
+            Event::Roll { node, rest } => self.roll(node, rest),
             Event::Check { phase } => self.check(phase),
             Event::Dial { wire } => self.dial(wire),
             Event::WireUp { wire, session, side } => self.wire_up(wire, session, side),
@@ -350,13 +361,28 @@ impl<M: Machine> World<M> {
         self.heap.add(self.now + after, event);
     }
 
+    /// Whether somebody wants to read what happens now.
+    pub(crate) fn narrates(&self) -> bool {
+        let within = |span: Option<(u64, u64)>, at| span.is_some_and(|(from, to)| (from..=to).contains(&at));
+        within(self.mode.story, self.now) || within(self.mode.print, self.handled)
+    }
+
+    /// A line of the story, behind the number of the last input and the time.
+    pub(crate) fn narrate(&self, what: std::fmt::Arguments<'_>) {
+        if self.narrates() {
+            println!("{} {:.6}s {what}", self.handled, self.now as f64 / 1e9);
+        }
+    }
+
     pub(crate) fn happened(&mut self, event: Happened) {
+        self.narrate(format_args!("{event:?}"));
         if self.mode.oracles {
             self.history.events.push((self.now, event));
         }
     }
 
     pub(crate) fn violation(&mut self, invariant: &'static str, what: String) {
+        self.narrate(format_args!("VIOLATION {invariant}: {what}"));
         if self.found.len() < 20 {
             self.found.push(Violation { invariant, at: self.now, what });
         }

@@ -185,6 +185,9 @@ impl<M: Machine> World<M> {
             read: 0,
             out: BytesMut::new(),
         });
+        if self.narrates() {
+            self.narrate(format_args!("{} opens", self.history.show_link(ix)));
+        }
         self.send_up(ix, Up::Open);
         Some(ix)
     }
@@ -323,12 +326,14 @@ impl<M: Machine> World<M> {
 
     /// The machine is about to handle an input: what it then knows of clients.
     pub(super) fn note_input(&mut self, n: usize, shard: u8, link: Option<LinkIx>, input: &Input) {
+        self.note_links(n, shard, input);
         match (input, link) {
             (Input::ConnReceived { bytes, .. }, Some(link)) => {
                 let l = &mut self.links[link as usize];
                 l.read += bytes.len() as u64;
                 let silent = self.now - l.heard;
                 l.heard = self.now;
+                let known = self.history.events.len();
                 while let Some((end, mark)) = l.marks.front().copied()
                     && end <= l.read
                 {
@@ -349,6 +354,7 @@ impl<M: Machine> World<M> {
                         self.history.events.push((self.now, happened));
                     }
                 }
+                self.history.events[known..].iter().for_each(|(_, event)| self.narrate(format_args!("{event:?}")));
                 if silent > crate::oracle::SILENT {
                     self.happened(Happened::Silent { link, span: silent, closed: false });
                 }

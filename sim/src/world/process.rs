@@ -50,6 +50,10 @@ pub struct Seat<M> {
     pub halted: bool,
     /// It was told that space is low.
     pub low: bool,
+    /// It said so after its last turn.
+    pub ready: bool,
+    /// The nodes with which it was told that it is linked, each with its process.
+    pub linked: Vec<(usize, u64)>,
 }
 
 impl<M> Seat<M> {
@@ -64,6 +68,8 @@ impl<M> Seat<M> {
             paused_until: 0,
             halted: false,
             low: false,
+            ready: false,
+            linked: Vec::new(),
         }
     }
 
@@ -129,6 +135,8 @@ pub struct Node<M> {
     pub storage: Storage,
     pub process: Process<M>,
     pub armed: Option<Armed>,
+    /// After so many more RECVs it stands still for so long.
+    pub(super) hangs: Option<(u32, u64)>,
     /// Slots that it serves, as far as anybody noticed.
     pub(super) offices: Vec<SlotId>,
     /// Where things are on its disk.
@@ -143,6 +151,7 @@ impl<M> Node<M> {
             storage: Storage::default(),
             process: Process::default(),
             armed: None,
+            hangs: None,
             offices: Vec::new(),
             places: Places::default(),
         }
@@ -214,6 +223,7 @@ impl<M: Machine> World<M> {
         self.nodes[n].places.restart();
         self.seen.starts += 1;
         self.happened(Happened::Boot { incarnation: process_number(n, life) });
+        self.survey();
         self.order(Order::Start(n));
         for shard in 0..shards {
             self.poke(n, shard);
@@ -306,6 +316,7 @@ impl<M: Machine> World<M> {
     }
 
     pub(super) fn noted(&mut self, n: usize, note: &Note) {
+        self.narrate(format_args!("n{n} notes {note:?}"));
         match note {
             Note::Ready if self.all_looks().iter().all(|l| l.ready) => self.happened(Happened::Ready),
             Note::RaftAlarm { slot, alarm } if *alarm != Alarm::LostAck => {
@@ -469,6 +480,9 @@ impl<M: Machine> World<M> {
         self.look_at_replicas(n, shard);
         let ix = usize::from(shard);
         let look = self.nodes[n].process.seats[ix].machine.look();
+        if std::mem::replace(&mut self.nodes[n].process.seats[ix].ready, look.ready) != look.ready {
+            self.survey();
+        }
         let backlog_max = self.sc.node.backlog_max();
         // Sizes are compared in steps, of which each connection may keep one.
         if look.backlog > backlog_max + look.connections * (backlog_max >> 16).max(1) && !look.halted {
@@ -591,7 +605,7 @@ impl<M: Machine> World<M> {
         }
         self.order(Order::Kill(n));
         self.note_offices(n);
-        self.replicas.forget(n);
+        self.survey();
         self.break_all_links(n);
         self.hang_up(n);
         self.lose_calls(n);
@@ -639,6 +653,7 @@ impl<M: Machine> World<M> {
     pub(super) fn stop_all(&mut self, n: usize) {
         self.nodes[n].process.stopping = true;
         self.happened(Happened::Stopping { node: n as u8 });
+        self.survey();
         for shard in 0..self.shards_up(n) {
             self.arrive(n, shard, Input::Stop);
         }

@@ -9,6 +9,7 @@ use crate::machine::{ChannelLook, Machine};
 use crate::oracle::pages::WHOLE;
 use crate::scenario::fault::Kind;
 use crate::scenario::{Quiet, Size};
+use std::ops::Range;
 use wukong_core::Input;
 use wukong_core::api::{ApiAnswer, ApiRequest, ConversationSync, MessageSync};
 use wukong_core::ids::channel::{MANAGER_UID, SYSTEM_UID};
@@ -26,6 +27,9 @@ const DELIVER: u64 = 8 * SEC;
 /// Long enough to settle a channel (10 s), evict it (60 s), and some.
 const LONG: u64 = 100 * SEC;
 
+/// Of more users than this only so many read in one second: all at once would be refused as too many.
+const READERS: usize = 100;
+
 /// Where the quiet phase is.
 #[derive(Clone, Debug, Default)]
 pub struct Progress {
@@ -34,6 +38,8 @@ pub struct Progress {
     patience_ends: u64,
     first_call: usize,
     reads_began: u64,
+    /// So many users, and so many channels, have had their final reads.
+    readers: usize,
     pub settled: bool,
     /// Since when nothing is owed to anybody.
     rested: Option<u64>,
@@ -129,6 +135,7 @@ impl<M: Machine> World<M> {
             5 => self.check_alike(),
             6 => self.check_rest(),
             7 => self.check_left(),
+            8 => self.read_on(),
             _ => self.phase = Phase::Over,
         }
     }
@@ -140,14 +147,13 @@ impl<M: Machine> World<M> {
     }
 
     fn check_settled(&mut self) {
-        self.move_on();
         let waits =
             |d: &&Device| d.wanted && (!matches!(d.state, State::Active(_)) || !d.pending.is_empty() || d.again > 0);
         let waiting = self.devices.iter().filter(waits).count();
         let due = self.due.iter().filter(|d| !d.done).count();
         let seats = self.nodes.iter().flat_map(|node| &node.process.seats);
         let behind: usize = seats.map(|s| s.machine.catching_up()).sum();
-        let runs = self.nodes.iter().all(|node| node.process.up && !node.process.stopping);
+        let runs = self.is_whole();
         let owed = self.rows_owed();
         if waiting == 0 && due == 0 && behind == 0 && owed == 0 && runs {
             // Whoever lacks something gets it although nobody says a word.
@@ -171,8 +177,16 @@ impl<M: Machine> World<M> {
             return;
         }
         self.renew_tokens();
+        // A ban that was on its way through another node may have arrived behind the call that lifts it.
+        if self.nodes.len() > 1 && waiting > 0 && (self.now - self.quiet.began) / SEC == 30 {
+            self.make_peace();
+        }
         if self.now > self.quiet.patience_ends {
-            let up = if runs { format!("{:?}", self.all_looks()) } else { "a process is down".into() };
+            let up = if runs {
+                format!("{:?}", self.all_looks())
+            } else {
+                "a process is down, not linked or not ready, or a slot has no leader".into()
+            };
             let example = self.devices.iter().enumerate().find(|(_, d)| waits(d));
             let example = example.map(|(i, d)| {
                 let first = d.pending.iter().next();
@@ -223,8 +237,26 @@ impl<M: Machine> World<M> {
 
     /// Every user lists the conversations and pages every channel from the start (INV-36).
     fn final_reads(&mut self) {
-        (self.quiet.first_call, self.quiet.reads_began) = (self.history.calls.len(), self.now);
-        for user in 0..self.history.users.len() as u32 {
+        self.quiet.first_call = self.history.calls.len();
+        self.read_on();
+    }
+
+    fn read_on(&mut self) {
+        let (users, channels) = (self.history.users.len(), self.history.channels.len());
+        let from = self.quiet.readers;
+        let to = if users > READERS { from + READERS } else { usize::MAX };
+        (self.quiet.readers, self.quiet.reads_began) = (to, self.now);
+        self.read_users(from as u32..to.min(users) as u32);
+        self.read_channels(from as u32..to.min(channels) as u32);
+        if to < users.max(channels) {
+            return self.later(SEC, Event::Check { phase: 8 });
+        }
+        self.list_members();
+        self.later(2 * SEC, Event::Check { phase: 3 });
+    }
+
+    fn read_users(&mut self, users: Range<u32>) {
+        for user in users {
             let uid = self.history.users[user as usize].clone();
             if [SYSTEM_UID, MANAGER_UID].contains(&uid.as_str()) {
                 continue;
@@ -246,7 +278,10 @@ impl<M: Machine> World<M> {
             self.call(ApiRequest::ConversationChannels { uid }, false, mine);
             self.command_sync(user);
         }
-        for channel in 0..self.history.channels.len() as u32 {
+    }
+
+    fn read_channels(&mut self, channels: Range<u32>) {
+        for channel in channels {
             let Some((a, b)) = self.readers(channel) else { continue };
             let (_, last) = self.bounds(channel);
             // At least two pages, and one that would end behind the log.
@@ -260,8 +295,6 @@ impl<M: Machine> World<M> {
             }
             self.messages(b, channel, w(start, SYNC_MESSAGES_MAX, true), false);
         }
-        self.list_members();
-        self.later(2 * SEC, Event::Check { phase: 3 });
     }
 
     /// Of two tokens that were stored at once either may be the one that counts: who cannot come in gets another one.
@@ -371,12 +404,12 @@ impl<M: Machine> World<M> {
     /// Memory that nobody needs was given back (INV-41).
     fn check_left(&mut self) {
         let open = self.links.iter().filter(|l| l.life == self.life(l.node) && l.server_open).count();
-        // Each node counts for itself.
-        let mut users: Vec<(usize, u32)> = self
+        // The leader of their slot counts users, wherever they are connected.
+        let mut users: Vec<u32> = self
             .links
             .iter()
             .filter(|l| l.life == self.life(l.node) && l.server_open && l.connected && !l.closing)
-            .map(|l| (l.node, self.devices[l.device as usize].user))
+            .map(|l| self.devices[l.device as usize].user)
             .collect();
         users.sort_unstable();
         users.dedup();

@@ -5,7 +5,7 @@ use super::process::AUDIT_EVERY;
 use super::truth::{REPLICAS, head_of, heads, log_of};
 use crate::clock::SEC;
 use crate::history::{ChannelIx, Event as Happened, Wrongs};
-use crate::machine::{ChannelLook, Machine};
+use crate::machine::Machine;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, shard_of, slot_of};
@@ -30,8 +30,6 @@ pub struct Replicas {
     open: Vec<BTreeSet<ChannelIx>>,
     /// The same: up to where it has called each generation committed.
     said: Vec<BTreeMap<Generation, u64>>,
-    /// By node: channels that it leads, and how far it has handed them on.
-    led: Vec<BTreeMap<ChannelIx, u64>>,
     /// What was committed, in order.
     committed: BTreeMap<Generation, Vec<Record>>,
     /// Where each committed message is, by its id.
@@ -53,15 +51,9 @@ impl Replicas {
             deletes,
             open: vec![BTreeSet::new(); nodes],
             said: vec![BTreeMap::new(); nodes],
-            led: vec![BTreeMap::new(); nodes],
             logs: vec![BTreeMap::new(); nodes],
             ..Self::default()
         }
-    }
-
-    /// The process died; what it had said was in memory.
-    pub(super) fn forget(&mut self, n: usize) {
-        self.led[n].clear();
     }
 
     /// A message of a generation that may be gone, if it was committed.
@@ -121,23 +113,10 @@ impl<M: Machine> World<M> {
                 self.commits(n, home, seq);
             }
             self.replicas.said[n].insert(home, look.committed.max(before));
-            self.hands_on(n, channel, look);
             let done = !look.leads || look.distributed == look.committed;
             if done && self.log_row(n, channel, look.committed + 1).is_none() {
                 self.replicas.open[n].remove(&channel);
             }
-        }
-    }
-
-    /// What a leader has handed on since it was looked at last, or began to lead.
-    fn hands_on(&mut self, n: usize, channel: ChannelIx, look: ChannelLook) {
-        if !look.leads {
-            self.replicas.led[n].remove(&channel);
-            return;
-        }
-        let before = self.replicas.led[n].insert(channel, look.distributed).unwrap_or(look.distributed);
-        for seq in before + 1..=look.distributed {
-            self.history.handed_on.entry((channel, seq)).or_default().push(n as u8);
         }
     }
 
@@ -189,10 +168,13 @@ impl<M: Machine> World<M> {
                 self.seen.hit("rows of a deleted log went");
                 continue;
             }
-            let ids: BTreeSet<i64> = records.iter().map(|record| record.message_id).collect();
             self.seen.hit("truncated");
-            let home = |id: &i64| self.replicas.home.get(id).map(|home| (*home, *id));
-            let lost = ids.iter().filter_map(home).find(|(home, _)| !self.replicas.ended.contains(home));
+            // A SEND that was repeated to the next leader has the same id in a row that is cut and in one that is committed.
+            let home = |r: &Record| {
+                let home = self.replicas.home.get(&r.message_id)?;
+                (self.replicas.committed[home].get(r.seq as usize - 1) == Some(r)).then_some((*home, r.message_id))
+            };
+            let lost = records.iter().filter_map(home).find(|(home, _)| !self.replicas.ended.contains(home));
             if let Some(((channel, _), id)) = lost {
                 let name = self.history.show_channel(channel);
                 self.violation("INV-3", format!("n{n} {name}: cuts {id}, which is committed"));
@@ -285,14 +267,14 @@ impl<M: Machine> World<M> {
         hash.finalize()
     }
 
-    /// The first row of a slot that node `n` has otherwise than the first node.
-    fn other_row(&self, n: usize, slot: SlotId) -> Option<String> {
+    /// The first row of a slot that node `n` has otherwise than node `one`.
+    fn other_row(&self, one: usize, n: usize, slot: SlotId) -> Option<String> {
         let (from, to) = keys::applied_rows(slot);
         let rows = |n: usize| self.nodes[n].storage.disk.rows(Family::Meta, &from, &to).map(|(k, row)| (k, &row.value));
-        if rows(0).eq(rows(n)) {
+        if rows(one).eq(rows(n)) {
             return None;
         }
-        let (first, other): (BTreeMap<_, _>, BTreeMap<_, _>) = (rows(0).collect(), rows(n).collect());
+        let (first, other): (BTreeMap<_, _>, BTreeMap<_, _>) = (rows(one).collect(), rows(n).collect());
         let key = first.keys().chain(other.keys()).filter(|key| first.get(*key) != other.get(*key)).min()?;
         let applied = |n: usize| {
             let row = self.nodes[n].storage.disk.row(Family::Meta, &keys::single(slot, keys::table::APPLIED));
@@ -300,7 +282,7 @@ impl<M: Machine> World<M> {
         };
         let show =
             |n: usize, rows: &BTreeMap<_, _>| format!("{:?} at n{n}, which applied {}", rows.get(key), applied(n));
-        Some(format!("row {key:?} of slot {} is {} and {}", slot.0, show(0, &first), show(n, &other)))
+        Some(format!("row {key:?} of slot {} is {} and {}", slot.0, show(one, &first), show(n, &other)))
     }
 
     /// Rows of a deleted log that a disk still holds.
@@ -325,8 +307,10 @@ impl<M: Machine> World<M> {
         if let Some(left) = (0..self.nodes.len()).find_map(|n| self.left_behind(n)) {
             return Some(left);
         }
-        let others = 1..self.nodes.len();
-        let row = (0..self.sc.node.slots).find_map(|slot| others.clone().find_map(|n| self.other_row(n, SlotId(slot))));
+        let differs = |(slot, hosts): (u16, &Vec<usize>)| {
+            hosts.iter().skip(1).find_map(|n| self.other_row(hosts[0], *n, SlotId(slot)))
+        };
+        let row = (0..).zip(&self.placement).find_map(differs);
         if row.is_some() {
             return row;
         }

@@ -55,6 +55,7 @@ impl<M: Machine> World<M> {
     pub(super) fn check_rest(&mut self) {
         self.quiet.rests_from = if self.quiet.rests_from == 0 { self.now } else { self.quiet.rests_from };
         let long = self.sc.run.quiet == Quiet::Long;
+        let shards = usize::from(self.sc.node.shards);
         let busy: Vec<String> = self
             .nodes
             .iter()
@@ -62,7 +63,7 @@ impl<M: Machine> World<M> {
             .enumerate()
             .flat_map(|(shard, seat)| seat.machine.under_way().into_iter().map(move |(name, n)| (shard, name, n)))
             .filter(|(_, name, _)| long || !UNACKNOWLEDGED.contains(name))
-            .map(|(shard, name, n)| format!("{n} {name} at shard {shard}"))
+            .map(|(shard, name, n)| format!("{n} {name} at n{} shard {}", shard / shards, shard % shards))
             .chain(self.left_to_delete())
             .collect();
         if busy.is_empty() {

@@ -1,10 +1,10 @@
-//! Who serves whom: nodes do not pass work on to each other, so clients and back ends ask the node that leads the slot.
+//! Where clients and back ends go, who know nothing of leaders; and how the cluster stands, which only faults and oracles know.
 
-use super::{Phase, World};
-use crate::history::{Event as Happened, LinkIx};
+use super::World;
+use crate::history::Event as Happened;
 use crate::machine::Machine;
-use wukong_core::api::ApiRequest;
-use wukong_core::ids::{NodeId, SlotId, StoreId, slot_of};
+use wukong_core::Input;
+use wukong_core::ids::{NodeId, SlotId, StoreId, shard_of};
 use wukong_core::raft::config::Replica;
 
 /// Id of the first node.
@@ -47,35 +47,103 @@ impl<M: Machine> World<M> {
             self.seen.hit(if serves { "began to serve" } else { "ceased to serve" });
             self.history.offices.push((self.now, slot.0, n as u8, serves));
             self.happened(Happened::Office { slot: slot.0, node: n as u8, on: serves });
+            self.survey();
         }
     }
 
-    /// Where a device connects.
+    /// The nodes that have a replica of a slot.
+    pub(super) fn hosts(&self, slot: SlotId) -> Vec<usize> {
+        let shard = shard_of(slot, self.sc.node.shards).0;
+        (0..self.nodes.len()).filter(|n| self.shard_config(*n, shard).hosts(slot)).collect()
+    }
+
+    /// A shard is about to read this. What it says of links is known from now on.
+    pub(super) fn note_links(&mut self, n: usize, shard: u8, input: &Input) {
+        let (other, life, up) = match input {
+            Input::PeerUp { peer } => (node_of(peer.node), peer.incarnation.0, true),
+            Input::PeerDown { node, incarnation } => (node_of(*node), incarnation.0, false),
+            _ => return,
+        };
+        self.narrate(format_args!(
+            "n{n} shard {shard}: link to n{other}, process {life}, is {}",
+            if up { "up" } else { "down" }
+        ));
+        // A new link ends the one before it, of whose end the shard may not have heard.
+        self.nodes[n].process.seats[usize::from(shard)]
+            .linked
+            .retain(|known| known.0 != other || (!up && known.1 != life));
+        self.survey();
+        if up {
+            self.nodes[n].process.seats[usize::from(shard)].linked.push((other, life));
+            self.survey();
+        }
+    }
+
+    /// A part of a snapshot travels. While a node is down, its slot may have no majority until the last part has arrived.
+    pub(super) fn note_snapshot(&mut self) {
+        if self.nodes.len() == 2 || self.nodes.iter().any(|node| !node.process.up) {
+            self.history.cluster.apart.set(self.now, true);
+            self.survey();
+        }
+    }
+
+    /// Records how the cluster stands, after anything that may have changed it.
+    pub(super) fn survey(&mut self) {
+        let count = self.nodes.len();
+        if count == 1 {
+            return;
+        }
+        let (apart, changing) = (self.is_apart(), self.is_changing());
+        let cluster = &mut self.history.cluster;
+        cluster.minority.resize_with(count, Default::default);
+        for (periods, node) in cluster.minority.iter_mut().zip(&self.nodes) {
+            let few = node.process.seats.iter().all(|seat| seat.linked.len() < count / 2);
+            periods.set(self.now, node.process.up && few);
+        }
+        if cluster.apart.set(self.now, apart) | cluster.changing.set(self.now, changing) {
+            self.narrate(format_args!("cluster: apart {apart}, changing {changing}"));
+        }
+    }
+
+    fn is_apart(&self) -> bool {
+        let up: Vec<usize> = (0..self.nodes.len()).filter(|n| self.is_up(*n)).collect();
+        let knows = |a: usize, b: usize| {
+            a == b || self.nodes[a].process.seats.iter().all(|s| s.linked.contains(&(b, self.life(b))))
+        };
+        let lacks = |hosts: &Vec<usize>| hosts.iter().filter(|n| up.contains(n)).count() <= hosts.len() / 2;
+        up.len() <= self.nodes.len() / 2
+            || self.placement.iter().any(lacks)
+            || !up.iter().all(|a| up.iter().all(|b| knows(*a, *b)))
+    }
+
+    fn is_changing(&self) -> bool {
+        let mut seats = self.nodes.iter().flat_map(|node| &node.process.seats);
+        let leaders = |slot| self.nodes.iter().filter(|node| node.offices.contains(&SlotId(slot))).count();
+        self.nodes.iter().any(|node| node.process.up && node.process.stopping)
+            || seats.any(|s| !s.ready || s.linked.iter().any(|(n, life)| !self.lives(*n, *life)))
+            || (0..self.sc.node.slots).any(|slot| leaders(slot) != 1)
+    }
+
+    /// All nodes run, and in a cluster they are linked and ready, and every slot has its leader.
+    pub(super) fn is_whole(&self) -> bool {
+        let runs = self.nodes.iter().all(|node| node.process.up && !node.process.stopping);
+        runs && (self.nodes.len() == 1 || !(self.is_apart() || self.is_changing()))
+    }
+
+    /// Where a device connects: to any node, unless its script names one.
     pub(super) fn node_for(&mut self, device: u32) -> Option<usize> {
-        let of = self.devices[device as usize].population;
-        let astray = of.map_or(0, |p| self.sc.populations[p].astray);
-        if astray > 0 && self.phase == Phase::Active && self.rng.clients.chance(astray) {
-            return Some(self.rng.clients.index(self.nodes.len()));
-        }
-        let uid = &self.history.users[self.devices[device as usize].user as usize];
-        self.serving(slot_of(uid, self.sc.node.slots))
+        let named = self.sc.devices.get(device as usize).map(|line| line.fields.node).filter(|n| *n != 255);
+        named.map(|n| usize::from(n) % self.nodes.len()).or_else(|| self.any_node())
     }
 
-    /// The node at its other end does not serve the user of a connection any more.
-    #[must_use]
-    pub(crate) fn is_astray(&self, link: LinkIx) -> bool {
-        let l = &self.links[link as usize];
-        let uid = &self.history.users[self.devices[l.device as usize].user as usize];
-        self.nodes.len() > 1 && !self.nodes[l.node].serves(slot_of(uid, self.sc.node.slots))
-    }
-
-    /// Whoever is connected to the wrong node looks for the right one.
-    pub(super) fn move_on(&mut self) {
-        for link in 0..self.links.len() as LinkIx {
-            if self.links[link as usize].client_open && self.is_astray(link) {
-                self.cut(link, true);
-            }
+    /// Whoever finds a port closed tries the next node. One that stands still or is cut off looks like any other.
+    pub(crate) fn any_node(&mut self) -> Option<usize> {
+        if self.nodes.len() == 1 {
+            return Some(0);
         }
+        let open: Vec<usize> =
+            (0..self.nodes.len()).filter(|n| self.is_up(*n) && !self.nodes[*n].process.stopping).collect();
+        (!open.is_empty()).then(|| *self.rng.clients.pick(&open))
     }
 
     /// Everybody pauses.
@@ -84,9 +152,10 @@ impl<M: Machine> World<M> {
         self.idle > 0
     }
 
-    /// Where a call belongs.
-    pub(crate) fn node_of_call(&mut self, request: &ApiRequest) -> Option<usize> {
-        // With so many shards each slot has its own.
-        self.serving(SlotId(u16::from(request.home(self.sc.node.slots, u8::MAX).0)))
+    /// The earliest and the latest of all calendars: any node may be the one that judges a lifetime.
+    pub(crate) fn calendars(&self) -> (u64, u64) {
+        (0..self.nodes.len())
+            .map(|n| self.wall_ms(n))
+            .fold((u64::MAX, 0), |(low, high), at| (low.min(at), high.max(at)))
     }
 }

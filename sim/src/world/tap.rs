@@ -73,6 +73,7 @@ impl<M: Machine> World<M> {
             }
             Frame::Recv(recv) => {
                 self.tap_recv(link, recv);
+                self.countdown_to_hang(self.links[link as usize].node);
                 self.countdown_of(self.links[link as usize].node, Of::Recvs);
             }
             Frame::Event(event) => self.tap_event(link, event),
@@ -215,7 +216,7 @@ impl<M: Machine> World<M> {
             return;
         }
         let channels: Vec<_> = c.bounds.iter().map(|(c, _, _)| *c).collect();
-        let n = c.node;
+        self.narrate(format_args!("call {call} is answered {answer:?}"));
         let mut durable = true;
         let mut highest = Vec::with_capacity(channels.len());
         if self.mode.oracles {
@@ -228,9 +229,13 @@ impl<M: Machine> World<M> {
             }
         }
         self.tap_sent(call, &answer);
-        let wall = self.wall_ms(n);
+        // What was given up here may still be carried out at another node.
+        if self.nodes.len() > 1 && matches!(answer, ApiAnswer::Refused(_)) {
+            highest.fill(u64::MAX);
+        }
+        let wall = self.calendars();
         let c = &mut self.history.calls[call.0 as usize];
-        c.wall = (c.wall.0.min(wall), c.wall.1.max(wall));
+        c.wall = (c.wall.0.min(wall.0), c.wall.1.max(wall.1));
         c.bounds.iter_mut().zip(highest).for_each(|(b, h)| b.2 = h);
         c.durable = durable;
         c.ended = Some(now);

@@ -25,7 +25,7 @@ impl<M: Machine> World<M> {
             None => l.json.then(|| recv.payload.clone()),
         };
         let intent = plain.as_deref().and_then(tag).filter(|i| (*i as usize) < self.history.intents.len());
-        if !plain.is_some_and(|plain| self.note_payload(recv.message_id, &plain)) {
+        if !plain.as_ref().is_some_and(|plain| self.note_payload(recv.message_id, plain)) {
             wrong.0 |= Wrongs::PAYLOAD;
         }
         let Some(intent) = intent else {
@@ -73,6 +73,9 @@ impl<M: Machine> World<M> {
                 wrong.0 |= Wrongs::FLAGS;
             }
         } else if let Some(row) = self.judge_row(channel, recv.message_seq, recv.message_id, &mut wrong) {
+            if plain.as_ref() != Some(&row.payload) {
+                wrong.0 |= Wrongs::PAYLOAD;
+            }
             if recv.timestamp != row.timestamp() {
                 wrong.0 |= Wrongs::TIMESTAMP;
             }

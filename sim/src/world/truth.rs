@@ -132,22 +132,24 @@ impl<M: Machine> World<M> {
             wrong.0 |= if record.seq == seq { 0 } else { Wrongs::OTHER_ROW };
             return Some(record.clone());
         }
-        let (mut found, mut durable, mut others) = (None, 0, false);
+        // Two leaders may have stored one SEND at the same seq, each with its own time: only equal rows count together.
+        let (mut rows, mut others) = (Vec::<(Record, usize)>::new(), false);
         for n in 0..self.nodes.len() {
             let synced = self.nodes[n].storage.disk.synced();
             let Some(row) = self.log_row(n, channel, seq) else { continue };
             let is_synced = row.batch <= synced;
             match Record::decode(seq, &row.value).ok().filter(|r| r.message_id == id) {
-                Some(record) => {
-                    durable += usize::from(is_synced);
-                    found = Some(record);
-                }
+                Some(record) => match rows.iter_mut().find(|(known, _)| *known == record) {
+                    Some((_, durable)) => *durable += usize::from(is_synced),
+                    None => rows.push((record, usize::from(is_synced))),
+                },
                 None => others = true,
             }
         }
+        let (found, durable) = rows.into_iter().max_by_key(|(_, durable)| *durable).unzip();
         if found.is_none() {
             wrong.0 |= if others { Wrongs::OTHER_ROW } else { Wrongs::ABSENT };
-        } else if durable < self.majority() {
+        } else if durable < Some(self.majority()) {
             wrong.0 |= Wrongs::NOT_DURABLE;
         }
         found
@@ -161,10 +163,11 @@ impl<M: Machine> World<M> {
 
     /// The parties of a channel take part in it: by their rows, or by durable slot entries not applied yet.
     pub(super) fn members_stand(&self, channel: ChannelIx) -> bool {
-        (0..self.nodes.len()).filter(|n| self.members_stand_on(*n, channel)).count() >= self.majority()
+        let disks = |user| (0..self.nodes.len()).filter(|n| self.member_stands_on(*n, channel, user)).count();
+        self.history.channels[channel as usize].users.iter().all(|user| disks(*user) >= self.majority())
     }
 
-    fn members_stand_on(&self, n: usize, channel: ChannelIx) -> bool {
+    fn member_stands_on(&self, n: usize, channel: ChannelIx, user: UserIx) -> bool {
         // Of several nodes the logs may be short: then only the row says that somebody took part who has been removed since.
         let ended = self.nodes.len() > 1;
         // Of commands it is enough that they have taken none.
@@ -173,19 +176,18 @@ impl<M: Machine> World<M> {
         let c = &self.history.channels[channel as usize];
         // With allow lists a person's row comes with their list.
         let later = c.key.kind == channel_type::PERSON && self.sc.node.allowing;
-        later
-            || c.key.kind == channel_type::VISITORS
-            || c.users.iter().all(|u| {
-                let uid = &self.history.users[*u as usize];
-                let slot = slot_of(uid, self.sc.node.slots);
-                let row = |key: bytes::Bytes| self.nodes[n].storage.disk.row(Family::Meta, &key);
-                let cursor = row(keys::command_cursor(slot, uid, &c.key));
-                let member = row(keys::membership(slot, uid, &c.key));
-                **uid == *SYSTEM_UID
-                    || (commands && cursor.is_some())
-                    || member.and_then(|r| Membership::decode(&r.value).ok()).is_some_and(|m| m.live || ended)
-                    || self.entry_stands(n, slot, uid, channel)
-            })
+        if later || c.key.kind == channel_type::VISITORS {
+            return true;
+        }
+        let uid = &self.history.users[user as usize];
+        let slot = slot_of(uid, self.sc.node.slots);
+        let row = |key: bytes::Bytes| self.nodes[n].storage.disk.row(Family::Meta, &key);
+        let cursor = row(keys::command_cursor(slot, uid, &c.key));
+        let member = row(keys::membership(slot, uid, &c.key));
+        **uid == *SYSTEM_UID
+            || (commands && cursor.is_some())
+            || member.and_then(|r| Membership::decode(&r.value).ok()).is_some_and(|m| m.live || ended)
+            || self.entry_stands(n, slot, uid, channel)
     }
 
     fn entry_stands(&self, n: usize, slot: SlotId, uid: &str, channel: ChannelIx) -> bool {

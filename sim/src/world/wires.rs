@@ -189,8 +189,9 @@ impl<M: Machine> World<M> {
             if w.bulk[side] > LINK_BULK_WINDOW {
                 self.seen.hit("snapshots beyond a link's window");
             }
+            self.note_snapshot();
         }
-        let parcel = Parcel { session: w.session, class, frame };
+        let parcel = Parcel { session: self.wires[wire].session, class, frame };
         self.heap.add(at, Event::Frame { wire, side, parcel });
     }
 

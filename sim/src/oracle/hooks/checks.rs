@@ -89,9 +89,22 @@ impl<'a> Checks<'a> {
         self.of_sender(intent).filter(|x| x.at <= to).map(|x| x.over()).max().unwrap_or(0)
     }
 
-    /// Follows a message that exists through its checkers.
-    fn passes(&self, id: i64, p: &Passed, from: u64, asked: Maybe) -> Result<(), String> {
+    /// A SEND that may have been `repeated` is checked by each leader that gets it: one of these rounds has to explain the message.
+    fn passes(&self, id: i64, p: &Passed, from: u64, asked: Maybe, repeated: bool) -> Result<(), String> {
         let calls = self.by_message.get(&id).map_or(&[][..], Vec::as_slice);
+        let explains = |first: usize| {
+            let own: Vec<&Exchange> =
+                calls[first..].iter().copied().filter(|x| x.process == calls[first].process).collect();
+            (0..=own.len()).any(|n| self.follows(&own[..n], p, from, asked).is_ok())
+        };
+        if repeated && (0..calls.len()).any(explains) {
+            return Ok(());
+        }
+        self.follows(calls, p, from, asked)
+    }
+
+    /// Follows a message that exists through its checkers.
+    fn follows(&self, calls: &[&Exchange], p: &Passed, from: u64, asked: Maybe) -> Result<(), String> {
         let mut payloads = vec![Bytes::from(payload(p.intent, self.h.intents[p.intent as usize].bytes))];
         let mut left = calls.iter().peekable();
         for checker in self.checkers(p.intent).filter(|_| asked.yes && !(asked.no && calls.is_empty())) {
@@ -182,18 +195,20 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     }
     let (checks, first, troubles) = (Checks::of(h), first_read(h), Troubles::of(h));
     for calls in checks.by_message.values() {
-        if let Some(x) = calls.iter().find(|x| is_sound(h, x, calls[0].at) != Some(true)) {
+        let began = |x: &Exchange| if troubles.shaken(calls[0].at, x.at) { x.at } else { calls[0].at };
+        if let Some(x) = calls.iter().find(|x| is_sound(h, x, began(x)) != Some(true)) {
             return broken(NAME, x.at, format!("not what was sent, or beyond its time: {:?}", x.call));
         }
     }
     checks.by_breaker.values().try_for_each(|calls| opens(&troubles, calls))?;
     let wanted = h.calls.iter().filter(|c| matches!(&c.request, ApiRequest::Send(q) if q.check));
     let wanted: BTreeSet<IntentIx> = wanted.filter_map(|c| c.intent).collect();
-    for (id, p) in &h.hooks.passed {
+    for (id, p) in h.hooks.passed.iter().chain(h.hooks.passed_anew.iter().map(|((id, _), p)| (id, p))) {
         let (i, from) = (&h.intents[p.intent as usize], first[p.intent as usize]);
         let system = h.model().is_system(&h.users[i.from as usize], from, p.at);
         let asked = Maybe::is(i.device != BACK_END || wanted.contains(&p.intent)).and(system.not());
-        if let Err(why) = checks.passes(*id, p, from, asked) {
+        let last = checks.by_message.get(id).and_then(|calls| calls.last()).map_or(from, |x| x.at);
+        if let Err(why) = checks.passes(*id, p, from, asked, troubles.shaken(from, last)) {
             let shown = p.payload.slice(..p.payload.len().min(24));
             return broken(NAME, p.at, format!("message {} exists (id {id}, {shown:?}), and {why}", p.intent));
         }

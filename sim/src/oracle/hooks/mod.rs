@@ -50,6 +50,15 @@ fn facts_of<'a>(h: &History, item: &'a Item) -> Vec<Fact<'a>> {
     }
 }
 
+/// The channel or the user that an item is about.
+fn key_of(item: &Item) -> &Text {
+    match item {
+        Item::Stored { channel, .. } | Item::Offline { channel, .. } => &channel.id,
+        Item::Status { uid, .. } => uid,
+        Item::Stream(ended) => &ended.channel.id,
+    }
+}
+
 /// Of a channel that was deleted, those of any generation.
 fn facts_in<'a>(h: &History, logs: &Logs, debt: &'a Debt) -> Vec<Fact<'a>> {
     match &debt.subject {
@@ -78,6 +87,8 @@ fn facts_in<'a>(h: &History, logs: &Logs, debt: &'a Debt) -> Vec<Fact<'a>> {
 #[derive(Default)]
 struct Fate<'a> {
     calls: Vec<&'a Exchange>,
+    /// Whose leader tells it.
+    slot: u16,
     /// The number of the item, among all of the feed, by which it was first accepted; and when.
     accepted: Option<(usize, u64)>,
     poison: bool,
@@ -100,6 +111,7 @@ fn fates<'a>(h: &'a History, logs: &Logs, feed: &'a Feed) -> Fates<'a> {
         for fact in facts_of(h, item) {
             let fate = all.entry(fact).or_default();
             fate.calls.push(x);
+            fate.slot = h.slot(key_of(item));
             fate.poison |= x.poison.contains(&i);
             fate.accepted = fate.accepted.or(x.accepted.then_some((number, x.at)));
         }
@@ -162,7 +174,7 @@ impl Losses {
         owed: usize,
     ) -> Result<(), Violation> {
         let mut recorded = Vec::new();
-        let mut calls = fate.calls.iter().filter(|x| leads(h, x.node(), x.at)).peekable();
+        let mut calls = fate.calls.iter().filter(|x| leads(h, fate.slot, x.node(), x.at)).peekable();
         while let Some(x) = calls.next() {
             let retries = fate.letters.iter().filter(|l| l.retried.is_some_and(|at| at <= x.at)).count();
             if recorded.len() >= owed + retries {
@@ -178,8 +190,8 @@ impl Losses {
     }
 }
 
-/// Whether nobody has taken over from this node. One that is cut off goes on telling what it knows.
-fn leads(h: &History, node: u8, at: u64) -> bool {
-    let mut until = h.offices.iter().filter(|(when, _, of, on)| *when <= at && (*on || *of == node));
-    h.nodes <= 1 || until.next_back().is_some_and(|(_, _, of, on)| *on && *of == node)
+/// Whether nobody has taken the slot over from this node. One that is cut off goes on telling what it knows.
+fn leads(h: &History, slot: u16, node: u8, at: u64) -> bool {
+    let last = h.offices_of(slot).rfind(|(when, of, on)| *when <= at && (*on || *of == node));
+    !h.is_cluster() || last.is_some_and(|(_, of, on)| on && of == node)
 }

@@ -5,7 +5,6 @@ use super::{Fact, Fates, Losses, fates, feeds, is_followed, leads, takes};
 use crate::clock::SEC;
 use crate::history::{ChannelIx, Event, History, IntentIx, Violation};
 use crate::model::Maybe;
-use crate::oracle::exemptions::{Case, spares};
 use crate::oracle::{Logs, broken, first_read, recipient};
 use crate::scenario::hooks::Feed;
 use crate::world::truth::tag;
@@ -59,7 +58,7 @@ fn crowded(item: &Item) -> Option<&ChannelKey> {
 
 impl Judge<'_> {
     /// Whether somebody is to be named for a message that was handed on before `to`.
-    fn is_named(&self, intent: IntentIx, seq: u64, uid: &Text, to: u64) -> Maybe {
+    fn is_named(&self, intent: IntentIx, uid: &Text, to: u64) -> Maybe {
         let (h, from) = (self.h, self.first[intent as usize]);
         let i = &h.intents[intent as usize];
         let sender = &h.users[i.from as usize];
@@ -80,7 +79,7 @@ impl Judge<'_> {
         });
         let online = self.presences.get(uid).into_iter().flatten().fold(Maybe::NO, |online, p| {
             let mut there = p.within(from, to);
-            there.no = there.no || spares("delivery", h, Case { link: p.link, channel: Some(channel), seq, from, to });
+            there.no |= self.losses.troubles.unheard(from, to);
             online.or(there.and(p.master.or(Maybe::is(self.feed.any))))
         });
         receives.and(wanted).and(online.not())
@@ -101,14 +100,14 @@ impl Judge<'_> {
             let Some(intent) = intent.filter(|_| !to.is_empty()) else {
                 return broken(NAME, x.at, format!("nobody sent it, or nobody is named: {item:?}"));
             };
-            // A leader that was replaced hands on what is not stored by what it knows, and knows only its own connections.
-            let replaced = record.seq == 0 && !leads(h, x.node(), self.first[intent as usize]);
+            // A leader that was replaced hands on what is not stored by what it knows.
+            let replaced = record.seq == 0 && !leads(h, h.slot(&channel.id), x.node(), self.first[intent as usize]);
             for uid in to.iter().map(|absent| &absent.uid) {
                 let fact = Fact::Absent(record.message_id, uid);
                 let Some(fate) = self.fates.get(&fact).filter(|_| seen.insert(fact)) else { continue };
                 if *uid == record.from_uid
                     || !record.is_visible_to(uid)
-                    || !replaced && self.is_named(intent, record.seq, uid, x.at).never()
+                    || !replaced && self.is_named(intent, uid, x.at).never()
                 {
                     let what = format!("{uid} is named for {} seq {} (message {intent})", channel.id, record.seq);
                     return broken(NAME, x.at, format!("{what}, and was online or is no recipient"));
@@ -130,7 +129,8 @@ impl Judge<'_> {
         });
         // What is not stored goes with its process. Else it is told, or counted.
         let counted = h.hooks.lost.get(&self.feed.id()).is_some_and(|n| *n > 0);
-        let passing = h.events.iter().filter(|_| h.calm && !counted).filter_map(|(at, event)| match *event {
+        let calm = |at: u64| h.calm && !h.cluster.scarce_credit && !self.losses.troubles.shaken(at, at + PUSHED);
+        let passing = h.events.iter().filter(|(at, _)| !counted && calm(*at)).filter_map(|(at, event)| match *event {
             Event::AckOut { intent, id, seq: 0, reason: 1, .. } => Some((*at, intent, id, None)),
             _ => None,
         });
@@ -142,7 +142,7 @@ impl Judge<'_> {
             for uid in people.iter().filter(|uid| record.is_none_or(|r| r.is_visible_to(uid))) {
                 let missing = match self.fates.get(&Fact::Absent(id, uid)) {
                     Some(fate) if fate.is_settled() => false,
-                    _ => self.is_named(intent, seq, uid, to).certainly(),
+                    _ => self.is_named(intent, uid, to).certainly(),
                 };
                 if missing {
                     let what = format!("{uid} was not online for message {intent} (id {id}, seq {seq})");

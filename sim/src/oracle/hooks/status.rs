@@ -3,10 +3,10 @@
 
 use super::{Fact, Fates, Losses, fates, feeds, leads};
 use crate::clock::SEC;
-use crate::history::{Event, History, LinkIx, Violation};
+use crate::history::{Event, History, LinkInfo, LinkIx, Violation};
 use crate::model::Maybe;
 use crate::oracle::kick::master;
-use crate::oracle::troubles::Troubles;
+use crate::oracle::troubles::{Troubles, hindrances};
 use crate::oracle::{Logs, broken};
 use crate::scenario::hooks::Feed;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,12 +34,11 @@ pub(super) struct Presence {
 }
 
 impl Presence {
-    /// When its node came to lead once more, which reports the connections that it still has.
+    /// When it may have left the registry and come again by a roll call: the slot of its user changed hands, or its node was not heard.
     fn reported_anew(&self, h: &History) -> impl Iterator<Item = u64> {
-        let node = h.links[self.link as usize].shard >> 4;
-        let own =
-            h.offices.iter().filter(move |(at, _, of, _)| *of == node && (self.opened..=self.leaves.1).contains(at));
-        own.skip_while(|(.., on)| *on).filter(|(.., on)| *on).map(|(at, ..)| *at)
+        let slot = h.slot(&h.users[h.links[self.link as usize].user as usize]);
+        let all = h.offices_of(slot).map(|(at, ..)| (at, at)).chain(hindrances(h));
+        all.filter(|(from, to)| h.is_cluster() && *from <= self.leaves.1 && *to >= self.opened).map(|(from, _)| from)
     }
 
     pub fn within(&self, from: u64, to: u64) -> Maybe {
@@ -72,6 +71,8 @@ pub(super) fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
         // Whoever has to go counts as gone before the connection ends, in whatever way it then does.
         let early = TOKEN_KICK_CLOSE.as_nanos() as u64 + HEARD + h.pause_max + h.behind_within(l.opened, ended);
         let late = if h.hooks.brisk { troubles.due(ended, HEARD) } else { u64::MAX };
+        // The registry ends with the process only where that is the only one.
+        let crash = crash.filter(|_| !h.is_cluster());
         let leaves = (ended.saturating_sub(early), late.min(crash.unwrap_or(u64::MAX)));
         let master = master(h, link, connected.unwrap_or(leaves.1));
         let presence = Presence { link, master, opened: l.opened, connected, ended, leaves };
@@ -117,14 +118,15 @@ fn in_order(
         let Some(p) = all.iter().find(|p| p.link as usize == link && h.links[link].flag == line.device_flag) else {
             return wrong("no such login");
         };
-        let moved = h.offices.iter().any(|(at, ..)| (p.opened..=x.at).contains(at)) || !leads(h, x.node(), x.at);
+        let leads = leads(h, h.slot(uid), x.node(), x.at);
+        let moved = !leads || p.reported_anew(h).any(|at| at <= x.at);
         if !line.online && x.at < p.leaves.0 && !moved {
             return wrong("it is still there");
         }
         if 2 * all.len() >= STATUS_LINES_MAX {
             continue;
         }
-        if leads(h, x.node(), x.at) {
+        if leads {
             last.insert(link, (p, line.online));
         }
         // What is reported anew looks like a repetition.
@@ -135,7 +137,8 @@ fn in_order(
             continue;
         }
         let view = views.entry(uid).or_default();
-        if line.online && view.iter().any(|other| h.links[*other].incarnation != h.links[link].incarnation) {
+        let earlier = |o: &LinkInfo| o.node() == h.links[link].node() && o.incarnation != h.links[link].incarnation;
+        if line.online && view.iter().any(|other| earlier(&h.links[*other])) {
             return wrong(&format!("connections {view:?} of an earlier process have no offline line yet"));
         }
         if !if line.online { view.insert(link) } else { view.remove(&link) } {
@@ -147,7 +150,7 @@ fn in_order(
         }
     }
     for (p, online) in last.into_values().filter(|(p, _)| !lacks_a_line(fates, p.link)) {
-        let there = p.ended == u64::MAX && leads(h, h.links[p.link as usize].shard >> 4, u64::MAX);
+        let there = p.ended == u64::MAX;
         if if online { is_old(h, p.ended) } else { there } {
             return broken(NAME, u64::MAX, format!("the last line of {} says online: {online}", h.show_link(p.link)));
         }
@@ -168,21 +171,22 @@ fn is_old(h: &History, at: u64) -> bool {
 
 fn complete(h: &History, fates: &Fates<'_>, losses: &Losses, p: &Presence) -> Result<(), Violation> {
     // A retry leaves out what is not true any more.
-    let outdated = |online: bool| {
-        online && p.ended < u64::MAX || h.offices.iter().any(|(at, ..)| (p.opened..=p.leaves.1).contains(at))
-    };
+    let outdated = |online: bool| online && p.ended < u64::MAX || p.reported_anew(h).next().is_some();
     let is_told = |online| {
         fates
             .get(&Fact::Line(p.link, online))
             .is_some_and(|f| f.is_settled() || !f.letters.is_empty() && outdated(online))
     };
     let recorded = h.hooks.recorded + STATUS_GATHER.as_nanos() as u64;
-    let node = h.links[p.link as usize].shard >> 4;
     // The manager is let in while the node starts, and may have gone before it leads.
     let manager = h.users[h.links[p.link as usize].user as usize] == *MANAGER_UID;
     let early = |at| manager && p.leaves.0 <= losses.troubles.due(at, 0) && at < losses.troubles.due(at, 0);
-    let is_owed =
-        |at: &u64| is_old(h, *at) && !early(*at) && leads(h, node, *at) && losses.count(p.opened, *at, recorded) == 0;
+    // A line that went with its leader is made anew by the roll call, if the connection is still there.
+    let lasts = |at| {
+        (h.is_cluster() && p.ended == u64::MAX)
+            || (losses.count(p.opened, at, recorded) == 0 && !h.cluster.changing.touch(p.opened, at))
+    };
+    let is_owed = |at: &u64| is_old(h, *at) && !early(*at) && lasts(*at);
     if let Some(at) = p.connected.filter(is_owed).filter(|_| !is_told(true)) {
         return broken(NAME, at, format!("{} has no online line", h.show_link(p.link)));
     }

@@ -3,7 +3,6 @@
 use super::checks::Checks;
 use crate::clock::SEC;
 use crate::history::{History, Violation};
-use crate::oracle::exemptions::{Case, spares};
 use crate::oracle::troubles::Troubles;
 use crate::oracle::{Logs, broken, judgements, spans};
 use std::collections::BTreeMap;
@@ -22,9 +21,6 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let mut judged = 0;
     for j in all.iter().filter(|j| j.reason.is_some() && times[&(j.link, j.intent)] == 1) {
         let Some(link) = j.link.filter(|l| !s.frozen[*l as usize] && !h.lagged(*l)) else { continue };
-        if spares("progress", h, Case { link, channel: None, seq: 0, from: j.from, to: j.to }) {
-            continue;
-        }
         judged += 1;
         let from = j.from.max(s.connected[link as usize].unwrap_or(0));
         if from + ANSWERED < j.to && troubles.due(from.max(checks.held(j.intent, j.to)), ANSWERED) < j.to {
