@@ -24,6 +24,17 @@ counters! {
     connections_closed,
     connects_accepted,
     connects_refused,
+    /// CONNECTs that went to another node; that went to a second leader.
+    connects_forwarded,
+    connects_repeated,
+    /// Roll calls that were made; registries that were rebuilt from them, those without some linked shard, and their connections.
+    roll_calls,
+    registries_rebuilt,
+    roll_calls_timed_out,
+    connections_registered_again,
+    /// Connections that were closed because a registry had gone on without them; because no leader or majority was reached.
+    connections_missed_by_registry,
+    connections_cut_off,
     /// Connections closed for want of a place: the shard has enough; their address opened too many in too short a time; too many of it
     /// have not logged in. Where some have not logged in, the one of them that has waited longest goes.
     connections_too_many,

@@ -148,6 +148,8 @@ pub enum CloseReason {
     Backlog,
     /// It missed more messages than it could be given later.
     Lagging,
+    /// It was out of reach of the authority of its user, and may have missed messages.
+    CutOff,
     /// Too many connections.
     TooMany,
     Stopping,

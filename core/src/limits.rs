@@ -231,6 +231,16 @@ pub const ADDRESS_CONNECT_BURST: u32 = 20_000;
 pub const ADDRESS_UNAUTHENTICATED: u32 = 10_000;
 /// Logins of a shard whose rows are being read: beyond it the connection is closed, and the client comes back.
 pub const LOGINS_MAX: usize = 16_384;
+/// Connections in one mail of a roll call.
+pub const ROLL_CALL_PAGE: usize = 512;
+/// A slot's new leader waits so long for the roll calls of linked nodes: then it goes on without them.
+pub const ROLL_CALL_WAIT: Duration = Duration::from_secs(2);
+/// A roll that its slot did not take is proposed again after this.
+pub const ROLL_AGAIN: Duration = Duration::from_millis(100);
+/// Connections are closed when their node has reached no majority, or no leader of their user's slot, for so long.
+pub const CUT_OFF: Duration = Duration::from_secs(5);
+/// These closes are spread over this time, so that other nodes do not get all logins at once.
+pub const CUT_OFF_SPREAD: Duration = Duration::from_secs(2);
 /// Wrong logins of one address are answered at once as long as they come no faster than this, at a node.
 pub const WRONG_LOGIN_EVERY: Duration = Duration::from_secs(1);
 /// So far they may lie ahead of that pace: ten at once are fine. Those beyond wait for their answer.

@@ -185,6 +185,16 @@ pub enum Mutant {
     LoginsCountedForEver,
     /// A login is finished although its client has gone.
     GhostLogin,
+    /// A new leader is told of no connections.
+    RollCallSkipped,
+    /// Of connections that exclude each other a rebuilt registry keeps the older.
+    LowerStampWins,
+    /// A connection that a registry went on without is registered again as if it had missed nothing.
+    RollIgnored,
+    /// A login is judged by a leader that no majority has confirmed.
+    UnconfirmedToken,
+    /// A node that is cut off keeps its clients.
+    ClientsKeptWithoutMajority,
     /// What a user sent beyond a batch waits until more comes.
     UserQueueSleeps,
     /// What a connection had not acknowledged that was kicked counts on.
@@ -283,7 +293,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// Those that several nodes are needed to notice.
-    pub const CLUSTER: [Self; 14] = [
+    pub const CLUSTER: [Self; 19] = [
         Self::TruncateKeepsDedupRows,
         Self::TruncateKeepsAudience,
         Self::FollowerIndexMissing,
@@ -296,6 +306,11 @@ impl Mutant {
         Self::SnapshotOfToday,
         Self::SnapshotCutShort,
         Self::OldGenerationKept,
+        Self::RollCallSkipped,
+        Self::LowerStampWins,
+        Self::RollIgnored,
+        Self::UnconfirmedToken,
+        Self::ClientsKeptWithoutMajority,
         Self::AntiEntropySkipped,
         Self::BulkCreditKept,
     ];

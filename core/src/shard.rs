@@ -87,7 +87,7 @@ impl Shard {
         let election = Stream::fork(&seed.jitter, "election");
         let mut ctx = Ctx::new(config, boot, now, hash(), election);
         let conns = Conns::boot(&mut ctx, Stream::fork(&seed.keys, "session"), hash());
-        let users = Users::new(ctx.config.user_limits, hash());
+        let users = Users::new(ctx.config.user_limits, ctx.config.alone(), hash());
         let seeds = [hash(), hash(), hash()];
         let mut channels = Channels::new(&ctx.config, seeds);
         let slots = Slots::boot(&mut ctx);
@@ -276,6 +276,11 @@ impl Shard {
                 1
             }
             RunKey::Retry => conns.on_retry_timer(ctx),
+            RunKey::Offices => {
+                users.run_offices(ctx, slots);
+                self.drain_slots();
+                1
+            }
         }
     }
 
@@ -392,6 +397,7 @@ impl Shard {
             self.announce(slot);
             self.channels.on_slot_lost(&mut self.ctx, slot);
             self.outbox.on_lost(slot);
+            self.users.on_lost(&self.ctx, &mut self.slots, slot);
             self.feeds.on_lost(&mut self.ctx, slot);
             self.sweep.on_lost(slot);
         }
@@ -401,6 +407,7 @@ impl Shard {
         for slot in core::mem::take(&mut self.slots.won) {
             self.announce(slot);
             Outbox::on_won(&mut self.ctx, slot);
+            self.users.on_won(&mut self.ctx, &self.slots, slot);
             self.feeds.on_won(&mut self.ctx, &self.slots, &self.users, slot);
             Sweep::on_won(&mut self.ctx, slot);
             if let Some(epoch) = self.slots.epoch_led(slot).filter(|_| slot.0 == 0) {
@@ -419,6 +426,10 @@ impl Shard {
                 Waiter::Touched { slot, index, touched } => self.on_touched(slot, index, touched),
                 Waiter::Debts { number } => channels.on_debts_recorded(ctx, number, &outcome),
                 Waiter::Ledger => self.feeds.on_recorded(ctx),
+                Waiter::Roll { slot, epoch } => self.on_roll(slot, epoch, outcome),
+                Waiter::Login { conn, number } => {
+                    self.users.on_confirmed(ctx, slots, conn, number, outcome == Outcome::Done)
+                }
                 Waiter::Swept { slot, generation, last } => self.sweep.on_swept(ctx, slot, generation, last),
                 Waiter::Replaced { slot, generation } => self.sweep.on_replaced(ctx, slot, generation, &outcome),
                 Waiter::Owed(back) => outbox::on_recorded(ctx, back, &outcome),
@@ -480,6 +491,8 @@ impl Shard {
             match timer {
                 Timer::Conn(id) => conns.on_timer(ctx, id),
                 Timer::Retry => ctx.run.push_back(RunKey::Retry),
+                Timer::CutOff => conns.close_unserved(ctx),
+                Timer::Offices => ctx.run.push_back(RunKey::Offices),
                 Timer::Channel(index) => channels.on_timer(ctx, slots, index),
                 Timer::Slot(id) => slots.on_timer(ctx, id),
                 Timer::Calls => calls.on_timer(ctx),

@@ -11,6 +11,7 @@ use crate::mutants::Mutant;
 use crate::store::rows::Device;
 use crate::tables::Command;
 use crate::tables::user::UserCommand;
+use crate::user::Kick;
 use alloc::vec::Vec;
 use core::time::Duration;
 use wukong_proto::Text;
@@ -39,9 +40,11 @@ pub(super) fn set_token(m: &mut Machines<'_>, call: u64, uid: Text, token: Text,
 
 impl SetToken {
     /// A master's token puts out who used the one before.
-    pub fn stored(self, m: &mut Machines<'_>) -> Next {
+    pub fn stored(self, m: &mut Machines<'_>, call: u64) -> Next {
         if self.level == 1 {
-            m.users.kick_devices(m.ctx, &self.uid, &[self.flag], TOKEN_TEXT, limits::TOKEN_KICK_CLOSE);
+            let kick = Kick { flags: Some(alloc::vec![self.flag]), text: TOKEN_TEXT, after: limits::TOKEN_KICK_CLOSE };
+            m.users.kick_for(m.ctx, m.slots, call, self.uid, kick);
+            return Next::Wait(Task::Command);
         }
         Next::Answer(ApiAnswer::Done)
     }
@@ -65,9 +68,10 @@ pub(super) fn quit(m: &mut Machines<'_>, call: u64, uid: Text, mut flags: Vec<u8
 }
 
 impl Quit {
-    pub fn cleared(self, m: &mut Machines<'_>) -> Next {
-        m.users.kick_devices(m.ctx, &self.uid, &self.flags, QUIT_TEXT, limits::KICK_CLOSE);
-        Next::Answer(ApiAnswer::Done)
+    pub fn cleared(self, m: &mut Machines<'_>, call: u64) -> Next {
+        let kick = Kick { flags: Some(self.flags), text: QUIT_TEXT, after: limits::KICK_CLOSE };
+        m.users.kick_for(m.ctx, m.slots, call, self.uid, kick);
+        Next::Wait(Task::Command)
     }
 }
 

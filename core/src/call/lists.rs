@@ -12,6 +12,7 @@ use crate::store::rows::Format;
 use crate::store::{Family, Found, Query, keys};
 use crate::tables::lists::{ListCommand, ListEdit, ListOp};
 use crate::tables::{Command, Outcome};
+use crate::user::Kick;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wukong_proto::Text;
@@ -36,7 +37,17 @@ pub(super) fn set_record(m: &mut Machines<'_>, call: u64, channel: ChannelKey, f
     let now_ms = m.ctx.now.wall.0;
     let slot = m.slot_of(&channel.id);
     m.propose(call, slot, Command::Lists(ListCommand::SetRecord { channel: channel.clone(), flags, now_ms }))?;
-    Ok(Next::Wait(flagged(channel)))
+    Ok(Next::Wait(if flags.ban && channel.kind == channel_type::PERSON {
+        Task::Ban(channel)
+    } else {
+        flagged(channel)
+    }))
+}
+
+/// A ban is stored. It is answered when the person's connections are out for good.
+pub(super) fn banned(m: &mut Machines<'_>, call: u64, person: ChannelKey) -> Next {
+    m.users.kick_for(m.ctx, m.slots, call, person.id.clone(), Kick::BAN);
+    Next::Wait(flagged(person))
 }
 
 pub(super) fn disband(m: &mut Machines<'_>, call: u64, channel: ChannelKey) -> Step {

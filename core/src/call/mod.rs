@@ -46,6 +46,8 @@ use wukong_proto::{ReasonCode, Text};
 enum Task {
     SetToken(devices::SetToken),
     Quit(devices::Quit),
+    /// The record of a person that bans them.
+    Ban(ChannelKey),
     Online(devices::Online),
     /// The command under way is all there is.
     Command,
@@ -189,7 +191,9 @@ impl Machines<'_> {
 /// What applying a command means for a call that only wanted it applied.
 fn settled(outcome: &Outcome) -> Result<(), Refusal> {
     match outcome {
-        Outcome::Done | Outcome::Assigned { .. } | Outcome::Listed { .. } | Outcome::Event(_) => Ok(()),
+        Outcome::Done | Outcome::Assigned { .. } | Outcome::Listed { .. } | Outcome::Event(_) | Outcome::Roll(_) => {
+            Ok(())
+        }
         Outcome::Refused(reason) => Err(Refusal::Reason(*reason)),
         Outcome::Stale => Err(Refusal::Busy),
         Outcome::Unknown => Err(Refusal::Timeout),
@@ -321,8 +325,9 @@ impl Calls {
     /// A slot command of a call is applied.
     pub fn on_applied(&mut self, m: &mut Machines<'_>, call: u64, outcome: &Outcome) {
         self.go_on(m, call, |_, m, task| match task {
-            Task::SetToken(t) => settled(outcome).map(|()| t.stored(m)),
-            Task::Quit(q) => settled(outcome).map(|()| q.cleared(m)),
+            Task::SetToken(t) => settled(outcome).map(|()| t.stored(m, call)),
+            Task::Quit(q) => settled(outcome).map(|()| q.cleared(m, call)),
+            Task::Ban(person) => settled(outcome).map(|()| lists::banned(m, call, person)),
             Task::Commands(sync) => settled(outcome).map(|()| sync.recorded()),
             Task::Registered(sent) => settled(outcome).map(|()| Next::Answer(ApiAnswer::Sent(sent))),
             Task::Hooks(_) => hooks::applied(outcome),

@@ -165,6 +165,7 @@ impl Channels {
             Outcome::Done
             | Outcome::Listed { .. }
             | Outcome::Event(_)
+            | Outcome::Roll(_)
             | Outcome::Refused(_)
             | Outcome::Stale
             | Outcome::Unknown => self.stop(ctx, index, None),

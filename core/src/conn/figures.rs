@@ -36,7 +36,7 @@ pub struct ConnFigures {
 impl Conns {
     /// What connections are owed, or wait for.
     #[expect(clippy::disallowed_methods, reason = "sums have no order")]
-    pub fn under_way(&self) -> [(&'static str, usize); 8] {
+    pub fn under_way(&self) -> [(&'static str, usize); 9] {
         let of_all = |f: fn(&Conn) -> usize| self.map.values().map(|c| f(c)).sum::<usize>();
         [
             ("SENDs without SENDACK", of_all(|c| c.owed_count)),
@@ -45,6 +45,7 @@ impl Conns {
             ("RECVs without RECVACK", of_all(|c| c.unacked.count())),
             ("bytes of unacknowledged RECVs", self.retries.bytes),
             ("connections that lag", self.lagging),
+            ("logins that wait for a leader", self.rosters.logins()),
             ("connections that have not logged in", self.strangers.len() + self.turned_away.len()),
             ("the same by their addresses", self.addresses.unauthenticated()),
         ]

@@ -197,10 +197,6 @@ impl Conns {
             Err(crypto::KeyError::Empty) => return self.refuse(ctx, id, LoginFault::NoClientKey),
             Err(crypto::KeyError::NotUsable) => return self.refuse(ctx, id, LoginFault::ClientKey),
         };
-        let to = ctx.home(&uid).shard;
-        if !ctx.has_credit(to, WorkClass::Admit) {
-            return self.close(ctx, id, CloseReason::ConnectUnavailable);
-        }
         handshake.client_key = key;
         handshake.client_timestamp = connect.client_timestamp;
         conn.state = State::Authenticating;
@@ -214,8 +210,8 @@ impl Conns {
             device_id: conn.device_id.clone(),
             device_flag: connect.device_flag,
         };
-        ctx.work(to, Work::Connect(Box::new(event)));
         self.rearm(ctx, id);
+        self.log_in(ctx, Box::new(event));
     }
 
     fn on_send(&mut self, ctx: &mut Ctx, id: ConnId, send: Send, request: Text) -> Step {

@@ -12,6 +12,7 @@ mod lagging;
 mod pause;
 mod refusal;
 mod retry;
+mod roster;
 mod strangers;
 mod timers;
 mod wire;
@@ -21,7 +22,7 @@ use crate::error::{CloseReason, LoginFault};
 use crate::ids::{ConnId, ConnRef};
 use crate::input::Transport;
 use crate::limits;
-use crate::mail::{ConnectVerdict, Notice};
+use crate::mail::ConnectVerdict;
 use crate::map::{BTreeSet, Map, hasher};
 use crate::mutants::Mutant;
 use crate::note::Note;
@@ -43,6 +44,7 @@ use lagging::Lag;
 use pause::{Pause, Pings};
 use refusal::TurnedAway;
 use retry::{Retries, Unacked};
+use roster::Rosters;
 use strangers::Strangers;
 use wire::{Dialect, Wire};
 use wukong_proto::{ConnAck, Disconnect, Flags, ReasonCode, SendAck, Text};
@@ -184,6 +186,7 @@ pub struct Conns {
     pings: Pings,
     lagging: usize,
     retries: Retries,
+    rosters: Rosters,
     addresses: Addresses,
     backlog: Backlog,
     /// Connections whose next SEND waits for a message id.
@@ -205,6 +208,7 @@ impl Conns {
             pings: Pings::default(),
             lagging: 0,
             retries: Retries::new(),
+            rosters: Rosters::new(ctx),
             addresses: Addresses::new(ctx.config.address_limits, ctx.config.shards, hash_seed),
             backlog: Backlog::new(ctx.config.backlog_max),
             starved: Vec::new(),
@@ -348,9 +352,7 @@ impl Conns {
         self.no_stranger(id);
         let Some(conn) = self.map.get(&id) else { return };
         if matches!(conn.state, State::Authenticating | State::Active | State::Draining(_)) {
-            let uid = conn.uid.clone();
-            let to = ctx.home(&uid).shard;
-            ctx.tell(to, Notice::Gone { conn: ctx.here(id), uid });
+            self.sign_off(ctx, id);
         }
     }
 
@@ -455,8 +457,11 @@ impl Conns {
     /// The user authority answered a CONNECT.
     pub fn on_connected(&mut self, ctx: &mut Ctx, conn_ref: ConnRef, verdict: ConnectVerdict) {
         let id = conn_ref.who;
+        if !self.takes_verdict(ctx, id, verdict) {
+            return;
+        }
         match verdict {
-            ConnectVerdict::Accepted { level } => self.accept(ctx, id, level),
+            ConnectVerdict::Accepted { level, .. } => self.accept(ctx, id, level),
             ConnectVerdict::Refused(fault) => self.on_refused(ctx, id, fault),
             ConnectVerdict::Unavailable => self.close(ctx, id, CloseReason::ConnectUnavailable),
         }
@@ -552,6 +557,9 @@ impl Conns {
             let frame =
                 Disconnect { flags: Flags::default(), reason: ReasonCode::CONNECT_KICK, text: Text::from(text) };
             self.put_disconnect(ctx, id, &frame, dialect);
+        }
+        if !ctx.config.alone() {
+            self.sign_off(ctx, id);
         }
         self.rearm(ctx, id);
     }

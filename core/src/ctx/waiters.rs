@@ -94,6 +94,7 @@ pub enum RunKey {
     PushQueue(u32),
     Feeds,
     Retry,
+    Offices,
 }
 
 /// Machines that have something to do, first come, first served. Push queues stand apart and take turns with all others: whoever sends
@@ -134,6 +135,10 @@ impl RunQueue {
 pub enum Timer {
     Conn(ConnId),
     Retry,
+    /// Connections without a leader or a majority.
+    CutOff,
+    /// Roll calls that are waited for.
+    Offices,
     Channel(u32),
     /// A slot's reads that are tried again.
     Slot(u16),
@@ -160,7 +165,7 @@ pub enum Timer {
 impl Timer {
     pub(super) const fn kind(self) -> TimerKind {
         match self {
-            Self::Conn(_) => TimerKind::Conn,
+            Self::Conn(_) | Self::CutOff | Self::Offices => TimerKind::Conn,
             Self::Retry => TimerKind::Retry,
             Self::Channel(_) | Self::Doomed | Self::Audit | Self::Streams | Self::Debts => TimerKind::Channel,
             Self::Slot(_) | Self::Outbox | Self::Sweep | Self::System | Self::Leases | Self::Grants => TimerKind::Slot,

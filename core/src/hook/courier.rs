@@ -92,9 +92,17 @@ impl Courier {
 
     pub fn on_won(&mut self, ctx: &Ctx, ledger: &mut Ledger, users: &Users, slot: SlotId) {
         self.debts.want(slot);
+        if users.is_rebuilt(slot) {
+            self.on_rebuilt(ctx, ledger, users, slot);
+        }
+    }
+
+    /// Those who are there are recorded first, so that only the others count as ended with the earlier leader.
+    pub fn on_rebuilt(&mut self, ctx: &Ctx, ledger: &mut Ledger, users: &Users, slot: SlotId) {
         if self.config.feed.kind == FeedKind::Status {
-            for (uid, conn) in users.connections().filter(|(uid, _)| ctx.home(uid).slot == slot) {
-                ledger.status(ctx, self.config.feed.to, uid.clone(), Some((conn, true)));
+            for uid in users.uids().filter(|uid| ctx.home(uid).slot == slot) {
+                let conns = users.presences(uid).map(|p| (p.conn, p.device_flag)).collect();
+                ledger.present(ctx, self.config.feed.to, uid.clone(), conns);
             }
             if ctx.mutant(Mutant::OnlineAfterCrash) {
                 return;

@@ -61,6 +61,14 @@ impl Ledger {
         }
     }
 
+    /// See [`Change::Present`].
+    pub fn present(&mut self, ctx: &Ctx, to: Receiver, uid: Text, conns: Vec<(ConnRef, u8)>) {
+        let slot = ctx.home(&uid).slot;
+        if let Some(epoch) = self.led.get(&slot).copied().filter(|_| !conns.is_empty()) {
+            self.add(ctx, slot, Change::Present { to, uid, epoch, conns }, limits::STATUS_GATHER);
+        }
+    }
+
     /// Whatever the outcome: a command is lost only with the leadership, and all that is known of the slot with it.
     pub const fn on_recorded(&mut self) {
         self.proposed -= 1;

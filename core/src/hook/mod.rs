@@ -69,6 +69,12 @@ impl Feeds {
         self.schedule(ctx);
     }
 
+    /// The registry of a slot that is led here says who is online.
+    pub fn on_rebuilt(&mut self, ctx: &mut Ctx, users: &Users, slot: SlotId) {
+        self.couriers.values_mut().for_each(|courier| courier.on_rebuilt(ctx, &mut self.ledger, users, slot));
+        self.schedule(ctx);
+    }
+
     /// Its next leader goes on from what is recorded.
     pub fn on_lost(&mut self, ctx: &mut Ctx, slot: SlotId) {
         self.ledger.on_lost(slot);

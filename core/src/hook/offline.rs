@@ -40,8 +40,8 @@ pub fn absences(ctx: &Ctx, users: &Users, push: &Push) -> Option<Box<Absences>> 
             |uid: &&Text| config.bots.as_ref().map_or(**uid != SYSTEM_UID, |bots| bots.binary_search(uid).is_ok());
         for uid in push.uids.iter().filter(watched).filter(|uid| told.iter().any(|record| is_for(ctx, record, uid))) {
             let conns = users.presences(uid);
-            if !conns.iter().any(|p| config.any_connection || p.level == 1) {
-                let mut devices: Vec<u8> = conns.iter().map(|p| p.device_flag).collect();
+            if !conns.clone().any(|p| config.any_connection || p.level == 1) {
+                let mut devices: Vec<u8> = conns.map(|p| p.device_flag).collect();
                 devices.sort_unstable();
                 devices.dedup();
                 who.push((config.feed, Absent { uid: uid.clone(), devices }));

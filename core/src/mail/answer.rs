@@ -5,6 +5,7 @@ use crate::api::{EventAnswer, OnlineDevice};
 use crate::error::{LoginFault, Refusal};
 use crate::ids::{ConnRef, Feed, ShardAddr};
 use crate::store::hooks::Absent;
+use crate::store::roll::Stamp;
 use crate::tables::Outcome;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -110,6 +111,7 @@ impl Absences {
 pub enum ConnectVerdict {
     Accepted {
         level: u8,
+        stamp: Stamp,
     },
     Refused(LoginFault),
     /// A transient fault: close without CONNACK.

@@ -9,7 +9,7 @@ pub use answer::{Absences, Answer, ConnectVerdict, PairFacts};
 pub use ask::{
     AskPair, CheckJob, EventJob, Forgotten, MembershipsDue, OwedPart, Question, ReadAnswer, ReadJob, Reader, Want,
 };
-pub use notice::Notice;
+pub use notice::{Notice, RollCall, RollEntry};
 pub use work::{ConnectEvent, Deliveries, Delivery, Push, SendEvent, Work, WorkClass};
 
 /// Mail from one shard to another.

@@ -2,12 +2,14 @@
 
 use crate::api::hooks::Item;
 use crate::error::CloseReason;
-use crate::ids::{ConnRef, Feed};
+use crate::ids::{ConnId, ConnRef, Feed};
 use crate::ids::{Epoch, SlotId};
+use crate::store::roll::Stamp;
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::time::Duration;
+use serde::{Deserialize, Serialize};
 use wukong_proto::Text;
 
 /// Bounded by the connections that exist, or by the work that it follows from.
@@ -17,9 +19,13 @@ pub enum Notice {
     Leads { slots: Vec<(SlotId, Epoch)> },
     /// The same: it has ceased to.
     Resigns { slot: SlotId },
+    /// Owner → whoever has begun to lead a slot, or is linked anew.
+    RollCall(RollCall),
+    /// That leader → owner: its connections are registered, except those that may have missed something.
+    Registered { slot: SlotId, epoch: Epoch, missed: Vec<ConnId> },
     /// User authority → owner: the connection must go.
     Kick { conn: ConnRef, disconnect: Option<&'static str>, after: Duration, reason: CloseReason },
-    /// Owner → user authority: an authenticated connection ended.
+    /// Owner → user authority: a connection ended or, in a cluster, took its kick.
     Gone { conn: ConnRef, uid: Text },
     /// User authority → owner: the user is beyond the limits until then; what the connection sends next has to wait.
     SlowDown { conn: ConnRef, until: Instant },
@@ -33,4 +39,24 @@ pub enum Notice {
     Accepting { feed: Feed, at: Instant },
     /// Authority of readers → user authority: messages that this user sent on this connection go to so many, of all messages together.
     Readers { conn: ConnRef, uid: Text, count: u32 },
+}
+
+/// A page of the connections that an owner has of the users of a slot.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RollCall {
+    pub slot: SlotId,
+    pub epoch: Epoch,
+    pub conns: Vec<RollEntry>,
+    pub last: bool,
+}
+
+/// One of them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RollEntry {
+    pub conn: ConnId,
+    pub uid: Text,
+    pub device_id: Text,
+    pub device_flag: u8,
+    pub level: u8,
+    pub stamp: Stamp,
 }

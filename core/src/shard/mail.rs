@@ -41,6 +41,9 @@ impl Shard {
                     slots.into_iter().for_each(|(slot, epoch)| ctx.routes.learn(slot, Route { epoch, leader: from }))
                 }
                 Notice::Resigns { slot } => ctx.routes.vacate(|of, leader| of == slot && leader == from),
+                Notice::RollCall(call) => users.on_roll_call(ctx, from, call),
+                Notice::Registered { slot, epoch, missed } => conns.on_registered(ctx, slot, epoch, missed),
+                Notice::Kick { conn, .. } if conns.outlives_kick(ctx, from, conn) => {}
                 Notice::Kick { conn, disconnect, after, reason } => conns.on_kick(ctx, conn, disconnect, after, reason),
                 Notice::Gone { conn, uid } => users.on_gone(ctx, conn, &uid),
                 Notice::SlowDown { conn, until } => conns.on_slow_down(ctx, conn, until),

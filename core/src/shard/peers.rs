@@ -11,6 +11,7 @@ use crate::mutants::Mutant;
 use crate::note::Note;
 use crate::raft::group as raft;
 use crate::route::Route;
+use crate::tables::Outcome;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -84,6 +85,7 @@ impl Shard {
     /// Mail reaches this process from now on, once and in order, until [`Self::on_unlinked`].
     fn on_linked(&mut self, peer: PeerProcess) {
         self.ctx.open_accounts(peer.addrs());
+        self.conns.call_leaders(&mut self.ctx);
         let slots = self.served((0..self.ctx.config.slots).map(SlotId));
         for to in peer.addrs() {
             self.ctx.tell(to, Notice::Leads { slots: slots.clone() });
@@ -99,12 +101,27 @@ impl Shard {
         self.ctx.end_lease(process);
         self.grants.on_unlinked();
         self.ctx.routes.vacate(|_, leader| leader.is_beside(process));
+        self.users.on_unlinked(&mut self.ctx, process);
+        self.conns.call_leaders(&mut self.ctx);
     }
 
     /// Slots have another leader, another epoch, or no leader that mail reaches.
     pub(super) fn on_routes(&mut self) {
         self.ctx.wake_lease_waiters();
         let _changed = self.ctx.routes.take_changed();
+        self.conns.call_leaders(&mut self.ctx);
+    }
+
+    /// The one place where a slot becomes warm: after its roll call, and again after a node with connections of it was unlinked.
+    pub(super) fn on_roll(&mut self, slot: SlotId, epoch: Epoch, outcome: Outcome) {
+        let Self { ctx, users, feeds, .. } = self;
+        let first = !users.is_rebuilt(slot);
+        if !users.on_roll(ctx, slot, epoch, outcome) {
+            return;
+        }
+        if first {
+            feeds.on_rebuilt(ctx, users, slot);
+        }
     }
 
     /// Tells everybody that this shard has begun or ceased to serve a slot. It knows so itself at once.

@@ -13,10 +13,10 @@ pub struct ShardView<'a> {
 }
 
 impl<'a> ShardView<'a> {
-    /// All slots lead and calls are served.
+    /// All slots lead and calls are served. It ceases to hold while the node is cut off from a majority.
     #[must_use]
     pub fn ready(&self) -> bool {
-        self.shard.ready
+        self.shard.ready && !self.shard.conns.is_cut_off()
     }
 
     /// A graceful stop has finished: no SEND and no call is owed its answer, all connections are closed, nothing waits for the disk, and

@@ -7,7 +7,7 @@ use super::overlay::Overlay;
 use super::snapshot::{Ask, Outgoing};
 use crate::ctx::{Ctx, LoadWaiter, PersistWaiter, Timer};
 use crate::error::StoreFault;
-use crate::ids::{Address, ChannelKey, Epoch, PeerProcess, SlotId};
+use crate::ids::{Address, ChannelKey, ConnRef, Epoch, PeerProcess, SlotId};
 use crate::limits;
 use crate::mail::{ChannelRef, OwedPart};
 use crate::map::BTreeMap;
@@ -51,6 +51,10 @@ pub enum Waiter {
     Debts { number: u64 },
     /// The feeds.
     Ledger,
+    /// The office that proposed a roll.
+    Roll { slot: SlotId, epoch: Epoch },
+    /// A CONNECT, and the number of this attempt.
+    Login { conn: ConnRef, number: u64 },
     /// Rows of a list that came to its end.
     Swept { slot: SlotId, generation: u64, last: bool },
     /// Who was on such a list of denied ones.

@@ -105,7 +105,7 @@ pub struct FeedCursor {
 /// The connections of a user that a feed was told of, or will be, and whose end it was not.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reported {
-    /// Of the slot's leader that had them: they end with it.
+    /// Of the slot's leader that had them: they end with it, unless the next one finds them.
     pub epoch: Epoch,
     /// With their device flags.
     pub conns: Vec<(ConnRef, u8)>,

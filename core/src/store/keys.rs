@@ -37,6 +37,8 @@ pub mod table {
     pub const MEMBERSHIP: u8 = 0x30;
     pub const COMMAND_CURSOR: u8 = 0x31;
     pub const HAND_OUT: u8 = 0x32;
+    /// Which connections have been in all registries of the slot.
+    pub const ROLL: u8 = 0x33;
     /// What is owed to receivers, how far logs ever were, dead letters, and connections that were reported.
     pub const DEBT: u8 = 0x40;
     pub const FEED_CURSOR: u8 = 0x41;

@@ -8,6 +8,7 @@ pub mod lists;
 mod memory;
 pub mod query;
 pub mod record;
+pub mod roll;
 pub mod rows;
 
 pub use batch::{Family, Write, WriteBatch};

@@ -9,10 +9,12 @@ use super::hooks::{ChangedDebt, HookCommand};
 use super::lists::ListCommand;
 use super::user::{UserCommand, reduce_membership};
 use crate::ids::channel::person;
-use crate::ids::{ChannelKey, Epoch, Incarnation, SlotId};
+use crate::ids::{ChannelKey, Epoch, Incarnation, ShardAddr, SlotId};
 use crate::limits;
+use crate::store::hooks::{get_all, put_all};
 use crate::store::keys;
 use crate::store::lists::{ChannelRecord, Dead, Join, Owed};
+use crate::store::roll::{Roll, Stamp};
 use crate::store::rows::{
     Assignment, ChannelMeta, Damaged, Device, Format, Membership, Replica, Row, get_channel, get_replica, put_channel,
     put_replica, put_text, put_u64, seal,
@@ -38,6 +40,8 @@ pub enum Command {
     SetDirectoryReady { channel: ChannelKey },
     /// 63: a user takes part in a channel (semantics 6.2.7).
     UpsertMembership { uid: Text, channel: ChannelKey, version: u64, join_seq: u64, now_ms: u64 },
+    /// 75: the registry of the slot goes on with these owners alone (semantics 3.8.6).
+    Roll { owners: Vec<ShardAddr>, next: Stamp },
     /// A channel's record and lists, and the system accounts.
     Lists(ListCommand),
     /// Rows of users.
@@ -64,6 +68,8 @@ pub enum Outcome {
     },
     /// What became of an event of a message.
     Event(Box<EventOutcome>),
+    /// The roll now in force.
+    Roll(Box<Roll>),
     /// Policy forbids it: nothing changed.
     Refused(ReasonCode),
     /// What the proposer saw was not so any more: nothing changed.
@@ -133,6 +139,7 @@ impl Command {
             Self::ElectSole { .. } => 61,
             Self::SetDirectoryReady { .. } => 62,
             Self::UpsertMembership { .. } => 63,
+            Self::Roll { .. } => 75,
             Self::Lists(c) => c.kind(),
             Self::User(c) => c.kind(),
             Self::Hooks(_) => HookCommand::KIND,
@@ -163,6 +170,10 @@ impl Command {
                 for v in [version, join_seq, now_ms] {
                     out.extend_from_slice(&v.to_be_bytes());
                 }
+            }
+            Self::Roll { owners, next } => {
+                put_all(owners, &mut out, |owner, out| put_u64(owner.0, out));
+                next.put(&mut out);
             }
             Self::Lists(c) => c.put(&mut out),
             Self::User(c) => c.put(&mut out),
@@ -202,6 +213,7 @@ impl Command {
                 join_seq: r.u64()?,
                 now_ms: r.u64()?,
             },
+            75 => Self::Roll { owners: get_all(r, |r| r.u64().map(ShardAddr))?, next: Stamp::get(r)? },
             HookCommand::KIND => Self::Hooks(HookCommand::get(r)?),
             kind @ (43 | 68 | 69) => Self::Events(EventCommand::get(kind, r)?),
             kind => match ListCommand::get(kind, r)? {
@@ -231,6 +243,7 @@ impl Command {
             Self::UpsertMembership { uid, channel, .. } => {
                 vec![keys::membership(slot, uid, channel)]
             }
+            Self::Roll { .. } => vec![keys::single(slot, keys::table::ROLL)],
             Self::Lists(c) => c.reads(slot),
             Self::User(c) => c.reads(slot),
             Self::Hooks(c) => c.reads(slot),
@@ -302,6 +315,11 @@ impl Command {
                 let m = reduce_membership(old, *version, join, *now_ms);
                 let written = m.map(|m| (keys::membership(slot, uid, channel), Some(m.to_bytes())));
                 Applied::done(written.into_iter().collect())
+            }
+            Self::Roll { owners, next } => {
+                let roll = row.map(|r| Roll::decode(&r)).transpose()?.unwrap_or_default().with_only(owners, *next);
+                let written = vec![(keys::single(slot, keys::table::ROLL), Some(roll.to_bytes()))];
+                Applied::with(Outcome::Roll(Box::new(roll)), written)
             }
             Self::Lists(c) => c.apply(slot, index, rows)?,
             Self::User(c) => c.apply(slot, rows)?,

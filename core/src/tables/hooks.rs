@@ -42,6 +42,8 @@ pub enum Change {
     Letter { index: u64, part: u16, retry: bool },
     /// A connection with its device flag came (true) or went. Those of other epochs end first, also without such news.
     Status { to: Receiver, uid: Text, epoch: Epoch, news: Option<((ConnRef, u8), bool)> },
+    /// The leader of this epoch found these connections when it began: reported ones that are not among them end, the others come.
+    Present { to: Receiver, uid: Text, epoch: Epoch, conns: Vec<(ConnRef, u8)> },
 }
 
 /// Who is told when an event ends lanes, and what they are told beside the lanes.
@@ -105,6 +107,13 @@ impl Change {
                 put_u64(*index, out);
                 out.extend_from_slice(&part.to_be_bytes());
             }
+            Self::Present { to, uid, epoch, conns } => {
+                out.push(7);
+                out.extend_from_slice(&to.0.to_be_bytes());
+                put_text(out, uid);
+                put_u64(epoch.0, out);
+                put_all(conns, out, put_conn);
+            }
             Self::Status { to, uid, epoch, news } => {
                 out.push(5);
                 out.extend_from_slice(&to.0.to_be_bytes());
@@ -135,6 +144,12 @@ impl Change {
                 news: if r.flag()? { Some((get_conn(r)?, r.flag()?)) } else { None },
             },
             6 => Self::Restate(Debt::parse(r)?),
+            7 => Self::Present {
+                to: Receiver(r.u16()?),
+                uid: r.text()?,
+                epoch: Epoch(r.u64()?),
+                conns: get_all(r, get_conn)?,
+            },
             _ => return Err(Damaged),
         })
     }
@@ -155,6 +170,7 @@ impl Change {
                 [None, Some(keys::letter(LetterId { slot, index: *index, part: *part }))]
             }
             Self::Status { to, uid, .. }
+            | Self::Present { to, uid, .. }
             | Self::Restate(Debt { feed: Feed { to, .. }, subject: Subject::Status { uid, .. }, .. }) => {
                 let feed = Feed { to: *to, kind: FeedKind::Status };
                 [Some(keys::debt_of_user(slot, feed, uid)), Some(keys::reported(slot, feed, uid))]
@@ -319,16 +335,31 @@ impl Table {
                 self.owe_lines(*feed, uid, holds.map(|(which, online)| line(&conns, which, online)).collect(), debt)?;
             }
             (Change::Status { to, uid, epoch, news }, Some(debt), Some(read)) => {
-                let mut reported = read.decoded::<Reported>()?.unwrap_or_default();
-                let lines = report(&mut reported, *epoch, *news);
-                if !lines.is_empty() {
-                    self.written.insert(read.key, (!reported.conns.is_empty()).then(|| reported.to_bytes()));
-                    self.owe_lines(Feed { to: *to, kind: FeedKind::Status }, uid, lines, debt)?;
-                }
+                self.status(*to, uid, debt, read, |reported| report(reported, *epoch, &[], *news))?;
+            }
+            (Change::Present { to, uid, epoch, conns }, Some(debt), Some(read)) => {
+                self.status(*to, uid, debt, read, |reported| report(reported, *epoch, conns, None))?;
             }
             _ => return Err(Damaged),
         }
         Ok(())
+    }
+
+    fn status(
+        &mut self,
+        to: Receiver,
+        uid: &Text,
+        debt: Read,
+        read: Read,
+        change: impl FnOnce(&mut Reported) -> Vec<StatusLine>,
+    ) -> Result<(), Damaged> {
+        let mut reported = read.decoded::<Reported>()?.unwrap_or_default();
+        let lines = change(&mut reported);
+        let row = (!reported.conns.is_empty()).then(|| reported.to_bytes());
+        if row != read.row {
+            self.written.insert(read.key, row);
+        }
+        self.owe_lines(Feed { to, kind: FeedKind::Status }, uid, lines, debt)
     }
 
     fn owe(&mut self, debt: &Debt, last: bool, grown: Option<Read>, cursor: Read) -> Result<(), Damaged> {
@@ -372,12 +403,18 @@ impl Table {
     }
 }
 
-/// The lines that follow from news of the leader of `epoch`. News that is none gives none.
-fn report(reported: &mut Reported, epoch: Epoch, news: Option<((ConnRef, u8), bool)>) -> Vec<StatusLine> {
+/// The lines that follow from news of the leader of `epoch`, which found these connections `alive`. News that is none gives none.
+fn report(
+    reported: &mut Reported,
+    epoch: Epoch,
+    alive: &[(ConnRef, u8)],
+    news: Option<((ConnRef, u8), bool)>,
+) -> Vec<StatusLine> {
     let ended =
         if core::mem::replace(&mut reported.epoch, epoch) == epoch { Vec::new() } else { reported.conns.clone() };
     let (conns, mut lines) = (&mut reported.conns, Vec::new());
-    for (which, online) in ended.into_iter().map(|conn| (conn, false)).chain(news) {
+    let ended = ended.into_iter().filter(|conn| !alive.contains(conn)).map(|conn| (conn, false));
+    for (which, online) in ended.chain(alive.iter().map(|conn| (*conn, true))).chain(news) {
         match (conns.iter().position(|c| *c == which), online) {
             (None, true) => conns.push(which),
             (Some(at), false) => drop(conns.remove(at)),

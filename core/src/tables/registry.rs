@@ -6,6 +6,7 @@ use crate::store::events::{MessageEvents, StreamSession};
 use crate::store::hooks::{DeadLetter, Debt, FeedCursor, Reported};
 use crate::store::keys::{NODE_SLOT, parse_log_seq, table};
 use crate::store::lists::{ChannelRecord, CommandCursor, Dead, HandOut, Listed, Owed};
+use crate::store::roll::Roll;
 use crate::store::rows::{
     Applied, Assignment, ChannelHead, ChannelMeta, Counter, DedupRow, Device, Format, HardState, Hint, Mark,
     Membership, Place, SnapshotRow, SteadyRow,
@@ -137,6 +138,7 @@ pub const TABLES: &[Table] = &[
         row::<CommandCursor>,
     ),
     of(Meta, table::HAND_OUT, "commands handed out", "uid", "HandOut", row::<HandOut>),
+    of(Meta, table::ROLL, "rolls", "", "Roll", row::<Roll>),
     of(
         Meta,
         table::DEBT,

@@ -9,7 +9,7 @@ use crate::ids::{ConnId, ConnRef, ShardAddr, SlotId, kind, slot_of};
 use crate::limits;
 use crate::mail::{ConnectEvent, ConnectVerdict, Question, WorkClass};
 use crate::mutants::Mutant;
-use crate::slot::Slots;
+use crate::slot::{Slots, Waiter};
 use crate::store::lists::{ChannelFlags, ChannelRecord};
 use crate::store::rows::{Device, Format};
 use crate::store::{Family, Found, Query, keys};
@@ -26,7 +26,7 @@ const DEVICE_FLAG_PC: u8 = 2;
 #[derive(Clone, Debug)]
 pub(super) struct Auth {
     user: u32,
-    event: Box<ConnectEvent>,
+    pub event: Box<ConnectEvent>,
     /// Its token is checked.
     check: bool,
     /// Of its device, as the back end said that judges tokens.
@@ -35,13 +35,47 @@ pub(super) struct Auth {
     loads_device: bool,
     /// The user's record as it was written since.
     pub newer: Option<ChannelFlags>,
-    /// The connection ended meanwhile.
+    /// The connection ended meanwhile, or its link, or the office.
     gone: bool,
 }
 
 impl Users {
     pub fn on_connect(&mut self, ctx: &mut Ctx, slots: &mut Slots, from: ShardAddr, event: Box<ConnectEvent>) {
         ctx.work_done(from, WorkClass::Admit);
+        if self.alone {
+            return self.log_in(ctx, slots, event);
+        }
+        let (slot, conn) = (ctx.home(&event.uid).slot, event.conn);
+        // It was meant for an office that is over. Its owner has been told so, and sends it to the next leader.
+        if !self.has_called(slot, conn.shard) {
+            return;
+        }
+        if ctx.mutant(Mutant::UnconfirmedToken) {
+            return self.log_in(ctx, slots, event);
+        }
+        if self.confirming.len() >= limits::LOGINS_MAX {
+            return verdict(ctx, conn, ConnectVerdict::Unavailable);
+        }
+        let number = self.next_auth;
+        self.next_auth += 1;
+        self.confirming.insert(conn, (number, event));
+        slots.confirm(ctx, slot, Waiter::Login { conn, number });
+    }
+
+    /// A majority has confirmed that the rows here are the newest, or it has not.
+    pub fn on_confirmed(&mut self, ctx: &mut Ctx, slots: &mut Slots, conn: ConnRef, number: u64, confirmed: bool) {
+        if self.confirming.get(&conn).is_some_and(|(of, _)| *of == number)
+            && let Some((_, event)) = self.confirming.remove(&conn)
+        {
+            if confirmed {
+                self.log_in(ctx, slots, event);
+            } else {
+                verdict(ctx, conn, ConnectVerdict::Unavailable);
+            }
+        }
+    }
+
+    fn log_in(&mut self, ctx: &mut Ctx, slots: &mut Slots, event: Box<ConnectEvent>) {
         if event.uid == ctx.config.manager_uid {
             let token = ctx.config.manager_token.as_ref();
             let right = token.is_some_and(|t| is_token(t, &event.token));
@@ -55,9 +89,7 @@ impl Users {
         }
         let slot = slot_of(&event.uid, ctx.config.slots);
         let check = ctx.config.token_auth && ctx.config.hooks.token_check.is_none();
-        // A follower may not know of a ban yet.
-        let needed = ctx.config.token_auth || ctx.config.hooks.token_check.is_some() || ctx.config.alone();
-        if !slots.hydrated(slot) || (needed && !slots.leads(slot)) {
+        if !slots.leads(slot) {
             return verdict(ctx, event.conn, ConnectVerdict::Unavailable);
         }
         let device = check.then(|| keys::device(slot, &event.uid, event.device_flag));
@@ -98,7 +130,7 @@ impl Users {
         } else {
             ctx.load(LoadWaiter::UserAuth(auth), queries);
         }
-        self.auths_of.insert((index, event.conn), auth);
+        self.auths_of.insert((index, event.conn, auth));
         self.auths.insert(auth, Auth { user: index, event, check, level: 0, loads_device, newer: None, gone: false });
     }
 
@@ -116,7 +148,7 @@ impl Users {
             Err(no) => verdict(ctx, conn, no),
         }
         self.auths.remove(&number);
-        self.auths_of.remove(&(index, conn));
+        self.auths_of.remove(&(index, conn, number));
         self.retire(index);
     }
 
@@ -126,7 +158,7 @@ impl Users {
             return;
         };
         let index = auth_done.user;
-        self.auths_of.remove(&(index, auth_done.event.conn));
+        self.auths_of.remove(&(index, auth_done.event.conn, auth));
         let decided = decide(ctx, slots, &auth_done, found);
         let event = &auth_done.event;
         match decided {
@@ -147,10 +179,17 @@ impl Users {
         }
     }
 
-    /// Whether the connection's login was under way: then it comes to nothing.
-    pub(super) fn abandon(&mut self, index: u32, conn: ConnRef) -> bool {
-        let auth = self.auths_of.get(&(index, conn)).and_then(|auth| self.auths.get_mut(auth));
-        auth.map(|auth| auth.gone = true).is_some()
+    /// If the connection's login is under way, it comes to nothing.
+    pub(super) fn abandon(&mut self, index: u32, conn: ConnRef) {
+        for (.., number) in self.auths_of.range((index, conn, 0)..=(index, conn, u64::MAX)) {
+            self.auths.entry(*number).and_modify(|auth| auth.gone = true);
+        }
+    }
+
+    /// The same of all these logins. Their owners send them again.
+    pub(super) fn abandon_all(&mut self, which: impl Fn(&ConnectEvent) -> bool) {
+        self.confirming.retain(|_, (_, event)| !which(event));
+        self.auths.values_mut().for_each(|auth| auth.gone |= which(&auth.event));
     }
 
     /// Devices were signed out: what the back end says of their tokens may be older than that. They come again, and it is asked anew.
@@ -168,7 +207,7 @@ impl Users {
     /// Logins of a user that are under way.
     pub(super) fn auths_of(&self, index: u32) -> impl Iterator<Item = u64> {
         let first = ConnRef { shard: ShardAddr(0), who: ConnId(0) };
-        self.auths_of.range((index, first)..).take_while(move |((of, _), _)| *of == index).map(|(_, auth)| *auth)
+        self.auths_of.range((index, first, 0)..).take_while(move |(of, ..)| *of == index).map(|(.., auth)| *auth)
     }
 }
 

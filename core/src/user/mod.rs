@@ -2,26 +2,31 @@
 
 pub mod chain;
 mod login;
+mod office;
 pub mod pace;
 pub mod presence;
 mod register;
+
+pub use register::Kick;
 
 use crate::api::hooks::SendingDevice;
 use crate::config::UserLimits;
 use crate::ctx::{Ctx, LoadWaiter, RunKey, answer_unstored};
 use crate::ids::channel::person;
-use crate::ids::{ConnRef, ShardAddr, slot_of};
+use crate::ids::{ConnRef, ShardAddr, SlotId, slot_of};
 use crate::limits;
-use crate::mail::{Answer, ConnectVerdict, SendEvent, Work, WorkClass};
-use crate::map::{BTreeMap, Map, hasher};
+use crate::mail::{Answer, ConnectEvent, ConnectVerdict, SendEvent, Work, WorkClass};
+use crate::map::{BTreeMap, BTreeSet, Map, hasher};
 use crate::mutants::Mutant;
 use crate::store::lists::ChannelRecord;
 use crate::store::{Family, Found, Query, keys};
+use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use chain::{Flow, Sender, USER_SEND_CHAIN};
 use login::Auth;
+use office::Office;
 use pace::{Pace, Paces};
 use presence::Presence;
 use slab::Slab;
@@ -56,7 +61,13 @@ pub struct Users {
     slab: Slab<User>,
     /// Logins whose rows are being read, and which they are of a user.
     auths: BTreeMap<u64, Auth>,
-    auths_of: BTreeMap<(u32, ConnRef), u64>,
+    auths_of: BTreeSet<(u32, ConnRef, u64)>,
+    /// Logins that wait until their slot is confirmed, with their numbers.
+    confirming: BTreeMap<ConnRef, (u64, Box<ConnectEvent>)>,
+    /// None at a node alone, whose registry always has all connections.
+    offices: BTreeMap<SlotId, Office>,
+    alone: bool,
+    timer_at: Instant,
     /// Users whose record is being read because they send and are not registered.
     asking: BTreeMap<u64, u32>,
     next_auth: u64,
@@ -72,12 +83,16 @@ impl User {
 }
 
 impl Users {
-    pub fn new(limits: UserLimits, hash_seed: u64) -> Self {
+    pub fn new(limits: UserLimits, alone: bool, hash_seed: u64) -> Self {
         Self {
             by_uid: Map::with_hasher(hasher(hash_seed)),
             slab: Slab::new(),
             auths: BTreeMap::new(),
-            auths_of: BTreeMap::new(),
+            auths_of: BTreeSet::new(),
+            confirming: BTreeMap::new(),
+            offices: BTreeMap::new(),
+            alone,
+            timer_at: Instant::NEVER,
             asking: BTreeMap::new(),
             next_auth: 0,
             online: 0,
@@ -141,13 +156,13 @@ impl Users {
     }
 
     pub fn on_gone(&mut self, ctx: &mut Ctx, conn: ConnRef, uid: &Text) {
+        self.confirming.remove(&conn);
+        self.withdraw(ctx.home(uid).slot, conn);
         let Some(index) = self.by_uid.get(uid).copied() else { return };
-        if ctx.mutant(Mutant::GhostLogin) && self.auths_of.contains_key(&(index, conn)) {
+        if ctx.mutant(Mutant::GhostLogin) && self.auths_of(index).any(|auth| self.auths[&auth].event.conn == conn) {
             return;
         }
-        if self.abandon(index, conn) {
-            return;
-        }
+        self.abandon(index, conn);
         // What the connection sent before goes first. Of one that was refused or kicked nothing is left to end.
         if self.slab[index as usize].conns.iter().any(|p| p.conn == conn) {
             self.enqueue(ctx, uid, UserEvent::Gone(conn));

@@ -3,7 +3,7 @@
 use super::presence::Presence;
 use super::{User, Users, verdict};
 use crate::api::OnlineDevice;
-use crate::ctx::Ctx;
+use crate::ctx::{Ctx, RunKey};
 use crate::error::CloseReason;
 use crate::ids::{ConnRef, FeedKind, ShardAddr};
 use crate::limits;
@@ -17,36 +17,67 @@ use smallvec::SmallVec;
 use wukong_proto::Text;
 
 const KICKED_TEXT: &str = "login in other device";
-const BANNED_TEXT: &str = "this user was banned";
+
+/// Which connections of a user a back end puts out, what they are told, and how long they have (semantics 3.3.1, 3.3.2, 3.6.2).
+#[derive(Clone, Debug)]
+pub struct Kick {
+    /// Device flags; `None`: all.
+    pub flags: Option<Vec<u8>>,
+    pub text: &'static str,
+    pub after: Duration,
+}
+
+impl Kick {
+    /// Of a user who is banned.
+    pub const BAN: Self = Self { flags: None, text: "this user was banned", after: limits::BAN_CLOSE };
+}
+
+impl User {
+    fn online(&self) -> impl Iterator<Item = &Presence> + Clone {
+        self.conns.iter().filter(|p| !p.kicked)
+    }
+}
 
 impl Users {
     /// Ends a login that is right: registers the connection and answers its owner.
     pub(super) fn register(&mut self, ctx: &mut Ctx, index: u32, event: &ConnectEvent, level: u8) {
-        let user = &mut self.slab[index as usize];
-        let before = user.conns.len();
+        let ConnectEvent { conn, device_flag, .. } = *event;
         // Before those that it replaces end: a user who changes connections is not offline in between.
-        report(ctx, &user.uid, event.conn, event.device_flag, true);
-        kick_replaced(ctx, user, event, level);
-        if user.conns.len() >= limits::CONNS_PER_UID {
+        report(ctx, &self.slab[index as usize].uid, conn, device_flag, true);
+        self.enter(
+            ctx,
+            index,
+            Presence { conn, device_flag, device_id: event.device_id.clone(), level, kicked: false },
+        );
+        let stamp = self.next_stamp(ctx.home(&event.uid).slot);
+        verdict(ctx, conn, ConnectVerdict::Accepted { level, stamp });
+    }
+
+    /// Adds the newest connection of a user, and kicks what it replaces.
+    pub(super) fn enter(&mut self, ctx: &mut Ctx, index: u32, mut new: Presence) {
+        let user = &mut self.slab[index as usize];
+        self.online += usize::from(user.conns.is_empty());
+        kick_replaced(ctx, user, &new);
+        if user.online().count() >= limits::CONNS_PER_UID {
             kick_oldest_slave(ctx, user);
         }
-        user.conns.push(Presence {
-            conn: event.conn,
-            device_flag: event.device_flag,
-            device_id: event.device_id.clone(),
-            level,
-        });
-        if before == 0 {
-            self.online += 1;
+        if !ctx.is_near(new.conn.shard) {
+            // It must not keep the frame in which it came.
+            new.device_id = new.device_id.detached();
         }
-        verdict(ctx, event.conn, ConnectVerdict::Accepted { level });
+        user.conns.push(new);
     }
 
     pub(super) fn unregister(&mut self, ctx: &mut Ctx, index: u32, conn: ConnRef) {
         let user = &mut self.slab[index as usize];
         let before = user.conns.len();
         if let Some(at) = user.conns.iter().position(|p| p.conn == conn) {
-            report(ctx, &user.uid, conn, user.conns.remove(at).device_flag, false);
+            let gone = user.conns.remove(at);
+            if gone.kicked {
+                ctx.run.push_back(RunKey::Offices);
+            } else {
+                report(ctx, &user.uid, conn, gone.device_flag, false);
+            }
         }
         if before > 0 && user.conns.is_empty() {
             self.online -= 1;
@@ -58,7 +89,7 @@ impl Users {
     pub fn online_devices(&self, uids: &[Text]) -> Vec<OnlineDevice> {
         let users = uids.iter().filter_map(|u| self.by_uid.get(u)).map(|i| &self.slab[*i as usize]);
         let row = |u: &User, p: &Presence| OnlineDevice { uid: u.uid.clone(), device_flag: p.device_flag };
-        users.flat_map(|u| u.conns.iter().map(move |p| row(u, p))).collect()
+        users.flat_map(|u| u.online().map(move |p| row(u, p))).collect()
     }
 
     /// Whether the user has a connection that messages are pushed to.
@@ -68,14 +99,13 @@ impl Users {
     }
 
     /// The connections of a user.
-    #[must_use]
-    pub fn presences(&self, uid: &Text) -> &[Presence] {
-        self.by_uid.get(uid).map_or(&[], |i| &self.slab[*i as usize].conns)
+    pub fn presences(&self, uid: &Text) -> impl Iterator<Item = &Presence> + Clone {
+        self.by_uid.get(uid).into_iter().flat_map(|i| self.slab[*i as usize].online())
     }
 
-    /// All connections, with their users and device flags.
-    pub fn connections(&self) -> impl Iterator<Item = (&Text, (ConnRef, u8))> {
-        self.slab.iter().flat_map(|(_, user)| user.conns.iter().map(|p| (&user.uid, (p.conn, p.device_flag))))
+    /// All users who may have a connection.
+    pub fn uids(&self) -> impl Iterator<Item = &Text> {
+        self.slab.iter().map(|(_, user)| &user.uid)
     }
 
     /// The record of a user changed. A ban ends what they have open.
@@ -93,31 +123,19 @@ impl Users {
             }
         }
         if flags.ban {
-            self.kick(ctx, uid, |_| true, BANNED_TEXT, limits::BAN_CLOSE);
+            self.kick(ctx, uid, &Kick::BAN);
         }
     }
 
-    /// Kicks every connection of these device flags (semantics 3.3.1, 3.3.2).
-    pub fn kick_devices(&mut self, ctx: &mut Ctx, uid: &Text, flags: &[u8], text: &'static str, after: Duration) {
-        self.doubt_tokens(ctx, uid, flags);
-        self.kick(ctx, uid, |flag| flags.contains(&flag), text, after);
-    }
-
-    fn kick(&mut self, ctx: &mut Ctx, uid: &Text, which: impl Fn(u8) -> bool, text: &'static str, after: Duration) {
+    pub(super) fn kick(&mut self, ctx: &mut Ctx, uid: &Text, kick: &Kick) {
         let Some(index) = self.by_uid.get(uid).copied() else {
             return;
         };
         let user = &mut self.slab[index as usize];
-        let mut kicked = false;
-        user.conns.retain(|p| {
-            let kick = which(p.device_flag);
-            if kick {
-                send_kick(ctx, &user.uid, p, Some(text), after);
-            }
-            kicked |= kick;
-            !kick
-        });
-        if kicked && user.conns.is_empty() {
+        let before = user.conns.len();
+        let spared = |p: &Presence| kick.flags.as_ref().is_some_and(|flags| !flags.contains(&p.device_flag));
+        user.conns.retain(|p| spared(p) || send_kick(ctx, &user.uid, p, Some(kick.text), kick.after));
+        if before > 0 && user.conns.is_empty() {
             self.online -= 1;
         }
         self.retire(index);
@@ -149,29 +167,29 @@ fn report(ctx: &mut Ctx, uid: &Text, conn: ConnRef, device_flag: u8, online: boo
     }
 }
 
-fn send_kick(ctx: &mut Ctx, uid: &Text, p: &Presence, disconnect: Option<&'static str>, after: Duration) {
+/// Returns whether its entry stays: see [`Presence::kicked`].
+fn send_kick(ctx: &mut Ctx, uid: &Text, p: &mut Presence, disconnect: Option<&'static str>, after: Duration) -> bool {
+    if core::mem::replace(&mut p.kicked, true) {
+        return true;
+    }
     let conn = p.conn;
     report(ctx, uid, conn, p.device_flag, false);
     ctx.tell(conn.shard, Notice::Kick { conn, disconnect, after, reason: CloseReason::Kicked });
+    !ctx.is_near(conn.shard)
 }
 
 /// The table of semantics 3.4: only the new connection's level counts, only its device flag is affected.
-fn kick_replaced(ctx: &mut Ctx, user: &mut User, event: &ConnectEvent, level: u8) {
+fn kick_replaced(ctx: &mut Ctx, user: &mut User, new: &Presence) {
     user.conns.retain(|p| {
-        let same_device = p.device_id == event.device_id;
-        let same_flag = p.device_flag == event.device_flag;
+        let same_device = p.device_id == new.device_id;
+        let same_flag = p.device_flag == new.device_flag;
         let same_flag = ctx.plant(Mutant::KickOtherFlag, same_flag, true);
-        let replaced = same_flag && (level == 1 || same_device);
-        if replaced {
-            let text = (!same_device).then_some(KICKED_TEXT);
-            send_kick(ctx, &user.uid, p, text, limits::KICK_CLOSE);
-        }
-        !replaced
+        let replaced = same_flag && (new.level == 1 || same_device);
+        !replaced || send_kick(ctx, &user.uid, p, (!same_device).then_some(KICKED_TEXT), limits::KICK_CLOSE)
     });
 }
 
 fn kick_oldest_slave(ctx: &mut Ctx, user: &mut User) {
-    let at = user.conns.iter().position(|p| p.level == 0).unwrap_or(0);
-    let p = user.conns.remove(at);
-    send_kick(ctx, &user.uid, &p, None, limits::KICK_CLOSE);
+    let oldest = user.online().min_by_key(|p| p.level).map(|p| p.conn);
+    user.conns.retain(|p| Some(p.conn) != oldest || send_kick(ctx, &user.uid, p, None, limits::KICK_CLOSE));
 }

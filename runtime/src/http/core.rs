@@ -47,7 +47,9 @@ impl Core for Shards {
             return Some("the node is stopping".to_owned());
         }
         let waiting = states().filter(|s| !s.ready).count();
-        (waiting > 0).then(|| format!("{waiting} of {} shards are still loading", self.states.len()))
+        (waiting > 0).then(|| {
+            format!("{waiting} of {} shards are still loading, or reach no majority of the nodes", self.states.len())
+        })
     }
 
     fn samples(&self) -> Vec<oneshot::Receiver<ShardSample>> {

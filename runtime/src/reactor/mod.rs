@@ -458,14 +458,11 @@ impl<M: Machine, S: Store> Reactor<M, S> {
         }
     }
 
-    /// Tells the world outside when the machine became ready or has stopped.
+    /// Tells the world outside when the machine became ready, ceased to be, or has stopped.
     fn publish(&self) {
-        let known = *self.state.borrow();
-        if !known.ready || self.stopping {
-            let state = self.machine.state();
-            if state != known {
-                self.state.send_replace(state);
-            }
+        let (known, state) = (*self.state.borrow(), self.machine.state());
+        if state != known {
+            self.state.send_replace(state);
         }
     }
 
