@@ -31,7 +31,7 @@ impl Pair {
         let ends = [1, 2].map(|node| {
             let mut links = Links::new(replica(node), Incarnation(41), 0xFEED << 100 | 7, 1, ShardId(0));
             let Replica { node, store } = replica(3 - node);
-            links.up(PeerProcess { node, store, incarnation: Incarnation(41), shards: 1, wire: WIRE });
+            links.up(PeerProcess { node, store, incarnation: Incarnation(41), shards: 1, wire: WIRE, link: 1 });
             links
         });
         Self { ends, out: Vec::new(), items: Vec::new(), bytes: 0, frames: 0 }

@@ -42,7 +42,7 @@ fn link() {
     let links = |node: u16| {
         let mut links = Links::new(end(node), Incarnation(1), 7, 1, ShardId(0));
         let Replica { node, store } = end(3 - node);
-        links.up(PeerProcess { node, store, incarnation: Incarnation(1), shards: 1, wire: WIRE });
+        links.up(PeerProcess { node, store, incarnation: Incarnation(1), shards: 1, wire: WIRE, link: 1 });
         links
     };
     let body = Body::Data(Bytes::from(vec![0x5A; 300]));

@@ -209,7 +209,7 @@ pub struct ConversationSync {
 }
 
 /// Answer to a call.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ApiAnswer {
     Done,
     Refused(Refusal),
@@ -260,7 +260,7 @@ impl ApiAnswer {
 }
 
 /// What became of an event.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventAnswer {
     pub from_uid: Text,
     pub event_key: Text,
@@ -270,14 +270,14 @@ pub struct EventAnswer {
 }
 
 /// One connection of a user who was asked for.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct OnlineDevice {
     pub uid: Text,
     pub device_flag: u8,
 }
 
 /// What became of a message of the API. A reason other than success: it is not stored, or (SystemError) perhaps.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sent {
     pub message_id: i64,
     /// 0: not stored, or not waited for.
@@ -287,7 +287,7 @@ pub struct Sent {
 }
 
 /// Somebody on a list.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListEntry {
     pub uid: Text,
     /// Wall time of the change that put them there, ms.
@@ -295,7 +295,7 @@ pub struct ListEntry {
 }
 
 /// Messages in ascending seq order (http-api 4.8).
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessagePage {
     pub start: u64,
     pub end: u64,
@@ -309,7 +309,7 @@ pub struct MessagePage {
 }
 
 /// One row of /conversation/sync.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conversation {
     /// Client form: the peer's uid for a person channel.
     pub channel_id: Text,

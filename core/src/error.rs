@@ -2,7 +2,7 @@
 
 use core::fmt;
 use serde::{Deserialize, Serialize};
-use wukong_proto::ReasonCode;
+use wukong_proto::{ReasonCode, Text};
 
 /// The store failed. After a failed `Persist` the shard makes no further promise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -49,10 +49,10 @@ impl fmt::Display for BootError {
 }
 
 /// Why the server says no to an API call, or could not tell.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
     /// A field breaks a rule; the text says which and what to do.
-    Invalid(&'static str),
+    Invalid(Text),
     /// The deadline passed; the outcome is unknown.
     Timeout,
     /// A queue is full or the shard is not ready.
@@ -69,8 +69,16 @@ pub enum Refusal {
     Reason(ReasonCode),
 }
 
+impl Refusal {
+    /// [`Self::Invalid`] with a constant text.
+    #[must_use]
+    pub const fn invalid(why: &'static str) -> Self {
+        Self::Invalid(Text::from_static(why))
+    }
+}
+
 /// Why a login was refused. The text is for a log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LoginFault {
     /// The token is not that of the device.
     Token,
@@ -127,7 +135,7 @@ impl fmt::Display for LoginFault {
 }
 
 /// Why the core closes a connection. Shown in logs and counted by name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum CloseReason {
     /// The peer broke the protocol.
     Violation,

@@ -4,7 +4,7 @@ use crate::api::ApiRequest;
 use crate::api::hooks::HookAnswer;
 use crate::config::HookConfig;
 use crate::error::StoreFault;
-use crate::ids::{CallId, ConnId, HookId, Incarnation, NodeId, OpId, PeerProcess, ShardId};
+use crate::ids::{CallId, ConnId, HookId, Incarnation, LinkEnd, NodeId, OpId, PeerProcess, ShardId};
 use crate::mail::Mail;
 use crate::store::Found;
 use alloc::boxed::Box;
@@ -69,6 +69,7 @@ pub enum Input {
     PeerDown {
         node: NodeId,
         incarnation: Incarnation,
+        end: LinkEnd,
     },
     /// A frame for this shard, from the process that the link was opened to.
     PeerFrame {

@@ -86,6 +86,7 @@ mod reclaim;
 pub mod rng;
 pub mod route;
 pub mod shard;
+mod shared;
 pub mod slot;
 pub mod store;
 pub mod system;

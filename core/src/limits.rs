@@ -432,6 +432,22 @@ pub const LINK_PACK_BYTES: usize = 256 * KIB;
 pub const LINK_STALL: Duration = Duration::from_secs(10);
 /// Bytes of a channel's id in a peer's message: beyond it the frame is refused.
 pub const LINK_CHANNEL_ID_MAX: usize = 512;
+/// Bytes of mail without a receipt, from all shards of a node to all shards of a peer. Each pair of shards has an equal share.
+pub const MAIL_WINDOW: usize = 16 * MIB;
+/// Bytes of mail in one frame: what is longer travels in parts.
+pub const MAIL_PART_BYTES: usize = MIB;
+/// Bytes of a shard's work that wait for the window of a peer. Each shard there has an equal share; beyond it there is no credit.
+pub const MAIL_WORK_BYTES: usize = 32 * MIB;
+/// Bytes of all mail of a shard that wait for a peer, and of a peer's parts that wait for their last: beyond it the link is reset.
+pub const MAIL_QUEUE_MAX: usize = 256 * MIB;
+/// Mail was sent, and no receipt came for this long: the link is reset.
+pub const MAIL_STALL: Duration = Duration::from_secs(3);
+/// A receipt waits this long for mail that it can ride with.
+pub const MAIL_RECEIPT_DELAY: Duration = Duration::from_millis(200);
+/// A delivery is not written again if it is one of the last so many of its bundle.
+pub const MAIL_BODIES_COMPARED: usize = 4 * PUSH_ENTRIES_MAX;
+/// Enums within enums in a peer's mail: beyond it the link is reset.
+pub const MAIL_DEPTH_MAX: usize = 32;
 
 /// Items of one call to a receiver that takes several, unless the operator says otherwise (docs/hooks.md); the same for the next five.
 pub const HOOK_BATCH: u32 = 100;

@@ -2,6 +2,7 @@
 
 use crate::error::{CloseReason, LoginFault, StoreFault};
 use crate::ids::{ConnId, Feed, Receiver, SlotId};
+use crate::link::mail::MailFault;
 use crate::store::hooks::Cause;
 use wukong_proto::{Text, Violation};
 
@@ -49,6 +50,11 @@ pub enum Note {
     PeerBroken {
         node: crate::ids::NodeId,
         error: crate::link::FrameError,
+    },
+    /// Mail to or from a peer cannot go on: the link is reset.
+    MailFailed {
+        node: crate::ids::NodeId,
+        fault: MailFault,
     },
     /// A slot took a snapshot of its leader; this is what it has applied now.
     SlotRestored {

@@ -143,7 +143,7 @@ impl Shard {
                 }
             }
             Input::PeerUp { peer } => self.on_peer_up(peer),
-            Input::PeerDown { node, incarnation } => self.on_peer_down(node, incarnation),
+            Input::PeerDown { node, incarnation, end } => self.on_peer_down(node, incarnation, end),
             Input::PeerFrame { node, incarnation, frame } => self.on_peer_frame(node, incarnation, &frame),
             Input::Space { low } => self.ctx.space_low = low,
             Input::HookAnswered { id, answer } => {

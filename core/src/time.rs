@@ -4,7 +4,7 @@ use core::ops::{Add, Sub};
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
-/// Monotonic nanoseconds since this process started. Never persisted or sent.
+/// Monotonic nanoseconds since this process started. Never persisted; in mail it is moved to the receiver's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Instant(pub u64);
 

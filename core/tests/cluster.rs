@@ -8,7 +8,10 @@ use std::collections::BTreeSet;
 use support::{Disk, Node, SECOND, WALL, config};
 use wukong_core::api::{ApiAnswer, ApiRequest};
 use wukong_core::ids::channel::compose;
-use wukong_core::ids::{CallId, ChannelKey, Epoch, Incarnation, NodeId, PeerProcess, Position, SlotId, StoreId};
+use wukong_core::ids::{
+    CallId, ChannelKey, Epoch, Incarnation, LinkEnd, NodeId, PeerProcess, Position, SlotId, StoreId,
+};
+use wukong_core::link::WIRE;
 use wukong_core::raft::config::Replica;
 use wukong_core::store::rows::{Format, Hint, SnapshotRow};
 use wukong_core::store::{Family, Record, keys};
@@ -29,6 +32,7 @@ struct Cluster {
     cut: BTreeSet<(usize, usize)>,
     config: ShardConfig,
     time: u64,
+    links: u64,
 }
 
 impl Cluster {
@@ -43,6 +47,7 @@ impl Cluster {
             cut: BTreeSet::new(),
             config,
             time: 0,
+            links: 0,
         };
         (0..nodes).for_each(|n| c.start(n));
         c
@@ -83,10 +88,12 @@ impl Cluster {
         if a == b || self.cut.contains(&(a.min(b), a.max(b))) || self.nodes[a].is_none() || self.nodes[b].is_none() {
             return;
         }
+        self.links += 1;
         for (n, peer) in [(a, b), (b, a)] {
             let Replica { node, store } = replica(peer);
             let incarnation = Incarnation(self.incarnations[peer]);
-            let peer = PeerProcess { node, store, incarnation, shards: self.config.shards, wire: 1 };
+            let peer =
+                PeerProcess { node, store, incarnation, shards: self.config.shards, wire: WIRE, link: self.links };
             self.tell(n, &Input::PeerUp { peer });
         }
     }
@@ -94,7 +101,7 @@ impl Cluster {
     fn part(&mut self, a: usize, b: usize) {
         for (n, peer) in [(a, b), (b, a)] {
             let incarnation = Incarnation(self.incarnations[peer]);
-            self.tell(n, &Input::PeerDown { node: replica(peer).node, incarnation });
+            self.tell(n, &Input::PeerDown { node: replica(peer).node, incarnation, end: LinkEnd::Lost });
         }
     }
 

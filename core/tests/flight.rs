@@ -13,7 +13,9 @@ use wukong_core::flight::{
     Bad, Difference, Encoder, Header, Item, Items, OutputHash, Recorded, Recording, SealKey, Seen, Summary, replay,
 };
 use wukong_core::ids::ShardAddr;
-use wukong_core::ids::{CallId, ChannelKey, ConnId, ConnRef, Incarnation, NodeId, OpId, PeerProcess, ShardId, StoreId};
+use wukong_core::ids::{
+    CallId, ChannelKey, ConnId, ConnRef, Incarnation, LinkEnd, NodeId, OpId, PeerProcess, ShardId, StoreId,
+};
 use wukong_core::rng::Seed;
 use wukong_core::store::{Found, answer};
 use wukong_core::time::{Instant, Now, WallTime};
@@ -331,9 +333,10 @@ fn samples() -> Vec<Input> {
                 incarnation: Incarnation(3),
                 shards: 16,
                 wire: 1,
+                link: u64::MAX,
             },
         },
-        Input::PeerDown { node: NodeId(1023), incarnation: Incarnation(u64::MAX) },
+        Input::PeerDown { node: NodeId(1023), incarnation: Incarnation(u64::MAX), end: LinkEnd::Lost },
         Input::PeerFrame { node: NodeId(1), incarnation: Incarnation(1), frame: Bytes::from_static(b"frame") },
         Input::Space { low: true },
         Input::Deadline,

@@ -8,7 +8,7 @@ use wukong_core::api::ApiRequest;
 use wukong_core::api::hooks::{HookAnswer, HookCall};
 use wukong_core::config::HookConfig;
 use wukong_core::error::StoreFault;
-use wukong_core::ids::{CallId, ConnId, HookId, Incarnation, NodeId, OpId, PeerProcess, ShardId, StoreId};
+use wukong_core::ids::{LinkEnd, CallId, ConnId, HookId, Incarnation, NodeId, OpId, PeerProcess, ShardId, StoreId};
 use wukong_core::link::WIRE;
 use wukong_core::mail::Mail;
 use wukong_core::raft::config::Replica;
@@ -176,14 +176,14 @@ impl Nodes {
         let Replica { node: id, store } = replica(node);
         let incarnation = Incarnation(self.processes[node].incarnation);
         if incarnation.0 != 0 {
-            let peer = PeerProcess { node: id, store, incarnation, shards: self.plan.shards, wire: WIRE };
+            let peer = PeerProcess { node: id, store, incarnation, shards: self.plan.shards, wire: WIRE, link: 1 };
             self.tell(at, &Input::PeerUp { peer });
         }
     }
 
     pub fn down(&mut self, at: usize, node: usize) {
         let incarnation = Incarnation(self.processes[node].incarnation);
-        self.tell(at, &Input::PeerDown { node: replica(node).node, incarnation });
+        self.tell(at, &Input::PeerDown { node: replica(node).node, incarnation, end: LinkEnd::Lost });
     }
 
     /// All shards of a node are told.
@@ -334,7 +334,7 @@ impl Nodes {
             }
             Output::Hook { id, call } => self.hooks.push_back((at, id, call)),
             Output::PeerReset { to, incarnation } => {
-                self.tell(at.0, &Input::PeerDown { node: to, incarnation });
+                self.tell(at.0, &Input::PeerDown { node: to, incarnation, end: LinkEnd::Lost });
                 let to = usize::from(to.0) - 1;
                 if to < self.processes.len() {
                     self.up(at.0, to);

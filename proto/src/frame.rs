@@ -3,6 +3,7 @@
 //! A field that a version does not carry is its default after decoding and is not written by encoding.
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::codes::{Flags, FrameKind, ReasonCode, Setting};
 use crate::text::Text;
@@ -237,7 +238,7 @@ pub struct SubAck {
 /// EVENT, server to client: something happened in a stream or application (wire-protocol 4.11).
 ///
 /// For connections at version 5 or later; older codecs fail on it (wire-protocol 8.8).
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// Header flags; without meaning here.
     pub flags: Flags,

@@ -21,17 +21,21 @@ use core::fmt;
 use prost::Message;
 
 /// Versions of the frames between nodes that this build speaks.
-pub const WIRE_MIN: u16 = 1;
+pub const WIRE_MIN: u16 = 2;
 /// The newest of them.
-pub const WIRE_MAX: u16 = 1;
+pub const WIRE_MAX: u16 = 2;
 /// Shards of a node at most (decisions A5).
 pub const SHARDS_MAX: u8 = 16;
 /// Classes of a link.
-pub const CLASSES: u8 = 3;
+pub const CLASSES: u8 = 4;
 /// Bytes of a handshake message at most.
 pub const HANDSHAKE_MAX: usize = 1024;
 /// First byte of what the transport says itself on an open stream. Frames begin with their format, which is never this.
 pub const TRANSPORT: u8 = 0xFF;
+/// On the control stream: this end wants a new link. The other one answers, so both know that no process has died.
+pub const RESET_ASKED: &[u8] = &[TRANSPORT, 0x10, 1];
+/// The answer; whoever gets it closes the link.
+pub const RESET_AGREED: &[u8] = &[TRANSPORT, 0x10, 2];
 
 const NODE_MAX: u32 = 1023;
 const REASON_MAX: usize = 300;
@@ -369,7 +373,7 @@ mod tests {
             Hello { node: 1024, ..hello() },
             Hello { shards: 0, ..hello() },
             Hello { shards: 17, ..hello() },
-            Hello { class: 3, ..hello() },
+            Hello { class: 4, ..hello() },
             Hello { wire_min: 4, ..hello() },
         ];
         for hello in bad {

@@ -79,7 +79,8 @@ impl Trace {
                 self.two(10, u64::from(peer.node.0));
                 self.two(peer.incarnation.0, u64::from(peer.shards));
             }
-            Input::PeerDown { node, incarnation } => {
+            Input::PeerDown { node, incarnation, end } => {
+                self.num(*end as u64);
                 self.two(17, u64::from(node.0));
                 self.num(incarnation.0);
             }

@@ -13,7 +13,7 @@ use wukong_proto::events::{ending_of, is_json};
 type Checked = Result<(), Refusal>;
 
 const fn invalid(why: &'static str) -> Checked {
-    Err(Refusal::Invalid(why))
+    Err(Refusal::invalid(why))
 }
 
 fn is_blank(text: &Text) -> bool {
@@ -36,7 +36,7 @@ fn check_sender(uid: &Text) -> Checked {
     if uid.is_empty() || *uid == *channel::SYSTEM_UID {
         return Ok(());
     }
-    channel::check_uid(uid).map_err(Refusal::Invalid)
+    channel::check_uid(uid).map_err(Refusal::invalid)
 }
 
 impl ApiRequest {
@@ -123,7 +123,7 @@ impl SendRequest {
         if self.subscribers.len() > limits::AUDIENCE_MAX {
             return invalid("at most 1000 subscribers may stand beside channel_id: send several messages");
         }
-        self.subscribers.iter().try_for_each(|uid| channel::check_uid(uid).map_err(Refusal::Invalid))
+        self.subscribers.iter().try_for_each(|uid| channel::check_uid(uid).map_err(Refusal::invalid))
     }
 }
 
@@ -186,7 +186,7 @@ mod tests {
     use bytes::Bytes;
     use wukong_proto::Flags;
 
-    fn admitted(send: SendRequest) -> Result<SendRequest, &'static str> {
+    fn admitted(send: SendRequest) -> Result<SendRequest, Text> {
         let mut request = ApiRequest::Send(Box::new(send));
         match (request.admit(), request) {
             (Ok(()), ApiRequest::Send(send)) => Ok(*send),

@@ -32,7 +32,7 @@ pub enum Asked {
 }
 
 /// One thing that a receiver is told. Channels are in stored form.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Item {
     Stored {
         channel: ChannelKey,
@@ -52,7 +52,7 @@ pub enum Item {
 }
 
 /// A message that its sender may send as far as the server knows, and that is not stored yet.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SendCheck {
     /// The id that it will have.
     pub message_id: i64,
@@ -71,7 +71,7 @@ pub struct SendCheck {
 }
 
 /// Where a SEND came from.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SendingDevice {
     pub conn: ConnRef,
     pub id: Text,
@@ -81,7 +81,7 @@ pub struct SendingDevice {
 }
 
 /// What a CONNECT says.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenCheck {
     pub uid: Text,
     pub token: Text,
@@ -136,7 +136,7 @@ pub enum HookRequest {
 }
 
 /// Answers to [`HookRequest`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HookReport {
     State {
         feeds: Vec<FeedState>,
@@ -148,7 +148,7 @@ pub enum HookReport {
 }
 
 /// How a feed does at one shard. Counts are since the process began.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedState {
     pub feed: Feed,
     /// Items that are owed, as far as memory knows them; `more`: the disk may know of others.
@@ -160,7 +160,7 @@ pub struct FeedState {
 }
 
 /// What became of the calls and items of a feed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedCounts {
     pub calls: u64,
     pub failed_calls: u64,
@@ -172,7 +172,7 @@ pub struct FeedCounts {
 }
 
 /// How a checker does at one shard.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckerState {
     pub receiver: Receiver,
     /// Its circuit breaker is open: it is asked only now and then.

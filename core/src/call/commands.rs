@@ -39,7 +39,7 @@ pub(super) struct CommandSync {
 }
 
 pub(super) fn sync(m: &mut Machines<'_>, call: u64, uid: Text, limit: u32) -> Step {
-    channel::check_uid(&uid).map_err(Refusal::Invalid)?;
+    channel::check_uid(&uid).map_err(Refusal::invalid)?;
     let limit = if limit == 0 { limits::COMMANDS_DEFAULT } else { limit.min(limits::COMMANDS_MAX) } as usize;
     let sync = CommandSync {
         uid,
@@ -121,7 +121,7 @@ impl CommandSync {
 
     pub fn on_read(mut self: Box<Self>, m: &mut Machines<'_>, call: u64, part: u32, answer: ReadAnswer) -> Step {
         // A part that cannot be read would look like a channel without commands.
-        answer.result?;
+        answer.result.clone()?;
         self.reads.answered(answer.bytes());
         if let Some((channel, _)) = self.channels.get(part as usize) {
             self.oldest.add(channel, answer);
@@ -231,7 +231,7 @@ impl Oldest {
 }
 
 pub(super) fn ack(m: &mut Machines<'_>, call: u64, uid: Text) -> Step {
-    channel::check_uid(&uid).map_err(Refusal::Invalid)?;
+    channel::check_uid(&uid).map_err(Refusal::invalid)?;
     let slot = m.slot_of(&uid);
     if !m.slots.leads(slot) {
         return Err(Refusal::Busy);

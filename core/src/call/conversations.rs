@@ -89,7 +89,7 @@ pub(super) struct Sync {
 pub(super) fn sync(m: &mut Machines<'_>, call: u64, mut query: ConversationSync) -> Step {
     query.msg_count = query.msg_count.min(limits::CONVERSATION_MESSAGES_MAX);
     query.last_seqs.sort_unstable();
-    channel::check_uid(&query.uid).map_err(Refusal::Invalid)?;
+    channel::check_uid(&query.uid).map_err(Refusal::invalid)?;
     if query.msg_count < 1 {
         return Ok(Next::Answer(ApiAnswer::Conversations(Vec::new())));
     }
@@ -101,7 +101,7 @@ pub(super) fn sync(m: &mut Machines<'_>, call: u64, mut query: ConversationSync)
 }
 
 pub(super) fn channels(m: &mut Machines<'_>, call: u64, uid: Text) -> Step {
-    channel::check_uid(&uid).map_err(Refusal::Invalid)?;
+    channel::check_uid(&uid).map_err(Refusal::invalid)?;
     let query = ConversationSync { uid, msg_count: 1, ..ConversationSync::default() };
     Sync::new(query, Asked::Channels, Vec::new()).load(m, call)
 }
@@ -113,7 +113,7 @@ pub(super) fn channels_behind(
     after: Option<&ChannelKey>,
     limit: u32,
 ) -> Step {
-    channel::check_uid(&uid).map_err(Refusal::Invalid)?;
+    channel::check_uid(&uid).map_err(Refusal::invalid)?;
     let behind = after.map(|channel| keys::membership(m.slot_of(&uid), &uid, channel));
     let most = limit.clamp(1, limits::LIST_PAGE_MAX + 1) as usize;
     let query = ConversationSync { uid, ..ConversationSync::default() };
@@ -121,9 +121,9 @@ pub(super) fn channels_behind(
 }
 
 pub(super) fn by_channels(m: &mut Machines<'_>, call: u64, uid: Text, channels: &[(Text, u8)], msg_count: i64) -> Step {
-    channel::check_uid(&uid).map_err(Refusal::Invalid)?;
+    channel::check_uid(&uid).map_err(Refusal::invalid)?;
     if channels.len() > limits::FIND_MAX {
-        return Err(Refusal::Invalid("at most 1000 channels may be asked for at once"));
+        return Err(Refusal::invalid("at most 1000 channels may be asked for at once"));
     }
     let slot = m.slot_of(&uid);
     if !m.slots.leads(slot) {
@@ -289,7 +289,7 @@ impl Sync {
         while self.bytes > limits::CONVERSATION_NEWEST_BYTES {
             // Nobody would see that something lacks that they named, or that is on no page.
             if self.asked == Asked::Listed || self.query.page > 0 {
-                return Err(Refusal::Invalid(
+                return Err(Refusal::invalid(
                     "the newest messages of these conversations are too long for one answer: ask for fewer at once",
                 ));
             }
@@ -312,7 +312,7 @@ impl Sync {
 
     /// One channel was read. A partial list would look complete: one that cannot be read fails the call.
     pub fn on_read(mut self: Box<Self>, m: &mut Machines<'_>, call: u64, part: u32, answer: Box<ReadAnswer>) -> Step {
-        answer.result?;
+        answer.result.clone()?;
         self.reads.answered(answer.bytes());
         if self.phase == Phase::Reading {
             self.keep(part as usize, answer)?;

@@ -26,7 +26,7 @@ pub(super) fn move_cursor(
     channel_type: u8,
     to: CursorMove,
 ) -> Step {
-    channel::check_uid(&uid).map_err(Refusal::Invalid)?;
+    channel::check_uid(&uid).map_err(Refusal::invalid)?;
     let channel = channel::read_form(&uid, channel_id, channel_type).map_err(|_| not_served())?;
     if channel.id.ends_with(channel::CMD_SUFFIX) {
         return Err(not_served());
@@ -42,7 +42,7 @@ impl Cursor {
         if m.ctx.mutant(Mutant::ClearUnreadLowers) && self.to == CursorMove::Clear {
             return Self { to: CursorMove::Unread(1), ..self }.on_read(m, call, answer);
         }
-        answer.result?;
+        answer.result.clone()?;
         let (last, now_ms) = (answer.last, m.ctx.now.wall.0);
         let Self { uid, channel, to } = self;
         let slot = m.slot_of(&uid);

@@ -28,9 +28,9 @@ pub(super) struct SetToken {
 
 /// Proposed at once, so that tokens given one after the other are stored in this order.
 pub(super) fn set_token(m: &mut Machines<'_>, call: u64, uid: Text, token: Text, flag: u8, level: u8) -> Step {
-    channel::check_uid(&uid).map_err(Refusal::Invalid)?;
+    channel::check_uid(&uid).map_err(Refusal::invalid)?;
     if token.is_empty() || token.len() > limits::TOKEN_MAX {
-        return Err(Refusal::Invalid("token must be 1 to 2560 bytes"));
+        return Err(Refusal::invalid("token must be 1 to 2560 bytes"));
     }
     let level = u8::from(level == 1);
     let command = Command::UpsertDevice { uid: uid.clone(), flag, device: Device { token, level } };
@@ -57,7 +57,7 @@ pub(super) struct Quit {
 }
 
 pub(super) fn quit(m: &mut Machines<'_>, call: u64, uid: Text, mut flags: Vec<u8>) -> Step {
-    channel::check_uid(&uid).map_err(Refusal::Invalid)?;
+    channel::check_uid(&uid).map_err(Refusal::invalid)?;
     flags.sort_unstable();
     flags.dedup();
     let cleared = flags.clone();
@@ -80,7 +80,7 @@ pub(super) fn end(m: &mut Machines<'_>, conn: ConnRef, kick: bool) -> Next {
     let (disconnect, after) = if kick { (Some(QUIT_TEXT), limits::KICK_CLOSE) } else { (None, Duration::ZERO) };
     let (me, reason) = (m.ctx.me(), CloseReason::Kicked);
     let conn = ConnRef { shard: me, ..conn };
-    m.ctx.tell(me, Notice::Kick { conn, disconnect, after, reason });
+    m.ctx.tell(me, Notice::Kick { conn, disconnect: disconnect.map(Text::from_static), after, reason });
     Next::Answer(ApiAnswer::Done)
 }
 
@@ -92,7 +92,7 @@ pub(super) struct Online {
 
 pub(super) fn online(m: &mut Machines<'_>, call: u64, uids: Vec<Text>) -> Step {
     if uids.len() > limits::ONLINE_UIDS_MAX {
-        return Err(Refusal::Invalid("at most 10000 uids may be asked for at once"));
+        return Err(Refusal::invalid("at most 10000 uids may be asked for at once"));
     }
     let mut by_shard: BTreeMap<ShardAddr, Vec<Text>> = BTreeMap::new();
     for uid in uids {

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use wukong_proto::Text;
 
 const NO_LETTER: Refusal =
-    Refusal::Invalid("there is no such dead letter: `wukongim hooks list` shows those that there are");
+    Refusal::invalid("there is no such dead letter: `wukongim hooks list` shows those that there are");
 
 /// What such a call waits for.
 #[derive(Clone, Debug)]
@@ -77,7 +77,7 @@ pub(super) fn begin(m: &mut Machines<'_>, call: u64, request: HookRequest) -> St
         HookRequest::Drop(id) => propose(m, call, id.slot, [removal(id, false)]),
         HookRequest::Replay { to, channel } => {
             let config = m.ctx.config.hooks.feeds_of(FeedKind::Stored).find(|config| config.feed.to == to);
-            let config = config.ok_or(Refusal::Invalid("this receiver is not told of stored messages"))?;
+            let config = config.ok_or(Refusal::invalid("this receiver is not told of stored messages"))?;
             if !config.takes_channel(&channel) {
                 return Ok(Next::Answer(ApiAnswer::Done));
             }

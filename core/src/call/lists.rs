@@ -21,13 +21,13 @@ use wukong_proto::Text;
 fn check(channel: &ChannelKey) -> Result<(), Refusal> {
     let id = &channel.id;
     if id.trim().is_empty() || id.len() > limits::CHANNEL_ID_MAX {
-        return Err(Refusal::Invalid("channel_id must be 1 to 255 bytes"));
+        return Err(Refusal::invalid("channel_id must be 1 to 255 bytes"));
     }
     if channel.kind == 0 {
-        return Err(Refusal::Invalid("channel_type must be from 1 to 255"));
+        return Err(Refusal::invalid("channel_type must be from 1 to 255"));
     }
     if id.ends_with(channel::CMD_SUFFIX) {
-        return Err(Refusal::Invalid("a command channel has no record of its own; name its channel"));
+        return Err(Refusal::invalid("a command channel has no record of its own; name its channel"));
     }
     Ok(())
 }
@@ -89,7 +89,7 @@ pub(super) struct ListTask {
 pub(super) fn change(m: &mut Machines<'_>, call: u64, channel: ChannelKey, list: List, change: ListChange) -> Step {
     check(&channel)?;
     if channel.kind == channel_type::PERSON && list == List::Members {
-        return Err(Refusal::Invalid("a person channel has no members; its lists are kept under the uid"));
+        return Err(Refusal::invalid("a person channel has no members; its lists are kept under the uid"));
     }
     ListTask::new(channel, list, tidy(change)?).begin(m, call)
 }
@@ -101,13 +101,13 @@ fn tidy(mut change: ListChange) -> Result<ListChange, Refusal> {
     uids.sort_unstable();
     uids.dedup();
     if uids.len() > limits::LIST_CHANGE_MAX {
-        return Err(Refusal::Invalid("at most 100000 uids may be given at once; send the rest with another call"));
+        return Err(Refusal::invalid("at most 100000 uids may be given at once; send the rest with another call"));
     }
     if uids.iter().any(|u| u.len() > limits::UID_MAX) {
-        return Err(Refusal::Invalid("a uid must be 1 to 120 bytes"));
+        return Err(Refusal::invalid("a uid must be 1 to 120 bytes"));
     }
     if uids.is_empty() && !matches!(change, ListChange::Set(_)) {
-        return Err(Refusal::Invalid("at least one uid is wanted"));
+        return Err(Refusal::invalid("at least one uid is wanted"));
     }
     Ok(change)
 }
@@ -167,7 +167,7 @@ impl ListTask {
     }
 
     pub fn on_read(mut self: Box<Self>, m: &mut Machines<'_>, call: u64, part: u32, answer: &ReadAnswer) -> Step {
-        answer.result?;
+        answer.result.clone()?;
         if part == 0 {
             self.join.last = answer.last;
         } else {
@@ -242,7 +242,7 @@ impl ListTask {
                 self.done = false;
                 return self.look(m, call);
             }
-            Outcome::Stale => return Err(Refusal::Invalid("the list was replaced by another call at the same time")),
+            Outcome::Stale => return Err(Refusal::invalid("the list was replaced by another call at the same time")),
             Outcome::Listed { generation, index } => {
                 self.generation = *generation;
                 self.owed.push(*index);
@@ -349,10 +349,10 @@ pub(super) fn change_system(m: &mut Machines<'_>, call: u64, mut uids: Vec<Text>
     uids.dedup();
     let known = m.ctx.system_uids.as_ref().map_or(0, |l| l.len());
     if uids.len() > limits::COMMAND_UIDS_MAX || (add && known + uids.len() > limits::SYSTEM_UIDS_MAX) {
-        return Err(Refusal::Invalid("at most 1000 uids at once, and 10000 system accounts in all"));
+        return Err(Refusal::invalid("at most 1000 uids at once, and 10000 system accounts in all"));
     }
     if uids.iter().any(|u| u.len() > limits::UID_MAX) {
-        return Err(Refusal::Invalid("a uid must be 1 to 120 bytes"));
+        return Err(Refusal::invalid("a uid must be 1 to 120 bytes"));
     }
     if uids.is_empty() {
         return Ok(Next::Answer(ApiAnswer::Done));

@@ -26,7 +26,7 @@ pub(super) struct Messages {
 pub(super) fn sync(m: &mut Machines<'_>, call: u64, query: MessageSync) -> Step {
     // A back end may read what the system wrote to somebody.
     if *query.login_uid != *channel::SYSTEM_UID {
-        channel::check_uid(&query.login_uid).map_err(Refusal::Invalid)?;
+        channel::check_uid(&query.login_uid).map_err(Refusal::invalid)?;
     }
     let channel =
         channel::read_form(&query.login_uid, &query.channel_id, query.channel_type).map_err(|_| not_served())?;
@@ -43,7 +43,7 @@ pub(super) fn find(m: &mut Machines<'_>, call: u64, at: &Place, want: Want) -> S
     if let Want::Find { seqs, ids, client_msg_nos } = &want
         && seqs.len() + ids.len() + client_msg_nos.len() > limits::FIND_MAX
     {
-        return Err(Refusal::Invalid("at most 1000 messages may be named at once"));
+        return Err(Refusal::invalid("at most 1000 messages may be named at once"));
     }
     let channel = channel::read_form(&at.login_uid, &at.channel_id, at.channel_type).map_err(|_| not_served())?;
     let viewer = at.login_uid.clone();
@@ -64,7 +64,7 @@ fn read(m: &mut Machines<'_>, call: u64, channel: ChannelKey, viewer: &Text, sha
 
 impl Messages {
     pub fn on_read(self, answer: ReadAnswer) -> Step {
-        answer.result?;
+        answer.result.clone()?;
         let (start, end, more) = match &self.shape {
             Shape::Window(query) => (query.start, query.end, more(query, &answer)),
             Shape::Found => (0, 0, answer.full),

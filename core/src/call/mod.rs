@@ -130,7 +130,7 @@ fn reply(ctx: &mut Ctx, call: CallId, answer: ApiAnswer) {
 }
 
 fn not_served() -> Refusal {
-    Refusal::Invalid("channel_id or channel_type is not that of a channel")
+    Refusal::invalid("channel_id or channel_type is not that of a channel")
 }
 
 /// The rows of a load of keys, if the store could read them all.

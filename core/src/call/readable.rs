@@ -23,7 +23,7 @@ pub(super) struct Readable {
 }
 
 pub(super) fn channels(m: &mut Machines<'_>, call: u64, uid: Text, only: Option<ChannelKey>) -> Step {
-    channel::check_uid(&uid).map_err(Refusal::Invalid)?;
+    channel::check_uid(&uid).map_err(Refusal::invalid)?;
     let slot = m.slot_of(&uid);
     let rows = match &only {
         None => page(m, table::MEMBERSHIP, &uid, None)?,
@@ -48,7 +48,7 @@ impl Readable {
             self.add(keys::parse_membership(key, &self.uid).ok_or(DAMAGED)?, row)?;
         }
         if self.channels.len() > limits::READABLE_MAX {
-            return Err(Refusal::Invalid("this user has more than 100,000 conversations: name one channel"));
+            return Err(Refusal::invalid("this user has more than 100,000 conversations: name one channel"));
         }
         let Some(behind) = last_key(m, &rows, more)? else {
             return Ok(Next::Answer(ApiAnswer::Readable(self.channels)));

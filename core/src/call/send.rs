@@ -71,7 +71,7 @@ pub(super) fn send(m: &mut Machines<'_>, call: u64, send: SendRequest) -> Step {
 /// The channel in whose log it belongs.
 fn log_of(send: &SendRequest) -> Result<ChannelKey, Refusal> {
     let stored = channel::stored(&sender(send), &send.channel_id, send.channel_type);
-    let mut channel = stored.map_err(|_| Refusal::Invalid("channel_id or channel_type is not valid"))?;
+    let mut channel = stored.map_err(|_| Refusal::invalid("channel_id or channel_type is not valid"))?;
     if send.flags.sync_once() && send.channel_type != channel_type::TEMP {
         channel.id = channel::command(&channel.id);
     }

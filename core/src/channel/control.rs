@@ -107,7 +107,7 @@ impl Control {
 
     pub fn answer_deletions(&mut self, ctx: &mut Ctx, result: Result<(), Refusal>) {
         for back in self.deletions.drain(..) {
-            ctx.answer(back.shard, Answer::Deleted { call: back.who, result });
+            ctx.answer(back.shard, Answer::Deleted { call: back.who, result: result.clone() });
         }
     }
 }

@@ -96,7 +96,7 @@ impl Channels {
         let channel = &mut self.slab[index as usize];
         let refusal = channel.refusal();
         for job in channel.readers.take_all() {
-            answer(ctx, &job, empty(Err(refusal)));
+            answer(ctx, &job, empty(Err(refusal.clone())));
         }
     }
 }

@@ -531,7 +531,7 @@ impl Conns {
         &mut self,
         ctx: &mut Ctx,
         conn_ref: ConnRef,
-        disconnect: Option<&'static str>,
+        disconnect: Option<Text>,
         after: Duration,
         reason: CloseReason,
     ) {
@@ -554,8 +554,7 @@ impl Conns {
             conn.deadline = ctx.now.mono;
         }
         if let Some(text) = disconnect {
-            let frame =
-                Disconnect { flags: Flags::default(), reason: ReasonCode::CONNECT_KICK, text: Text::from(text) };
+            let frame = Disconnect { flags: Flags::default(), reason: ReasonCode::CONNECT_KICK, text: text };
             self.put_disconnect(ctx, id, &frame, dialect);
         }
         if !ctx.config.alone() {

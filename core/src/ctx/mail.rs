@@ -58,6 +58,7 @@ impl Ctx {
 
     /// Credit ends with the link to the process of this shard.
     pub fn close_accounts(&mut self, process: ShardAddr) {
+        self.mail_links.down(process.node());
         self.accounts.retain(|(shard, _)| !shard.is_beside(process));
     }
 
@@ -124,6 +125,8 @@ impl Ctx {
         } else if self.is_near(to) {
             self.counters.mail_out += 1;
             self.push(Output::Mail { to: to.id(), mail });
+        } else {
+            self.mail_far(to, mail);
         }
     }
 

@@ -1,5 +1,6 @@
 //! What the machines of a shard share: outputs, the batch being gathered, effects in flight, timers, mail credit.
 
+mod far;
 mod lease;
 mod mail;
 mod waiters;
@@ -17,6 +18,7 @@ use crate::ids::{
 };
 use crate::input::Completion;
 use crate::limits;
+use crate::link::mail::MailLinks;
 use crate::link::{self, Group, Item, Links};
 use crate::mail::{Absences, Mail};
 use crate::map::{BTreeMap, BTreeSet, Map, hasher};
@@ -90,6 +92,7 @@ pub struct Ctx {
     pub local: VecDeque<Mail>,
     pub run: RunQueue,
     pub links: Links,
+    pub mail_links: MailLinks,
     /// What the frame at hand holds; kept for its memory.
     pub link_items: Vec<Item>,
     link_out: Vec<link::Output>,
@@ -128,6 +131,7 @@ impl Ctx {
         let links =
             Links::new(me, boot.incarnation, config.cluster, config.shards, config.shard).with_pause(config.link_pause);
         let mut ctx = Self {
+            mail_links: MailLinks::new(addr, config.shards, limits::MAIL_PART_BYTES),
             me: addr,
             routes: Routes::new(&config, addr),
             config,
@@ -310,6 +314,7 @@ impl Ctx {
     pub fn flush_links(&mut self) {
         let mut out = core::mem::take(&mut self.link_out);
         self.links.flush(self.now.mono, &mut out);
+        self.mail_links.flush(self.now.mono, &mut out);
         for output in out.drain(..) {
             self.push(match output {
                 link::Output::Frame { to, class, frame } => Output::PeerFrame { to, class, frame },
@@ -317,6 +322,7 @@ impl Ctx {
             });
         }
         self.link_out = out;
+        self.reset_failed_links();
     }
 
     // ---- outputs
@@ -517,7 +523,7 @@ impl Ctx {
 
     pub fn next_timeout(&self) -> Option<(Instant, TimerKind)> {
         let timer = self.timers.first().map(|(at, t)| (*at, t.kind()));
-        let link = self.links.deadline().max(self.now.mono);
+        let link = self.links.deadline().min(self.mail_links.deadline()).max(self.now.mono);
         match timer {
             Some((at, _)) if at <= link => timer,
             _ if link == Instant::NEVER => timer,

@@ -39,6 +39,8 @@ pub struct PeerProcess {
     pub shards: u8,
     /// The version that both ends speak.
     pub wire: u16,
+    /// The number of this link: the same at both ends, and another one for each link between the two processes.
+    pub link: u64,
 }
 
 impl PeerProcess {
@@ -46,6 +48,15 @@ impl PeerProcess {
     pub fn addrs(self) -> impl Iterator<Item = ShardAddr> {
         (0..self.shards).map(move |shard| ShardAddr::new(self.node, self.incarnation, ShardId(shard)))
     }
+}
+
+/// How a link ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LinkEnd {
+    /// It broke or fell silent: the process may be dead.
+    Lost,
+    /// One end asked for a new link, as it does when mail cannot go on, and the other heard it. Both live: no reason for an election.
+    Reset,
 }
 
 /// What a link between two nodes carries. Each class has a stream of its own, so that bulk never delays votes (4.20).
@@ -57,10 +68,14 @@ pub enum LinkClass {
     Data,
     /// Snapshots, anti-entropy.
     Bulk,
+    /// Mail between machines. It loses nothing while the link lives.
+    Mail,
 }
 
 impl LinkClass {
-    pub const ALL: [Self; 3] = [Self::Control, Self::Data, Self::Bulk];
+    pub const ALL: [Self; 4] = [Self::Control, Self::Data, Self::Bulk, Self::Mail];
+    /// Those that carry what replication groups say.
+    pub const OF_GROUPS: [Self; 3] = [Self::Control, Self::Data, Self::Bulk];
 
     #[must_use]
     pub fn of(number: u8) -> Option<Self> {

@@ -56,11 +56,7 @@ enum Fits {
 pub(super) struct Broken;
 
 const fn window(class: LinkClass) -> u64 {
-    (match class {
-        LinkClass::Control => limits::LINK_CONTROL_WINDOW,
-        LinkClass::Data => limits::LINK_DATA_WINDOW,
-        LinkClass::Bulk => limits::LINK_BULK_WINDOW,
-    }) as u64
+    [limits::LINK_CONTROL_WINDOW, limits::LINK_DATA_WINDOW, limits::LINK_BULK_WINDOW][class as usize] as u64
 }
 
 /// Bytes received that the peer is told of at the latest: half a window, and so soon that the largest item always finds credit.
@@ -71,11 +67,7 @@ const fn owed_max(class: LinkClass) -> u64 {
 }
 
 const fn queue_max(class: LinkClass) -> usize {
-    match class {
-        LinkClass::Control => limits::LINK_CONTROL_QUEUE_MAX,
-        LinkClass::Data => limits::LINK_DATA_QUEUE_MAX,
-        LinkClass::Bulk => limits::LINK_BULK_QUEUE_MAX,
-    }
+    [limits::LINK_CONTROL_QUEUE_MAX, limits::LINK_DATA_QUEUE_MAX, limits::LINK_BULK_QUEUE_MAX][class as usize]
 }
 
 /// What is on its way out in one class.
@@ -421,7 +413,7 @@ impl Circuit {
         counters: &mut LinkCounters,
         into: &mut Vec<Item>,
     ) -> Result<bool, FrameError> {
-        let class = LinkClass::of(frame.class).ok_or(FrameError::Version)?;
+        let class = *LinkClass::OF_GROUPS.get(usize::from(frame.class)).ok_or(FrameError::Version)?;
         let head = frame.head;
         if head.session > self.heard {
             self.heard = head.session;

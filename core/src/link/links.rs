@@ -342,7 +342,7 @@ fn write(
 ) -> Result<(), Broken> {
     for (shard, circuit) in &mut peer.circuits {
         let route = Route { me, peer: &peer.process, shard: ShardId(*shard), session: peer.session };
-        for class in LinkClass::ALL {
+        for class in LinkClass::OF_GROUPS {
             if let Some(frame) = circuit.frame(now, class, route, buf, counters)? {
                 out.push(Output::Frame { to: peer.process.node, class, frame });
             }

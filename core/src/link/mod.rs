@@ -2,10 +2,11 @@
 //! (cluster-and-raft 4.20, 4.21, 4.26).
 //!
 //! [`Links`] is the machine of a shard. Nothing here is reliable, and nothing has to be: a link delivers each item at most once,
-//! and in order within a group and class, or not at all; replication repeats what matters.
+//! and in order within a group and class, or not at all; replication repeats what matters. [`mail`] is the one class that loses nothing.
 
 mod circuit;
 mod links;
+pub mod mail;
 mod pack;
 mod read;
 pub mod said;
@@ -81,7 +82,7 @@ pub struct Ping {
 }
 
 /// The newest version of items that is spoken here (4.26).
-pub const WIRE: u16 = 1;
+pub const WIRE: u16 = wukong_proto::hello::WIRE_MAX;
 
 impl Item {
     /// The class that it travels by.

@@ -10,10 +10,11 @@ use crate::tables::Outcome;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use wukong_proto::{ReasonCode, Text};
 
 /// For whoever sent the work or asked the question.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Answer {
     /// To CONNECT.
     Connected {
@@ -89,8 +90,9 @@ pub enum Answer {
 }
 
 /// Who was not online for the messages of a push, as each feed counts that.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Absences {
+    #[serde(with = "crate::shared")]
     pub deliveries: Deliveries,
     pub who: Vec<(Feed, Absent)>,
 }
@@ -107,7 +109,7 @@ impl Absences {
 }
 
 /// What the user authority says to a CONNECT.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConnectVerdict {
     Accepted {
         level: u8,
@@ -119,7 +121,7 @@ pub enum ConnectVerdict {
 }
 
 /// What a person's lists say of somebody who writes to them (semantics 4.6.4).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PairFacts {
     pub denied: bool,
     pub allowed: bool,

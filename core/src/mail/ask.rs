@@ -13,10 +13,11 @@ use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
 use wukong_proto::Text;
 
 /// Goes to where the thing it is about is at home. Calls are addressed by their number.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Question {
     /// Channel authority → slot of a user: this user takes part in the channel.
     Membership { back: Address<ChannelRef>, uid: Text, channel: ChannelKey },
@@ -45,7 +46,7 @@ pub enum Question {
 }
 
 /// What a slot owes to users of another one: the index of its command, and a part of it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwedPart {
     pub slot: SlotId,
     pub index: u64,
@@ -53,7 +54,7 @@ pub struct OwedPart {
 }
 
 /// Membership rows that the slot `slot` is to record. Their version is the index of the command that owes them.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MembershipsDue {
     pub back: Address<OwedPart>,
     pub slot: SlotId,
@@ -63,7 +64,7 @@ pub struct MembershipsDue {
 }
 
 /// A channel's question about a sender and the person they write to.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct AskPair {
     pub back: Address<ChannelRef>,
     pub person: Text,
@@ -73,7 +74,7 @@ pub struct AskPair {
 }
 
 /// A message that checkers are asked about.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CheckJob {
     pub back: Address<ChannelRef>,
     pub message: SendCheck,
@@ -82,18 +83,18 @@ pub struct CheckJob {
 }
 
 /// What changed in a slot, and others keep in memory.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Forgotten {
     /// Lists and record of this person.
     Person(Text),
     /// The system accounts; these are all there are, says the leader of their slot in this epoch.
-    System(Epoch, Arc<[Text]>),
+    System(Epoch, #[serde(with = "crate::shared")] Arc<[Text]>),
     /// What only the leader of the slot remembers. A former one that gets this was told of its successor before, and judges no more.
     FormerLeader,
 }
 
 /// What a reader wants.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Want {
     /// The window of semantics 6.6; `limit` already clamped to 1..=10,000. It ends early, but not before its first message, when it
     /// has more bytes than `bytes`.
@@ -123,7 +124,7 @@ impl Want {
 }
 
 /// Who reads, at the shard that is answered.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Reader {
     /// A call, and which part of it.
     Call { call: u64, part: u32 },
@@ -134,7 +135,7 @@ pub enum Reader {
 }
 
 /// A read on its way.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReadJob {
     pub back: Address<Reader>,
     pub channel: ChannelKey,
@@ -154,7 +155,7 @@ impl ReadJob {
 }
 
 /// Its answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadAnswer {
     pub result: Result<(), Refusal>,
     /// Last committed seq.
@@ -187,7 +188,7 @@ impl ReadAnswer {
 }
 
 /// An event on its way, with nothing left out, and the call that is owed an answer.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct EventJob {
     pub back: Address<u64>,
     pub channel: ChannelKey,

@@ -1,4 +1,8 @@
 //! Mail between machines, on the same shard or another (docs/architecture.md, "Rules that hold everywhere").
+//!
+//! All of it may go to another node, so its types derive `Serialize` and `Deserialize`. An `Instant` needs nothing more: wherever it
+//! stands, it arrives as what remained of it, on the receiver's clock. A field with an `Arc` takes `#[serde(with = "crate::shared")]`.
+//! Fields and variants are known by their order: a change of a released one is a new version of the wire (`link::WIRE`).
 
 mod answer;
 mod ask;
@@ -12,8 +16,11 @@ pub use ask::{
 pub use notice::{Notice, RollCall, RollEntry};
 pub use work::{ConnectEvent, Deliveries, Delivery, Push, SendEvent, Work, WorkClass};
 
+use alloc::sync::Arc;
+use serde::{Deserialize, Serialize};
+
 /// Mail from one shard to another.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Mail {
     /// A step of a message on its way.
     Work(Work),
@@ -29,8 +36,19 @@ pub enum Mail {
     },
 }
 
+impl Mail {
+    /// Those that other mail for the same shard may hold too: on a link they travel once.
+    pub(crate) fn deliveries_mut(&mut self) -> &mut [Arc<Delivery>] {
+        match self {
+            Self::Work(Work::Push(push)) => &mut push.deliveries,
+            Self::Work(Work::Deliver { delivery, .. }) => core::slice::from_mut(delivery),
+            _ => &mut [],
+        }
+    }
+}
+
 /// A channel in memory at its authority, for as long as it stays there.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelRef {
     pub index: u32,
     pub activation: u64,

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use wukong_proto::Text;
 
 /// Bounded by the connections that exist, or by the work that it follows from.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Notice {
     /// A shard → all shards of all linked nodes: it serves these slots.
     Leads { slots: Vec<(SlotId, Epoch)> },
@@ -24,7 +24,7 @@ pub enum Notice {
     /// That leader → owner: its connections are registered, except those that may have missed something.
     Registered { slot: SlotId, epoch: Epoch, missed: Vec<ConnId> },
     /// User authority → owner: the connection must go.
-    Kick { conn: ConnRef, disconnect: Option<&'static str>, after: Duration, reason: CloseReason },
+    Kick { conn: ConnRef, disconnect: Option<Text>, after: Duration, reason: CloseReason },
     /// Owner → user authority: a connection ended or, in a cluster, took its kick.
     Gone { conn: ConnRef, uid: Text },
     /// User authority → owner: the user is beyond the limits until then; what the connection sends next has to wait.

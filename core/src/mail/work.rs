@@ -10,12 +10,13 @@ use crate::time::{Instant, WallTime};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use wukong_proto::{Event, Flags, Setting, Text};
 
 /// The hops of a message. Each has credits of its own, and what one hop waits for is only ever a later one, so no
 /// two full queues can wait for each other.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum WorkClass {
     /// Owner → user authority.
@@ -33,7 +34,7 @@ impl WorkClass {
 }
 
 /// Mail that takes a credit.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Work {
     /// Owner → user authority.
     Connect(Box<ConnectEvent>),
@@ -44,7 +45,11 @@ pub enum Work {
     /// Channel authority → user authority: new messages for these users.
     Push(Box<Push>),
     /// User authority → owner: one RECV.
-    Deliver { conn: ConnRef, delivery: Arc<Delivery> },
+    Deliver {
+        conn: ConnRef,
+        #[serde(with = "crate::shared")]
+        delivery: Arc<Delivery>,
+    },
 }
 
 impl Work {
@@ -60,7 +65,7 @@ impl Work {
 }
 
 /// CONNECT, as the user authority needs it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ConnectEvent {
     pub conn: ConnRef,
     pub uid: Text,
@@ -70,7 +75,7 @@ pub struct ConnectEvent {
 }
 
 /// SEND on its way, payload already in clear.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SendEvent {
     pub conn: ConnRef,
     /// Given at decode; the key of the owed ack.
@@ -93,6 +98,7 @@ pub struct SendEvent {
     pub payload: Bytes,
     /// From the server itself (semantics 1.11, the system device).
     pub system: bool,
+    #[serde(with = "crate::shared")]
     pub extras: Option<Arc<Extras>>,
     /// For checkers, if there are any; set at the user authority.
     pub device: Option<Box<SendingDevice>>,
@@ -124,7 +130,7 @@ impl SendEvent {
 }
 
 /// A message on its way to recipients.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Delivery {
     pub channel: ChannelKey,
     pub record: Record,
@@ -154,12 +160,14 @@ impl Delivery {
 }
 
 /// Messages of one channel for the users of one shard.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Push {
     /// The channel that is told when the push is accepted, and its number of it.
     pub back: Address<ChannelRef>,
     pub number: u64,
+    #[serde(with = "crate::shared")]
     pub uids: Arc<[Text]>,
+    #[serde(with = "crate::shared")]
     pub deliveries: Deliveries,
 }
 

@@ -4,7 +4,7 @@ use super::Shard;
 use crate::audit::Around;
 use crate::ids::Epoch;
 use crate::ids::ShardAddr;
-use crate::ids::{Incarnation, NodeId, PeerProcess, SlotId};
+use crate::ids::{Incarnation, LinkClass, LinkEnd, NodeId, PeerProcess, SlotId};
 use crate::link::{Group, Item};
 use crate::mail::Notice;
 use crate::mutants::Mutant;
@@ -22,6 +22,7 @@ impl Shard {
             if let Some(before) = self.ctx.linked(peer.node) {
                 self.on_unlinked(before);
             }
+            self.ctx.mail_links.up(peer);
             self.on_linked(peer);
         }
         let Self { ctx, channels, slots, .. } = self;
@@ -32,17 +33,22 @@ impl Shard {
         self.drain_slots();
     }
 
-    pub(super) fn on_peer_down(&mut self, node: NodeId, incarnation: Incarnation) {
+    pub(super) fn on_peer_down(&mut self, node: NodeId, incarnation: Incarnation, end: LinkEnd) {
         self.ctx.links.down(node, incarnation);
         if let Some(process) = self.ctx.linked(node).filter(|process| process.incarnation() == incarnation) {
             self.on_unlinked(process);
         }
         let Self { ctx, channels, slots, .. } = self;
-        channels.elect_for_lost(ctx, slots);
+        if end == LinkEnd::Lost {
+            channels.elect_for_lost(ctx, slots);
+        }
         self.drain_slots();
     }
 
     pub(super) fn on_peer_frame(&mut self, node: NodeId, incarnation: Incarnation, frame: &Bytes) {
+        if wukong_proto::peer::frame_class(frame) == Some(LinkClass::Mail as u8) {
+            return self.on_mail_frame(node, frame);
+        }
         let mut items = core::mem::take(&mut self.ctx.link_items);
         if let Err(error) = self.ctx.links.receive(node, incarnation, frame, &mut items) {
             self.ctx.note(Note::PeerBroken { node, error });
@@ -55,6 +61,13 @@ impl Shard {
         }
         self.ctx.link_items = items;
         self.drain_slots();
+    }
+
+    fn on_mail_frame(&mut self, node: NodeId, frame: &Bytes) {
+        let Some((from, mails)) = self.ctx.receive_mail(node, frame) else { return };
+        for mail in mails {
+            self.on_mail(from, mail);
+        }
     }
 
     fn on_item(&mut self, item: Item) {

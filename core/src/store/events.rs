@@ -5,10 +5,11 @@ use super::rows::{Damaged, Format, Row, put_long, put_text, put_u64};
 use crate::error::Refusal;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use wukong_proto::Text;
 
 /// Where a lane is. Numbers are stored.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum Status {
     /// It was only ever told of, by snapshots or by events of the application's own.
@@ -43,7 +44,7 @@ impl Status {
 }
 
 /// A lane, as its last event left it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lane {
     pub key: Text,
     pub status: Status,
@@ -63,7 +64,7 @@ pub struct Lane {
 }
 
 /// An event that was applied.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppliedEvent {
     /// Place of its lane.
     pub lane: u8,
@@ -72,7 +73,7 @@ pub struct AppliedEvent {
 }
 
 /// What became of the lanes of a message.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageEvents {
     /// Seq of the last event; lanes share the counter.
     pub last: u64,
@@ -162,7 +163,7 @@ impl Format for MessageEvents {
 }
 
 /// Who sent a message that events follow. The key names the channel as they do, so that they are found by whoever does not name them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamSession {
     pub from_uid: Text,
     pub message_id: i64,
@@ -172,7 +173,7 @@ pub struct StreamSession {
 }
 
 /// What tells the events of a message from those of a later one that has its number and other readers. Numbers are stored.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum MustName {
     /// There is no such message.
@@ -190,7 +191,7 @@ impl MustName {
 }
 
 /// The answer to an event that could reach the readers of another message.
-pub(crate) const NUMBER_TAKEN: Refusal = Refusal::Invalid(
+pub(crate) const NUMBER_TAKEN: Refusal = Refusal::invalid(
     "with subscribers, only the first message of a client_msg_no takes events: \
      name its from_uid and message_id, or send yours again with a client_msg_no of its own",
 );

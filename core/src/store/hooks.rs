@@ -7,10 +7,11 @@ use crate::ids::{ChannelKey, ConnId, ConnRef, Epoch, Feed, FeedKind, Receiver, S
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use wukong_proto::Text;
 
 /// Items that are owed to one feed, in order: those of the places `told + 1` to `owed`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Debt {
     pub feed: Feed,
     pub told: u64,
@@ -21,7 +22,7 @@ pub struct Debt {
 }
 
 /// What the places of a debt stand for.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Subject {
     /// Seqs of this log; generation 0 is whichever the channel has. `absent`, of an `Offline` feed: who was not online for them.
     Log { channel: ChannelKey, generation: u64, absent: Vec<Absent> },
@@ -32,7 +33,7 @@ pub enum Subject {
 }
 
 /// A recipient who does not count as online.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Absent {
     pub uid: Text,
     /// Device flags of the connections that they have all the same, ascending, each once.
@@ -40,7 +41,7 @@ pub struct Absent {
 }
 
 /// A connection came or went (semantics 3.5).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusLine {
     pub conn: ConnRef,
     pub device_flag: u8,
@@ -51,7 +52,7 @@ pub struct StatusLine {
 }
 
 /// A lane of a message that has come to its end.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedStream {
     /// Stored form.
     pub channel: ChannelKey,
@@ -67,7 +68,7 @@ pub struct EndedStream {
 }
 
 /// What is not tried any more until an operator says so.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadLetter {
     pub debt: Debt,
     pub cause: Cause,
@@ -78,7 +79,7 @@ pub struct DeadLetter {
 }
 
 /// Why something became a dead letter.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
     /// It failed alone again and again, while the receiver accepted other things.
     Rejected,

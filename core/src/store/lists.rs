@@ -72,7 +72,7 @@ pub(crate) fn get_flags(r: &mut Row) -> Result<ChannelFlags, Damaged> {
 }
 
 /// What the record says of one list.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListHead {
     /// Index of the command that began it; 0: none ever did.
     pub generation: u64,
@@ -85,7 +85,7 @@ pub struct ListHead {
 }
 
 /// A channel's record (semantics 8.3 `ChannelInfo`).
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelRecord {
     pub flags: ChannelFlags,
     /// Index of the last command that changed the record or a list.
@@ -170,7 +170,7 @@ pub struct Owed {
 }
 
 /// What becomes of the rows.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Join {
     /// They live, or end.
     pub live: bool,

@@ -11,6 +11,7 @@ use crate::ids::{Epoch, ID_EPOCH_MS};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use wukong_proto::{Flags, Setting, Text};
 
 const FORMAT: u8 = 1;
@@ -23,7 +24,7 @@ const AUDIENCE: u8 = 32;
 const BY_PLUGIN: u8 = 64;
 
 /// What few messages have.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extras {
     /// A checker changed the payload: [`payload_hash`] of the one that was sent, by which a resend is known (semantics 9.2.4).
     pub sent_hash: Option<u64>,
@@ -70,7 +71,7 @@ impl Extras {
 }
 
 /// A stored chat message (semantics 1.13).
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// From the row's key.
     pub seq: u64,
@@ -90,6 +91,7 @@ pub struct Record {
     pub client_msg_no: Text,
     pub topic: Text,
     pub stream_no: Text,
+    #[serde(with = "crate::shared")]
     pub extras: Option<Arc<Extras>>,
     /// Plaintext.
     pub payload: Bytes,

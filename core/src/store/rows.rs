@@ -328,7 +328,7 @@ pub struct Replica {
 }
 
 /// Assignment of a channel group, slot of the channel (cluster-and-raft 4.18).
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
     pub generation: u64,
     pub epoch: Epoch,

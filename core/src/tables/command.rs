@@ -23,6 +23,7 @@ use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use wukong_proto::{ReasonCode, Text};
 
 const VERSION: u16 = 1;
@@ -52,8 +53,22 @@ pub enum Command {
     Hooks(HookCommand),
 }
 
+/// In mail it is what it is in a log.
+impl Serialize for Command {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        self.to_entry(Epoch(0)).serialize(to)
+    }
+}
+
+impl<'de> Deserialize<'de> for Command {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let entry = Self::from_entry(&Bytes::deserialize(from)?);
+        entry.map(|(_, command)| command).map_err(|_| serde::de::Error::custom("not a command"))
+    }
+}
+
 /// What a command did.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     Done,
     /// The assignment now in force; `stale` = the precondition did not hold and nothing changed.

@@ -14,6 +14,7 @@ use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use wukong_proto::Text;
 
 /// The lane of the event that ends a message; there is no other event in it.
@@ -67,7 +68,7 @@ pub enum Change {
 }
 
 /// What became of an event, and its lane then.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventOutcome {
     pub fate: Fate,
     pub lane: Lane,
@@ -75,7 +76,7 @@ pub struct EventOutcome {
     pub bytes: usize,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fate {
     Applied,
     /// It was applied before, or its lane is over: nothing changed. The seq is that of the event, if it is known.

@@ -174,6 +174,7 @@ fn send_kick(ctx: &mut Ctx, uid: &Text, p: &mut Presence, disconnect: Option<&'s
     }
     let conn = p.conn;
     report(ctx, uid, conn, p.device_flag, false);
+    let disconnect = disconnect.map(Text::from_static);
     ctx.tell(conn.shard, Notice::Kick { conn, disconnect, after, reason: CloseReason::Kicked });
     !ctx.is_near(conn.shard)
 }

@@ -38,6 +38,7 @@ fn item(class: LinkClass, number: u64, size: usize) -> Item {
     match class {
         LinkClass::Control => said(A, 1, Message::ReadReq { ctx: number }),
         LinkClass::Bulk => chunk(1, number, size),
+        LinkClass::Mail => unreachable!("no class of groups"),
         LinkClass::Data => {
             let body = Body::Data(Bytes::from(vec![3; size]));
             let items = vec![LogItem::Entry(Entry { index: number, epoch: Epoch(1), body })];
@@ -52,6 +53,7 @@ fn window(class: LinkClass) -> usize {
         LinkClass::Control => limits::LINK_CONTROL_WINDOW,
         LinkClass::Data => limits::LINK_DATA_WINDOW,
         LinkClass::Bulk => limits::LINK_BULK_WINDOW,
+        LinkClass::Mail => unreachable!("no class of groups"),
     }
 }
 
@@ -69,7 +71,7 @@ impl Wire {
             assert!(frame.len() <= limits::LINK_FRAME_BYTES + limits::LINK_ITEM_MAX + limits::LINK_PACK_BYTES);
             self.queues[class as usize].push_back(frame);
         }
-        for class in LinkClass::ALL {
+        for class in LinkClass::OF_GROUPS {
             let bytes: usize = self.queues[class as usize].iter().map(Bytes::len).sum();
             assert!(bytes <= window(class), "{class:?}: {bytes} bytes under way");
         }
@@ -116,7 +118,7 @@ proptest! {
             wire.flush();
         }
         for _ in 0..100 {
-            LinkClass::ALL.into_iter().for_each(|class| wire.arrive(class, usize::MAX));
+            LinkClass::OF_GROUPS.into_iter().for_each(|class| wire.arrive(class, usize::MAX));
             wire.credit();
         }
         prop_assert_eq!(&wire.arrived, &wire.sent);

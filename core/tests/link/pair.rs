@@ -18,7 +18,7 @@ pub fn replica(node: NodeId) -> Replica {
 
 pub fn process(node: NodeId, incarnation: u64, shards: u8) -> PeerProcess {
     let Replica { node, store } = replica(node);
-    PeerProcess { node, store, incarnation: Incarnation(incarnation), shards, wire: WIRE }
+    PeerProcess { node, store, incarnation: Incarnation(incarnation), shards, wire: WIRE, link: 1 }
 }
 
 pub fn links(node: NodeId, incarnation: u64) -> Links {

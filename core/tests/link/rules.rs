@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use std::sync::Arc;
 use wukong_core::ids::{ChannelKey, Epoch, Incarnation, LinkClass, Position, ShardId, SlotId, StoreId};
 use wukong_core::limits;
-use wukong_core::link::{FrameError, Group, Item, Links, Output, WIRE};
+use wukong_core::link::{FrameError, Group, Item, Links, Output};
 use wukong_core::raft::config::Replica;
 use wukong_core::raft::message::{Body, Entry, Item as LogItem, Message};
 use wukong_core::store::rows::Assignment;
@@ -72,7 +72,7 @@ fn without_a_link_items_are_dropped_and_counted() {
 #[test]
 fn a_link_carries_nothing_newer_than_it_speaks() {
     let mut a = links(A, 1);
-    a.up(wukong_core::ids::PeerProcess { wire: WIRE - 1, ..process(B, 1, 1) });
+    a.up(wukong_core::ids::PeerProcess { wire: 0, ..process(B, 1, 1) });
     a.send(B, SLOT, beat(1, 1, 1));
     assert!(frames(&mut a, Instant(0)).is_empty());
     assert_eq!(a.counters().dropped_version, 1);

@@ -50,7 +50,7 @@ impl Failed {
 impl From<Refusal> for Failed {
     fn from(refusal: Refusal) -> Self {
         Self::new(match refusal {
-            Refusal::Invalid(why) => why.to_owned(),
+            Refusal::Invalid(why) => why.to_string(),
             Refusal::Timeout => "no answer within 10 s; whether it was done is unknown, ask again".to_owned(),
             Refusal::Busy => "the server is busy or still starting; try again in a moment".to_owned(),
             Refusal::Store(fault) => fault.to_string(),

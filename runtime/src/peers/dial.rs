@@ -30,16 +30,17 @@ pub(super) async fn keep_linked(hub: Arc<Hub>, node: NodeId, addr: String, mut j
     }
 }
 
-/// Opens the three streams of a link at once. With the first that ends the others end too.
+/// Opens the four streams of a link at once. With the first that ends the others end too.
 async fn attempt(hub: &Arc<Hub>, node: NodeId, addr: &str) -> Ended {
     let link = hub.next_link();
-    let [control, data, bulk] = LinkClass::ALL.map(|class| dial(hub, node, addr, class, link));
-    let (control, data, bulk) = (pin!(control), pin!(data), pin!(bulk));
+    let [control, data, bulk, mail] = LinkClass::ALL.map(|class| dial(hub, node, addr, class, link));
+    let (control, data, bulk, mail) = (pin!(control), pin!(data), pin!(bulk), pin!(mail));
     tokio::select! {
         biased;
         ended = control => ended,
         ended = data => ended,
         ended = bulk => ended,
+        ended = mail => ended,
     }
 }
 

@@ -129,6 +129,7 @@ impl Local {
             incarnation: Incarnation(theirs.incarnation),
             shards: theirs.shards,
             wire,
+            link: theirs.link,
         };
         let class = LinkClass::of(theirs.class).ok_or_else(|| refusal(RefusalCode::Other, "an unknown class"))?;
         Ok(Greeted { process, class, link: theirs.link })

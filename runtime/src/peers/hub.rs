@@ -9,12 +9,13 @@ use crate::reactor::ready::lock;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::Notify;
-use wukong_core::ids::{Incarnation, LinkClass, NodeId, PeerProcess, StoreId};
+use tokio::time::Instant;
+use wukong_core::ids::{Incarnation, LinkClass, LinkEnd, NodeId, PeerProcess, StoreId};
 use wukong_core::rng::Stream;
-use wukong_proto::hello::{Handshake, Refusal, RefusalCode, encode_ping};
+use wukong_proto::hello::{Handshake, RESET_AGREED, RESET_ASKED, Refusal, RefusalCode, encode_ping};
 
 /// How far a link has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +34,10 @@ pub(super) struct Link {
     phase: Mutex<Phase>,
     /// Not a watch channel: that wakes its receivers in random order, and runs of the simulator must repeat.
     changed: Notify,
+    /// When and why this end asked for a new link.
+    pub reset_asked: OnceLock<(Instant, String)>,
+    /// The other end asked for one, or agreed.
+    reset_heard: AtomicBool,
 }
 
 impl Link {
@@ -96,6 +101,15 @@ impl Current {
     fn is_up(&self) -> bool {
         self.link.phase() == Phase::Up
     }
+
+    /// The control stream ends the link when the answer comes, or does not.
+    fn ask_reset(&self, why: &str) {
+        if let Some(control) = &self.streams[LinkClass::Control as usize]
+            && self.link.reset_asked.set((Instant::now(), why.to_owned())).is_ok()
+        {
+            control.push([Bytes::from_static(RESET_ASKED)]);
+        }
+    }
 }
 
 /// A stream's place in a link. Dropping it ends the link.
@@ -110,6 +124,22 @@ impl Seat {
     /// A sign of life. False: there is no room for it.
     pub fn ping(&self, count: u64) -> bool {
         self.out.push([encode_ping(count)]).refused == 0
+    }
+
+    /// Asks the other end for a new link.
+    pub fn ask_reset(&self, why: &str) {
+        self.hub.ask_reset(self.link.process.node, |link| Arc::ptr_eq(link, &self.link), why);
+    }
+
+    /// A message of the control stream, which may be about a reset.
+    pub fn hear(&self, message: &[u8]) {
+        if message == RESET_ASKED {
+            self.link.reset_heard.store(true, Ordering::SeqCst);
+            self.out.push([Bytes::from_static(RESET_AGREED)]);
+        } else if let Some((_, why)) = self.link.reset_asked.get().filter(|_| message == RESET_AGREED) {
+            self.link.reset_heard.store(true, Ordering::SeqCst);
+            self.end(why);
+        }
     }
 
     /// Ends the link for a reason; the first reason counts.
@@ -177,7 +207,14 @@ impl Hub {
         self.remember(&process)?;
         self.make_room(&mut state, &process, class, number)?;
         let current = state.current.get_or_insert_with(|| Current {
-            link: Arc::new(Link { process, number, phase: Mutex::new(Phase::Forming), changed: Notify::new() }),
+            link: Arc::new(Link {
+                process,
+                number,
+                phase: Mutex::new(Phase::Forming),
+                changed: Notify::new(),
+                reset_asked: OnceLock::new(),
+                reset_heard: AtomicBool::new(false),
+            }),
             streams: Default::default(),
         });
         out.push(first.map(Handshake::encode));
@@ -275,9 +312,10 @@ impl Hub {
         let PeerProcess { node, incarnation, .. } = link.process;
         if link.set_phase(Phase::Down) == Phase::Up {
             add(&self.stats.peer_links_down, 1);
-            tracing::info!(node = node.0, incarnation = incarnation.0, "link down: {why}");
+            let end = if link.reset_heard.load(Ordering::SeqCst) { LinkEnd::Reset } else { LinkEnd::Lost };
+            tracing::info!(node = node.0, incarnation = incarnation.0, ?end, "link down: {why}");
             for inbox in &self.inboxes {
-                inbox.peer_down(node, incarnation);
+                inbox.peer_down(node, incarnation, end);
             }
         }
         state.trouble = Some(why.to_owned());
@@ -285,11 +323,13 @@ impl Hub {
 
     /// Ends the link to this process, if there is one: a shard can make nothing of it.
     pub fn reset(&self, node: NodeId, incarnation: Incarnation) {
+        self.ask_reset(node, |link| link.process.incarnation == incarnation, "a shard asked for a new one");
+    }
+
+    fn ask_reset(&self, node: NodeId, meant: impl Fn(&Arc<Link>) -> bool, why: &str) {
         let Some(peer) = self.peers.get(&node) else { return };
-        let mut state = lock(&peer.state);
-        let link = state.current.as_ref().map(|c| c.link.clone());
-        if let Some(link) = link.filter(|l| l.process.incarnation == incarnation) {
-            self.end_in(&mut state, &link, "a shard asked for a new one");
+        if let Some(current) = lock(&peer.state).current.as_ref().filter(|c| c.is_up() && meant(&c.link)) {
+            current.ask_reset(why);
         }
     }
 
@@ -357,7 +397,11 @@ impl Hub {
         let pushed = queue.push(frames.drain(..));
         add(&self.stats.peer_frames_out, pushed.taken);
         add(&self.stats.peer_bytes_out, pushed.bytes);
-        if pushed.ended {
+        if let Some(current) = state.current.as_ref().filter(|_| pushed.refused > 0 && class == LinkClass::Mail) {
+            // The receiver takes nothing behind the gap.
+            add(&self.stats.peer_frames_dropped, pushed.refused);
+            current.ask_reset("its mail queue is full or its mail stream broke");
+        } else if pushed.ended {
             // The transport knows already what the reading side is about to see.
             add(&self.stats.peer_frames_without_link, pushed.refused);
             self.end_in(&mut state, &link, "a stream broke");

@@ -1,13 +1,15 @@
 //! Links to the other nodes of the cluster (cluster-and-raft 4.20, 4.21): what frames mean is decided in the core.
 //!
-//! - Three streams for each pair of nodes, one for each [`LinkClass`], each on a connection of its own: bulk never delays
+//! - Four streams for each pair of nodes, one for each [`LinkClass`], each on a connection of its own: bulk never delays
 //!   votes. The node with the lower id dials, so connections never cross; both need each other in `--peer`.
-//! - A link is *up* when all three streams are greeted ([`handshake`]), and down when one ends. Every shard is told both, in
+//! - A link is *up* when all four streams are greeted ([`handshake`]), and down when one ends. Every shard is told both, in
 //!   this order: up, frames, down. A link that was lost is dialled again after 50 ms to 2 s.
 //! - On the control stream each side pings every 500 ms; nothing for 3 s is the end.
-//! - What leaves waits in a queue for each stream, bounded in bytes. A full control queue ends the link; frames for the other
+//! - What leaves waits in a queue for each stream, bounded in bytes. A full control queue ends the link; frames for data and bulk
 //!   streams are dropped and counted (the core's credits make that rare). What arrives waits in the shards' inboxes: when one is
 //!   far behind, data and bulk streams are not read, so that their senders' credits and windows run out.
+//! - When a shard asks for a new link, or the mail stream alone breaks or overflows, the ends agree on the control stream before they
+//!   close. The shards of both then hear of a reset, not of a loss, and start no election.
 //! - Whoever reaches the port may connect. Until a connection has proved that it knows the secret it is one of the [`strangers`],
 //!   who get little of everything and take nothing from the nodes.
 //! - Nothing is encrypted, and only the greeting is authenticated (HMAC-SHA256 of both hellos with the cluster's secret): the peer
@@ -45,6 +47,9 @@ use wukong_proto::hello::HANDSHAKE_MAX;
 
 /// Bytes of one message on a stream at most: beyond it the link ends.
 pub const FRAME_MAX: usize = 16 << 20;
+/// Bytes that may wait on the mail stream. The windows of all shards together leave room for their receipts.
+const MAIL_QUEUE: usize = 64 << 20;
+const _: () = assert!(2 * wukong_core::limits::MAIL_WINDOW <= MAIL_QUEUE);
 /// Opening a connection may take this long.
 const CONNECT: Duration = Duration::from_secs(2);
 /// A handshake, and then the wait for the other streams of the link, may take this long each.
@@ -79,7 +84,7 @@ pub struct Local {
 /// How much may wait.
 #[derive(Clone, Copy, Debug)]
 pub struct PeerLimits {
-    /// Bytes waiting to leave on a stream, by class. Control beyond it: the link ends. Data and bulk: frames are dropped.
+    /// Bytes waiting to leave on a stream, by class. Control and mail beyond it: the link ends. Data and bulk: frames are dropped.
     pub queue_bytes: [usize; LinkClass::ALL.len()],
     /// Bytes of frames waiting for one shard: beyond it data and bulk streams are not read; beyond twice that, which control
     /// frames alone can reach, the link ends.
@@ -91,7 +96,7 @@ pub struct PeerLimits {
 
 impl Default for PeerLimits {
     fn default() -> Self {
-        Self { queue_bytes: [16 << 20, 64 << 20, 16 << 20], inbox_bytes: 64 << 20, strangers: 128 }
+        Self { queue_bytes: [16 << 20, 64 << 20, 16 << 20, MAIL_QUEUE], inbox_bytes: 64 << 20, strangers: 128 }
     }
 }
 

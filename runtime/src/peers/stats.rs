@@ -43,7 +43,7 @@ stats! {
     peer_bytes_in,
     /// Frames for a node without an open link: dropped.
     peer_frames_without_link,
-    /// Frames of data and bulk streams dropped because too much waited.
+    /// Frames of data, bulk and mail streams dropped because too much waited.
     peer_frames_dropped,
     /// Links closed because the control queue was full.
     peer_control_overflows,

@@ -116,6 +116,11 @@ async fn serve(hub: &Arc<Hub>, seat: Seat, mut incoming: Incoming) -> Ended {
         _ = seat.link.left(Phase::Up) => "another stream of the link ended".to_owned(),
         why = carry(hub, &seat, &mut incoming) => why,
     };
+    if seat.class == LinkClass::Mail {
+        // Whether the process is gone too, the control stream will show.
+        seat.ask_reset(&why);
+        seat.link.left(Phase::Up).await;
+    }
     seat.end(&why);
     Ended { was_up: true, why }
 }
@@ -137,6 +142,9 @@ async fn carry(hub: &Arc<Hub>, seat: &Seat, incoming: &mut Incoming) -> String {
                 if heard.elapsed() > SILENCE {
                     return format!("nothing was heard for {} s", SILENCE.as_secs());
                 }
+                if let Some((_, why)) = seat.link.reset_asked.get().filter(|(at, _)| at.elapsed() > SILENCE) {
+                    return format!("{why}, and the other side did not answer");
+                }
                 pings += 1;
                 if !seat.ping(pings) {
                     return "its control queue is full or its stream broke".to_owned();
@@ -146,6 +154,9 @@ async fn carry(hub: &Arc<Hub>, seat: &Seat, incoming: &mut Incoming) -> String {
         };
         heard = Instant::now();
         let Batch { mut messages, ended } = batch;
+        if control {
+            messages.iter().for_each(|message| seat.hear(message));
+        }
         messages.retain(|message| !is_transport(message));
         if !messages.is_empty()
             && let Err(why) = hub.deliver(&seat.link, messages)

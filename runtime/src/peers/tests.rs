@@ -9,6 +9,7 @@ use std::time::Instant;
 use tonic::codegen::http;
 use tonic::transport::server::TcpIncoming;
 use wukong_core::Input;
+use wukong_core::ids::LinkEnd;
 
 const WAIT: Duration = Duration::from_secs(10);
 const SECRET: &str = "a secret for tests";
@@ -310,6 +311,28 @@ fn a_full_control_queue_and_a_frame_for_no_shard_end_the_link() {
     two.peers.flush();
     one.wait("a frame for shard 9 was taken", |seen| ups_and_downs(seen).len() >= 4);
     assert_eq!(one.peers.sample().peer_violations, 1);
+}
+
+#[test]
+fn a_full_mail_queue_is_a_reset_at_both_ends_and_a_stop_is_a_loss() {
+    let ((one, one_at), (two, two_at)) = (listener(), listener());
+    let mut tight = config(1, &[(2, two_at)]);
+    tight.limits.queue_bytes[LinkClass::Mail as usize] = 1_000;
+    let mut one = Process::start(tight, one);
+    let mut two = Process::start(config(2, &[(1, one_at)]), two);
+    let ends = |seen: &[Input]| -> Vec<LinkEnd> {
+        seen.iter()
+            .filter_map(|input| if let Input::PeerDown { end, .. } = input { Some(*end) } else { None })
+            .collect()
+    };
+    one.wait_up();
+    (0..100).for_each(|n| one.peers.send(NodeId(2), LinkClass::Mail, frame(LinkClass::Mail, n, 100)));
+    one.peers.flush();
+    for end in [&mut one, &mut two] {
+        end.wait("it was not reset", |seen| ups_and_downs(seen).len() == 3 && ends(seen) == [LinkEnd::Reset]);
+    }
+    drop(two);
+    one.wait("it was not lost", |seen| ends(seen) == [LinkEnd::Reset, LinkEnd::Lost]);
 }
 
 /// Not an assertion but a figure: `cargo test --release -p wukong-runtime peers::tests::rate -- --nocapture`.

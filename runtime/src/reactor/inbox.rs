@@ -17,7 +17,7 @@ use wukong_core::api::{ApiAnswer, ApiRequest};
 use wukong_core::config::HookConfig;
 use wukong_core::conn::figures::ConnFigures;
 use wukong_core::error::Refusal;
-use wukong_core::ids::{ConnId, HookId, Incarnation, NodeId, OpId, PeerProcess, ShardId};
+use wukong_core::ids::{ConnId, HookId, Incarnation, LinkEnd, NodeId, OpId, PeerProcess, ShardId};
 use wukong_core::mail::Mail;
 use wukong_core::note::Note;
 use wukong_core::{Completion, Input};
@@ -173,8 +173,8 @@ impl Inbox {
     }
 
     /// A link is closed; no frame of it follows.
-    pub fn peer_down(&self, node: NodeId, incarnation: Incarnation) {
-        lock(&self.arrived).peers.push(Input::PeerDown { node, incarnation });
+    pub fn peer_down(&self, node: NodeId, incarnation: Incarnation, end: LinkEnd) {
+        lock(&self.arrived).peers.push(Input::PeerDown { node, incarnation, end });
         self.ring();
     }
 

@@ -425,6 +425,9 @@ impl<M: Machine, S: Store> Reactor<M, S> {
                 (self.on_halt)(self.shard, *fault);
             }
             Note::StoreFailed { fault } => tracing::error!(shard, "{fault}"),
+            Note::MailFailed { node, fault } => {
+                tracing::warn!(shard, node = node.0, ?fault, "mail cannot go on: the link is opened anew")
+            }
             Note::SlotRestored { slot, applied, .. } => {
                 tracing::info!(shard, slot = slot.0, applied, "a slot took a snapshot of its leader");
             }

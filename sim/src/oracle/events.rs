@@ -337,7 +337,7 @@ mod tests {
                 ..EventRequest::default()
             };
             let told = |(seq, status)| EventAnswer { from_uid: "a".into(), event_key: "main".into(), seq, status };
-            let answer = answer.map_or_else(ApiAnswer::Refused, |a| ApiAnswer::Event(told(a)));
+            let answer = answer.clone().map_or_else(ApiAnswer::Refused, |a| ApiAnswer::Event(told(a)));
             let at = 2 * i as u64;
             call(&mut h, at, at + 1, ApiRequest::AppendEvent(event.into()), answer);
         }
@@ -364,7 +364,7 @@ mod tests {
             broken_by(check, &read(two(), 1, Status::Closed, text), &[], NAME);
         }
         let full = Err(Refusal::StreamFull);
-        let refused = || written(&[("stream.delta", 0, OPEN), ("stream.delta", 1, full)]);
+        let refused = || written(&[("stream.delta", 0, OPEN), ("stream.delta", 1, full.clone())]);
         fine(check, &read(refused(), 0, Status::Open, "[0]"), &[]);
         broken_by(check, &read(refused(), 0, Status::Open, "[0][1]"), &[], NAME);
     }
@@ -372,7 +372,13 @@ mod tests {
     #[test]
     fn a_snapshot_takes_the_place_of_what_was() {
         let told = Ok((1, Status::Open));
-        let h = || written(&[("stream.delta", 0, OPEN), ("stream.snapshot", 1, told), ("stream.delta", 2, told)]);
+        let h = || {
+            written(&[
+                ("stream.delta", 0, OPEN),
+                ("stream.snapshot", 1, told.clone()),
+                ("stream.delta", 2, told.clone()),
+            ])
+        };
         fine(check, &read(h(), 1, Status::Open, "(1)[2]"), &[]);
         for text in ["[0](1)[2]", "(1)", "[2]", "[0][2]"] {
             broken_by(check, &read(h(), 1, Status::Open, text), &[], NAME);
@@ -400,11 +406,15 @@ mod tests {
     #[test]
     fn what_is_over_stays_over() {
         let closed = ("stream.close", 0, CLOSED);
-        fine(check, &written(&[closed, ("stream.delta", 1, Err(Refusal::StreamClosed)), ("note", 2, CLOSED)]), &[]);
+        fine(
+            check,
+            &written(&[closed.clone(), ("stream.delta", 1, Err(Refusal::StreamClosed)), ("note", 2, CLOSED)]),
+            &[],
+        );
         // One that is repeated later is told of the end, which was not there before.
         let (before, after) = (("note", 1, Ok((1, Status::Told))), ("note", 1, Ok((1, Status::Closed))));
-        fine(check, &written(&[before, before, ("stream.close", 0, Ok((2, Status::Closed))), after]), &[]);
-        broken_by(check, &written(&[closed, ("stream.delta", 1, OPEN)]), &[], NAME);
+        fine(check, &written(&[before.clone(), before, ("stream.close", 0, Ok((2, Status::Closed))), after]), &[]);
+        broken_by(check, &written(&[closed.clone(), ("stream.delta", 1, OPEN)]), &[], NAME);
         broken_by(check, &written(&[closed, ("note", 1, Ok((2, Status::Told)))]), &[], NAME);
     }
 
@@ -412,8 +422,8 @@ mod tests {
     fn a_message_is_finished_once() {
         let finish = |id| ("stream.finish", id, CLOSED);
         let (delta, refused) = (("stream.delta", 1, OPEN), Err(Refusal::StreamClosed));
-        fine(check, &written(&[delta, finish(2), ("stream.delta", 3, refused)]), &[]);
-        broken_by(check, &written(&[delta, finish(2), ("stream.delta", 3, OPEN)]), &[], NAME);
+        fine(check, &written(&[delta.clone(), finish(2), ("stream.delta", 3, refused)]), &[]);
+        broken_by(check, &written(&[delta.clone(), finish(2), ("stream.delta", 3, OPEN)]), &[], NAME);
         fine(check, &written(&[finish(2), delta, finish(3), ("stream.delta", 4, OPEN)]), &[]);
     }
 

@@ -156,7 +156,7 @@ impl Counter {
         let number = self.numbers.entry((peer.node, class, shard)).or_default();
         let padding = match class {
             LinkClass::Control => self.rng.below(40),
-            LinkClass::Data => self.rng.below(4_000),
+            LinkClass::Data | LinkClass::Mail => self.rng.below(4_000),
             LinkClass::Bulk => self.rng.below(40_000),
         };
         let mut frame = BytesMut::with_capacity(HEAD + padding as usize);
@@ -175,7 +175,7 @@ impl Machine for Counter {
     fn handle(&mut self, now: Now, input: Input) {
         match input {
             Input::PeerUp { peer } => self.up(peer),
-            Input::PeerDown { node, incarnation } => self.down(node, incarnation),
+            Input::PeerDown { node, incarnation, .. } => self.down(node, incarnation),
             Input::PeerFrame { node, incarnation, frame } => self.frame(node, incarnation, frame),
             Input::Deadline if now.mono >= self.due => self.round(now),
             _ => {}

@@ -17,6 +17,7 @@ use core::time::Duration;
 use std::collections::VecDeque;
 use wukong_core::counters::Counters;
 use wukong_core::ids::{ConnId, Incarnation, ShardId, SlotId, shard_of};
+use wukong_core::link::mail::MailFault;
 use wukong_core::mail::Mail;
 use wukong_core::note::Note;
 use wukong_core::raft::group::Alarm;
@@ -323,6 +324,9 @@ impl<M: Machine> World<M> {
                 self.violation("ALARM", format!("n{n} slot {}: {alarm:?}", slot.0));
             }
             Note::RaftAlarm { .. } => self.seen.hit("alarm LostAck"),
+            Note::MailFailed { node, fault } if *fault != MailFault::Stall => {
+                self.violation("MAIL", format!("n{n} gave up its mail with n{}: {fault:?}", node_of(*node)));
+            }
             Note::PeerBroken { node, error } => {
                 self.violation("LINK", format!("n{n} cannot read what n{} sent: {error:?}", node_of(*node)));
             }

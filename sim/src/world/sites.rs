@@ -61,7 +61,7 @@ impl<M: Machine> World<M> {
     pub(super) fn note_links(&mut self, n: usize, shard: u8, input: &Input) {
         let (other, life, up) = match input {
             Input::PeerUp { peer } => (node_of(peer.node), peer.incarnation.0, true),
-            Input::PeerDown { node, incarnation } => (node_of(*node), incarnation.0, false),
+            Input::PeerDown { node, incarnation, .. } => (node_of(*node), incarnation.0, false),
             _ => return,
         };
         self.narrate(format_args!(

@@ -8,7 +8,7 @@ use crate::machine::Machine;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use wukong_core::Input;
-use wukong_core::ids::{Incarnation, LinkClass, PeerProcess};
+use wukong_core::ids::{Incarnation, LinkClass, LinkEnd, PeerProcess};
 use wukong_core::limits::{LINK_BULK_WINDOW, LINK_STALL};
 
 /// A frame on its way.
@@ -33,10 +33,12 @@ pub struct Wire {
     /// Cuts in force, by direction.
     pub(crate) cut: [u32; 2],
     pub stalled_until: u64,
-    pub(crate) last: [[u64; 3]; 2],
+    pub(crate) last: [[u64; LinkClass::ALL.len()]; 2],
     pub(crate) held: [VecDeque<Parcel>; 2],
     /// Bytes of snapshots on this connection, by direction.
     bulk: [usize; 2],
+    /// The last connection whose ends agreed to close it.
+    reset: u64,
 }
 
 impl Wire {
@@ -50,9 +52,10 @@ impl Wire {
             peer: [0; 2],
             cut: [0; 2],
             stalled_until: 0,
-            last: [[0; 3]; 2],
+            last: [[0; LinkClass::ALL.len()]; 2],
             held: [VecDeque::new(), VecDeque::new()],
             bulk: [0; 2],
+            reset: 0,
         }
     }
 
@@ -95,7 +98,7 @@ impl<M: Machine> World<M> {
         for side in 0..2 {
             let at = self.now + self.rng.net.spread(self.sc.time.wire.0);
             // Nothing arrives before the end knows of the connection.
-            self.wires[wire].last[1 - side] = [at; 3];
+            self.wires[wire].last[1 - side] = [at; LinkClass::ALL.len()];
             self.heap.add(at, Event::WireUp { wire, session, side });
         }
     }
@@ -114,7 +117,8 @@ impl<M: Machine> World<M> {
             store: r.store,
             incarnation: Incarnation(self.life(other)),
             shards: self.sc.node.shards,
-            wire: 1,
+            wire: wukong_core::link::WIRE,
+            link: session,
         };
         self.tell(me, &Input::PeerUp { peer });
     }
@@ -128,7 +132,8 @@ impl<M: Machine> World<M> {
         }
         let (me, other, life) = (w.ends[side], w.ends[1 - side], w.peer[side]);
         let incarnation = Incarnation(life);
-        self.tell(me, &Input::PeerDown { node: self.replica(other).node, incarnation });
+        let end = if w.reset == session { LinkEnd::Reset } else { LinkEnd::Lost };
+        self.tell(me, &Input::PeerDown { node: self.replica(other).node, incarnation, end });
     }
 
     fn tell(&mut self, n: usize, input: &Input) {
@@ -169,6 +174,10 @@ impl<M: Machine> World<M> {
             let troubled = self.history.faults.iter().any(|(.., over)| *over >= since);
             if !troubled && self.history.behind_within(since, self.now) == 0 {
                 self.violation("LINK", format!("n{n} gave up its link to n{to}, and nothing was wrong"));
+            }
+            let w = &mut self.wires[wire];
+            if w.up && !w.is_cut() {
+                w.reset = w.session;
             }
             self.break_wire(wire, MS, true);
         }

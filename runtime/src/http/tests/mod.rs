@@ -188,7 +188,7 @@ fn failures_are_400_with_the_envelope() {
 #[test]
 fn refusals_of_the_core_are_400_but_for_a_banned_user() {
     let refusals = [
-        (Refusal::Invalid("no"), StatusCode::BAD_REQUEST, 400),
+        (Refusal::invalid("no"), StatusCode::BAD_REQUEST, 400),
         (Refusal::Timeout, StatusCode::BAD_REQUEST, 400),
         (Refusal::Busy, StatusCode::BAD_REQUEST, 400),
         (Refusal::Store(StoreFault::Full), StatusCode::BAD_REQUEST, 400),
@@ -197,7 +197,7 @@ fn refusals_of_the_core_are_400_but_for_a_banned_user() {
         (Refusal::Reason(ReasonCode::DISBAND), StatusCode::OK, 24),
     ];
     for (refusal, code, status) in refusals {
-        let got = site(ApiAnswer::Refused(refusal)).post("/user/token", r#"{"uid":"u","token":"t"}"#);
+        let got = site(ApiAnswer::Refused(refusal.clone())).post("/user/token", r#"{"uid":"u","token":"t"}"#);
         assert_eq!((got.code, got.json()["status"].clone()), (code, json!(status)), "{refusal:?}");
     }
     let body = r#"{"login_uid":"a","channel_id":"b","channel_type":1}"#;

@@ -17,7 +17,7 @@ fn devices_quit() {
     assert_eq!(quit("1"), expected(&[1]));
     assert_eq!(quit("null"), expected(&[0]));
     // Nobody has no devices.
-    let nobody = super::site(ApiAnswer::Refused(Refusal::Invalid("a uid must be")));
+    let nobody = super::site(ApiAnswer::Refused(Refusal::invalid("a uid must be")));
     assert_eq!(nobody.post("/user/device_quit", r#"{"device_flag":-1}"#).json(), json!({"status": 200}));
     let busy = super::site(ApiAnswer::Refused(Refusal::Busy));
     assert_eq!(busy.post("/user/device_quit", r#"{"uid":"u"}"#).code, StatusCode::BAD_REQUEST);
