@@ -44,6 +44,8 @@ counters! {
     logins_slowed,
     logins_too_long,
     sends,
+    /// How often a connection had to ask for its user's send ban again.
+    send_bans_asked,
     sendacks_success,
     sendacks_refused,
     /// Owed acks that the owner's deadline answered.

@@ -90,9 +90,11 @@ pub const USERS_OWING_MAX: usize = 65_536;
 /// A connection whose user is beyond their limits is not read for so long at once; then one message passes. What waits behind it, PINGs
 /// too, waits no longer than clients bear.
 pub const PACE_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A connection tells its user's authority what it sent when that is one in so many parts of what a second allows.
+pub const PACE_REPORTS_PER_SECOND: u64 = 100;
 
-/// Events waiting per user: beyond it SENDACK RateLimit.
-pub const USER_QUEUE_MAX: usize = 1_000;
+/// Bytes of a shard's SENDs that wait for their sender's chain, and again of those kept for a repeat: beyond it SENDACK RateLimit.
+pub const SENDS_KEPT_BYTES_MAX: usize = 128 * MIB;
 /// Events waiting per channel: beyond it SENDACK RateLimit.
 pub const CHANNEL_QUEUE_MAX: usize = 1_000;
 /// Pushes on their way to the push queues of one shard: beyond it the channel's distribution waits.
@@ -549,7 +551,7 @@ const _: () = {
     assert!(PAYLOAD_MAX < APPEND_BYTES_MAX && APPEND_BYTES_MAX < UNCOMMITTED_BYTES_MAX);
     assert!(PAYLOAD_MAX + AUDIENCE_MAX * (UID_MAX + 2) + 4 * KIB < APPEND_BYTES_MAX);
     assert!(APPEND_ENTRIES_MAX >= CHANNEL_QUEUE_MAX);
-    assert!(OWED_ACKS_MAX < USER_QUEUE_MAX);
+    assert!(OWED_ACKS_MAX < CHANNEL_QUEUE_MAX);
     // The limits of the whole shard bound the addresses that cannot be forgotten.
     assert!(UNAUTHENTICATED_MAX < ADDRESSES_MAX);
     // A CONNECT with the longest fields fits; its other fields take less than 80 bytes.

@@ -67,6 +67,8 @@ pub enum Mutant {
     SendersForgotten,
     /// Promises of a leader that lost office are kept, and given when their index commits.
     PromiseKeptOverOffice,
+    /// A change of a send ban reaches connections at other nodes only with their next login.
+    BanLate,
     /// What was committed before a leader led, and not handed on, is not.
     ArrearsForgotten,
     /// Only what begins an epoch brings a follower into memory.
@@ -195,7 +197,7 @@ pub enum Mutant {
     UnconfirmedToken,
     /// A node that is cut off keeps its clients.
     ClientsKeptWithoutMajority,
-    /// What a user sent beyond a batch waits until more comes.
+    /// Of a connection's SENDs that waited, only the first goes on.
     UserQueueSleeps,
     /// What a connection had not acknowledged that was kicked counts on.
     UnackedOfTheKicked,

@@ -37,7 +37,7 @@ use crate::store::Found;
 use crate::system::{self, SystemAccounts};
 use crate::tables::{Outcome, Touched};
 use crate::time::{Instant, Now};
-use crate::user::Users;
+use crate::user::{Users, ban};
 use alloc::vec::Vec;
 
 /// One shard of a node: all protocol state, no IO.
@@ -262,11 +262,7 @@ impl Shard {
                 conns.run(ctx, id);
                 1
             }
-            RunKey::ConnCredited(id) => {
-                conns.credited(ctx, id);
-                1
-            }
-            RunKey::User(index) => users.run(ctx, index),
+            RunKey::Sends(id) => conns.run_sends(ctx, id),
             RunKey::Channel(index) => channels.run(ctx, index),
             RunKey::ChannelCredited(index) => channels.credited(ctx, index),
             RunKey::PushQueue(index) => pusher.run(ctx, users, index),
@@ -324,7 +320,7 @@ impl Shard {
         let Self { ctx, conns, users, channels, slots, .. } = self;
         match waiter {
             LoadWaiter::UserAuth(auth) => users.on_auth_row(ctx, slots, auth, found),
-            LoadWaiter::UserRecord(ask) => users.on_user_record(ctx, ask, found),
+            LoadWaiter::UserRecord(back) => ban::on_record(ctx, back, found),
             LoadWaiter::ChannelHead(index, activation) => channels.on_head(ctx, slots, index, activation, found),
             LoadWaiter::ChannelFacts(index, activation) => channels.on_facts(ctx, slots, index, activation, found),
             LoadWaiter::ChannelLog(index, activation) => channels.on_log(ctx, slots, index, activation, found),

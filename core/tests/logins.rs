@@ -91,7 +91,7 @@ fn wrong_logins_do_not_stand_in_the_queue_of_whom_they_name() {
         let mut n = Node::new(ShardConfig { token_auth: true, overlay_rows_max, ..config(1) });
         register(&mut n, "ann", 0, "right", 0);
         assert_eq!(log_in(&mut n, 1, "ann", "right"), IN);
-        let strangers = 2..2 + 2 * limits::USER_QUEUE_MAX as u64;
+        let strangers = 2..2_002;
         for conn in strangers.clone() {
             n.open_from(0, conn, &format!("198.51.{}.{}:9", conn / 256, conn % 256));
         }

@@ -202,7 +202,6 @@ impl Trace {
     fn mail(&mut self, mail: &Mail) {
         match mail {
             Mail::Work(Work::Connect(c)) => self.two(41, c.conn.who.0),
-            Mail::Work(Work::Send(s)) => self.two(42, s.message_id as u64),
             Mail::Work(Work::ChannelSend(s)) => self.two(44, s.message_id as u64),
             Mail::Work(Work::Push(p)) => {
                 self.two(45, p.number);

@@ -25,7 +25,7 @@ pub(super) struct Admitted {
 impl Admitted {
     /// About what its entry will take.
     fn bytes(&self) -> usize {
-        self.event.payload.len() + self.event.extras.as_ref().map_or(0, |e| e.size()) + limits::ENTRY_OVERHEAD
+        self.event.size()
     }
 }
 

@@ -36,11 +36,12 @@ pub struct ConnFigures {
 impl Conns {
     /// What connections are owed, or wait for.
     #[expect(clippy::disallowed_methods, reason = "sums have no order")]
-    pub fn under_way(&self) -> [(&'static str, usize); 9] {
+    pub fn under_way(&self) -> [(&'static str, usize); 10] {
         let of_all = |f: fn(&Conn) -> usize| self.map.values().map(|c| f(c)).sum::<usize>();
         [
             ("SENDs without SENDACK", of_all(|c| c.owed_count)),
             ("bytes of unanswered SENDs", of_all(|c| c.owed_bytes)),
+            ("bytes of SENDs that wait for their chain", self.waiting.bytes),
             ("SENDs without a message id", of_all(|c| usize::from(c.pending.is_some())) + self.starved.len()),
             ("RECVs without RECVACK", of_all(|c| c.unacked.count())),
             ("bytes of unacknowledged RECVs", self.retries.bytes),

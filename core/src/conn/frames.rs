@@ -1,13 +1,15 @@
 //! Inbound bytes: frames, CONNECT, SEND (decrypted at the owner), RECVACK, PING (wire-protocol 8).
 
+use super::send::SendBan;
 use super::wire::{Next, Wire};
 use super::{Conns, Owed, State, crypto};
+use crate::api::hooks::SendingDevice;
 use crate::ctx::{Ctx, RunKey};
 use crate::error::{CloseReason, LoginFault};
 use crate::ids::ConnId;
 use crate::ids::channel::check_uid;
 use crate::limits;
-use crate::mail::{ConnectEvent, SendEvent, Work, WorkClass};
+use crate::mail::{ConnectEvent, SendEvent};
 use crate::mutants::Mutant;
 use crate::note::Note;
 use crate::time::Instant;
@@ -68,14 +70,6 @@ impl Conns {
         }
     }
 
-    /// A credit came back that the connection may have waited for.
-    pub fn credited(&mut self, ctx: &mut Ctx, id: ConnId) {
-        if let Some(conn) = self.map.get_mut(&id) {
-            conn.waits_credit = false;
-        }
-        self.run(ctx, id);
-    }
-
     /// Bytes that the connection takes at once. 0: it must wait for something else first, so its socket should not be read.
     #[must_use]
     pub fn room(&self, id: ConnId) -> usize {
@@ -102,14 +96,6 @@ impl Conns {
             };
             if self.stopping || conn.blocked() {
                 return;
-            }
-            // Admission before decoding: a decoded frame is always dealt with.
-            if conn.state != State::AwaitConnect && conn.wire.buffered() > 0 {
-                let to = ctx.home(&conn.uid).shard;
-                if !ctx.has_credit(to, WorkClass::Admit) {
-                    conn.waits_credit = true;
-                    return ctx.wait_credit(to, WorkClass::Admit, RunKey::ConnCredited(id));
-                }
             }
             if let Some((send, request)) = conn.pending.take().map(|p| *p) {
                 if matches!(self.on_send(ctx, id, send, request), Step::Wait) {
@@ -202,6 +188,7 @@ impl Conns {
         conn.state = State::Authenticating;
         conn.deadline = ctx.now.mono + limits::AUTH;
         conn.device_flag = connect.device_flag;
+        conn.ban = SendBan::asked(ctx, &uid);
         conn.device_id = connect.device_id.detached();
         let event = ConnectEvent {
             conn: ctx.here(id),
@@ -302,11 +289,18 @@ impl Conns {
                 return self.on_send_ack(ctx, id, message_id, message_id, 0, ReasonCode::PAYLOAD_DECODE_ERROR);
             }
         };
-        let (to, paced) = (ctx.home(&conn.uid).shard, conn.pause.is_some());
+        conn.used.add(ctx, id, &conn.uid, payload.len());
+        let (ban, paced) = (conn.ban, conn.pause.is_some());
+        let device = || SendingDevice {
+            conn: ctx.here(id),
+            id: conn.device_id.clone(),
+            flag: conn.device_flag,
+            level: conn.level,
+        };
         let event = SendEvent {
             system: false,
             extras: None,
-            device: None,
+            device: (!ctx.config.hooks.checkers.is_empty()).then(|| Box::new(device())),
             conn: ctx.here(id),
             message_id,
             deadline,
@@ -323,7 +317,7 @@ impl Conns {
             topic: send.topic,
             payload,
         };
-        ctx.work(to, Work::Send(Box::new(event)));
+        self.send(ctx, ban, Box::new(event));
         self.arm_by(ctx, id, deadline);
         if paced {
             self.breathed(ctx, id);

@@ -3,6 +3,7 @@
 pub mod address;
 pub mod backlog;
 mod base64;
+pub mod chain;
 pub mod crypto;
 pub mod deliver;
 pub mod figures;
@@ -13,6 +14,7 @@ mod pause;
 mod refusal;
 mod retry;
 mod roster;
+mod send;
 mod strangers;
 mod timers;
 mod wire;
@@ -41,10 +43,11 @@ use crypto::{Scratch, SessionKeys};
 use figures::Traffic;
 use ids::Ids;
 use lagging::Lag;
-use pause::{Pause, Pings};
+use pause::{Pause, Pings, Used};
 use refusal::TurnedAway;
 use retry::{Retries, Unacked};
 use roster::Rosters;
+use send::{SendBan, Waiting};
 use strangers::Strangers;
 use wire::{Dialect, Wire};
 use wukong_proto::{ConnAck, Disconnect, Flags, ReasonCode, SendAck, Text};
@@ -107,13 +110,15 @@ struct Conn {
     decoded: bool,
     /// What is being decoded arrived before CONNACK was written.
     early: bool,
-    /// Its next run comes with a credit.
+    /// A SEND waits for the credit of a near shard.
     waits_credit: bool,
     device_flag: u8,
     /// 0 slave, 1 master.
     level: u8,
     /// Too much waits to be written.
     lagging: bool,
+    ban: SendBan,
+    used: Used,
     owed_count: usize,
     /// Payload bytes of what is owed.
     owed_bytes: usize,
@@ -191,6 +196,7 @@ pub struct Conns {
     backlog: Backlog,
     /// Connections whose next SEND waits for a message id.
     starved: Vec<ConnId>,
+    waiting: Waiting,
     pub stopping: bool,
 }
 
@@ -212,6 +218,7 @@ impl Conns {
             addresses: Addresses::new(ctx.config.address_limits, ctx.config.shards, hash_seed),
             backlog: Backlog::new(ctx.config.backlog_max),
             starved: Vec::new(),
+            waiting: Waiting::default(),
             stopping: false,
         }
     }
@@ -246,6 +253,8 @@ impl Conns {
             handshake: None,
             keys: None,
             owed: VecDeque::new(),
+            ban: SendBan::default(),
+            used: Used::default(),
             owed_count: 0,
             frames: Frames::new(),
             unwritten: 0,
@@ -461,13 +470,13 @@ impl Conns {
             return;
         }
         match verdict {
-            ConnectVerdict::Accepted { level, .. } => self.accept(ctx, id, level),
+            ConnectVerdict::Accepted { level, send_ban, .. } => self.accept(ctx, id, level, send_ban),
             ConnectVerdict::Refused(fault) => self.on_refused(ctx, id, fault),
             ConnectVerdict::Unavailable => self.close(ctx, id, CloseReason::ConnectUnavailable),
         }
     }
 
-    fn accept(&mut self, ctx: &mut Ctx, id: ConnId, level: u8) {
+    fn accept(&mut self, ctx: &mut Ctx, id: ConnId, level: u8, send_ban: Option<bool>) {
         let Some(conn) = self.map.get_mut(&id) else {
             return;
         };
@@ -496,6 +505,7 @@ impl Conns {
         };
         conn.state = State::Active;
         conn.level = level;
+        conn.ban.banned = send_ban;
         conn.early = conn.wire.buffered() > 0;
         conn.deadline = Instant::NEVER;
         self.no_stranger(id);

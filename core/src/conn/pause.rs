@@ -7,11 +7,13 @@ use super::{Conns, State};
 use crate::ctx::{Ctx, RunKey};
 use crate::ids::{ConnId, ConnRef};
 use crate::limits;
+use crate::mail::Notice;
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
 use crate::time::Instant;
 use alloc::boxed::Box;
 use core::time::Duration;
+use wukong_proto::Text;
 
 /// Of a connection whose user is beyond their limits.
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +33,27 @@ impl Pause {
     /// When it is to be looked at.
     pub const fn next(self) -> Instant {
         self.next
+    }
+}
+
+/// What a connection has sent, and its user's authority has not heard of.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Used {
+    messages: u32,
+    bytes: u32,
+}
+
+impl Used {
+    /// One SEND more. The authority hears of them once they are worth a mail.
+    pub fn add(&mut self, ctx: &mut Ctx, id: ConnId, uid: &Text, bytes: usize) {
+        self.messages = self.messages.saturating_add(1);
+        self.bytes = self.bytes.saturating_add(bytes as u32);
+        let rates = ctx.config.user_limits;
+        let worth = |used: u32, rate: u64| rate > 0 && u64::from(used) * limits::PACE_REPORTS_PER_SECOND >= rate;
+        if worth(self.messages, rates.messages.into()) || worth(self.bytes, rates.bytes) {
+            let Self { messages, bytes } = core::mem::take(self);
+            ctx.tell(ctx.home(uid).shard, Notice::Used { conn: ctx.here(id), uid: uid.clone(), messages, bytes });
+        }
     }
 }
 

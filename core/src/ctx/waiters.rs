@@ -1,7 +1,7 @@
 //! Names of the machines that wait: for the store, for their turn, for a time.
 
 use crate::config::TimerKind;
-use crate::ids::{ConnId, Feed};
+use crate::ids::{ConnId, ConnRef, Feed};
 use crate::raft::journal::Token;
 use alloc::collections::VecDeque;
 
@@ -47,8 +47,8 @@ pub enum LoadWaiter {
     SlotAside(u16),
     /// A device row for a CONNECT or an API call: user machine's ticket.
     UserAuth(u64),
-    /// The record of a user who sends and is not registered: the number of the question.
-    UserRecord(u64),
+    /// The record of a user whose connection asks for their send ban.
+    UserRecord(ConnRef),
     /// Index and activation of the channel.
     ChannelHead(u32, u64),
     /// What the slot's tables say of it.
@@ -85,9 +85,8 @@ pub enum LoadWaiter {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RunKey {
     Conn(ConnId),
-    /// The credit it waited for came.
-    ConnCredited(ConnId),
-    User(u32),
+    /// Its SENDs that wait.
+    Sends(ConnId),
     Channel(u32),
     /// The credit it waited for came.
     ChannelCredited(u32),

@@ -3,7 +3,7 @@
 use super::{ChannelRef, Deliveries, OwedPart, ReadAnswer, Reader};
 use crate::api::{EventAnswer, OnlineDevice};
 use crate::error::{LoginFault, Refusal};
-use crate::ids::{ConnRef, Feed, ShardAddr};
+use crate::ids::{ConnId, ConnRef, Feed, ShardAddr};
 use crate::store::hooks::Absent;
 use crate::store::roll::Stamp;
 use crate::tables::Outcome;
@@ -20,6 +20,11 @@ pub enum Answer {
     Connected {
         conn: ConnRef,
         verdict: ConnectVerdict,
+    },
+    /// None: nobody could say.
+    SendBan {
+        conn: ConnId,
+        banned: Option<bool>,
     },
     /// To SEND. `owed_id` is the id given at decode; `message_id` the stored one.
     SendAck {
@@ -114,6 +119,8 @@ pub enum ConnectVerdict {
     Accepted {
         level: u8,
         stamp: Stamp,
+        /// None: the user's record was not read.
+        send_ban: Option<bool>,
     },
     Refused(LoginFault),
     /// A transient fault: close without CONNACK.

@@ -23,6 +23,8 @@ pub enum Question {
     Membership { back: Address<ChannelRef>, uid: Text, channel: ChannelKey },
     /// Slot of a channel → slot of users: rows of theirs are due.
     Memberships(Box<MembershipsDue>),
+    /// Owner → slot of a user: are they forbidden to send?
+    SendBan { back: Address<ConnId>, uid: Text },
     /// Channel authority → slot of a person: what do that person's lists say of a sender?
     Pair(Box<AskPair>),
     /// Slot of a person → every shard: what is remembered of that person's lists, or of the system accounts, is void. Call 0 is nobody's.

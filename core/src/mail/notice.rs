@@ -27,6 +27,8 @@ pub enum Notice {
     Kick { conn: ConnRef, disconnect: Option<Text>, after: Duration, reason: CloseReason },
     /// Owner → user authority: a connection ended or, in a cluster, took its kick.
     Gone { conn: ConnRef, uid: Text },
+    /// Owner → user authority: the connection has sent so much more.
+    Used { conn: ConnRef, uid: Text, messages: u32, bytes: u32 },
     /// User authority → owner: the user is beyond the limits until then; what the connection sends next has to wait.
     SlowDown { conn: ConnRef, until: Instant },
     /// Channel authority → user authority: the first message of a channel is this user's, sent on this connection.

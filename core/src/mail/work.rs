@@ -21,7 +21,7 @@ use wukong_proto::{Event, Flags, Setting, Text};
 pub enum WorkClass {
     /// Owner → user authority.
     Admit,
-    /// User authority → channel authority.
+    /// Owner → channel authority.
     Route,
     /// Channel authority → push queues.
     Push,
@@ -38,9 +38,7 @@ impl WorkClass {
 pub enum Work {
     /// Owner → user authority.
     Connect(Box<ConnectEvent>),
-    /// Owner → user authority.
-    Send(Box<SendEvent>),
-    /// User authority → channel authority.
+    /// Owner → channel authority.
     ChannelSend(Box<SendEvent>),
     /// Channel authority → user authority: new messages for these users.
     Push(Box<Push>),
@@ -56,7 +54,7 @@ impl Work {
     #[must_use]
     pub const fn class(&self) -> WorkClass {
         match self {
-            Self::Connect(_) | Self::Send(_) => WorkClass::Admit,
+            Self::Connect(_) => WorkClass::Admit,
             Self::ChannelSend(_) => WorkClass::Route,
             Self::Push(_) => WorkClass::Push,
             Self::Deliver { .. } => WorkClass::Deliver,
@@ -86,7 +84,7 @@ pub struct SendEvent {
     /// As sent by the client.
     pub channel_id: Text,
     pub channel_type: u8,
-    /// Stored form; set by validation at the user authority.
+    /// Stored form; set by validation.
     pub channel: Option<ChannelKey>,
     pub flags: Flags,
     pub setting: Setting,
@@ -100,11 +98,17 @@ pub struct SendEvent {
     pub system: bool,
     #[serde(with = "crate::shared")]
     pub extras: Option<Arc<Extras>>,
-    /// For checkers, if there are any; set at the user authority.
+    /// For checkers, if there are any.
     pub device: Option<Box<SendingDevice>>,
 }
 
 impl SendEvent {
+    /// About what it takes while it waits, and as an entry.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.payload.len() + self.extras.as_ref().map_or(0, |e| e.size()) + limits::ENTRY_OVERHEAD
+    }
+
     /// The message as it is stored, without a place in a log. Takes the texts along, except the sender, who is still owed an ack.
     #[must_use]
     pub fn take_record(&mut self, now: WallTime, steady_ms: u64) -> Record {

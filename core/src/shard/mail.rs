@@ -14,6 +14,7 @@ use crate::system::{self};
 use crate::tables::user::UserCommand;
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
+use crate::user::ban;
 use wukong_proto::Text;
 
 impl Shard {
@@ -23,7 +24,6 @@ impl Shard {
             Mail::Credit { class, count } => ctx.credited(from, class, count),
             Mail::Work(work) => match work {
                 Work::Connect(event) => users.on_connect(ctx, slots, from, event),
-                Work::Send(event) => users.on_send(ctx, from, event),
                 Work::ChannelSend(event) => {
                     ctx.work_done(from, WorkClass::Route);
                     channels.on_send(ctx, slots, event);
@@ -52,6 +52,7 @@ impl Shard {
                 }
                 Notice::Transient { feed, item } => self.feeds.on_transient(ctx, feed, *item),
                 Notice::Accepting { feed, at } => self.feeds.on_accepting(ctx, feed, at),
+                Notice::Used { conn, uid, messages, bytes } => users.on_used(ctx, &uid, conn, messages, bytes),
                 Notice::NewChat { conn, uid } => users.on_new_chat(ctx, &uid, conn),
                 Notice::Readers { conn, uid, count } => users.on_readers(ctx, &uid, conn, count),
             },
@@ -64,6 +65,7 @@ impl Shard {
         match question {
             Question::Membership { back, uid, channel } => ensure_membership(ctx, slots, back, uid, channel),
             Question::Memberships(due) => outbox::on_due(ctx, slots, *due),
+            Question::SendBan { back, uid } => ban::read(ctx, back, &uid),
             Question::Pair(ask) => pairs.ask(ctx, slots, ask),
             Question::Forget { back, what } => system::forget(ctx, back, what),
             Question::Lease { back } => self.on_lease_asked(back),
@@ -88,6 +90,7 @@ impl Shard {
         let Self { ctx, conns, users, channels, slots, outbox, .. } = self;
         match answer {
             Answer::Connected { conn, verdict } => conns.on_connected(ctx, conn, verdict),
+            Answer::SendBan { conn, banned } => conns.on_send_ban(ctx, conn, banned),
             Answer::SendAck { conn, owed_id, message_id, seq, reason } => match conn.who.call() {
                 Some(call) => {
                     let ack = Ack { owed_id, message_id, seq, reason };

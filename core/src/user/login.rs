@@ -1,4 +1,4 @@
-//! Logins (semantics 3.2). A CONNECT is judged beside the queue of its user: a wrong one disturbs nobody whom it names.
+//! Logins (semantics 3.2). A wrong CONNECT disturbs nobody whom it names.
 
 use super::{Users, verdict};
 use crate::api::hooks::TokenCheck;
@@ -85,7 +85,7 @@ impl Users {
                 return verdict(ctx, event.conn, ConnectVerdict::Refused(fault));
             }
             let index = self.entry(&event.uid);
-            return self.register(ctx, index, &event, 0);
+            return self.register(ctx, index, &event, 0, None);
         }
         let slot = slot_of(&event.uid, ctx.config.slots);
         let check = ctx.config.token_auth && ctx.config.hooks.token_check.is_none();
@@ -163,11 +163,7 @@ impl Users {
         let event = &auth_done.event;
         match decided {
             _ if auth_done.gone => {}
-            Ok((level, flags)) => {
-                let user = &mut self.slab[index as usize];
-                (user.send_ban, user.known) = (flags.send_ban, true);
-                self.register(ctx, index, event, level);
-            }
+            Ok((level, flags)) => self.register(ctx, index, event, level, Some(flags.send_ban)),
             Err(ConnectVerdict::Refused(fault)) => {
                 let fault = explain(slots, slot_of(&event.uid, ctx.config.slots), event, fault);
                 verdict(ctx, event.conn, ConnectVerdict::Refused(fault));

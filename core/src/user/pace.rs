@@ -6,7 +6,7 @@ use crate::config::UserLimits;
 use crate::ctx::Ctx;
 use crate::ids::ConnRef;
 use crate::limits;
-use crate::mail::{Notice, SendEvent};
+use crate::mail::Notice;
 use crate::map::{BTreeMap, BTreeSet};
 use crate::mutants::Mutant;
 use crate::time::Instant;
@@ -48,9 +48,9 @@ impl Pace {
         self.messages.max(self.bytes).max(self.new_chats)
     }
 
-    fn add_message(&mut self, now: Instant, prices: Prices, bytes: usize) {
-        self.messages = Instant(self.messages.max(now).0.saturating_add(prices.message_ns));
-        let cost = (bytes as u64).saturating_mul(prices.byte_ps) / 1_000;
+    fn add_messages(&mut self, now: Instant, prices: Prices, count: u32, bytes: u32) {
+        self.messages = Instant(self.messages.max(now).0.saturating_add(prices.message_ns * u64::from(count)));
+        let cost = u64::from(bytes).saturating_mul(prices.byte_ps) / 1_000;
         self.bytes = Instant(self.bytes.max(now).0.saturating_add(cost));
     }
 
@@ -113,33 +113,24 @@ impl Paces {
 }
 
 impl Users {
-    /// A SEND of a user goes its way. What the server's own back end sends for them costs them nothing.
-    pub(super) fn charge(&mut self, ctx: &mut Ctx, index: u32, event: &SendEvent) {
-        if event.conn.who.call().is_some() {
-            return;
-        }
-        let now = ctx.now.mono;
-        let user = &mut self.slab[index as usize];
-        self.paces.now = now;
-        user.pace.add_message(now, self.paces.prices, event.payload.len());
-        if let Some(until) = user.pace.pause(now, self.paces.prices) {
-            slow_down(ctx, &user.uid, event.conn, until);
-        }
+    /// A connection says what it has sent. What the server's own back end sends for a user costs them nothing.
+    pub fn on_used(&mut self, ctx: &mut Ctx, uid: &Text, conn: ConnRef, messages: u32, bytes: u32) {
+        self.charge(ctx, uid, conn, |pace, now, prices| pace.add_messages(now, prices, messages, bytes));
     }
 
     /// A channel began with a message of this user.
     pub fn on_new_chat(&mut self, ctx: &mut Ctx, uid: &Text, conn: ConnRef) {
-        self.charge_later(ctx, uid, conn, Pace::add_new_chat);
+        self.charge(ctx, uid, conn, Pace::add_new_chat);
     }
 
     /// Many get what this user said.
     pub fn on_readers(&mut self, ctx: &mut Ctx, uid: &Text, conn: ConnRef, count: u32) {
-        self.charge_later(ctx, uid, conn, |pace, now, prices| pace.add_readers(now, prices, count));
+        self.charge(ctx, uid, conn, |pace, now, prices| pace.add_readers(now, prices, count));
     }
 
-    /// What a message costs beyond itself is known when it is on its way.
-    fn charge_later(&mut self, ctx: &mut Ctx, uid: &Text, conn: ConnRef, add: impl Fn(&mut Pace, Instant, Prices)) {
-        let Some(index) = self.by_uid.get(uid).copied() else { return };
+    /// Also who is not registered pays: a connection that was kicked still sends.
+    fn charge(&mut self, ctx: &mut Ctx, uid: &Text, conn: ConnRef, add: impl Fn(&mut Pace, Instant, Prices)) {
+        let index = self.entry(uid);
         let now = ctx.now.mono;
         let user = &mut self.slab[index as usize];
         self.paces.now = now;
@@ -147,6 +138,7 @@ impl Users {
         if let Some(until) = user.pace.pause(now, self.paces.prices) {
             slow_down(ctx, &user.uid, conn, until);
         }
+        self.retire(index);
     }
 }
 

@@ -20,13 +20,10 @@ pub struct Presence {
 
 impl Users {
     /// What users wait for.
-    pub fn under_way(&self) -> [(&'static str, usize); 4] {
-        let users = || self.slab.iter().map(|(_, user)| user);
+    pub fn under_way(&self) -> [(&'static str, usize); 2] {
         [
             ("logins", self.auths.len() + self.auths_of.len() + self.confirming.len()),
             ("roll calls and what waits for them", self.offices.values().map(Office::under_way).sum()),
-            ("records of users that are read", self.asking.len()),
-            ("events of users", users().map(|user| user.queue.len()).sum()),
         ]
     }
 }

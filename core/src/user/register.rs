@@ -40,7 +40,14 @@ impl User {
 
 impl Users {
     /// Ends a login that is right: registers the connection and answers its owner.
-    pub(super) fn register(&mut self, ctx: &mut Ctx, index: u32, event: &ConnectEvent, level: u8) {
+    pub(super) fn register(
+        &mut self,
+        ctx: &mut Ctx,
+        index: u32,
+        event: &ConnectEvent,
+        level: u8,
+        send_ban: Option<bool>,
+    ) {
         let ConnectEvent { conn, device_flag, .. } = *event;
         // Before those that it replaces end: a user who changes connections is not offline in between.
         report(ctx, &self.slab[index as usize].uid, conn, device_flag, true);
@@ -50,7 +57,7 @@ impl Users {
             Presence { conn, device_flag, device_id: event.device_id.clone(), level, kicked: false },
         );
         let stamp = self.next_stamp(ctx.home(&event.uid).slot);
-        verdict(ctx, conn, ConnectVerdict::Accepted { level, stamp });
+        verdict(ctx, conn, ConnectVerdict::Accepted { level, stamp, send_ban });
     }
 
     /// Adds the newest connection of a user, and kicks what it replaces.
@@ -110,12 +117,7 @@ impl Users {
 
     /// The record of a user changed. A ban ends what they have open.
     pub fn on_record(&mut self, ctx: &mut Ctx, uid: &Text, flags: ChannelFlags) {
-        if ctx.mutant(Mutant::SendBanStale) {
-            return;
-        }
         if let Some(index) = self.by_uid.get(uid) {
-            let user = &mut self.slab[*index as usize];
-            (user.send_ban, user.known) = (flags.send_ban, true);
             for auth in self.auths_of(*index).collect::<SmallVec<[u64; 4]>>() {
                 if let Some(auth) = self.auths.get_mut(&auth) {
                     auth.newer = Some(flags);

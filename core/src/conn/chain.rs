@@ -1,7 +1,7 @@
-//! What a SEND passes at its sender's authority (semantics 2.6, 4.4), in order.
+//! What a SEND passes at its connection's shard (semantics 2.6, 4.4), in order.
 
 use crate::ctx::Ctx;
-use crate::ids::{ChannelKey, ShardAddr, channel, kind};
+use crate::ids::{ChannelKey, Home, ShardAddr, channel, kind};
 use crate::limits;
 use crate::mail::{SendEvent, WorkClass};
 use crate::mutants::Mutant;
@@ -11,9 +11,9 @@ use wukong_proto::ReasonCode;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flow {
     Continue,
-    /// The last stage: hand the event to this shard.
-    Route(ShardAddr),
-    /// No credit for this shard: the event waits, and the sender's later events behind it.
+    /// The last stage: hand the event to the leader of this slot.
+    Route(Home),
+    /// No credit for this near shard: the event waits, and its connection's later events behind it.
     Wait(ShardAddr),
     Stop(ReasonCode),
 }
@@ -31,13 +31,25 @@ pub struct Stage {
     pub run: fn(&mut Sender<'_>, &mut SendEvent) -> Flow,
 }
 
-/// The chain of a SEND at the user authority.
+/// The chain of a SEND at its owner.
 pub const USER_SEND_CHAIN: &[Stage] = &[
     Stage { name: "validate", run: validate },
     Stage { name: "visitor", run: visitor },
     Stage { name: "send ban", run: send_ban },
     Stage { name: "route", run: route },
 ];
+
+/// What the sender's own stages make of a SEND.
+pub(crate) fn run_chain(ctx: &mut Ctx, send_ban: bool, event: &mut SendEvent) -> Flow {
+    let mut sender = Sender { ctx, send_ban };
+    for stage in USER_SEND_CHAIN {
+        match (stage.run)(&mut sender, event) {
+            Flow::Continue => {}
+            decided => return decided,
+        }
+    }
+    Flow::Stop(ReasonCode::SYSTEM_ERROR)
+}
 
 /// Canonical channel, sizes and types (4.4.1).
 fn validate(sender: &mut Sender<'_>, event: &mut SendEvent) -> Flow {
@@ -82,9 +94,9 @@ fn route(sender: &mut Sender<'_>, event: &mut SendEvent) -> Flow {
     let Some(channel) = &event.channel else {
         return Flow::Stop(ReasonCode::CHANNEL_ID_ERROR);
     };
-    let to = ctx.home(&channel.id).shard;
-    if !ctx.has_credit(to, WorkClass::Route) {
-        return Flow::Wait(to);
+    let home = ctx.home(&channel.id);
+    if ctx.is_near(home.shard) && !ctx.has_credit(home.shard, WorkClass::Route) {
+        return Flow::Wait(home.shard);
     }
-    Flow::Route(to)
+    Flow::Route(home)
 }
