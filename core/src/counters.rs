@@ -46,6 +46,17 @@ counters! {
     sends,
     /// How often a connection had to ask for its user's send ban again.
     send_bans_asked,
+    /// Messages of clients and calls that set out for their channels; further attempts; attempts that went to another node, which are
+    /// never more than those two together.
+    sends_routed,
+    sends_repeated,
+    sends_forwarded,
+    /// Attempts that came back because the channel was not served there; because one before them was not taken.
+    sends_moved,
+    sends_behind_gap,
+    /// SENDs whose outcome stayed unknown; that were refused because too much was kept for their slot.
+    sends_unknown,
+    forwards_refused,
     sendacks_success,
     sendacks_refused,
     /// Owed acks that the owner's deadline answered.

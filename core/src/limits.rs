@@ -95,6 +95,18 @@ pub const PACE_REPORTS_PER_SECOND: u64 = 100;
 
 /// Bytes of a shard's SENDs that wait for their sender's chain, and again of those kept for a repeat: beyond it SENDACK RateLimit.
 pub const SENDS_KEPT_BYTES_MAX: usize = 128 * MIB;
+/// A SEND that finds no credit of another node is kept while less than this is kept for its slot: beyond it SENDACK RateLimit.
+pub const FORWARD_BURST_BYTES: usize = OWED_BYTES_MAX;
+/// A SEND that came back from a leader is not sent to the same one again before this.
+pub const FORWARD_PAUSE: Duration = Duration::from_millis(50);
+/// So long a replaced leader that is still linked may say what became of SENDs: then their outcome is unknown.
+pub const FORWARD_GRACE: Duration = Duration::from_millis(200);
+/// So long an authority remembers that it did not take a SEND: by then its owner does not repeat it any more.
+pub const GAP_KEPT: Duration = Duration::from_secs(OWED_ACK.as_secs() + 1);
+/// Rounds with such a gap that a shard notes in that time: beyond it only the first SEND of each round is taken.
+pub const GAPS_MAX: usize = 262_144;
+/// Messages whose connections a shard of a cluster remembers: an older one that a new leader hands on may reach its origin.
+pub const ORIGINS_MAX: usize = 65_536;
 /// Events waiting per channel: beyond it SENDACK RateLimit.
 pub const CHANNEL_QUEUE_MAX: usize = 1_000;
 /// Pushes on their way to the push queues of one shard: beyond it the channel's distribution waits.

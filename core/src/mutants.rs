@@ -69,6 +69,14 @@ pub enum Mutant {
     PromiseKeptOverOffice,
     /// A change of a send ban reaches connections at other nodes only with their next login.
     BanLate,
+    /// A SEND whose leader is gone is repeated under another `client_msg_no`.
+    ResentUnderNewNumber,
+    /// A SEND is forwarded twice.
+    ForwardTwice,
+    /// SENDs are repeated newest first.
+    RepeatsOutOfOrder,
+    /// A SEND is taken although its owner may still repeat one before it that was not.
+    TakenBehindGap,
     /// What was committed before a leader led, and not handed on, is not.
     ArrearsForgotten,
     /// Only what begins an epoch brings a follower into memory.
@@ -295,12 +303,17 @@ pub enum Mutant {
 
 impl Mutant {
     /// Those that several nodes are needed to notice.
-    pub const CLUSTER: [Self; 19] = [
+    pub const CLUSTER: [Self; 24] = [
         Self::TruncateKeepsDedupRows,
         Self::TruncateKeepsAudience,
         Self::FollowerIndexMissing,
         Self::SendersForgotten,
         Self::PromiseKeptOverOffice,
+        Self::BanLate,
+        Self::ResentUnderNewNumber,
+        Self::ForwardTwice,
+        Self::RepeatsOutOfOrder,
+        Self::TakenBehindGap,
         Self::ArrearsForgotten,
         Self::FollowerForgotten,
         Self::FetchesNumberedAnew,

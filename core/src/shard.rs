@@ -485,6 +485,7 @@ impl Shard {
             budget -= 1;
             let Self { ctx, conns, channels, slots, calls, .. } = self;
             match timer {
+                Timer::Forwards => ctx.on_forwards_timer(),
                 Timer::Conn(id) => conns.on_timer(ctx, id),
                 Timer::Retry => ctx.run.push_back(RunKey::Retry),
                 Timer::CutOff => conns.close_unserved(ctx),

@@ -9,7 +9,7 @@ use crate::conn::chain::{Flow, run_chain};
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, ConnId, channel, channel_type};
 use crate::limits;
-use crate::mail::{SendEvent, Work, WorkClass};
+use crate::mail::SendEvent;
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
 use crate::store::events::StreamSession;
@@ -218,15 +218,13 @@ fn event(
         system: !send.check,
         extras: Extras { audience: audience(send), by_plugin: send.by_plugin, ..Extras::default() }.if_any(),
         device: None,
+        forward: None,
     })
 }
 
 fn route(m: &mut Machines<'_>, event: SendEvent) -> Result<(), Refusal> {
-    let to = event.channel.as_ref().map(|c| m.ctx.home(&c.id).shard).ok_or(Refusal::Busy)?;
-    if !m.ctx.has_credit(to, WorkClass::Route) {
-        return Err(Refusal::Busy);
-    }
-    m.ctx.work(to, Work::ChannelSend(event.into()));
+    let home = event.channel.as_ref().map(|c| m.ctx.home(&c.id)).filter(|home| m.ctx.may_forward(*home));
+    m.ctx.forward(home.ok_or(Refusal::Busy)?, event.into());
     Ok(())
 }
 

@@ -92,7 +92,7 @@ impl Channels {
             return known;
         }
         if !slots.leads(slot_of(&key.id, ctx.config.slots)) {
-            return known.filter(|_| channel.is_some_and(|c| c.leading));
+            return None;
         }
         let index = self.ensure(ctx, slots, key)?;
         let channel = &mut self.slab[index as usize];
@@ -186,7 +186,7 @@ impl Channels {
         let shared = self.shared(ctx);
         let Some(channel) = self.get(index, activation).filter(|c| c.phase == Phase::Loading) else { return };
         let fault = Found::fault(found.as_deref());
-        match found.ok_or(Damaged).and_then(|pages| channel.take_pages(pages)) {
+        match found.ok_or(Damaged).and_then(|pages| channel.take_pages(ctx, pages)) {
             Err(Damaged) => self.stop(ctx, index, Some(fault)),
             Ok(true) => channel.load_log(ctx, index, false),
             Ok(false) => match channel.restore(ctx, shared) {
@@ -250,7 +250,7 @@ impl Channels {
         channel.group = None;
         channel.control.dismiss();
         channel.last_active = ctx.now.mono;
-        channel.admission.refuse_all(ctx, &mut self.dedup);
+        channel.admission.refuse_all(ctx, &mut self.dedup, fault);
         channel.directory.abandon(ctx);
         // Events and transient messages come to a channel that is still being read.
         channel.outgoing.clear();
@@ -300,11 +300,23 @@ impl Channel {
             let (from, to) = (keys::log(slot, no, next), keys::log(slot, no, u64::MAX));
             pages.push(range(Family::Log, from, to, ctx.config.pages.log, limits::APPEND_BYTES_MAX as u32));
         }
+        if first && !ctx.config.alone() {
+            // For its timestamp.
+            let seq = if self.head.is_dirty() { self.head.row().hw } else { self.head.row().end.index };
+            pages.push(Query::Get { family: Family::Log, key: Bytes::copy_from_slice(&keys::log(slot, no, seq)) });
+        }
         ctx.load(LoadWaiter::ChannelLog(index, self.activation), pages);
     }
 
     /// Keeps what was read; true when there is more.
-    fn take_pages(&mut self, pages: Vec<Found>) -> Result<bool, Damaged> {
+    fn take_pages(&mut self, ctx: &Ctx, mut pages: Vec<Found>) -> Result<bool, Damaged> {
+        // A message that cannot be read is its readers' trouble, and stops no sender.
+        if let Some(last) = pages.pop_if(|_| !self.loading.tail.marks_read && !ctx.config.alone())
+            && let Ok(Some(row)) = last.into_row()
+            && let Ok(record) = Record::decode(0, &row)
+        {
+            self.appended.note_time(&record);
+        }
         let mut again = false;
         for page in pages {
             let (rows, more) = page.into_page().map_err(|_| Damaged)?;
@@ -316,6 +328,7 @@ impl Channel {
                     self.loading.tail.marks.push((Epoch(last), Mark::decode(&row)?.at));
                 } else {
                     let record = Record::decode(last, &row)?;
+                    self.appended.note_time(&record);
                     // The head row, and with it the senders' last seqs, may be older than this entry.
                     self.head.sent(&record.from_uid, last, self.head.row().hw);
                     self.loading.tail.entries.push(Entry { index: last, epoch: record.epoch, body: Body::Data(row) });

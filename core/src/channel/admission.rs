@@ -4,8 +4,9 @@
 use super::ask::Asking;
 use super::dedup::{Dedup, Fingerprint, Stored};
 use crate::ctx::{Ctx, answer_unstored};
+use crate::error::StoreFault;
 use crate::limits;
-use crate::mail::SendEvent;
+use crate::mail::{SendEvent, SendOutcome};
 use crate::mutants::Mutant;
 use crate::store::Found;
 use crate::store::rows::DedupRow;
@@ -212,17 +213,18 @@ impl Admission {
         }
     }
 
-    /// The channel cannot serve: every waiting SEND gets its terminal answer.
-    pub fn refuse_all(&mut self, ctx: &mut Ctx, dedup: &mut Dedup) {
+    /// The channel cannot serve: every waiting SEND goes back to its owner, to be repeated unless the store is to blame.
+    pub fn refuse_all(&mut self, ctx: &mut Ctx, dedup: &mut Dedup, fault: Option<StoreFault>) {
+        let outcome = fault.map_or(SendOutcome::Moved, |_| SendOutcome::Refused(ReasonCode::SYSTEM_ERROR));
         let parked = self.parked.drain(..).map(|p| p.admitted);
         for a in parked.chain(self.asking.take_all()).chain(self.ready.drain(..)) {
             if let Some(key) = a.key {
                 dedup.abandon(key);
             }
-            answer_unstored(ctx, &a.event, ReasonCode::SYSTEM_ERROR);
+            ctx.end_send(&a.event, outcome);
         }
         for event in self.queue.drain(..).chain(self.attached.drain(..).map(|(_, e)| e)) {
-            answer_unstored(ctx, &event, ReasonCode::SYSTEM_ERROR);
+            ctx.end_send(&event, outcome);
         }
         if ctx.mutant(Mutant::ReadyBytesKept) {
             self.ready_bytes = 0;

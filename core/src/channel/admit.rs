@@ -8,7 +8,7 @@ use super::append::Promise;
 use super::dedup::{Fingerprint, Known, Stored};
 use super::{Channel, Channels};
 use crate::ctx::{Ctx, LoadWaiter, answer_unstored};
-use crate::mail::{Delivery, SendEvent};
+use crate::mail::{Delivery, SendEvent, SendOutcome};
 use crate::mutants::Mutant;
 use crate::store::record::payload_hash;
 use crate::store::{Family, Found, Query, keys};
@@ -206,6 +206,9 @@ impl Channels {
 
     /// A message that is new, and is appended; or not, because there is no space for it, or too much waits for the disk.
     pub(super) fn take(&mut self, ctx: &mut Ctx, index: u32, a: Admitted) {
+        if ctx.is_behind_gap(&a.event) {
+            return self.give_back(ctx, index, a, SendOutcome::Behind);
+        }
         if is_transient(ctx, &a.event) {
             return self.slab[index as usize].pass_through(ctx, a.event);
         }
@@ -225,14 +228,18 @@ impl Channels {
 
     /// With its repetitions.
     pub(super) fn refuse(&mut self, ctx: &mut Ctx, index: u32, a: Admitted, reason: ReasonCode) {
-        let Some(key) = a.key else { return answer_unstored(ctx, &a.event, reason) };
+        self.give_back(ctx, index, a, SendOutcome::Refused(reason));
+    }
+
+    fn give_back(&mut self, ctx: &mut Ctx, index: u32, a: Admitted, outcome: SendOutcome) {
+        let Some(key) = a.key else { return ctx.end_send(&a.event, outcome) };
         self.dedup.abandon(key);
         if ctx.mutant(Mutant::KeyKeptWhenRefused) {
             self.dedup.begin(key, a.payload_hash);
         }
-        answer_unstored(ctx, &a.event, reason);
+        ctx.end_send(&a.event, outcome);
         for event in self.slab[index as usize].admission.take_attached(key) {
-            answer_unstored(ctx, &event, reason);
+            ctx.end_send(&event, outcome);
         }
     }
 

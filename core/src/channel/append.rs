@@ -3,19 +3,18 @@
 use super::Channels;
 use super::admission::Admitted;
 use super::dedup::{Dedup, Fingerprint, Stored};
-use crate::ctx::{Ctx, answer_unstored};
+use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, ConnRef, Epoch};
-use crate::mail::{Answer, Delivery, SendEvent};
+use crate::mail::{Delivery, Forward, SendEvent, SendOutcome};
 use crate::mutants::Mutant;
 use crate::raft::Held;
 use crate::raft::group::{Batch, Input};
 use crate::slot::Slots;
 use crate::store::Record;
-use crate::time::Instant;
+use crate::time::{Instant, WallTime};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use wukong_proto::ReasonCode;
 
 /// An entry that is being proposed, with what it will owe.
 #[derive(Clone, Debug)]
@@ -41,6 +40,8 @@ struct EntryPromise {
 pub(super) struct Appended {
     /// The last entry; while it is not committed, an append is in flight.
     last: u64,
+    /// The latest timestamp in the log, whoever gave it.
+    latest_ms: u64,
     held: Held<EntryPromise>,
     /// Resends of entries that are in the log but not committed yet in this epoch.
     late_hits: Vec<Promise>,
@@ -49,6 +50,16 @@ pub(super) struct Appended {
 impl Appended {
     pub const fn last(&self) -> u64 {
         self.last
+    }
+
+    /// This message is in the log.
+    pub fn note_time(&mut self, record: &Record) {
+        self.latest_ms = self.latest_ms.max(record.timestamp_ms);
+    }
+
+    /// The timestamp of the next message: the clock of the leader before may be ahead of this one (semantics 4.9.5).
+    fn time(&self, ctx: &Ctx) -> WallTime {
+        if ctx.config.alone() { ctx.now.wall } else { WallTime(ctx.now.wall.0.max(self.latest_ms)) }
     }
 
     /// A leader begins.
@@ -79,7 +90,7 @@ impl Appended {
 
     /// This replica does not lead any more: what was promised to nobody yet is of unknown outcome.
     pub fn abandon(&mut self, ctx: &mut Ctx, dedup: &mut Dedup) {
-        self.late_hits.clear();
+        self.late_hits.drain(..).for_each(|p| p.break_off(ctx));
         if ctx.mutant(Mutant::PromiseKeptOverOffice) {
             return;
         }
@@ -87,7 +98,7 @@ impl Appended {
             if let Some(key) = entry.key {
                 dedup.abandon(key);
             }
-            answer_unstored(ctx, &entry.event, ReasonCode::SYSTEM_ERROR);
+            ctx.end_send(&entry.event, SendOutcome::Unknown);
         }
     }
 }
@@ -117,9 +128,10 @@ impl Channels {
         let (epoch, first) = (group.epoch(), group.log().end().index + 1);
         channel.last_active = ctx.now.mono;
         let ready = channel.admission.take_ready(ctx);
+        let time = channel.appended.time(ctx);
         let mut batch = Batch::new();
         for (seq, Admitted { mut event, key, payload_hash }) in (first..).zip(ready) {
-            let record = Record { seq, epoch, ..event.take_record(ctx.now.wall, ctx.steady_ms()) };
+            let record = Record { seq, epoch, ..event.take_record(time, ctx.steady_ms()) };
             batch.push(self.rows.encode(&record));
             self.staged.push_back(Staged { record, event, key, payload_hash });
         }
@@ -171,6 +183,7 @@ pub(super) struct Promise {
     conn: ConnRef,
     /// The id that the SEND was given at decode.
     owed_id: i64,
+    forward: Option<Forward>,
     /// Its owner has answered after this.
     deadline: Instant,
     message_id: i64,
@@ -179,7 +192,14 @@ pub(super) struct Promise {
 
 impl Promise {
     pub const fn of(event: &SendEvent, message_id: i64, seq: u64) -> Self {
-        Self { conn: event.conn, owed_id: event.message_id, deadline: event.deadline, message_id, seq }
+        Self {
+            conn: event.conn,
+            owed_id: event.message_id,
+            forward: event.forward,
+            deadline: event.deadline,
+            message_id,
+            seq,
+        }
     }
 
     pub const fn deadline(&self) -> Instant {
@@ -188,14 +208,12 @@ impl Promise {
 
     /// The ack leaves.
     pub fn keep(self, ctx: &mut Ctx) {
-        let Self { conn, owed_id, message_id, seq, .. } = self;
-        ctx.answer(conn.shard, Answer::SendAck { conn, owed_id, message_id, seq, reason: ReasonCode::SUCCESS });
+        let Self { conn, owed_id, forward, message_id, seq, .. } = self;
+        ctx.answer_send(conn, owed_id, forward, SendOutcome::Taken { message_id, seq });
     }
 
     /// Nobody will know here whether it may leave.
     pub fn break_off(self, ctx: &mut Ctx) {
-        let Self { conn, owed_id, .. } = self;
-        let reason = ReasonCode::SYSTEM_ERROR;
-        ctx.answer(conn.shard, Answer::SendAck { conn, owed_id, message_id: owed_id, seq: 0, reason });
+        ctx.answer_send(self.conn, self.owed_id, self.forward, SendOutcome::Unknown);
     }
 }

@@ -333,8 +333,9 @@ impl Channels {
             self.openings.forget((index, channel.activation));
             // The next leader of the slot may find it in its log, or not.
             channel.control.answer_deletions(ctx, Err(Refusal::Timeout));
+            // Also where it is still led: its lists may change elsewhere from now on.
+            channel.admission.refuse_all(ctx, &mut self.dedup, None);
             if !channel.leading {
-                channel.admission.refuse_all(ctx, &mut self.dedup);
                 // News of streams: no message is here before this replica leads.
                 ctx.counters.events_untold += channel.outgoing.len() as u64;
                 channel.outgoing.clear();

@@ -43,7 +43,7 @@ use crate::ctx::{Ctx, RunKey, answer_unstored};
 use crate::error::StoreFault;
 use crate::ids::{ChannelKey, ChannelNo, SlotId, channel, slot_of};
 use crate::limits;
-use crate::mail::{ChannelRef, PairFacts, SendEvent};
+use crate::mail::{ChannelRef, PairFacts, SendEvent, SendOutcome};
 use crate::map::{BTreeSet, Map, hasher};
 use crate::mutants::Mutant;
 use crate::raft::group::{GroupConfig, GroupCore, Input};
@@ -244,6 +244,12 @@ impl Channels {
         let Some(key) = &event.channel else {
             return answer_unstored(ctx, &event, ReasonCode::CHANNEL_ID_ERROR);
         };
+        if let Some(forward) = event.forward {
+            let home = ctx.home(&key.id);
+            if home.shard != ctx.me() || slots.epoch_led(home.slot) != Some(forward.epoch) {
+                return ctx.end_send(&event, SendOutcome::Moved);
+            }
+        }
         // Taking it up would write, too. Where it is served a repetition still finds its message.
         if ctx.space_low && !self.leads(key) {
             ctx.counters.space_refusals += 1;
@@ -253,8 +259,7 @@ impl Channels {
             ctx.counters.disk_refusals += 1;
             return answer_unstored(ctx, &event, ReasonCode::RATE_LIMIT);
         }
-        let index = self.want(ctx, slots, key).filter(|index| self.slab[*index as usize].may_promise());
-        let Some(index) = index else {
+        let Some(index) = self.want(ctx, slots, key) else {
             ctx.counters.queue_refusals += 1;
             let starting = !slots.leads(slot_of(&key.id, ctx.config.slots));
             let reason = if starting { ReasonCode::SYSTEM_ERROR } else { ReasonCode::RATE_LIMIT };
@@ -333,7 +338,7 @@ impl Channels {
         };
         channel.scheduled = false;
         if channel.phase == Phase::Stopped {
-            channel.admission.refuse_all(ctx, &mut self.dedup);
+            channel.admission.refuse_all(ctx, &mut self.dedup, channel.fault);
             return 1;
         }
         if !channel.serves() {
@@ -384,11 +389,6 @@ impl Channel {
             self.scheduled = true;
             ctx.run.push_back(RunKey::Channel(index));
         }
-    }
-
-    /// Acks can leave, now or when the participants have their rows. Where the slot is led elsewhere nobody asks for those.
-    fn may_promise(&self) -> bool {
-        self.control.is_wanted() || self.directory.is_ready()
     }
 
     /// How others address it; `index` is its own.

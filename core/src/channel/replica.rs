@@ -295,7 +295,7 @@ impl Channels {
         }
         channel.appended.abandon(ctx, &mut self.dedup);
         channel.directory.abandon(ctx);
-        channel.admission.refuse_all(ctx, &mut self.dedup);
+        channel.admission.refuse_all(ctx, &mut self.dedup, None);
         channel.outgoing.clear();
         channel.members.end_walk();
         channel.admission.doubt_keys();

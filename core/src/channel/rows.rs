@@ -128,6 +128,7 @@ impl Channel {
             keys::audience_of(slot, no, record).for_each(|key| batch.put(Family::Index, &key, &[]));
             self.head.note_audience(ctx, seq);
         }
+        self.appended.note_time(record);
         self.head.sent(&record.from_uid, seq, self.hw());
     }
 

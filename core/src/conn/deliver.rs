@@ -24,6 +24,10 @@ impl Conns {
         if conn.state != State::Active || delivery.record.expired(ctx.now.wall.0) {
             return;
         }
+        let maybe_own = delivery.origin.is_none() && delivery.event.is_none() && delivery.record.from_uid == conn.uid;
+        if maybe_own && self.origins.has(delivery.record.message_id, id) {
+            return;
+        }
         // It was written, and will be repeated (semantics 5.7.5).
         if delivery.again && conn.unacked.position(delivery.record.message_id).is_some() {
             return;

@@ -300,6 +300,7 @@ impl Conns {
         let event = SendEvent {
             system: false,
             extras: None,
+            forward: None,
             device: (!ctx.config.hooks.checkers.is_empty()).then(|| Box::new(device())),
             conn: ctx.here(id),
             message_id,

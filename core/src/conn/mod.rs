@@ -47,7 +47,7 @@ use pause::{Pause, Pings, Used};
 use refusal::TurnedAway;
 use retry::{Retries, Unacked};
 use roster::Rosters;
-use send::{SendBan, Waiting};
+use send::{Origins, SendBan, Waiting};
 use strangers::Strangers;
 use wire::{Dialect, Wire};
 use wukong_proto::{ConnAck, Disconnect, Flags, ReasonCode, SendAck, Text};
@@ -197,6 +197,7 @@ pub struct Conns {
     /// Connections whose next SEND waits for a message id.
     starved: Vec<ConnId>,
     waiting: Waiting,
+    origins: Origins,
     pub stopping: bool,
 }
 
@@ -219,6 +220,7 @@ impl Conns {
             backlog: Backlog::new(ctx.config.backlog_max),
             starved: Vec::new(),
             waiting: Waiting::default(),
+            origins: Origins::default(),
             stopping: false,
         }
     }

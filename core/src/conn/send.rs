@@ -8,7 +8,7 @@ use super::chain::{Flow, run_chain};
 use crate::ctx::{Ctx, RunKey, answer_unstored};
 use crate::ids::{ConnId, ShardAddr};
 use crate::limits;
-use crate::mail::{Question, SendEvent, Work, WorkClass};
+use crate::mail::{Question, SendEvent, WorkClass};
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
 use alloc::boxed::Box;
@@ -66,10 +66,30 @@ pub(super) struct Waiting {
     pub bytes: usize,
 }
 
+/// The connections that the newest messages came from, by rising id. A new leader hands messages on from its log, which names no origin.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Origins(VecDeque<(i64, ConnId)>);
+
+impl Origins {
+    fn note(&mut self, message_id: i64, conn: ConnId) {
+        if self.0.len() >= limits::ORIGINS_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back((message_id, conn));
+    }
+
+    pub fn has(&self, message_id: i64, conn: ConnId) -> bool {
+        self.0.binary_search(&(message_id, conn)).is_ok()
+    }
+}
+
 impl Conns {
     /// A SEND goes its way, behind those of its connection that wait.
     pub(super) fn send(&mut self, ctx: &mut Ctx, mut ban: SendBan, event: Box<SendEvent>) {
         let id = event.conn.who;
+        if !ctx.config.alone() {
+            self.origins.note(event.message_id, id);
+        }
         let waits = if self.waiting.queues.contains_key(&id) { Some(event) } else { self.pass(ctx, &mut ban, event) };
         let Some(event) = waits else { return };
         let queue = self.waiting.queues.entry(id).or_insert(Queue { ban, events: VecDeque::new() });
@@ -86,7 +106,7 @@ impl Conns {
         let id = event.conn.who;
         let Some(banned) = ban.get(ctx, id, &event.from_uid) else { return Some(event) };
         match run_chain(ctx, banned, &mut event) {
-            Flow::Route(home) => ctx.work(home.shard, Work::ChannelSend(event)),
+            Flow::Route(home) => ctx.forward(home, event),
             Flow::Wait(to) => {
                 if let Some(conn) = self.map.get_mut(&id) {
                     conn.waits_credit = true;

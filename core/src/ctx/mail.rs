@@ -5,7 +5,7 @@ use crate::config::ShardConfig;
 use crate::ids::ShardAddr;
 use crate::ids::{Home, NodeId, ShardId};
 use crate::limits;
-use crate::mail::{Answer, Mail, Notice, Question, SendEvent, Work, WorkClass};
+use crate::mail::{Answer, Mail, Notice, Question, SendEvent, SendOutcome, Work, WorkClass};
 use crate::output::Output;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -160,6 +160,9 @@ impl Ctx {
         for key in account.waiting.drain(..) {
             self.run.push_back(key);
         }
+        if class == WorkClass::Route && !self.is_near(from) {
+            self.credit_forwards(from);
+        }
     }
 
     /// Returns this shard's own credits to itself; true when some machine may go on.
@@ -199,7 +202,6 @@ fn full_credit(config: &ShardConfig, class: WorkClass) -> isize {
 
 /// The terminal answer of a SEND that is not stored: seq 0, and the id it was given.
 pub(crate) fn answer_unstored(ctx: &mut Ctx, event: &SendEvent, reason: ReasonCode) {
-    let ack =
-        Answer::SendAck { conn: event.conn, owed_id: event.message_id, message_id: event.message_id, seq: 0, reason };
-    ctx.answer(event.conn.shard, ack);
+    let taken = SendOutcome::Taken { message_id: event.message_id, seq: 0 };
+    ctx.end_send(event, if reason == ReasonCode::SUCCESS { taken } else { SendOutcome::Refused(reason) });
 }

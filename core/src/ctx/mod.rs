@@ -1,6 +1,8 @@
 //! What the machines of a shard share: outputs, the batch being gathered, effects in flight, timers, mail credit.
 
 mod far;
+mod forwards;
+mod gaps;
 mod lease;
 mod mail;
 mod waiters;
@@ -74,6 +76,8 @@ pub struct Ctx {
     pub incarnation: Incarnation,
     me: ShardAddr,
     pub routes: Routes,
+    forwards: forwards::Forwards,
+    gaps: gaps::Gaps,
     pub now: Now,
     /// None until the store said where it goes on.
     pub steady: Option<Steady>,
@@ -133,6 +137,8 @@ impl Ctx {
         let mut ctx = Self {
             mail_links: MailLinks::new(addr, config.shards, limits::MAIL_PART_BYTES),
             me: addr,
+            forwards: forwards::Forwards::new(config.slots, hash_seed),
+            gaps: gaps::Gaps::default(),
             routes: Routes::new(&config, addr),
             config,
             store: boot.store,

@@ -133,6 +133,8 @@ impl RunQueue {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
     Conn(ConnId),
+    /// SENDs that are kept for a repeat.
+    Forwards,
     Retry,
     /// Connections without a leader or a majority.
     CutOff,
@@ -164,7 +166,7 @@ pub enum Timer {
 impl Timer {
     pub(super) const fn kind(self) -> TimerKind {
         match self {
-            Self::Conn(_) | Self::CutOff | Self::Offices => TimerKind::Conn,
+            Self::Conn(_) | Self::Forwards | Self::CutOff | Self::Offices => TimerKind::Conn,
             Self::Retry => TimerKind::Retry,
             Self::Channel(_) | Self::Doomed | Self::Audit | Self::Streams | Self::Debts => TimerKind::Channel,
             Self::Slot(_) | Self::Outbox | Self::Sweep | Self::System | Self::Leases | Self::Grants => TimerKind::Slot,

@@ -1,6 +1,6 @@
 //! Answers to work and to questions. They travel on the credit of the work, or on the question, and are never refused.
 
-use super::{ChannelRef, Deliveries, OwedPart, ReadAnswer, Reader};
+use super::{ChannelRef, Deliveries, OwedPart, ReadAnswer, Reader, SendOutcome};
 use crate::api::{EventAnswer, OnlineDevice};
 use crate::error::{LoginFault, Refusal};
 use crate::ids::{ConnId, ConnRef, Feed, ShardAddr};
@@ -25,6 +25,13 @@ pub enum Answer {
     SendBan {
         conn: ConnId,
         banned: Option<bool>,
+    },
+    /// To a SEND that its owner keeps.
+    Forwarded {
+        series: u64,
+        round: u32,
+        place: u64,
+        outcome: SendOutcome,
     },
     /// To SEND. `owed_id` is the id given at decode; `message_id` the stored one.
     SendAck {

@@ -6,6 +6,7 @@
 
 mod answer;
 mod ask;
+mod forward;
 mod notice;
 mod work;
 
@@ -13,6 +14,7 @@ pub use answer::{Absences, Answer, ConnectVerdict, PairFacts};
 pub use ask::{
     AskPair, CheckJob, EventJob, Forgotten, MembershipsDue, OwedPart, Question, ReadAnswer, ReadJob, Reader, Want,
 };
+pub use forward::{Forward, SendOutcome};
 pub use notice::{Notice, RollCall, RollEntry};
 pub use work::{ConnectEvent, Deliveries, Delivery, Push, SendEvent, Work, WorkClass};
 

@@ -1,6 +1,6 @@
 //! The way of a message: mail that takes a credit of its target, which comes back when the target has dealt with it.
 
-use super::ChannelRef;
+use super::{ChannelRef, Forward};
 use crate::api::hooks::SendingDevice;
 use crate::ids::{Address, ChannelKey, ConnRef};
 use crate::limits;
@@ -100,6 +100,8 @@ pub struct SendEvent {
     pub extras: Option<Arc<Extras>>,
     /// For checkers, if there are any.
     pub device: Option<Box<SendingDevice>>,
+    /// In a cluster its owner keeps it, and this is one attempt.
+    pub forward: Option<Forward>,
 }
 
 impl SendEvent {

@@ -91,6 +91,7 @@ impl Shard {
         match answer {
             Answer::Connected { conn, verdict } => conns.on_connected(ctx, conn, verdict),
             Answer::SendBan { conn, banned } => conns.on_send_ban(ctx, conn, banned),
+            Answer::Forwarded { series, round, place, outcome } => ctx.on_forwarded(series, round, place, outcome),
             Answer::SendAck { conn, owed_id, message_id, seq, reason } => match conn.who.call() {
                 Some(call) => {
                     let ack = Ack { owed_id, message_id, seq, reason };

@@ -114,12 +114,14 @@ impl Shard {
         self.ctx.end_lease(process);
         self.grants.on_unlinked();
         self.ctx.routes.vacate(|_, leader| leader.is_beside(process));
+        self.ctx.unlink_forwards(process);
         self.users.on_unlinked(&mut self.ctx, process);
         self.conns.call_leaders(&mut self.ctx);
     }
 
     /// Slots have another leader, another epoch, or no leader that mail reaches.
     pub(super) fn on_routes(&mut self) {
+        self.ctx.reroute_forwards();
         self.ctx.wake_lease_waiters();
         let _changed = self.ctx.routes.take_changed();
         self.conns.call_leaders(&mut self.ctx);

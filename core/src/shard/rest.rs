@@ -15,6 +15,7 @@ impl ShardView<'_> {
         let s = self.shard;
         let mut all = Amounts::new();
         all.extend(s.ctx.under_way());
+        all.extend(s.ctx.forwards_under_way());
         all.extend(s.conns.under_way());
         all.extend(s.users.under_way());
         all.extend(s.channels.under_way());

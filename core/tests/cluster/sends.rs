@@ -1,0 +1,84 @@
+//! SENDs at a node that does not lead: one forward, and repeats in their order when the leader is gone.
+
+use super::support::{SECOND, send_frame};
+use super::{Cluster, Family, Record};
+use wukong_proto::{Frame, ReasonCode};
+
+const ALICE: u64 = 1;
+const OK: ReasonCode = ReasonCode::SUCCESS;
+
+/// The leader, whose clock is ahead, and the node at which alice has written "first" to bob.
+fn chat() -> (Cluster, usize, usize) {
+    let mut c = Cluster::new(3, 1);
+    let leader = c.gateway();
+    let owner = (leader + 1) % 3;
+    c.node(leader).now.wall.0 += 60_000;
+    c.node(owner).connect(0, ALICE, "alice", "dev");
+    c.pass(SECOND);
+    assert_eq!(c.send(owner, ALICE, "bob", "first").0, OK);
+    (c, leader, owner)
+}
+
+/// Numbers and payloads, all at once.
+fn say(c: &mut Cluster, owner: usize, messages: &[(&str, &str)]) {
+    let frames: Vec<u8> = messages.iter().flat_map(|(no, text)| send_frame("bob", no, text).to_vec()).collect();
+    c.node(owner).bytes(ALICE, &frames);
+    c.pass(SECOND / 20);
+}
+
+/// Alice gets nothing else: no echo either.
+fn acks(c: &mut Cluster, owner: usize) -> Vec<(ReasonCode, u64)> {
+    let ack = |frame| match frame {
+        Frame::SendAck(ack) => (ack.reason, ack.message_seq),
+        other => panic!("{other:?}"),
+    };
+    c.node(owner).take(ALICE).into_iter().map(ack).collect()
+}
+
+fn stored(c: &Cluster, n: usize) -> Vec<String> {
+    c.log(n).into_iter().map(|(_, _, payload)| payload).collect()
+}
+
+/// Attempts that went to another node, and those that were repeats.
+fn attempts(c: &mut Cluster, n: usize) -> (u64, u64) {
+    let view = c.node(n).shards[0].as_ref().unwrap().view();
+    (view.counters().sends_forwarded, view.counters().sends_repeated)
+}
+
+#[test]
+fn a_send_takes_one_forward_unless_it_is_behind_a_refusal_that_its_owner_has_not_heard() {
+    let (mut c, _, owner) = chat();
+    say(&mut c, owner, &[("a", "a"), ("", "b")]);
+    assert_eq!((acks(&mut c, owner), attempts(&mut c, owner)), (vec![(OK, 2), (OK, 3)], (3, 0)));
+    say(&mut c, owner, &[("a", "another text"), ("", "c"), ("d", "d")]);
+    assert_eq!(acks(&mut c, owner)[1..], [(OK, 4), (OK, 5)]);
+    assert_eq!(attempts(&mut c, owner), (8, 2));
+    assert_eq!(stored(&c, owner), ["first", "a", "b", "c", "d"]);
+}
+
+#[test]
+fn what_a_dead_leader_left_unanswered_is_stored_once_and_in_order() {
+    let (mut c, leader, owner) = chat();
+    // One reaches the followers' logs, two wait behind it at the leader, and one comes when nobody leads.
+    (0..3).for_each(|n| c.node(n).hold = true);
+    say(&mut c, owner, &[("a", "a")]);
+    say(&mut c, owner, &[("", "in doubt"), ("b", "b")]);
+    c.crash(leader);
+    say(&mut c, owner, &[("", "c")]);
+    (0..3).filter(|n| *n != leader).for_each(|n| c.node(n).release());
+    assert_eq!(stored(&c, owner)[..2], ["first", "a"]);
+    c.pass(8 * SECOND);
+    assert_eq!(acks(&mut c, owner), [(ReasonCode::SYSTEM_ERROR, 0), (OK, 2), (OK, 3), (OK, 4)]);
+    assert_eq!(stored(&c, owner), ["first", "a", "b", "c"]);
+    let rows = c.node(owner).disk.0.iter().filter(|((family, _), _)| *family == Family::Log);
+    assert!(rows.map(|(_, row)| Record::decode(0, &row.clone().into()).unwrap().timestamp_ms).is_sorted());
+}
+
+#[test]
+fn a_leader_that_stands_still_is_not_waited_for() {
+    let (mut c, leader, owner) = chat();
+    c.freeze(leader);
+    say(&mut c, owner, &[("a", "a"), ("b", "b")]);
+    c.pass(8 * SECOND);
+    assert_eq!(acks(&mut c, owner), [(OK, 2), (OK, 3)]);
+}
