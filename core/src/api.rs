@@ -1,9 +1,11 @@
 //! Calls that the HTTP edge makes into the core. The edge parses and formats; the core decides.
 
 mod admit;
+mod forward;
 pub mod hooks;
 
 pub(crate) use admit::check_batch;
+pub(crate) use forward::Repeat;
 
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, ConnRef, ShardId, SlotId, shard_of, slot_of};
@@ -28,7 +30,7 @@ pub enum ApiRequest {
     /// POST /user/device_quit (8.2): these flags lose their tokens and connections.
     QuitDevices { uid: Text, flags: Vec<u8> },
     /// POST /conn/kick (9): DISCONNECT 12, closed after 2 s; /conn/remove: closed at once. To the shard that has it, which may not
-    /// have it any more.
+    /// have it any more. Node 0 in its address is this process.
     EndConn { conn: ConnRef, kick: bool },
     /// POST /user/onlinestatus (8.3). Answer: `Online`.
     OnlineStatus { uids: Vec<Text> },
@@ -381,18 +383,23 @@ impl ApiRequest {
         }
     }
 
-    /// The shard that must be handed the call: the one that owns its key.
+    /// The shard of this node to hand the call to: the one that owns its key. In a cluster it goes on to the leader of the slot.
     #[must_use]
     pub fn home(&self, slots: u16, shards: u8) -> ShardId {
+        match self {
+            Self::EndConn { conn, .. } => ShardId(conn.shard.id().0 % shards.max(1)),
+            Self::Hooks(HookRequest::State { shard }) => ShardId(shard.0 % shards.max(1)),
+            _ => shard_of(self.slot(slots), shards),
+        }
+    }
+
+    fn slot(&self, slots: u16) -> SlotId {
         let of = |key: &str| slot_of(key, slots);
-        let stored = |uid: &Text, id: &Text, kind: u8| match crate::ids::channel::read_form(uid, id, kind) {
+        let stored = |uid: &str, id: &Text, kind: u8| match crate::ids::channel::read_form(uid, id, kind) {
             Ok(key) => of(&key.id),
             Err(_) => of(uid),
         };
-        if let Self::EndConn { conn, .. } = self {
-            return ShardId(conn.shard.id().0 % shards.max(1));
-        }
-        let slot = match self {
+        match self {
             Self::SetToken { uid, .. }
             | Self::QuitDevices { uid, .. }
             | Self::SyncByChannels { uid, .. }
@@ -407,6 +414,9 @@ impl ApiRequest {
             Self::ChangeSystemUids { .. } | Self::SystemUids | Self::EndConn { .. } => SlotId(0),
             Self::Send(s) if s.check && s.from_uid.is_empty() => of(crate::ids::channel::SYSTEM_UID),
             Self::Send(s) if s.check => of(&s.from_uid),
+            Self::Send(s) if !s.channel_id.is_empty() && s.from_uid.is_empty() => {
+                stored(crate::ids::channel::SYSTEM_UID, &s.channel_id, s.channel_type)
+            }
             Self::Send(s) if !s.channel_id.is_empty() => stored(&s.from_uid, &s.channel_id, s.channel_type),
             Self::Send(s) => of(&crate::ids::channel::of_list(&s.subscribers)),
             Self::SendBatch { from_uid, .. } => of(from_uid),
@@ -423,11 +433,10 @@ impl ApiRequest {
             Self::EventSync(q) => stored(&q.from_uid, &q.channel_id, q.channel_type),
             Self::MessageSync(q) => stored(&q.login_uid, &q.channel_id, q.channel_type),
             Self::DeleteChannel { channel_id, .. } => of(channel_id),
-            Self::Hooks(HookRequest::State { shard }) => return ShardId(shard.0 % shards.max(1)),
+            Self::Hooks(HookRequest::State { .. }) => SlotId(0),
             Self::Hooks(HookRequest::Letters { slot, .. } | HookRequest::Channels { slot, .. }) => *slot,
             Self::Hooks(HookRequest::Letter(id) | HookRequest::Retry(id) | HookRequest::Drop(id)) => id.slot,
             Self::Hooks(HookRequest::Replay { channel, .. }) => of(&channel.id),
-        };
-        shard_of(slot, shards)
+        }
     }
 }

@@ -78,6 +78,17 @@ counters! {
     late_completions,
     mail_out,
     mail_waits,
+    /// Questions to the leaders of slots in a cluster; attempts that went to another node; calls among these; attempts after the first.
+    questions,
+    questions_forwarded,
+    calls_forwarded,
+    questions_repeated,
+    /// Attempts that were declined by a shard that named another leader; that knew none.
+    questions_moved,
+    questions_without_leader,
+    /// Questions that were given up: nothing was done; the outcome is unknown.
+    questions_busy,
+    questions_unknown,
     queue_refusals,
     /// SENDs and calls that were refused because space was low; because too much waited for the disk.
     space_refusals,

@@ -209,6 +209,16 @@ pub const OWED_ACKS_MAX: usize = 512;
 pub const CALL: Duration = Duration::from_secs(10);
 /// API calls in flight per shard: beyond it Busy.
 pub const CALLS_MAX: usize = 4_096;
+/// Deadline of a question to the leader of a slot, with all its attempts. A call that is forwarded is one.
+pub const ASK: Duration = CALL;
+/// Such questions that a shard keeps, and that it has taken as a leader: beyond it Busy.
+pub const ASKS_MAX: usize = 131_072;
+/// Those of one queue that are sent and not answered: the others wait at the asker.
+pub const ASKS_SENT_MAX: usize = 1_024;
+/// Refusals that name another leader which a question follows: after one more it is Busy.
+pub const ASK_MOVES_MAX: u32 = 2;
+/// How long a former leader that is still linked may say what became of writes. Later ones wait for that, so that they keep their order.
+pub const ASK_GRACE: Duration = Duration::from_millis(250);
 /// Loads in flight per shard: beyond it they wait in the core.
 pub const LOADS_MAX: usize = 256;
 /// Points of one load.
@@ -369,7 +379,7 @@ pub const OUTBOX_OPEN_MAX: usize = 64;
 /// Such changes read at once when a slot begins to be led.
 pub const OUTBOX_PAGE: u32 = 256;
 pub const OUTBOX_PAGE_BYTES: u32 = 8 * MIB as u32;
-/// Rows that were not recorded within this are asked for again.
+/// Rows that a slot refused to record are asked for again within this.
 pub const OUTBOX_RETRY: Duration = Duration::from_secs(1);
 /// Rows of a list that came to its end, and go at once: between two such steps others read and write.
 pub const SWEEP_ROWS: u32 = 256;

@@ -59,6 +59,14 @@ pub enum Mutant {
     MailLostWhenFull,
     /// A loaded row is used although a newer one was applied and evicted meanwhile.
     StaleLoadAfterEviction,
+    /// A question that is declined goes back to the shard that declined it, however often.
+    HintLoop,
+    /// A question whose leader is gone is neither asked again nor refused.
+    AskForgotten,
+    /// A leader answers by its tables without a beat.
+    UnconfirmedRead,
+    /// A write whose outcome is unknown is asked of the next leader.
+    WriteAskedTwice,
     /// What a truncation cuts stays in the index of keys.
     TruncateKeepsDedupRows,
     /// A follower writes no index of keys.
@@ -303,7 +311,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// Those that several nodes are needed to notice.
-    pub const CLUSTER: [Self; 24] = [
+    pub const CLUSTER: [Self; 28] = [
         Self::TruncateKeepsDedupRows,
         Self::TruncateKeepsAudience,
         Self::FollowerIndexMissing,
@@ -320,6 +328,10 @@ impl Mutant {
         Self::CommitTakenForDurable,
         Self::SnapshotOfToday,
         Self::SnapshotCutShort,
+        Self::HintLoop,
+        Self::AskForgotten,
+        Self::UnconfirmedRead,
+        Self::WriteAskedTwice,
         Self::OldGenerationKept,
         Self::RollCallSkipped,
         Self::LowerStampWins,

@@ -1,5 +1,6 @@
 //! The shard: routes inputs to machines and drains their outputs. It decides nothing.
 
+mod asked;
 mod leases;
 mod mail;
 mod peers;
@@ -17,7 +18,7 @@ use crate::channel::pair::Pairs;
 use crate::config::{Boot, ShardConfig, TimerKind};
 use crate::conn::Conns;
 use crate::ctx::{Ctx, Done, LoadWaiter, PersistWaiter, RunKey, Timer};
-use crate::error::{BootError, Refusal, StoreFault};
+use crate::error::{BootError, StoreFault};
 use crate::hook::Feeds;
 use crate::hook::check::Checks;
 use crate::ids::{ChannelNo, ConnId, SlotId, channel_type};
@@ -134,14 +135,7 @@ impl Shard {
             Input::ConnClosed { conn, .. } => self.conns.closed(&mut self.ctx, conn),
             Input::Mail { from, mail } => self.on_mail(self.ctx.me().beside(from), mail),
             Input::Completed { op, completion } => self.on_completed(op, completion),
-            Input::Call { call, request } => {
-                if self.ready && self.stopping.is_none() {
-                    self.with_calls(|calls, m| calls.begin(m, call, request));
-                } else {
-                    let answer = crate::api::ApiAnswer::Refused(Refusal::Busy);
-                    self.ctx.push(Output::Answer { call, answer });
-                }
-            }
+            Input::Call { call, request } => self.on_call(call, request),
             Input::PeerUp { peer } => self.on_peer_up(peer),
             Input::PeerDown { node, incarnation, end } => self.on_peer_down(node, incarnation, end),
             Input::PeerFrame { node, incarnation, frame } => self.on_peer_frame(node, incarnation, &frame),
@@ -253,6 +247,9 @@ impl Shard {
             }
         }
         self.check_ready();
+        if !self.ctx.desk.again.is_empty() {
+            self.begin_questions();
+        }
     }
 
     fn run(&mut self, key: RunKey) -> usize {
@@ -418,6 +415,7 @@ impl Shard {
                 Waiter::FarCall(back) => {
                     ctx.answer(back.shard, Answer::Proposed { call: back.who, outcome: outcome.into() });
                 }
+                Waiter::Question(number) => self.on_question_confirmed(number, &outcome),
                 Waiter::Event { ticket } => channels.on_event_applied(ctx, slots, ticket, outcome),
                 Waiter::Touched { slot, index, touched } => self.on_touched(slot, index, touched),
                 Waiter::Debts { number } => channels.on_debts_recorded(ctx, number, &outcome),
@@ -431,10 +429,11 @@ impl Shard {
                 Waiter::Owed(back) => outbox::on_recorded(ctx, back, &outcome),
                 Waiter::Channel { index, activation } => channels.on_assigned(ctx, slots, index, activation, outcome),
                 Waiter::Deleted { channel, generation } => channels.on_deleted(ctx, slots, &channel, generation),
-                // The row is not there: the channel asks again.
-                Waiter::Membership { .. } if outcome != Outcome::Done => {}
                 Waiter::Membership { back, uid } => {
-                    ctx.answer(back.shard, Answer::Membership { channel: back.who, uid });
+                    ctx.answer(
+                        back.shard,
+                        Answer::Membership { channel: back.who, uid, recorded: outcome == Outcome::Done },
+                    );
                 }
             }
         }
@@ -493,6 +492,7 @@ impl Shard {
                 Timer::Channel(index) => channels.on_timer(ctx, slots, index),
                 Timer::Slot(id) => slots.on_timer(ctx, id),
                 Timer::Calls => calls.on_timer(ctx),
+                Timer::Asks => ctx.on_asks_timer(),
                 Timer::Outbox => self.outbox.on_timer(ctx),
                 Timer::Sweep => self.sweep.on_timer(ctx),
                 Timer::System => self.system.on_timer(ctx),

@@ -217,7 +217,7 @@ impl Trace {
                 self.two(52, *message_id as u64);
                 self.two(*seq, u64::from(reason.0));
             }
-            Mail::Question(_) | Mail::Answer(_) | Mail::Notice(_) => self.num(53),
+            Mail::Ask(_) | Mail::Told(_) | Mail::Question(_) | Mail::Answer(_) | Mail::Notice(_) => self.num(53),
             Mail::Credit { count, .. } => self.two(54, u64::from(*count)),
         }
     }

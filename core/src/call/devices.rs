@@ -2,8 +2,8 @@
 
 use super::{Machines, Next, Step, Task};
 use crate::api::{ApiAnswer, OnlineDevice};
-use crate::error::{CloseReason, Refusal};
-use crate::ids::{ConnRef, ShardAddr, channel};
+use crate::error::Refusal;
+use crate::ids::{ConnRef, SlotId, channel};
 use crate::limits;
 use crate::mail::{Notice, Question};
 use crate::map::BTreeMap;
@@ -75,13 +75,17 @@ impl Quit {
     }
 }
 
-/// One connection goes, as its owner is told by mail to itself.
-pub(super) fn end(m: &mut Machines<'_>, conn: ConnRef, kick: bool) -> Next {
+/// One connection goes: its owner is told. One of an earlier process of its node is gone already.
+pub(super) fn end(m: &mut Machines<'_>, conn: ConnRef, kick: bool) -> Step {
     let (disconnect, after) = if kick { (Some(QUIT_TEXT), limits::KICK_CLOSE) } else { (None, Duration::ZERO) };
-    let (me, reason) = (m.ctx.me(), CloseReason::Kicked);
-    let conn = ConnRef { shard: me, ..conn };
-    m.ctx.tell(me, Notice::Kick { conn, disconnect: disconnect.map(Text::from_static), after, reason });
-    Next::Answer(ApiAnswer::Done)
+    let me = m.ctx.me();
+    let shard = if conn.shard.node().0 == 0 { me.beside(conn.shard.id()) } else { conn.shard };
+    if shard.node() != me.node() && m.ctx.linked(shard.node()).is_none() {
+        return Err(Refusal::Busy);
+    }
+    let conn = ConnRef { shard, ..conn };
+    m.ctx.tell(shard, Notice::End { conn, disconnect: disconnect.map(Text::from_static), after });
+    Ok(Next::Answer(ApiAnswer::Done))
 }
 
 #[derive(Clone, Debug)]
@@ -94,19 +98,19 @@ pub(super) fn online(m: &mut Machines<'_>, call: u64, uids: Vec<Text>) -> Step {
     if uids.len() > limits::ONLINE_UIDS_MAX {
         return Err(Refusal::invalid("at most 10000 uids may be asked for at once"));
     }
-    let mut by_shard: BTreeMap<ShardAddr, Vec<Text>> = BTreeMap::new();
+    let mut by_slot: BTreeMap<SlotId, Vec<Text>> = BTreeMap::new();
     for uid in uids {
-        by_shard.entry(m.ctx.home(&uid).shard).or_default().push(uid);
+        by_slot.entry(m.slot_of(&uid)).or_default().push(uid);
     }
-    if by_shard.is_empty() {
+    if by_slot.is_empty() {
         return Ok(Next::Answer(ApiAnswer::Online(Vec::new())));
     }
-    let missing = by_shard.len();
+    let missing = by_slot.len();
     let missing = m.ctx.plant(Mutant::OnlineOfOneShard, missing, 1);
-    for (to, mut uids) in by_shard {
+    for (slot, mut uids) in by_slot {
         uids.sort_unstable();
         uids.dedup();
-        m.ctx.ask_shard(to, Question::Online { back: m.ctx.here(call), uids });
+        m.ctx.ask(m.ctx.home_of(slot), Question::Online { back: m.ctx.here(call), uids });
     }
     Ok(Next::Wait(Task::Online(Online { missing, devices: Vec::new() })))
 }

@@ -229,7 +229,9 @@ impl ListTask {
         if m.ctx.mutant(Mutant::ListEditSkipsOne) && !last {
             self.at += 1;
         }
-        m.propose(call, self.slot(m), Command::Lists(ListCommand::Change(edit)))?;
+        let taken = m.propose(call, self.slot(m), Command::Lists(ListCommand::Change(edit)));
+        // The slot went elsewhere half way: Busy would say that nothing was done.
+        taken.map_err(|why| if why == Refusal::Busy && from > 0 { Refusal::Timeout } else { why })?;
         Ok(Next::Wait(Task::List(self)))
     }
 

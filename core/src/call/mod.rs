@@ -21,9 +21,9 @@ use crate::error::{Refusal, StoreFault};
 use crate::hook::Feeds;
 use crate::hook::check::Checks;
 use crate::ids::channel::SYSTEM_UID;
-use crate::ids::{CallId, ChannelKey, SlotId};
+use crate::ids::{Address, CallId, ChannelKey, SlotId};
 use crate::limits;
-use crate::mail::{Forgotten, Question, ReadAnswer, ReadJob, Reader, Want};
+use crate::mail::{Answer, Forgotten, Question, ReadAnswer, ReadJob, Reader, Want};
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
 use crate::output::Output;
@@ -81,7 +81,7 @@ enum Task {
 
 #[derive(Clone, Debug)]
 struct Pending {
-    id: CallId,
+    id: Address<CallId>,
     task: Task,
 }
 
@@ -125,8 +125,12 @@ enum Next {
     Wait(Task),
 }
 
-fn reply(ctx: &mut Ctx, call: CallId, answer: ApiAnswer) {
-    ctx.push(Output::Answer { call, answer });
+fn reply(ctx: &mut Ctx, to: Address<CallId>, answer: ApiAnswer) {
+    if to.shard == ctx.me() {
+        ctx.push(Output::Answer { call: to.who, answer });
+    } else {
+        ctx.answer(to.shard, Answer::Call { call: to.who, answer: Box::new(answer) });
+    }
 }
 
 fn not_served() -> Refusal {
@@ -212,7 +216,7 @@ impl Calls {
     }
 
     /// A call arrived.
-    pub fn begin(&mut self, m: &mut Machines<'_>, id: CallId, request: ApiRequest) {
+    pub fn begin(&mut self, m: &mut Machines<'_>, id: Address<CallId>, request: ApiRequest) {
         if self.pending.len() >= limits::CALLS_MAX {
             return reply(m.ctx, id, ApiAnswer::Refused(Refusal::Busy));
         }
@@ -243,7 +247,7 @@ impl Calls {
                 devices::set_token(m, call, uid, token, device_flag, device_level)
             }
             ApiRequest::QuitDevices { uid, flags } => devices::quit(m, call, uid, flags),
-            ApiRequest::EndConn { conn, kick } => Ok(devices::end(m, conn, kick)),
+            ApiRequest::EndConn { conn, kick } => devices::end(m, conn, kick),
             ApiRequest::OnlineStatus { uids } => devices::online(m, call, uids),
             ApiRequest::ChangeSystemUids { uids, add } => lists::change_system(m, call, uids, add),
             ApiRequest::SystemUids => Ok(lists::system_uids(m, call)),
@@ -329,6 +333,8 @@ impl Calls {
             Task::Quit(q) => settled(outcome).map(|()| q.cleared(m, call)),
             Task::Ban(person) => settled(outcome).map(|()| lists::banned(m, call, person)),
             Task::Commands(sync) => settled(outcome).map(|()| sync.recorded()),
+            // The message is stored: Busy would say that nothing was done.
+            Task::Registered(_) if *outcome == Outcome::Stale => Err(Refusal::Timeout),
             Task::Registered(sent) => settled(outcome).map(|()| Next::Answer(ApiAnswer::Sent(sent))),
             Task::Hooks(_) => hooks::applied(outcome),
             Task::List(list) => list.applied(m, call, outcome),
@@ -404,10 +410,15 @@ impl Calls {
         });
     }
 
-    /// A shard said who is online.
-    pub fn on_online(&mut self, m: &mut Machines<'_>, call: u64, devices: Vec<crate::api::OnlineDevice>) {
+    /// The leader of a slot said who is online.
+    pub fn on_online(
+        &mut self,
+        m: &mut Machines<'_>,
+        call: u64,
+        devices: Result<Vec<crate::api::OnlineDevice>, Refusal>,
+    ) {
         self.go_on(m, call, |_, _, task| match task {
-            Task::Online(online) => Ok(online.told(devices)),
+            Task::Online(online) => Ok(online.told(devices?)),
             other => Ok(Next::Wait(other)),
         });
     }

@@ -27,6 +27,8 @@ enum State {
 #[derive(Clone, Debug)]
 pub(super) struct Directory {
     state: State,
+    /// A bit for each participant whose row is asked for and not answered.
+    asked: u8,
     acks: VecDeque<Promise>,
     /// When membership rows are asked for again.
     ask_at: Instant,
@@ -39,7 +41,7 @@ impl Directory {
     pub fn new(key: &ChannelKey, person_whitelist: bool) -> Self {
         let state =
             if kind::participants(key, person_whitelist).next().is_some() { State::Unknown } else { State::Ready };
-        Self { state, acks: VecDeque::new(), ask_at: Instant::NEVER, present: SmallVec::new() }
+        Self { state, asked: 0, acks: VecDeque::new(), ask_at: Instant::NEVER, present: SmallVec::new() }
     }
 
     pub fn is_ready(&self) -> bool {
@@ -80,15 +82,18 @@ impl Directory {
         due
     }
 
-    /// Asks for the rows that are not known to exist. Repeated by the channel's timer: a shard that is still starting does not
-    /// answer.
+    /// Asks for the rows that are not known to exist. Repeated by the channel's timer, for those that were refused.
     fn ask(&mut self, ctx: &mut Ctx, key: &ChannelKey, at: ChannelRef) {
         let mut missing = 0;
-        for uid in kind::participants(key, ctx.config.person_whitelist) {
+        for (place, uid) in kind::participants(key, ctx.config.person_whitelist).enumerate() {
             if uid == channel::SYSTEM_UID || self.present.iter().any(|u| **u == *uid) {
                 continue;
             }
             missing += 1;
+            if self.asked & (1 << place) != 0 {
+                continue;
+            }
+            self.asked |= 1 << place;
             let back = ctx.here(at);
             ctx.ask(ctx.home(uid), Question::Membership { back, uid: Text::from(uid), channel: key.clone() });
         }
@@ -128,11 +133,14 @@ impl Directory {
 }
 
 impl Channels {
-    /// A user's membership row is committed.
-    pub fn on_membership(&mut self, ctx: &mut Ctx, slots: &mut Slots, at: ChannelRef, uid: &Text) {
+    /// A user's membership row is committed, or may not be.
+    pub fn on_membership(&mut self, ctx: &mut Ctx, slots: &mut Slots, at: ChannelRef, uid: &Text, recorded: bool) {
         let index = at.index;
         let Some(channel) = self.get(index, at.activation) else { return };
-        if channel.directory.on_present(uid) {
+        if let Some(place) = kind::participants(&channel.key, ctx.config.person_whitelist).position(|of| *of == **uid) {
+            channel.directory.asked &= !(1 << place);
+        }
+        if recorded && channel.directory.on_present(uid) {
             let (slot, key) = (channel.slot, channel.key.clone());
             // Repeating the rows after a crash is harmless, so nobody waits for this.
             slots.propose(ctx, slot, Command::SetDirectoryReady { channel: key }, Waiter::Nobody);

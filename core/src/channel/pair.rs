@@ -45,8 +45,8 @@ impl Pairs {
 
     pub fn ask(&mut self, ctx: &mut Ctx, slots: &Slots, ask: Box<AskPair>) {
         let slot = slot_of(&ask.person, ctx.config.slots);
-        // Before it serves, changes that were committed may not be applied. Who only follows is told of each later.
-        if !(slots.leads(slot) || (slots.hydrated(slot) && !ctx.config.alone())) {
+        // Before it serves, changes that were committed may not be applied.
+        if !slots.leads(slot) {
             return tell(ctx, &ask, PairFacts { later: true, ..PairFacts::default() });
         }
         let key = keys::record(slot, &person(&ask.person));

@@ -3,7 +3,6 @@
 use super::audience::View;
 use super::span::{decode_points, decode_rows, log_key, newest, places, window};
 use super::{Channels, summary};
-use crate::api::Events;
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::error::{Refusal, StoreFault};
 use crate::ids::{ChannelKey, ChannelNo, SlotId, slot_of};
@@ -75,16 +74,7 @@ impl Reads {
 }
 
 pub(super) fn empty(result: Result<(), Refusal>) -> ReadAnswer {
-    ReadAnswer {
-        result,
-        last: 0,
-        own_last: 0,
-        hidden: 0,
-        records: Vec::new(),
-        full: false,
-        scanned: (0, 0),
-        events: Events::new(),
-    }
+    ReadAnswer::empty(result)
 }
 
 pub(super) fn answer(ctx: &mut Ctx, job: &ReadJob, answer: ReadAnswer) {

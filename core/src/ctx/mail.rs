@@ -3,7 +3,7 @@
 use super::{Ctx, RunKey};
 use crate::config::ShardConfig;
 use crate::ids::ShardAddr;
-use crate::ids::{Home, NodeId, ShardId};
+use crate::ids::{NodeId, ShardId};
 use crate::limits;
 use crate::mail::{Answer, Mail, Notice, Question, SendEvent, SendOutcome, Work, WorkClass};
 use crate::output::Output;
@@ -100,18 +100,17 @@ impl Ctx {
         self.mail(to, Mail::Work(work));
     }
 
-    /// Asks where the thing in question is at home.
-    pub fn ask(&mut self, home: Home, question: Question) {
-        self.ask_shard(home.shard, question);
-    }
-
+    /// Asks one shard, whatever it leads. Nothing is kept: the answer of a far one may never come.
     pub fn ask_shard(&mut self, to: ShardAddr, question: Question) {
         self.mail(to, Mail::Question(question));
     }
 
     /// Answers whoever asked, or whose work it was.
     pub fn answer(&mut self, to: ShardAddr, answer: Answer) {
-        self.mail(to, Mail::Answer(answer));
+        match to.question() {
+            Some(number) => self.end_question(number, Ok(answer)),
+            None => self.mail(to, Mail::Answer(answer)),
+        }
     }
 
     /// Tells something that wants no answer.
@@ -119,7 +118,7 @@ impl Ctx {
         self.mail(to, Mail::Notice(notice));
     }
 
-    fn mail(&mut self, to: ShardAddr, mail: Mail) {
+    pub(super) fn mail(&mut self, to: ShardAddr, mail: Mail) {
         if to == self.me {
             self.local.push_back(mail);
         } else if self.is_near(to) {

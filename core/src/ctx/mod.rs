@@ -1,5 +1,7 @@
 //! What the machines of a shard share: outputs, the batch being gathered, effects in flight, timers, mail credit.
 
+mod asks;
+mod desk;
 mod far;
 mod forwards;
 mod gaps;
@@ -78,6 +80,8 @@ pub struct Ctx {
     pub routes: Routes,
     forwards: forwards::Forwards,
     gaps: gaps::Gaps,
+    pub asks: asks::Asks,
+    pub desk: desk::Desk,
     pub now: Now,
     /// None until the store said where it goes on.
     pub steady: Option<Steady>,
@@ -144,6 +148,8 @@ impl Ctx {
             store: boot.store,
             incarnation: boot.incarnation,
             now,
+            asks: asks::Asks::default(),
+            desk: desk::Desk::default(),
             steady: None,
             counters: Counters::default(),
             halted: false,

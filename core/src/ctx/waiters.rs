@@ -144,6 +144,8 @@ pub enum Timer {
     /// A slot's reads that are tried again.
     Slot(u16),
     Calls,
+    /// Questions to the leaders of slots.
+    Asks,
     /// Rows that belong to nobody any more, and could not be read.
     Doomed,
     Audit,
@@ -170,7 +172,7 @@ impl Timer {
             Self::Retry => TimerKind::Retry,
             Self::Channel(_) | Self::Doomed | Self::Audit | Self::Streams | Self::Debts => TimerKind::Channel,
             Self::Slot(_) | Self::Outbox | Self::Sweep | Self::System | Self::Leases | Self::Grants => TimerKind::Slot,
-            Self::Calls | Self::Feeds | Self::Checks => TimerKind::Call,
+            Self::Calls | Self::Asks | Self::Feeds | Self::Checks => TimerKind::Call,
             Self::Stop => TimerKind::Stop,
         }
     }

@@ -32,6 +32,18 @@ impl ShardAddr {
         Incarnation(self.0 >> SHARD_BITS & ((1 << INCARNATION_BITS) - 1))
     }
 
+    /// Stands for whoever asked the question that this shard has taken under this number, from 1 on. No node has the id 0.
+    #[must_use]
+    pub const fn of_question(number: u64) -> Self {
+        Self(number)
+    }
+
+    /// The number, if this is [`Self::of_question`].
+    #[must_use]
+    pub const fn question(self) -> Option<u64> {
+        if self.node().0 == 0 && self.0 != 0 { Some(self.0) } else { None }
+    }
+
     /// Its number within its process.
     #[must_use]
     pub const fn id(self) -> ShardId {

@@ -1,9 +1,9 @@
 //! Answers to work and to questions. They travel on the credit of the work, or on the question, and are never refused.
 
 use super::{ChannelRef, Deliveries, OwedPart, ReadAnswer, Reader, SendOutcome};
-use crate::api::{EventAnswer, OnlineDevice};
+use crate::api::{ApiAnswer, EventAnswer, OnlineDevice};
 use crate::error::{LoginFault, Refusal};
-use crate::ids::{ConnId, ConnRef, Feed, ShardAddr};
+use crate::ids::{CallId, ConnId, ConnRef, Feed, ShardAddr};
 use crate::store::hooks::Absent;
 use crate::store::roll::Stamp;
 use crate::tables::Outcome;
@@ -58,13 +58,17 @@ pub enum Answer {
         auth: u64,
         level: Result<u8, ConnectVerdict>,
     },
-    /// The membership row is committed.
+    /// Whether the membership row is known to be committed.
     Membership {
         channel: ChannelRef,
         uid: Text,
+        recorded: bool,
     },
-    /// They are committed.
-    Memberships(OwedPart),
+    /// Whether they are.
+    Memberships {
+        owed: OwedPart,
+        recorded: bool,
+    },
     Pair {
         channel: ChannelRef,
         sender: Text,
@@ -81,7 +85,7 @@ pub enum Answer {
     },
     Online {
         call: u64,
-        devices: Vec<OnlineDevice>,
+        devices: Result<Vec<OnlineDevice>, Refusal>,
     },
     Read {
         reader: Reader,
@@ -90,6 +94,10 @@ pub enum Answer {
     Event {
         call: u64,
         result: Box<Result<EventAnswer, Refusal>>,
+    },
+    Call {
+        call: CallId,
+        answer: Box<ApiAnswer>,
     },
     Proposed {
         call: u64,

@@ -2,9 +2,9 @@
 
 use super::ChannelRef;
 use crate::api::hooks::{SendCheck, TokenCheck};
-use crate::api::{self, EventRequest, Events};
+use crate::api::{self, ApiRequest, EventRequest, Events};
 use crate::error::Refusal;
-use crate::ids::{Address, ChannelKey, ConnId, Epoch, Feed, SlotId};
+use crate::ids::{Address, CallId, ChannelKey, ConnId, Epoch, Feed, SlotId};
 use crate::store::Record;
 use crate::store::events::StreamSession;
 use crate::store::lists::Join;
@@ -31,7 +31,7 @@ pub enum Question {
     Forget { back: Address<u64>, what: Forgotten },
     /// Any shard → every shard of a node: does what is remembered of your slots still hold? Addressed by the asker's clock, in nanoseconds.
     Lease { back: Address<u64> },
-    /// A call → user authority: who of these is online?
+    /// A call → user authority: who of these users of one slot is online?
     Online { back: Address<u64>, uids: Vec<Text> },
     /// A call, a feed or a connection → channel authority.
     Read(Box<ReadJob>),
@@ -41,6 +41,8 @@ pub enum Question {
     Check(Box<CheckJob>),
     /// A login, by its number → whoever judges tokens.
     Token { back: Address<u64>, check: Box<TokenCheck> },
+    /// The shard that was handed a call → the leader of its slot.
+    Call { back: Address<CallId>, request: Box<ApiRequest> },
     /// A call → another slot: a command of that slot.
     Propose { back: Address<u64>, slot: SlotId, command: Box<Command> },
     /// A call → channel authority: the channel has to go.
@@ -176,6 +178,13 @@ pub struct ReadAnswer {
 }
 
 impl ReadAnswer {
+    /// Without anything that was read.
+    #[must_use]
+    pub fn empty(result: Result<(), Refusal>) -> Self {
+        let (records, events) = (Vec::new(), Events::new());
+        Self { result, last: 0, own_last: 0, hidden: 0, records, full: false, scanned: (0, 0), events }
+    }
+
     /// Of its messages, with what became of them.
     #[must_use]
     pub fn bytes(&self) -> usize {

@@ -8,6 +8,7 @@ mod answer;
 mod ask;
 mod forward;
 mod notice;
+mod told;
 mod work;
 
 pub use answer::{Absences, Answer, ConnectVerdict, PairFacts};
@@ -16,8 +17,10 @@ pub use ask::{
 };
 pub use forward::{Forward, SendOutcome};
 pub use notice::{Notice, RollCall, RollEntry};
+pub use told::{Ask, Declined, Ticket, Told};
 pub use work::{ConnectEvent, Deliveries, Delivery, Push, SendEvent, Work, WorkClass};
 
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +32,9 @@ pub enum Mail {
     /// Wants an answer.
     Question(Question),
     Answer(Answer),
+    /// A question to the leader of a slot in a cluster, and what became of it.
+    Ask(Box<Ask>),
+    Told(Box<Told>),
     /// Wants none.
     Notice(Notice),
     /// Returns credits for work dealt with.

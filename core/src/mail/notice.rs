@@ -25,6 +25,8 @@ pub enum Notice {
     Registered { slot: SlotId, epoch: Epoch, missed: Vec<ConnId> },
     /// User authority → owner: the connection must go.
     Kick { conn: ConnRef, disconnect: Option<Text>, after: Duration, reason: CloseReason },
+    /// A call at any node → owner: the same, whoever has registered it.
+    End { conn: ConnRef, disconnect: Option<Text>, after: Duration },
     /// Owner → user authority: a connection ended or, in a cluster, took its kick.
     Gone { conn: ConnRef, uid: Text },
     /// Owner → user authority: the connection has sent so much more.

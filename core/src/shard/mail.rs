@@ -3,10 +3,12 @@
 use super::Shard;
 use crate::call::Ack;
 use crate::ctx::Ctx;
+use crate::error::CloseReason;
 use crate::ids::ShardAddr;
 use crate::ids::{Address, ChannelKey, channel, slot_of};
 use crate::mail::{Answer, ChannelRef, Mail, Notice, Question, Reader, Work, WorkClass};
 use crate::mutants::Mutant;
+use crate::output::Output;
 use crate::route::Route;
 use crate::slot::outbox::{self};
 use crate::slot::{Slots, Waiter};
@@ -36,6 +38,12 @@ impl Shard {
             },
             Mail::Question(question) => self.on_question(question),
             Mail::Answer(answer) => self.on_answer(answer),
+            Mail::Ask(ask) => self.on_ask(from, ask),
+            Mail::Told(told) => {
+                if let Some(answer) = ctx.on_told(from, *told) {
+                    self.on_answer(answer);
+                }
+            }
             Mail::Notice(notice) => match notice {
                 Notice::Leads { slots } => {
                     slots.into_iter().for_each(|(slot, epoch)| ctx.routes.learn(slot, Route { epoch, leader: from }))
@@ -45,6 +53,9 @@ impl Shard {
                 Notice::Registered { slot, epoch, missed } => conns.on_registered(ctx, slot, epoch, missed),
                 Notice::Kick { conn, .. } if conns.outlives_kick(ctx, from, conn) => {}
                 Notice::Kick { conn, disconnect, after, reason } => conns.on_kick(ctx, conn, disconnect, after, reason),
+                Notice::End { conn, disconnect, after } => {
+                    conns.on_kick(ctx, conn, disconnect, after, CloseReason::Kicked)
+                }
                 Notice::Gone { conn, uid } => users.on_gone(ctx, conn, &uid),
                 Notice::SlowDown { conn, until } => conns.on_slow_down(ctx, conn, until),
                 Notice::Status { conn, uid, device_flag, online } => {
@@ -60,7 +71,7 @@ impl Shard {
         self.drain_slots();
     }
 
-    fn on_question(&mut self, question: Question) {
+    pub(super) fn on_question(&mut self, question: Question) {
         let Self { ctx, users, channels, slots, pairs, .. } = self;
         match question {
             Question::Membership { back, uid, channel } => ensure_membership(ctx, slots, back, uid, channel),
@@ -70,13 +81,14 @@ impl Shard {
             Question::Forget { back, what } => system::forget(ctx, back, what),
             Question::Lease { back } => self.on_lease_asked(back),
             Question::Online { back, uids } => {
-                let devices = users.online_devices(&uids);
+                let devices = Ok(users.online_devices(&uids));
                 ctx.answer(back.shard, Answer::Online { call: back.who, devices });
             }
             Question::Read(job) => channels.on_read(ctx, slots, job),
             Question::Event(job) => channels.on_event(ctx, slots, job),
             Question::Check(job) => self.checks.on_send(ctx, job),
             Question::Token { back, check } => self.checks.on_token(ctx, back, check),
+            Question::Call { back, request } => self.with_calls(|calls, m| calls.begin(m, back, *request)),
             Question::Propose { back, slot, command } => {
                 if ctx.is_disk_behind() || !slots.propose(ctx, slot, *command, Waiter::FarCall(back)) {
                     ctx.answer(back.shard, Answer::Proposed { call: back.who, outcome: Outcome::Stale.into() });
@@ -102,8 +114,10 @@ impl Shard {
             Answer::PushAccepted { channel, number, absences } => channels.on_accepted(ctx, channel, number, absences),
             Answer::Checked { channel, message_id, payload } => channels.on_checked(ctx, channel, message_id, *payload),
             Answer::Token { auth, level } => users.on_token(ctx, auth, level),
-            Answer::Membership { channel, uid } => channels.on_membership(ctx, slots, channel, &uid),
-            Answer::Memberships(owed) => outbox.on_paid(ctx, slots, owed),
+            Answer::Membership { channel, uid, recorded } => {
+                channels.on_membership(ctx, slots, channel, &uid, recorded)
+            }
+            Answer::Memberships { owed, recorded } => outbox.on_answer(ctx, slots, owed, recorded),
             Answer::Pair { channel, sender, pair } => channels.on_pair(ctx, channel, &sender, pair),
             Answer::Read { reader: Reader::Call { call, part }, answer } => {
                 self.with_calls(|calls, m| calls.on_read(m, call, part, answer))
@@ -116,6 +130,7 @@ impl Shard {
             Answer::Lease { by, sent } => ctx.on_lease(by, Instant(sent)),
             Answer::Online { call, devices } => self.with_calls(|calls, m| calls.on_online(m, call, devices)),
             Answer::Event { call, result } => self.with_calls(|calls, m| calls.on_event(m, call, *result)),
+            Answer::Call { call, answer } => ctx.push(Output::Answer { call, answer: *answer }),
             Answer::Proposed { call, outcome } => self.with_calls(|calls, m| calls.on_applied(m, call, &outcome)),
             Answer::Deleted { call, result } => self.with_calls(|calls, m| calls.on_deleted(m, call, result)),
         }
@@ -136,6 +151,7 @@ fn ensure_membership(ctx: &mut Ctx, slots: &mut Slots, back: Address<ChannelRef>
         let taken = ctx.plant(Mutant::FirstCommandSkipped, taken, 1);
         Command::User(UserCommand::Taken { uid: uid.clone(), upto: alloc::vec![(channel, taken)], handed: false })
     };
-    // A slot that does not lead stays silent: the channel's acks wait, and its senders' deadlines answer.
-    slots.propose(ctx, slot, command, Waiter::Membership { back, uid });
+    if !slots.propose(ctx, slot, command, Waiter::Membership { back, uid: uid.clone() }) {
+        ctx.answer(back.shard, Answer::Membership { channel: back.who, uid, recorded: false });
+    }
 }

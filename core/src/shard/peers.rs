@@ -115,6 +115,7 @@ impl Shard {
         self.grants.on_unlinked();
         self.ctx.routes.vacate(|_, leader| leader.is_beside(process));
         self.ctx.unlink_forwards(process);
+        self.ctx.unlink_asks(process);
         self.users.on_unlinked(&mut self.ctx, process);
         self.conns.call_leaders(&mut self.ctx);
     }
@@ -124,6 +125,7 @@ impl Shard {
         self.ctx.reroute_forwards();
         self.ctx.wake_lease_waiters();
         let _changed = self.ctx.routes.take_changed();
+        self.ctx.reroute_asks();
         self.conns.call_leaders(&mut self.ctx);
     }
 

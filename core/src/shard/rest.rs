@@ -16,6 +16,8 @@ impl ShardView<'_> {
         let mut all = Amounts::new();
         all.extend(s.ctx.under_way());
         all.extend(s.ctx.forwards_under_way());
+        all.extend(s.ctx.asks.under_way());
+        all.extend(s.ctx.desk.under_way());
         all.extend(s.conns.under_way());
         all.extend(s.users.under_way());
         all.extend(s.channels.under_way());

@@ -25,7 +25,7 @@ impl<'a> ShardView<'a> {
     pub fn stopped(&self) -> bool {
         let s = self.shard;
         let late = s.stopping.is_some_and(|end| s.ctx.now.mono >= end);
-        (late || (s.sealed() && s.calls.is_empty() && s.feeds.has_stopped()))
+        (late || (s.sealed() && s.calls.is_empty() && s.ctx.asks.calls() == 0 && s.feeds.has_stopped()))
             && s.stopping.is_some()
             && s.conns.is_empty()
             && s.has_written()

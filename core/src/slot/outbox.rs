@@ -27,7 +27,14 @@ struct Part {
     slot: SlotId,
     channel: ChannelKey,
     uids: Vec<Text>,
-    done: bool,
+    state: State,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Due,
+    Asked,
+    Recorded,
 }
 
 #[derive(Clone, Debug)]
@@ -195,7 +202,7 @@ impl Outbox {
         }
     }
 
-    /// Parts without an answer are asked for again; calls that waited long enough are let go.
+    /// Parts that were refused are asked for again; calls that waited long enough are let go.
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
         self.timer_at = Instant::NEVER;
         self.read_on(ctx, 0);
@@ -205,7 +212,7 @@ impl Outbox {
                 self.answered.append(&mut entry.calls);
             }
             for part in 0..entry.parts.len() {
-                if !entry.parts[part].done && now >= entry.since + limits::OUTBOX_RETRY {
+                if entry.parts[part].state == State::Due {
                     ask(ctx, *slot, *index, entry, part);
                 }
             }
@@ -213,14 +220,14 @@ impl Outbox {
         self.work(ctx);
     }
 
-    /// A slot of users committed its part.
-    pub fn on_paid(&mut self, ctx: &mut Ctx, slots: &mut Slots, owed: OwedPart) {
+    /// A slot of users committed its part, or may not have.
+    pub fn on_answer(&mut self, ctx: &mut Ctx, slots: &mut Slots, owed: OwedPart, recorded: bool) {
         let OwedPart { slot, index, part } = owed;
         let Some(entry) = self.entries.get_mut(&(slot, index)) else { return };
         if let Some(part) = entry.parts.get_mut(part as usize) {
-            part.done = true;
+            part.state = if recorded { State::Recorded } else { State::Due };
         }
-        if entry.parts.iter().all(|p| p.done) {
+        if entry.parts.iter().all(|p| p.state == State::Recorded) {
             self.close(slot, index);
             // Should it be lost, the rows are found by the next leader, and paid again.
             let paid = ListCommand::Paid { indexes: alloc::vec![index] };
@@ -240,19 +247,20 @@ fn parts(ctx: &Ctx, owed: &Owed) -> Vec<Part> {
     if owed.channel.kind == channel_type::PERSON {
         // Each has a channel of their own with the person whose list it is.
         let pair = |uid: &Text| ChannelKey { id: channel::compose(uid, &owed.channel.id), kind: owed.channel.kind };
-        let part = |u: &Text| Part { slot: slot(u), channel: pair(u), uids: alloc::vec![u.clone()], done: false };
+        let part = |u: &Text| Part { slot: slot(u), channel: pair(u), uids: alloc::vec![u.clone()], state: State::Due };
         return owed.uids.iter().map(part).collect();
     }
     let mut by_slot: BTreeMap<SlotId, Vec<Text>> = BTreeMap::new();
     for uid in &owed.uids {
         by_slot.entry(slot(uid)).or_default().push(uid.clone());
     }
-    let part = |(slot, uids)| Part { slot, channel: owed.channel.clone(), uids, done: false };
+    let part = |(slot, uids)| Part { slot, channel: owed.channel.clone(), uids, state: State::Due };
     by_slot.into_iter().map(part).collect()
 }
 
-fn ask(ctx: &mut Ctx, slot: SlotId, index: u64, entry: &Entry, part: usize) {
-    let p = &entry.parts[part];
+fn ask(ctx: &mut Ctx, slot: SlotId, index: u64, entry: &mut Entry, part: usize) {
+    let p = &mut entry.parts[part];
+    p.state = State::Asked;
     let due = MembershipsDue {
         back: ctx.here(OwedPart { slot, index, part: part as u32 }),
         slot: p.slot,
@@ -263,21 +271,21 @@ fn ask(ctx: &mut Ctx, slot: SlotId, index: u64, entry: &Entry, part: usize) {
     ctx.ask(ctx.home_of(p.slot), Question::Memberships(Box::new(due)));
 }
 
-/// Rows that are due in a slot of users: it records them. One that does not lead stays silent, and is asked again.
+/// Rows that are due in a slot of users: it records them, or says that it cannot.
 pub fn on_due(ctx: &mut Ctx, slots: &mut Slots, due: MembershipsDue) {
     let MembershipsDue { back, slot, channel, join, uids } = due;
     let now_ms = ctx.now.wall.0;
     if ctx.mutant(Mutant::OutboxPaidBeforeCommit) {
-        ctx.answer(back.shard, Answer::Memberships(back.who));
+        on_recorded(ctx, back, &Outcome::Done);
     }
     let join = ctx.plant(Mutant::JoinForgetsLast, join, Join { last: 0, ..join });
     let command = UserCommand::Memberships { channel, version: back.who.index, join, now_ms, uids };
-    slots.propose(ctx, slot, Command::User(command), Waiter::Owed(back));
+    if !slots.propose(ctx, slot, Command::User(command), Waiter::Owed(back)) {
+        on_recorded(ctx, back, &Outcome::Stale);
+    }
 }
 
 /// They are committed, or perhaps not.
 pub fn on_recorded(ctx: &mut Ctx, back: Address<OwedPart>, outcome: &Outcome) {
-    if *outcome == Outcome::Done {
-        ctx.answer(back.shard, Answer::Memberships(back.who));
-    }
+    ctx.answer(back.shard, Answer::Memberships { owed: back.who, recorded: *outcome == Outcome::Done });
 }

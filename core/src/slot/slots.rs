@@ -37,6 +37,8 @@ pub enum Waiter {
     Call(u64),
     /// An API call of another shard.
     FarCall(Address<u64>),
+    /// A question that was taken, by its number: it reads the slot.
+    Question(u64),
     /// An event of a message.
     Event { ticket: u64 },
     /// A channel that wants its assignment.
