@@ -69,6 +69,14 @@ counters! {
     events_told,
     events_untold,
     recvacks,
+    /// In a cluster. Pushes to other nodes; those that some slot could not be sent at once; that a slot was to be sent once more; that
+    /// were read from the log; that were not stored and may be lost to somebody; that this shard did not accept, since a slot had moved.
+    pushes_far,
+    pushes_deferred,
+    pushes_repeated,
+    pushes_from_log,
+    pushes_given_up,
+    pushes_refused,
     pings,
     persists,
     persisted_bytes,
@@ -128,6 +136,8 @@ counters! {
     lagging_too_many_channels,
     lagging_too_many_messages,
     lagging_unreadable,
+    /// Connections at another node that were closed because too much waited for that node.
+    lagging_owner_behind,
     /// Connections that were closed because too much waited to be written to all of them, and most to them.
     connections_over_backlog,
     /// Pauses of connections whose users were beyond their limits.

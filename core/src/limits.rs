@@ -123,6 +123,30 @@ pub const RUN_QUEUE_HIGH: usize = 65_536;
 pub const OUTGOING_MAX: usize = 4_096;
 /// Messages of one push.
 pub const PUSH_ENTRIES_MAX: usize = 64;
+/// Pushes of a channel in a cluster that some slot has not accepted, where like ones in a row count as one: beyond it new ones wait.
+pub const PENDING_PUSHES_MAX: usize = 16_384;
+/// The same of their messages in memory.
+pub const PENDING_BYTES_MAX: usize = 8 * MIB;
+/// The same of the users who were absent for them.
+pub const PENDING_ABSENT_MAX: usize = 1 << 20;
+/// Beyond these bytes of such pushes, stored messages are left to the log at once.
+pub const PENDING_STORED_BYTES: usize = MIB;
+/// Otherwise after this time. Where new pushes wait, messages that are not stored are given up then.
+pub const PENDING_IN_MEMORY: Duration = Duration::from_millis(700);
+/// Messages of a range of the log whose connection is remembered: later ones may come back to it.
+pub const PENDING_ORIGINS_MAX: usize = 16_384;
+/// How often a channel is looked at while a slot lacks a push.
+pub const PENDING_TICK: Duration = Duration::from_millis(100);
+/// How long a message that is not stored waits for a slot that takes nothing.
+pub const TRANSIENT_PATIENCE: Duration = Duration::from_secs(10);
+/// How long the receipts of a slot's former leader are waited for.
+pub const RECEIPT_PATIENCE: Duration = Duration::from_millis(200);
+/// How often a user authority asks owners and voters about its pushes. What is younger than this is pushed again after a failover.
+pub const ACCEPT_ROUND: Duration = Duration::from_millis(25);
+/// Pushes that wait for a roll call at one shard: beyond it they keep their credit.
+pub const COLD_PUSH_BYTES: usize = 32 * MIB;
+/// Pushes that wait for one shard of another node: beyond it the connections that further ones are for are closed.
+pub const OWNER_BACKLOG_BYTES: usize = 64 * MIB;
 /// Senders of a channel whose rights are remembered: beyond it all are forgotten, and read again as they come.
 pub const SENDER_FACTS_MAX: usize = 4_096;
 /// Members of a channel that are kept in memory, and read at once: more are read page by page for every push.

@@ -87,6 +87,16 @@ pub enum Mutant {
     TakenBehindGap,
     /// What was committed before a leader led, and not handed on, is not.
     ArrearsForgotten,
+    /// An owner takes deliveries from a former leader of the user's slot.
+    OldAuthorityDelivers,
+    /// A push is accepted before the owners of the connections have it.
+    AcceptedBeforeOwner,
+    /// While one slot takes nothing, a channel pushes to no other.
+    FarCreditWaits,
+    /// Pushes do not wait for the roll call.
+    ColdRegistrySaysOffline,
+    /// A slot that cannot be sent a push at once never gets it.
+    LackingSlotsForgotten,
     /// Only what begins an epoch brings a follower into memory.
     FollowerForgotten,
     /// A replica that is loaded again numbers its fetches from 1.
@@ -311,7 +321,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// Those that several nodes are needed to notice.
-    pub const CLUSTER: [Self; 28] = [
+    pub const CLUSTER: [Self; 33] = [
         Self::TruncateKeepsDedupRows,
         Self::TruncateKeepsAudience,
         Self::FollowerIndexMissing,
@@ -323,6 +333,11 @@ impl Mutant {
         Self::RepeatsOutOfOrder,
         Self::TakenBehindGap,
         Self::ArrearsForgotten,
+        Self::OldAuthorityDelivers,
+        Self::AcceptedBeforeOwner,
+        Self::FarCreditWaits,
+        Self::ColdRegistrySaysOffline,
+        Self::LackingSlotsForgotten,
         Self::FollowerForgotten,
         Self::FetchesNumberedAnew,
         Self::CommitTakenForDurable,

@@ -29,6 +29,7 @@ use crate::mutants::Mutant;
 use crate::note::Note;
 use crate::output::Output;
 use crate::pusher::Pusher;
+use crate::pusher::cluster::ClusterPusher;
 use crate::rng::{Seed, Stream};
 use crate::slot::grants::Grants;
 use crate::slot::outbox::{self, Outbox};
@@ -49,6 +50,7 @@ pub struct Shard {
     users: Users,
     channels: Channels,
     pusher: Pusher,
+    cluster_pusher: ClusterPusher,
     slots: Slots,
     calls: Calls,
     audits: Audits,
@@ -95,6 +97,7 @@ impl Shard {
         channels.boot(&mut ctx);
         Ok(Self {
             feeds: Feeds::new(&ctx),
+            cluster_pusher: ClusterPusher::new(ctx.config.slots),
             checks: Checks::default(),
             ctx,
             conns,
@@ -164,6 +167,7 @@ impl Shard {
             self.gathered = false;
             self.drain_slots();
             self.turn();
+            self.cluster_pusher.flush(&mut self.ctx, &self.slots, &self.users);
             self.channels.flush(&mut self.ctx, &mut self.slots);
             if self.stopping.is_some() {
                 self.seal_channels();
@@ -263,6 +267,10 @@ impl Shard {
             RunKey::Channel(index) => channels.run(ctx, index),
             RunKey::ChannelCredited(index) => channels.credited(ctx, index),
             RunKey::PushQueue(index) => pusher.run(ctx, users, index),
+            RunKey::OwnerQueue(owner) => self.cluster_pusher.run_owner(ctx, owner),
+            RunKey::Relay => self.cluster_pusher.relay.run(ctx),
+            RunKey::ColdPushes => self.cluster_pusher.run_cold(ctx, slots, users),
+            RunKey::PushesWithoutChannel => channels.dispatch_without_channel(ctx),
             RunKey::Feeds => {
                 self.feeds.run(ctx, slots);
                 self.drain_slots();
@@ -322,6 +330,7 @@ impl Shard {
             LoadWaiter::ChannelFacts(index, activation) => channels.on_facts(ctx, slots, index, activation, found),
             LoadWaiter::ChannelLog(index, activation) => channels.on_log(ctx, slots, index, activation, found),
             LoadWaiter::ChannelArrears(index, replica) => channels.on_arrears(ctx, index, replica, found),
+            LoadWaiter::ChannelLacking(index, ticket) => channels.on_lacking(ctx, index, ticket, found),
             LoadWaiter::ChannelEntries(index, replica, request) => {
                 channels.on_entries(ctx, slots, index, replica, request, found);
             }
@@ -419,6 +428,9 @@ impl Shard {
                 Waiter::Event { ticket } => channels.on_event_applied(ctx, slots, ticket, outcome),
                 Waiter::Touched { slot, index, touched } => self.on_touched(slot, index, touched),
                 Waiter::Debts { number } => channels.on_debts_recorded(ctx, number, &outcome),
+                Waiter::Pushes { slot, ticket } => {
+                    self.cluster_pusher.on_confirmed(slot, ticket, outcome == Outcome::Done)
+                }
                 Waiter::Ledger => self.feeds.on_recorded(ctx),
                 Waiter::Roll { slot, epoch } => self.on_roll(slot, epoch, outcome),
                 Waiter::Login { conn, number } => {
@@ -502,6 +514,8 @@ impl Shard {
                 Timer::Audit => self.audits.on_timer(&mut Around { ctx, slots, channels }),
                 Timer::Doomed => channels.on_doomed_timer(ctx),
                 Timer::Debts => channels.on_debts_timer(),
+                Timer::Pushes => channels.on_pushes_timer(ctx),
+                Timer::Acceptance => self.cluster_pusher.on_timer(ctx, slots),
                 Timer::Feeds => self.feeds.on_timer(ctx),
                 Timer::Checks => self.checks.on_timer(ctx),
                 Timer::Stop => self.on_stop_timer(),

@@ -4,6 +4,8 @@
 
 #[path = "cluster/calls.rs"]
 mod calls;
+#[path = "cluster/push.rs"]
+mod push;
 #[path = "cluster/sends.rs"]
 mod sends;
 mod support;
@@ -42,8 +44,13 @@ struct Cluster {
 impl Cluster {
     /// One slot, so that whoever leads it is the authority of everything.
     fn new(nodes: usize, shards: u8) -> Self {
+        Self::with(nodes, shards, |_| {})
+    }
+
+    fn with(nodes: usize, shards: u8, change: impl FnOnce(&mut ShardConfig)) -> Self {
         let replicas = (0..nodes).map(replica).collect();
-        let config = ShardConfig { slots: u16::from(shards), replicas, cluster: 42, ..config(shards) };
+        let mut config = ShardConfig { slots: u16::from(shards), replicas, cluster: 42, ..config(shards) };
+        change(&mut config);
         let mut c = Self {
             nodes: (0..nodes).map(|_| None).collect(),
             disks: vec![Disk::default(); nodes],

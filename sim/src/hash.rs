@@ -208,6 +208,11 @@ impl Trace {
                 p.uids.iter().for_each(|u| self.bytes(u.as_bytes()));
                 p.deliveries.iter().for_each(|d| self.num(d.record.message_id as u64));
             }
+            Mail::Work(Work::SlotPush(p)) => {
+                self.two(47, p.id.attempt);
+                p.shares.iter().flat_map(|share| &*share.uids).for_each(|u| self.bytes(u.as_bytes()));
+                p.deliveries.iter().for_each(|d| self.num(d.record.message_id as u64));
+            }
             Mail::Work(Work::Deliver { conn, delivery, .. }) => {
                 self.two(46, conn.who.0);
                 self.two(delivery.record.message_id as u64, u64::from(delivery.again));

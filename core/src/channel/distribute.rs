@@ -1,12 +1,14 @@
 //! Committed entries on their way to the recipients' push queues, and `distributed`: what every push queue has accepted.
+//! This is the way of a node that is alone, where no push can fail; `dispatch.rs` takes the same queue through a cluster.
 
 use super::owe::Owing;
-use super::recipients::{Recipients, Targets, Walk, by_shard};
+use super::pending::Pending;
+use super::recipients::{Recipients, Targets, Walk, by_home};
 use super::{Channel, Channels};
 use crate::ctx::{Ctx, LoadWaiter, RunKey};
 use crate::error::StoreFault;
 use crate::hook::offline;
-use crate::ids::{ChannelKey, channel, channel_type};
+use crate::ids::{ChannelKey, ShardAddr, channel, channel_type};
 use crate::limits;
 use crate::mail::{Absences, ChannelRef, Deliveries, Delivery, Push, SendEvent, Work, WorkClass};
 use crate::mutants::Mutant;
@@ -18,7 +20,7 @@ use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
 
 /// Activation 0 is never in memory.
-const NO_CHANNEL: ChannelRef = ChannelRef { index: 0, activation: 0 };
+pub(super) const NO_CHANNEL: ChannelRef = ChannelRef { index: 0, activation: 0 };
 
 /// A push on its way to the push queues of the recipients.
 #[derive(Clone, Debug)]
@@ -54,12 +56,23 @@ pub(super) struct Outgoing {
     pub owing: Option<Box<Owing>>,
     /// The last seq of the arrears. A leader may begin another epoch while they are read: what it appended itself is not among them.
     arrears_to: u64,
+    /// In a cluster, in the place of `pushes` and the arrears; only while there are any.
+    pub pending: Option<Box<Pending>>,
 }
 
 impl Default for Outgoing {
     fn default() -> Self {
         let (queue, pushes) = (VecDeque::new(), VecDeque::new());
-        Self { queue, pushes, next_push: 1, arrears: Arrears::None, waits_credit: false, owing: None, arrears_to: 0 }
+        Self {
+            queue,
+            pushes,
+            next_push: 1,
+            arrears: Arrears::None,
+            waits_credit: false,
+            owing: None,
+            arrears_to: 0,
+            pending: None,
+        }
     }
 }
 
@@ -79,18 +92,19 @@ impl Outgoing {
 
     /// Everything was accepted.
     pub fn is_done(&self) -> bool {
-        self.queue.is_empty() && self.pushes.is_empty() && self.arrears == Arrears::None
+        self.queue.is_empty() && self.pushes.is_empty() && self.pending.is_none() && self.arrears == Arrears::None
     }
 
     /// This replica does not lead any more: another one hands on.
     pub fn clear(&mut self) {
         self.queue.clear();
         self.owing = None;
+        self.pending = None;
         self.pushes.clear();
         self.arrears = Arrears::None;
     }
 
-    fn may_push(&self) -> bool {
+    pub fn may_push(&self) -> bool {
         !self.waits_credit && self.arrears == Arrears::None && !self.owing.as_deref().is_some_and(Owing::is_full)
     }
 
@@ -107,24 +121,34 @@ impl Outgoing {
     }
 
     /// The next entry, if it has an audience: it goes to them, members or not (semantics 4.11.7).
-    fn next_for_some(&self) -> Option<&Record> {
+    pub fn next_for_some(&self) -> Option<&Record> {
         self.queue.front().map(|d| &d.record).filter(|record| !record.audience().is_empty())
     }
 
-    fn lacks_credit(&mut self, ctx: &mut Ctx, index: u32, targets: &Targets) -> bool {
-        let short = targets.iter().find(|(to, _)| !ctx.has_credit(*to, WorkClass::Push));
-        if let Some((short_of, _)) = short {
+    /// As [`Self::due`], and all of them are stored or none: only stored ones can be read again.
+    pub fn due_alike(&self, ctx: &Ctx, hw: u64) -> usize {
+        let stored = self.queue.front().is_some_and(|d| d.record.seq > 0);
+        self.queue.iter().take(self.due(ctx, hw)).take_while(|d| (d.record.seq > 0) == stored).count()
+    }
+
+    pub fn take(&mut self, n: usize) -> Deliveries {
+        self.queue.drain(..n).collect()
+    }
+
+    /// Near credit is waited for; far credit never is.
+    pub fn lacks_credit(&mut self, ctx: &mut Ctx, index: u32, targets: &Targets) -> bool {
+        if let Some(short_of) = near_without_credit(ctx, targets) {
             self.waits_credit = true;
             if ctx.mutant(Mutant::MailLostWhenFull) {
                 return true;
             }
-            ctx.wait_credit(*short_of, WorkClass::Push, RunKey::ChannelCredited(index));
+            ctx.wait_credit(short_of, WorkClass::Push, RunKey::ChannelCredited(index));
         }
         self.waits_credit
     }
 
     fn take_push(&mut self, ctx: &Ctx, n: usize, waiting: u32) -> (u64, Deliveries) {
-        let deliveries: Deliveries = self.queue.drain(..n).collect();
+        let deliveries = self.take(n);
         // Transient ones have no seq.
         let upto = deliveries.iter().map(|d| d.record.seq).max().unwrap_or(0);
         let id = self.next_push;
@@ -160,6 +184,9 @@ impl Outgoing {
 impl Channels {
     /// Pushes what is committed, as far as the targets have credit.
     pub(super) fn distribute(&mut self, ctx: &mut Ctx, index: u32) {
+        if !ctx.config.alone() {
+            return self.dispatch(ctx, index);
+        }
         let channel = &mut self.slab[index as usize];
         while channel.outgoing.may_push() && channel.step_distribution(ctx, index) {}
     }
@@ -192,9 +219,7 @@ impl Channels {
         };
         let last = channel.outgoing.arrears_to;
         let fault = Found::fault(found.as_deref());
-        let records: Option<Vec<Record>> = Found::page(found).ok().and_then(|(rows, _)| {
-            rows.iter().map(|(key, row)| Record::decode(keys::parse_log_seq(key)?, row).ok()).collect()
-        });
+        let records = records_of(found);
         // To stop would forget which connections the newer ones came from, and hand them their own messages later.
         let passing = fault != StoreFault::Corrupt;
         let passing = ctx.plant(Mutant::UnreadArrearsStop, passing, false);
@@ -223,16 +248,32 @@ impl Channels {
     }
 }
 
+/// A page of a log; `None` if it could not be read.
+pub(super) fn records_of(found: Option<Vec<Found>>) -> Option<Vec<Record>> {
+    let (rows, _) = Found::page(found).ok()?;
+    rows.iter().map(|(key, row)| Record::decode(keys::parse_log_seq(key)?, row).ok()).collect()
+}
+
+fn near_without_credit(ctx: &Ctx, targets: &Targets) -> Option<ShardAddr> {
+    let mut homes = targets.iter().map(|(slot, _)| ctx.home_of(*slot).shard);
+    homes.find(|to| !ctx.has_credit(*to, WorkClass::Push) && ctx.is_near(*to))
+}
+
 /// A transient command to exactly these users, who have no channel (semantics 4.11.4).
 pub fn push_to(ctx: &mut Ctx, uids: &[Text], event: &mut SendEvent) -> ReasonCode {
-    let targets = by_shard(ctx, uids.iter().map(|u| &**u));
-    if targets.iter().any(|(to, _)| !ctx.has_credit(*to, WorkClass::Push)) {
+    let targets = by_home(ctx, uids.iter().map(|u| &**u));
+    if near_without_credit(ctx, &targets).is_some() || ctx.debtors.unpushed.len() >= limits::OUTGOING_MAX {
         ctx.counters.queue_refusals += 1;
         return ReasonCode::RATE_LIMIT;
     }
     let channel = ChannelKey { id: Text::from(channel::ONLINE_CMD), kind: channel_type::TEMP };
     let record = event.take_record(ctx.now.wall, ctx.steady_ms());
     let delivery = Arc::new(Delivery::message(channel, record, None));
+    if !ctx.config.alone() {
+        ctx.debtors.unpushed.push_back((uids.to_vec(), delivery));
+        ctx.run.push_back(RunKey::PushesWithoutChannel);
+        return ReasonCode::SUCCESS;
+    }
     let number = event.message_id as u64;
     ctx.debtors.without_channel.insert(number, (targets.len(), None));
     send(ctx, &targets, NO_CHANNEL, number, &smallvec::smallvec![delivery]);
@@ -251,9 +292,9 @@ fn accepted_without_channel(ctx: &mut Ctx, push: u64, absences: Option<Box<Absen
 }
 
 fn send(ctx: &mut Ctx, targets: &Targets, from: ChannelRef, number: u64, deliveries: &Deliveries) {
-    for (to, uids) in targets {
+    for (slot, uids) in targets {
         let (back, uids, deliveries) = (ctx.here(from), uids.clone(), deliveries.clone());
-        ctx.work(*to, Work::Push(Box::new(Push { back, number, uids, deliveries })));
+        ctx.work(ctx.home_of(*slot).shard, Work::Push(Box::new(Push { back, number, uids, deliveries })));
     }
 }
 
@@ -265,6 +306,13 @@ impl Channel {
         }
         if self.distributed() < self.last() {
             self.outgoing.arrears_to = self.group.as_ref().and_then(|g| g.mark_at()).unwrap_or(0);
+            if !ctx.config.alone() {
+                let seqs = self.distributed() + 1..self.outgoing.arrears_to + 1;
+                if !seqs.is_empty() {
+                    self.outgoing.pending.get_or_insert_default().add_arrears(ctx, seqs);
+                }
+                return;
+            }
             self.outgoing.arrears = Arrears::Loading;
             self.load_arrears(ctx, index, self.distributed() + 1);
         }
@@ -294,7 +342,7 @@ impl Channel {
             return false;
         }
         let targets = match (self.outgoing.next_for_some(), self.members.recipients()) {
-            (Some(record), _) => by_shard(ctx, record.viewers()),
+            (Some(record), _) => by_home(ctx, record.viewers()),
             (None, Recipients::Reading) => return false,
             (None, Recipients::Unknown) => {
                 self.members.read(ctx, (self.slot, &self.key), index, &self.policy);
@@ -350,7 +398,8 @@ impl Channel {
 
     fn advance_distributed(&mut self, ctx: &mut Ctx, index: u32) {
         while let Some(push) = self.outgoing.take_accepted() {
-            self.handed_on(ctx, index, push.upto, push.absences.as_deref());
+            let debts = push.absences.map(|absences| offline::owe(ctx, &absences, self.head.row().generation));
+            self.handed_on(ctx, index, push.upto, debts.unwrap_or_default());
         }
     }
 }

@@ -20,12 +20,14 @@ mod control;
 pub mod dedup;
 mod delete;
 mod directory;
+mod dispatch;
 pub mod distribute;
 pub mod filter;
 mod head;
 mod opening;
 mod owe;
 pub mod pair;
+mod pending;
 mod policy;
 mod purge;
 pub mod read;
@@ -150,6 +152,7 @@ pub struct Channels {
     openings: opening::Openings,
     recent: recent::Recent,
     recording: owe::Recording,
+    dispatch: dispatch::Dispatch,
     /// Where room was looked for last.
     hand: usize,
     /// Channels found dirty at boot and waiting for room.
@@ -176,6 +179,7 @@ impl Channels {
             openings: opening::Openings::default(),
             recording: owe::Recording::default(),
             recent: recent::Recent::default(),
+            dispatch: dispatch::Dispatch::default(),
             hand: 0,
             backlog: VecDeque::new(),
         }

@@ -4,10 +4,8 @@
 use super::recent::Numbers;
 use super::{Channel, Channels};
 use crate::ctx::{Ctx, Timer};
-use crate::hook::offline;
 use crate::ids::{Feed, FeedKind, SlotId};
 use crate::limits;
-use crate::mail::Absences;
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
 use crate::raft::group::Report;
@@ -151,10 +149,8 @@ impl Channel {
             .map(|config| config.feed)
     }
 
-    /// Every push queue has accepted the messages up to `upto`, for which these were absent.
-    pub(super) fn handed_on(&mut self, ctx: &mut Ctx, index: u32, upto: u64, absences: Option<&Absences>) {
-        let debts =
-            absences.map(|absences| offline::owe(ctx, absences, self.head.row().generation)).unwrap_or_default();
+    /// Every push queue has accepted the messages up to `upto`. `debts`: for those who were absent.
+    pub(super) fn handed_on(&mut self, ctx: &mut Ctx, index: u32, upto: u64, debts: Vec<Change>) {
         let behind = self.outgoing.owing.as_ref().is_some_and(|owing| !owing.absences.is_empty());
         let owes = behind || !debts.is_empty() || self.stored_feeds(ctx).next().is_some();
         let Some(group) = self.group.as_mut() else { return };

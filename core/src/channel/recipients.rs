@@ -5,7 +5,7 @@ use super::Channels;
 use super::policy::{Policy, original};
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::error::StoreFault;
-use crate::ids::{ChannelKey, ShardAddr, SlotId, kind};
+use crate::ids::{ChannelKey, SlotId, kind};
 use crate::limits;
 use crate::mail::Deliveries;
 use crate::map::BTreeMap;
@@ -20,8 +20,9 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use wukong_proto::Text;
 
-/// Recipients by the shard of their authority.
-pub(super) type Targets = SmallVec<[(ShardAddr, Arc<[Text]>); 2]>;
+/// Recipients by their slot, whose leader is looked up with every push. In a node that is alone slots never move, and the lowest one of
+/// each shard stands for all of that shard.
+pub(super) type Targets = SmallVec<[(SlotId, Arc<[Text]>); 2]>;
 
 /// What is known of the recipients.
 #[derive(Clone, Debug)]
@@ -42,6 +43,8 @@ pub(super) struct Walk {
     deliveries: Deliveries,
     /// The page that waits for credit.
     page: Option<Targets>,
+    /// The last members of the page before it, and of itself.
+    before: Text,
     after: Text,
     generation: u64,
     /// Number of the load of the page that is on its way.
@@ -50,13 +53,15 @@ pub(super) struct Walk {
     more: bool,
 }
 
-/// Uids grouped by shard, in order.
-pub(super) fn by_shard<'a>(ctx: &Ctx, uids: impl Iterator<Item = &'a str>) -> Targets {
-    let mut shards: BTreeMap<ShardAddr, Vec<Text>> = BTreeMap::new();
+/// Uids grouped as [`Targets`], in order.
+pub(super) fn by_home<'a>(ctx: &Ctx, uids: impl Iterator<Item = &'a str>) -> Targets {
+    let (mut homes, alone) = (BTreeMap::<SlotId, Vec<Text>>::new(), ctx.config.alone());
     for uid in uids {
-        shards.entry(ctx.home(uid).shard).or_default().push(Text::from(uid));
+        let home = ctx.home(uid);
+        let slot = if alone { SlotId(home.shard.id().0.into()) } else { home.slot };
+        homes.entry(slot).or_default().push(Text::from(uid));
     }
-    shards.into_iter().map(|(shard, uids)| (shard, Arc::from(uids))).collect()
+    homes.into_iter().map(|(slot, uids)| (slot, Arc::from(uids))).collect()
 }
 
 impl Recipients {
@@ -64,7 +69,7 @@ impl Recipients {
         match kind::pair(key) {
             Some((a, b)) => {
                 let both = core::iter::once(a).chain((a != b).then_some(b));
-                Self::Known(by_shard(ctx, both), true)
+                Self::Known(by_home(ctx, both), true)
             }
             None => Self::Unknown,
         }
@@ -149,7 +154,8 @@ impl Members {
     pub fn begin_walk(&mut self, push: u64, deliveries: Deliveries, policy: &Policy) {
         let generation = policy.list(List::Members).generation;
         let after = Text::default();
-        let walk = Walk { push, deliveries, page: None, after, generation, loading: 0, more: true };
+        let walk =
+            Walk { push, deliveries, page: None, before: Text::default(), after, generation, loading: 0, more: true };
         self.walk = Some(Box::new(walk));
     }
 
@@ -174,7 +180,7 @@ fn members_page(ctx: &Ctx, slot: SlotId, key: &ChannelKey, generation: u64, afte
 fn targets_of(ctx: &Ctx, key: &ChannelKey, uids: &[Text], first: bool) -> Targets {
     let visitor = kind::visitor(key);
     let others = uids.iter().map(|u| &**u).filter(|u| Some(*u) != visitor);
-    by_shard(ctx, others.chain(visitor.filter(|_| first)))
+    by_home(ctx, others.chain(visitor.filter(|_| first)))
 }
 
 impl Channels {
@@ -273,6 +279,11 @@ impl Walk {
         &self.deliveries
     }
 
+    /// The member behind whom the page that was read begins.
+    pub const fn before_page(&self) -> &Text {
+        &self.before
+    }
+
     fn is_first(&self) -> bool {
         self.after.is_empty()
     }
@@ -280,6 +291,7 @@ impl Walk {
     /// A page was read.
     fn turn(&mut self, targets: Targets, more: bool, uids: &[Text]) {
         self.more = more;
+        self.before = core::mem::take(&mut self.after);
         self.after = uids.last().map_or_else(Text::default, Text::detached);
         self.page = Some(targets);
     }

@@ -24,7 +24,7 @@ use crate::input::Completion;
 use crate::limits;
 use crate::link::mail::MailLinks;
 use crate::link::{self, Group, Item, Links};
-use crate::mail::{Absences, Mail};
+use crate::mail::{Absences, Delivery, Mail};
 use crate::map::{BTreeMap, BTreeSet, Map, hasher};
 use crate::mutants::Mutant;
 use crate::note::Note;
@@ -68,6 +68,17 @@ pub struct Debtors {
     pub soon: Vec<u32>,
     /// Pushes of no channel, by the id of their message: how many shards have not accepted, and who was absent at the others.
     pub without_channel: BTreeMap<u64, (usize, Option<Box<Absences>>)>,
+    /// In a cluster: those that have not left yet, with their recipients.
+    pub unpushed: VecDeque<(Vec<Text>, Arc<Delivery>)>,
+    last_ticket: u64,
+}
+
+impl Debtors {
+    /// For a push or a read of the log. No two of a shard have the same, so a late answer meets nothing newer.
+    pub const fn next_ticket(&mut self) -> u64 {
+        self.last_ticket += 1;
+        self.last_ticket
+    }
 }
 
 /// See the module.

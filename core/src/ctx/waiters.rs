@@ -1,7 +1,7 @@
 //! Names of the machines that wait: for the store, for their turn, for a time.
 
 use crate::config::TimerKind;
-use crate::ids::{ConnId, ConnRef, Feed};
+use crate::ids::{ConnId, ConnRef, Feed, ShardAddr};
 use crate::raft::journal::Token;
 use alloc::collections::VecDeque;
 
@@ -58,6 +58,8 @@ pub enum LoadWaiter {
     ChannelArrears(u32, u64),
     /// The same, and the group's number of the request: entries for a follower.
     ChannelEntries(u32, u64, u64),
+    /// What a slot lacks: index of the channel, and the ticket of the read.
+    ChannelLacking(u32, u64),
     /// Index and activation of the channel, and its number of the load.
     ChannelDedup(u32, u64, u64),
     /// Logs that belong to nobody any more; then rows of one, by its number.
@@ -91,6 +93,11 @@ pub enum RunKey {
     /// The credit it waited for came.
     ChannelCredited(u32),
     PushQueue(u32),
+    /// In a cluster: the push queue for an owner; pushes of other nodes; those that waited for a roll call; those of no channel.
+    OwnerQueue(ShardAddr),
+    Relay,
+    ColdPushes,
+    PushesWithoutChannel,
     Feeds,
     Retry,
     Offices,
@@ -107,7 +114,11 @@ pub struct RunQueue {
 
 impl RunQueue {
     pub fn push_back(&mut self, key: RunKey) {
-        if matches!(key, RunKey::PushQueue(_)) { self.queues.push_back(key) } else { self.machines.push_back(key) }
+        if matches!(key, RunKey::PushQueue(_) | RunKey::OwnerQueue(_)) {
+            self.queues.push_back(key)
+        } else {
+            self.machines.push_back(key)
+        }
     }
 
     pub fn pop_front(&mut self) -> Option<RunKey> {
@@ -116,7 +127,7 @@ impl RunQueue {
             false => (&mut self.queues, &mut self.machines),
         };
         let key = first.pop_front().or_else(|| second.pop_front());
-        self.queue_was_last = matches!(key, Some(RunKey::PushQueue(_)));
+        self.queue_was_last = matches!(key, Some(RunKey::PushQueue(_) | RunKey::OwnerQueue(_)));
         key
     }
 
@@ -160,6 +171,10 @@ pub enum Timer {
     Streams,
     /// Channels that have debts to record.
     Debts,
+    /// Channels whose pushes some slot lacks.
+    Pushes,
+    /// Pushes that are delivered and not accepted.
+    Acceptance,
     Feeds,
     Checks,
     Stop,
@@ -170,6 +185,7 @@ impl Timer {
         match self {
             Self::Conn(_) | Self::Forwards | Self::CutOff | Self::Offices => TimerKind::Conn,
             Self::Retry => TimerKind::Retry,
+            Self::Pushes | Self::Acceptance => TimerKind::Channel,
             Self::Channel(_) | Self::Doomed | Self::Audit | Self::Streams | Self::Debts => TimerKind::Channel,
             Self::Slot(_) | Self::Outbox | Self::Sweep | Self::System | Self::Leases | Self::Grants => TimerKind::Slot,
             Self::Calls | Self::Asks | Self::Feeds | Self::Checks => TimerKind::Call,

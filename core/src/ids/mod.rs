@@ -4,9 +4,11 @@ mod addr;
 pub mod channel;
 mod hook;
 pub mod kind;
+mod slot_set;
 
 pub use addr::ShardAddr;
 pub use hook::{Feed, FeedKind, HookId, LetterId, Receiver};
+pub use slot_set::SlotSet;
 
 use core::fmt;
 use serde::{Deserialize, Serialize};

@@ -47,6 +47,8 @@ pub enum Answer {
         number: u64,
         absences: Option<Box<Absences>>,
     },
+    /// The same in a cluster, or why not.
+    Pushed(Box<super::Receipt>),
     /// The payload with which a message may be sent, or why it may not.
     Checked {
         channel: ChannelRef,

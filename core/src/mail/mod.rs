@@ -8,6 +8,7 @@ mod answer;
 mod ask;
 mod forward;
 mod notice;
+mod push;
 mod told;
 mod work;
 
@@ -17,6 +18,7 @@ pub use ask::{
 };
 pub use forward::{Forward, SendOutcome};
 pub use notice::{Notice, RollCall, RollEntry};
+pub use push::{PushId, PushOutcome, Receipt, Share, SlotPush};
 pub use told::{Ask, Declined, Ticket, Told};
 pub use work::{ConnectEvent, Deliveries, Delivery, Push, SendEvent, Work, WorkClass};
 
@@ -49,6 +51,7 @@ impl Mail {
     pub(crate) fn deliveries_mut(&mut self) -> &mut [Arc<Delivery>] {
         match self {
             Self::Work(Work::Push(push)) => &mut push.deliveries,
+            Self::Work(Work::SlotPush(push)) => &mut push.deliveries,
             Self::Work(Work::Deliver { delivery, .. }) => core::slice::from_mut(delivery),
             _ => &mut [],
         }

@@ -37,6 +37,10 @@ pub enum Notice {
     NewChat { conn: ConnRef, uid: Text },
     /// User authority → its feeds: a connection came or went.
     Status { conn: ConnRef, uid: Text, device_flag: u8, online: bool },
+    /// User authority → owner: the deliveries of the pushes up to this ticket went before.
+    Delivered { ticket: u64 },
+    /// Owner → user authority: they have arrived; and the newest epoch that it knows of each slot.
+    DeliveriesTaken { ticket: u64, epochs: Vec<Epoch> },
     /// Channel authority → its feeds: who was offline for a message that is not stored.
     Transient { feed: Feed, item: Box<Item> },
     /// A feed → the same at other shards: its receiver accepted something.

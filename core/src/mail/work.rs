@@ -1,8 +1,8 @@
 //! The way of a message: mail that takes a credit of its target, which comes back when the target has dealt with it.
 
-use super::{ChannelRef, Forward};
+use super::{ChannelRef, Forward, SlotPush};
 use crate::api::hooks::SendingDevice;
-use crate::ids::{Address, ChannelKey, ConnRef};
+use crate::ids::{Address, ChannelKey, ConnRef, Epoch, SlotId};
 use crate::limits;
 use crate::store::Record;
 use crate::store::record::Extras;
@@ -42,11 +42,15 @@ pub enum Work {
     ChannelSend(Box<SendEvent>),
     /// Channel authority → user authority: new messages for these users.
     Push(Box<Push>),
-    /// User authority → owner: one RECV.
+    /// The same in a cluster.
+    SlotPush(Box<SlotPush>),
+    /// User authority → owner: one RECV, from the leader of the user's slot in this epoch. A node that is alone says 0 for both.
     Deliver {
         conn: ConnRef,
         #[serde(with = "crate::shared")]
         delivery: Arc<Delivery>,
+        slot: SlotId,
+        epoch: Epoch,
     },
 }
 
@@ -56,7 +60,7 @@ impl Work {
         match self {
             Self::Connect(_) => WorkClass::Admit,
             Self::ChannelSend(_) => WorkClass::Route,
-            Self::Push(_) => WorkClass::Push,
+            Self::Push(_) | Self::SlotPush(_) => WorkClass::Push,
             Self::Deliver { .. } => WorkClass::Deliver,
         }
     }

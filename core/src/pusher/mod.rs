@@ -1,5 +1,11 @@
 //! The pusher pool: push queues of recipients at their authority. A push queue is a FIFO, so the first RECVs of a channel reach
 //! each connection in the order in which they were pushed (semantics 2.4.2).
+//!
+//! [`Pusher`] serves a node that is alone, which accepts a push at once: queues and connections end together. See [`cluster`] for the rest.
+
+pub mod cluster;
+mod owner;
+mod relay;
 
 use crate::ctx::{Ctx, RunKey};
 use crate::hook::offline;

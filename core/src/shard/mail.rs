@@ -9,6 +9,7 @@ use crate::ids::{Address, ChannelKey, channel, slot_of};
 use crate::mail::{Answer, ChannelRef, Mail, Notice, Question, Reader, Work, WorkClass};
 use crate::mutants::Mutant;
 use crate::output::Output;
+use crate::pusher::cluster;
 use crate::route::Route;
 use crate::slot::outbox::{self};
 use crate::slot::{Slots, Waiter};
@@ -23,7 +24,10 @@ impl Shard {
     pub(super) fn on_mail(&mut self, from: ShardAddr, mail: Mail) {
         let Self { ctx, conns, users, channels, pusher, slots, .. } = self;
         match mail {
-            Mail::Credit { class, count } => ctx.credited(from, class, count),
+            Mail::Credit { class, count } => {
+                ctx.credited(from, class, count);
+                self.on_credit(from, class);
+            }
             Mail::Work(work) => match work {
                 Work::Connect(event) => users.on_connect(ctx, slots, from, event),
                 Work::ChannelSend(event) => {
@@ -31,9 +35,15 @@ impl Shard {
                     channels.on_send(ctx, slots, event);
                 }
                 Work::Push(push) => pusher.accept(ctx, users, *push),
-                Work::Deliver { conn, delivery } => {
+                Work::SlotPush(push) if ctx.is_near(from) => {
+                    self.cluster_pusher.on_push(ctx, slots, users, from, *push)
+                }
+                Work::SlotPush(push) => self.cluster_pusher.relay.on_push(ctx, from, *push),
+                Work::Deliver { conn, delivery, slot, epoch } => {
                     ctx.work_done(from, WorkClass::Deliver);
-                    conns.deliver(ctx, conn, &delivery);
+                    if !cluster::is_outdated(ctx, &delivery, slot, epoch) {
+                        conns.deliver(ctx, conn, &delivery);
+                    }
                 }
             },
             Mail::Question(question) => self.on_question(question),
@@ -61,6 +71,8 @@ impl Shard {
                 Notice::Status { conn, uid, device_flag, online } => {
                     self.feeds.on_status(ctx, &uid, (conn, device_flag), online)
                 }
+                Notice::Delivered { ticket } => cluster::on_delivered(ctx, from, ticket),
+                Notice::DeliveriesTaken { ticket, epochs } => self.cluster_pusher.on_taken(from, ticket, &epochs),
                 Notice::Transient { feed, item } => self.feeds.on_transient(ctx, feed, *item),
                 Notice::Accepting { feed, at } => self.feeds.on_accepting(ctx, feed, at),
                 Notice::Used { conn, uid, messages, bytes } => users.on_used(ctx, &uid, conn, messages, bytes),
@@ -98,6 +110,15 @@ impl Shard {
         }
     }
 
+    /// Nothing stands still for far credit, but what was put aside for want of it can leave now.
+    fn on_credit(&mut self, from: ShardAddr, class: WorkClass) {
+        match class {
+            WorkClass::Push => self.channels.on_push_credit(&mut self.ctx, from),
+            WorkClass::Deliver => self.cluster_pusher.on_credit(&mut self.ctx, from),
+            _ => {}
+        }
+    }
+
     fn on_answer(&mut self, answer: Answer) {
         let Self { ctx, conns, users, channels, slots, outbox, .. } = self;
         match answer {
@@ -112,6 +133,8 @@ impl Shard {
                 None => conns.on_send_ack(ctx, conn.who, owed_id, message_id, seq, reason),
             },
             Answer::PushAccepted { channel, number, absences } => channels.on_accepted(ctx, channel, number, absences),
+            Answer::Pushed(receipt) if receipt.id.back.shard == ctx.me() => channels.on_receipt(ctx, *receipt),
+            Answer::Pushed(receipt) => ctx.answer(receipt.id.back.shard, Answer::Pushed(receipt)),
             Answer::Checked { channel, message_id, payload } => channels.on_checked(ctx, channel, message_id, *payload),
             Answer::Token { auth, level } => users.on_token(ctx, auth, level),
             Answer::Membership { channel, uid, recorded } => {

@@ -116,6 +116,8 @@ impl Shard {
         self.ctx.routes.vacate(|_, leader| leader.is_beside(process));
         self.ctx.unlink_forwards(process);
         self.ctx.unlink_asks(process);
+        self.cluster_pusher.on_unlinked(process);
+        self.channels.recall_pushes(&mut self.ctx, process);
         self.users.on_unlinked(&mut self.ctx, process);
         self.conns.call_leaders(&mut self.ctx);
     }
@@ -126,6 +128,8 @@ impl Shard {
         self.ctx.wake_lease_waiters();
         let _changed = self.ctx.routes.take_changed();
         self.ctx.reroute_asks();
+        self.cluster_pusher.on_routes();
+        self.channels.reroute_pushes(&mut self.ctx);
         self.conns.call_leaders(&mut self.ctx);
     }
 

@@ -21,11 +21,13 @@ impl ShardView<'_> {
         all.extend(s.conns.under_way());
         all.extend(s.users.under_way());
         all.extend(s.channels.under_way());
+        all.extend(s.cluster_pusher.under_way());
         all.extend(s.slots.under_way());
         all.extend(s.feeds.under_way());
         all.extend([
             ("questions to checkers", s.checks.under_way()),
             ("deliveries in push queues", s.pusher.len()),
+            ("pushes that a slot has not accepted", s.channels.pending_pushes() + s.ctx.debtors.unpushed.len()),
             ("calls", s.calls.len()),
             ("changes of lists that owe rows", s.outbox.len()),
             ("room for them that is taken", s.outbox.open()),

@@ -51,6 +51,8 @@ pub enum Waiter {
     Owed(Address<OwedPart>),
     /// Channels that owe something to receivers, by their number of the command.
     Debts { number: u64 },
+    /// The pushes for a slot up to this ticket.
+    Pushes { slot: SlotId, ticket: u64 },
     /// The feeds.
     Ledger,
     /// The office that proposed a roll.

@@ -5,7 +5,7 @@ use super::{User, Users, verdict};
 use crate::api::OnlineDevice;
 use crate::ctx::{Ctx, RunKey};
 use crate::error::CloseReason;
-use crate::ids::{ConnRef, FeedKind, ShardAddr};
+use crate::ids::{ConnRef, Epoch, FeedKind, ShardAddr, SlotId};
 use crate::limits;
 use crate::mail::{ConnectEvent, ConnectVerdict, Delivery, Notice, Work, WorkClass};
 use crate::mutants::Mutant;
@@ -155,7 +155,10 @@ impl Users {
             let own = delivery.origin == Some(p.conn);
             let own = ctx.plant(Mutant::RecvToOrigin, own, false);
             if !own {
-                ctx.work(p.conn.shard, Work::Deliver { conn: p.conn, delivery: delivery.clone() });
+                ctx.work(
+                    p.conn.shard,
+                    Work::Deliver { conn: p.conn, delivery: delivery.clone(), slot: SlotId(0), epoch: Epoch(0) },
+                );
             }
         }
         None

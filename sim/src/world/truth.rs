@@ -353,6 +353,8 @@ impl<M: Machine> World<M> {
 
     /// A push is on its way to another shard.
     pub(super) fn push_departs(&mut self, n: usize, mail: &Mail) {
+        // In a cluster a push may be given up and accepted elsewhere while it is still on its way: INV-14 judges what comes of that.
+        self.seen.pushes_between_shards += u64::from(matches!(mail, Mail::Work(Work::SlotPush(_))));
         if let Mail::Work(Work::Push(push)) = mail {
             self.seen.pushes_between_shards += 1;
             for d in push.deliveries.iter().filter(|d| d.record.seq > 0) {

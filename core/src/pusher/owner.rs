@@ -1,0 +1,131 @@
+//! The push queue for one owner in a cluster. Each has its own, so one that takes nothing holds up no other.
+
+use crate::ctx::{Ctx, RunKey};
+use crate::error::CloseReason;
+use crate::ids::{ConnId, ConnRef, Epoch, ShardAddr, SlotId};
+use crate::limits;
+use crate::mail::{Deliveries, Notice, Work, WorkClass};
+use crate::map::BTreeSet;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::time::Duration;
+use smallvec::SmallVec;
+
+/// Connections, each with the slot of its user and the epoch in which that is led here.
+pub(super) type Readers = SmallVec<[(ConnId, SlotId, Epoch); 1]>;
+
+/// One push for the connections of one owner.
+#[derive(Clone, Debug)]
+pub(super) struct Batch {
+    pub ticket: u64,
+    pub readers: Readers,
+    pub deliveries: Deliveries,
+}
+
+impl Batch {
+    fn bytes(&self) -> usize {
+        size_of_val(&*self.readers) + self.deliveries.iter().map(|d| d.size() as usize).sum::<usize>()
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct OwnerQueue {
+    batches: VecDeque<Batch>,
+    bytes: usize,
+    /// Deliveries made of the first batch.
+    served: usize,
+    /// It is in the run queue, or will be when near credit comes.
+    scheduled: bool,
+    /// Tickets: of the last batch that has left; that the owner was asked about; that it has taken.
+    sent: u64,
+    asked: u64,
+    taken: u64,
+    /// Connections that were given up, and may still be in the registry.
+    closed: BTreeSet<ConnId>,
+}
+
+impl OwnerQueue {
+    pub fn len(&self) -> usize {
+        self.batches.len()
+    }
+
+    pub const fn has_taken(&self, ticket: u64) -> bool {
+        self.taken >= ticket
+    }
+
+    /// Readers at a far owner that is too far behind are closed instead, and read by themselves what they missed. The ticket then stands
+    /// for that word, which must not be lost either.
+    pub fn push(&mut self, ctx: &mut Ctx, owner: ShardAddr, mut batch: Batch) {
+        if self.bytes >= limits::OWNER_BACKLOG_BYTES && !ctx.is_near(owner) {
+            let stored = batch.deliveries.iter().any(|d| d.record.seq > 0);
+            ctx.counters.pushes_given_up += u64::from(!stored);
+            for (who, ..) in
+                core::mem::take(&mut batch.readers).into_iter().filter(|(who, ..)| stored && self.closed.insert(*who))
+            {
+                ctx.counters.lagging_owner_behind += 1;
+                let (conn, reason) = (ConnRef { shard: owner, who }, CloseReason::Lagging);
+                ctx.tell(owner, Notice::Kick { conn, disconnect: None, after: Duration::ZERO, reason });
+            }
+            batch.deliveries = Deliveries::new();
+            self.batches.pop_back_if(|last| last.readers.is_empty());
+        }
+        self.bytes += batch.bytes();
+        self.batches.push_back(batch);
+        self.schedule(ctx, owner);
+    }
+
+    pub fn schedule(&mut self, ctx: &mut Ctx, owner: ShardAddr) {
+        if !self.batches.is_empty() && !core::mem::replace(&mut self.scheduled, true) {
+            ctx.run.push_back(RunKey::OwnerQueue(owner));
+        }
+    }
+
+    /// Delivers up to a page, and returns how much. The tickets of the batches that have left are added to `left`.
+    pub fn run(&mut self, ctx: &mut Ctx, owner: ShardAddr, left: &mut Vec<u64>) -> usize {
+        let mut handled = 0;
+        while let Some(batch) = self.batches.front() {
+            let each = batch.deliveries.len();
+            while self.served < each * batch.readers.len() {
+                if handled >= ctx.config.pages.drain as usize {
+                    ctx.run.push_back(RunKey::OwnerQueue(owner));
+                    return handled;
+                }
+                if !ctx.has_credit(owner, WorkClass::Deliver) {
+                    self.scheduled = ctx.is_near(owner);
+                    if self.scheduled {
+                        ctx.wait_credit(owner, WorkClass::Deliver, RunKey::OwnerQueue(owner));
+                    }
+                    return handled;
+                }
+                let (who, slot, epoch) = batch.readers[self.served / each];
+                let (conn, delivery) = (ConnRef { shard: owner, who }, batch.deliveries[self.served % each].clone());
+                if delivery.origin != Some(conn) {
+                    ctx.work(owner, Work::Deliver { conn, delivery, slot, epoch });
+                }
+                self.served += 1;
+                handled += 1;
+            }
+            (self.sent, self.served) = (batch.ticket, 0);
+            self.bytes -= batch.bytes();
+            left.push(batch.ticket);
+            self.batches.pop_front();
+        }
+        self.closed.clear();
+        self.scheduled = false;
+        handled
+    }
+
+    /// Asks whether the owner has what has left, unless it still owes an answer. Mail keeps its order, so the answer covers all before it.
+    pub fn ask(&mut self, ctx: &mut Ctx, owner: ShardAddr) {
+        if self.asked == self.taken && self.sent > self.asked {
+            self.asked = self.sent;
+            ctx.tell(owner, Notice::Delivered { ticket: self.sent });
+        }
+    }
+
+    pub const fn on_taken(&mut self, ticket: u64) {
+        if ticket == self.asked {
+            self.taken = ticket;
+        }
+    }
+}

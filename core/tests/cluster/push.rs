@@ -1,0 +1,132 @@
+//! A group talks while its readers, their slots and its own slot are spread over three nodes (semantics 5.9).
+
+use super::support::{SECOND, group_send};
+use super::{Cluster, TICK};
+use wukong_core::api::{ApiAnswer, ApiRequest, ListChange};
+use wukong_core::ids::{CallId, ChannelKey, SlotId, slot_of};
+use wukong_core::store::lists::List;
+use wukong_core::{Input, limits};
+
+const READERS: u64 = 24;
+const WRITER: u64 = 100;
+
+/// Reader `r` has connection `r` at node `r % 3`. The writer is where the group is led.
+struct Talk {
+    c: Cluster,
+    home: usize,
+    said: u64,
+}
+
+impl Talk {
+    /// With few `members` in a page the group is walked.
+    fn new(members: u32) -> Self {
+        let mut c = Cluster::with(3, 2, |config| {
+            (config.slots, config.mail_credit) = (12, limits::CONNS_PER_UID);
+            (config.pages.members, config.pages.push) = (members, 3);
+        });
+        c.pass(5 * SECOND);
+        let mut talk = Self { c, home: 0, said: 0 };
+        assert!((0..3).all(|n| (0..12).any(|slot| talk.leader(SlotId(slot)) == n)), "every node leads something");
+        talk.home = talk.leader(slot_of("g", 12));
+        let (c, home) = (&mut talk.c, talk.home);
+        let change = ListChange::Add((1..=READERS).chain([WRITER]).map(|r| format!("u{r}").as_str().into()).collect());
+        let request =
+            ApiRequest::ChangeList { channel: ChannelKey { id: "g".into(), kind: 2 }, list: List::Members, change };
+        let shard = c.node(home).home("g");
+        c.node(home).input(shard, Input::Call { call: CallId(1), request });
+        c.node(home).connect(0, WRITER, &format!("u{WRITER}"), "d");
+        (1..=READERS).for_each(|r| c.node(r as usize % 3).connect(r as usize % 2, r, &format!("u{r}"), "d"));
+        c.pass(3 * SECOND);
+        assert_eq!(c.node(home).answers.pop(), Some(ApiAnswer::Done));
+        talk
+    }
+
+    fn leader(&mut self, slot: SlotId) -> usize {
+        let leads =
+            |n: &usize| self.c.node(*n).shards.iter().flatten().any(|s| s.view().slot_served(slot) == Some(true));
+        (0..3).find(leads).expect("a leader")
+    }
+
+    fn say(&mut self, count: u64) {
+        for _ in 0..count {
+            self.said += 1;
+            self.c.node(self.home).bytes(WRITER, &group_send("g", &format!("m{}", self.said)));
+            self.c.pass(TICK);
+        }
+    }
+
+    fn count(&self, name: &str) -> u64 {
+        let shards = self.c.nodes.iter().flatten().flat_map(|node| node.shards.iter().flatten());
+        shards.map(|s| s.view().counters().iter().find(|(of, _)| *of == name).expect("a counter").1).sum()
+    }
+
+    /// The reader has had everything, without a gap, and nothing twice that is not marked. Returns how many RECVs were marked.
+    fn has_all(&mut self, r: u64) -> usize {
+        let (recvs, mut last) = (self.c.node(r as usize % 3).recvs(r), 0);
+        for (seq, dup) in &recvs {
+            assert!(*seq == last + 1 || *dup && *seq <= last, "reader {r}: {recvs:?}");
+            last = last.max(*seq);
+        }
+        assert_eq!(last, self.said, "reader {r}");
+        recvs.iter().filter(|(_, dup)| *dup).count()
+    }
+
+    fn comes_to_rest(&mut self) {
+        self.c.pass(6 * SECOND);
+        for shard in self.c.nodes.iter().flatten().flat_map(|node| node.shards.iter().flatten()) {
+            let left = shard.view().under_way();
+            assert!(!left.iter().any(|(what, _)| what.contains("push") || what.contains("credit")), "{left:?}");
+        }
+    }
+}
+
+#[test]
+fn a_push_goes_once_to_each_node_and_once_to_each_reader() {
+    let mut talk = Talk::new(512);
+    talk.say(1);
+    talk.c.pass(SECOND);
+    talk.say(19);
+    talk.comes_to_rest();
+    assert_eq!((1..=READERS).map(|r| talk.has_all(r)).sum::<usize>(), 0);
+    assert_eq!(talk.count("pushes_far"), 2 * 20);
+}
+
+#[test]
+fn a_node_that_stands_still_stops_nobody_and_its_slots_catch_up_from_the_log() {
+    for members in [512, 5] {
+        let mut talk = Talk::new(members);
+        let still = (talk.home + 1) % 3;
+        let elsewhere = (1..=READERS).filter(|r| *r as usize % 3 != still);
+        let (late, prompt): (Vec<u64>, Vec<u64>) =
+            elsewhere.partition(|r| talk.leader(slot_of(format!("u{r}"), 12)) == still);
+        assert!(!late.is_empty() && !prompt.is_empty());
+        talk.say(5);
+        talk.c.freeze(still);
+        talk.say(limits::CONNS_PER_UID as u64 + 40);
+        assert_eq!(prompt.iter().map(|r| talk.has_all(*r)).sum::<usize>(), 0);
+        talk.c.pass(SECOND);
+        talk.c.crash(still);
+        talk.comes_to_rest();
+        for r in late {
+            assert!(talk.has_all(r) < talk.said as usize - 30, "what never left is not marked");
+        }
+        assert!(prompt.iter().all(|r| talk.c.node(*r as usize % 3).recvs(*r).is_empty()), "others are not troubled");
+        assert!((1..talk.said).contains(&talk.count("pushes_from_log")));
+    }
+}
+
+#[test]
+fn what_an_owner_has_not_taken_is_pushed_by_the_next_leaders() {
+    for members in [512, 5] {
+        let mut talk = Talk::new(members);
+        let (home, owner) = (talk.home, (talk.home + 1) % 3);
+        talk.say(5);
+        talk.c.cut.insert((home.min(owner), home.max(owner)));
+        talk.say(30);
+        talk.c.crash(home);
+        talk.comes_to_rest();
+        for r in (1..=READERS).filter(|r| *r as usize % 3 != home) {
+            talk.has_all(r);
+        }
+    }
+}
