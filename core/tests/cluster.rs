@@ -4,6 +4,8 @@
 
 #[path = "cluster/calls.rs"]
 mod calls;
+#[path = "cluster/presence.rs"]
+mod presence;
 #[path = "cluster/push.rs"]
 mod push;
 #[path = "cluster/sends.rs"]
@@ -227,6 +229,19 @@ impl Cluster {
         panic!("no answer");
     }
 
+    /// Logs in, and waits for the answer.
+    fn connected(&mut self, n: usize, conn: u64, uid: &str) {
+        self.node(n).connect(0, conn, uid, "dev");
+        for _ in 0..1_000 {
+            self.run();
+            if let [wukong_proto::Frame::ConnAck(ack)] = &self.node(n).take(conn)[..] {
+                return assert_eq!(ack.reason, ReasonCode::SUCCESS);
+            }
+            self.pass(TICK);
+        }
+        panic!("{uid}: no answer");
+    }
+
     /// Sends, and waits for the answer.
     fn send(&mut self, gateway: usize, conn: u64, to: &str, no: &str) -> (ReasonCode, u64, i64) {
         self.node(gateway).send(conn, to, no, no);
@@ -245,7 +260,7 @@ impl Cluster {
 fn three_nodes_hold_what_one_acknowledges() {
     let mut c = Cluster::new(3, 1);
     let g = c.gateway();
-    c.node(g).connected(0, 1, "alice");
+    c.connected(g, 1, "alice");
     for i in 1..=20 {
         let ack = c.send(g, 1, "bob", &format!("m{i}"));
         assert_eq!((ack.0, ack.1), (ReasonCode::SUCCESS, i));
@@ -262,7 +277,7 @@ fn whoever_dies_nothing_acknowledged_is_lost_doubled_or_reordered() {
     for round in 0..6 {
         let g = c.gateway();
         let conn = 10 + round;
-        c.node(g).connected(0, conn, "alice");
+        c.connected(g, conn, "alice");
         for i in 0..5 {
             let no = format!("r{round}-{i}");
             let (reason, seq, id) = c.send(g, conn, "bob", &no);
@@ -289,7 +304,7 @@ fn whoever_dies_nothing_acknowledged_is_lost_doubled_or_reordered() {
 fn a_leader_cut_off_acknowledges_nothing() {
     let mut c = Cluster::new(3, 1);
     let g = c.gateway();
-    c.node(g).connected(0, 1, "alice");
+    c.connected(g, 1, "alice");
     assert_eq!(c.send(g, 1, "bob", "before").1, 1);
     let others: Vec<usize> = (0..3).filter(|n| *n != g).collect();
     others.iter().for_each(|n| c.cut(g, *n));
@@ -299,7 +314,7 @@ fn a_leader_cut_off_acknowledges_nothing() {
     assert!(answers.iter().all(|a| a.0 != ReasonCode::SUCCESS), "{answers:?}");
     let h = c.gateway();
     assert_ne!(h, g, "the majority has a leader of its own");
-    c.node(h).connected(0, 2, "alice");
+    c.connected(h, 2, "alice");
     assert_eq!(c.send(h, 2, "bob", "after").1, 2);
     c.heal();
     c.pass(SECOND * 5);
@@ -313,14 +328,14 @@ fn a_channel_is_led_where_its_slot_is() {
     for times in 1..=6 {
         let mut c = Cluster::new(3, 1);
         let g = c.gateway();
-        c.node(g).connected(0, 1, "alice");
+        c.connected(g, 1, "alice");
         assert_eq!(c.send(g, 1, "bob", "before").1, 1);
         for _ in 0..times {
             (0..3).for_each(|n| c.crash(n));
             c.pass(SECOND / 10);
             (0..3).for_each(|n| c.start(n));
             let g = c.gateway();
-            c.node(g).connected(0, 2, "alice");
+            c.connected(g, 2, "alice");
             let asked = c.time;
             assert_eq!(c.send(g, 2, "bob", "before").1, 1);
             assert!(c.time - asked < SECOND, "{times}: it took {} ms", (c.time - asked) / 1_000_000);
@@ -332,14 +347,14 @@ fn a_channel_is_led_where_its_slot_is() {
 fn a_leader_that_stands_still_while_its_links_are_open_is_replaced() {
     let mut c = Cluster::new(3, 1);
     let g = c.gateway();
-    c.node(g).connected(0, 1, "alice");
+    c.connected(g, 1, "alice");
     assert_eq!(c.send(g, 1, "bob", "before").1, 1);
     c.pass(SECOND);
     c.freeze(g);
     c.pass(SECOND * 8);
     let other = c.gateway();
     assert_ne!(other, g, "somebody else leads the slot");
-    c.node(other).connected(0, 2, "alice");
+    c.connected(other, 2, "alice");
     assert_eq!(c.send(other, 2, "bob", "after").1, 2, "and its channels");
     c.heal();
     c.pass(SECOND * 3);
@@ -390,7 +405,7 @@ fn rows_of_a_snapshot_are_put_in_place_at_boot() {
 fn a_channel_made_anew_begins_at_one_and_nobody_keeps_the_old_one() {
     let mut c = Cluster::new(3, 1);
     let g = c.gateway();
-    c.node(g).connected(0, 1, "alice");
+    c.connected(g, 1, "alice");
     for i in 1..=5 {
         assert_eq!(c.send(g, 1, "bob", &format!("old{i}")).1, i);
     }
@@ -428,7 +443,7 @@ fn a_channel_made_anew_begins_at_one_and_nobody_keeps_the_old_one() {
 fn who_was_away_while_all_settled_is_found_though_nobody_remembers() {
     let mut c = Cluster::new(3, 1);
     let g = c.gateway();
-    c.node(g).connected(0, 1, "alice");
+    c.connected(g, 1, "alice");
     assert_eq!(c.send(g, 1, "bob", "m1").1, 1);
     c.pass(SECOND);
     let away = (g + 1) % 3;

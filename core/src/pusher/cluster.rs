@@ -205,7 +205,7 @@ impl ClusterPusher {
         for share in &push.shares {
             self.by_slot[usize::from(share.slot.0)].used = ticket;
             absent.append(&mut offline::absent(ctx, users, &share.uids, &push.deliveries));
-            for conns in share.uids.iter().filter(|uid| **uid != SYSTEM_UID).map(|uid| users.presences(uid)) {
+            for conns in share.uids.iter().filter(|uid| **uid != SYSTEM_UID).map(|uid| users.entries(uid).iter()) {
                 online += u32::from(conns.clone().next().is_some());
                 for p in conns.filter(|p| push.deliveries.iter().any(|d| d.origin != Some(p.conn))) {
                     let reader = (p.conn.who, share.slot, share.epoch);

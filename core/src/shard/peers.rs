@@ -137,10 +137,7 @@ impl Shard {
     pub(super) fn on_roll(&mut self, slot: SlotId, epoch: Epoch, outcome: Outcome) {
         let Self { ctx, users, feeds, .. } = self;
         let first = !users.is_rebuilt(slot);
-        if !users.on_roll(ctx, slot, epoch, outcome) {
-            return;
-        }
-        if first {
+        if users.on_roll(ctx, slot, epoch, outcome) && first {
             feeds.on_rebuilt(ctx, users, slot);
         }
     }

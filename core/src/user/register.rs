@@ -110,6 +110,12 @@ impl Users {
         self.by_uid.get(uid).into_iter().flat_map(|i| self.slab[*i as usize].online())
     }
 
+    /// The same, and those whose kick may still be lost: all that a push goes to.
+    #[must_use]
+    pub fn entries(&self, uid: &Text) -> &[Presence] {
+        self.by_uid.get(uid).map_or(&[], |i| &self.slab[*i as usize].conns)
+    }
+
     /// All users who may have a connection.
     pub fn uids(&self) -> impl Iterator<Item = &Text> {
         self.slab.iter().map(|(_, user)| &user.uid)
