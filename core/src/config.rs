@@ -51,6 +51,12 @@ pub struct ShardConfig {
     pub cluster: u128,
     /// Work mail in flight to one shard, at least `limits::CONNS_PER_UID`; results do not depend on it.
     pub mail_credit: usize,
+    /// Bytes of mail in one frame (`limits::MAIL_PART_BYTES`); results do not depend on it.
+    pub mail_part: usize,
+    /// For the simulator: one in so many near mails is encoded and decoded; 0: none. Results do not depend on it.
+    pub mail_coded: u32,
+    /// For the simulator: each far mail is noted when it leaves and when it arrives.
+    pub mail_traced: bool,
     /// Entries a slot keeps in its log behind the applied one.
     pub slot_log_suffix: u64,
     /// Entries it keeps for members that lack them, beyond those.
@@ -103,6 +109,9 @@ impl Default for ShardConfig {
             replicas: Vec::new(),
             cluster: 0,
             mail_credit: limits::MAIL_CREDIT,
+            mail_part: limits::MAIL_PART_BYTES,
+            mail_coded: 0,
+            mail_traced: false,
             slot_log_suffix: limits::SLOT_LOG_SUFFIX,
             slot_log_max: limits::SLOT_LOG_MAX,
             link_pause: limits::LINK_DATA_PAUSE,

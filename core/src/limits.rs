@@ -484,14 +484,18 @@ pub const LINK_CHANNEL_ID_MAX: usize = 512;
 pub const MAIL_WINDOW: usize = 16 * MIB;
 /// Bytes of mail in one frame: what is longer travels in parts.
 pub const MAIL_PART_BYTES: usize = MIB;
-/// Bytes of a shard's work that wait for the window of a peer. Each shard there has an equal share; beyond it there is no credit.
-pub const MAIL_WORK_BYTES: usize = 32 * MIB;
+/// Bytes of one class of a shard's work that wait for a peer's window. Each shard there has an equal share; beyond it it has no credit.
+pub const MAIL_WORK_BYTES: usize = 16 * MIB;
 /// Bytes of all mail of a shard that wait for a peer, and of a peer's parts that wait for their last: beyond it the link is reset.
 pub const MAIL_QUEUE_MAX: usize = 256 * MIB;
 /// Mail was sent, and no receipt came for this long: the link is reset.
 pub const MAIL_STALL: Duration = Duration::from_secs(3);
 /// A receipt waits this long for mail that it can ride with.
 pub const MAIL_RECEIPT_DELAY: Duration = Duration::from_millis(200);
+/// Credit for far work does the same for this long.
+pub const MAIL_CREDIT_DELAY: Duration = Duration::from_millis(20);
+/// A process whose link was reset counts as running for this long without a new one.
+pub const LINK_RESET_GRACE: Duration = Duration::from_secs(1);
 /// A delivery is not written again if it is one of the last so many of its bundle.
 pub const MAIL_BODIES_COMPARED: usize = 4 * PUSH_ENTRIES_MAX;
 /// Enums within enums in a peer's mail: beyond it the link is reset.
@@ -574,6 +578,7 @@ const _: () = {
     assert!(LINK_ITEM_MAX + 64 * KIB <= LINK_BULK_WINDOW, "every item fits an empty window");
     assert!(LINK_FRAME_BYTES + LINK_ITEM_MAX + LINK_PACK_BYTES <= FRAME_MAX);
     assert!(LINK_FRAME_BYTES <= LINK_DATA_WINDOW && LINK_CONTROL_WINDOW >= 2 * LINK_PACK_BYTES);
+    assert!(MAIL_PART_BYTES + KIB <= FRAME_MAX && MAIL_RECEIPT_DELAY.as_millis() * 10 <= MAIL_STALL.as_millis());
     // A fetch row takes at most 97 bytes, and both packs may be full.
     assert!(2 * (PACK_ROWS_MAX * (97 + 1) + KIB) <= LINK_PACK_BYTES);
     assert!(APPEND_BYTES_MAX + 256 * KIB <= LINK_ITEM_MAX);

@@ -289,6 +289,12 @@ pub enum Mutant {
     UnreadArrearsStop,
     /// The credit of a snapshot's chunks is never given back.
     BulkCreditKept,
+    /// Mail for a process that is over goes to the one that its node has now.
+    AnswerToNextLife,
+    /// Credit for work that was under way when a link ended is still missing on the next one.
+    CreditKeptOverLink,
+    /// Of mail that travels in parts only the last one is kept.
+    PartLost,
     /// What a call carries is recorded as told when the call begins.
     CursorBeforeAnswer,
     /// The half of a failed call that is accepted stays owed with the rest.
@@ -321,7 +327,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// Those that several nodes are needed to notice.
-    pub const CLUSTER: [Self; 33] = [
+    pub const CLUSTER: [Self; 36] = [
         Self::TruncateKeepsDedupRows,
         Self::TruncateKeepsAudience,
         Self::FollowerIndexMissing,
@@ -355,6 +361,9 @@ impl Mutant {
         Self::ClientsKeptWithoutMajority,
         Self::AntiEntropySkipped,
         Self::BulkCreditKept,
+        Self::AnswerToNextLife,
+        Self::CreditKeptOverLink,
+        Self::PartLost,
     ];
 
     /// Those that one node is enough for.

@@ -1,7 +1,7 @@
 //! Observations for logs and metrics. Dropping one changes no behaviour.
 
 use crate::error::{CloseReason, LoginFault, StoreFault};
-use crate::ids::{ConnId, Feed, Receiver, SlotId};
+use crate::ids::{ConnId, Feed, Receiver, ShardAddr, SlotId};
 use crate::link::mail::MailFault;
 use crate::store::hooks::Cause;
 use wukong_proto::{Text, Violation};
@@ -51,6 +51,9 @@ pub enum Note {
         node: crate::ids::NodeId,
         error: crate::link::FrameError,
     },
+    /// These two only with `ShardConfig::mail_traced`.
+    MailSent(MailTrace),
+    MailArrived(MailTrace),
     /// Mail to or from a peer cannot go on: the link is reset.
     MailFailed {
         node: crate::ids::NodeId,
@@ -88,4 +91,14 @@ pub enum Note {
         slot: SlotId,
         why: &'static str,
     },
+}
+
+/// A mail between nodes, as one end saw it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MailTrace {
+    pub from: ShardAddr,
+    pub to: ShardAddr,
+    /// The link that this end has to the other node.
+    pub link: u64,
+    pub checksum: u32,
 }

@@ -489,3 +489,23 @@ fn a_slot_that_stopped_wants_no_time() {
     }
     assert!(shard.poll_timeout().is_none_or(|(at, _)| at > now.mono), "{:?}", shard.poll_timeout());
 }
+
+#[test]
+fn links_that_are_reset_start_no_election() {
+    let mut c = Cluster::new(3, 1);
+    let leader = c.gateway();
+    c.pass(2 * SECOND);
+    let writes = |c: &Cluster| c.nodes.iter().flatten().map(|node| node.persists).sum::<usize>();
+    let before = writes(&c);
+    for other in (0..3).filter(|n| *n != leader) {
+        c.cut.insert((leader.min(other), leader.max(other)));
+        for (n, peer) in [(leader, other), (other, leader)] {
+            c.tell(n, &Input::PeerDown { node: replica(peer).node, incarnation: Incarnation(1), end: LinkEnd::Reset });
+        }
+    }
+    c.pass(SECOND / 4);
+    assert_eq!(writes(&c), before, "a vote would have been written");
+    c.heal();
+    c.pass(SECOND);
+    assert_eq!(c.gateway(), leader);
+}

@@ -32,7 +32,8 @@ fuzz_target!(|input: &[u8]| {
 fn links() -> Links {
     let me = Replica { node: NodeId(2), store: StoreId(2) };
     let mut links = Links::new(me, Incarnation(1), 0, 1, ShardId(0));
-    let peer = PeerProcess { node: PEER, store: StoreId(1), incarnation: Incarnation(1), shards: 1, wire: WIRE, link: 1 };
+    let peer =
+        PeerProcess { node: PEER, store: StoreId(1), incarnation: Incarnation(1), shards: 1, wire: WIRE, link: 1 };
     links.up(peer);
     links
 }

@@ -8,7 +8,7 @@ use wukong_core::api::ApiRequest;
 use wukong_core::api::hooks::{HookAnswer, HookCall};
 use wukong_core::config::HookConfig;
 use wukong_core::error::StoreFault;
-use wukong_core::ids::{LinkEnd, CallId, ConnId, HookId, Incarnation, NodeId, OpId, PeerProcess, ShardId, StoreId};
+use wukong_core::ids::{CallId, ConnId, HookId, Incarnation, LinkEnd, NodeId, OpId, PeerProcess, ShardId, StoreId};
 use wukong_core::link::WIRE;
 use wukong_core::mail::Mail;
 use wukong_core::raft::config::Replica;
@@ -81,6 +81,7 @@ pub struct Nodes {
     hooks: VecDeque<(At, HookId, Box<HookCall>)>,
     pub conns: BTreeMap<u64, Conn>,
     conns_opened: u64,
+    links_opened: u64,
     calls: BTreeMap<u64, usize>,
     calls_made: u64,
     /// Ids and seqs of RECVs that came lately.
@@ -107,6 +108,7 @@ impl Nodes {
             hooks: VecDeque::new(),
             conns: BTreeMap::new(),
             conns_opened: 0,
+            links_opened: 0,
             calls: BTreeMap::new(),
             calls_made: 0,
             told: Vec::new(),
@@ -166,18 +168,21 @@ impl Nodes {
                 self.down(other, node);
             }
             self.up(other, node);
-            self.up(node, other);
         }
         self.run();
     }
 
-    /// The link of `at` to `node` is open.
-    pub fn up(&mut self, at: usize, node: usize) {
-        let Replica { node: id, store } = replica(node);
-        let incarnation = Incarnation(self.processes[node].incarnation);
-        if incarnation.0 != 0 {
-            let peer = PeerProcess { node: id, store, incarnation, shards: self.plan.shards, wire: WIRE, link: 1 };
-            self.tell(at, &Input::PeerUp { peer });
+    /// A new link is open between two nodes.
+    pub fn up(&mut self, a: usize, b: usize) {
+        self.links_opened += 1;
+        let link = self.links_opened;
+        for (at, node) in [(a, b), (b, a)] {
+            let Replica { node: id, store } = replica(node);
+            let incarnation = Incarnation(self.processes[node].incarnation);
+            if incarnation.0 != 0 {
+                let peer = PeerProcess { node: id, store, incarnation, shards: self.plan.shards, wire: WIRE, link };
+                self.tell(at, &Input::PeerUp { peer });
+            }
         }
     }
 

@@ -6,7 +6,9 @@ use crate::ids::ShardAddr;
 use crate::ids::{NodeId, ShardId};
 use crate::limits;
 use crate::mail::{Answer, Mail, Notice, Question, SendEvent, SendOutcome, Work, WorkClass};
+use crate::mutants::Mutant;
 use crate::output::Output;
+use crate::time::Instant;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use wukong_proto::ReasonCode;
@@ -16,6 +18,8 @@ pub(super) struct Account {
     /// Below zero after work that waits for no credit, such as answers to calls: what is under way is bounded, whoever began it.
     credit: isize,
     owed_back: u32,
+    /// Work of a far shard that came on this link and is not dealt with.
+    held: u32,
     waiting: VecDeque<RunKey>,
 }
 
@@ -59,6 +63,16 @@ impl Ctx {
     /// Credit ends with the link to the process of this shard.
     pub fn close_accounts(&mut self, process: ShardAddr) {
         self.mail_links.down(process.node());
+        if self.mutant(Mutant::CreditKeptOverLink) {
+            let mut of_it = self
+                .accounts
+                .iter()
+                .filter(|(shard, _)| shard.is_beside(process))
+                .flat_map(|(_, of)| of.iter().zip(WorkClass::ALL));
+            if of_it.any(|(account, class)| account.credit < full_credit(&self.config, class)) {
+                return;
+            }
+        }
         self.accounts.retain(|(shard, _)| !shard.is_beside(process));
     }
 
@@ -78,8 +92,11 @@ impl Ctx {
         self.credit(to, class) > 0
     }
 
-    /// How much work may be sent to `to` now.
+    /// How much work may be sent to `to` now. Far work is bounded in bytes too; when these are used up, credit is still to come back.
     pub fn credit(&self, to: ShardAddr, class: WorkClass) -> usize {
+        if !self.is_near(to) && self.mail_links.is_full_of_work(to, class) {
+            return 0;
+        }
         self.account_at(to).map_or(0, |at| usize::try_from(self.accounts[at].1[class as usize].credit).unwrap_or(0))
     }
 
@@ -118,10 +135,13 @@ impl Ctx {
         self.mail(to, Mail::Notice(notice));
     }
 
-    pub(super) fn mail(&mut self, to: ShardAddr, mail: Mail) {
+    pub(super) fn mail(&mut self, to: ShardAddr, mut mail: Mail) {
+        if self.config.mail_coded > 0 && self.is_near(to) {
+            self.code_some(&mut mail);
+        }
         if to == self.me {
             self.local.push_back(mail);
-        } else if self.is_near(to) {
+        } else if self.is_near(to) && to.id().0 < self.config.shards {
             self.counters.mail_out += 1;
             self.push(Output::Mail { to: to.id(), mail });
         } else {
@@ -130,7 +150,7 @@ impl Ctx {
     }
 
     /// What is under way between machines, and at the store.
-    pub fn under_way(&self) -> [(&'static str, usize); 7] {
+    pub fn under_way(&self) -> [(&'static str, usize); 9] {
         let accounts = || self.accounts.iter().flat_map(|(_, of)| of.iter().zip(WorkClass::ALL));
         let lent = |(a, class): (&Account, WorkClass)| (full_credit(&self.config, class) - a.credit).unsigned_abs();
         [
@@ -140,13 +160,25 @@ impl Ctx {
             ("loads", self.loads_in_flight + self.load_waiters.len()),
             ("credit for work that is not dealt with", accounts().map(lent).sum()),
             ("credit that is owed back", accounts().map(|(a, _)| a.owed_back as usize).sum()),
+            ("work of other nodes", accounts().map(|(a, _)| a.held as usize).sum()),
+            ("bytes of mail to and from other nodes", self.mail_links.bytes_held()),
             ("machines that wait for credit", accounts().map(|(a, _)| a.waiting.len()).sum()),
         ]
     }
 
-    /// Work from `from` is dealt with: its credit goes back at the end of the turn.
-    pub fn work_done(&mut self, from: ShardAddr, class: WorkClass) {
+    /// Work of a far shard has arrived.
+    pub(super) fn hold_far_credit(&mut self, from: ShardAddr, class: WorkClass) {
         if let Some(account) = self.account(from, class) {
+            account.held += 1;
+        }
+    }
+
+    /// Work from `from` is dealt with: its credit goes back. That of far work ends with its link, so whoever keeps such work forgets the
+    /// credit in `on_unlinked`; and a link is never given back more than came on it.
+    pub fn work_done(&mut self, from: ShardAddr, class: WorkClass) {
+        let far = u32::from(!self.is_near(from));
+        if let Some(account) = self.account(from, class).filter(|account| account.held >= far) {
+            account.held -= far;
             account.owed_back += 1;
         }
     }
@@ -176,17 +208,29 @@ impl Ctx {
         !self.run.is_empty()
     }
 
-    /// Returns the other shards' credits.
+    /// Returns the other shards' credits. Far credit gets a frame of its own only when it is much, or has waited for long.
     pub fn flush_credit_out(&mut self) {
+        let due = core::mem::replace(&mut self.credit_due, Instant::NEVER);
         for i in 0..self.accounts.len() {
             let to = self.accounts[i].0;
             if to == self.me {
                 continue;
             }
             for class in WorkClass::ALL {
-                let count = core::mem::take(&mut self.accounts[i].1[class as usize].owed_back);
-                if count > 0 {
+                let count = self.accounts[i].1[class as usize].owed_back;
+                if count == 0 {
+                    continue;
+                }
+                let much = || count as isize >= full_credit(&self.config, class) / 4;
+                if self.is_near(to)
+                    || due <= self.now.mono
+                    || much()
+                    || self.mail_links.has_frame_for(to, self.now.mono)
+                {
+                    self.accounts[i].1[class as usize].owed_back = 0;
                     self.mail(to, Mail::Credit { class, count });
+                } else {
+                    self.credit_due = due.min(self.now.mono + limits::MAIL_CREDIT_DELAY);
                 }
             }
         }

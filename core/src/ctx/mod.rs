@@ -112,6 +112,12 @@ pub struct Ctx {
     pub run: RunQueue,
     pub links: Links,
     pub mail_links: MailLinks,
+    /// When credit that is owed to far shards leaves at the latest.
+    credit_due: Instant,
+    /// Near mails since the last one that went through the codec.
+    uncoded: u32,
+    /// Processes whose links were reset and are not open again, and until when they count as running.
+    pub expected: BTreeMap<NodeId, (PeerProcess, Instant)>,
     /// What the frame at hand holds; kept for its memory.
     pub link_items: Vec<Item>,
     link_out: Vec<link::Output>,
@@ -150,7 +156,10 @@ impl Ctx {
         let links =
             Links::new(me, boot.incarnation, config.cluster, config.shards, config.shard).with_pause(config.link_pause);
         let mut ctx = Self {
-            mail_links: MailLinks::new(addr, config.shards, limits::MAIL_PART_BYTES),
+            mail_links: MailLinks::new(addr, config.shards, config.mail_part),
+            credit_due: Instant::NEVER,
+            uncoded: 0,
+            expected: BTreeMap::new(),
             me: addr,
             forwards: forwards::Forwards::new(config.slots, hash_seed),
             gaps: gaps::Gaps::default(),
@@ -325,12 +334,12 @@ impl Ctx {
         self.links.process(node)
     }
 
-    /// Whether that process is this one, or one to which a link is open.
+    /// Whether that process is this one, or one to which a link is open or is being opened anew.
     pub fn runs(&self, r: Replica, incarnation: Incarnation) -> bool {
         if r == self.replica() {
             return incarnation == self.incarnation;
         }
-        self.peer(r.node).is_some_and(|p| p.store == r.store && p.incarnation == incarnation)
+        self.living(r.node).is_some_and(|p| p.store == r.store && p.incarnation == incarnation)
     }
 
     /// What was said to peers since the last drain leaves, as far as there is credit.
@@ -546,7 +555,7 @@ impl Ctx {
 
     pub fn next_timeout(&self) -> Option<(Instant, TimerKind)> {
         let timer = self.timers.first().map(|(at, t)| (*at, t.kind()));
-        let link = self.links.deadline().min(self.mail_links.deadline()).max(self.now.mono);
+        let link = self.links.deadline().min(self.mail_links.deadline()).min(self.credit_due).max(self.now.mono);
         match timer {
             Some((at, _)) if at <= link => timer,
             _ if link == Instant::NEVER => timer,

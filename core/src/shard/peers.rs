@@ -18,6 +18,7 @@ use bytes::Bytes;
 impl Shard {
     pub(super) fn on_peer_up(&mut self, peer: PeerProcess) {
         self.ctx.links.up(peer);
+        self.ctx.expected.remove(&peer.node);
         if self.ctx.peer(peer.node) == Some(&peer) && !self.ctx.config.alone() {
             if let Some(before) = self.ctx.linked(peer.node) {
                 self.on_unlinked(before);
@@ -34,6 +35,9 @@ impl Shard {
     }
 
     pub(super) fn on_peer_down(&mut self, node: NodeId, incarnation: Incarnation, end: LinkEnd) {
+        if end == LinkEnd::Reset {
+            self.ctx.expect_back(node, incarnation);
+        }
         self.ctx.links.down(node, incarnation);
         if let Some(process) = self.ctx.linked(node).filter(|process| process.incarnation() == incarnation) {
             self.on_unlinked(process);

@@ -5,6 +5,7 @@ use crate::conn::figures::ConnFigures;
 use crate::counters::Counters;
 use crate::ids::{ChannelKey, ConnId, SlotId};
 use crate::link::LinkCounters;
+use crate::link::mail::MailCounters;
 
 /// A cheap read-only look at a shard.
 #[derive(Clone, Copy)]
@@ -115,6 +116,11 @@ impl<'a> ShardView<'a> {
     #[must_use]
     pub fn slot_served(&self, slot: SlotId) -> Option<bool> {
         self.shard.slots.hosts(slot).then(|| self.shard.slots.leads(slot))
+    }
+
+    #[must_use]
+    pub fn mail_counters(&self) -> &'a MailCounters {
+        self.shard.ctx.mail_links.counters()
     }
 
     #[must_use]

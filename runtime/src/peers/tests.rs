@@ -172,7 +172,7 @@ fn ten_thousand_frames_of_each_class_arrive_in_order_both_ways() {
         assert_eq!((sample.peer_links_up, sample.peer_frames_dropped), (1, 0));
     }
     let rate = 2.0 * total as f64 / started.elapsed().as_secs_f64();
-    println!("128 B, three streams, both ways: {rate:.0} frames/s in all");
+    println!("128 B, four streams, both ways: {rate:.0} frames/s in all");
 }
 
 #[test]

@@ -42,6 +42,8 @@ pub enum Kind {
     Cut,
     /// Nothing passes from the one to the other.
     OneWay,
+    /// The same for class Mail alone: votes, logs and pings pass.
+    MailCut,
     /// Nothing passes between a node and all others.
     Isolate,
     /// What is under way between two nodes arrives late.
@@ -180,7 +182,7 @@ words! {
         "freeze" = Kind::Freeze, "low" = Kind::Low, "miss" = Kind::Miss, "flood" = Kind::Flood,
         "cut" = Kind::Cut, "one-way" = Kind::OneWay, "isolate" = Kind::Isolate, "late" = Kind::Late,
         "reset" = Kind::Reset, "slow-net" = Kind::SlowNet, "idle" = Kind::Idle, "delete" = Kind::Delete,
-        "roll" = Kind::Roll, "hang" = Kind::Hang,
+        "roll" = Kind::Roll, "hang" = Kind::Hang, "mail-cut" = Kind::MailCut,
         "hook" = Kind::Hook;
     Rows: "record" = Rows::Record, "members" = Rows::Members, "device" = Rows::Device, "user" = Rows::User,
         "place" = Rows::Place, "events" = Rows::Events, "owed" = Rows::Owed, "head" = Rows::Head, "log" = Rows::Log,
@@ -208,13 +210,23 @@ impl Kind {
     ];
 
     /// What may happen between nodes, with one of which it begins.
-    pub const BETWEEN: [Self; 7] =
-        [Self::Cut, Self::OneWay, Self::Isolate, Self::Late, Self::Reset, Self::SlowNet, Self::Idle];
+    pub const BETWEEN: [Self; 8] =
+        [Self::Cut, Self::OneWay, Self::Isolate, Self::Late, Self::Reset, Self::SlowNet, Self::Idle, Self::MailCut];
 
     /// Something has to be undone when it is over.
     #[must_use]
     pub const fn ends(self) -> bool {
-        matches!(self, Self::Freeze | Self::Low | Self::Cut | Self::OneWay | Self::Isolate | Self::SlowNet | Self::Idle)
+        matches!(
+            self,
+            Self::Freeze
+                | Self::Low
+                | Self::Cut
+                | Self::OneWay
+                | Self::MailCut
+                | Self::Isolate
+                | Self::SlowNet
+                | Self::Idle
+        )
     }
 }
 

@@ -61,6 +61,8 @@ lines! {
         dedup: Size = Size::Large,
         /// Mail that may be on its way between two shards: 64, 200, or the default.
         credit: Size = Size::Large,
+        /// Alone: one in so many mails goes through the codec. Several nodes: a frame holds so many times 256 bytes of mail. 0: neither.
+        wire: u32 = 0,
         /// How much may wait for a client before it lags: 2 KiB, 16 KiB, or the default. It may miss 32, 256 or 1024 messages
         /// while it does not read, and is closed when eight times as much waits (the default: twice).
         outbound: Size = Size::Large,

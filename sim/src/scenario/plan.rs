@@ -248,7 +248,7 @@ fn disturbance(rng: &mut Rng, nodes: u64, family: u64, at: u64) -> Fault {
     };
     let kinds: &[Kind] = match family {
         0 => &[Kind::Cut, Kind::OneWay, Kind::Isolate, Kind::Isolate],
-        1 => &[Kind::Late, Kind::Reset, Kind::SlowNet],
+        1 => &[Kind::Late, Kind::Reset, Kind::SlowNet, Kind::MailCut],
         2 => &[Kind::Crash],
         3 => &[Kind::Pause],
         4 => &[Kind::Slow, Kind::Slow, Kind::Io, Kind::Read],
@@ -263,6 +263,7 @@ fn disturbance(rng: &mut Rng, nodes: u64, family: u64, at: u64) -> Fault {
             f.node = if rng.chance(150) { Where::All } else { f.node };
         }
         Kind::SlowNet => f.by = 20,
+        Kind::MailCut => f.span = Span(rng.between(500, 6_000) * MS),
         Kind::Slow => f.by = rng.between(5, 125) as i64,
         Kind::Jump => f.by = rng.between(0, 120_000) as i64 - 60_000,
         Kind::Storm => f.share = 500,
@@ -298,6 +299,8 @@ fn node(rng: &mut Rng) -> Node {
         overlay: size(rng),
         dedup: size(rng),
         credit: size(rng),
+        // From a copy, so that nothing else depends on it.
+        wire: *Rng::fork(rng.clone().u64(), "wire", 0).pick(&[1, 3, 7, 31, 61]),
         tokens: rng.chance(100),
         manager: false,
         allowing: rng.chance(150),

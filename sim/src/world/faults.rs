@@ -205,7 +205,9 @@ impl<M: Machine> World<M> {
                 self.cut_wire(n, other, on);
                 self.cut_wire(other, n, on);
             }
-            Kind::OneWay => self.cut_wire(n, other, on),
+            Kind::MailCut if self.shell.is_none() => self.cut_mail(n, other, on),
+            // The network under the production shell cannot tell streams apart.
+            Kind::OneWay | Kind::MailCut => self.cut_wire(n, other, on),
             Kind::Isolate => {
                 for other in (0..count).filter(|o| *o != n) {
                     self.cut_wire(n, other, on);

@@ -54,6 +54,7 @@ impl<M: Machine> World<M> {
             nodes: (0..nodes).map(|n| Node::new(drift(n))).collect(),
             shell,
             wires: pairs.collect(),
+            in_transit: super::mail::InTransit::default(),
             replicas: super::replicas::Replicas::new(nodes, sc.faults.iter().any(|f| f.kind == Kind::Delete)),
             placement: Vec::new(),
             idle: 0,

@@ -4,6 +4,7 @@ pub mod faults;
 pub mod held;
 pub mod indexes;
 pub mod launch;
+mod mail;
 pub mod net;
 pub mod process;
 pub mod quiet;
@@ -244,6 +245,7 @@ pub struct World<M> {
     /// None: the heap runs the shards.
     pub shell: Option<shell::Shell>,
     pub wires: Vec<Wire>,
+    in_transit: mail::InTransit,
     pub(crate) replicas: replicas::Replicas,
     /// By slot: the nodes that have a replica of it.
     placement: Vec<Vec<usize>>,

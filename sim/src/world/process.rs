@@ -260,6 +260,7 @@ impl<M: Machine> World<M> {
             pages: node.pages(),
             hooks: self.sc.hook_config(),
             hash_salt: node.hash,
+            mail_coded: if node.nodes == 1 { node.wire } else { 0 },
             ..ShardConfig::default()
         };
         if node.nodes > 1 {
@@ -306,6 +307,10 @@ impl<M: Machine> World<M> {
         config.replicas = (0..self.nodes.len()).map(|n| self.replica(n)).collect();
         config.cluster = CLUSTER;
         (config.audit_every, config.audit_soon) = if node.audit { (AUDIT_EVERY, AUDIT_SOON) } else { (NEVER, NEVER) };
+        config.mail_traced = true;
+        if node.wire > 0 {
+            config.mail_part = 256 * node.wire as usize;
+        }
         if node.overlay != Size::Large {
             config.link_pause = 200;
         }
@@ -317,8 +322,16 @@ impl<M: Machine> World<M> {
     }
 
     pub(super) fn noted(&mut self, n: usize, note: &Note) {
-        self.narrate(format_args!("n{n} notes {note:?}"));
+        if !matches!(note, Note::MailSent(_) | Note::MailArrived(_)) {
+            self.narrate(format_args!("n{n} notes {note:?}"));
+        }
         match note {
+            Note::MailSent(mail) => self.in_transit.sent(mail),
+            Note::MailArrived(mail) => {
+                if let Some((rule, how)) = self.in_transit.arrived(mail) {
+                    self.violation(rule, how);
+                }
+            }
             Note::Ready if self.all_looks().iter().all(|l| l.ready) => self.happened(Happened::Ready),
             Note::RaftAlarm { slot, alarm } if *alarm != Alarm::LostAck => {
                 self.violation("ALARM", format!("n{n} slot {}: {alarm:?}", slot.0));

@@ -32,6 +32,9 @@ pub struct Wire {
     pub(crate) peer: [u64; 2],
     /// Cuts in force, by direction.
     pub(crate) cut: [u32; 2],
+    /// The same of class Mail alone, and what waits behind them.
+    pub(crate) mail_cut: [u32; 2],
+    mail_held: [Vec<Parcel>; 2],
     pub stalled_until: u64,
     pub(crate) last: [[u64; LinkClass::ALL.len()]; 2],
     pub(crate) held: [VecDeque<Parcel>; 2],
@@ -51,6 +54,8 @@ impl Wire {
             told: [false; 2],
             peer: [0; 2],
             cut: [0; 2],
+            mail_cut: [0; 2],
+            mail_held: Default::default(),
             stalled_until: 0,
             last: [[0; LinkClass::ALL.len()]; 2],
             held: [VecDeque::new(), VecDeque::new()],
@@ -172,7 +177,7 @@ impl<M: Machine> World<M> {
             self.seen.hit("link reset by a shard");
             let since = self.now.saturating_sub(LINK_STALL.as_nanos() as u64);
             let troubled = self.history.faults.iter().any(|(.., over)| *over >= since);
-            if !troubled && self.history.behind_within(since, self.now) == 0 {
+            if self.wires[wire].up && !troubled && self.history.behind_within(since, self.now) == 0 {
                 self.violation("LINK", format!("n{n} gave up its link to n{to}, and nothing was wrong"));
             }
             let w = &mut self.wires[wire];
@@ -208,6 +213,9 @@ impl<M: Machine> World<M> {
         let w = &mut self.wires[wire];
         if !w.up || w.session != parcel.session {
             return;
+        }
+        if w.mail_cut[side] > 0 && parcel.class == LinkClass::Mail {
+            return w.mail_held[side].push(parcel);
         }
         if w.cut[side] > 0 || !w.held[side].is_empty() {
             return w.held[side].push_back(parcel);
@@ -254,6 +262,16 @@ impl<M: Machine> World<M> {
         } else {
             let after = self.rng.net.below(200 * MS);
             self.later(after, Event::Dial { wire });
+        }
+    }
+
+    /// No mail passes from `a` to `b` any more, or again. Only the shards can notice that.
+    pub(super) fn cut_mail(&mut self, a: usize, b: usize, on: bool) {
+        let (wire, side) = self.wire(a, b);
+        let w = &mut self.wires[wire];
+        w.mail_cut[side] = if on { w.mail_cut[side] + 1 } else { w.mail_cut[side].saturating_sub(1) };
+        for parcel in std::mem::take(&mut w.mail_held[side]) {
+            self.frame(wire, side, parcel);
         }
     }
 

@@ -4,7 +4,7 @@ use super::codec::{Bundle, append};
 use super::{MailCounters, MailFault};
 use crate::ids::{LinkClass, ShardAddr};
 use crate::limits;
-use crate::mail::Mail;
+use crate::mail::{Mail, WorkClass};
 use crate::time::Instant;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -15,6 +15,9 @@ use wukong_proto::peer::{FRAME_FORMAT, FRAME_HEADER};
 
 /// More than a frame has before its part. Each part counts so much more against the window.
 const HEAD_ROOM: usize = 64;
+
+/// Bytes of work, by its class.
+type WorkBytes = [usize; WorkClass::ALL.len()];
 
 /// Follows the three bytes that all frames begin with. The rest of the frame is a bundle, a part of one, or nothing.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -46,12 +49,12 @@ pub(super) struct Circuit {
     head: Head,
     window: u64,
     /// Takes the next mail; and how many of its bytes are work.
-    open: (Bundle, usize),
+    open: (Bundle, WorkBytes),
     /// Those before it. The first may have left in part.
-    closed: VecDeque<(Bytes, usize)>,
+    closed: VecDeque<(Bytes, WorkBytes)>,
     /// Bytes of all these, and of the work in them.
     pub waiting: usize,
-    pub work: usize,
+    pub work: WorkBytes,
     /// The newest receipt of the other side, and when a newer one has to be here.
     acked: u64,
     stalled_at: Instant,
@@ -70,7 +73,7 @@ impl Circuit {
             open: Default::default(),
             closed: VecDeque::new(),
             waiting: 0,
-            work: 0,
+            work: WorkBytes::default(),
             acked: 0,
             stalled_at: Instant::NEVER,
             told: 0,
@@ -80,13 +83,14 @@ impl Circuit {
     }
 
     pub fn put(&mut self, mail: Mail, counters: &mut MailCounters) {
-        let (is_work, before) = (matches!(mail, Mail::Work(_)), self.open.0.bytes().len());
+        let class = if let Mail::Work(work) = &mail { Some(work.class() as usize) } else { None };
+        let before = self.open.0.bytes().len();
         counters.far_mail_bodies_shared += self.open.0.put(mail) as u64;
         let bytes = self.open.0.bytes().len() - before;
         self.waiting += bytes;
-        if is_work {
-            self.open.1 += bytes;
-            self.work += bytes;
+        if let Some(class) = class {
+            self.open.1[class] += bytes;
+            self.work[class] += bytes;
         }
         if before + bytes >= limits::MAIL_PART_BYTES {
             self.close();
@@ -104,7 +108,7 @@ impl Circuit {
     }
 
     /// When the next frame is due.
-    const fn due(&self) -> Instant {
+    pub const fn due(&self) -> Instant {
         if self.waiting > 0 && self.room() > 0 { Instant(0) } else { self.tell_at }
     }
 
@@ -150,7 +154,7 @@ impl Circuit {
         let more = !rest.is_empty();
         self.waiting -= part.len();
         if !more {
-            self.work -= *work;
+            self.work.iter_mut().zip(work).for_each(|(all, gone)| *all -= *gone);
             self.closed.pop_front();
         }
         Some((part, more))

@@ -24,6 +24,14 @@ pub struct Bundle {
 }
 
 impl Bundle {
+    /// One that holds this mail.
+    #[must_use]
+    pub fn of(mail: Mail) -> Self {
+        let mut bundle = Self::default();
+        bundle.put(mail);
+        bundle
+    }
+
     /// Adds a mail, and says how many of its deliveries were here before.
     pub fn put(&mut self, mut mail: Mail) -> usize {
         let mut repeats = Repeats::new();

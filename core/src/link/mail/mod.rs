@@ -14,11 +14,18 @@ use super::Output;
 use crate::counters::counters;
 use crate::ids::{LinkClass, NodeId, PeerProcess, ShardAddr, ShardId};
 use crate::limits;
-use crate::mail::Mail;
+use crate::mail::{Mail, WorkClass};
 use crate::time::Instant;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use circuit::{Circuit, Head};
+
+// All credit, the work that uses up the last of it, and the longest answer fit the queue together: a burst does not end a link.
+const _: () = {
+    let last = wukong_proto::hello::SHARDS_MAX as usize * limits::MAIL_PART_BYTES;
+    let answer = limits::CONVERSATION_NEWEST_BYTES + limits::CONVERSATION_BYTES_MAX;
+    assert!(WorkClass::ALL.len() * (limits::MAIL_WORK_BYTES + last) + answer < limits::MAIL_QUEUE_MAX);
+};
 
 /// Why the mail of a link cannot go on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,6 +123,17 @@ impl MailLinks {
         self.failed.pop()
     }
 
+    /// The number of the link on which mail goes to that node.
+    #[must_use]
+    pub fn link(&self, node: NodeId) -> Option<u64> {
+        self.peers.iter().find(|peer| peer.process.node() == node).map(|peer| peer.link)
+    }
+
+    /// For a planted bug.
+    pub(crate) fn forget_parts(&mut self) {
+        self.peers.iter_mut().flat_map(|peer| &mut peer.circuits).for_each(|circuit| circuit.assembly.clear());
+    }
+
     fn find(&self, to: ShardAddr) -> Option<(&Peer, &Circuit)> {
         let peer = self.peers.iter().find(|peer| peer.process.is_beside(to))?;
         Some((peer, peer.circuits.get(usize::from(to.id().0))?))
@@ -123,14 +141,16 @@ impl MailLinks {
 
     /// Whether a frame will leave for that shard anyway.
     #[must_use]
-    pub fn has_mail_for(&self, to: ShardAddr) -> bool {
-        self.find(to).is_some_and(|(_, circuit)| circuit.waiting > 0)
+    pub fn has_frame_for(&self, to: ShardAddr, now: Instant) -> bool {
+        self.find(to).is_some_and(|(_, circuit)| circuit.due() <= now)
     }
 
     /// Whether work for that shard has used up its credit in bytes.
     #[must_use]
-    pub fn is_full_of_work(&self, to: ShardAddr) -> bool {
-        self.find(to).is_some_and(|(peer, circuit)| circuit.work >= limits::MAIL_WORK_BYTES / peer.circuits.len())
+    pub fn is_full_of_work(&self, to: ShardAddr, class: WorkClass) -> bool {
+        self.find(to).is_some_and(|(peer, circuit)| {
+            circuit.work[class as usize] >= limits::MAIL_WORK_BYTES / peer.circuits.len()
+        })
     }
 
     /// Queues mail. Without a link to that very process it is dropped.
