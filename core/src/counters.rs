@@ -106,6 +106,10 @@ counters! {
     channels_activated,
     channels_settled,
     channels_evicted,
+    /// Reads in a cluster that rows alone answered; mails that asked other voters for head rows; reads for which these proved nothing.
+    reads_quiet,
+    heads_asked,
+    reads_unproven,
     /// Logs of deleted generations that were here.
     generations_ended,
     slot_entries,

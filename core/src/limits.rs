@@ -307,6 +307,12 @@ pub const HEAD_HINT: Duration = Duration::from_secs(1);
 pub const SETTLE_IDLE: Duration = Duration::from_secs(10);
 /// A settled channel idle this long leaves memory.
 pub const EVICT_IDLE: Duration = Duration::from_secs(60);
+/// Channels whose head rows one mail asks another voter for.
+pub const HEADS_MAX: usize = LOAD_POINTS_MAX / 2;
+/// Such mails whose rows a shard reads at once: beyond it none of their channels counts as settled.
+pub const HEADS_SERVED_MAX: usize = 4_096;
+/// A quiet read waits so long for them; then its channel is activated.
+pub const HEADS_WAIT: Duration = Duration::from_secs(1);
 /// Channels that are looked at for one that may leave, when there are as many as there may be.
 pub const EVICT_LOOKS: usize = 64;
 /// Channels in memory per shard: beyond it idle settled ones are evicted first, then new ones are refused as Busy.

@@ -13,6 +13,8 @@
 //! ```
 //!
 //! A replica asks its `config`, a channel's controller itself. `make tidy` fails on any other form.
+//!
+//! A bug that is in none of the lists below is too rare for seeds, and has a test in `core/tests/cluster/`.
 
 /// A planted bug. The simulator names the invariant that must catch each (docs/simulation.md).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -115,6 +117,10 @@ pub enum Mutant {
     OfficeDoesNotWait,
     /// The lease of a pair of nodes counts from the arrival of the answer.
     PairLeaseFromArrival,
+    /// Settled rows are read although no majority has the same.
+    QuietReadOfMinority,
+    /// A node goes by its own rows of a channel that an earlier process of it led.
+    ColdReadAfterRestart,
     /// Settled channels that differ are not woken.
     AntiEntropySkipped,
     /// Membership rows that are owed count as recorded when they are proposed.

@@ -342,6 +342,7 @@ impl Shard {
             }
             LoadWaiter::Doomed => channels.on_doomed(ctx, found),
             LoadWaiter::DoomedRows(id, no) => channels.on_doomed_rows(ctx, SlotId(id), ChannelNo(no), found),
+            LoadWaiter::Heads(load) => channels.on_head_rows(ctx, load, found),
             LoadWaiter::Read(ticket) => channels.on_read_rows(ctx, slots, ticket, found),
             LoadWaiter::Call(call) => self.with_calls(|calls, m| calls.on_rows(m, call, found)),
             LoadWaiter::ChannelSenders(index, activation) => channels.on_senders(ctx, index, activation, found),
@@ -425,6 +426,7 @@ impl Shard {
                     ctx.answer(back.shard, Answer::Proposed { call: back.who, outcome: outcome.into() });
                 }
                 Waiter::Question(number) => self.on_question_confirmed(number, &outcome),
+                Waiter::Read { ticket } => channels.on_read_confirmed(ctx, slots, ticket, &outcome),
                 Waiter::Event { ticket } => channels.on_event_applied(ctx, slots, ticket, outcome),
                 Waiter::Touched { slot, index, touched } => self.on_touched(slot, index, touched),
                 Waiter::Debts { number } => channels.on_debts_recorded(ctx, number, &outcome),
@@ -512,6 +514,7 @@ impl Shard {
                 Timer::Grants => self.on_leases_out(),
                 Timer::Streams => channels.on_stream_timer(ctx),
                 Timer::Audit => self.audits.on_timer(&mut Around { ctx, slots, channels }),
+                Timer::Heads => channels.on_heads_timer(ctx, slots),
                 Timer::Doomed => channels.on_doomed_timer(ctx),
                 Timer::Debts => channels.on_debts_timer(),
                 Timer::Pushes => channels.on_pushes_timer(ctx),

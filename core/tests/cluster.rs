@@ -4,10 +4,14 @@
 
 #[path = "cluster/calls.rs"]
 mod calls;
+#[path = "cluster/facts.rs"]
+mod facts;
 #[path = "cluster/presence.rs"]
 mod presence;
 #[path = "cluster/push.rs"]
 mod push;
+#[path = "cluster/quiet.rs"]
+mod quiet;
 #[path = "cluster/sends.rs"]
 mod sends;
 mod support;
@@ -41,6 +45,8 @@ struct Cluster {
     config: ShardConfig,
     time: u64,
     links: u64,
+    /// Bytes of all frames.
+    carried: usize,
 }
 
 impl Cluster {
@@ -61,6 +67,7 @@ impl Cluster {
             config,
             time: 0,
             links: 0,
+            carried: 0,
         };
         (0..nodes).for_each(|n| c.start(n));
         c
@@ -151,6 +158,7 @@ impl Cluster {
                 let frames = self.nodes[from].as_mut().map(|n| std::mem::take(&mut n.frames)).unwrap_or_default();
                 for (to, frame) in frames {
                     moved = true;
+                    self.carried += frame.len();
                     let to = usize::from(to.0) - 1;
                     if self.cut.contains(&(from.min(to), from.max(to))) {
                         continue;

@@ -116,6 +116,7 @@ impl Channels {
             }
         }
         self.record_debts(ctx, slots);
+        self.reads.quiet.flush(ctx);
     }
 
     fn append(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {

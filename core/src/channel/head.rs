@@ -242,10 +242,12 @@ impl Head {
 
     /// A settled channel evicted and loaded again by the same process goes on in its epoch.
     pub fn may_resume(&self, ctx: &Ctx, a: &Assignment) -> bool {
-        let same = self.exists && !self.dirty && self.row.generation == a.generation;
-        same && !a.deleted
-            && a.leader == Some((ctx.replica(), ctx.incarnation))
-            && self.row.epoch == a.epoch
-            && self.row.end.epoch == a.epoch
+        self.exists && !self.dirty && is_led_here(ctx, &self.row, a)
     }
+}
+
+/// The record names this very process as the leader, and the row is of that epoch.
+pub(super) fn is_led_here(ctx: &Ctx, row: &ChannelHead, a: &Assignment) -> bool {
+    let same = row.generation == a.generation && row.epoch == a.epoch && row.end.epoch == a.epoch;
+    same && !a.deleted && a.leader == Some((ctx.replica(), ctx.incarnation))
 }

@@ -30,6 +30,7 @@ pub mod pair;
 mod pending;
 mod policy;
 mod purge;
+mod quiet;
 pub mod read;
 mod readers;
 mod recent;

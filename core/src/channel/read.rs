@@ -1,6 +1,7 @@
 //! Reads of a channel's log at its authority: committed entries only (semantics 6.4, 6.6).
 
 use super::audience::View;
+use super::quiet::Quiet;
 use super::span::{decode_points, decode_rows, log_key, newest, places, window};
 use super::{Channels, summary};
 use crate::ctx::{Ctx, LoadWaiter};
@@ -65,11 +66,12 @@ pub struct Reads {
     /// Their messages are there, and what events made of some of them follows.
     pub(super) summaries: BTreeMap<u64, (Box<ReadJob>, Box<summary::Summary>)>,
     pub(super) next: u64,
+    pub(super) quiet: Quiet,
 }
 
 impl Reads {
     pub(super) fn len(&self) -> usize {
-        self.reading.len() + self.summaries.len()
+        self.reading.len() + self.summaries.len() + self.quiet.len()
     }
 }
 
@@ -87,15 +89,18 @@ impl Channels {
         if let Some(read) = self.read_recent(&job) {
             return answer(ctx, &job, read);
         }
-        let slot = slot_of(&job.channel.id, ctx.config.slots);
-        // With others that might lead, only the group can say what is committed.
-        let alone = ctx.config.alone();
-        if self.by_key.contains_key(&job.channel) || !alone {
-            return match self.want(ctx, slots, &job.channel) {
-                Some(index) => self.read_warm(ctx, slots, index, *job),
-                None => answer(ctx, &job, empty(Err(Refusal::Busy))),
-            };
+        if !ctx.config.alone() {
+            self.read_in_cluster(ctx, slots, job);
+        } else if self.by_key.contains_key(&job.channel) {
+            self.read_by_group(ctx, slots, *job);
+        } else {
+            self.read_head(ctx, slots, job);
         }
+    }
+
+    /// Loads what says whether the channel is settled, and where it ends.
+    pub(super) fn read_head(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: Box<ReadJob>) {
+        let slot = slot_of(&job.channel.id, ctx.config.slots);
         if !slots.leads(slot) {
             return answer(ctx, &job, empty(Err(Refusal::Busy)));
         }
@@ -285,6 +290,7 @@ impl Channels {
             return answer(ctx, &job, empty(Err(Refusal::Store(fault))));
         };
         match step {
+            Step::Head if !ctx.config.alone() => self.on_own_head(ctx, slots, job, &found, record.flatten().as_ref()),
             Step::Head => self.on_read_head(ctx, slots, job, &found, record.flatten().as_ref()),
             // Deleted meanwhile: perhaps not all of it was there any more.
             Step::Rows { no, .. } | Step::Latest { no, .. } | Step::Places { no, .. } | Step::Found { no, .. }
@@ -340,6 +346,10 @@ impl Channels {
         {
             // Their newest message is not committed: whether it was read with it is not known before it is.
             let channel = &mut self.slab[index as usize];
+            if !channel.leading && !ctx.config.alone() {
+                // After a quiet read nobody may be seeing to it that this replica leads.
+                return self.read_by_group(ctx, slots, *job);
+            }
             channel.readers.wait(*job);
             return channel.arm(ctx, index);
         }

@@ -4,6 +4,7 @@
 use super::read::{answer, empty};
 use super::{Channels, Phase};
 use crate::ctx::Ctx;
+use crate::error::Refusal;
 use crate::mail::ReadJob;
 use crate::raft::group::Input;
 use crate::slot::Slots;
@@ -58,8 +59,17 @@ impl Readers {
 }
 
 impl Channels {
+    /// Activates the channel for a read, if its slot is led here.
+    pub(super) fn read_by_group(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: ReadJob) {
+        let serves = ctx.config.alone() || slots.leads(ctx.home(&job.channel.id).slot);
+        match self.want(ctx, slots, &job.channel).filter(|_| serves) {
+            Some(index) => self.read_warm(ctx, slots, index, job),
+            None => answer(ctx, &job, empty(Err(Refusal::Busy))),
+        }
+    }
+
     /// The channel is in memory: its group confirms what is committed.
-    pub(super) fn read_warm(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, job: ReadJob) {
+    fn read_warm(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, job: ReadJob) {
         let channel = &mut self.slab[index as usize];
         if channel.phase == Phase::Stopped {
             return answer(ctx, &job, empty(Err(channel.refusal())));

@@ -68,6 +68,8 @@ pub enum LoadWaiter {
     /// Head rows that are compared: the number of the read.
     Audit(u64),
     Read(u64),
+    /// Head rows that another node asked for.
+    Heads(u64),
     /// A page of a feed's rows of this table.
     Feed(Feed, u8),
     /// Rows of a call.
@@ -160,6 +162,8 @@ pub enum Timer {
     /// Rows that belong to nobody any more, and could not be read.
     Doomed,
     Audit,
+    /// Reads that wait for the head rows of other nodes.
+    Heads,
     Outbox,
     Sweep,
     /// System accounts that could not be read.
@@ -185,7 +189,7 @@ impl Timer {
         match self {
             Self::Conn(_) | Self::Forwards | Self::CutOff | Self::Offices => TimerKind::Conn,
             Self::Retry => TimerKind::Retry,
-            Self::Pushes | Self::Acceptance => TimerKind::Channel,
+            Self::Pushes | Self::Acceptance | Self::Heads => TimerKind::Channel,
             Self::Channel(_) | Self::Doomed | Self::Audit | Self::Streams | Self::Debts => TimerKind::Channel,
             Self::Slot(_) | Self::Outbox | Self::Sweep | Self::System | Self::Leases | Self::Grants => TimerKind::Slot,
             Self::Calls | Self::Asks | Self::Feeds | Self::Checks => TimerKind::Call,

@@ -93,6 +93,11 @@ pub enum Answer {
         reader: Reader,
         answer: Box<ReadAnswer>,
     },
+    /// By the tickets of the question. None: it is not settled here, or that could not be found out.
+    Heads {
+        by: ShardAddr,
+        ends: Vec<(u64, Option<SettledEnd>)>,
+    },
     Event {
         call: u64,
         result: Box<Result<EventAnswer, Refusal>>,
@@ -142,6 +147,13 @@ pub enum ConnectVerdict {
     Refused(LoginFault),
     /// A transient fault: close without CONNACK.
     Unavailable,
+}
+
+/// Where the log of a settled replica ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettledEnd {
+    pub generation: u64,
+    pub last: u64,
 }
 
 /// What a person's lists say of somebody who writes to them (semantics 4.6.4).

@@ -4,7 +4,7 @@ use super::ChannelRef;
 use crate::api::hooks::{SendCheck, TokenCheck};
 use crate::api::{self, ApiRequest, EventRequest, Events};
 use crate::error::Refusal;
-use crate::ids::{Address, CallId, ChannelKey, ConnId, Epoch, Feed, SlotId};
+use crate::ids::{Address, CallId, ChannelKey, ConnId, Epoch, Feed, ShardAddr, SlotId};
 use crate::store::Record;
 use crate::store::events::StreamSession;
 use crate::store::lists::Join;
@@ -29,12 +29,14 @@ pub enum Question {
     Pair(Box<AskPair>),
     /// Slot of a person → every shard: what is remembered of that person's lists, or of the system accounts, is void. Call 0 is nobody's.
     Forget { back: Address<u64>, what: Forgotten },
-    /// Any shard → every shard of a node: does what is remembered of your slots still hold? Addressed by the asker's clock, in nanoseconds.
+    /// Any shard → every shard of a node: does what is remembered of your slots still hold? Numbered by the asker's clock.
     Lease { back: Address<u64> },
     /// A call → user authority: who of these users of one slot is online?
     Online { back: Address<u64>, uids: Vec<Text> },
     /// A call, a feed or a connection → channel authority.
     Read(Box<ReadJob>),
+    /// Channel authority → another voter: where do these channels end, if they are settled there? Each with the ticket of its read.
+    Heads { back: ShardAddr, channels: Vec<(u64, ChannelKey)> },
     /// A call → channel authority: an event of a message.
     Event(Box<EventJob>),
     /// Channel authority → checkers: may this be sent?

@@ -12,7 +12,7 @@ mod push;
 mod told;
 mod work;
 
-pub use answer::{Absences, Answer, ConnectVerdict, PairFacts};
+pub use answer::{Absences, Answer, ConnectVerdict, PairFacts, SettledEnd};
 pub use ask::{
     AskPair, CheckJob, EventJob, Forgotten, MembershipsDue, OwedPart, Question, ReadAnswer, ReadJob, Reader, Want,
 };

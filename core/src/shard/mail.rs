@@ -97,6 +97,7 @@ impl Shard {
                 ctx.answer(back.shard, Answer::Online { call: back.who, devices });
             }
             Question::Read(job) => channels.on_read(ctx, slots, job),
+            Question::Heads { back, channels: asked } => channels.on_heads_asked(ctx, back, &asked),
             Question::Event(job) => channels.on_event(ctx, slots, job),
             Question::Check(job) => self.checks.on_send(ctx, job),
             Question::Token { back, check } => self.checks.on_token(ctx, back, check),
@@ -149,6 +150,7 @@ impl Shard {
             Answer::Read { reader: Reader::Feed { feed, ticket }, answer } => {
                 self.feeds.on_read(ctx, feed, ticket, *answer)
             }
+            Answer::Heads { by, ends } => channels.on_heads(ctx, slots, by, ends),
             Answer::Forgot { call, by } => self.on_forgot(call, by),
             Answer::Lease { by, sent } => ctx.on_lease(by, Instant(sent)),
             Answer::Online { call, devices } => self.with_calls(|calls, m| calls.on_online(m, call, devices)),

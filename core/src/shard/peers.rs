@@ -117,6 +117,7 @@ impl Shard {
         self.ctx.close_accounts(process);
         self.ctx.end_lease(process);
         self.grants.on_unlinked();
+        self.channels.on_heads_lost(&mut self.ctx, &mut self.slots, process);
         self.ctx.routes.vacate(|_, leader| leader.is_beside(process));
         self.ctx.unlink_forwards(process);
         self.ctx.unlink_asks(process);

@@ -41,6 +41,8 @@ pub enum Waiter {
     Question(u64),
     /// An event of a message.
     Event { ticket: u64 },
+    /// A read of a channel, for which the slot is confirmed.
+    Read { ticket: u64 },
     /// A channel that wants its assignment.
     Channel { index: u32, activation: u64 },
     /// Whatever this node has of a channel, up to this generation: it was deleted.

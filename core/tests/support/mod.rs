@@ -3,6 +3,7 @@
 #![allow(dead_code, clippy::std_instead_of_alloc, clippy::std_instead_of_core, unreachable_pub)]
 
 use bytes::{Bytes, BytesMut};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use wukong_core::api::hooks::HookCall;
 use wukong_core::api::{ApiAnswer, ApiRequest, MessageSync};
@@ -22,7 +23,7 @@ pub const WALL: u64 = 1_700_000_000_000;
 
 /// A disk of which some rows cannot be read.
 struct View<'a> {
-    disk: Disk,
+    disk: Cow<'a, Disk>,
     bad: Option<&'a (Family, Vec<u8>)>,
 }
 
@@ -296,8 +297,10 @@ impl Node {
     }
 
     fn answered(&self, load: &Load) -> Completion {
-        let mut disk = self.disk.clone();
-        self.held.iter().for_each(|(_, _, b)| disk.write(b));
+        let mut disk = Cow::Borrowed(&self.disk);
+        if self.hold {
+            self.held.iter().for_each(|(_, _, b)| disk.to_mut().write(b));
+        }
         let bad = self.unreadable.as_ref();
         Completion::Loaded(answer(&View { disk, bad }, load))
     }
