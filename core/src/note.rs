@@ -52,7 +52,8 @@ pub enum Note {
         error: crate::link::FrameError,
     },
     /// These two only with `ShardConfig::mail_traced`.
-    MailSent(MailTrace),
+    /// The mail itself comes with it, encoded.
+    MailSent(MailTrace, bytes::Bytes),
     MailArrived(MailTrace),
     /// Mail to or from a peer cannot go on: the link is reset.
     MailFailed {

@@ -55,6 +55,19 @@ impl FromIterator<(u64, u64)> for Periods {
     }
 }
 
+/// A SEND went from one node to another.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Forward {
+    pub at: u64,
+    /// The id that it was given when it was read.
+    pub id: i64,
+    pub intent: crate::history::IntentIx,
+    /// The node of its connection or call.
+    pub owner: usize,
+    pub from: usize,
+    pub to: usize,
+}
+
 /// See the module. Empty for a node alone.
 #[derive(Clone, Debug, Default)]
 pub struct Cluster {
@@ -66,6 +79,5 @@ pub struct Cluster {
     pub minority: Vec<Periods>,
     /// One node stood still or was isolated: the place of that among the faults, and the node.
     pub stills: Vec<(usize, u8)>,
-    /// Shards have less credit than in production, so that an ordinary burst is refused.
-    pub scarce_credit: bool,
+    pub forwards: Vec<Forward>,
 }

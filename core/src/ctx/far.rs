@@ -14,7 +14,7 @@ use bytes::Bytes;
 impl Ctx {
     pub(super) fn mail_far(&mut self, to: ShardAddr, mail: Mail) {
         if let Some(trace) = self.trace(self.me, to, &mail) {
-            self.note(Note::MailSent(trace));
+            self.note(Note::MailSent(trace, Bytes::copy_from_slice(Bundle::of(mail.clone()).bytes())));
         }
         if self.mutant(Mutant::AnswerToNextLife)
             && let Some(process) = self.linked(to.node())

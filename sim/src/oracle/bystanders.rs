@@ -52,7 +52,7 @@ impl Still {
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let ordinary = h.hooks.brisk && h.pace == UserLimits::default() && !h.cluster.scarce_credit;
+    let ordinary = h.hooks.brisk && h.pace == UserLimits::default();
     if !ordinary || !h.hooks.checkers.is_empty() {
         return Ok(0);
     }

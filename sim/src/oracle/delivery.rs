@@ -57,7 +57,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let dues = stored.into_iter().map(|((channel, seq), (at, intent))| Due { at, intent, channel, seq });
     let calm = passing
         .into_iter()
-        .filter(|(at, _)| h.calm && !h.cluster.scarce_credit && !troubles.shaken(*at, at + WITHIN))
+        .filter(|(at, _)| h.calm && !troubles.shaken(*at, at + WITHIN))
         .filter_map(|(at, intent)| Some(Due { at, intent, channel: h.intents[intent as usize].channel?, seq: 0 }));
     let open: Vec<LinkIx> = (0..h.links.len() as u32)
         .filter(|l| s.connected[*l as usize].is_some() && s.ended[*l as usize].is_none())

@@ -1,26 +1,22 @@
 //! INV-16: the connection that sent a message never receives it.
 
-use super::troubles::Troubles;
 use super::{Logs, broken};
 use crate::history::{Event, History, Violation};
 use std::collections::BTreeMap;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let troubles = Troubles::of(h);
     // The origin is certain when an intent was read on one connection only.
-    let mut origin: BTreeMap<u32, (u64, Option<u32>)> = BTreeMap::new();
-    for (at, event) in &h.events {
+    let mut origin: BTreeMap<u32, Option<u32>> = BTreeMap::new();
+    for (_, event) in &h.events {
         if let Event::SendIn { link, intent } = *event {
-            origin.entry(intent).and_modify(|(_, o)| *o = o.filter(|l| *l == link)).or_insert((*at, Some(link)));
+            origin.entry(intent).and_modify(|o| *o = o.filter(|l| *l == link)).or_insert(Some(link));
         }
     }
     let mut judged = 0;
     for (at, event) in &h.events {
-        let Event::RecvOut { link, intent, channel, seq, dup, .. } = *event else { continue };
+        let Event::RecvOut { link, intent, channel, seq, .. } = *event else { continue };
         judged += 1;
-        let Some((from, _)) = origin.get(&intent).copied().filter(|(_, from)| *from == Some(link)) else { continue };
-        // No log says which connection a message came from: what a cluster hands on again from there is marked as a repetition.
-        if !(dup && troubles.shaken(from, *at)) {
+        if origin.get(&intent) == Some(&Some(link)) {
             let what = format!("{} seq {seq} came back to {}", h.show_channel(channel), h.show_link(link));
             return broken("INV-16", *at, what);
         }

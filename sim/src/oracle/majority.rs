@@ -6,8 +6,8 @@ use crate::clock::SEC;
 use crate::cluster::Periods;
 use crate::history::{Event, History, Violation};
 
-/// A node waits five seconds for a majority and spreads the closes over five more; clocks and timers have one.
-const CLOSED: u64 = 11 * SEC;
+/// A node waits five seconds for a majority and spreads the closes over two more (semantics 3.8.8); clocks and timers have one.
+const CLOSED: u64 = 8 * SEC;
 /// Enough for a stop that uses up its grace, and for several elections whose votes split.
 const LED: u64 = 15 * SEC;
 
@@ -63,12 +63,12 @@ mod tests {
     #[test]
     fn a_node_that_is_cut_off_keeps_nobody() {
         let closed = |at| {
-            let mut h = history(&[(9, Event::Broken { link: 0 }), (at, Event::Broken { link: 1 }), (40, Event::Quiet)]);
+            let mut h = history(&[(6, Event::Broken { link: 0 }), (at, Event::Broken { link: 1 }), (40, Event::Quiet)]);
             h.cluster.minority = vec![[(SEC, 30 * SEC)].into_iter().collect()];
             h
         };
-        fine(closes, &closed(11), &[]);
-        broken_by(closes, &closed(13), &[], "MINORITY");
+        fine(closes, &closed(8), &[]);
+        broken_by(closes, &closed(10), &[], "MINORITY");
     }
 
     #[test]

@@ -22,6 +22,7 @@ mod events;
 mod exemptions;
 mod farewell;
 mod fifo;
+mod forwards;
 mod found;
 mod halt;
 mod hooks;
@@ -126,7 +127,8 @@ pub const ALL: [(&str, Check); 54] = [
 ];
 
 /// Those of clusters, each with the number of nodes that it takes.
-const OF_CLUSTERS: [(usize, (&str, Check)); 4] = [
+const OF_CLUSTERS: [(usize, (&str, Check)); 5] = [
+    (2, ("forwards", forwards::check)),
     (2, ("served", served::check)),
     (2, ("minority", majority::closes)),
     (2, ("majority", majority::leads)),

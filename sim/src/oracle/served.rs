@@ -12,9 +12,6 @@ use wukong_proto::ReasonCode;
 const NAME: &str = "SERVED";
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    if h.cluster.scarce_credit {
-        return Ok(0);
-    }
     if !h.calm {
         return rolling(h);
     }

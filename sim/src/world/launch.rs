@@ -13,7 +13,7 @@ use crate::machine::Machine;
 use crate::model::verdict::is_visitor;
 use crate::rng::Rng;
 use crate::scenario::fault::Kind;
-use crate::scenario::{Population, Scenario, Size};
+use crate::scenario::{Population, Scenario};
 use std::collections::BTreeMap;
 use wukong_client::crypto::KeyPair;
 use wukong_core::ids::SlotId;
@@ -99,7 +99,6 @@ impl<M: Machine> World<M> {
         self.history.pages = self.sc.node.pages();
         (self.history.backlog, self.history.pace) = (config.backlog_max as u64, config.user_limits);
         (self.history.nodes, self.history.slots) = (self.nodes.len(), self.sc.node.slots);
-        self.history.cluster.scarce_credit = self.nodes.len() > 1 && self.sc.node.credit != Size::Large;
         self.placement = (0..self.sc.node.slots).map(|slot| self.hosts(SlotId(slot))).collect();
         self.history.tokens = self.sc.node.tokens;
         self.history.manager = self.sc.node.manager;

@@ -322,11 +322,14 @@ impl<M: Machine> World<M> {
     }
 
     pub(super) fn noted(&mut self, n: usize, note: &Note) {
-        if !matches!(note, Note::MailSent(_) | Note::MailArrived(_)) {
+        if !matches!(note, Note::MailSent(..) | Note::MailArrived(_)) {
             self.narrate(format_args!("n{n} notes {note:?}"));
         }
         match note {
-            Note::MailSent(mail) => self.in_transit.sent(mail),
+            Note::MailSent(mail, bundle) => {
+                self.in_transit.sent(mail);
+                self.note_far_mail(mail, bundle);
+            }
             Note::MailArrived(mail) => {
                 if let Some((rule, how)) = self.in_transit.arrived(mail) {
                     self.violation(rule, how);
@@ -725,4 +728,6 @@ pub(super) const fn kind_of(output: &Output) -> Option<Of> {
 fn tally(seen: &mut Seen, history: &mut History, counters: &Counters) {
     seen.add_counters(counters);
     history.no_room += counters.queue_refusals + counters.disk_refusals;
+    // That a forward found no room is no excuse: it is what `served` looks for.
+    history.no_room -= if history.is_cluster() { counters.forwards_refused } else { 0 };
 }

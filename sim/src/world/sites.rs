@@ -1,10 +1,16 @@
 //! Where clients and back ends go, who know nothing of leaders; and how the cluster stands, which only faults and oracles know.
 
 use super::World;
+use super::truth::tag;
+use crate::cluster::Forward;
 use crate::history::Event as Happened;
 use crate::machine::Machine;
+use bytes::Bytes;
 use wukong_core::Input;
 use wukong_core::ids::{NodeId, SlotId, StoreId, shard_of};
+use wukong_core::link::mail::{Clocks, decode};
+use wukong_core::mail::{Mail, Work};
+use wukong_core::note::MailTrace;
 use wukong_core::raft::config::Replica;
 
 /// Id of the first node.
@@ -76,6 +82,20 @@ impl<M: Machine> World<M> {
         if up {
             self.nodes[n].process.seats[usize::from(shard)].linked.push((other, life));
             self.survey();
+        }
+    }
+
+    /// Mail leaves for another node.
+    pub(super) fn note_far_mail(&mut self, trace: &MailTrace, bundle: &Bytes) {
+        let (from, to) = (node_of(trace.from.node()), node_of(trace.to.node()));
+        for mail in decode(bundle, Clocks::default()).unwrap_or_default() {
+            self.narrate(format_args!("mail n{from}/{} > n{to}/{}: {mail:?}", trace.from.id(), trace.to.id()));
+            if let Mail::Work(Work::ChannelSend(send)) = mail
+                && let Some(intent) = tag(&send.payload)
+            {
+                let (id, owner) = (send.message_id, node_of(send.conn.shard.node()));
+                self.history.cluster.forwards.push(Forward { at: self.now, id, intent, owner, from, to });
+            }
         }
     }
 

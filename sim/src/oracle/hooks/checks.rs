@@ -89,15 +89,15 @@ impl<'a> Checks<'a> {
         self.of_sender(intent).filter(|x| x.at <= to).map(|x| x.over()).max().unwrap_or(0)
     }
 
-    /// A SEND that may have been `repeated` is checked by each leader that gets it: one of these rounds has to explain the message.
-    fn passes(&self, id: i64, p: &Passed, from: u64, asked: Maybe, repeated: bool) -> Result<(), String> {
+    /// A cluster checks a SEND each time that it is repeated (semantics 4.4.7): one of these rounds has to explain the message.
+    fn passes(&self, id: i64, p: &Passed, from: u64, asked: Maybe) -> Result<(), String> {
         let calls = self.by_message.get(&id).map_or(&[][..], Vec::as_slice);
         let explains = |first: usize| {
             let own: Vec<&Exchange> =
                 calls[first..].iter().copied().filter(|x| x.process == calls[first].process).collect();
             (0..=own.len()).any(|n| self.follows(&own[..n], p, from, asked).is_ok())
         };
-        if repeated && (0..calls.len()).any(explains) {
+        if self.h.is_cluster() && (0..calls.len()).any(explains) {
             return Ok(());
         }
         self.follows(calls, p, from, asked)
@@ -195,7 +195,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     }
     let (checks, first, troubles) = (Checks::of(h), first_read(h), Troubles::of(h));
     for calls in checks.by_message.values() {
-        let began = |x: &Exchange| if troubles.shaken(calls[0].at, x.at) { x.at } else { calls[0].at };
+        let began = |x: &Exchange| if h.is_cluster() { x.at } else { calls[0].at };
         if let Some(x) = calls.iter().find(|x| is_sound(h, x, began(x)) != Some(true)) {
             return broken(NAME, x.at, format!("not what was sent, or beyond its time: {:?}", x.call));
         }
@@ -207,8 +207,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         let (i, from) = (&h.intents[p.intent as usize], first[p.intent as usize]);
         let system = h.model().is_system(&h.users[i.from as usize], from, p.at);
         let asked = Maybe::is(i.device != BACK_END || wanted.contains(&p.intent)).and(system.not());
-        let last = checks.by_message.get(id).and_then(|calls| calls.last()).map_or(from, |x| x.at);
-        if let Err(why) = checks.passes(*id, p, from, asked, troubles.shaken(from, last)) {
+        if let Err(why) = checks.passes(*id, p, from, asked) {
             let shown = p.payload.slice(..p.payload.len().min(24));
             return broken(NAME, p.at, format!("message {} exists (id {id}, {shown:?}), and {why}", p.intent));
         }

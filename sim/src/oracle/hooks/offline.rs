@@ -129,7 +129,7 @@ impl Judge<'_> {
         });
         // What is not stored goes with its process. Else it is told, or counted.
         let counted = h.hooks.lost.get(&self.feed.id()).is_some_and(|n| *n > 0);
-        let calm = |at: u64| h.calm && !h.cluster.scarce_credit && !self.losses.troubles.shaken(at, at + PUSHED);
+        let calm = |at: u64| h.calm && !self.losses.troubles.shaken(at, at + PUSHED);
         let passing = h.events.iter().filter(|(at, _)| !counted && calm(*at)).filter_map(|(at, event)| match *event {
             Event::AckOut { intent, id, seq: 0, reason: 1, .. } => Some((*at, intent, id, None)),
             _ => None,
