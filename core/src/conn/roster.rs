@@ -1,4 +1,4 @@
-//! The owner's half of presence in a cluster (semantics 3.8): logins wait for the leader of their user's slot, each new leader is told which
+//! The owner's half of presence in a cluster (semantics 3.8): logins wait for the leader of their user's slot, a new leader is told which
 //! connections there are, and connections that no leader serves are closed, so that their clients go elsewhere and sync.
 
 use super::Conns;
