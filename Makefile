@@ -2,7 +2,7 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup compilers server run dist-server dist image test check fmt fmt-check clippy tidy gate deny
+.PHONY: help setup compilers server run cluster dist-server dist image test check fmt fmt-check clippy tidy gate deny
 .PHONY: sim sim-runtime doctor small mutants fuzz fuzz-decoders bench clean
 
 ENV := source scripts/env.sh &&
@@ -39,6 +39,9 @@ server: setup
 
 run: server ## build the server and run it: make run ARGS="--data-dir DIR"
 	@$(ENV) exec "$$CARGO_TARGET_DIR/release/wukongim" run $(ARGS)
+
+cluster: server ## three nodes on this machine, until ctrl-C (docs/cluster.md)
+	@exec scripts/cluster.sh ./wukongim $(ARGS)
 
 # Compiled as one (Cargo.toml), for those who install and measure.
 dist-server: setup
@@ -116,7 +119,7 @@ mutants: compilers ## plant known bugs; fails when the simulator misses one
 	$(ENV) $(SIM) --features mutants -- raft mutants
 	$(ENV) $(SIM) --features mutants -- mutants --nodes 3
 	$(ENV) cargo test $(LOCKED) --profile sim -p wukong-core -p wukong-sim --features mutants \
-		--test transcripts --test cluster --test planted planted
+		--test transcripts --test founding --test cluster --test planted planted
 
 FUZZ := $(ENV) FUZZ_TARGET_DIR="$${FUZZ_TARGET_DIR:-$$CARGO_TARGET_DIR/fuzz}" fuzz/run.sh $(SECONDS)
 

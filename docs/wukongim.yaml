@@ -158,9 +158,13 @@ cluster:
   nodeId: 1001
   #id: 0123456789abcdef0123456789abcdef
   #addr: tcp://0.0.0.0:11110
-  # Nodes do not serve together yet: a list (or a seed) that names another node than this one keeps the server from starting.
-  #initNodes: [1001@10.0.0.1]
+  # A cluster is founded in one of two ways (cluster.md). All nodes have the same list:
+  #initNodes: [1001@10.0.0.1, 1002@10.0.0.2, 1003@10.0.0.3]
+  # Or one node has their number, like 3, and each of the others the address of that node:
+  #nodes: 1
   #seed: 1001@10.0.0.1:11110
+  # Where the others reach this node, if no list says so.
+  #serverAddr: 10.0.0.1:11110
   #secret: at-least-sixteen-characters
 
 # Record everything that enters the server, for `sim replay`. Holds what users write.

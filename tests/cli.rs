@@ -132,8 +132,8 @@ fn a_file_configures_and_is_judged_alike_by_check_and_run() {
     for (text, words) in [
         ("cluster:\n  nodeId: 5000\n", "1..1023"),
         ("log: a=b=c\n", "FILTER"),
-        ("cluster:\n  initNodes: [1001@a, 1002@b]\n", "do not serve together yet"),
-        ("cluster:\n  seed: 1002@b\n", "do not serve together yet"),
+        ("cluster:\n  initNodes: [1001@a, 1002@b]\n", "needs --cluster-secret"),
+        ("cluster:\n  seed: 1002@b\n", "needs --cluster-secret"),
         ("addr: [a\n", "wk.yaml"),
     ] {
         write(text);

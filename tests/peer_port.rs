@@ -4,8 +4,7 @@ use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
-use wukong_tests::support::ports::Port;
-use wukong_tests::support::{Options, Server, wait_for};
+use wukong_tests::support::{Cluster, Options, Server, wait_for};
 
 const WAIT: Duration = Duration::from_secs(20);
 
@@ -15,24 +14,13 @@ struct Pair {
     two: Server,
     /// Where node 1 dials: strangers come there.
     at: String,
-    _ports: [Port; 2],
+    _ports: Cluster,
 }
 
 impl Pair {
     fn start() -> Pair {
-        let ports = [Port::claim(), Port::claim()];
-        let at = ports.each_ref().map(|port| format!("127.0.0.1:{}", port.number()));
-        let options = |me: usize| {
-            let (other, cluster) = (1 - me, "0123456789abcdef0123456789abcdef");
-            let peer = format!("{}={}", other + 1, at[other]);
-            let args = ["--links-only", "--node-id", &format!("{}", me + 1), "--peer", &peer, "--peer-listen", &at[me]];
-            let args = args.into_iter().chain(["--cluster-id", cluster, "--cluster-secret", "a secret of this test"]);
-            args.fold(Options::default(), Options::arg)
-        };
-        let pair =
-            Pair { one: Server::start(options(0)), two: Server::start(options(1)), at: at[1].clone(), _ports: ports };
-        pair.until_linked();
-        pair
+        let mut cluster = Cluster::by_list(2, &Options::default()).launched();
+        Pair { one: cluster.nodes.remove(0), two: cluster.nodes.remove(0), at: cluster.peer_addr(1), _ports: cluster }
     }
 
     fn until_linked(&self) {

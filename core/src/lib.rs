@@ -69,6 +69,7 @@ pub mod counters;
 mod ctx;
 pub mod error;
 pub mod flight;
+pub mod founding;
 mod hook;
 pub mod ids;
 pub mod input;

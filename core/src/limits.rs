@@ -202,6 +202,10 @@ pub const CHANNEL_REPLICAS_MAX: usize = 7;
 pub const AUDIT_EVERY: Duration = Duration::from_secs(3_600);
 /// The same after a process, a link or a leader is new, and up to twice that: by then channels that were active have settled again.
 pub const AUDIT_SOON: Duration = Duration::from_secs(30);
+/// Nodes with which a cluster may be founded.
+pub const FOUNDING_NODES_MAX: usize = 7;
+/// A founder gives away the place of a node that it has not heard for so long.
+pub const FOUNDING_ABSENT: Duration = Duration::from_secs(5);
 /// Digests of a slot.
 pub const AUDIT_BUCKETS: usize = 1_024;
 /// Head rows read at once.

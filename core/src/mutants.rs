@@ -109,6 +109,8 @@ pub enum Mutant {
     SnapshotOfToday,
     /// Of a slot's snapshot only the first chunk is kept.
     SnapshotCutShort,
+    /// A founder takes whoever shows up for pledged. There are no shards yet, so `core/tests/founding.rs` hunts it.
+    TwoFoundings,
     /// A replica goes on with the log that it has when its channel was made anew (M30).
     OldGenerationKept,
     /// A change is answered although a node that has not forgotten still holds a lease.

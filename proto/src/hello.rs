@@ -12,6 +12,9 @@
 //! An authenticator is HMAC-SHA256, keyed with the secret of the cluster, of [`transcript`]: the side's word and both
 //! hellos as they were sent. Each hello has a nonce of its own, so nothing can be used again. After the welcome both sides
 //! send frames of the links above, each a message of its own, and pings.
+//!
+//! An enquiry has bare nonces in place of the hellos, and after the welcome one question and its answer. A hello is longer than a nonce,
+//! so no authenticator of the one serves for the other.
 
 use crate::text::Text;
 use alloc::string::String;
@@ -61,6 +64,8 @@ pub struct Hello {
     pub class: u8,
     /// Counts the links that the dialling process opened: the streams of one link have one number.
     pub link: u64,
+    /// Fingerprint of the settings that must be equal at all nodes.
+    pub settings: u64,
     /// Random, new for each stream.
     pub nonce: [u8; 32],
 }
@@ -83,6 +88,7 @@ impl Hello {
             wire_max: u32::from(self.wire_max),
             class: u32::from(self.class),
             link: self.link,
+            settings: self.settings,
             nonce: Bytes::copy_from_slice(&self.nonce),
         };
         message.encode_to_vec().into()
@@ -112,6 +118,7 @@ impl Hello {
             wire_max: small(m.wire_max)?,
             class: u8::try_from(m.class).ok().filter(|n| *n < CLASSES).ok_or(Malformed("a class"))?,
             link: m.link,
+            settings: m.settings,
             nonce: m.nonce.as_ref().try_into().map_err(|_| Malformed("a nonce"))?,
         };
         if hello.wire_min > hello.wire_max {
@@ -191,6 +198,8 @@ refusals! {
     OldLink = 11,
     /// Too many handshakes at one time, or the node stops.
     Busy = 12,
+    /// Settings differ that must be equal.
+    OtherSettings = 13,
 }
 
 /// A refusal with its reason in words, for the operator of the other side.
@@ -218,6 +227,13 @@ pub enum Handshake {
         /// Empty in the first message.
         authenticator: Bytes,
     },
+    /// In place of a hello: the stream is for one question, and no part of a link.
+    Enquiry {
+        /// Random, new for each stream.
+        nonce: [u8; 32],
+        /// Empty in the first message.
+        authenticator: Bytes,
+    },
     /// The dialling side's proof.
     Authenticator(Bytes),
     /// The stream is open.
@@ -234,6 +250,10 @@ impl Handshake {
         match self {
             Self::Hello { hello, authenticator } => {
                 message.hello = hello.clone();
+                message.authenticator = authenticator.clone();
+            }
+            Self::Enquiry { nonce, authenticator } => {
+                message.enquiry = Bytes::copy_from_slice(nonce);
                 message.authenticator = authenticator.clone();
             }
             Self::Authenticator(authenticator) => message.authenticator = authenticator.clone(),
@@ -261,6 +281,9 @@ impl Handshake {
             Self::Refused(Refusal { code, reason: reason.into() })
         } else if !m.hello.is_empty() {
             Self::Hello { hello: m.hello, authenticator: m.authenticator }
+        } else if !m.enquiry.is_empty() {
+            let nonce = m.enquiry.as_ref().try_into().map_err(|_| Malformed("a nonce"))?;
+            Self::Enquiry { nonce, authenticator: m.authenticator }
         } else if !m.authenticator.is_empty() {
             Self::Authenticator(m.authenticator)
         } else {
@@ -320,6 +343,8 @@ struct HelloMessage {
     link: u64,
     #[prost(bytes = "bytes", tag = "12")]
     nonce: Bytes,
+    #[prost(fixed64, tag = "13")]
+    settings: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -330,6 +355,8 @@ struct HandshakeMessage {
     authenticator: Bytes,
     #[prost(message, optional, tag = "3")]
     refused: Option<RefusedMessage>,
+    #[prost(bytes = "bytes", tag = "4")]
+    enquiry: Bytes,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -361,6 +388,7 @@ mod tests {
             wire_max: 3,
             class: 2,
             link: 9,
+            settings: 5,
             nonce: [4; 32],
         }
     }

@@ -1,6 +1,7 @@
 //! A server of one's own for each test, what to say to it, and the books that tell whether it kept its promises.
 
 pub mod api;
+pub mod cluster;
 pub mod json;
 pub mod ledger;
 pub mod ports;
@@ -8,6 +9,7 @@ pub mod server;
 pub mod temp;
 
 pub use api::{Answer, Api, Stored};
+pub use cluster::Cluster;
 pub use json::JsonClient;
 pub use ledger::{Account, Sent, Verdict};
 pub use ports::Ports;

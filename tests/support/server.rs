@@ -43,19 +43,26 @@ impl Options {
 pub struct Server {
     dir: TempDir,
     ports: Ports,
-    options: Options,
+    /// Those of its next start.
+    pub options: Options,
     child: Option<Child>,
     pid: u32,
 }
 
 impl Server {
+    /// One that does not run yet.
+    #[must_use]
+    pub fn new(options: Options) -> Server {
+        Server { dir: TempDir::new(), ports: Ports::claim(), options, child: None, pid: 0 }
+    }
+
     /// Starts a server and waits until it says that it serves.
     ///
     /// # Panics
     /// It does not within 20 s; what it printed is printed.
     #[must_use]
     pub fn start(options: Options) -> Server {
-        let mut server = Server { dir: TempDir::new(), ports: Ports::claim(), options, child: None, pid: 0 };
+        let mut server = Server::new(options);
         server.launch();
         server
     }
@@ -78,11 +85,34 @@ impl Server {
     /// # Panics
     /// It still runs.
     pub fn try_launch(&mut self) -> Result<(), String> {
+        self.spawn()?;
+        self.until_ready()
+    }
+
+    /// Starts it and waits for nothing.
+    ///
+    /// # Errors
+    /// There is no such program.
+    ///
+    /// # Panics
+    /// It still runs.
+    pub fn spawn(&mut self) -> Result<(), String> {
         assert!(self.child.is_none(), "the server still runs");
         let _ = fs::remove_file(self.ready_file());
-        self.pid = 0;
         let mut command = self.command();
         self.child = Some(command.spawn().map_err(|e| format!("cannot start {command:?}: {e}"))?);
+        self.pid = self.child.as_ref().map_or(0, Child::id);
+        Ok(())
+    }
+
+    /// Waits until it says that it serves.
+    ///
+    /// # Errors
+    /// It ended, or is not ready within 20 s.
+    ///
+    /// # Panics
+    /// It was not started.
+    pub fn until_ready(&mut self) -> Result<(), String> {
         let deadline = Instant::now() + START_MAX;
         while !self.ready_file().exists() {
             let child = self.child.as_mut().expect("just started");

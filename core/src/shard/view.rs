@@ -106,6 +106,12 @@ impl<'a> ShardView<'a> {
         self.shard.channels.generation(key)
     }
 
+    /// Who leads each slot, as far as this shard was told.
+    #[must_use]
+    pub fn routes(&self) -> &'a crate::route::Routes {
+        &self.shard.ctx.routes
+    }
+
     /// Whether this replica leads a channel.
     #[must_use]
     pub fn channel_led(&self, key: &ChannelKey) -> bool {

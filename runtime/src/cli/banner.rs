@@ -12,6 +12,8 @@ use std::net::SocketAddr;
 const FILES_WANTED: u64 = 65_536;
 /// What is asked for when the hard limit is infinite and the kernel does not take that.
 const FILES_HIGH: u64 = 1 << 20;
+/// How often a member that does not serve yet looks for whom it waits.
+const WAITING: std::time::Duration = std::time::Duration::from_secs(2);
 
 pub use crate::console::say;
 
@@ -52,8 +54,8 @@ pub fn started(config: &NodeConfig, node: &Node) {
     let told = &node.addresses;
     let wss = if told.wss_addr.is_empty() { String::new() } else { format!(", {}", told.wss_addr) };
     let _ = writeln!(text, "Clients     are told by GET /route: {}, {}{wss}", told.tcp_addr, told.ws_addr);
-    if let (Some(listen), Some(peers)) = (at.peers, &config.peers) {
-        let nodes: Vec<String> = peers.nodes.iter().map(|(node, addr)| format!("{node} at {addr}")).collect();
+    if let Some(listen) = at.peers {
+        let nodes: Vec<String> = node.peers().iter().map(|peer| format!("{} at {}", peer.node, peer.addr)).collect();
         let _ = writeln!(text, "Peers       {listen} (cluster {}; {})", id.cluster, nodes.join(", "));
     }
     for line in config.webhooks.summary() {
@@ -114,6 +116,23 @@ pub fn self_check(config: &NodeConfig, files: Option<u64>, budget: FileBudget) {
             "few files may be open, so there is room for few clients. Raise the hard limit: ulimit -Hn {FILES_HIGH}, \
              LimitNOFILE={FILES_HIGH} in a systemd unit, or --ulimit nofile={FILES_HIGH} for a container."
         ));
+    }
+}
+
+/// Says which members are missing, whenever that changes. Never returns.
+pub async fn waiting(node: &Node) {
+    let mut told = Vec::new();
+    loop {
+        tokio::time::sleep(WAITING).await;
+        let unlinked = node.peers().into_iter().filter(|peer| peer.up.is_none());
+        let missing: Vec<String> = unlinked.map(|peer| format!("node {} at {}", peer.node, peer.addr)).collect();
+        if missing != told && !missing.is_empty() {
+            say(&format!(
+                "cluster     waiting for a majority of each slot; there is no link to {}",
+                missing.join(" and ")
+            ));
+        }
+        told = missing;
     }
 }
 

@@ -1,7 +1,7 @@
 //! The options of `wukongim run`. Each is also an environment variable and a key of the configuration file; those the
 //! reference has keep its names (webhooks-and-config 4), so that an existing deployment goes on with them.
 
-use super::peers::{Members, PeerArg, cluster_id, peer};
+use super::peers::{Members, PeerArg, SeedArg, cluster_id, dialled, peer, seed};
 use super::plugins::PluginArgs;
 use super::webhook::WebhookArgs;
 use crate::access::{Access, Host, Origin, Origins, Subnet, TrustedProxies};
@@ -144,26 +144,28 @@ pub struct RunArgs {
     #[arg(long, env = "WK_SHARDS", value_name = "1..16", value_parser = clap::value_parser!(u8).range(1..=i64::from(SHARDS_MAX)))]
     shards: Option<u8>,
 
-    /// A node of the cluster; once for each. Nodes do not serve together yet, so one that names others does not start without
-    /// --links-only
+    /// A node of the cluster; once for each, and the same list at all of them. The lowest id founds the cluster when all are there
     #[arg(long = "peer", env = "WK_CLUSTER_INITNODES", value_name = "ID=HOST:PORT", value_delimiter = ' ', value_parser = peer)]
     peers: Vec<PeerArg>,
 
-    /// A running node of the cluster that this one is to join, as the reference has it
-    #[arg(long = "seed", env = "WK_CLUSTER_SEED", value_name = "ID=HOST:PORT", value_delimiter = ' ', value_parser = peer, hide = true)]
-    seeds: Vec<PeerArg>,
+    /// Without a list: found a cluster of so many nodes, this one included. The others are started with --join
+    #[arg(long, env = "WK_CLUSTER_NODES", value_name = "NUMBER", value_parser = clap::value_parser!(u8).range(1..))]
+    nodes: Option<u8>,
 
-    /// Start although other nodes are named, and make only the links between them: each node serves its own clients alone, and
-    /// nobody gets what was sent at another one. For tests of the links
-    #[arg(long)]
-    links_only: bool,
+    /// Without a list: take part in the cluster that the node at this address founds
+    #[arg(long = "join", alias = "seed", env = "WK_CLUSTER_SEED", value_name = "HOST:PORT", value_delimiter = ' ', value_parser = seed)]
+    seeds: Vec<SeedArg>,
+
+    /// Where the other nodes reach this one [default: its entry in the list, or the address of the LAN and the port of --peer-listen]
+    #[arg(long, env = "WK_CLUSTER_SERVERADDR", value_name = "HOST:PORT", value_parser = dialled)]
+    peer_addr: Option<String>,
 
     /// Where the other nodes connect. Keep it inside a private network: what nodes say to each other is not encrypted
     #[arg(long, env = "WK_CLUSTER_ADDR", value_name = "HOST:PORT", default_value = "0.0.0.0:11110", value_parser = address)]
     peer_listen: SocketAddr,
 
     /// The cluster that this node belongs to, 32 hexadecimal digits, the same for all nodes; fixed at the first start
-    /// [default: one of its own]
+    /// [default: the founder makes one]
     #[arg(long, env = "WK_CLUSTER_ID", value_name = "HEX", value_parser = cluster_id)]
     cluster_id: Option<ClusterId>,
 
@@ -286,8 +288,12 @@ impl RunArgs {
             free_space: self.test_free_space_file.clone(),
         };
         let node_id = NodeId(self.node_id);
-        let members = Members { node: node_id, peers: &self.peers, seeds: &self.seeds, links_only: self.links_only };
-        let peers = members.options(self.peer_listen, self.cluster_id, self.cluster_secret.as_deref())?;
+        let members = Members { node: node_id, peers: &self.peers, seeds: &self.seeds, count: self.nodes };
+        let peers = members.options(self.peer_listen, self.peer_addr.as_ref(), self.cluster_secret.as_deref())?;
+        if self.search && peers.is_some() {
+            return Err("search does not work in a cluster yet: each node would find only a part. Leave out --search."
+                .to_owned());
+        }
         // An empty one would be shown by everybody.
         let manager_token = self.manager_token.clone().filter(|token| !token.is_empty());
         let http_ip = if manager_token.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };

@@ -79,7 +79,7 @@ pub fn run(args: &Args) -> ExitCode {
     ExitCode::from(u8::from(done.is_err()))
 }
 
-fn explain(error: &ApiError, http: &str) -> String {
+pub(super) fn explain(error: &ApiError, http: &str) -> String {
     match error {
         ApiError::Status(401, _) => "the server wants its manager token: set WK_MANAGERTOKEN to it".to_owned(),
         ApiError::Status(_, body) => {
@@ -89,7 +89,7 @@ fn explain(error: &ApiError, http: &str) -> String {
     }
 }
 
-fn get(api: &Api, path: &str) -> Result<Value, ApiError> {
+pub(super) fn get(api: &Api, path: &str) -> Result<Value, ApiError> {
     serde_json::from_str(&api.get(path)?).map_err(|_| ApiError::Malformed("it is no JSON"))
 }
 
@@ -140,7 +140,7 @@ fn change(api: &Api, path: &str, which: &Which) -> Result<u64, ApiError> {
 }
 
 /// Users choose ids, so nothing in them may steer a terminal.
-fn cell(value: &Value) -> String {
+pub(super) fn cell(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
         Value::String(text) => text.replace(char::is_control, " "),
@@ -150,7 +150,7 @@ fn cell(value: &Value) -> String {
 }
 
 /// These members of each row, below their names; nothing without rows.
-fn table(rows: &Value, members: &str) -> Option<String> {
+pub(super) fn table(rows: &Value, members: &str) -> Option<String> {
     let rows = rows.as_array().filter(|rows| !rows.is_empty())?;
     let mut lines = vec![String::new(); rows.len() + 1];
     for name in members.split(' ') {

@@ -139,9 +139,11 @@ const SERVED: &[Key] = &[
     list("plugin.failClosed", "plugin_fail_closed", "none"),
     list("plugin.failOpen", "plugin_fail_open", "none"),
     option("cluster.nodeId", "node_id", ""),
-    option("cluster.id", "cluster_id", "one of its own"),
+    option("cluster.id", "cluster_id", "the founder makes one"),
     option("cluster.addr", "peer_listen", ""),
+    option("cluster.serverAddr", "peer_addr", "as in cluster.initNodes, or the address of the LAN"),
     list("cluster.initNodes", "peers", "a node alone"),
+    option("cluster.nodes", "nodes", "as many as cluster.initNodes has"),
     list("cluster.seed", "seeds", "none"),
     secret("cluster.secret", "cluster_secret"),
 ];
@@ -210,11 +212,11 @@ const WITHOUT_EFFECT: &[(&str, &[&str])] = &[
     ("the reference makes no use of it either", &["agent.webhook.maxPushCount", "datasource.channelInfoOn"]),
     ("the server downloads no programs: put the files into plugin.dir", &["plugin.install"]),
     (
-        "nodes learn of each other from cluster.initNodes, and pass nothing through the HTTP API",
-        &["cluster.serverAddr", "cluster.apiUrl", "cluster.role", "cluster.grpcAddr", "cluster.join"],
+        "nodes learn of each other from cluster.initNodes or cluster.seed, and pass nothing through the HTTP API",
+        &["cluster.apiUrl", "cluster.role", "cluster.grpcAddr", "cluster.join"],
     ),
     (
-        "a cluster has 64 slots, and every node keeps a replica of all of them",
+        "a cluster has 64 slots, each with three replicas",
         &["cluster.slotCount", "cluster.slotReplicaCount", "cluster.channelReplicaCount"],
     ),
     ("nothing is imported from a server of version 1", &["oldV1Api", "migrateStartStep"]),

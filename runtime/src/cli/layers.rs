@@ -280,16 +280,16 @@ mod tests {
              \x20 secret: sixteen letters!\n",
         );
         let environment = variables(&[("WK_ADDR", "127.0.0.1:2"), ("WK_WSADDR", "127.0.0.1:2")]);
-        let (args, _) = resolve(&file, &["--links-only", "--ws-addr", "127.0.0.1:3"], &environment).unwrap();
+        let (args, _) = resolve(&file, &["--ws-addr", "127.0.0.1:3"], &environment).unwrap();
         let node = args.node().unwrap();
         assert_eq!((node.http.port(), node.tcp.port(), node.websocket.port()), (1, 2, 3));
         assert_eq!((node.data_dir.to_str(), node.node_id.0), (Some("/file"), 1001));
         assert!(node.token_auth && node.person_whitelist);
         assert_eq!(node.peers.map(|p| p.nodes.len()), Some(2));
         let environment = variables(&[("WK_CLUSTER_INITNODES", " 4@x  5@y 6@z "), ("WK_TOKENAUTHON", "false")]);
-        let node = resolve(&file, &["--links-only"], &environment).unwrap().0.node().unwrap();
+        let node = resolve(&file, &[], &environment).unwrap().0.node().unwrap();
         assert_eq!((node.peers.map(|p| p.nodes.len()), node.token_auth), (Some(3), false));
-        let node = resolve(&file, &["--links-only", "--token-auth"], &environment).unwrap().0.node().unwrap();
+        let node = resolve(&file, &["--token-auth"], &environment).unwrap().0.node().unwrap();
         assert!(node.token_auth);
     }
 

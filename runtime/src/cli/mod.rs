@@ -1,7 +1,8 @@
-//! The command line: `wukongim run`, `config`, `check-data`, `hooks`, `chat`, `bench`.
+//! The command line: `wukongim run`, `config`, `check-data`, `cluster`, `hooks`, `chat`, `bench`.
 
 mod banner;
 mod check_data;
+mod cluster;
 mod config;
 mod duration;
 mod file;
@@ -43,6 +44,7 @@ struct Cli {
 enum Command {
     Run(Box<config::RunArgs>),
     Config(Box<show::Args>),
+    Cluster(cluster::Args),
     Hooks(hooks::Args),
     CheckData(check_data::Args),
     Chat(chat::Args),
@@ -67,6 +69,7 @@ pub fn main() -> ExitCode {
         Ok((cli, layers, given)) => match cli.command {
             Command::Run(args) => run::run(*args, &layers),
             Command::Config(args) => show::run(&args, &layers, &given),
+            Command::Cluster(args) => cluster::run(&args),
             Command::Hooks(args) => hooks::run(&args),
             Command::CheckData(args) => check_data::run(&args),
             Command::Chat(args) => chat::run(&args),

@@ -1,9 +1,11 @@
-//! The options about other nodes: `--peer`, `--cluster-id`, `--cluster-secret`.
+//! The options about other nodes: `--peer`, `--nodes`, `--join`, `--cluster-id`, `--cluster-secret`.
 
 use crate::node::PeerOptions;
 use crate::storage::ClusterId;
 use std::net::SocketAddr;
+use wukong_core::founding::Plan;
 use wukong_core::ids::NodeId;
+use wukong_core::limits::FOUNDING_NODES_MAX;
 
 /// The peers' port where an entry names none (webhooks-and-config 5.6).
 const PORT: u16 = 11_110;
@@ -11,17 +13,30 @@ const SECRET_MIN: usize = 16;
 
 /// One `--peer`.
 pub type PeerArg = (NodeId, String);
+/// One `--join`.
+pub type SeedArg = (Option<NodeId>, String);
 
 /// `ID=HOST:PORT`, or as the reference writes it: `ID@HOST`, with `:PORT` if it is another than 11110.
 pub fn peer(text: &str) -> Result<PeerArg, String> {
     let (id, addr) = text.split_once(['=', '@']).ok_or("give ID=HOST:PORT, like 1002=10.0.0.2:11110")?;
     let id = id.parse().ok().filter(|id| (1..=1023).contains(id)).ok_or("a node id is a number from 1 to 1023")?;
+    Ok((NodeId(id), dialled(addr)?))
+}
+
+/// An address, with an id in front of it if it was written for the reference.
+pub fn seed(text: &str) -> Result<SeedArg, String> {
+    if text.contains(['=', '@']) { peer(text).map(|(id, addr)| (Some(id), addr)) } else { Ok((None, dialled(text)?)) }
+}
+
+/// `HOST`, with `:PORT` if it is another than 11110.
+pub fn dialled(text: &str) -> Result<String, String> {
+    let addr = text.strip_prefix("tcp://").unwrap_or(text);
     let port = addr.rsplit_once(':').filter(|(host, _)| !host.ends_with(':')).map(|(_, port)| port.parse::<u16>());
     match port {
-        _ if addr.is_empty() || addr.starts_with(':') => Err(format!("the address of node {id} has no host")),
-        Some(Ok(1..)) => Ok((NodeId(id), addr.to_owned())),
-        None => Ok((NodeId(id), format!("{addr}:{PORT}"))),
-        _ => Err(format!("the address of node {id} has no port that could be dialled")),
+        _ if addr.is_empty() || addr.starts_with(':') => Err("the address has no host".to_owned()),
+        Some(Ok(1..)) => Ok(addr.to_owned()),
+        None => Ok(format!("{addr}:{PORT}")),
+        _ => Err(format!("{addr} has no port that could be dialled")),
     }
 }
 
@@ -36,56 +51,66 @@ pub struct Members<'a> {
     pub node: NodeId,
     pub peers: &'a [PeerArg],
     /// Nodes that this one is to join.
-    pub seeds: &'a [PeerArg],
-    /// The links are wanted although nodes do not serve together yet.
-    pub links_only: bool,
+    pub seeds: &'a [SeedArg],
+    /// With how many nodes this one is to found a cluster.
+    pub count: Option<u8>,
 }
 
 impl Members<'_> {
     /// None: without other nodes there is nothing to listen for.
     ///
     /// # Errors
-    /// What cannot be yet, or is missing, and what to do.
+    /// What does not go together, or is missing, and what to do.
     pub fn options(
         &self,
         listen: SocketAddr,
-        cluster: Option<ClusterId>,
+        addr: Option<&String>,
         secret: Option<&str>,
     ) -> Result<Option<PeerOptions>, String> {
-        let others = |list: &[PeerArg]| list.iter().filter(|(id, _)| *id != self.node).cloned().collect::<Vec<_>>();
-        let (nodes, seeds) = (others(self.peers), others(self.seeds));
-        if !self.links_only
-            && let Some((id, addr)) = nodes.first().or(seeds.first())
-        {
-            let is_named = self.peers.iter().chain(self.seeds).any(|(id, _)| *id == self.node);
-            let hint = if is_named { String::new() } else { format!(" If that is this node, set --node-id {id}.") };
-            return Err(format!(
-                "node {id} at {addr} is named as another node of the cluster (--peer, cluster.initNodes, cluster.seed), but nodes do not \
-                 serve together yet: each would acknowledge messages that nobody gets at the others. Run one node, and name no other.{hint}"
-            ));
-        }
-        if nodes.is_empty() {
-            return Ok(None);
-        }
-        for (n, (id, addr)) in nodes.iter().enumerate() {
-            if let Some((_, other)) = nodes[..n].iter().find(|(other, _)| other == id) {
-                return Err(format!("node {id} is given twice, as {other} and {addr}: leave out one --peer."));
+        for (n, (id, addr)) in self.peers.iter().enumerate() {
+            if let Some((_, other)) = self.peers[..n].iter().find(|(other, _)| other == id) {
+                return Err(format!("node {id} is given twice, as {other} and {addr}: give each --peer its own id."));
             }
         }
-        if cluster.is_none() {
-            return Err(
-                "--peer needs --cluster-id: the same 32 hexadecimal digits for all nodes. `openssl rand -hex 16` makes \
-                 some; a data directory that is in use keeps the id that its node shows at the start."
-                    .to_owned(),
-            );
+        let (mut own, nodes): (Vec<_>, Vec<_>) = self.peers.iter().cloned().partition(|(id, _)| *id == self.node);
+        let join: Vec<String> =
+            self.seeds.iter().filter(|(id, _)| *id != Some(self.node)).map(|(_, addr)| addr.clone()).collect();
+        let Some(plan) = self.plan(&nodes, !join.is_empty())? else { return Ok(None) };
+        if let Some(size) = plan.size().filter(|size| *size > FOUNDING_NODES_MAX) {
+            return Err(format!(
+                "a cluster has {FOUNDING_NODES_MAX} nodes at most, and this one would have {size}. Three are usual."
+            ));
         }
         let Some(secret) = secret.filter(|secret| secret.len() >= SECRET_MIN) else {
+            let hint = match &nodes[..] {
+                [(id, _)] if own.is_empty() => {
+                    format!(" If node {id} is this one, and is to serve alone, set --node-id {id}.")
+                }
+                _ => String::new(),
+            };
             return Err(format!(
-                "--peer needs --cluster-secret with at least {SECRET_MIN} characters, the same for all nodes. \
-                 `openssl rand -hex 32` makes one; WK_CLUSTER_SECRET keeps it out of the process list."
+                "a cluster needs --cluster-secret with at least {SECRET_MIN} characters, the same for all nodes. \
+                 `openssl rand -hex 32` makes one; WK_CLUSTER_SECRET keeps it out of the process list.{hint}"
             ));
         };
-        Ok(Some(PeerOptions { listen, secret: secret.to_owned(), nodes }))
+        let addr = addr.cloned().or(own.pop().map(|(_, addr)| addr));
+        Ok(Some(PeerOptions { listen, secret: secret.to_owned(), addr, plan, nodes, join }))
+    }
+
+    fn plan(&self, others: &[PeerArg], joins: bool) -> Result<Option<Plan>, String> {
+        match (others.is_empty(), self.count, joins) {
+            (true, None | Some(1), false) => Ok(None),
+            (true, Some(count), false) => Ok(Some(Plan::Count(count.into()))),
+            (true, None, true) => Ok(Some(Plan::Join)),
+            (false, None, false) => {
+                let mut all: Vec<NodeId> = others.iter().map(|(id, _)| *id).chain([self.node]).collect();
+                all.sort_unstable();
+                Ok(Some(Plan::List(all)))
+            }
+            _ => Err("--peer, --nodes and --join (cluster.initNodes, cluster.nodes, cluster.seed) exclude each other. Give all nodes the same \
+                      list, or --nodes to one and --join to the others."
+                .to_owned()),
+        }
     }
 }
 
@@ -105,40 +130,27 @@ mod tests {
     }
 
     #[test]
-    fn peers_want_a_cluster_and_a_secret() {
-        let listen: SocketAddr = ([127, 0, 0, 1], 0).into();
-        let (me, other) = ((NodeId(1), "a:1".to_owned()), (NodeId(2), "b:1".to_owned()));
-        let id = Some(cluster_id("0123456789abcdef0123456789ABCDEF").unwrap());
+    fn the_options_make_one_plan() {
+        let with = |peers: &str, seeds: &str, count, secret| {
+            let peers: Vec<_> = peers.split_whitespace().map(|text| peer(text).unwrap()).collect();
+            let seeds: Vec<_> = seeds.split_whitespace().map(|text| seed(text).unwrap()).collect();
+            let members = Members { node: NodeId(2), peers: &peers, seeds: &seeds, count };
+            members.options(([127, 0, 0, 1], 0).into(), None, secret).map(|options| options.map(|o| o.plan))
+        };
         let secret = Some("sixteen letters!");
-        let given = |peers: &[PeerArg], id, secret| {
-            Members { node: NodeId(1), peers, seeds: &[], links_only: true }.options(listen, id, secret)
-        };
-        assert!(matches!(given(&[], id, secret), Ok(None)));
-        assert!(matches!(given(std::slice::from_ref(&me), None, None), Ok(None)));
-        let all = [me, other.clone()];
-        assert_eq!(given(&all, id, secret).unwrap().unwrap().nodes, std::slice::from_ref(&other));
-        assert!(given(&all, None, secret).unwrap_err().contains("--cluster-id"));
-        assert!(given(&all, id, None).unwrap_err().contains("--cluster-secret"));
-        assert!(given(&all, id, Some("short")).unwrap_err().contains("16"));
-        assert!(given(&[other.clone(), other], id, secret).unwrap_err().contains("twice"));
-        assert!(cluster_id("xyz").is_err() && cluster_id(&"+".repeat(32)).is_err());
-    }
-
-    #[test]
-    fn a_node_that_is_to_serve_with_others_does_not_start() {
-        let (me, other) = ([(NodeId(1), "a:1".to_owned())], [(NodeId(2), "b:1".to_owned())]);
-        let (id, secret) = (cluster_id("0123456789abcdef0123456789abcdef").ok(), Some("sixteen letters!"));
-        let told = |peers, seeds, links_only| {
-            Members { node: NodeId(1), peers, seeds, links_only }.options(([127, 0, 0, 1], 0).into(), id, secret)
-        };
-        assert!(matches!(told(&me, &me, false), Ok(None)), "a list with only this node is a node alone");
-        for (peers, seeds) in [(&other[..], &[][..]), (&me, &other), (&other, &me)] {
-            let refusal = told(peers, seeds, false).unwrap_err();
-            assert!(
-                refusal.contains("node 2 at b:1") && refusal.contains("--node-id 2") == seeds.is_empty(),
-                "{refusal}"
-            );
-            assert!(told(peers, seeds, true).is_ok());
+        assert_eq!(with("2@b", "2@b", None, None), Ok(None), "a list with only this node is a node alone");
+        assert_eq!(with("3@c 1@a", "", None, secret), Ok(Some(Plan::List([1, 2, 3].map(NodeId).into()))));
+        assert_eq!(with("", "", Some(3), secret), Ok(Some(Plan::Count(3))));
+        assert_eq!(with("", "a:7", None, secret), Ok(Some(Plan::Join)));
+        for (refused, part) in [
+            (with("1@a", "", None, None), "--node-id 1"),
+            (with("", "a", None, Some("short")), "--cluster-secret with at least 16"),
+            (with("2@a 2@b", "", None, secret), "twice"),
+            (with("", "a", Some(3), secret), "exclude each other"),
+            (with("", "", Some(200), secret), "at most"),
+        ] {
+            assert!(refused.as_ref().is_err_and(|why| why.contains(part)), "{refused:?}");
         }
+        assert!(cluster_id("xyz").is_err() && cluster_id(&"+".repeat(32)).is_err());
     }
 }

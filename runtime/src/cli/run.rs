@@ -63,7 +63,15 @@ async fn serve(args: &RunArgs, layers: &Layers) -> ExitCode {
     if args.unsafe_no_sync() {
         banner::warn("writes are not synced (a test switch): a power failure loses acknowledged messages.");
     }
-    let node = match Node::start(config.clone(), on_halt()) {
+    let started = tokio::select! {
+        biased;
+        started = Node::start(config.clone(), on_halt()) => started,
+        () = signals.next() => {
+            banner::say("stopped");
+            return ExitCode::SUCCESS;
+        }
+    };
+    let node = match started {
         Ok(node) => node,
         Err(e) => return failed(&e.to_string()),
     };
@@ -74,6 +82,7 @@ async fn serve(args: &RunArgs, layers: &Layers) -> ExitCode {
         biased;
         () = signals.next() => false,
         () = node.ready() => true,
+        () = banner::waiting(&node) => false,
     };
     if ready {
         if let Some(path) = &args.ready_file

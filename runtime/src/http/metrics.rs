@@ -79,6 +79,13 @@ pub fn of_shards(shards: &[(usize, ShardSample)]) -> Vec<Metric> {
                 value,
             );
         }
+        for (name, value) in sample.machine.links.iter().copied() {
+            add(
+                Metric::counter(format_args!("wukongim_link_{name}"), "Between the shard and other nodes."),
+                &labels,
+                value,
+            );
+        }
         let wakes = Metric::counter("wukongim_wakes_by_other_shards", "Times mail woke the shard's thread.");
         add(wakes, &labels, sample.wakes_by_other_shards);
         for (name, value) in sample.machine.gauges.iter().copied() {
@@ -179,7 +186,7 @@ mod tests {
     #[test]
     fn shards_share_a_metric() {
         let sample = |n| {
-            let machine = Sample { counters: vec![("sends", n)], gauges: vec![("channels", 2 * n)] };
+            let machine = Sample { counters: vec![("sends", n)], gauges: vec![("channels", 2 * n)], links: Vec::new() };
             ShardSample { machine, ..ShardSample::default() }
         };
         let page = exposition(&of_shards(&[(0, sample(1)), (1, sample(5))]));

@@ -6,6 +6,7 @@ mod answer;
 mod bodies;
 mod body;
 mod clock_text;
+mod cluster;
 mod core;
 mod edge;
 mod guests;
@@ -21,6 +22,7 @@ mod tests;
 
 pub use self::core::{Core, Shards};
 pub(crate) use answer::refusal_text;
+pub use cluster::{Cluster, Enquiry, serve_waiting};
 pub use edge::router;
 pub use guests::CONNECTIONS_MAX;
 pub use message::Message;
@@ -53,6 +55,8 @@ pub struct Api {
     pub more_metrics: Box<dyn Fn() -> Vec<Metric> + Send + Sync>,
     /// What `/readyz` says beside that the node serves.
     notices: Notices,
+    /// `None`: the node is alone.
+    cluster: Option<Arc<Cluster>>,
     /// `None`: search is off.
     search: Option<Arc<Search>>,
     started: Instant,
@@ -131,6 +135,7 @@ impl Api {
             settings,
             more_metrics,
             notices: Box::new(Vec::new),
+            cluster: None,
             search: None,
             started,
             cpu,
@@ -147,6 +152,11 @@ impl Api {
     #[must_use]
     pub fn with_settings(self, settings: Settings) -> Self {
         Self { settings, ..self }
+    }
+
+    #[must_use]
+    pub fn with_cluster(self, cluster: Option<Arc<Cluster>>) -> Self {
+        Self { cluster, ..self }
     }
 
     #[must_use]

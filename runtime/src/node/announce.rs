@@ -22,6 +22,11 @@ pub(super) fn addresses(external: &External, listening: Listening) -> Addresses 
     }
 }
 
+/// Where others of this network reach a socket most probably.
+pub(super) fn reachable(bound: SocketAddr) -> SocketAddr {
+    if bound.ip().is_unspecified() { SocketAddr::new(lan_address(), bound.port()) } else { bound }
+}
+
 /// The SDKs split it at its last colon: no scheme, an address of IPv6 in brackets, and always a port.
 fn host_and_port(text: &str, port: u16) -> String {
     let bare = bracketed(text.split_once("://").map_or(text, |(_, rest)| rest));

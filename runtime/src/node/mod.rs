@@ -2,6 +2,7 @@
 
 mod announce;
 mod files;
+mod found;
 mod start;
 mod stats;
 #[cfg(test)]
@@ -13,7 +14,7 @@ pub use start::StartError;
 use crate::access::Access;
 use crate::hooks::Hub;
 use crate::hooks::plugins::{PluginOptions, Plugins};
-use crate::http::{Addresses, Settings};
+use crate::http::{Addresses, Cluster, Settings};
 use crate::peers::{PeerStatus, Peers};
 use crate::reactor::inbox::{Control, Inbox};
 use crate::reactor::machine::MachineState;
@@ -28,6 +29,7 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use wukong_core::config::{AddressLimits, UserLimits};
 use wukong_core::error::StoreFault;
+use wukong_core::founding::{Charter, Member, Plan};
 use wukong_core::ids::{Incarnation, NodeId, ShardId};
 use wukong_core::limits;
 
@@ -36,6 +38,8 @@ pub const SLOTS: u16 = 64;
 pub const SHARDS_MAX: u8 = 16;
 /// Beyond the core's own limit for a graceful stop: closing connections takes 2 s at most.
 const STOP_MARGIN: Duration = Duration::from_millis(2_500);
+/// How often a start looks whether all slots have leaders.
+const LOOK: Duration = Duration::from_millis(50);
 /// Ending the threads and the last sync.
 const CLOSE: Duration = Duration::from_secs(2);
 
@@ -78,8 +82,26 @@ pub struct NodeConfig {
 pub struct PeerOptions {
     pub listen: SocketAddr,
     pub secret: String,
-    /// Addresses (host:port) by node, without this one.
+    /// Where the others reach this node (host:port), if the operator said so.
+    pub addr: Option<String>,
+    pub plan: Plan,
+    /// Addresses (host:port) of the listed nodes, without this one.
     pub nodes: Vec<(NodeId, String)>,
+    /// Where the founder is looked for without a list.
+    pub join: Vec<String>,
+}
+
+impl PeerOptions {
+    /// Where the members beside `me` are dialled. The list wins over the charter, so that a node can move.
+    fn others(&self, charter: &Charter, me: NodeId) -> Vec<(NodeId, String)> {
+        let listed = |m: &Member| self.nodes.iter().find(|(node, _)| *node == m.node).cloned();
+        charter
+            .members
+            .iter()
+            .filter(|m| m.node != me)
+            .map(|m| listed(m).unwrap_or_else(|| (m.node, m.addr.clone())))
+            .collect()
+    }
 }
 
 impl fmt::Debug for PeerOptions {
@@ -133,6 +155,7 @@ pub struct Node {
 /// The thread of the links.
 struct Links {
     peers: Peers,
+    cluster: Arc<Cluster>,
     stop: watch::Sender<bool>,
     thread: JoinHandle<io::Result<()>>,
 }
@@ -141,17 +164,24 @@ struct Links {
 pub type OnHalt = Arc<dyn Fn(ShardId, StoreFault) + Send + Sync>;
 
 impl Node {
+    /// Waits only for other nodes, until the cluster is founded, and may be dropped meanwhile.
+    ///
     /// # Errors
     /// Why the node cannot start, with what to do about it.
-    pub fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Self, StartError> {
-        start::start(config, on_halt)
+    pub async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Self, StartError> {
+        start::start(config, on_halt).await
     }
 
-    /// Returns when every shard serves.
+    /// Returns when every shard serves, and every slot has a leader.
     pub async fn ready(&self) {
         for state in &self.states {
             // A reactor that left has panicked, which ends the process.
             let _ = state.clone().wait_for(|s| s.ready).await;
+        }
+        while let Some(links) = &self.links
+            && links.cluster.leaderless().await != Some(0)
+        {
+            tokio::time::sleep(LOOK).await;
         }
     }
 

@@ -1,15 +1,16 @@
-//! Starting a node, in the order that makes failures cheap: the directory's lock, the ports, the database, the shards.
+//! Starting a node, in the order that makes failures cheap: the directory's lock, the ports, the cluster, the database, the shards.
 
 use super::files::{FileBudget, TooFewFiles};
-use super::{External, Links, Listening, Node, NodeConfig, OnHalt, SLOTS, announce, stats};
+use super::found::{self, Founded};
+use super::{External, Links, Listening, Node, NodeConfig, OnHalt, PeerOptions, SLOTS, announce, stats};
 use crate::access::{Host, Origins, Pages, TrustedProxies};
 use crate::clock::Clock;
 use crate::hooks::Hub;
 use crate::hooks::plugins::{Home, Plugins};
 use crate::hooks::search::{self, Index, Search};
 use crate::hooks::webhook;
-use crate::http::{self, Api, Shards};
-use crate::peers::{Local, PeerLimits, Peers, PeersConfig, thread as links_thread};
+use crate::http::{self, Api, Cluster, Shards};
+use crate::peers::{Admission, Local, PeerLimits, Peers, PeersConfig, Questions, thread as links_thread};
 use crate::reactor::inbox::{Control, HookOutlet, Inbox};
 use crate::reactor::listen::{Acceptor, bind};
 use crate::reactor::machine::{Machine, MachineState, Store};
@@ -26,7 +27,10 @@ use std::thread::JoinHandle;
 use tokio::sync::watch;
 use wukong_core::error::BootError;
 use wukong_core::flight::Header;
+use wukong_core::founding::Unfit;
 use wukong_core::ids::{OpId, ShardId};
+use wukong_core::limits;
+use wukong_core::raft::config::Replica;
 use wukong_core::rng::Seed;
 use wukong_core::store::{Load, WriteBatch};
 use wukong_core::{Boot, Completion, PersistClass, Shard, ShardConfig};
@@ -38,6 +42,7 @@ pub enum StartError {
     Files(TooFewFiles),
     Webhooks(String),
     Storage(OpenError),
+    Cluster(String),
     Listen { what: &'static str, option: &'static str, addr: SocketAddr, error: io::Error },
     Boot(BootError),
     Plugins(String),
@@ -50,7 +55,7 @@ impl fmt::Display for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Files(e) => e.fmt(f),
-            Self::Webhooks(why) => f.write_str(why),
+            Self::Webhooks(why) | Self::Cluster(why) => f.write_str(why),
             Self::Storage(e) => e.fmt(f),
             Self::Listen { what, option, addr, error } => {
                 write!(f, "cannot listen on {addr} for {what}: {error}. ")?;
@@ -93,6 +98,12 @@ impl From<OpenError> for StartError {
     }
 }
 
+impl From<Unfit> for StartError {
+    fn from(why: Unfit) -> Self {
+        Self::Cluster(why.to_string())
+    }
+}
+
 impl Store for ShardStore {
     fn persist(&mut self, op: OpId, batch: WriteBatch, class: PersistClass) {
         Self::persist(self, op, batch, class);
@@ -121,14 +132,13 @@ struct Berth {
     on_halt: OnHalt,
 }
 
-pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartError> {
-    let nodes = config.peers.as_ref().map_or(0, |peers| peers.nodes.len());
+pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartError> {
+    let nodes = config.peers.as_ref().map_or(0, |peers| peers.plan.size().unwrap_or(limits::FOUNDING_NODES_MAX) - 1);
     let limit = file_limit().soft.saturating_sub(if config.search { search::limits::FILES } else { 0 });
     let files = FileBudget::new(limit, config.shards, nodes).map_err(StartError::Files)?;
     let files = files.with_hooks(config.webhooks.files()).with_plugins(config.plugins.files(&config.data_dir));
-    let dir = DataDir::open(&config.data_dir, config.node_id, config.cluster)?;
-    let (identity, incarnation) = (dir.identity(), dir.incarnation());
-    let index = config.search.then(|| Index::of(&dir));
+    let mut dir = DataDir::open(&config.data_dir, config.node_id, config.cluster)?;
+    found::check_directory(&dir, config.peers.is_some())?;
 
     let count = usize::from(config.shards);
     let listen = |what, option, addr, count| {
@@ -143,6 +153,15 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
     };
     let listening = Listening { tcp, websocket, http, peers: peer_socket.as_ref().map(|(_, at)| *at) };
 
+    let mut member = None;
+    if let (Some(options), Some((mut listeners, _))) = (&config.peers, peer_socket) {
+        let founded = found::found(&config, options, &mut dir, [&listeners[0], &http_list[0]], random()?).await?;
+        member = Some((options, listeners.remove(0), founded));
+    }
+    let charter = member.as_ref().map(|(_, _, founded)| founded.charter.clone());
+    let (identity, incarnation) = (dir.identity(), dir.incarnation());
+    let index = config.search.then(|| Index::of(&dir));
+
     let inboxes: Vec<Arc<Inbox>> = (0..count).map(|_| Arc::default()).collect();
     let sink = {
         let inboxes = inboxes.clone();
@@ -155,30 +174,17 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
     storage.watch_space(tell).map_err(StartError::Threads)?;
     let storage = Arc::new(storage);
 
-    let links = match (&config.peers, peer_socket) {
-        (Some(options), Some((mut listeners, _))) => {
-            let local = Local {
-                cluster: identity.cluster.0,
-                node: config.node_id,
-                store: identity.store,
-                incarnation,
-                shards: config.shards,
-            };
-            let peers = PeersConfig {
-                local,
-                secret: options.secret.clone().into_bytes(),
-                peers: options.nodes.clone(),
-                seed: random()?,
-                limits: PeerLimits { strangers: files.strangers, ..PeerLimits::default() },
-            };
-            let peers = Peers::new(peers, inboxes.clone());
-            let (stop, stopped) = watch::channel(false);
-            let thread =
-                links_thread::spawn(peers.clone(), listeners.remove(0), stopped).map_err(StartError::Threads)?;
-            Some(Links { peers, stop, thread })
-        }
-        _ => None,
+    let local = Local {
+        cluster: identity.cluster.0,
+        node: config.node_id,
+        store: identity.store,
+        incarnation,
+        shards: config.shards,
     };
+    let linked =
+        member.map(|(options, listener, founded)| link(local, options, listener, founded, files, http, &inboxes));
+    let (links, questions) = linked.transpose()?.unzip();
+    let cluster = links.as_ref().map(|links| links.cluster.clone());
     let peers = || links.as_ref().map(|links| links.peers.clone());
 
     let (told, states): (Vec<_>, Vec<_>) = (0..count).map(|_| watch::channel(MachineState::default())).unzip();
@@ -217,6 +223,12 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
             user_limits: config.user_limits,
             backlog_max: usize::try_from(config.unwritten_max).unwrap_or(usize::MAX) / usize::from(config.shards),
             hooks: hub.config(),
+            replicas: charter
+                .iter()
+                .flat_map(|c| &c.members)
+                .map(|m| Replica { node: m.node, store: m.store })
+                .collect(),
+            cluster: charter.as_ref().map_or(0, |charter| charter.cluster),
             ..ShardConfig::default()
         };
         let seed = Seed { keys: random()?, jitter: random()? };
@@ -266,6 +278,7 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
     };
     let api = Api::new(core, config.manager_token.clone(), node_id, addresses.clone(), more_metrics)
         .with_settings(config.http_settings.clone())
+        .with_cluster(cluster.clone())
         .with_search(search)
         .with_hooks(hook_routes(hub.clone(), &config))
         .with_plugins(plugins.clone())
@@ -273,7 +286,8 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
         .with_notices(notices);
     let (http_stop, stop) = watch::channel(false);
     let listener = http_list.remove(0);
-    let http = serve_http(listener, api, files.api, stop).map_err(StartError::Threads)?;
+    let http =
+        serve_http(listener, Arc::new(api), cluster.zip(questions), files.api, stop).map_err(StartError::Threads)?;
     plugins.start();
     Ok(Node {
         listening,
@@ -292,6 +306,36 @@ pub(super) fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartEr
         hub,
         hooks,
     })
+}
+
+/// Opens the links to the members of the charter.
+fn link(
+    local: Local,
+    options: &PeerOptions,
+    listener: std::net::TcpListener,
+    Founded { charter, card, enquiries, questions }: Founded,
+    files: FileBudget,
+    http: SocketAddr,
+    inboxes: &[Arc<Inbox>],
+) -> Result<(Links, Questions), StartError> {
+    let config = PeersConfig {
+        local,
+        secret: options.secret.clone().into_bytes(),
+        peers: options.others(&charter, local.node),
+        seed: random()?,
+        limits: PeerLimits { strangers: files.strangers, ..PeerLimits::default() },
+        admission: Admission {
+            stores: charter.members.iter().map(|m| (m.node, m.store)).collect(),
+            settings: found::fingerprint(&options.secret, &serde_json::json!(card.settings).to_string()),
+            enquiries: Some(enquiries.clone()),
+        },
+    };
+    let peers = Peers::new(config, inboxes.to_vec());
+    let api_addr = announce::reachable(http).to_string();
+    let cluster = Arc::new(Cluster::new(charter.cluster, card, api_addr, peers.clone(), enquiries, inboxes[0].clone()));
+    let (stop, stopped) = watch::channel(false);
+    let thread = links_thread::spawn(peers.clone(), listener, stopped).map_err(StartError::Threads)?;
+    Ok((Links { peers, cluster, stop, thread }, questions))
 }
 
 fn random() -> Result<[u8; 32], StartError> {
@@ -334,7 +378,8 @@ fn hook_routes(hub: Arc<Hub>, config: &NodeConfig) -> http::Hooks {
 
 fn serve_http(
     listener: std::net::TcpListener,
-    api: Api,
+    api: Arc<Api>,
+    cluster: Option<(Arc<Cluster>, Questions)>,
     connections: usize,
     stop: watch::Receiver<bool>,
 ) -> io::Result<JoinHandle<io::Result<()>>> {
@@ -343,7 +388,10 @@ fn serve_http(
     std::thread::Builder::new().name("http".to_owned()).spawn(move || {
         runtime.block_on(async {
             let listener = tokio::net::TcpListener::from_std(listener)?;
-            http::serve(listener, http::router(Arc::new(api)), connections, stop).await;
+            if let Some((cluster, questions)) = cluster {
+                tokio::spawn(cluster.attend(api.clone(), questions));
+            }
+            http::serve(listener, http::router(api), connections, stop).await;
             Ok(())
         })
     })

@@ -18,6 +18,7 @@ use wukong_client::{Event, Login};
 use wukong_core::Input;
 use wukong_core::config::{AddressLimits, UserLimits};
 use wukong_core::flight::{Recording, SealKey, Seen, replay};
+use wukong_core::founding::Plan;
 use wukong_core::ids::NodeId;
 
 const WAIT: Duration = Duration::from_secs(10);
@@ -72,7 +73,8 @@ fn in_runtime<F: Future>(future: F) -> F::Output {
 }
 
 fn start(config: NodeConfig) -> Node {
-    let node = Node::start(config, Arc::new(|shard, fault| panic!("shard {shard} halted: {fault}"))).unwrap();
+    let node =
+        in_runtime(Node::start(config, Arc::new(|shard, fault| panic!("shard {shard} halted: {fault}")))).unwrap();
     in_runtime(node.ready());
     node
 }
@@ -179,6 +181,9 @@ fn nodes_of_one_cluster_link_and_one_of_another_does_not() {
         let (me, other) = (index as u16 + 1, 2 - index as u16);
         let peers = PeerOptions {
             listen: at[index],
+            addr: None,
+            plan: Plan::List(vec![NodeId(1), NodeId(2)]),
+            join: Vec::new(),
             secret: "a secret for tests".into(),
             nodes: vec![(NodeId(other), at[1 - index].to_string())],
         };
@@ -191,7 +196,8 @@ fn nodes_of_one_cluster_link_and_one_of_another_does_not() {
             ..config
         }
     };
-    let (one, two) = (start(with(0, 7)), start(with(1, 7)));
+    let starting = [with(0, 7), with(1, 7)].map(|config| std::thread::spawn(|| start(config)));
+    let [one, two] = starting.map(|thread| thread.join().unwrap());
     let until = Instant::now() + WAIT;
     while ![&one, &two].iter().all(|node| node.peers()[0].up.is_some_and(|p| p.shards == 2)) {
         assert!(Instant::now() < until, "{:?} {:?}", one.peers(), two.peers());
@@ -201,7 +207,7 @@ fn nodes_of_one_cluster_link_and_one_of_another_does_not() {
     assert!(metrics.contains("wukongim_peer_link_up{node=\"2\"} 1\n"), "{metrics}");
     assert_eq!(in_runtime(one.stop()), Ok(Stopped::Cleanly));
     assert_eq!(in_runtime(two.stop()), Ok(Stopped::Cleanly));
-    match Node::start(with(0, 8), Arc::new(|_, _| {})) {
+    match in_runtime(Node::start(with(0, 8), Arc::new(|_, _| {}))) {
         Ok(_) => panic!("a data directory changed its cluster"),
         Err(e) => assert!(e.to_string().contains("belongs to cluster 00000000000000000000000000000007"), "{e}"),
     }
@@ -211,7 +217,7 @@ fn nodes_of_one_cluster_link_and_one_of_another_does_not() {
 fn a_second_node_on_the_same_data_or_port_is_refused() {
     let folder = Folder::new("twice");
     let node = start(NodeConfig { record: None, ..config(&folder.0, 1) });
-    let refused = |config: NodeConfig| match Node::start(config, Arc::new(|_, _| {})) {
+    let refused = |config: NodeConfig| match in_runtime(Node::start(config, Arc::new(|_, _| {}))) {
         Ok(_) => panic!("started"),
         Err(e) => e.to_string(),
     };

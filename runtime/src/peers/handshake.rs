@@ -42,27 +42,27 @@ pub(super) fn refusal(code: RefusalCode, reason: impl Into<String>) -> Refusal {
     Refusal { code, reason: reason.into().into() }
 }
 
-fn unexpected(what: impl fmt::Display) -> Failed {
+pub(super) fn unexpected(what: impl fmt::Display) -> Failed {
     Failed::Refuse(refusal(RefusalCode::Other, format!("unexpected: {what}")))
 }
 
 /// HMAC-SHA256 of the transcript under the cluster's secret.
-struct Authenticator(Hmac<Sha256>);
+pub(super) struct Authenticator(Hmac<Sha256>);
 
 impl Authenticator {
-    fn new(secret: &[u8], side: Side, dialled: &[u8], accepted: &[u8]) -> Self {
+    pub(super) fn new(secret: &[u8], side: Side, dialled: &[u8], accepted: &[u8]) -> Self {
         // HMAC takes a key of any length.
         let mut mac = Hmac::<Sha256>::new_from_slice(secret).unwrap_or_else(|_| unreachable!());
         mac.update(&transcript(side, dialled, accepted));
         Self(mac)
     }
 
-    fn bytes(self) -> Bytes {
+    pub(super) fn bytes(self) -> Bytes {
         Bytes::copy_from_slice(&self.0.finalize().into_bytes())
     }
 
     /// Takes the same time wherever the first difference is.
-    fn check(self, given: &[u8]) -> Result<(), Refusal> {
+    pub(super) fn check(self, given: &[u8]) -> Result<(), Refusal> {
         self.0.verify_slice(given).map_err(|_| {
             refusal(
                 RefusalCode::WrongSecret,
@@ -73,7 +73,7 @@ impl Authenticator {
 }
 
 impl Local {
-    fn hello(&self, class: LinkClass, link: u64, nonce: [u8; 32]) -> Hello {
+    fn hello(&self, class: LinkClass, link: u64, hub: &Hub) -> Hello {
         Hello {
             cluster: self.cluster,
             node: self.node.0,
@@ -84,7 +84,8 @@ impl Local {
             wire_max: WIRE_MAX,
             class: class as u8,
             link,
-            nonce,
+            settings: hub.admission.settings,
+            nonce: hub.nonce(),
         }
     }
 
@@ -94,8 +95,8 @@ impl Local {
             return Err(refusal(
                 RefusalCode::OtherCluster,
                 format!(
-                    "node {} belongs to cluster {:032x} and node {} to {:032x}. Give both the same --cluster-id, or take the \
-                     wrong one out of --peer.",
+                    "node {} belongs to cluster {:032x} and node {} to {:032x}. Correct the address in --peer, or start \
+                     the node with the data directory that it has in this cluster.",
                     theirs.node, theirs.cluster, self.node, self.cluster
                 ),
             ));
@@ -141,11 +142,11 @@ pub(super) fn hex(store: StoreId) -> String {
 }
 
 impl Wire {
-    fn say(&self, message: &Handshake) {
+    pub(super) fn say(&self, message: &Handshake) {
         self.out.push([message.encode()]);
     }
 
-    async fn hear(&mut self) -> Result<Handshake, Failed> {
+    pub(super) async fn hear(&mut self) -> Result<Handshake, Failed> {
         match self.incoming.next().await {
             Ok(Some(message)) => match Handshake::decode(&message).map_err(unexpected)? {
                 Handshake::Refused(refusal) => Err(Failed::Refused(refusal)),
@@ -166,7 +167,7 @@ pub(super) async fn dial(
     link: u64,
 ) -> Result<Greeted, Failed> {
     let local = &hub.local;
-    let mine = local.hello(class, link, hub.nonce());
+    let mine = local.hello(class, link, hub);
     let sent = mine.encode();
     wire.say(&Handshake::Hello { hello: sent.clone(), authenticator: Bytes::new() });
     let Handshake::Hello { hello, authenticator } = wire.hear().await? else {
@@ -197,12 +198,12 @@ pub(super) async fn dial(
 }
 
 /// The accepting side, up to but not including the welcome: that is said when the stream has its seat.
-pub(super) async fn accept(hub: &Hub, wire: &mut Wire) -> Result<Greeted, Failed> {
+pub(super) async fn accept(hub: &Hub, wire: &mut Wire, first: Handshake) -> Result<Greeted, Failed> {
     let local = &hub.local;
-    let Handshake::Hello { hello, .. } = wire.hear().await? else { return Err(unexpected("not a hello")) };
+    let Handshake::Hello { hello, .. } = first else { return Err(unexpected("not a hello")) };
     let theirs = Hello::decode(&hello).map_err(unexpected)?;
     let class = LinkClass::of(theirs.class).ok_or_else(|| unexpected("an unknown class"))?;
-    let mine = local.hello(class, theirs.link, hub.nonce());
+    let mine = local.hello(class, theirs.link, hub);
     let greeted = local.judge(&mine, &theirs).map_err(Failed::Refuse)?;
     let sent = mine.encode();
     let authenticator = Authenticator::new(&hub.secret, Side::Accept, &hello, &sent).bytes();
@@ -210,5 +211,13 @@ pub(super) async fn accept(hub: &Hub, wire: &mut Wire) -> Result<Greeted, Failed
     let Handshake::Authenticator(proof) = wire.hear().await? else { return Err(unexpected("no authenticator")) };
     let check = Authenticator::new(&hub.secret, Side::Dial, &hello, &sent);
     check.check(&proof).map_err(Failed::Refuse)?;
+    // After the proof: with another secret the fingerprints differ too.
+    if theirs.settings != mine.settings {
+        let reason = format!(
+            "nodes {} and {} differ in a setting that must be equal. Restart one of them: it then names the setting.",
+            theirs.node, mine.node
+        );
+        return Err(Failed::Refuse(refusal(RefusalCode::OtherSettings, reason)));
+    }
     Ok(greeted)
 }

@@ -3,7 +3,7 @@
 use super::handshake::{Greeted, hex, refusal};
 use super::queue::OutQueue;
 use super::stats::{Stats, add};
-use super::{Local, PeerLimits, PeerStatus, PeersConfig};
+use super::{Admission, Local, PeerLimits, PeerStatus, PeersConfig};
 use crate::reactor::inbox::Inbox;
 use crate::reactor::ready::lock;
 use bytes::Bytes;
@@ -72,6 +72,7 @@ pub(super) struct Hub {
     pub secret: Vec<u8>,
     pub seed: [u8; 32],
     pub limits: PeerLimits,
+    pub admission: Admission,
     pub stats: Arc<Stats>,
     peers: BTreeMap<NodeId, Peer>,
     inboxes: Vec<Arc<Inbox>>,
@@ -163,6 +164,7 @@ impl Hub {
             secret: config.secret,
             seed: config.seed,
             limits: config.limits,
+            admission: config.admission,
             stats: Arc::default(),
             peers: config.peers.into_iter().map(peer).collect(),
             inboxes,
@@ -230,6 +232,14 @@ impl Hub {
 
     /// A store has one node, and its incarnations never go back.
     pub fn remember(&self, process: &PeerProcess) -> Result<(), Refusal> {
+        if let Some(store) = self.admission.stores.get(&process.node).filter(|store| **store != process.store) {
+            let reason = format!(
+                "node {} is store {} in this cluster. Start it with that data directory.",
+                process.node,
+                hex(*store)
+            );
+            return Err(refusal(RefusalCode::OtherStore, reason));
+        }
         let mut known = lock(&self.known);
         let (node, newest) = *known.entry(process.store).or_insert((process.node, process.incarnation));
         if node != process.node {
@@ -429,6 +439,7 @@ impl Hub {
             let state = lock(&peer.state);
             PeerStatus {
                 node: *node,
+                addr: peer.addr.clone(),
                 up: state.current.as_ref().filter(|c| c.is_up()).map(|c| c.link.process),
                 trouble: state.trouble.clone(),
             }

@@ -1,7 +1,7 @@
 //! Links to the other nodes of the cluster (cluster-and-raft 4.20, 4.21): what frames mean is decided in the core.
 //!
 //! - Four streams for each pair of nodes, one for each [`LinkClass`], each on a connection of its own: bulk never delays
-//!   votes. The node with the lower id dials, so connections never cross; both need each other in `--peer`.
+//!   votes. The node with the lower id dials, so connections never cross.
 //! - A link is *up* when all four streams are greeted ([`handshake`]), and down when one ends. Every shard is told both, in
 //!   this order: up, frames, down. A link that was lost is dialled again after 50 ms to 2 s.
 //! - On the control stream each side pings every 500 ms; nothing for 3 s is the end.
@@ -16,6 +16,7 @@
 //!   port belongs into a network that only the nodes reach.
 
 mod dial;
+mod enquiry;
 mod handshake;
 mod hub;
 mod queue;
@@ -28,6 +29,7 @@ mod tests;
 pub mod thread;
 mod wire;
 
+pub use enquiry::{ENQUIRY, Enquiries, Questions, Unanswered};
 pub use stats::PeerSample;
 pub use wire::Listener;
 
@@ -111,12 +113,26 @@ pub struct PeersConfig {
     /// Root of nonces and jitter.
     pub seed: [u8; 32],
     pub limits: PeerLimits,
+    pub admission: Admission,
+}
+
+/// Who is let in, among those who know the secret.
+#[derive(Clone, Default)]
+pub struct Admission {
+    /// These nodes are linked only if they have these stores.
+    pub stores: BTreeMap<NodeId, StoreId>,
+    /// Fingerprint of the settings that must be equal.
+    pub settings: u64,
+    /// Without it enquiries are refused.
+    pub enquiries: Option<Arc<Enquiries>>,
 }
 
 /// What is known of a peer.
 #[derive(Clone, Debug)]
 pub struct PeerStatus {
     pub node: NodeId,
+    /// Where it is dialled.
+    pub addr: String,
     /// The process at the other end of an open link.
     pub up: Option<PeerProcess>,
     /// Why the last link ended or could not be opened; none while it is up.
@@ -174,6 +190,14 @@ impl Peers {
     }
 }
 
+/// Never returns.
+async fn expire_strangers(strangers: Arc<Strangers>) {
+    loop {
+        sleep(LOOK).await;
+        strangers.expire(Instant::now());
+    }
+}
+
 /// Accepts and dials until `stop` becomes true, then ends all links.
 ///
 /// # Errors
@@ -186,15 +210,7 @@ pub async fn run(peers: Peers, listener: Listener, mut stop: watch::Receiver<boo
         tasks.push(tokio::spawn(dial::keep_linked(hub.clone(), node, addr.to_owned(), jitter)));
     }
     let strangers = Strangers::new(hub.limits.strangers, hub.stats.clone());
-    tasks.push(tokio::spawn({
-        let strangers = strangers.clone();
-        async move {
-            loop {
-                sleep(LOOK).await;
-                strangers.expire(Instant::now());
-            }
-        }
-    }));
+    tasks.push(tokio::spawn(expire_strangers(strangers.clone())));
     let accepted: wire::Accepted = {
         let hub = hub.clone();
         Arc::new(move |wire, visit| {

@@ -71,6 +71,16 @@ impl Default for Phase {
     }
 }
 
+/// When it is dropped all who wait are closed, since nobody watches their time any more.
+pub(super) struct Ending<'a>(pub &'a Strangers);
+
+impl Drop for Ending<'_> {
+    fn drop(&mut self) {
+        let waiting = std::mem::take(&mut lock(&self.0.state).waiting);
+        waiting.values().for_each(|visit| visit.end());
+    }
+}
+
 impl Strangers {
     /// `places`: so many may wait at one time.
     pub fn new(places: usize, stats: Arc<Stats>) -> Arc<Self> {

@@ -60,7 +60,18 @@ pub(super) async fn dial(hub: &Arc<Hub>, node: NodeId, addr: &str, class: LinkCl
 
 /// Serves a stream that another node opened, or a stranger. Its connection ends with it.
 pub(super) async fn accept(hub: &Arc<Hub>, mut wire: Wire, visit: Arc<Visit>) {
-    match timeout(FORMING, handshake::accept(hub, &mut wire)).await {
+    let begun = Instant::now();
+    let greeted = match (timeout(FORMING, wire.hear()).await, &hub.admission.enquiries) {
+        (Ok(Ok(Handshake::Enquiry { nonce, .. })), Some(enquiries)) => {
+            return enquiries.accept(wire, &visit, nonce).await;
+        }
+        (Ok(Ok(first)), _) => {
+            timeout(FORMING.saturating_sub(begun.elapsed()), handshake::accept(hub, &mut wire, first)).await
+        }
+        (Ok(Err(failed)), _) => Ok(Err(failed)),
+        (Err(late), _) => Err(late),
+    };
+    match greeted {
         Ok(Ok(greeted)) => {
             visit.prove();
             wire.incoming.prove();

@@ -31,6 +31,7 @@ fn listener() -> (Listener, SocketAddr) {
 
 fn config(node: u16, peers: &[(u16, SocketAddr)]) -> PeersConfig {
     PeersConfig {
+        admission: super::Admission::default(),
         local: Local {
             cluster: 7,
             node: NodeId(node),

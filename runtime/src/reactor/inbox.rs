@@ -20,6 +20,7 @@ use wukong_core::error::Refusal;
 use wukong_core::ids::{ConnId, HookId, Incarnation, LinkEnd, NodeId, OpId, PeerProcess, ShardId};
 use wukong_core::mail::Mail;
 use wukong_core::note::Note;
+use wukong_core::route::Route;
 use wukong_core::{Completion, Input};
 
 /// API calls waiting to be handed to one shard: beyond it the caller is told that the shard is busy.
@@ -58,6 +59,8 @@ pub enum Control {
     /// Hand `Input::HookAnswered` to the machine.
     HookAnswered(HookId, HookAnswer),
     Sample(oneshot::Sender<ShardSample>),
+    /// Who leads each slot.
+    Routes(oneshot::Sender<Vec<Route>>),
     /// Who is connected, a page at a time: from this place on.
     Connections(usize, oneshot::Sender<ConnPage>),
 }

@@ -2,6 +2,7 @@
 
 use wukong_core::conn::figures::ConnFigures;
 use wukong_core::ids::{ConnId, OpId};
+use wukong_core::route::Route;
 use wukong_core::store::{Load, WriteBatch};
 use wukong_core::time::{Instant, Now};
 use wukong_core::{Completion, Input, Output, PersistClass, Shard};
@@ -26,6 +27,10 @@ pub trait Machine: Send + 'static {
     }
     fn state(&self) -> MachineState;
     fn sample(&self) -> Sample;
+    /// The leaders that it knows, by slot.
+    fn routes(&self) -> Vec<Route> {
+        Vec::new()
+    }
     /// What it knows of an authenticated connection.
     fn connection(&self, _: ConnId) -> Option<ConnFigures> {
         None
@@ -45,6 +50,8 @@ pub struct Sample {
     /// Monotonic, by stable name.
     pub counters: Vec<(&'static str, u64)>,
     pub gauges: Vec<(&'static str, u64)>,
+    /// Counters of its circuits to other nodes; none before the first frame.
+    pub links: Vec<(&'static str, u64)>,
 }
 
 impl Machine for Shard {
@@ -81,6 +88,7 @@ impl Machine for Shard {
         let view = self.view();
         Sample {
             counters: view.counters().iter().collect(),
+            links: view.link_counters().iter().filter(|_| view.link_counters().frames_out > 0).collect(),
             gauges: vec![
                 ("connections", view.connections() as u64),
                 ("connections_lagging", view.lagging() as u64),
@@ -89,6 +97,10 @@ impl Machine for Shard {
                 ("channels", view.channels() as u64),
             ],
         }
+    }
+
+    fn routes(&self) -> Vec<Route> {
+        self.view().routes().iter().map(|(_, route)| route).collect()
     }
 
     fn connection(&self, conn: ConnId) -> Option<ConnFigures> {

@@ -318,6 +318,7 @@ impl<M: Machine, S: Store> Reactor<M, S> {
                     // Whoever asked may have gone.
                     let _ = to.send(self.sample());
                 }
+                Control::Routes(to) => drop(to.send(self.machine.routes())),
                 Control::Connections(from, to) => {
                     let _ = to.send(self.connections(from));
                 }

@@ -163,7 +163,11 @@ impl Machine for Echo {
 
     fn sample(&self) -> Sample {
         let owed = self.owed.values().sum::<usize>() as u64;
-        Sample { counters: self.closed.iter().map(|(k, v)| (*k, *v)).collect(), gauges: vec![("owed", owed)] }
+        Sample {
+            counters: self.closed.iter().map(|(k, v)| (*k, *v)).collect(),
+            gauges: vec![("owed", owed)],
+            links: Vec::new(),
+        }
     }
 }
 

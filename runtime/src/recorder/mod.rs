@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use wukong_core::conn::figures::ConnFigures;
 use wukong_core::flight::{Encoder, Header, OutputHash, SealKey};
 use wukong_core::ids::{ConnId, Incarnation};
+use wukong_core::route::Route;
 use wukong_core::time::{Instant, Now};
 use wukong_core::{Input, Output};
 
@@ -153,6 +154,10 @@ impl<M: Machine> Machine for Recorded<M> {
 
     fn state(&self) -> MachineState {
         self.machine.state()
+    }
+
+    fn routes(&self) -> Vec<Route> {
+        self.machine.routes()
     }
 
     fn sample(&self) -> Sample {

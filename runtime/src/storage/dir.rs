@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! LOCK          held by flock as long as the process lives; its text is the holder's pid
-//! IDENTITY      format, cluster id, node id, store id; written once, and once more as IDENTITY.copy
+//! IDENTITY      format, cluster id, node id, store id, standing in a cluster if it has one; once more as IDENTITY.copy
 //! INCARNATION   count of opens, raised durably before anything else happens (cluster-and-raft P8)
 //! floor         what is known to be synced (floor.rs)
 //! PLUGINS       configuration and bindings of plugins, once there are any
@@ -20,6 +20,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
+use wukong_core::founding::Standing;
 use wukong_core::ids::{Incarnation, NodeId, StoreId};
 
 const FORMAT: u32 = 2;
@@ -36,7 +37,7 @@ const FOREIGN: [&str; 2] = ["db/wukongimdb", "cluster/logdb"];
 /// All that is ours in a data directory, beside the database.
 const OWN: [&str; 6] = ["LOCK", IDENTITY, IDENTITY_COPY, INCARNATION, FLOOR, PLUGINS];
 
-/// The cluster that a store belongs to: given by the operator, or random and made with the store.
+/// The cluster that a store belongs to: given by the operator, or random and made with the store of its founder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u128);
 
@@ -46,7 +47,7 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// Whose data this is. Written once, when the directory is made.
+/// Whose data this is. Written when the directory is made; a node that joins a cluster takes its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub cluster: ClusterId,
@@ -59,6 +60,7 @@ pub struct Identity {
 pub struct DataDir {
     path: PathBuf,
     identity: Identity,
+    standing: Standing,
     incarnation: Incarnation,
     _lock: File,
 }
@@ -84,19 +86,18 @@ impl DataDir {
         if identity.node != node {
             return Err(OpenError::OtherNode { path: path.to_path_buf(), stored: identity.node, asked: node });
         }
-        if let Some(asked) = cluster.filter(|asked| *asked != identity.cluster) {
-            return Err(OpenError::OtherCluster { path: path.to_path_buf(), stored: identity.cluster, asked });
-        }
-        let found = found.unwrap_or(Found { identity, opens: 0, mended: Vec::new(), copies: 2 });
+        check_cluster(path, identity, cluster)?;
+        let found =
+            found.unwrap_or(Found { identity, standing: Standing::Free, opens: 0, mended: Vec::new(), copies: 2 });
         found.mended.iter().for_each(|what| tracing::warn!("{what}"));
         if found.copies < 2 {
-            write_identity(path, identity)?;
+            write_identity(path, identity, &found.standing)?;
         }
         let incarnation = Incarnation(found.opens + 1);
         write_incarnation(path, incarnation.0)?;
         // A count that is lost goes on from the clock, which has to be ahead of all earlier ones.
         thread::sleep(OPENING.saturating_sub(begun.elapsed()));
-        Ok(Self { path: path.to_path_buf(), identity, incarnation, _lock: lock })
+        Ok(Self { path: path.to_path_buf(), identity, standing: found.standing, incarnation, _lock: lock })
     }
 
     #[must_use]
@@ -107,6 +108,36 @@ impl DataDir {
     #[must_use]
     pub const fn identity(&self) -> Identity {
         self.identity
+    }
+
+    /// How far it has come in founding a cluster.
+    #[must_use]
+    pub const fn standing(&self) -> &Standing {
+        &self.standing
+    }
+
+    /// Durably, and in one step with the id of a charter's cluster.
+    ///
+    /// # Errors
+    /// It cannot be written.
+    pub fn set_standing(&mut self, standing: Standing) -> Result<(), OpenError> {
+        if let Standing::Founded(charter) = &standing {
+            self.identity.cluster = ClusterId(charter.cluster);
+        }
+        self.standing = standing;
+        write_identity(&self.path, self.identity, &self.standing)
+    }
+
+    /// # Errors
+    /// It belongs to another cluster than the one that is asked for.
+    pub fn check_cluster(&self, asked: Option<ClusterId>) -> Result<(), OpenError> {
+        check_cluster(&self.path, self.identity, asked)
+    }
+
+    /// Whether shards have ever run on it.
+    #[must_use]
+    pub fn has_database(&self) -> bool {
+        self.db().exists()
     }
 
     /// How often this directory was opened, this time included.
@@ -134,6 +165,7 @@ impl DataDir {
 #[derive(Debug)]
 struct Found {
     identity: Identity,
+    standing: Standing,
     /// How often the directory was opened, or a number above that.
     opens: u64,
     /// What was damaged, and how it is made good.
@@ -148,7 +180,7 @@ impl Found {
         let (first, second) = (read_identity(dir, IDENTITY), read_identity(dir, IDENTITY_COPY));
         let mut mended = Vec::new();
         let copies = [&first, &second].into_iter().filter(|copy| matches!(copy, Ok(Some(_)))).count();
-        let identity = match (first, second) {
+        let (identity, standing) = match (first, second) {
             (Ok(Some(identity)), _) => identity,
             // A later version's is no damage.
             (Err(e @ OpenError::OtherFormat { .. }), _) => return Err(e),
@@ -179,7 +211,7 @@ impl Found {
             }
             Err(e) => return Err(e),
         };
-        Ok(Some(Self { identity, opens, mended, copies }))
+        Ok(Some(Self { identity, standing, opens, mended, copies }))
     }
 }
 
@@ -236,6 +268,13 @@ impl Held {
     pub fn floor(&self) -> PathBuf {
         self.path.join(FLOOR)
     }
+}
+
+fn check_cluster(path: &Path, identity: Identity, asked: Option<ClusterId>) -> Result<(), OpenError> {
+    let other = asked.filter(|asked| *asked != identity.cluster);
+    other.map_or(Ok(()), |asked| {
+        Err(OpenError::OtherCluster { path: path.to_path_buf(), stored: identity.cluster, asked })
+    })
 }
 
 fn make(path: &Path) -> Result<(), OpenError> {
@@ -297,13 +336,17 @@ fn create(path: &Path, node: NodeId, cluster: Option<ClusterId>) -> Result<Ident
     let identity = Identity { cluster, node, store: StoreId(random()?) };
     // The identity last: it says that the directory is complete.
     write_incarnation(path, 0)?;
-    write_identity(path, identity)?;
+    write_identity(path, identity, &Standing::Free)?;
     Ok(identity)
 }
 
-fn write_identity(path: &Path, identity: Identity) -> Result<(), OpenError> {
+fn write_identity(path: &Path, identity: Identity, standing: &Standing) -> Result<(), OpenError> {
     let Identity { cluster, node, store } = identity;
-    let body = format!("{TITLE}\nformat {FORMAT}\ncluster {cluster}\nnode {node}\nstore {:032x}\n", store.0);
+    let mut body = format!("{TITLE}\nformat {FORMAT}\ncluster {cluster}\nnode {node}\nstore {:032x}\n", store.0);
+    if *standing != Standing::Free {
+        let text = serde_json::to_string(standing).map_err(|e| OpenError::io("write the identity")(e.into()))?;
+        body = format!("{body}standing {text}\n");
+    }
     [IDENTITY_COPY, IDENTITY].iter().try_for_each(|name| file::replace(path, name, file::seal(&body).as_bytes()))
 }
 
@@ -314,7 +357,7 @@ fn random() -> Result<u128, OpenError> {
     Ok(u128::from_be_bytes(bytes))
 }
 
-fn read_identity(dir: &Path, name: &str) -> Result<Option<Identity>, OpenError> {
+fn read_identity(dir: &Path, name: &str) -> Result<Option<(Identity, Standing)>, OpenError> {
     let path = dir.join(name);
     let bad = |why: String| OpenError::BadFile { path: path.clone(), why };
     let Some(text) = file::read_sealed(&path)? else {
@@ -338,7 +381,9 @@ fn read_identity(dir: &Path, name: &str) -> Result<Option<Identity>, OpenError> 
     let node = field("node")?;
     let node = NodeId(node.parse().map_err(|_| bad(format!("\"{node}\" is not a node id")))?);
     let store = StoreId(wide(field("store")?)?);
-    Ok(Some(Identity { cluster, node, store }))
+    let standing = field("standing").map_or(Ok(Standing::Free), |text| serde_json::from_str(&text));
+    let standing = standing.map_err(|e| bad(format!("its standing in the cluster cannot be read: {e}")))?;
+    Ok(Some((Identity { cluster, node, store }, standing)))
 }
 
 fn read_incarnation(dir: &Path) -> Result<u64, OpenError> {

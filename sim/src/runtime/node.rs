@@ -199,6 +199,7 @@ fn peers_config(world: &World, index: usize, life: u64, seed: [u8; 32]) -> Peers
     let site = &world.sites[index];
     let others = (0..world.sites.len()).filter(|n| *n != index);
     PeersConfig {
+        admission: peers::Admission::default(),
         local: Local {
             cluster: CLUSTER,
             node: world.replica(index).node,

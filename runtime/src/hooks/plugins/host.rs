@@ -174,7 +174,7 @@ impl Host {
         }
     }
 
-    /// Nodes do not serve together yet, so this one leads every slot.
+    /// To a plugin its node leads every slot: the core forwards what belongs elsewhere.
     fn cluster(&self) -> ClusterConfig {
         let (home, id) = (&self.plugins.home, self.plugins.home.node_id);
         ClusterConfig {

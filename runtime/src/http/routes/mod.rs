@@ -2,6 +2,7 @@
 
 mod bench;
 mod channels;
+mod cluster;
 mod conversations;
 mod describe;
 mod events;
@@ -15,6 +16,7 @@ mod search;
 mod sends;
 mod users;
 
+pub(super) use cluster::{answer_enquiry, unhealthy, unready};
 pub use hooks::Hooks;
 pub use node::connection_id;
 
@@ -26,7 +28,7 @@ use axum::handler::Handler;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use axum::routing::{MethodRouter, any, get, post};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 use wukong_core::api::{ApiAnswer, ApiRequest, Place};
@@ -40,7 +42,7 @@ use wukong_proto::Text;
 const GRACE: Duration = Duration::from_secs(1);
 
 /// What `/route` tells clients: host and port without a scheme for TCP, with one for WebSocket.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Addresses {
     pub tcp_addr: String,
     pub ws_addr: String,
@@ -98,6 +100,7 @@ pub(super) fn table(api: &Api) -> Table {
         plugins::routes,
         users::routes,
         node::routes,
+        cluster::routes,
     ]
     .into_iter()
     .fold(Table::default(), |table, add| add(table));

@@ -1,9 +1,10 @@
-//! The node: addresses, probes, figures, connections (http-api 10, 11).
+//! The node: figures and connections (http-api 11).
 
-use super::super::body::text_list;
 use super::super::clock_text::{elapsed, rfc3339};
+use super::super::cluster::Enquiry;
 use super::super::metrics::{self, Process};
-use super::{Addresses, Answer, Api, Failed, Members, Params, Table, answer, done};
+use super::cluster::other;
+use super::{Answer, Api, Failed, Members, Params, Table, answer, done};
 use crate::reactor::inbox::{ConnSample, ShardSample};
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
@@ -18,7 +19,6 @@ use std::time::{Duration, Instant, SystemTime};
 use wukong_core::api::ApiRequest;
 use wukong_core::ids::ConnRef;
 use wukong_core::ids::ShardAddr;
-use wukong_core::limits;
 
 /// A shard that does not tell its figures within this is left out.
 const SAMPLE: Duration = Duration::from_secs(1);
@@ -29,70 +29,12 @@ const ROWS_MAX: usize = 100_000;
 
 pub(super) fn routes(table: Table) -> Table {
     table
-        .get("/route", route)
-        .post("/route/batch", route_batch)
-        .get("/health", health)
-        .get("/healthz", healthz)
-        .get("/readyz", readyz)
         .any("/metrics", metrics_page)
         .get("/connz", connz)
         .get("/varz", varz)
         .get("/varz/setting", settings)
         .post("/conn/kick", kick)
         .post("/conn/remove", remove)
-}
-
-/// The addresses that a request wants, by its `intranet` and the node it names.
-fn addresses(api: &Api, p: &Params) -> Result<Addresses, Failed> {
-    let node = ["node_id", "nodeId", "nodeID"].iter().find_map(|name| p.get(name));
-    if node.is_some_and(|id| id.parse() != Ok(api.node_id)) {
-        return Err(Failed::new(format!("no such node; this is node {}", api.node_id)));
-    }
-    if p.get("intranet") == Some("1") {
-        let tcp_addr = api.addresses.intranet_tcp_addr.clone();
-        return Ok(Addresses { tcp_addr, ..Addresses::default() });
-    }
-    Ok(api.addresses.clone())
-}
-
-/// GET /route
-pub async fn route(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
-    Ok(answer::raw(&addresses(&api, &Params::of(&uri))?))
-}
-
-/// POST /route/batch
-pub async fn route_batch(State(api): State<Arc<Api>>, uri: Uri, body: Bytes) -> Answer {
-    let at = addresses(&api, &Params::of(&uri))?;
-    let uids = text_list(&body, limits::LIST_CHANGE_MAX)?;
-    let mut all = json!(at);
-    all["uids"] = uids.iter().map(|uid| uid.as_str()).collect();
-    Ok(answer::raw(&[all]))
-}
-
-/// GET /health
-pub async fn health(State(api): State<Arc<Api>>) -> Response {
-    match api.core.not_ready() {
-        None => answer::raw(&json!({"status": "ok"})),
-        Some(why) => answer::json(StatusCode::INTERNAL_SERVER_ERROR, &json!({"status": "error", "message": why})),
-    }
-}
-
-/// GET /healthz: the process lives.
-pub async fn healthz() -> Response {
-    answer::raw(&json!({"status": "ok"}))
-}
-
-/// GET /readyz: whether to send clients here. A node that refuses messages for want of space still serves its clients all else, and
-/// no other node has their data: so it stays ready, and says so.
-pub async fn readyz(State(api): State<Arc<Api>>) -> Response {
-    match api.core.not_ready() {
-        None => {
-            let mut said = json!({"ready": true});
-            (api.notices)().into_iter().for_each(|(name, text)| said[name] = text.into());
-            answer::raw(&said)
-        }
-        Some(why) => answer::json(StatusCode::SERVICE_UNAVAILABLE, &json!({"ready": false, "reason": why})),
-    }
 }
 
 async fn samples(api: &Api) -> Vec<(usize, ShardSample)> {
@@ -122,7 +64,7 @@ impl Totals {
         Self(sums)
     }
 
-    fn get(&self, name: &str) -> u64 {
+    pub(super) fn get(&self, name: &str) -> u64 {
         self.0.get(name).and_then(Value::as_u64).unwrap_or(0)
     }
 
@@ -137,19 +79,11 @@ pub async fn metrics_page(State(api): State<Arc<Api>>) -> Response {
     let mut all = metrics::of_shards(&samples);
     all.extend(metrics::of_the_reference(&samples));
     all.extend(tokio::time::timeout(SAMPLE, super::hooks::metrics(&api)).await.unwrap_or_default());
+    all.extend(super::cluster::metrics(&api).await);
     all.extend(metrics::of_process());
     all.extend(super::super::edge::metrics(&api));
     all.extend((api.more_metrics)());
     answer::text(StatusCode::OK, metrics::exposition(&all)).into_response()
-}
-
-/// Another node's figures are asked of that node.
-fn only_here(api: &Api, p: &Params) -> Result<(), Failed> {
-    match p.number::<u64>("node_id") {
-        0 => Ok(()),
-        id if id == api.node_id => Ok(()),
-        id => Err(Failed::new(format!("node {id} is asked at its own address; this is node {}", api.node_id))),
-    }
 }
 
 /// A number of a connection by which rows may be sorted.
@@ -279,7 +213,7 @@ fn conn(row: &Row, node_id: u64, now_ms: u64) -> Value {
 
 /// Answer of `/connz`.
 #[derive(Serialize)]
-struct Connections {
+pub(super) struct Connections {
     connections: Vec<Box<RawValue>>,
     now: String,
     total: u64,
@@ -290,7 +224,15 @@ struct Connections {
 /// GET /connz
 pub async fn connz(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
     let p = Params::of(&uri);
-    only_here(&api, &p)?;
+    let Some((cluster, node)) = other(&api, p.number("node_id"))? else {
+        return Ok(answer::raw(&connections(&api, &p).await?));
+    };
+    let enquiry = Enquiry::Connz(uri.query().unwrap_or_default().to_owned());
+    Ok(answer::raw(&cluster.ask::<Box<RawValue>>(node, &enquiry).await?))
+}
+
+/// Those of this node.
+pub(super) async fn connections(api: &Api, p: &Params) -> Result<Connections, Failed> {
     let offset = p.number::<usize>("offset");
     let limit = match p.number::<usize>("limit") {
         0 => ROWS_DEFAULT,
@@ -300,12 +242,12 @@ pub async fn connz(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
     if most > ROWS_MAX {
         return Err(Failed::new(format!("offset and limit together may be {ROWS_MAX} at most; filter by uid")));
     }
-    let total = Totals::of(&api).await.get("sockets");
+    let total = Totals::of(api).await.get("sockets");
     let now = now_ms();
-    let rows = rows(&api, p.text("uid"), p.text("sort"), most).await;
+    let rows = rows(api, p.text("uid"), p.text("sort"), most).await;
     let shown = rows.iter().skip(offset).map(|row| answer::element(&conn(row, api.node_id, now)));
     let connections = shown.collect::<Result<_, _>>()?;
-    Ok(answer::raw(&Connections { connections, now: rfc3339(now), total, offset, limit }))
+    Ok(Connections { connections, now: rfc3339(now), total, offset, limit })
 }
 
 /// Ends a connection of a user, if it is there.
@@ -315,19 +257,24 @@ async fn end(api: &Api, body: &[u8], kick: bool) -> Answer {
     if id == 0 {
         return Err(Failed::new("conn_id is required"));
     }
-    for name in ["node_id", "op_node_id"] {
-        match m.u64(name)? {
-            0 => {}
-            node if node == api.node_id => {}
-            node => return Err(Failed::new(format!("{name}: no such node as {node}; this is node {}", api.node_id))),
-        }
+    let named = |name: &str| other(api, m.u64(name)?).map_err(|failed| Failed::new(format!("{name}: {}", failed.msg)));
+    let (owner, asked) = (named("node_id")?, named("op_node_id")?);
+    // Only the node that has the connection knows whether it is that user's.
+    match if m.u64("node_id")? == 0 { asked } else { owner } {
+        Some((cluster, node)) => cluster.ask::<()>(node, &Enquiry::End { uid, conn_id: id, kick }).await?,
+        None => end_here(api, &uid, id, kick).await?,
     }
-    let rows = rows(api, &uid, "id", ROWS_MAX).await;
+    Ok(answer::ok())
+}
+
+/// The same of a connection of this node.
+pub(super) async fn end_here(api: &Api, uid: &str, id: i64, kick: bool) -> Result<(), Failed> {
+    let rows = rows(api, uid, "id", ROWS_MAX).await;
     let found = rows.iter().find(|row| i64::try_from(row.id()) == Ok(id) && row.sample.figures.uid.as_str() == uid);
     if let Some(row) = found {
         done(api, ApiRequest::EndConn { conn: row.conn(), kick }).await?;
     }
-    Ok(answer::ok())
+    Ok(())
 }
 
 /// POST /conn/kick
@@ -353,10 +300,18 @@ fn cpu_percent(api: &Api, process: &Process) -> f64 {
 /// GET /varz
 pub async fn varz(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
     let p = Params::of(&uri);
-    only_here(&api, &p)?;
+    let Some((cluster, node)) = other(&api, p.number("node_id"))? else {
+        return Ok(answer::raw(&figures(&api, &p).await));
+    };
+    let enquiry = Enquiry::Varz(uri.query().unwrap_or_default().to_owned());
+    Ok(answer::raw(&cluster.ask::<Box<RawValue>>(node, &enquiry).await?))
+}
+
+/// Those of this node.
+pub(super) async fn figures(api: &Api, p: &Params) -> Value {
     let process = Process::now();
-    let cpu = cpu_percent(&api, &process);
-    let sums = Totals::of(&api).await;
+    let cpu = cpu_percent(api, &process);
+    let sums = Totals::of(api).await;
     let mut all = json!({
         "server_id": api.node_id.to_string(),
         "server_name": "WuKongIM",
@@ -392,10 +347,10 @@ pub async fn varz(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
             0 => ROWS_DEFAULT,
             n => n.min(ROWS_MAX),
         };
-        let (rows, now) = (rows(&api, "", p.text("sort"), most).await, now_ms());
+        let (rows, now) = (rows(api, "", p.text("sort"), most).await, now_ms());
         all["conns"] = rows.iter().map(|row| conn(row, api.node_id, now)).collect();
     }
-    Ok(answer::raw(&all))
+    all
 }
 
 /// GET /varz/setting: what the console shows pages for.

@@ -1,0 +1,96 @@
+//! `wukongim cluster`: the routes below /cluster for a terminal.
+
+use super::hooks::{cell, explain, get, table};
+use crate::node::SLOTS;
+use serde_json::{Value, json};
+use std::io::Write as _;
+use std::process::ExitCode;
+use wukong_client::ApiError;
+use wukong_client::blocking::Api;
+
+/// The exit code of `status` when a node or a leader is missing.
+const DEGRADED: u8 = 3;
+
+/// Shows the nodes of a cluster and who leads its slots, as one node sees them
+///
+///   wukongim cluster status
+///   wukongim cluster nodes --http 10.0.0.2:5001
+///   wukongim cluster transfer 17 --to 1002
+///
+/// Exit codes: 0 done, 1 the server refused or cannot be reached, 2 wrong options, 3 `status` misses a node or a leader.
+#[derive(Clone, Debug, clap::Args)]
+#[command(verbatim_doc_comment)]
+pub struct Args {
+    #[command(subcommand)]
+    action: Option<Action>,
+
+    /// The HTTP API of any node
+    #[arg(long, global = true, value_name = "HOST:PORT", default_value = "127.0.0.1:5001")]
+    http: String,
+
+    /// The manager token, where the HTTP API asks for one
+    #[arg(long, global = true, value_name = "TOKEN", env = "WK_MANAGERTOKEN", hide_env_values = true)]
+    manager_token: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, clap::Subcommand)]
+enum Action {
+    /// Whether all is well, and what is not (the default)
+    Status,
+    /// The nodes with their addresses
+    Nodes,
+    /// The leader of each slot; 0: it has none
+    Slots,
+    /// Has another node lead a slot
+    Transfer {
+        /// As `slots` shows it
+        #[arg(value_parser = clap::value_parser!(u16).range(..i64::from(SLOTS)))]
+        slot: u16,
+        /// A node that has a replica of it
+        #[arg(long, value_name = "NODE")]
+        to: u16,
+    },
+}
+
+pub fn run(args: &Args) -> ExitCode {
+    let api = Api::new(&args.http).with_manager_token(args.manager_token.as_deref().unwrap_or_default());
+    let done = act(&api, args.action.unwrap_or(Action::Status));
+    // Whoever has read enough of it may be gone.
+    let _ = match &done {
+        Ok((text, _)) => writeln!(std::io::stdout(), "{text}"),
+        Err(error) => writeln!(std::io::stderr(), "wukongim: {}", explain(error, &args.http)),
+    };
+    ExitCode::from(done.map_or(1, |(_, code)| code))
+}
+
+/// What to print, and the exit code.
+fn act(api: &Api, action: Action) -> Result<(String, u8), ApiError> {
+    let state = || get(api, "/cluster/status");
+    let list = |name: &str, members| Ok((table(&state()?[name], members).unwrap_or_default(), 0));
+    match action {
+        Action::Status => Ok(status(&state()?)),
+        Action::Nodes => list("nodes", "id state slots_led tcp_addr ws_addr api_addr peer_addr version"),
+        Action::Slots => list("slots", "id leader_id"),
+        Action::Transfer { slot, to } => {
+            api.post("/cluster/transfer", &json!({"slot": slot, "node_id": to}))?;
+            Ok((format!("Slot {slot} was handed to node {to}."), 0))
+        }
+    }
+}
+
+fn status(state: &Value) -> (String, u8) {
+    let share = |name: &str, is_well: fn(&Value) -> bool| {
+        let all = state[name].as_array().map_or(&[][..], Vec::as_slice);
+        format!("{} of {} {name}", all.iter().filter(|row| is_well(row)).count(), all.len())
+    };
+    let who = match cell(&state["cluster_id"]) {
+        id if id.is_empty() => format!("Node {} serves alone", state["node_id"]),
+        id => format!("Cluster {id}, as node {} sees it", state["node_id"]),
+    };
+    let (nodes, slots) = (share("nodes", |n| n["state"] == "ready"), share("slots", |s| s["leader_id"] != 0));
+    let rows = table(&state["nodes"], "id state slots_led connections uptime trouble").unwrap_or_default();
+    (
+        format!("{who}: {nodes} are ready, {slots} have a leader.\n\n{rows}"),
+        if state["healthy"] == true { 0 } else { DEGRADED },
+    )
+}

@@ -1,0 +1,202 @@
+//! Drives [`Founding`] at every start of a node that has peers: until there is a charter, and once around to compare settings.
+
+use super::{NodeConfig, PeerOptions, SLOTS, StartError, announce};
+use crate::clock::Clock;
+use crate::console::say;
+use crate::http::{self, Enquiry};
+use crate::peers::{Enquiries, Questions, Unanswered};
+use crate::storage::DataDir;
+use hmac::{Hmac, Mac};
+use sha2::Sha256;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use wukong_core::founding::{Card, Charter, Founding, Member, Plan, SharedSettings, Standing};
+
+/// Between two cards for one node.
+const AGAIN: Duration = Duration::from_millis(200);
+/// For its answer. A start is so much later when a member stands still.
+const ANSWER: Duration = Duration::from_secs(2);
+/// Connections at each of the two ports that are served meanwhile.
+const CONNECTIONS: usize = 32;
+
+/// What the rest of the start needs.
+pub(super) struct Founded {
+    pub charter: Charter,
+    pub card: Card,
+    pub enquiries: Arc<Enquiries>,
+    pub questions: Questions,
+}
+
+/// What was written alone is in no other replica, and what a member wrote alone would contradict the others.
+pub(super) fn check_directory(dir: &DataDir, has_peers: bool) -> Result<(), StartError> {
+    let path = dir.path().display();
+    match dir.standing() {
+        Standing::Free if has_peers && dir.has_database() => Err(StartError::Cluster(format!(
+            "the data directory {path} has served alone and may hold messages, and a node cannot grow into a cluster yet. Give this node an \
+             empty data directory, or start it without --peer, --nodes and --join."
+        ))),
+        Standing::Pledged(_) | Standing::Founded(_) if !has_peers => Err(StartError::Cluster(format!(
+            "the data directory {path} belongs to a cluster and cannot serve alone. Start it as before, with --peer, --nodes or --join; \
+             a node alone needs a data directory of its own."
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Tells whether two texts are equal, and nothing more to whoever lacks the secret.
+pub(super) fn fingerprint(secret: &str, text: &str) -> u64 {
+    // HMAC takes a key of any length.
+    let mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).unwrap_or_else(|_| unreachable!());
+    let digest = mac.chain_update("setting ").chain_update(text).finalize().into_bytes();
+    digest.iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte))
+}
+
+/// With other values, who may log in or write would depend on the node that happens to lead.
+fn shared_settings(config: &NodeConfig, secret: &str) -> SharedSettings {
+    let hidden = |token: &String| format!("one with the fingerprint {:016x}", fingerprint(secret, token));
+    let all = [
+        ("tokenAuthOn", config.token_auth.to_string()),
+        ("whitelistOffOfPerson", (!config.person_whitelist).to_string()),
+        ("managerUID", config.manager_uid.clone()),
+        ("managerToken", config.manager_token.as_ref().map_or_else(|| "not set".to_owned(), hidden)),
+        ("cluster.slotCount", SLOTS.to_string()),
+    ];
+    all.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+}
+
+/// Returns when this node is a member. It may be dropped at any time.
+pub(super) async fn found(
+    config: &NodeConfig,
+    options: &PeerOptions,
+    dir: &mut DataDir,
+    [peer_port, api_port]: [&TcpListener; 2],
+    seed: [u8; 32],
+) -> Result<Founded, StartError> {
+    let failed = |e| StartError::Cluster(format!("cannot listen while the cluster is founded: {e}."));
+    let bound = peer_port.local_addr().map_err(failed)?;
+    let addr = options.addr.clone().unwrap_or_else(|| announce::reachable(bound).to_string());
+    let member = Member { node: config.node_id, store: dir.identity().store, addr };
+    let card =
+        Card::new(member, options.plan.clone(), shared_settings(config, &options.secret), dir.standing().clone());
+    let machine = Founding::new(card, dir.identity().cluster.0)?;
+    let (enquiries, mut questions) = Enquiries::new(options.secret.as_bytes(), &seed);
+    let (waiting, told) = watch::channel("the node is starting".to_owned());
+    let mut driver = Driver { machine, options, dir, clock: Clock::start(), heard: BTreeMap::new(), waiting };
+    let (peer_port, api_port) = (peer_port.try_clone().map_err(failed)?, api_port.try_clone().map_err(failed)?);
+    let charter = tokio::select! {
+        charter = driver.run(&enquiries, &mut questions) => charter?,
+        Err(e) = enquiries.clone().serve(peer_port, CONNECTIONS) => return Err(failed(e)),
+        Err(e) = http::serve_waiting(api_port, CONNECTIONS, told) => return Err(failed(e)),
+    };
+    let card = Card { runs: true, ..driver.machine.card().clone() };
+    dir.check_cluster(config.cluster)?;
+    Ok(Founded { charter, card, enquiries, questions })
+}
+
+struct Driver<'a> {
+    machine: Founding,
+    options: &'a PeerOptions,
+    dir: &'a mut DataDir,
+    clock: Clock,
+    /// The last answer from each address.
+    heard: BTreeMap<String, Result<Card, Unanswered>>,
+    /// For whom it waits, as the probes tell it.
+    waiting: watch::Sender<String>,
+}
+
+impl Driver<'_> {
+    async fn run(&mut self, enquiries: &Arc<Enquiries>, questions: &mut Questions) -> Result<Charter, StartError> {
+        let listed = self
+            .machine
+            .charter()
+            .map_or_else(|| self.options.nodes.clone(), |c| self.options.others(c, self.dir.identity().node));
+        let contacts: BTreeSet<String> =
+            listed.into_iter().map(|(_, addr)| addr).chain(self.options.join.clone()).collect();
+        let (mut idle, mut asked, mut again) = (contacts.clone(), JoinSet::new(), tokio::time::interval(AGAIN));
+        loop {
+            tokio::select! {
+                _ = again.tick() => {
+                    self.machine.tick(self.clock.now().mono);
+                    for addr in std::mem::take(&mut idle) {
+                        let (enquiries, card) = (enquiries.clone(), Enquiry::Card(Box::new(self.machine.card().clone())));
+                        asked.spawn(async move { (card.ask::<Card>(&enquiries, &addr, ANSWER).await, addr) });
+                    }
+                }
+                Some(Ok((answer, addr))) = asked.join_next() => {
+                    self.on_answer(&addr, answer)?;
+                    idle.insert(addr);
+                }
+                Some((question, back)) = questions.recv() => {
+                    if let Some(Enquiry::Card(card)) = Enquiry::read(&question) {
+                        self.hear(&card)?;
+                        // Who has gone asks again.
+                        let _ = back.send(Enquiry::answer(Ok(self.machine.card())));
+                    }
+                }
+            }
+            match self.machine.charter() {
+                _ if self.heard.len() < contacts.len() => {}
+                Some(charter) => return Ok(charter.clone()),
+                None => self.tell(),
+            }
+        }
+    }
+
+    fn hear(&mut self, card: &Card) -> Result<(), StartError> {
+        if let Some(standing) = self.machine.hear(self.clock.now().mono, card)? {
+            self.dir.set_standing(standing.clone())?;
+        }
+        Ok(())
+    }
+
+    fn on_answer(&mut self, addr: &str, answer: Result<Card, Unanswered>) -> Result<(), StartError> {
+        let first = self.options.nodes.iter().min().map(|(_, addr)| addr);
+        let is_founder = !self.machine.card().founds() && self.options.join.iter().chain(first).any(|at| at == addr);
+        match &answer {
+            Ok(card) => self.hear(card)?,
+            // The founder's secret is the cluster's. Otherwise it is open which of the two is wrong.
+            Err(why @ Unanswered::OtherSecret) if is_founder && self.machine.charter().is_none() => {
+                return Err(StartError::Cluster(format!("cannot join the node at {addr}: {why}.")));
+            }
+            Err(_) => {}
+        }
+        self.heard.insert(addr.to_owned(), answer);
+        Ok(())
+    }
+
+    /// Says for whom it waits, when that has changed.
+    fn tell(&self) {
+        let mut cards = [self.machine.card()].into_iter().chain(self.heard.values().flatten());
+        let whom = match (cards.find(|card| card.founds()), &self.options.plan) {
+            (Some(founder), _) => missing(founder),
+            (None, Plan::List(nodes)) => format!("node {}, the founder", nodes[0]),
+            (None, _) => "the founder (--join has to name the node that has --nodes)".to_owned(),
+        };
+        let now = format!("the cluster is not founded yet: waiting for {whom}");
+        let silent = self
+            .heard
+            .iter()
+            .filter_map(|(addr, answer)| Some(format!("\n            {addr}: {}", answer.as_ref().err()?)));
+        let now = silent.fold(now, |all, line| all + &line);
+        if *self.waiting.borrow() != now {
+            say(&format!("cluster     {now}"));
+            self.waiting.send_replace(now);
+        }
+    }
+}
+
+fn missing(founder: &Card) -> String {
+    let here: Vec<u16> = founder.gathered.iter().map(|m| m.node.0).collect();
+    match (&founder.plan, founder.plan.size().unwrap_or(0).saturating_sub(here.len())) {
+        (_, 0) => format!("the nodes {here:?} to agree"),
+        (Plan::List(nodes), _) => {
+            let absent = nodes.iter().filter(|node| !here.contains(&node.0));
+            absent.map(|node| format!("node {node}")).collect::<Vec<_>>().join(" and ")
+        }
+        (_, more) => format!("{more} more beside the nodes {here:?}, started with --join {}", founder.member.addr),
+    }
+}

@@ -1,0 +1,214 @@
+//! Three real processes: how they become a cluster, who is turned away, and that they are one service, also while one of them is dead.
+
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use wukong_client::blocking::Connection;
+use wukong_client::{Api, Channel, Client, Draft, Inbox, Login};
+use wukong_tests::server_binary;
+use wukong_tests::support::cluster::SECRET;
+use wukong_tests::support::{Cluster, Options, Server, wait_for};
+
+const WAIT: Duration = Duration::from_secs(30);
+
+fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    wait_for(what, WAIT, || holds().then_some(()));
+}
+
+fn says(server: &Server, part: &str) {
+    until(part, || server.log().contains(part));
+}
+
+/// A start with these options ends, and says this.
+#[track_caller]
+fn refused(server: &mut Server, options: Options, part: &str) {
+    let (own, known) = (std::mem::replace(&mut server.options, options), server.log().len());
+    server.spawn().expect("a process");
+    assert_eq!(server.wait_exit().code(), Some(1));
+    assert!(
+        server.log()[known..].lines().any(|line| line.starts_with("wukongim: ") && line.contains(part)),
+        "no \"{part}\""
+    );
+    server.options = own;
+}
+
+fn joining(cluster: &Cluster, id: u16) -> Options {
+    let options = Options::default().arg("--join").arg(cluster.peer_addr(0)).env("WK_CLUSTER_SECRET", SECRET);
+    options.arg(format!("--node-id={id}")).arg("--peer-listen=127.0.0.1:0")
+}
+
+fn empty() -> Server {
+    Server::new(Options::default())
+}
+
+/// Exit code and output of `wukongim cluster`.
+fn command(at: &Server, line: &str) -> (Option<i32>, String) {
+    let out = Command::new(server_binary())
+        .args(["cluster", "--http", &at.http()])
+        .args(line.split(' '))
+        .output()
+        .expect("it starts");
+    (out.status.code(), String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned())
+}
+
+fn ids(cluster: &Cluster) -> BTreeSet<String> {
+    (0..3).map(|n| cluster.status(n)["cluster_id"].as_str().expect("an id").to_owned()).collect()
+}
+
+#[test]
+fn a_list_founds_one_cluster_when_all_are_there() {
+    let mut cluster = Cluster::by_list(3, &Options::default());
+    cluster.nodes[1].spawn().expect("a process");
+    says(&cluster.nodes[1], "waiting for node 1, the founder");
+    cluster.nodes[0].spawn().expect("a process");
+    for node in &cluster.nodes[..2] {
+        says(node, "waiting for node 3");
+        let probes = ["/healthz", "/health", "/readyz", "/route"].map(|path| node.api().get(path));
+        assert_eq!(probes.each_ref().map(|answer| answer.status), [200, 500, 503, 503]);
+        assert!(probes[2].body.contains("node 3"), "{probes:?}");
+    }
+    assert_eq!(cluster.nodes[1].sigterm().code(), Some(0), "who waits can be stopped");
+    cluster.nodes[0].kill9();
+    cluster.launch();
+    let founded = ids(&cluster);
+    assert_eq!(founded.len(), 1);
+
+    cluster.nodes[1..].iter_mut().for_each(Server::kill9);
+    until("the last node to say so", || cluster.nodes[0].api().get("/readyz").body.contains("no majority"));
+    assert_eq!(cluster.nodes[0].api().get("/health").status, 500);
+    let (code, said) = command(&cluster.nodes[0], "status");
+    assert_eq!((code, said.matches("unreachable").count()), (Some(3), 2), "{said}");
+
+    // While all are stopped, a shared setting may change.
+    cluster.nodes[0].kill9();
+    cluster.nodes.iter_mut().for_each(|node| node.options.args.push("--token-auth".into()));
+    cluster.launch();
+    assert_eq!(ids(&cluster), founded);
+}
+
+#[test]
+fn nodes_join_a_founder_and_who_does_not_fit_is_told_why() {
+    let mut cluster = Cluster::by_joining(3, &Options::default());
+    cluster.nodes[..2].iter_mut().for_each(|node| node.spawn().expect("a process"));
+    says(&cluster.nodes[0], "waiting for 1 more beside the nodes [1, 2]");
+    refused(&mut empty(), joining(&cluster, 2), "there is a node 2 already");
+    refused(&mut empty(), joining(&cluster, 1), "there is a node 1 already");
+    refused(&mut empty(), joining(&cluster, 3).arg("--cluster-secret=the secret of somebody else"), "secrets differ");
+    refused(&mut empty(), joining(&cluster, 3).arg("--token-auth"), "tokenAuthOn must be equal");
+    let mut used = Server::start(Options::default().arg("--node-id=3"));
+    used.kill9();
+    refused(&mut used, joining(&cluster, 3), "has served alone");
+
+    cluster.launch();
+    assert_eq!(ids(&cluster).len(), 1);
+    refused(&mut empty(), joining(&cluster, 4), "one too many");
+    refused(&mut empty(), joining(&cluster, 2), "another data directory as node 2");
+
+    let founder = &mut cluster.nodes[0];
+    let own = founder.options.clone();
+    founder.kill9();
+    refused(founder, Options::default().arg("--node-id=1"), "cannot serve alone");
+    refused(founder, own.clone().arg("--manager-token=not-for-logs"), "managerToken must be equal");
+    assert!(!founder.log().contains("not-for-logs"));
+    fs::remove_dir_all(founder.data_dir()).expect("its own folder");
+    refused(founder, own, "another data directory as node 1");
+}
+
+#[test]
+fn any_node_tells_of_the_others() {
+    let cluster = Cluster::start(&Options::default());
+    let (api, far) = (cluster.nodes[0].api(), &cluster.nodes[2]);
+    let (code, said) = command(far, "status");
+    assert!(code == Some(0) && said.contains("3 of 3 nodes are ready, 64 of 64 slots"), "{said}");
+    let (_, said) = command(far, "nodes");
+    assert!(cluster.nodes.iter().all(|node| said.contains(&node.tcp()) && said.contains(&node.http())), "{said}");
+    assert_eq!(command(far, "slots").1.lines().count(), 65);
+    assert_eq!(api.get("/route?node_id=3").json()["tcp_addr"], far.tcp());
+    assert_eq!(api.get("/varz?node_id=3").json()["server_id"], "3");
+    assert_eq!(api.get("/varz?node_id=4").status, 400);
+    assert!(api.get("/metrics").body.contains("wukongim_cluster_nodes 3\n"));
+
+    // The slots are the CRC-32 of the uids, modulo 64. Leaders may still move for balance.
+    until("routes to the leaders", || {
+        let (status, batch) = (cluster.status(0), api.post("/route/batch", &json!(["a", "b", "c", "d"])).json());
+        [("a", 3), ("b", 57), ("c", 47), ("d", 12)].into_iter().all(|(uid, slot)| {
+            let leader = (1..).zip(&cluster.nodes).find(|(id, _)| status["slots"][slot]["leader_id"] == *id);
+            let wanted = json!(leader.map(|(_, node)| node.tcp()));
+            let has = |group: &Value| {
+                group["tcp_addr"] == wanted && group["uids"].as_array().is_some_and(|all| all.contains(&json!(uid)))
+            };
+            far.api().get(&format!("/route?uid={uid}")).json()["tcp_addr"] == wanted
+                && batch.as_array().expect("groups").iter().any(has)
+        })
+    });
+
+    for path in ["/conn/remove", "/conn/kick"] {
+        let _ann = Connection::connect(&far.tcp(), &Login::new("ann")).expect("a login");
+        let listed = || api.get("/connz?node_id=3").json()["connections"][0].clone();
+        let row = listed();
+        assert_eq!((&row["uid"], &row["node_id"]), (&json!("ann"), &json!(3)));
+        assert_eq!(api.get("/connz").json()["connections"], json!([]));
+        assert_eq!(api.post(path, &json!({"uid": "ann", "conn_id": row["id"], "node_id": 3})).status, 200);
+        until("the connection to end", || listed().is_null());
+    }
+}
+
+async fn hears(inbox: &mut Inbox, text: &str, seq: u64) {
+    let message = timeout(WAIT, inbox.message()).await.expect("a message in time").expect("a client that lives");
+    assert_eq!((message.text().as_deref(), message.message_seq), (Some(text), seq));
+}
+
+/// Enough pairs that each node leads users and channels of some.
+const PAIRS: usize = 8;
+
+/// In each pair ann writes to bob, and the back end to their group.
+async fn round(pairs: &mut [[(Client, Inbox); 2]], back_end: &Api, seq: u64) {
+    for (n, [(ann, anns), (_, bobs)]) in pairs.iter_mut().enumerate() {
+        let (bob, text) = (Channel::person(&format!("bob{n}")), format!("round {seq}"));
+        let receipt = timeout(WAIT, ann.say(&bob, &text)).await.expect("an answer in time").expect("stored");
+        assert_eq!(receipt.message_seq, seq);
+        hears(bobs, &text, seq).await;
+        back_end.send("office", &Draft::text(&Channel::group(&format!("team{n}")), "news")).await.expect("stored");
+        hears(anns, "news", seq).await;
+        hears(bobs, "news", seq).await;
+    }
+}
+
+#[tokio::test]
+async fn people_at_different_nodes_chat_while_a_node_dies_and_returns() {
+    let mut cluster = Cluster::start(&Options::default().arg("--shards=2"));
+    let apis: Vec<Api> = cluster.nodes.iter().map(|node| Api::new(&node.http())).collect();
+    let mut pairs = Vec::new();
+    for n in 0..PAIRS {
+        let (ann, bob) = (format!("ann{n}"), format!("bob{n}"));
+        apis[0].create_channel(&Channel::group(&format!("team{n}")), &[&ann, &bob]).await.expect("made");
+        let login =
+            async |at: usize, uid| Client::connect(&cluster.nodes[at].tcp(), Login::new(uid)).await.expect("a login");
+        pairs.push([login(1, &ann).await, login(2, &bob).await]);
+        assert_eq!(apis[0].online(&[&ann, &bob]).await.expect("an answer").len(), 2);
+    }
+    round(&mut pairs, &apis[0], 1).await;
+    assert_ne!(cluster.status(0)["nodes"][0]["slots_led"], 0, "its death would prove nothing");
+    cluster.nodes[0].kill9();
+    round(&mut pairs, &apis[1], 2).await;
+    cluster.launch();
+    round(&mut pairs, &apis[0], 3).await;
+
+    drop(pairs);
+    cluster.nodes.iter_mut().for_each(Server::kill9);
+    cluster.launch();
+    let read_and_stop = spawn_blocking(move || {
+        for n in 0..PAIRS {
+            let (mut api, bob) = (cluster.nodes[n % 3].api(), format!("bob{n}"));
+            for log in [api.channel(&bob, &format!("ann{n}"), 1), api.log(&bob, &format!("team{n}"), 2, 1)] {
+                assert_eq!(log.iter().map(|stored| stored.seq).collect::<Vec<_>>(), [1, 2, 3]);
+            }
+        }
+        cluster.nodes.iter_mut().for_each(|node| assert_eq!(node.sigterm().code(), Some(0)));
+    });
+    read_and_stop.await.expect("all is there");
+}
