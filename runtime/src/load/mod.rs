@@ -116,7 +116,7 @@ fn attempt(args: &Args) -> Result<Report, String> {
     if let Some(receiver) = &receiver {
         receiver.serve();
     }
-    let target = target(args, host.as_ref())?;
+    let target = Target { webhook: receiver.clone(), ..target(args, host.as_ref())? };
     let done = work(args, &target, host.as_mut(), own_cpu);
     let mut report = done.map_err(|why| match &host {
         Some(host) => format!("{why}\nThe server said:\n{}", host.said()),
@@ -196,6 +196,7 @@ fn check_args(args: &Args) -> Result<(), String> {
 fn target(args: &Args, host: Option<&SelfHost>) -> Result<Target, String> {
     let process = |pid: u32| Process::of(pid).map_err(|e| format!("--server-pid {pid}: {e}"));
     let shared = Target {
+        webhook: None,
         addr: ([127, 0, 0, 1], 0).into(),
         http: args.http.clone(),
         metrics: args.metrics.clone(),

@@ -1,5 +1,6 @@
 //! The highest rate that a server keeps up with: rates are tried, then the best one is confirmed for longer.
 
+use super::target::Target;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -62,14 +63,14 @@ pub fn search(
     channels: &mut Channels,
     first: f64,
     confirm: Duration,
-    server: Option<Process>,
+    target: &Target,
     say: &mut dyn Say,
 ) -> Result<Found, String> {
     let mut found = Found::default();
     let (mut low, mut high, mut rate) = (0.0, f64::INFINITY, first);
     let least = RATE_MIN.min(first / 8.0);
     while high / low > 1.07 && rate >= least {
-        let Some((_, fine)) = attempt(channels, rate, 1, Duration::from_secs(3), server, say)? else {
+        let Some((_, fine)) = attempt(channels, rate, 1, Duration::from_secs(3), target, say)? else {
             return Ok(found);
         };
         if fine {
@@ -86,7 +87,7 @@ pub fn search(
         if rate < least {
             break;
         }
-        let Some((phase, fine)) = attempt(channels, rate, 2, confirm, server, say)? else {
+        let Some((phase, fine)) = attempt(channels, rate, 2, confirm, target, say)? else {
             return Ok(found);
         };
         if fine {
@@ -115,11 +116,11 @@ fn attempt(
     rate: f64,
     warm_up: u64,
     measured: Duration,
-    server: Option<Process>,
+    target: &Target,
     say: &mut dyn Say,
 ) -> Result<Option<(Phase, bool)>, String> {
-    match try_once(channels, rate, warm_up, measured, server, say)? {
-        Some((_, false)) => try_once(channels, rate, warm_up, measured, server, say),
+    match try_once(channels, rate, warm_up, measured, target, say)? {
+        Some((_, false)) => try_once(channels, rate, warm_up, measured, target, say),
         other => Ok(other),
     }
 }
@@ -129,7 +130,7 @@ fn try_once(
     rate: f64,
     warm_up: u64,
     measured: Duration,
-    server: Option<Process>,
+    target: &Target,
     say: &mut dyn Say,
 ) -> Result<Option<(Phase, bool)>, String> {
     let fan_out = channels.fan_out();
@@ -144,7 +145,7 @@ fn try_once(
             ControlFlow::Continue(())
         }
     };
-    channels.run(rate, Duration::from_secs(warm_up), measured, server, &mut watch)?;
+    channels.run(rate, Duration::from_secs(warm_up), measured, target.process, &mut watch)?;
     let soon = channels.drain(Duration::from_secs(2))?;
     let phase = channels.settled();
     let why_not = not_sustained(&phase, soon);
@@ -152,6 +153,13 @@ fn try_once(
     let drained = soon || channels.drain(Duration::from_secs(30))?;
     if !drained || !(channels.tolerates || channels.flaws().is_empty()) {
         return Ok(None);
+    }
+    if let Some(receiver) = &target.webhook {
+        // Or the next try would pay for what this one left.
+        let (accepted, behind) = (channels.accepted(), channels.accepted().saturating_sub(receiver.wait_for(0)));
+        if receiver.wait_for(accepted) > 0 {
+            eprintln!("    the webhook was {:.1} s behind", behind as f64 / rate);
+        }
     }
     Ok(Some((phase, why_not.is_none())))
 }

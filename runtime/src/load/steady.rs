@@ -36,8 +36,8 @@ pub fn run(args: &Args, target: &Target, messages: &Messages, plan: Plan) -> Res
     let accepted_before = channels.accepted();
     let mut briefly = None;
     let phase = if args.saturate {
-        let (confirm, server) = (Duration::from_secs(args.seconds), target.process);
-        let found = saturate::search(&mut channels, args.rate(), confirm, server, &mut Progress)?;
+        let confirm = Duration::from_secs(args.seconds);
+        let found = saturate::search(&mut channels, args.rate(), confirm, target, &mut Progress)?;
         briefly = Some(found.briefly);
         found.confirmed
     } else {

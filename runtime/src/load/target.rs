@@ -1,5 +1,6 @@
 //! The server under load: where it is, and how users get in.
 
+use super::webhook::Receiver;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 
 use serde_json::{Value, json};
@@ -37,6 +38,8 @@ pub struct Target {
     pub version: u8,
     /// The server's process, if it is on this machine and was named.
     pub process: Option<Process>,
+    /// The receiver of its webhook, if the run has one.
+    pub webhook: Option<Receiver>,
 }
 
 impl Target {

@@ -9,6 +9,7 @@ use super::*;
 
 fn target(fault: Fault) -> Target {
     Target {
+        webhook: None,
         addr: fake::start(fault),
         http: None,
         metrics: None,

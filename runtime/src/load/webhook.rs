@@ -6,10 +6,12 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// After a run the server has told all that it will when nothing came for so long.
-const QUIET: Duration = Duration::from_secs(2);
+const QUIET: Duration = Duration::from_secs(5);
+/// How often the count is looked at meanwhile.
+const LOOK: Duration = Duration::from_millis(20);
 /// Nobody listens there, and no outgoing connection is given that port.
 const NOWHERE: &str = "127.0.0.1:1";
 /// Bytes of a call that are read.
@@ -25,6 +27,7 @@ pub enum Webhook {
 }
 
 /// See the module. Its threads end with the process.
+#[derive(Clone, Debug)]
 pub struct Receiver {
     addr: String,
     listener: Option<Arc<TcpListener>>,
@@ -55,6 +58,18 @@ impl Receiver {
         });
     }
 
+    /// Waits until so many messages were told, or no more come. Returns how many were.
+    pub fn wait_for(&self, messages: u64) -> u64 {
+        let (mut told, mut since) = (self.told.load(Ordering::Relaxed), Instant::now());
+        while self.listener.is_some() && told < messages && since.elapsed() < QUIET {
+            std::thread::sleep(LOOK);
+            if std::mem::replace(&mut told, self.told.load(Ordering::Relaxed)) != told {
+                since = Instant::now();
+            }
+        }
+        told
+    }
+
     /// Waits for what is still owed, and says how much was told.
     pub fn report(&self, report: &mut Report) {
         if self.listener.is_none() {
@@ -62,14 +77,10 @@ impl Receiver {
             return report.set("webhook", json!({"receiver": "dead", "told": 0}));
         }
         let in_time = self.told.load(Ordering::Relaxed);
-        let (mut before, mut told) = (None, in_time);
-        while before != Some(told) {
-            std::thread::sleep(QUIET);
-            (before, told) = (Some(told), self.told.load(Ordering::Relaxed));
-        }
+        let accepted = report.json()["accepted"].as_u64().unwrap_or(0);
+        let told = self.wait_for(accepted);
         report.row("webhook", format!("told of {told} messages, {} of them after the load", told - in_time));
         report.set("webhook", json!({"receiver": "accepting", "told": told, "told_late": told - in_time}));
-        let accepted = report.json()["accepted"].as_u64().unwrap_or(0);
         if told < accepted {
             report.flaw("untold", accepted - told, format!("the webhook heard of {told} of {accepted} messages"));
         }
