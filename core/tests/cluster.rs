@@ -327,7 +327,7 @@ fn a_leader_cut_off_acknowledges_nothing() {
     c.heal();
     c.pass(SECOND * 5);
     let payloads: Vec<String> = c.log(g).into_iter().map(|(.., payload)| payload).collect();
-    assert_eq!(payloads, ["before", "after"], "what was never committed is cut");
+    assert_eq!(payloads, ["before", "after", "alone"], "what was never committed is cut, and its owner repeats it");
     assert_eq!((c.log(0), c.log(0)), (c.log(1), c.log(2)));
 }
 
