@@ -86,8 +86,9 @@ impl Outgoing {
         self.queue.len()
     }
 
+    /// Nothing waits to be pushed, neither new entries nor what a slot lacks.
     pub fn is_empty(&self) -> bool {
-        self.queue.is_empty()
+        self.queue.is_empty() && !self.pending.as_deref().is_some_and(Pending::is_lacked)
     }
 
     /// Everything was accepted.

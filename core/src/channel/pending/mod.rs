@@ -132,9 +132,14 @@ impl Pending {
         self.pushes.is_empty()
     }
 
+    /// Whether some slot is behind.
+    pub fn is_lacked(&self) -> bool {
+        !self.behind.is_empty()
+    }
+
     /// Whether it waits for more than receipts.
     pub fn needs_timer(&self) -> bool {
-        !self.behind.is_empty() || self.is_full() || self.in_flight.values().any(|f| f.ends_at.is_some())
+        self.is_lacked() || self.is_full() || self.in_flight.values().any(|f| f.ends_at.is_some())
     }
 
     /// Far shards whose credit would let a slot catch up.
