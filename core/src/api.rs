@@ -8,7 +8,7 @@ pub(crate) use admit::check_batch;
 pub(crate) use forward::Repeat;
 
 use crate::error::Refusal;
-use crate::ids::{ChannelKey, ConnRef, ShardId, SlotId, shard_of, slot_of};
+use crate::ids::{ChannelKey, ConnRef, NodeId, ShardId, SlotId, shard_of, slot_of};
 use crate::limits;
 use crate::map::BTreeMap;
 use crate::store::Record;
@@ -85,6 +85,8 @@ pub enum ApiRequest {
     Hooks(HookRequest),
     /// Where a user may search: in all their channels, or `only` in this one, in stored form. Answer: `Readable`.
     ReadableChannels { uid: Text, only: Option<ChannelKey> },
+    /// That node is to lead the slot. Done: it does, and the balance leaves the slot there for as long as it does.
+    TransferSlot { slot: SlotId, to: NodeId },
 }
 
 /// A message that a back end sends (http-api 4.1). Without `check` the sender acts as the system device: lists are not asked, flags are.
@@ -332,6 +334,7 @@ impl ApiRequest {
         match self {
             Self::OnlineStatus { .. }
             | Self::SystemUids
+            | Self::TransferSlot { .. }
             | Self::ReadList { .. }
             | Self::ReadChannel { .. }
             | Self::MessageSync(_)
@@ -432,6 +435,7 @@ impl ApiRequest {
             Self::AppendEvent(e) => of(&e.channel_id),
             Self::EventSync(q) => stored(&q.from_uid, &q.channel_id, q.channel_type),
             Self::MessageSync(q) => stored(&q.login_uid, &q.channel_id, q.channel_type),
+            Self::TransferSlot { slot, .. } => *slot,
             Self::DeleteChannel { channel_id, .. } => of(channel_id),
             Self::Hooks(HookRequest::State { .. }) => SlotId(0),
             Self::Hooks(HookRequest::Letters { slot, .. } | HookRequest::Channels { slot, .. }) => *slot,

@@ -45,7 +45,7 @@ pub struct ShardConfig {
     pub channels_max: usize,
     /// Memory of recent message keys; results do not depend on it.
     pub dedup_bytes_max: usize,
-    /// The replicas of every slot, this one among them. Empty: this process alone.
+    /// The nodes of the cluster with their stores, this one among them. Empty: this process alone.
     pub replicas: Vec<Replica>,
     /// Names the cluster: frames of another one are dropped.
     pub cluster: u128,
@@ -134,7 +134,7 @@ impl ShardConfig {
     /// Whether this shard has a replica of the slot.
     #[must_use]
     pub fn hosts(&self, slot: SlotId) -> bool {
-        shard_of(slot, self.shards) == self.shard
+        shard_of(slot, self.shards) == self.shard && (self.alone() || self.ring(slot).any(|r| r.node == self.node))
     }
 
     /// Nobody else may lead its slots: what this process has not applied yet, nobody has.
@@ -143,13 +143,29 @@ impl ShardConfig {
         self.replicas.len() <= 1
     }
 
-    /// Who votes in the groups of its slots.
+    /// Who votes in a slot and in its channels, by id. `store` is that of this node.
     #[must_use]
-    pub fn voters(&self, store: StoreId) -> Vec<Replica> {
+    pub fn voters(&self, slot: SlotId, store: StoreId) -> Vec<Replica> {
         if self.replicas.is_empty() {
             return alloc::vec![Replica { node: self.node, store }];
         }
-        self.replicas.clone()
+        let mut voters: Vec<Replica> = self.ring(slot).collect();
+        voters.sort_unstable_by_key(|r| r.node);
+        voters
+    }
+
+    /// Who leads the slot when all is well. None: there is no cluster.
+    #[must_use]
+    pub fn preferred(&self, slot: SlotId) -> Option<Replica> {
+        self.ring(slot).next()
+    }
+
+    /// Slot s lies on nodes s, s + 1 and s + 2, counted by id and modulo their number.
+    fn ring(&self, slot: SlotId) -> impl Iterator<Item = Replica> {
+        let mut nodes = self.replicas.clone();
+        nodes.sort_unstable_by_key(|r| r.node);
+        nodes.rotate_left(usize::from(slot.0) % self.replicas.len().max(1));
+        nodes.into_iter().take(limits::REPLICAS)
     }
 }
 

@@ -115,6 +115,12 @@ counters! {
     slot_entries,
     /// Rounds in which the leader of a slot had a majority confirm it, for all reads of a drain.
     slot_confirmations,
+    /// Slots that were given to another node: at a stop, for the balance, or by an operator.
+    slots_transferred,
+    /// Attempts at that which were given up.
+    slot_transfers_failed,
+    /// Times that a transfer went on although calls, SENDs or questions of its slot were still under way.
+    slot_drains_timed_out,
     /// Changes of lists whose membership rows are all recorded.
     outbox_paid,
     /// Leases that were asked for; machines that had to wait for one; questions that a leader in doubt left unanswered.

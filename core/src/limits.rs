@@ -195,9 +195,36 @@ pub const LOG_PAGE: u32 = 1_024;
 pub const SLOT_LOG_PAGE: u32 = 1_000;
 /// Channels that may owe something, and are read at once when a slot begins to be led.
 pub const DIRTY_PAGE: u32 = 256;
-/// Voters of a channel. The design wants three (cluster-and-raft 4.22); as long as nodes do not pass SENDs on, every node that may
-/// come to lead the slot needs a replica, or nobody could serve the channel.
-pub const CHANNEL_REPLICAS_MAX: usize = 7;
+/// In a cluster, a node activates so many of them at a time, unless somebody wants them sooner.
+pub const DIRTY_AT_ONCE: usize = 40;
+/// Time before each such batch: 2,000 channels a second.
+pub const DIRTY_PACE: Duration = Duration::from_millis(20);
+/// Voters of a slot and of its channels, if there are as many nodes.
+pub const REPLICAS: usize = 3;
+/// Followers whose link to their leader broke stand one after the other, so far apart.
+pub const STAND_APART: Duration = Duration::from_millis(50);
+/// After its start a slot's preferred node stands this soon, which is before any other that started with it.
+pub const PREFERRED_STANDS: Duration = Duration::from_millis(750);
+/// A follower that was not heard for so long is not fit to be given a slot.
+pub const SUCCESSOR_HEARD: Duration = Duration::from_millis(500);
+/// A slot that is given away waits so long for its calls, as long for its SENDs, and as long for other questions.
+pub const TRANSFER_DRAIN: Duration = Duration::from_millis(500);
+/// Then its next leader has so long to serve.
+pub const TRANSFER_ELECTION: Duration = Duration::from_secs(1);
+/// How often it is looked at meanwhile.
+pub const TRANSFER_TICK: Duration = Duration::from_millis(10);
+/// The part of `STOP_GRACE` in which slots are given away and clients stay.
+pub const STOP_TRANSFERS: Duration = Duration::from_secs(3);
+/// A slot goes back to its preferred node when that has been linked and has kept up for so long.
+pub const BALANCE_AFTER: Duration = Duration::from_secs(5);
+/// How often that is looked at, while a slot is to go back.
+pub const BALANCE_TICK: Duration = Duration::from_millis(250);
+/// Pause after a transfer that failed.
+pub const BALANCE_AGAIN: Duration = Duration::from_secs(30);
+/// Slots of a shard that go back at a time.
+pub const BALANCE_AT_ONCE: usize = 2;
+/// Messages of an active channel that the node may lack then.
+pub const BALANCE_LAG_MAX: u64 = 1_024;
 /// Time between two comparisons of a slot's settled channels with those of another member (cluster-and-raft 4.19).
 pub const AUDIT_EVERY: Duration = Duration::from_secs(3_600);
 /// The same after a process, a link or a leader is new, and up to twice that: by then channels that were active have settled again.

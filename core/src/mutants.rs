@@ -63,6 +63,12 @@ pub enum Mutant {
     StaleLoadAfterEviction,
     /// A question that is declined goes back to the shard that declined it, however often.
     HintLoop,
+    /// A node that stops keeps its slots to the end.
+    StopWithoutHandover,
+    /// A link that was reset for its mail counts as broken, and starts elections.
+    MailOverflowElects,
+    /// A slot's new leader elects all dirty channels at once, and SENDs wait behind them.
+    HerdFirst,
     /// A question whose leader is gone is neither asked again nor refused.
     AskForgotten,
     /// A leader answers by its tables without a beat.

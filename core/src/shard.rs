@@ -6,6 +6,7 @@ mod mail;
 mod peers;
 mod rest;
 mod seal;
+mod transfer;
 mod view;
 
 pub use rest::Amounts;
@@ -25,7 +26,6 @@ use crate::ids::{ChannelNo, ConnId, SlotId, channel_type};
 use crate::input::{Completion, Input};
 use crate::limits;
 use crate::mail::{Answer, Forgotten};
-use crate::mutants::Mutant;
 use crate::note::Note;
 use crate::output::Output;
 use crate::pusher::Pusher;
@@ -68,6 +68,7 @@ pub struct Shard {
     stopping: Option<Instant>,
     stop_timer_at: Instant,
     seal: seal::Seal,
+    transfers: transfer::Transfers,
 }
 
 impl Shard {
@@ -117,6 +118,7 @@ impl Shard {
             stopping: None,
             stop_timer_at: Instant::NEVER,
             seal: seal::Seal::default(),
+            transfers: transfer::Transfers::default(),
         })
     }
 
@@ -169,7 +171,7 @@ impl Shard {
             self.turn();
             self.cluster_pusher.flush(&mut self.ctx, &self.slots, &self.users);
             self.channels.flush(&mut self.ctx, &mut self.slots);
-            if self.stopping.is_some() {
+            if self.stopping.is_some() && !self.transfers.delay_stop() {
                 self.seal_channels();
             }
             self.slots.begin_rounds(&mut self.ctx);
@@ -403,6 +405,7 @@ impl Shard {
             self.users.on_lost(&self.ctx, &mut self.slots, slot);
             self.feeds.on_lost(&mut self.ctx, slot);
             self.sweep.on_lost(slot);
+            self.transfers.on_lost(slot);
         }
         for slot in core::mem::take(&mut self.slots.replaced) {
             self.channels.on_replaced(slot);
@@ -521,6 +524,8 @@ impl Shard {
                 Timer::Acceptance => self.cluster_pusher.on_timer(ctx, slots),
                 Timer::Feeds => self.feeds.on_timer(ctx),
                 Timer::Checks => self.checks.on_timer(ctx),
+                Timer::Dirty => channels.on_dirty_timer(ctx, slots),
+                Timer::Transfers => self.on_transfers_timer(),
                 Timer::Stop => self.on_stop_timer(),
             }
             self.drain_slots();
@@ -536,21 +541,6 @@ impl Shard {
         if !self.ready && self.slots.ready() && self.conns.ids.ready() && self.ctx.system_uids.is_some() {
             self.ready = true;
             self.ctx.note(Note::Ready);
-        }
-    }
-
-    /// Nothing new is taken; commits finish within the grace, then connections close (decisions D7).
-    fn begin_stop(&mut self) {
-        if self.stopping.is_none() {
-            let at = self.ctx.now.mono + limits::STOP_GRACE;
-            self.stopping = Some(at);
-            self.ctx.arm(Timer::Stop, &mut self.stop_timer_at, at);
-            self.feeds.stop(&mut self.ctx);
-            self.outbox.stop();
-            self.conns.stop(&mut self.ctx, false);
-            if self.ctx.mutant(Mutant::StopCutsOff) {
-                self.conns.stop(&mut self.ctx, true);
-            }
         }
     }
 }

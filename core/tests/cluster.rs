@@ -6,6 +6,8 @@
 mod calls;
 #[path = "cluster/facts.rs"]
 mod facts;
+#[path = "cluster/failover.rs"]
+mod failover;
 #[path = "cluster/presence.rs"]
 mod presence;
 #[path = "cluster/push.rs"]
@@ -15,6 +17,8 @@ mod quiet;
 #[path = "cluster/sends.rs"]
 mod sends;
 mod support;
+#[path = "cluster/transfer.rs"]
+mod transfer;
 
 use std::collections::BTreeSet;
 use support::{Disk, Node, SECOND, WALL, config};
@@ -496,24 +500,4 @@ fn a_slot_that_stopped_wants_no_time() {
         while shard.poll_output().is_some() {}
     }
     assert!(shard.poll_timeout().is_none_or(|(at, _)| at > now.mono), "{:?}", shard.poll_timeout());
-}
-
-#[test]
-fn links_that_are_reset_start_no_election() {
-    let mut c = Cluster::new(3, 1);
-    let leader = c.gateway();
-    c.pass(2 * SECOND);
-    let writes = |c: &Cluster| c.nodes.iter().flatten().map(|node| node.persists).sum::<usize>();
-    let before = writes(&c);
-    for other in (0..3).filter(|n| *n != leader) {
-        c.cut.insert((leader.min(other), leader.max(other)));
-        for (n, peer) in [(leader, other), (other, leader)] {
-            c.tell(n, &Input::PeerDown { node: replica(peer).node, incarnation: Incarnation(1), end: LinkEnd::Reset });
-        }
-    }
-    c.pass(SECOND / 4);
-    assert_eq!(writes(&c), before, "a vote would have been written");
-    c.heal();
-    c.pass(SECOND);
-    assert_eq!(c.gateway(), leader);
 }

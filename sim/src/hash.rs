@@ -238,6 +238,7 @@ impl Trace {
                 self.two(q.start, q.end);
             }
             ApiRequest::ConversationSync(q) => self.bytes(q.uid.as_bytes()),
+            ApiRequest::TransferSlot { slot, to } => self.num(u64::from(slot.0) << 16 | u64::from(to.0)),
             ApiRequest::DeleteChannel { channel_id, .. } => self.bytes(channel_id.as_bytes()),
             // The rest is said by its text.
             other => self.bytes(format!("{other:?}").as_bytes()),

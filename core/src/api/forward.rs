@@ -60,6 +60,7 @@ impl ApiRequest {
             | Self::CommandAck { .. }
             | Self::AppendEvent(_)
             | Self::EventSync(_)
+            | Self::TransferSlot { .. }
             | Self::Hooks(_) => true,
             Self::SetToken { .. }
             | Self::QuitDevices { .. }

@@ -68,7 +68,8 @@ impl Audits {
             let ctx = &mut *around.ctx;
             let me = ctx.replica();
             let here = |r: &&Replica| **r != me && ctx.peer(r.node).is_some_and(|p| p.store == r.store);
-            let members = ctx.config.replicas.iter().rev().filter(here).map(|r| (*r, no_sums())).collect();
+            let members =
+                ctx.config.voters(slot, ctx.store).iter().rev().filter(here).map(|r| (*r, no_sums())).collect();
             ctx.counters.audits += 1;
             self.comparing = Some(Comparing {
                 slot,

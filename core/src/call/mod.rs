@@ -21,7 +21,7 @@ use crate::error::{Refusal, StoreFault};
 use crate::hook::Feeds;
 use crate::hook::check::Checks;
 use crate::ids::channel::SYSTEM_UID;
-use crate::ids::{Address, CallId, ChannelKey, SlotId};
+use crate::ids::{Address, CallId, ChannelKey, NodeId, SlotId};
 use crate::limits;
 use crate::mail::{Answer, Forgotten, Question, ReadAnswer, ReadJob, Reader, Want};
 use crate::map::BTreeMap;
@@ -283,6 +283,7 @@ impl Calls {
             ApiRequest::CommandAck { uid } => commands::ack(m, call, uid),
             ApiRequest::AppendEvent(event) => events::append(m, call, event),
             ApiRequest::EventSync(query) => events::sync(m, call, query),
+            ApiRequest::TransferSlot { slot, to } => stay(m, slot, to),
             ApiRequest::Hooks(request) => hooks::begin(m, call, request),
             ApiRequest::DeleteChannel { channel_id, channel_type } => {
                 delete_channel(m, call, ChannelKey { id: channel_id, kind: channel_type })
@@ -432,6 +433,20 @@ impl Calls {
     pub fn on_deleted(&mut self, m: &mut Machines<'_>, call: u64, result: Result<(), Refusal>) {
         self.go_on(m, call, |_, _, _| result.map(|()| Next::Answer(ApiAnswer::Done)));
     }
+}
+
+/// A transfer that moves nothing. Those that do are taken by `shard/transfer.rs`.
+fn stay(m: &Machines<'_>, slot: SlotId, to: NodeId) -> Step {
+    let config = &m.ctx.config;
+    let why = if slot.0 >= config.slots {
+        alloc::format!("there is no slot {}: choose one from 0 to {}", slot.0, config.slots - 1)
+    } else if to == config.node {
+        return Ok(Next::Answer(ApiAnswer::Done));
+    } else {
+        let voters: Vec<u16> = config.voters(slot, m.ctx.store).iter().map(|r| r.node.0).collect();
+        alloc::format!("node {} has no replica of slot {}: choose one of {voters:?}", to.0, slot.0)
+    };
+    Err(Refusal::Invalid(Text::from(why)))
 }
 
 fn delete_channel(m: &mut Machines<'_>, call: u64, channel: ChannelKey) -> Step {

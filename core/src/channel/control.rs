@@ -37,6 +37,8 @@ enum Facts {
 pub(super) struct Control {
     /// Somebody on this node wants it served: the slot's leader, which this is, has to see to that.
     wanted: bool,
+    /// The slot did not take its first assignment: the timer proposes it again.
+    refused: bool,
     facts: Facts,
     /// Only with several voters.
     controller: Option<Box<Controller>>,
@@ -46,7 +48,7 @@ pub(super) struct Control {
 
 impl Default for Control {
     fn default() -> Self {
-        Self { wanted: false, facts: Facts::Unknown, controller: None, deletions: Vec::new() }
+        Self { wanted: false, refused: false, facts: Facts::Unknown, controller: None, deletions: Vec::new() }
     }
 }
 
@@ -129,7 +131,7 @@ impl Channels {
         }
         let command = match assignment {
             None => {
-                let voters = choose_voters(ctx, &key);
+                let voters = ctx.config.voters(slot, ctx.store);
                 let command = AssignCommand::Create { voters, leader: me, incarnation: ctx.incarnation };
                 Command::Assign { channel: key, command }
             }
@@ -142,8 +144,24 @@ impl Channels {
             }
             Some(a) => return self.take_charge(ctx, slots, index, a),
         };
-        if !slots.propose(ctx, slot, command, Waiter::Channel { index, activation }) {
-            self.stop(ctx, index, None);
+        if slots.propose(ctx, slot, command, Waiter::Channel { index, activation }) {
+            return;
+        }
+        if !slots.returns_sends(slot) {
+            return self.stop(ctx, index, None);
+        }
+        // A transfer is under way. Whether it succeeds or not, the replica will be needed.
+        let channel = &mut self.slab[index as usize];
+        channel.control.refused = true;
+        channel.ask_at = channel.ask_at.min(ctx.now.mono + limits::FORWARD_PAUSE);
+        channel.arm(ctx, index);
+    }
+
+    /// Proposes again what a slot in transfer did not take.
+    pub(super) fn decide_again(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
+        let control = &mut self.slab[index as usize].control;
+        if core::mem::take(&mut control.refused) && control.controller.is_none() {
+            self.decide(ctx, slots, index);
         }
     }
 
@@ -198,6 +216,7 @@ impl Channels {
         let me = ctx.replica();
         let resumes = !channel.leading && channel.head.may_resume(ctx, &a);
         let mut controller = Controller::new(ctx.now.mono, Arc::clone(&a), None);
+        controller.preferred = Some(me);
         let lives = a.leader.is_none_or(|(r, incarnation)| {
             // Whoever led in this process and is not in memory has settled.
             ctx.runs(r, incarnation) && (r != me || channel.leading || resumes || channel.head.row().epoch < a.epoch)
@@ -323,6 +342,7 @@ impl Channels {
     /// The slot is led elsewhere from now on: others look after its channels.
     pub fn on_slot_lost(&mut self, ctx: &mut Ctx, slot: SlotId) {
         self.forget_streams(ctx, slot);
+        self.dirty.retain(|key| ctx.home(&key.id).slot != slot);
         self.backlog.retain(|key| ctx.home(&key.id).slot != slot);
         let all: Vec<u32> = self.slab.iter().filter(|(_, c)| c.slot == slot).map(|(i, _)| i as u32).collect();
         for index in all {
@@ -357,17 +377,4 @@ fn wish_for(ctx: &Ctx, controller: &mut Controller) {
     if controller.wish.is_none() && a.voters.contains(&me) && a.leader.is_none_or(|(r, _)| r != me) {
         controller.on_wish(ctx.now.mono, Wish::Leader(me));
     }
-}
-
-/// This node, and those that follow it in a ring that begins elsewhere for each channel.
-fn choose_voters(ctx: &Ctx, key: &ChannelKey) -> Vec<Replica> {
-    let me = ctx.replica();
-    let mut others: Vec<Replica> = ctx.config.replicas.iter().copied().filter(|r| *r != me).collect();
-    if !others.is_empty() {
-        let turn = crc32fast::hash(key.id.as_bytes()) as usize % others.len();
-        others.rotate_left(turn);
-    }
-    others.truncate(limits::CHANNEL_REPLICAS_MAX - 1);
-    others.insert(0, me);
-    others
 }

@@ -40,6 +40,7 @@ mod rows;
 mod settle;
 mod span;
 pub mod stream;
+mod succession;
 mod summary;
 
 use crate::ctx::{Ctx, RunKey, answer_unstored};
@@ -158,6 +159,9 @@ pub struct Channels {
     hand: usize,
     /// Channels found dirty at boot and waiting for room.
     pub backlog: VecDeque<ChannelKey>,
+    /// In a cluster they wait for their turn first.
+    dirty: VecDeque<ChannelKey>,
+    dirty_at: Instant,
 }
 
 impl Channels {
@@ -183,6 +187,8 @@ impl Channels {
             dispatch: dispatch::Dispatch::default(),
             hand: 0,
             backlog: VecDeque::new(),
+            dirty: VecDeque::new(),
+            dirty_at: Instant::NEVER,
         }
     }
 
@@ -203,7 +209,7 @@ impl Channels {
             ("message keys of what is on its way", self.dedup.pending()),
             ("reads", self.reads.len()),
             ("channels that somebody opens", self.openings.len()),
-            ("channels that wait for room", self.backlog.len()),
+            ("channels that wait for room or their turn", self.backlog.len() + self.dirty.len()),
             ("events of messages", events),
             ("bytes of text that is nowhere", astray),
             ("logs that go", self.doomed.len()),
@@ -251,7 +257,10 @@ impl Channels {
         };
         if let Some(forward) = event.forward {
             let home = ctx.home(&key.id);
-            if home.shard != ctx.me() || slots.epoch_led(home.slot) != Some(forward.epoch) {
+            if home.shard != ctx.me()
+                || slots.epoch_led(home.slot) != Some(forward.epoch)
+                || slots.returns_sends(home.slot)
+            {
                 return ctx.end_send(&event, SendOutcome::Moved);
             }
         }

@@ -36,6 +36,7 @@ impl Channels {
             channel.retry_arrears(ctx, index);
             channel.schedule(ctx, index);
             self.on_opening_timer(ctx, slots, index);
+            self.decide_again(ctx, slots, index);
         }
         let channel = &mut self.slab[index as usize];
         if channel.may_leave(now) {
@@ -52,7 +53,7 @@ impl Channels {
             return (None, false);
         }
         self.recording.hurry = true;
-        let (mut written, mut open) = (0, !self.backlog.is_empty());
+        let (mut written, mut open) = (0, !self.backlog.is_empty() || !self.dirty.is_empty());
         for index in from..self.slab.capacity() as u32 {
             let Some(channel) =
                 self.slab.get_mut(index as usize).filter(|c| c.head.is_dirty() && c.phase != Phase::Stopped)

@@ -19,6 +19,8 @@ struct Taken {
     /// Until it is begun.
     ask: Option<Box<Ask>>,
     unconfirmed: bool,
+    /// Once it is begun: its slot, and whether it is a call.
+    serving: Option<(SlotId, bool)>,
 }
 
 /// See the module.
@@ -57,13 +59,27 @@ impl Desk {
         (!ask.question.is_call() || self.first_call(ask.slot) == Some(number)).then_some(ask)
     }
 
+    /// Whether a call of the slot, or else another question, is begun and not answered.
+    pub fn is_serving(&self, slot: SlotId, call: bool) -> bool {
+        self.taken.values().any(|taken| taken.serving == Some((slot, call)))
+    }
+
+    /// It does not count as such.
+    pub fn set_aside(&mut self, number: u64) {
+        if let Some(taken) = self.taken.get_mut(&number) {
+            taken.serving = None;
+        }
+    }
+
     fn first_call(&self, slot: SlotId) -> Option<u64> {
         self.calls.range((slot, 0)..=(slot, u64::MAX)).next().map(|(_, number)| *number)
     }
 
     /// It waits no longer, and makes way for the call behind it.
     pub fn release(&mut self, number: u64) -> Option<Box<Ask>> {
-        let ask = self.taken.get_mut(&number)?.ask.take()?;
+        let taken = self.taken.get_mut(&number)?;
+        let ask = taken.ask.take()?;
+        taken.serving = Some((ask.slot, ask.question.is_call()));
         if self.calls.remove(&(ask.slot, number)) {
             self.again.extend(self.first_call(ask.slot));
         }
@@ -97,7 +113,7 @@ impl Ctx {
         if ask.question.is_call() {
             desk.calls.insert((ask.slot, number));
         }
-        desk.taken.insert(number, Taken { from, ticket, until, ask: Some(ask), unconfirmed });
+        desk.taken.insert(number, Taken { from, ticket, until, ask: Some(ask), unconfirmed, serving: None });
         self.wake_asks(until);
         Some(number)
     }

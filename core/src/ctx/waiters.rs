@@ -181,6 +181,10 @@ pub enum Timer {
     Acceptance,
     Feeds,
     Checks,
+    /// Dirty channels that wait for their turn.
+    Dirty,
+    /// Slots that are given to other nodes.
+    Transfers,
     Stop,
 }
 
@@ -193,6 +197,7 @@ impl Timer {
             Self::Channel(_) | Self::Doomed | Self::Audit | Self::Streams | Self::Debts => TimerKind::Channel,
             Self::Slot(_) | Self::Outbox | Self::Sweep | Self::System | Self::Leases | Self::Grants => TimerKind::Slot,
             Self::Calls | Self::Asks | Self::Feeds | Self::Checks => TimerKind::Call,
+            Self::Dirty | Self::Transfers => TimerKind::Slot,
             Self::Stop => TimerKind::Stop,
         }
     }

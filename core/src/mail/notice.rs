@@ -47,6 +47,8 @@ pub enum Notice {
     Accepting { feed: Feed, at: Instant },
     /// Authority of readers → user authority: messages that this user sent on this connection go to so many, of all messages together.
     Readers { conn: ConnRef, uid: Text, count: u32 },
+    /// A node → all shards of the others: it takes slots over, and has so many links. None: it stops.
+    Willing { links: Option<u16> },
 }
 
 /// A page of the connections that an owner has of the users of a slot.

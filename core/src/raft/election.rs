@@ -14,6 +14,7 @@ impl GroupCore {
         self.config.mode == Mode::Elected
             && matches!(self.role, Role::Follower | Role::PreCandidate | Role::Candidate)
             && self.install.is_none()
+            && !self.retired
             && self.history.all().iter().any(|(_, c)| c.is_voter(self.config.me))
     }
 
@@ -74,6 +75,10 @@ impl GroupCore {
         }
         if self.role == Role::Leader && !self.members().is_member(from) && self.removal_committed() {
             return self.send(from, Message::Refuse { kind: RefuseKind::Removed, leader: self.leader });
+        }
+        if next_epoch > self.epoch && self.goes_first(from, pos) {
+            self.send(from, Message::PreVoteResp { next_epoch, granted: false, leader: None });
+            return self.pre_campaign();
         }
         let granted = next_epoch > self.epoch && self.behind(pos) && !self.sticky();
         self.send(from, Message::PreVoteResp { next_epoch, granted, leader: self.leader });
@@ -201,6 +206,7 @@ impl GroupCore {
             self.note_role();
         }
         self.follow.contact = Some(self.now);
+        self.follow.succession = None;
         if self.config.mode == Mode::Elected {
             self.reset_election();
         } else {

@@ -27,6 +27,8 @@ pub struct Follow {
     pub validated: Option<Position>,
     /// When the leader was last heard.
     pub contact: Option<Instant>,
+    /// The link to the leader broke, and none was heard since.
+    pub succession: Option<super::succession::Order>,
     /// Bytes appended and not yet durable.
     pub unsynced: usize,
     /// Damaged: the leader's end that makes this replica whole again, once it is reached.
@@ -49,6 +51,7 @@ impl Default for Follow {
             leader_last: 0,
             validated: None,
             contact: None,
+            succession: None,
             unsynced: 0,
             repair_to: None,
             repair_seq: 0,
@@ -67,6 +70,7 @@ impl Follow {
         self.leader_last = 0;
         self.validated = None;
         self.contact = None;
+        self.succession = None;
         self.repair_to = None;
     }
 }

@@ -216,6 +216,11 @@ pub enum Input {
     },
     /// A peer is reachable again.
     PeerUp(Replica),
+    /// Elected mode: the link to a peer broke. If that one leads, its followers stand at once, in this order.
+    PeerDown {
+        peer: Replica,
+        order: super::succession::Order,
+    },
     /// Assigned mode: a peer was found to lack something that this leader may not know of (4.19).
     Rouse(Replica),
 }
@@ -379,6 +384,8 @@ pub enum Output {
 #[derive(Clone, Debug)]
 pub struct GroupCore {
     pub(super) role: Role,
+    /// It stands no more.
+    pub(super) retired: bool,
     pub(super) config: Arc<GroupConfig>,
     pub(super) epoch: Epoch,
     pub(super) now: Instant,
@@ -425,6 +432,7 @@ impl GroupCore {
         let rng = config.seed;
         let mut group = Self {
             role: if stored.damaged { Role::Damaged } else { Role::Follower },
+            retired: false,
             epoch: stored.epoch,
             voted_for: stored.voted_for,
             leader: None,
@@ -506,6 +514,7 @@ impl GroupCore {
             Input::Resume(a) => self.on_resume(a),
             Input::Handover { target } => self.on_handover(target),
             Input::PeerUp(peer) => self.on_peer_up(peer),
+            Input::PeerDown { peer, order } => self.on_peer_down(peer, order),
             Input::Rouse(peer) => self.on_rouse(peer),
         }
         self.pump();

@@ -20,6 +20,7 @@ pub mod message;
 pub mod read;
 mod serve;
 pub mod snapshot;
+pub mod succession;
 pub mod tail;
 pub mod transfer;
 mod view;

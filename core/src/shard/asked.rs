@@ -62,9 +62,11 @@ impl Shard {
         let Some(ask) = self.ctx.desk.due(number) else { return };
         if let Some(why) = self.declines(ask) {
             self.ctx.end_question(number, Err(why));
-        } else if self.is_early(ask) {
+        } else if self.is_early(ask) || self.transfers.hold(ask) {
             self.ctx.desk.again.insert(number);
-        } else if let Some(ask) = self.ctx.desk.release(number) {
+        } else if let Some(ask) = self.ctx.desk.release(number)
+            && !self.takes_transfer(number, &ask)
+        {
             self.on_question(ask.question);
         }
     }

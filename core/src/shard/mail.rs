@@ -59,6 +59,7 @@ impl Shard {
                     slots.into_iter().for_each(|(slot, epoch)| ctx.routes.learn(slot, Route { epoch, leader: from }))
                 }
                 Notice::Resigns { slot } => ctx.routes.vacate(|of, leader| of == slot && leader == from),
+                Notice::Willing { links } => self.on_willing(from.node(), links),
                 Notice::RollCall(call) => users.on_roll_call(ctx, from, call),
                 Notice::Registered { slot, epoch, missed } => conns.on_registered(ctx, slot, epoch, missed),
                 Notice::Kick { conn, .. } if conns.outlives_kick(ctx, from, conn) => {}

@@ -9,6 +9,7 @@ use crate::link::{Group, Item};
 use crate::mail::Notice;
 use crate::mutants::Mutant;
 use crate::note::Note;
+use crate::raft::config::Replica;
 use crate::raft::group as raft;
 use crate::route::Route;
 use crate::tables::Outcome;
@@ -35,6 +36,8 @@ impl Shard {
     }
 
     pub(super) fn on_peer_down(&mut self, node: NodeId, incarnation: Incarnation, end: LinkEnd) {
+        let end = self.ctx.plant(Mutant::MailOverflowElects, end, LinkEnd::Lost);
+        let gone = self.ctx.peer(node).filter(|peer| peer.incarnation == incarnation).map(|peer| peer.store);
         if end == LinkEnd::Reset {
             self.ctx.expect_back(node, incarnation);
         }
@@ -44,6 +47,9 @@ impl Shard {
         }
         let Self { ctx, channels, slots, .. } = self;
         if end == LinkEnd::Lost {
+            if let Some(store) = gone {
+                slots.on_peer_down(ctx, Replica { node, store });
+            }
             channels.elect_for_lost(ctx, slots);
         }
         self.drain_slots();
@@ -107,6 +113,7 @@ impl Shard {
         for to in peer.addrs() {
             self.ctx.tell(to, Notice::Leads { slots: slots.clone() });
         }
+        self.tell_willing();
         if self.slots.leads(SlotId(0)) {
             self.system.read(&mut self.ctx);
         }
@@ -117,6 +124,8 @@ impl Shard {
         self.ctx.close_accounts(process);
         self.ctx.end_lease(process);
         self.grants.on_unlinked();
+        self.on_willing(process.node(), None);
+        self.tell_willing();
         self.channels.on_heads_lost(&mut self.ctx, &mut self.slots, process);
         self.ctx.routes.vacate(|_, leader| leader.is_beside(process));
         self.ctx.unlink_forwards(process);
@@ -152,6 +161,7 @@ impl Shard {
         if self.ctx.config.alone() {
             return;
         }
+        self.wake_transfers();
         let me = self.ctx.me();
         let notice = match self.slots.epoch_led(slot) {
             Some(epoch) => {

@@ -28,6 +28,7 @@ impl ShardView<'_> {
             ("questions to checkers", s.checks.under_way()),
             ("deliveries in push queues", s.pusher.len()),
             ("pushes that a slot has not accepted", s.channels.pending_pushes() + s.ctx.debtors.unpushed.len()),
+            ("slots that are given away", s.transfers.under_way()),
             ("calls", s.calls.len()),
             ("changes of lists that owe rows", s.outbox.len()),
             ("room for them that is taken", s.outbox.open()),

@@ -1,9 +1,10 @@
-//! The end of a graceful stop: channels come to rest, so that the next process finds nothing to hand on again.
+//! A graceful stop: slots go, then clients, and channels come to rest, so that the next process finds nothing to hand on again.
 
 use super::Shard;
 use crate::ctx::{PersistWaiter, Timer};
 use crate::ids::OpId;
 use crate::limits;
+use crate::mutants::Mutant;
 use crate::output::PersistClass;
 use crate::time::Instant;
 
@@ -26,6 +27,33 @@ pub(super) struct Seal {
 }
 
 impl Shard {
+    /// No new call is taken. In a cluster, clients are served until the slots are led elsewhere.
+    pub(super) fn begin_stop(&mut self) {
+        if self.stopping.is_some() {
+            return;
+        }
+        let at = self.ctx.now.mono + limits::STOP_GRACE;
+        self.stopping = Some(at);
+        self.ctx.arm(Timer::Stop, &mut self.stop_timer_at, at);
+        self.feeds.stop(&mut self.ctx);
+        let transfers = !self.ctx.config.alone();
+        let transfers = self.ctx.plant(Mutant::StopWithoutHandover, transfers, false);
+        if transfers {
+            self.give_slots_away();
+        } else {
+            self.close_clients();
+        }
+    }
+
+    /// Nothing new is taken; commits finish within the grace, then connections close (decisions D7).
+    pub(super) fn close_clients(&mut self) {
+        self.outbox.stop();
+        self.conns.stop(&mut self.ctx, false);
+        if self.ctx.mutant(Mutant::StopCutsOff) {
+            self.conns.stop(&mut self.ctx, true);
+        }
+    }
+
     /// Everything that this process has handed on is written down.
     pub(super) fn sealed(&self) -> bool {
         self.seal.done && self.seal.appended == self.ctx.counters.appended_entries

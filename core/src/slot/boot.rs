@@ -71,7 +71,7 @@ impl Slot {
         }
         let log = Log::recovered(hint.base, marks, last);
         let hw = hint.hw.max(applied.index).min(log.end().index);
-        let voters = ctx.config.voters(ctx.store);
+        let voters = ctx.config.voters(self.id, ctx.store);
         let voted_for = (hard.voted_for.0 > 0).then(|| {
             // A vote for a store that is no member any more still binds: nobody else gets it in this epoch.
             let gone = Replica { node: hard.voted_for, store: StoreId(0) };
@@ -89,7 +89,11 @@ impl Slot {
             damaged: false,
         };
         let config = GroupConfig { seed: ctx.jitter(), ..ctx.group_config(Mode::Elected) };
-        self.group = Some(Box::new(GroupCore::new(config, stored, ctx.now.mono)));
+        let mut group = GroupCore::new(config, stored, ctx.now.mono);
+        if ctx.config.preferred(self.id) == Some(ctx.replica()) {
+            group.stand_by(ctx.now.mono + limits::PREFERRED_STANDS);
+        }
+        self.group = Some(Box::new(group));
         self.applied = applied.index;
         self.next_channel_no = next.value.max(1);
         Ok(())
@@ -229,6 +233,7 @@ impl Slots {
                 slot.phase = Phase::Stopped;
             }
             ctx.note(Note::SlotStopped { slot: SlotId(id), why: "its list of dirty channels cannot be read" });
+            self.after_step(ctx, id);
             return Vec::new();
         };
         if more && let (Some(slot), Some((last, _))) = (self.slots.get_mut(&id), rows.last()) {

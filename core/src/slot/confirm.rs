@@ -84,7 +84,7 @@ impl Slots {
     /// Whether the next drain has somebody to tell, or a round to begin.
     #[must_use]
     pub fn wants_drain(&self) -> bool {
-        self.rounds_due || !self.done.is_empty()
+        self.rounds_due || !self.done.is_empty() || !self.lost.is_empty()
     }
 
     /// Begins a round for those who have gathered since the last drain.

@@ -64,6 +64,8 @@ pub struct Controller {
     /// Learners that caught up in the current epoch.
     caught_up: Vec<Replica>,
     pub wish: Option<Wish>,
+    /// Wins a fence round among those that have equally much.
+    pub preferred: Option<Replica>,
     retry_at: Instant,
     retry_wait: Duration,
     /// A proposal is in the slot's log; another one would only be stale.
@@ -85,6 +87,7 @@ impl Controller {
             ready: Epoch(0),
             caught_up: Vec::new(),
             wish: None,
+            preferred: None,
             retry_at: Instant::NEVER,
             retry_wait: RETRY,
             proposed: false,
@@ -284,8 +287,8 @@ impl Controller {
         let key = |x: &FenceAnswer| {
             let pos = x.durable;
             let pos = self.plant(RaftMutant::ElectionByIndex, pos, Position { epoch: Epoch(0), ..pos });
-            // Ties: a voter of the new half first, then the lowest node.
-            (pos, a.voters.contains(&x.from), core::cmp::Reverse(x.from.node))
+            // Ties: a voter of the new half first, then the preferred one, then the lowest node.
+            (pos, a.voters.contains(&x.from), self.preferred == Some(x.from), core::cmp::Reverse(x.from.node))
         };
         let best = self.answers.iter().filter(|x| !x.damaged && voters(&x.from)).max_by_key(|x| key(x));
         if let Some(best) = best {

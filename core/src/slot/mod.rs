@@ -10,6 +10,7 @@ pub mod outbox;
 pub mod overlay;
 mod slots;
 mod snapshot;
+mod succession;
 pub mod sweep;
 
 pub use slots::{Slots, Waiter};

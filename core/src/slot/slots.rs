@@ -99,6 +99,12 @@ pub(super) struct Slot {
     pub phase: Phase,
     /// When it last began to serve.
     pub serving_since: Instant,
+    /// The other machines were told that it serves.
+    pub announced: bool,
+    /// It is being given to another node.
+    pub returns_sends: bool,
+    /// The process stops.
+    pub retired: bool,
     /// None while loading.
     pub group: Option<Box<GroupCore>>,
     /// Whether somebody is known to lead, or nobody ever will: what the start of the shard waits for.
@@ -173,6 +179,9 @@ impl Slots {
                     id,
                     phase: Phase::Loading,
                     serving_since: Instant(0),
+                    announced: false,
+                    returns_sends: false,
+                    retired: false,
                     group: None,
                     known: false,
                     applied: 0,
@@ -361,9 +370,14 @@ impl Slots {
             Some(true) => {
                 slot.begin_dirty_scan(ctx, None);
                 self.won.push(slot.id);
+                slot.announced = true;
             }
-            Some(false) => self.lost.push(slot.id),
-            None => {}
+            // Also one that has stopped, unless there is nobody else to serve it.
+            ended if slot.announced && slot.phase != Phase::Serving && (ended.is_some() || !ctx.config.alone()) => {
+                slot.announced = false;
+                self.lost.push(slot.id);
+            }
+            _ => {}
         }
         self.rounds_due |= slot.end_rounds(&mut self.done);
         if !slot.known && (slot.phase == Phase::Stopped || slot.knows_leader()) {

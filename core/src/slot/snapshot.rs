@@ -196,7 +196,7 @@ impl Slot {
     fn begin_snapshot(&mut self, ctx: &mut Ctx, told: &mut Told, to: Replica) {
         let Some(group) = self.group.as_ref().filter(|g| g.is_leader()) else { return };
         let base = Position { epoch: group.log().epoch_of(self.applied), index: self.applied };
-        let config = Arc::new(Config::of(ctx.config.voters(ctx.store)));
+        let config = Arc::new(Config::of(ctx.config.voters(self.id, ctx.store)));
         let id = ctx.jitter();
         let snapshot = Arc::new(Snapshot { id, base, config, config_index: 0, size: u64::MAX });
         self.outgoing = Some(Outgoing {

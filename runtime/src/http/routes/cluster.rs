@@ -4,7 +4,7 @@ use super::super::body::text_list;
 use super::super::clock_text::elapsed;
 use super::super::cluster::{About, Cluster, Enquiry};
 use super::super::metrics::Metric;
-use super::{Addresses, Answer, Api, Failed, Members, Params, Table, answer, node};
+use super::{Addresses, Answer, Api, Failed, Members, Params, Table, answer, done, node};
 use crate::node::SLOTS;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
@@ -14,8 +14,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::JoinSet;
+use wukong_core::api::ApiRequest;
 use wukong_core::error::Refusal;
-use wukong_core::ids::{NodeId, slot_of};
+use wukong_core::ids::{NodeId, SlotId, slot_of};
 use wukong_core::limits;
 
 pub(super) fn routes(table: Table) -> Table {
@@ -217,9 +218,7 @@ async fn transfer(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
     let to = u16::try_from(m.u64("node_id")?).ok().filter(|id| *id != 0);
     let to = to.ok_or_else(|| Failed::new("node_id is required: the node that is to lead the slot"))?;
     other(&api, to.into())?;
-    if leaders(&api).await.ok_or(Refusal::Busy)?.get(usize::from(slot)) != Some(&to.into()) {
-        return Err(Failed::new("slots cannot be handed over yet"));
-    }
+    done(&api, ApiRequest::TransferSlot { slot: SlotId(slot), to: NodeId(to) }).await?;
     Ok(answer::ok())
 }
 
