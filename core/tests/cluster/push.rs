@@ -104,14 +104,19 @@ fn a_node_that_stands_still_stops_nobody_and_its_slots_catch_up_from_the_log() {
         talk.c.freeze(still);
         talk.say(limits::CONNS_PER_UID as u64 + 40);
         assert_eq!(prompt.iter().map(|r| talk.has_all(*r)).sum::<usize>(), 0);
+        // Slots that get their leaders at different times each read for themselves: the count would depend on the jitter of elections.
+        talk.c.node(talk.home).hold_loads = true;
         talk.c.pass(SECOND);
         talk.c.crash(still);
+        talk.c.pass(SECOND / 4);
+        talk.c.node(talk.home).hold_loads = false;
         talk.comes_to_rest();
         for r in late {
             assert!(talk.has_all(r) < talk.said as usize - 30, "what never left is not marked");
         }
         assert!(prompt.iter().all(|r| talk.c.node(*r as usize % 3).recvs(*r).is_empty()), "others are not troubled");
-        assert!((1..talk.said).contains(&talk.count("pushes_from_log")));
+        let from_log = talk.count("pushes_from_log");
+        assert!((1..talk.said).contains(&from_log), "{from_log} of {}, pages of {members}", talk.said);
     }
 }
 

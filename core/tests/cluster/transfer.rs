@@ -55,8 +55,8 @@ fn failures(c: &mut Cluster, midway: impl Fn(&mut Cluster)) -> usize {
     2 * ROUNDS - acked - c.node(1).answers.drain(..).filter(|answer| *answer == ApiAnswer::Done).count()
 }
 
-fn stop_under_load(mutant: Option<Mutant>) -> (Cluster, usize) {
-    let mut c = three(6, 2, mutant);
+fn stop_under_load(slots: u16, mutant: Option<Mutant>) -> (Cluster, usize) {
+    let mut c = three(slots, 2, mutant);
     c.connected(1, 1, "alice");
     let failed = failures(&mut c, |c| c.tell(0, &Input::Stop));
     (c, failed)
@@ -64,7 +64,8 @@ fn stop_under_load(mutant: Option<Mutant>) -> (Cluster, usize) {
 
 #[test]
 fn nothing_fails_for_a_stop_or_for_the_return_of_its_slots() {
-    let (mut c, failed) = stop_under_load(None);
+    assert_eq!(stop_under_load(1, None).1, 0);
+    let (mut c, failed) = stop_under_load(6, None);
     assert_eq!((failed, leaders(&c), c.nodes[0].is_none()), (0, vec![1, 1, 2, 2, 1, 2], true));
     c.start(0);
     c.pass(4_900 * MS);
@@ -76,7 +77,7 @@ fn nothing_fails_for_a_stop_or_for_the_return_of_its_slots() {
 #[cfg(feature = "mutants")]
 #[test]
 fn planted_stop_without_handover_fails_others() {
-    assert!(stop_under_load(Some(Mutant::StopWithoutHandover)).1 > 0);
+    assert!(stop_under_load(1, Some(Mutant::StopWithoutHandover)).1 > 0);
 }
 
 #[test]
