@@ -143,6 +143,10 @@ pub const TRANSIENT_PATIENCE: Duration = Duration::from_secs(10);
 pub const RECEIPT_PATIENCE: Duration = Duration::from_millis(200);
 /// How often a user authority asks owners and voters about its pushes. What is younger than this is pushed again after a failover.
 pub const ACCEPT_ROUND: Duration = Duration::from_millis(25);
+/// While more pushes than this are not accepted, they are looked at once in a round, and not after each answer.
+pub const ACCEPT_PROMPT_MAX: usize = 2_048;
+/// A push of more bytes goes to a far owner message by message, and not reader by reader.
+pub const PUSH_BY_READER_BYTES: usize = 64 * KIB;
 /// Pushes that wait for a roll call at one shard: beyond it they keep their credit.
 pub const COLD_PUSH_BYTES: usize = 32 * MIB;
 /// Pushes that wait for one shard of another node: beyond it the connections that further ones are for are closed.
@@ -523,6 +527,10 @@ pub const MAIL_WINDOW: usize = 16 * MIB;
 pub const MAIL_PART_BYTES: usize = MIB;
 /// Bytes of one class of a shard's work that wait for a peer's window. Each shard there has an equal share; beyond it it has no credit.
 pub const MAIL_WORK_BYTES: usize = 16 * MIB;
+/// A question to a leader, or its answer, is refused if more than this would then wait for a peer.
+pub const MAIL_ASKED_BYTES: usize = 112 * MIB;
+/// One of at most this length never is: it may say what became of a write.
+pub const MAIL_SHORT_BYTES: usize = KIB;
 /// Bytes of all mail of a shard that wait for a peer, and of a peer's parts that wait for their last: beyond it the link is reset.
 pub const MAIL_QUEUE_MAX: usize = 256 * MIB;
 /// Mail was sent, and no receipt came for this long: the link is reset.

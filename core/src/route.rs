@@ -20,8 +20,8 @@ pub struct Routes {
     by_slot: Vec<Route>,
     /// How often each has changed.
     versions: Vec<u32>,
-    /// Slots whose route changed since the machines were last told.
-    changed: Vec<SlotId>,
+    /// Whether a route has changed since the machines were last told.
+    changed: bool,
 }
 
 const fn raise(version: &mut u32) {
@@ -36,7 +36,7 @@ impl Routes {
         let route =
             |slot| Route { epoch: Epoch(0), leader: if config.alone() { own(slot) } else { ShardAddr::NOWHERE } };
         let versions = alloc::vec![0; usize::from(config.slots)];
-        Self { by_slot: (0..config.slots).map(route).collect(), versions, changed: Vec::new() }
+        Self { by_slot: (0..config.slots).map(route).collect(), versions, changed: false }
     }
 
     #[must_use]
@@ -59,7 +59,7 @@ impl Routes {
         if let Some(route) = self.by_slot.get_mut(usize::from(slot.0)).filter(|r| r.epoch <= new.epoch && **r != new) {
             *route = new;
             raise(&mut self.versions[usize::from(slot.0)]);
-            self.changed.push(slot);
+            self.changed = true;
         }
     }
 
@@ -69,20 +69,18 @@ impl Routes {
             if route.leader != ShardAddr::NOWHERE && which(slot, route.leader) {
                 route.leader = ShardAddr::NOWHERE;
                 raise(&mut self.versions[usize::from(slot.0)]);
-                self.changed.push(slot);
+                self.changed = true;
             }
         }
     }
 
     #[must_use]
     pub const fn has_changed(&self) -> bool {
-        !self.changed.is_empty()
+        self.changed
     }
 
-    /// Ascending.
-    pub fn take_changed(&mut self) -> Vec<SlotId> {
-        self.changed.sort_unstable();
-        self.changed.dedup();
-        core::mem::take(&mut self.changed)
+    /// The machines are told now.
+    pub const fn clear_changed(&mut self) {
+        self.changed = false;
     }
 }

@@ -148,7 +148,9 @@ impl Cluster {
     }
 
     fn run(&mut self) {
+        let links = self.links;
         loop {
+            assert!(self.links < links + 10, "links are reset again and again while no time passes");
             let mut moved = false;
             for from in 0..self.nodes.len() {
                 let Some(node) = self.nodes[from].as_mut() else { continue };

@@ -206,7 +206,8 @@ impl Channels {
 
     /// A message that is new, and is appended; or not, because there is no space for it, or too much waits for the disk.
     pub(super) fn take(&mut self, ctx: &mut Ctx, index: u32, a: Admitted) {
-        if ctx.is_behind_gap(&a.event) {
+        // What would be refused anyway is not sent back to come again: each round would get rid of one SEND, and repeat all the others.
+        if ctx.is_behind_gap(&a.event) && (is_transient(ctx, &a.event) || !(ctx.space_low || ctx.is_disk_behind())) {
             return self.give_back(ctx, index, a, SendOutcome::Behind);
         }
         if is_transient(ctx, &a.event) {

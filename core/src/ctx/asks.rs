@@ -145,6 +145,10 @@ impl Ctx {
                 return;
             }
             let Some(number) = queue.waiting.pop_first() else { return };
+            if self.asks.kept.get(&number).is_some_and(|kept| !self.mail_links.has_room(route.leader, &kept.question)) {
+                self.give_up(number);
+                continue;
+            }
             queue.sent.insert(number);
             self.send_ask(number, route);
         }

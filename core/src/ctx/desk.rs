@@ -2,6 +2,7 @@
 //! to answer, and know nothing of tickets: their answer finds its asker here.
 
 use super::Ctx;
+use crate::api::Repeat;
 use crate::ids::{ShardAddr, SlotId};
 use crate::limits;
 use crate::mail::{Answer, Ask, Declined, Mail, Ticket, Told};
@@ -21,6 +22,7 @@ struct Taken {
     unconfirmed: bool,
     /// Once it is begun: its slot, and whether it is a call.
     serving: Option<(SlotId, bool)>,
+    repeat: Repeat,
 }
 
 /// See the module.
@@ -113,14 +115,18 @@ impl Ctx {
         if ask.question.is_call() {
             desk.calls.insert((ask.slot, number));
         }
-        desk.taken.insert(number, Taken { from, ticket, until, ask: Some(ask), unconfirmed, serving: None });
+        let repeat = ask.question.repeat();
+        desk.taken.insert(number, Taken { from, ticket, until, repeat, ask: Some(ask), unconfirmed, serving: None });
         self.wake_asks(until);
         Some(number)
     }
 
     /// Tells the asker, unless it was told before or cannot be.
-    pub fn end_question(&mut self, number: u64, result: Result<Answer, Declined>) {
-        if let Some(Taken { from, ticket, .. }) = self.desk.remove(number) {
+    pub fn end_question(&mut self, number: u64, mut result: Result<Answer, Declined>) {
+        if let Some(Taken { from, ticket, repeat, .. }) = self.desk.remove(number) {
+            if !self.mail_links.has_room(from, &result) {
+                result = Err(if repeat == Repeat::Freely { Declined::Busy } else { Declined::Unknown });
+            }
             self.mail(from, Mail::Told(Box::new(Told { ticket, result })));
         }
     }

@@ -293,7 +293,12 @@ impl ClusterPusher {
         if led {
             state.confirmed = ticket;
         }
-        self.news = true;
+        self.on_answered();
+    }
+
+    /// Pushes pile up behind an owner that stands still, and all the others go on answering: then the next round looks at them.
+    const fn on_answered(&mut self) {
+        self.news |= self.unaccepted.len() <= limits::ACCEPT_PROMPT_MAX;
     }
 
     /// The answer of [`on_delivered`].
@@ -302,7 +307,7 @@ impl ClusterPusher {
         if let Some(queue) = self.owners.get_mut(&owner) {
             queue.on_taken(ticket);
         }
-        self.news = true;
+        self.on_answered();
     }
 
     /// Its connections have left the registry, and nothing waits for them any more.

@@ -24,7 +24,11 @@ pub(super) struct Batch {
 
 impl Batch {
     fn bytes(&self) -> usize {
-        size_of_val(&*self.readers) + self.deliveries.iter().map(|d| d.size() as usize).sum::<usize>()
+        size_of_val(&*self.readers) + self.message_bytes()
+    }
+
+    fn message_bytes(&self) -> usize {
+        self.deliveries.iter().map(|d| d.size() as usize).sum()
     }
 }
 
@@ -84,8 +88,10 @@ impl OwnerQueue {
     pub fn run(&mut self, ctx: &mut Ctx, owner: ShardAddr, left: &mut Vec<u64>) -> usize {
         let mut handled = 0;
         while let Some(batch) = self.batches.front() {
-            let each = batch.deliveries.len();
-            while self.served < each * batch.readers.len() {
+            let (each, readers) = (batch.deliveries.len(), batch.readers.len());
+            // Only within a bundle is a message written once: long ones that take turns would cross the link anew for each reader.
+            let by_message = !ctx.is_near(owner) && batch.message_bytes() > limits::PUSH_BY_READER_BYTES;
+            while self.served < each * readers {
                 if handled >= ctx.config.pages.drain as usize {
                     ctx.run.push_back(RunKey::OwnerQueue(owner));
                     return handled;
@@ -97,8 +103,10 @@ impl OwnerQueue {
                     }
                     return handled;
                 }
-                let (who, slot, epoch) = batch.readers[self.served / each];
-                let (conn, delivery) = (ConnRef { shard: owner, who }, batch.deliveries[self.served % each].clone());
+                let at = self.served;
+                let (reader, message) = if by_message { (at % readers, at / readers) } else { (at / each, at % each) };
+                let (who, slot, epoch) = batch.readers[reader];
+                let (conn, delivery) = (ConnRef { shard: owner, who }, batch.deliveries[message].clone());
                 if delivery.origin != Some(conn) {
                     ctx.work(owner, Work::Deliver { conn, delivery, slot, epoch });
                 }

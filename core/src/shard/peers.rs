@@ -140,7 +140,7 @@ impl Shard {
     pub(super) fn on_routes(&mut self) {
         self.ctx.reroute_forwards();
         self.ctx.wake_lease_waiters();
-        let _changed = self.ctx.routes.take_changed();
+        self.ctx.routes.clear_changed();
         self.ctx.reroute_asks();
         self.cluster_pusher.on_routes();
         self.channels.reroute_pushes(&mut self.ctx);

@@ -3,7 +3,7 @@
 use super::support::SECOND;
 use super::{Cluster, TICK};
 use wukong_core::Input;
-use wukong_core::api::{ApiAnswer, ApiRequest, ListChange, SendRequest};
+use wukong_core::api::{ApiAnswer, ApiRequest, ListChange, MessageSync, SendRequest};
 use wukong_core::counters::Counters;
 use wukong_core::error::Refusal;
 use wukong_core::ids::{CallId, ChannelKey};
@@ -138,4 +138,24 @@ fn a_write_that_a_stopping_leader_declines_waits_for_the_next_one() {
     assert!(is_stored(&answers(&mut c, edge, 1)[0]));
     c.pass(SECOND);
     assert_eq!(c.log(edge).len(), 1);
+}
+
+#[test]
+fn more_long_calls_and_answers_than_a_link_holds_are_refused_and_the_link_stays() {
+    let (mut c, _, other) = led();
+    let (links, long) = (c.links, send("long", &"x".repeat(700_000)));
+    assert!(is_stored(&call(&mut c, other, long.clone())));
+    let sync =
+        MessageSync { login_uid: "alice".into(), channel_id: "bob".into(), channel_type: 1, ..MessageSync::default() };
+    let ApiRequest::Send(mut invalid) = long else { unreachable!() };
+    invalid.channel_type = 0;
+    for request in [ApiRequest::MessageSync(sync), ApiRequest::Send(invalid)] {
+        let served = call(&mut c, other, request.clone());
+        (0..450).for_each(|_| begin(&mut c, other, request.clone()));
+        assert!(c.node(other).resets.is_empty());
+        let all = answers(&mut c, other, 450);
+        let count = |which: &ApiAnswer| all.iter().filter(|answer| *answer == which).count();
+        assert!((100..450).contains(&count(&served)));
+        assert_eq!((count(&served) + count(&ApiAnswer::Refused(Refusal::Busy)), c.links), (450, links));
+    }
 }

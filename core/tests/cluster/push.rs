@@ -2,7 +2,7 @@
 
 use super::support::{SECOND, group_send};
 use super::{Cluster, TICK};
-use wukong_core::api::{ApiAnswer, ApiRequest, ListChange};
+use wukong_core::api::{ApiAnswer, ApiRequest, ListChange, SendRequest};
 use wukong_core::ids::{CallId, ChannelKey, SlotId, slot_of};
 use wukong_core::store::lists::List;
 use wukong_core::{Input, limits};
@@ -134,4 +134,28 @@ fn what_an_owner_has_not_taken_is_pushed_by_the_next_leaders() {
             talk.has_all(r);
         }
     }
+}
+
+#[test]
+fn long_messages_of_one_push_do_not_cross_a_link_for_each_reader() {
+    const LONG: usize = 530_000;
+    let mut c = Cluster::new(3, 1);
+    let leader = c.gateway();
+    let owner = (leader + 1) % 3;
+    (1..=8).for_each(|r| c.connected(owner, r, &format!("u{r}")));
+    let change = ListChange::Add((1..=8).map(|r| format!("u{r}").as_str().into()).collect());
+    let request =
+        ApiRequest::ChangeList { channel: ChannelKey { id: "g".into(), kind: 2 }, list: List::Members, change };
+    c.node(leader).input(0, Input::Call { call: CallId(1), request });
+    c.pass(SECOND);
+    let before = c.carried;
+    for _ in 0..2 {
+        let (payload, flags) =
+            (vec![b'x'; LONG].into(), wukong_proto::Flags::default().with(wukong_proto::Flags::NO_PERSIST));
+        let send = SendRequest { channel_id: "g".into(), channel_type: 2, payload, flags, ..SendRequest::default() };
+        c.node(leader).feed(0, Input::Call { call: CallId(1), request: ApiRequest::Send(Box::new(send)) });
+    }
+    c.pass(SECOND);
+    assert!((1..=8).all(|r| c.node(owner).recvs(r).len() == 2));
+    assert!(c.carried - before < 5 * LONG, "{} bytes", c.carried - before);
 }

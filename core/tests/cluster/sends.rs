@@ -82,3 +82,12 @@ fn a_leader_that_stands_still_is_not_waited_for() {
     c.pass(8 * SECOND);
     assert_eq!(acks(&mut c, owner), [(OK, 2), (OK, 3)]);
 }
+
+#[test]
+fn a_leader_without_space_refuses_a_burst_in_one_round() {
+    let (mut c, leader, owner) = chat();
+    c.tell(leader, &wukong_core::Input::Space { low: true });
+    say(&mut c, owner, &[("", "text"); 40]);
+    assert_eq!(acks(&mut c, owner), [(ReasonCode::SYSTEM_ERROR, 0); 40]);
+    assert_eq!(attempts(&mut c, owner), (41, 0));
+}

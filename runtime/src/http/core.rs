@@ -48,10 +48,7 @@ impl Core for Shards {
         }
         let waiting = states().filter(|s| !s.ready).count();
         (waiting > 0).then(|| {
-            format!(
-                "{waiting} of {} shards are still loading, or reach no majority, or reach no majority of the nodes",
-                self.states.len()
-            )
+            format!("{waiting} of {} shards are still loading, or reach no majority of the nodes", self.states.len())
         })
     }
 

@@ -9,7 +9,7 @@ use crate::mail::{Delivery, Mail};
 use crate::store::Record;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use postcard::ser_flavors::Flavor;
+use postcard::ser_flavors::{Flavor, Size};
 use serde::Serialize;
 
 /// Places among the deliveries of a mail, ascending, each with a place among those of the bundle.
@@ -88,6 +88,11 @@ pub fn decode(mut bundle: &[u8], clocks: Clocks) -> Result<Vec<Mail>, FrameError
 pub(super) fn append(value: &impl Serialize, to: &mut Vec<u8>) {
     postcard::serialize_with_flavor(value, Append(to))
         .expect("no variant of mail is skipped, and its lists know their lengths");
+}
+
+/// Bytes that [`append`] would add.
+pub(super) fn length(value: &impl Serialize) -> usize {
+    postcard::serialize_with_flavor(value, Size::default()).unwrap_or(usize::MAX)
 }
 
 struct Append<'a>(&'a mut Vec<u8>);

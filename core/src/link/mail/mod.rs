@@ -19,12 +19,16 @@ use crate::time::Instant;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use circuit::{Circuit, Head};
+use serde::Serialize;
 
-// All credit, the work that uses up the last of it, and the longest answer fit the queue together: a burst does not end a link.
+// All credit, the work that uses up the last of it, and all long questions and answers fit the queue: a burst does not end a link.
 const _: () = {
     let last = wukong_proto::hello::SHARDS_MAX as usize * limits::MAIL_PART_BYTES;
     let answer = limits::CONVERSATION_NEWEST_BYTES + limits::CONVERSATION_BYTES_MAX;
-    assert!(WorkClass::ALL.len() * (limits::MAIL_WORK_BYTES + last) + answer < limits::MAIL_QUEUE_MAX);
+    assert!(limits::MAIL_PART_BYTES + answer < limits::MAIL_ASKED_BYTES);
+    assert!(
+        WorkClass::ALL.len() * (limits::MAIL_WORK_BYTES + last) + limits::MAIL_ASKED_BYTES < limits::MAIL_QUEUE_MAX
+    );
 };
 
 /// Why the mail of a link cannot go on.
@@ -151,6 +155,14 @@ impl MailLinks {
         self.find(to).is_some_and(|(peer, circuit)| {
             circuit.work[class as usize] >= limits::MAIL_WORK_BYTES / peer.circuits.len()
         })
+    }
+
+    /// Whether a question or an answer may be queued for that shard. They have no credit, and many long ones would end the link.
+    #[must_use]
+    pub fn has_room(&self, to: ShardAddr, content: &impl Serialize) -> bool {
+        let waiting = self.find(to).map_or(0, |(peer, _)| peer.waiting());
+        let room = limits::MAIL_ASKED_BYTES.saturating_sub(waiting).max(limits::MAIL_SHORT_BYTES);
+        waiting <= limits::MAIL_PART_BYTES || codec::length(content) <= room
     }
 
     /// Queues mail. Without a link to that very process it is dropped.
