@@ -566,7 +566,7 @@ impl Conns {
             conn.deadline = ctx.now.mono;
         }
         if let Some(text) = disconnect {
-            let frame = Disconnect { flags: Flags::default(), reason: ReasonCode::CONNECT_KICK, text: text };
+            let frame = Disconnect { flags: Flags::default(), reason: ReasonCode::CONNECT_KICK, text };
             self.put_disconnect(ctx, id, &frame, dialect);
         }
         if !ctx.config.alone() {

@@ -53,6 +53,8 @@ pub struct Outbox {
     entries: BTreeMap<(SlotId, u64), Entry>,
     /// Entries worked on.
     open: usize,
+    /// Whose entry was begun last.
+    turn: SlotId,
     /// Slots of which not everything was read: from which command on.
     unread: BTreeMap<SlotId, u64>,
     timer_at: Instant,
@@ -68,6 +70,7 @@ impl Default for Outbox {
         Self {
             entries: BTreeMap::new(),
             open: 0,
+            turn: SlotId(0),
             unread: BTreeMap::new(),
             timer_at: Instant::NEVER,
             stopping: false,
@@ -181,19 +184,23 @@ impl Outbox {
         }
     }
 
-    /// Begins entries, the oldest of each slot first, as far as there is room.
+    /// The oldest entry that waits, of the next slot that has any: a busy slot must not keep the others waiting.
+    fn next_in_turn(&self) -> Option<(SlotId, u64)> {
+        let behind = (self.turn, u64::MAX);
+        let mut round = self.entries.range(behind..).chain(self.entries.range(..behind));
+        round.find(|(_, entry)| entry.parts.is_empty()).map(|(key, _)| *key)
+    }
+
+    /// Begins entries, as far as there is room.
     fn work(&mut self, ctx: &mut Ctx) {
-        let most = ctx.config.pages.owed_open as usize;
-        if self.open < most {
-            let waiting = self.entries.iter().filter(|(_, e)| e.parts.is_empty()).map(|(k, _)| *k);
-            let begin: Vec<_> = waiting.take(most - self.open).collect();
-            for (slot, index) in begin {
-                self.open += 1;
-                let entry = self.entries.get_mut(&(slot, index)).expect("just listed");
-                entry.parts = parts(ctx, &entry.owed);
-                for part in 0..entry.parts.len() {
-                    ask(ctx, slot, index, entry, part);
-                }
+        while self.open < ctx.config.pages.owed_open as usize
+            && let Some((slot, index)) = self.next_in_turn()
+        {
+            (self.open, self.turn) = (self.open + 1, slot);
+            let entry = self.entries.get_mut(&(slot, index)).expect("just found");
+            entry.parts = parts(ctx, &entry.owed);
+            for part in 0..entry.parts.len() {
+                ask(ctx, slot, index, entry, part);
             }
         }
         if self.timer_at == Instant::NEVER && !(self.entries.is_empty() && self.unread.is_empty()) {

@@ -27,14 +27,21 @@ pub fn mutants(only: Option<&str>, nodes: u8, budget: u64, events: u64) -> bool 
 fn hunt_in_worlds(mutant: wukong_core::mutants::Mutant, nodes: u8, budget: u64, events: u64) -> (bool, String) {
     use super::load;
     use crate::run::run_caught;
-    use crate::scenario::plan;
+    use crate::scenario::{Scenario, plan};
     use crate::world::Mode;
     use wukong_core::Shard;
 
+    const SEEDS_OF_A_SCENARIO: u64 = 20;
     let name = format!("{mutant:?}");
     let mode = Mode { mutant: Some(mutant), ..Mode::default() };
     let directed = directed(if nodes == 1 { "mutants" } else { "cluster/mutants" }, &name);
-    let scenarios = directed.iter().filter_map(|p| load(p).ok().map(|s| (s, true)));
+    let written: Vec<Scenario> = match directed.iter().map(|path| load(path)).collect() {
+        Ok(written) => written,
+        Err(why) => return (false, format!("UNPROVEN {name:<26} {why}")),
+    };
+    // Any change of the core shifts the timing that a scenario was written for.
+    let under = |n: u64| written.iter().map(move |s| (Scenario { seed: s.seed.wrapping_add(n), ..s.clone() }, true));
+    let scenarios = (0..SEEDS_OF_A_SCENARIO).flat_map(under);
     // Of several nodes a world lasts longer.
     let budget = if nodes == 1 { budget } else { budget.min(120) };
     // Bugs of hooks have their scenarios, and the others show sooner without.
