@@ -340,8 +340,8 @@ pub enum Mutant {
 }
 
 impl Mutant {
-    /// Those that several nodes are needed to notice.
-    pub const CLUSTER: [Self; 36] = [
+    /// Those that several nodes are needed to notice, except those that tests in `core/tests/` catch.
+    pub const CLUSTER: [Self; 21] = [
         Self::TruncateKeepsDedupRows,
         Self::TruncateKeepsAudience,
         Self::FollowerIndexMissing,
@@ -351,28 +351,13 @@ impl Mutant {
         Self::ResentUnderNewNumber,
         Self::ForwardTwice,
         Self::RepeatsOutOfOrder,
-        Self::TakenBehindGap,
         Self::ArrearsForgotten,
-        Self::OldAuthorityDelivers,
-        Self::AcceptedBeforeOwner,
-        Self::FarCreditWaits,
-        Self::ColdRegistrySaysOffline,
-        Self::LackingSlotsForgotten,
         Self::FollowerForgotten,
         Self::FetchesNumberedAnew,
         Self::CommitTakenForDurable,
         Self::SnapshotOfToday,
         Self::SnapshotCutShort,
-        Self::HintLoop,
-        Self::AskForgotten,
-        Self::UnconfirmedRead,
-        Self::WriteAskedTwice,
         Self::OldGenerationKept,
-        Self::RollCallSkipped,
-        Self::LowerStampWins,
-        Self::RollIgnored,
-        Self::UnconfirmedToken,
-        Self::ClientsKeptWithoutMajority,
         Self::AntiEntropySkipped,
         Self::BulkCreditKept,
         Self::AnswerToNextLife,

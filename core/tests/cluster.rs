@@ -28,6 +28,7 @@ use wukong_core::ids::{
     CallId, ChannelKey, Epoch, Incarnation, LinkEnd, NodeId, PeerProcess, Position, SlotId, StoreId,
 };
 use wukong_core::link::WIRE;
+use wukong_core::mutants::Mutant;
 use wukong_core::raft::config::Replica;
 use wukong_core::store::rows::{Format, Hint, SnapshotRow};
 use wukong_core::store::{Family, Record, keys};
@@ -40,12 +41,33 @@ fn replica(n: usize) -> Replica {
     Replica { node: NodeId(n as u16 + 1), store: StoreId(n as u128 + 1) }
 }
 
+#[cfg(feature = "mutants")]
+fn plant(config: &mut ShardConfig, mutant: Option<Mutant>) {
+    config.mutant = mutant;
+}
+
+#[cfg(not(feature = "mutants"))]
+fn plant(_: &mut ShardConfig, mutant: Option<Mutant>) {
+    assert!(mutant.is_none());
+}
+
+/// The test passes without a bug, and fails with each of these.
+#[cfg(feature = "mutants")]
+fn catches(test: fn(Option<Mutant>), mutants: &[Mutant]) {
+    test(None);
+    for &mutant in mutants {
+        assert!(std::panic::catch_unwind(move || test(Some(mutant))).is_err(), "{mutant:?} was not noticed");
+    }
+}
+
 /// Nodes whose frames arrive at once, in order, unless a pair is cut or a node is down.
 struct Cluster {
     nodes: Vec<Option<Node>>,
     disks: Vec<Disk>,
     incarnations: Vec<u64>,
     cut: BTreeSet<(usize, usize)>,
+    /// Frames from the first to the second wait at their sender.
+    delayed: BTreeSet<(usize, usize)>,
     config: ShardConfig,
     time: u64,
     links: u64,
@@ -68,6 +90,7 @@ impl Cluster {
             disks: vec![Disk::default(); nodes],
             incarnations: vec![0; nodes],
             cut: BTreeSet::new(),
+            delayed: BTreeSet::new(),
             config,
             time: 0,
             links: 0,
@@ -163,6 +186,10 @@ impl Cluster {
                 }
                 let frames = self.nodes[from].as_mut().map(|n| std::mem::take(&mut n.frames)).unwrap_or_default();
                 for (to, frame) in frames {
+                    if self.delayed.contains(&(from, usize::from(to.0) - 1)) {
+                        self.node(from).frames.push_back((to, frame));
+                        continue;
+                    }
                     moved = true;
                     self.carried += frame.len();
                     let to = usize::from(to.0) - 1;

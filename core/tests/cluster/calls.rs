@@ -1,12 +1,13 @@
 //! Calls are handed to any node, and are answered once, whatever becomes of the leader of their slot.
 
 use super::support::SECOND;
-use super::{Cluster, TICK};
+use super::{Cluster, TICK, plant};
 use wukong_core::Input;
 use wukong_core::api::{ApiAnswer, ApiRequest, ListChange, MessageSync, SendRequest};
 use wukong_core::counters::Counters;
 use wukong_core::error::Refusal;
 use wukong_core::ids::{CallId, ChannelKey};
+use wukong_core::mutants::Mutant;
 use wukong_core::store::lists::List;
 use wukong_proto::{ReasonCode, Text};
 
@@ -61,8 +62,8 @@ fn count(c: &Cluster, of: fn(&Counters) -> u64) -> u64 {
 }
 
 /// Three nodes with one slot: its leader, and another node.
-fn led() -> (Cluster, usize, usize) {
-    let mut c = Cluster::new(3, 1);
+fn led(mutant: Option<Mutant>) -> (Cluster, usize, usize) {
+    let mut c = Cluster::with(3, 1, |config| plant(config, mutant));
     c.pass(5 * SECOND);
     let leader = c.gateway();
     (c, leader, (leader + 1) % 3)
@@ -90,8 +91,12 @@ fn every_new_member_has_the_conversation_at_every_node_after_one_forward() {
 
 #[test]
 fn only_what_is_safe_is_asked_of_the_next_leader_and_in_its_order() {
+    lost_leader(None);
+}
+
+fn lost_leader(mutant: Option<Mutant>) {
     for dies in [true, false] {
-        let (mut c, leader, edge) = led();
+        let (mut c, leader, edge) = led(mutant);
         assert!(is_stored(&call(&mut c, edge, send("0", "first"))));
         c.freeze(leader);
         for request in [send("1", "second"), send("", "in doubt"), ApiRequest::ReadChannel { channel: team() }] {
@@ -116,7 +121,11 @@ fn only_what_is_safe_is_asked_of_the_next_leader_and_in_its_order() {
 
 #[test]
 fn a_leader_that_stood_still_does_not_answer_by_old_rows() {
-    let (mut c, leader, edge) = led();
+    read_at_a_former_leader(None);
+}
+
+fn read_at_a_former_leader(mutant: Option<Mutant>) {
+    let (mut c, leader, edge) = led(mutant);
     // Its clock stands still with it, so it wakes in the belief that it leads.
     c.freeze(leader);
     let asleep = c.nodes[leader].take();
@@ -129,7 +138,11 @@ fn a_leader_that_stood_still_does_not_answer_by_old_rows() {
 
 #[test]
 fn a_write_that_a_stopping_leader_declines_waits_for_the_next_one() {
-    let (mut c, leader, edge) = led();
+    declined_write(None);
+}
+
+fn declined_write(mutant: Option<Mutant>) {
+    let (mut c, leader, edge) = led(mutant);
     c.tell(leader, &Input::Stop);
     begin(&mut c, edge, send("", "once"));
     c.pass(4 * TICK);
@@ -142,7 +155,7 @@ fn a_write_that_a_stopping_leader_declines_waits_for_the_next_one() {
 
 #[test]
 fn more_long_calls_and_answers_than_a_link_holds_are_refused_and_the_link_stays() {
-    let (mut c, _, other) = led();
+    let (mut c, _, other) = led(None);
     let (links, long) = (c.links, send("long", &"x".repeat(700_000)));
     assert!(is_stored(&call(&mut c, other, long.clone())));
     let sync =
@@ -158,4 +171,13 @@ fn more_long_calls_and_answers_than_a_link_holds_are_refused_and_the_link_stays(
         assert!((100..450).contains(&count(&served)));
         assert_eq!((count(&served) + count(&ApiAnswer::Refused(Refusal::Busy)), c.links), (450, links));
     }
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn planted_bugs_are_caught() {
+    use super::catches;
+    catches(declined_write, &[Mutant::HintLoop]);
+    catches(lost_leader, &[Mutant::AskForgotten, Mutant::WriteAskedTwice]);
+    catches(read_at_a_former_leader, &[Mutant::UnconfirmedRead]);
 }

@@ -1,9 +1,10 @@
 //! A group talks while its readers, their slots and its own slot are spread over three nodes (semantics 5.9).
 
 use super::support::{SECOND, group_send};
-use super::{Cluster, TICK};
+use super::{Cluster, TICK, plant};
 use wukong_core::api::{ApiAnswer, ApiRequest, ListChange, SendRequest};
 use wukong_core::ids::{CallId, ChannelKey, SlotId, slot_of};
+use wukong_core::mutants::Mutant;
 use wukong_core::store::lists::List;
 use wukong_core::{Input, limits};
 
@@ -19,10 +20,11 @@ struct Talk {
 
 impl Talk {
     /// With few `members` in a page the group is walked.
-    fn new(members: u32) -> Self {
+    fn new(members: u32, mutant: Option<Mutant>) -> Self {
         let mut c = Cluster::with(3, 2, |config| {
             (config.slots, config.mail_credit) = (12, limits::CONNS_PER_UID);
             (config.pages.members, config.pages.push) = (members, 3);
+            plant(config, mutant);
         });
         c.pass(5 * SECOND);
         let mut talk = Self { c, home: 0, said: 0 };
@@ -82,7 +84,7 @@ impl Talk {
 
 #[test]
 fn a_push_goes_once_to_each_node_and_once_to_each_reader() {
-    let mut talk = Talk::new(512);
+    let mut talk = Talk::new(512, None);
     talk.say(1);
     talk.c.pass(SECOND);
     talk.say(19);
@@ -93,8 +95,12 @@ fn a_push_goes_once_to_each_node_and_once_to_each_reader() {
 
 #[test]
 fn a_node_that_stands_still_stops_nobody_and_its_slots_catch_up_from_the_log() {
+    node_stands_still(None);
+}
+
+fn node_stands_still(mutant: Option<Mutant>) {
     for members in [512, 5] {
-        let mut talk = Talk::new(members);
+        let mut talk = Talk::new(members, mutant);
         let still = (talk.home + 1) % 3;
         let elsewhere = (1..=READERS).filter(|r| *r as usize % 3 != still);
         let (late, prompt): (Vec<u64>, Vec<u64>) =
@@ -123,7 +129,7 @@ fn a_node_that_stands_still_stops_nobody_and_its_slots_catch_up_from_the_log() {
 #[test]
 fn what_an_owner_has_not_taken_is_pushed_by_the_next_leaders() {
     for members in [512, 5] {
-        let mut talk = Talk::new(members);
+        let mut talk = Talk::new(members, None);
         let (home, owner) = (talk.home, (talk.home + 1) % 3);
         talk.say(5);
         talk.c.cut.insert((home.min(owner), home.max(owner)));
@@ -131,6 +137,27 @@ fn what_an_owner_has_not_taken_is_pushed_by_the_next_leaders() {
         talk.c.crash(home);
         talk.comes_to_rest();
         for r in (1..=READERS).filter(|r| *r as usize % 3 != home) {
+            talk.has_all(r);
+        }
+    }
+}
+
+#[test]
+fn what_an_owner_has_not_taken_outlives_the_leader_of_the_readers_slot() {
+    readers_leader_dies(None);
+}
+
+fn readers_leader_dies(mutant: Option<Mutant>) {
+    for (owner, leader) in [(1, 2), (2, 1)] {
+        let mut talk = Talk::new(512, mutant);
+        let (owner, leader) = ((talk.home + owner) % 3, (talk.home + leader) % 3);
+        talk.say(1);
+        talk.c.pass(SECOND);
+        talk.c.delayed.insert((leader, owner));
+        talk.say(10);
+        talk.c.crash(leader);
+        talk.comes_to_rest();
+        for r in (1..=READERS).filter(|r| *r as usize % 3 == owner) {
             talk.has_all(r);
         }
     }
@@ -158,4 +185,12 @@ fn long_messages_of_one_push_do_not_cross_a_link_for_each_reader() {
     c.pass(SECOND);
     assert!((1..=8).all(|r| c.node(owner).recvs(r).len() == 2));
     assert!(c.carried - before < 5 * LONG, "{} bytes", c.carried - before);
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn planted_bugs_are_caught() {
+    use super::catches;
+    catches(node_stands_still, &[Mutant::FarCreditWaits, Mutant::LackingSlotsForgotten]);
+    catches(readers_leader_dies, &[Mutant::AcceptedBeforeOwner]);
 }

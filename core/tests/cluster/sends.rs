@@ -1,15 +1,16 @@
 //! SENDs at a node that does not lead: one forward, and repeats in their order when the leader is gone.
 
 use super::support::{SECOND, send_frame};
-use super::{Cluster, Family, Record};
+use super::{Cluster, Family, Record, plant};
+use wukong_core::mutants::Mutant;
 use wukong_proto::{Frame, ReasonCode};
 
 const ALICE: u64 = 1;
 const OK: ReasonCode = ReasonCode::SUCCESS;
 
 /// The leader, whose clock is ahead, and the node at which alice has written "first" to bob.
-fn chat() -> (Cluster, usize, usize) {
-    let mut c = Cluster::new(3, 1);
+fn chat(mutant: Option<Mutant>) -> (Cluster, usize, usize) {
+    let mut c = Cluster::with(3, 1, |config| plant(config, mutant));
     let leader = c.gateway();
     let owner = (leader + 1) % 3;
     c.node(leader).now.wall.0 += 60_000;
@@ -47,7 +48,11 @@ fn attempts(c: &mut Cluster, n: usize) -> (u64, u64) {
 
 #[test]
 fn a_send_takes_one_forward_unless_it_is_behind_a_refusal_that_its_owner_has_not_heard() {
-    let (mut c, _, owner) = chat();
+    sends_behind_a_refusal(None);
+}
+
+fn sends_behind_a_refusal(mutant: Option<Mutant>) {
+    let (mut c, _, owner) = chat(mutant);
     say(&mut c, owner, &[("a", "a"), ("", "b")]);
     assert_eq!((acks(&mut c, owner), attempts(&mut c, owner)), (vec![(OK, 2), (OK, 3)], (3, 0)));
     say(&mut c, owner, &[("a", "another text"), ("", "c"), ("d", "d")]);
@@ -58,7 +63,7 @@ fn a_send_takes_one_forward_unless_it_is_behind_a_refusal_that_its_owner_has_not
 
 #[test]
 fn what_a_dead_leader_left_unanswered_is_stored_once_and_in_order() {
-    let (mut c, leader, owner) = chat();
+    let (mut c, leader, owner) = chat(None);
     // One reaches the followers' logs, two wait behind it at the leader, and one comes when nobody leads.
     (0..3).for_each(|n| c.node(n).hold = true);
     say(&mut c, owner, &[("a", "a")]);
@@ -76,7 +81,7 @@ fn what_a_dead_leader_left_unanswered_is_stored_once_and_in_order() {
 
 #[test]
 fn a_leader_that_stands_still_is_not_waited_for() {
-    let (mut c, leader, owner) = chat();
+    let (mut c, leader, owner) = chat(None);
     c.freeze(leader);
     say(&mut c, owner, &[("a", "a"), ("b", "b")]);
     c.pass(8 * SECOND);
@@ -85,9 +90,16 @@ fn a_leader_that_stands_still_is_not_waited_for() {
 
 #[test]
 fn a_leader_without_space_refuses_a_burst_in_one_round() {
-    let (mut c, leader, owner) = chat();
+    let (mut c, leader, owner) = chat(None);
     c.tell(leader, &wukong_core::Input::Space { low: true });
     say(&mut c, owner, &[("", "text"); 40]);
     assert_eq!(acks(&mut c, owner), [(ReasonCode::SYSTEM_ERROR, 0); 40]);
     assert_eq!(attempts(&mut c, owner), (41, 0));
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn planted_bugs_are_caught() {
+    use super::catches;
+    catches(sends_behind_a_refusal, &[Mutant::TakenBehindGap]);
 }
