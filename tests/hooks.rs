@@ -4,6 +4,8 @@
 mod asking;
 #[path = "hooks/bodies.rs"]
 mod bodies;
+#[path = "hooks/cluster.rs"]
+mod cluster;
 #[path = "hooks/failures.rs"]
 mod failures;
 #[path = "hooks/operating.rs"]

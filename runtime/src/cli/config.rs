@@ -290,10 +290,6 @@ impl RunArgs {
         let node_id = NodeId(self.node_id);
         let members = Members { node: node_id, peers: &self.peers, seeds: &self.seeds, count: self.nodes };
         let peers = members.options(self.peer_listen, self.peer_addr.as_ref(), self.cluster_secret.as_deref())?;
-        if self.search && peers.is_some() {
-            return Err("search does not work in a cluster yet: each node would find only a part. Leave out --search."
-                .to_owned());
-        }
         // An empty one would be shown by everybody.
         let manager_token = self.manager_token.clone().filter(|token| !token.is_empty());
         let http_ip = if manager_token.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };

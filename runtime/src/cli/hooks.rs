@@ -108,6 +108,7 @@ fn status(api: &Api) -> Result<String, ApiError> {
                 .into(),
         );
     }
+    parts.extend(state["warnings"].as_array().into_iter().flatten().map(|text| format!("Warning: {}.", cell(text))));
     // The counts above begin with the process, and letters outlive it.
     if !get(api, "/hooks/letters?limit=1")?["items"][0].is_null() {
         parts.push("There are dead letters: `wukongim hooks list` shows them.".into());

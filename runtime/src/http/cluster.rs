@@ -3,10 +3,13 @@
 
 use super::answer::{self, Failed};
 use super::{Addresses, Api, routes};
+use crate::hooks::plugins::{Shared, Version};
 use crate::peers::{ENQUIRY, Enquiries, FRAME_MAX, Peers, Questions, Unanswered};
 use crate::reactor::inbox::{Control, Inbox};
 use axum::Router;
 use axum::http::{HeaderValue, StatusCode, Uri, header};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -19,12 +22,16 @@ use tokio::sync::{Mutex, Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use wukong_core::founding::Card;
-use wukong_core::ids::{Incarnation, NodeId, ShardAddr};
+use wukong_core::ids::{Incarnation, NodeId, PeerProcess, Receiver, ShardAddr};
+use wukong_core::limits::FOUNDING_NODES_MAX;
 use wukong_core::route::Route;
 
-/// Enquiries under way to one node; and those that are being answered, of all nodes.
-const ASKED_MAX: usize = 2;
-const ANSWERED_MAX: usize = 16;
+/// Enquiries under way to one node, by [`Enquiry::class`].
+const ASKED_MAX: [usize; 3] = [2, 1, 4];
+/// The same of all classes.
+pub const ENQUIRIES_MAX: usize = ASKED_MAX[0] + ASKED_MAX[1] + ASKED_MAX[2];
+/// Enquiries that are being answered, of all nodes.
+const ANSWERED_MAX: usize = ENQUIRIES_MAX * FOUNDING_NODES_MAX;
 /// What a client or a probe waits for may take this long.
 const BRIEF: Duration = Duration::from_secs(1);
 /// Between two cards for a member without a link.
@@ -46,9 +53,50 @@ pub enum Enquiry {
         conn_id: i64,
         kick: bool,
     },
+    /// Answer: how its receivers do.
+    Hooks,
+    /// Messages for its index of search.
+    Index(Packed),
+    /// Answer: what it owes this index.
+    Owed(Receiver),
+    /// With the `type` of the request. Answer: that of `/plugins`.
+    Plugins(String),
+    /// `/plugin/uninstall`.
+    Uninstall(String),
+    /// Answer: its configurations and bindings of plugins, if they are newer.
+    PluginNews(Version),
+    /// Those of the node that asks.
+    PluginChanges(Shared),
+    /// `/plugin/httpForward`.
+    PluginRoute(Packed),
+}
+
+/// Bytes in an enquiry or its answer.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Packed(String);
+
+impl Packed {
+    pub(crate) const ODD: &str = "what another node sent is not understood; do the versions differ?";
+
+    pub(crate) fn of(bytes: &[u8]) -> Self {
+        Self(STANDARD.encode(bytes))
+    }
+
+    pub(crate) fn bytes(&self) -> Option<Vec<u8>> {
+        STANDARD.decode(&self.0).ok()
+    }
 }
 
 impl Enquiry {
+    /// Neither a slow index nor a slow plugin keeps an operator waiting.
+    const fn class(&self) -> usize {
+        match self {
+            Self::Index(_) => 1,
+            Self::PluginRoute(_) => 2,
+            _ => 0,
+        }
+    }
+
     /// # Errors
     /// No answer within `most`, or a refusal.
     pub async fn ask<T: DeserializeOwned>(&self, by: &Enquiries, addr: &str, most: Duration) -> Result<T, Unanswered> {
@@ -91,9 +139,9 @@ pub(super) struct About {
 
 struct Other {
     addr: String,
-    places: Semaphore,
+    places: [Semaphore; ASKED_MAX.len()],
     /// They hold as long as that process lives.
-    addresses: Mutex<Option<(Incarnation, Addresses)>>,
+    addresses: Mutex<Option<(Incarnation, About)>>,
 }
 
 /// See the module.
@@ -119,18 +167,38 @@ impl Cluster {
         enquiries: Arc<Enquiries>,
         inbox: Arc<Inbox>,
     ) -> Self {
-        let other = |addr| Other { addr, places: Semaphore::new(ASKED_MAX), addresses: Mutex::default() };
+        let other = |addr| Other { addr, places: ASKED_MAX.map(Semaphore::new), addresses: Mutex::default() };
         let others = peers.status().into_iter().map(|peer| (peer.node, other(peer.addr))).collect();
         Self { id, card, api_addr, peers, others, enquiries, inbox }
     }
 
+    pub(crate) const fn node(&self) -> NodeId {
+        self.card.member.node
+    }
+
+    /// All, in the order of their ids.
+    pub(crate) fn nodes(&self) -> Vec<NodeId> {
+        let mut nodes: Vec<NodeId> = self.others.keys().copied().collect();
+        nodes.insert(self.rank(), self.node());
+        nodes
+    }
+
+    /// Where this one stands among them.
+    pub(crate) fn rank(&self) -> usize {
+        self.peers.rank().0
+    }
+
     /// The other node with this number, if there is one.
-    pub(super) fn other(&self, id: u64) -> Option<NodeId> {
+    pub(crate) fn other(&self, id: u64) -> Option<NodeId> {
         u16::try_from(id).ok().map(NodeId).filter(|node| self.others.contains_key(node))
     }
 
-    fn link(&self, node: NodeId) -> Option<Incarnation> {
-        self.peers.status().iter().find(|peer| peer.node == node)?.up.map(|process| process.incarnation)
+    pub(crate) fn links(&self) -> Vec<PeerProcess> {
+        self.peers.status().iter().filter_map(|peer| peer.up).collect()
+    }
+
+    pub(crate) fn link(&self, node: NodeId) -> Option<PeerProcess> {
+        self.links().into_iter().find(|link| link.node == node)
     }
 
     /// The nodes to which there is no link.
@@ -147,7 +215,7 @@ impl Cluster {
     }
 
     /// By slot. `None`: the shard does not answer.
-    pub(super) async fn routes(&self) -> Option<Vec<Route>> {
+    pub(crate) async fn routes(&self) -> Option<Vec<Route>> {
         let (to, routes) = oneshot::channel();
         self.inbox.control(Control::Routes(to));
         timeout(BRIEF, routes).await.ok()?.ok()
@@ -158,24 +226,48 @@ impl Cluster {
         Some(self.routes().await?.iter().filter(|route| route.leader == ShardAddr::NOWHERE).count())
     }
 
-    pub(super) async fn ask<T: DeserializeOwned>(&self, node: NodeId, enquiry: &Enquiry) -> Result<T, Failed> {
+    pub(crate) async fn ask<T: DeserializeOwned>(&self, node: NodeId, enquiry: &Enquiry) -> Result<T, Failed> {
         let other = self.others.get(&node).ok_or_else(|| Failed::new(format!("no such node as {node}")))?;
-        let _place =
-            timeout(ENQUIRY, other.places.acquire()).await.map_err(|_| Failed::new(format!("node {node} is busy")))?;
+        let _place = timeout(ENQUIRY, other.places[enquiry.class()].acquire())
+            .await
+            .map_err(|_| Failed::new(format!("node {node} is busy")))?;
         let answer = enquiry.ask(&self.enquiries, &other.addr, ENQUIRY).await;
         answer.map_err(|why| Failed::new(format!("node {node} at {}: {why}", other.addr)))
     }
 
-    /// Where clients reach another node, if it is linked. Each process is asked once.
+    /// Asks all linked nodes at once.
+    pub(crate) async fn ask_linked<T: DeserializeOwned + Send + 'static>(
+        self: &Arc<Self>,
+        enquiry: Enquiry,
+    ) -> BTreeMap<NodeId, Result<T, Failed>> {
+        let (enquiry, mut asked) = (Arc::new(enquiry), JoinSet::new());
+        for PeerProcess { node, .. } in self.links() {
+            let (cluster, enquiry) = (self.clone(), enquiry.clone());
+            asked.spawn(async move { (node, cluster.ask(node, &enquiry).await) });
+        }
+        asked.join_all().await.into_iter().collect()
+    }
+
+    /// Where clients reach another node, if it is linked.
     pub(super) async fn addresses(&self, node: NodeId) -> Option<Addresses> {
-        let (other, process) = (self.others.get(&node)?, self.link(node)?);
+        let About { addresses, intranet_tcp_addr, .. } = self.first_about(node).await?;
+        Some(Addresses { intranet_tcp_addr, ..addresses })
+    }
+
+    /// Where back ends reach this node, or one that is linked.
+    pub(crate) async fn api_addr(&self, node: NodeId) -> Option<String> {
+        Some(if node == self.node() { self.api_addr.clone() } else { self.first_about(node).await?.api_addr })
+    }
+
+    /// Each process is asked once.
+    async fn first_about(&self, node: NodeId) -> Option<About> {
+        let (other, process) = (self.others.get(&node)?, self.link(node)?.incarnation);
         let found = async {
             let mut known = other.addresses.lock().await;
             if known.as_ref().is_none_or(|(of, _)| *of != process) {
-                let About { addresses, intranet_tcp_addr, .. } = self.ask(node, &Enquiry::About).await.ok()?;
-                *known = Some((process, Addresses { intranet_tcp_addr, ..addresses }));
+                *known = Some((process, self.ask(node, &Enquiry::About).await.ok()?));
             }
-            known.as_ref().map(|(_, addresses)| addresses.clone())
+            known.as_ref().map(|(_, about)| about.clone())
         };
         timeout(BRIEF, found).await.ok()?
     }
@@ -197,6 +289,7 @@ impl Cluster {
         for node in self.others.keys() {
             tokio::spawn(self.clone().remind(*node));
         }
+        tokio::spawn(routes::compare_receivers(api.clone()));
         let mut answering = JoinSet::new();
         while let Some((question, back)) = questions.recv().await {
             if answering.len() >= ANSWERED_MAX {

@@ -22,7 +22,7 @@ mod tests;
 
 pub use self::core::{Core, Shards};
 pub(crate) use answer::refusal_text;
-pub use cluster::{Cluster, Enquiry, serve_waiting};
+pub use cluster::{Cluster, ENQUIRIES_MAX, Enquiry, Packed, serve_waiting};
 pub use edge::router;
 pub use guests::CONNECTIONS_MAX;
 pub use message::Message;

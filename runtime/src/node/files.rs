@@ -19,8 +19,8 @@ const TABLES: (u64, u64) = (64, 2_048);
 const API: (u64, u64) = (8, 1_024);
 /// Connections of the peers' port that have not proved anything, as far as a sixteenth allows.
 const STRANGERS: (u64, u64) = (8, 128);
-/// Streams of the link to a node, each on a connection of its own: those that end and those that begin; and two enquiries each way.
-const LINK: u64 = 12;
+/// Streams of the link to a node, each on a connection of its own: those that end and those that begin; and enquiries each way.
+const LINK: u64 = 8 + 2 * crate::http::ENQUIRIES_MAX as u64;
 /// Below this a shard is of no use.
 const CLIENTS_MIN: u64 = 8;
 
@@ -126,7 +126,7 @@ mod tests {
                 );
                 assert!(tables >= TABLES.0 && api as u64 >= API.0, "{limit}: {files:?}");
                 assert!(files.clients as u64 >= CLIENTS_MIN * u64::from(shards), "{limit}: {files:?}");
-                assert_eq!(links, 12 * peers);
+                assert_eq!(links, 22 * peers);
                 assert!(strangers >= if peers > 0 { 8 } else { 0 }, "{limit}: {files:?}");
                 if let Some(before) = before {
                     assert!(api >= before.api && tables >= before.tables, "{limit}");

@@ -55,7 +55,7 @@ pub(super) fn fingerprint(secret: &str, text: &str) -> u64 {
     digest.iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 
-/// With other values, who may log in or write would depend on the node that happens to lead.
+/// With other values, who may log in or write, and what is found, would depend on the node that happens to lead.
 fn shared_settings(config: &NodeConfig, secret: &str) -> SharedSettings {
     let hidden = |token: &String| format!("one with the fingerprint {:016x}", fingerprint(secret, token));
     let all = [
@@ -64,8 +64,13 @@ fn shared_settings(config: &NodeConfig, secret: &str) -> SharedSettings {
         ("managerUID", config.manager_uid.clone()),
         ("managerToken", config.manager_token.as_ref().map_or_else(|| "not set".to_owned(), hidden)),
         ("cluster.slotCount", SLOTS.to_string()),
+        ("search.on", config.search.to_string()),
+        ("plugin.failClosed", format!("{:?}", BTreeSet::from_iter(&config.plugins.fail_closed))),
     ];
-    all.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+    // Their addresses may differ: each node may have a back end beside it.
+    let asked = ["beforeSend", "tokenCheck", "datasource"]
+        .map(|name| (name, if config.webhooks.has(name) { "set" } else { "not set" }.to_owned()));
+    all.into_iter().chain(asked).map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
 /// Returns when this node is a member. It may be dropped at any time.

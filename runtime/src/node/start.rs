@@ -28,7 +28,7 @@ use tokio::sync::watch;
 use wukong_core::error::BootError;
 use wukong_core::flight::Header;
 use wukong_core::founding::Unfit;
-use wukong_core::ids::{OpId, ShardId};
+use wukong_core::ids::{OpId, ShardId, SlotId};
 use wukong_core::limits;
 use wukong_core::raft::config::Replica;
 use wukong_core::rng::Seed;
@@ -191,11 +191,15 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let core = Arc::new(Shards { slots: SLOTS, inboxes: inboxes.clone(), states: states.clone() });
     // Before the shards: what they find after a crash is owed to those whom they know when they begin.
     let (hub, hooks) = Hub::start(inboxes.clone()).map_err(StartError::Threads)?;
-    let search = index.map(|index| Search::start(index, &hub, core.clone(), &storage));
+    let search = index.map(|index| Search::start(index, &hub, core.clone(), &storage, cluster.clone()));
     let search = search.transpose().map_err(StartError::Threads)?;
     webhook::start(&hub, &config.webhooks, files.hooks, config.shards).map_err(StartError::Webhooks)?;
     let (data_dir, node_id) = (config.data_dir.clone(), u64::from(config.node_id.0));
-    let home = Home { data_dir, node_id, slots: SLOTS, http, core: core.clone(), hub: hub.clone() };
+    let replicas: Vec<_> =
+        charter.iter().flat_map(|c| &c.members).map(|m| Replica { node: m.node, store: m.store }).collect();
+    let placement = ShardConfig { node: config.node_id, replicas: replicas.clone(), ..ShardConfig::default() };
+    let voters = (0..SLOTS).map(|slot| placement.voters(SlotId(slot), identity.store)).collect();
+    let home = Home { data_dir, node_id, voters, cluster: cluster.clone(), http, core: core.clone(), hub: hub.clone() };
     let plugins = Plugins::open(config.plugins.clone(), home).map_err(StartError::Plugins)?;
 
     let clock = Clock::start();
@@ -223,11 +227,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
             user_limits: config.user_limits,
             backlog_max: usize::try_from(config.unwritten_max).unwrap_or(usize::MAX) / usize::from(config.shards),
             hooks: hub.config(),
-            replicas: charter
-                .iter()
-                .flat_map(|c| &c.members)
-                .map(|m| Replica { node: m.node, store: m.store })
-                .collect(),
+            replicas: replicas.clone(),
             cluster: charter.as_ref().map_or(0, |charter| charter.cluster),
             ..ShardConfig::default()
         };

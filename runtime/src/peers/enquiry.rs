@@ -1,7 +1,7 @@
 //! One question of a process to another and its answer, on a connection of their own at the peers' port. Both prove the cluster's secret.
 //!
-//! It needs no link and no shard, so nodes found a cluster with it; later it carries what an operator asks of another node. Nothing that
-//! users send goes this way.
+//! It needs no link and no shard, so nodes found a cluster with it; later it carries what an operator asks of another node, and what
+//! plugins and the indexes of search exchange.
 
 use super::handshake::{Authenticator, Failed, refusal, unexpected};
 use super::queue::OutQueue;

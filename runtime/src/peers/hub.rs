@@ -74,7 +74,7 @@ pub(super) struct Hub {
     pub limits: PeerLimits,
     pub admission: Admission,
     pub stats: Arc<Stats>,
-    peers: BTreeMap<NodeId, Peer>,
+    pub peers: BTreeMap<NodeId, Peer>,
     inboxes: Vec<Arc<Inbox>>,
     /// Stores that have proved themselves, with the node and the highest incarnation. Bounded: only configured nodes do.
     known: Mutex<BTreeMap<StoreId, (NodeId, Incarnation)>>,
@@ -82,7 +82,7 @@ pub(super) struct Hub {
     attempts: AtomicU64,
 }
 
-struct Peer {
+pub(super) struct Peer {
     addr: String,
     state: Mutex<PeerState>,
 }

@@ -179,6 +179,12 @@ impl Peers {
         self.hub.reset(to, incarnation);
     }
 
+    /// How many nodes have a lower id than this one, and how many there are in all.
+    #[must_use]
+    pub fn rank(&self) -> (usize, usize) {
+        (self.hub.peers.range(..self.hub.local.node).count(), self.hub.peers.len() + 1)
+    }
+
     #[must_use]
     pub fn status(&self) -> Vec<PeerStatus> {
         self.hub.status()

@@ -86,9 +86,10 @@ impl Machine for Shard {
 
     fn sample(&self) -> Sample {
         let view = self.view();
+        let linked = view.link_counters().frames_out > 0;
         Sample {
-            counters: view.counters().iter().collect(),
-            links: view.link_counters().iter().filter(|_| view.link_counters().frames_out > 0).collect(),
+            counters: view.counters().iter().chain(view.mail_counters().iter().filter(|_| linked)).collect(),
+            links: view.link_counters().iter().filter(|_| linked).collect(),
             gauges: vec![
                 ("connections", view.connections() as u64),
                 ("connections_lagging", view.lagging() as u64),

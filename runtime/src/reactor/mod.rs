@@ -22,6 +22,8 @@ mod tests;
 pub mod thread;
 pub mod ws;
 
+pub use sockets::rank_of;
+
 use crate::access::{Origins, TrustedProxies};
 use crate::clock::Clock;
 use crate::peers::Peers;

@@ -5,6 +5,7 @@ use super::proxy_header::Beginning;
 use super::ready::KeyWaker;
 use super::ws::{CloseCode, PING};
 use super::{Listener, Machine, READY_PER_TURN, Reactor, Store, TCP_LISTENER, WEB_LISTENER};
+use crate::peers::Peers;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::io;
@@ -35,6 +36,12 @@ const CLOSE: Duration = Duration::from_secs(2);
 const HANDSHAKES_MAX: usize = limits::UNAUTHENTICATED_MAX;
 /// Bits of a `ConnId` that are the slot; the others count connections, so that an id is never used twice.
 const SLOT_BITS: u32 = 24;
+
+/// Which of so many nodes, in the order of their ids, has given out this id.
+#[must_use]
+pub const fn rank_of(id: ConnId, nodes: usize) -> usize {
+    ((id.0 >> SLOT_BITS) % nodes as u64) as usize
+}
 
 impl<M: Machine, S: Store> Reactor<M, S> {
     /// The slot of a connection that is still there.
@@ -163,7 +170,9 @@ impl<M: Machine, S: Store> Reactor<M, S> {
         let entry = self.conns.vacant_entry();
         let slot = entry.key() as u32;
         self.serial += 1;
-        let id = ConnId((self.serial << SLOT_BITS) | u64::from(slot));
+        // Nodes take turns at the numbers, so that back ends can tell a user's connections at two nodes apart.
+        let (rank, nodes) = self.peers.as_ref().map_or((0, 1), Peers::rank);
+        let id = ConnId(((self.serial * nodes as u64 + rank as u64) << SLOT_BITS) | u64::from(slot));
         let wake = KeyWaker::new(slot, &self.ready);
         // The socket is looked at once, which sets its waker.
         wake.fire();

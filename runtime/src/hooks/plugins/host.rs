@@ -2,19 +2,19 @@
 
 use super::proto::{
     BelongNodeBatchResp, BelongNodeResp, Channel, ChannelMessageBatchReq, ChannelMessageBatchResp, ChannelMessageReq,
-    ChannelMessageResp, Channels, ClusterConfig, ConversationChannelReq, ForwardHttpReq, HttpResponse, Message, Node,
-    SendReq, SendResp, Slot,
+    ChannelMessageResp, Channels, ClusterConfig, ConversationChannelReq, Message, Node, SendReq, SendResp, Slot,
 };
 use super::streams::Streams;
 use super::{Plugins, limits};
 use crate::http::refusal_text;
 use bytes::Bytes;
 use prost::Message as _;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use wukong_core::api::{ApiAnswer, ApiRequest, MessageSync, SendRequest, Sent};
 use wukong_core::error::Refusal;
 use wukong_core::ids::channel_type::PERSON;
-use wukong_core::ids::{ChannelKey, channel};
+use wukong_core::ids::{ChannelKey, channel, slot_of};
 use wukong_core::limits::{SYNC_MESSAGES_DEFAULT, SYNC_MESSAGES_MAX};
 use wukong_proto::{Flags, ReasonCode};
 
@@ -85,9 +85,9 @@ impl Host {
             "/message/send" => with(body, |message| self.send_message(message)).await,
             READ_MESSAGES => with(body, |batch| self.read_channels(batch)).await,
             "/conversation/channels" => with(body, |user| self.conversations(user)).await,
-            "/cluster/config" => Ok(self.cluster().encode_to_vec()),
-            "/cluster/channels/belongNode" => with(body, |channels| async { Ok(self.nodes_of(channels)) }).await,
-            "/plugin/httpForward" => with(body, |request| self.forward(request)).await,
+            "/cluster/config" => self.cluster().await.map(|config| config.encode_to_vec()),
+            "/cluster/channels/belongNode" => with(body, |channels| self.nodes_of(channels)).await,
+            "/plugin/httpForward" => with(body, |request| self.plugins.forward(request)).await,
             "/stream/open" => with(body, |message| self.open_stream(message)).await,
             "/stream/write" => with(body, |piece| self.write_stream(piece)).await,
             "/stream/close" => with(body, |stream| self.close_stream(stream)).await,
@@ -174,25 +174,49 @@ impl Host {
         }
     }
 
-    /// To a plugin its node leads every slot: the core forwards what belongs elsewhere.
-    fn cluster(&self) -> ClusterConfig {
-        let (home, id) = (&self.plugins.home, self.plugins.home.node_id);
-        ClusterConfig {
-            nodes: vec![Node { id, api_server_addr: format!("http://{}", home.http), online: true }],
-            slots: (0..home.slots).map(|slot| Slot { id: slot.into(), leader: id, replicas: vec![id] }).collect(),
-        }
+    /// The node that leads each slot, or 0.
+    async fn leaders(&self) -> Result<Vec<u64>, String> {
+        let home = &self.plugins.home;
+        let Some(cluster) = &home.cluster else { return Ok(vec![home.node_id; home.voters.len()]) };
+        let routes = cluster.routes().await.ok_or_else(|| refusal_text(Refusal::Busy))?;
+        Ok(routes.iter().map(|route| route.leader.node().0.into()).collect())
     }
 
-    fn nodes_of(&self, asked: Channels) -> BelongNodeBatchResp {
-        BelongNodeBatchResp {
-            nodes: vec![BelongNodeResp { node_id: self.plugins.home.node_id, channels: asked.channels }],
+    async fn cluster(&self) -> Result<ClusterConfig, String> {
+        let (home, mut nodes) = (&self.plugins.home, Vec::new());
+        if let Some(cluster) = &home.cluster {
+            for node in cluster.nodes() {
+                let addr = cluster.api_addr(node).await.map(|addr| format!("http://{addr}"));
+                nodes.push(Node {
+                    id: node.0.into(),
+                    online: addr.is_some(),
+                    api_server_addr: addr.unwrap_or_default(),
+                });
+            }
+        } else {
+            nodes.push(Node { id: home.node_id, api_server_addr: format!("http://{}", home.http), online: true });
         }
+        let slots = (0..).zip(self.leaders().await?).zip(&home.voters).map(|((id, leader), voters)| Slot {
+            id,
+            leader,
+            replicas: voters.iter().map(|voter| voter.node.0.into()).collect(),
+        });
+        Ok(ClusterConfig { nodes, slots: slots.collect() })
     }
 
-    async fn forward(&self, forward: ForwardHttpReq) -> Result<HttpResponse, String> {
-        if u64::try_from(forward.to_node_id).is_ok_and(|node| node != 0 && node != self.plugins.home.node_id) {
-            return Err(format!("there is no node {}: /cluster/config names the nodes", forward.to_node_id));
+    /// A channel belongs to the node whose plugins are told of it.
+    async fn nodes_of(&self, asked: Channels) -> Result<BelongNodeBatchResp, String> {
+        let (leaders, mut by_node) = (self.leaders().await?, BTreeMap::<u64, Vec<Channel>>::new());
+        for channel in asked.channels {
+            match leaders[usize::from(slot_of(&channel.channel_id, leaders.len() as u16).0)] {
+                0 => return Err(format!("{} has no leader at the moment: try again", channel.channel_id)),
+                node => by_node.entry(node).or_default().push(channel),
+            }
         }
-        self.plugins.route(&forward.plugin_no, &forward.request.unwrap_or_default()).await.map_err(|e| e.to_string())
+        if by_node.is_empty() {
+            by_node.insert(self.plugins.home.node_id, Vec::new());
+        }
+        let nodes = by_node.into_iter().map(|(node_id, channels)| BelongNodeResp { node_id, channels });
+        Ok(BelongNodeBatchResp { nodes: nodes.collect() })
     }
 }

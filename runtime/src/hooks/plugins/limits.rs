@@ -15,6 +15,11 @@ pub const OPEN_FILES: usize = CONNECTIONS_MAX + 2 * FILES_MAX + 8;
 pub const INSTALLED_MAX: usize = 256;
 /// Bindings of all plugins together.
 pub const BINDINGS_MAX: usize = 10_000;
+/// Bytes of all configurations and bindings of a cluster, which travel in one piece.
+pub const SHARED_MAX: usize = 8 * MIB;
+/// Between two looks whether another node lacks some of them, and the pause after it could not be told.
+pub const SPREAD: Duration = Duration::from_millis(200);
+pub const SPREAD_AGAIN: Duration = Duration::from_secs(1);
 /// Bytes of a plugin's number.
 pub const NUMBER_MAX: usize = 128;
 /// Bytes of what a plugin says of itself, and of its configuration.

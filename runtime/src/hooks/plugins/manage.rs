@@ -3,6 +3,7 @@
 use super::link::{CallError, End};
 use super::proto::{HttpRequest, HttpResponse};
 use super::records::{Config, Installed, unknown};
+use super::shared::Key;
 use super::{Plugins, limits};
 use crate::reactor::ready::lock;
 use prost::Message as _;
@@ -60,7 +61,7 @@ impl Plugins {
     /// # Errors
     /// Number or uid is none, there are too many bindings, or the disk fails.
     pub async fn bind(self: &Arc<Self>, no: String, uid: String) -> Result<(), String> {
-        self.store(|records| records.bind(no, uid)).await
+        self.change(Key::Binding { no: no.clone(), uid: uid.clone() }, |records| records.bind(no, uid)).await
     }
 
     /// Undoes [`Self::bind`].
@@ -68,7 +69,7 @@ impl Plugins {
     /// # Errors
     /// The disk fails.
     pub async fn unbind(self: &Arc<Self>, no: String, uid: String) -> Result<(), String> {
-        self.store(move |records| {
+        self.change(Key::Binding { no: no.clone(), uid: uid.clone() }, move |records| {
             records.unbind(&no, &uid);
             Ok(())
         })
@@ -83,13 +84,18 @@ impl Plugins {
         let config: Option<Config> =
             (json.len() <= limits::INFO_MAX).then(|| serde_json::from_str(json).ok()).flatten();
         let config = config.ok_or_else(|| format!("config must be an object of at most {} bytes", limits::INFO_MAX))?;
+        let key = Key::Config { no: no.clone() };
+        self.change(key, move |records| records.installed.get_mut(&no).ok_or_else(unknown)?.configure(config)).await
+    }
+
+    /// Gives a plugin that runs its newest configuration, if that is what has changed.
+    pub(super) async fn hand_over(&self, changed: &Key) -> Result<(), String> {
+        let Key::Config { no } = changed else { return Ok(()) };
         let _in_turn = self.configuring.lock().await;
-        let key = no.clone();
-        self.store(move |records| records.installed.get_mut(&key).ok_or_else(unknown)?.configure(config)).await?;
         // One that is just starting is still busy with the configuration that it was started with.
-        self.until(|state| state.links.get(&no).is_none_or(|link| link.serves())).await;
-        let Some(link) = self.serving(&no) else { return Ok(()) };
-        let config = self.records().installed.get(&no).ok_or_else(unknown)?.config_json();
+        self.until(|state| state.links.get(no).is_none_or(|link| link.serves())).await;
+        let Some(link) = self.serving(no) else { return Ok(()) };
+        let config = self.records().installed.get(no).ok_or_else(unknown)?.config_json();
         match link.request("/plugin/config_update", &config, limits::CONFIG_UPDATE).await {
             Err(CallError::Failed(why)) => return Err(format!("the config is stored, but {why}")),
             // Then it gets the configuration with its next start.

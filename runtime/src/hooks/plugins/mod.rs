@@ -10,12 +10,14 @@ mod host;
 mod limits;
 mod link;
 mod manage;
+mod nodes;
 mod output;
 mod process;
 mod proto;
 mod rate;
 mod records;
 mod session;
+mod shared;
 mod socket;
 mod streams;
 mod supervisor;
@@ -25,10 +27,11 @@ pub use link::CallError;
 pub use manage::{Binding, Listed};
 pub use proto::{HttpRequest, HttpResponse};
 pub use records::check_number;
+pub use shared::{Shared, Version};
 pub use socket::check_socket_path;
 
 use super::Hub;
-use crate::http::Core;
+use crate::http::{Cluster, Core};
 use crate::reactor::ready::lock;
 use link::Link;
 use process::Process;
@@ -41,6 +44,7 @@ use std::thread::Thread;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use wukong_core::ids::Receiver;
+use wukong_core::raft::config::Replica;
 
 /// What the operator chose.
 #[derive(Clone, Debug, Default)]
@@ -73,7 +77,10 @@ impl PluginOptions {
 pub struct Home {
     pub data_dir: PathBuf,
     pub node_id: u64,
-    pub slots: u16,
+    /// Of each slot.
+    pub voters: Vec<Vec<Replica>>,
+    /// `None`: it is alone.
+    pub cluster: Option<Arc<Cluster>>,
     /// Where its HTTP API listens.
     pub http: SocketAddr,
     pub core: Arc<dyn Core>,
@@ -93,6 +100,9 @@ pub struct Plugins {
     writing: Mutex<()>,
     /// Held while a configuration is handed over, so that an older one does not overtake a newer one.
     configuring: tokio::sync::Mutex<()>,
+    /// Held for a change that is made at this node of a cluster, and while those of another are taken over.
+    changing: tokio::sync::Mutex<()>,
+    merging: tokio::sync::Mutex<()>,
     /// The thread holds the receiver until it ends.
     stopping: watch::Sender<bool>,
     thread: OnceLock<Thread>,
@@ -144,15 +154,32 @@ impl Plugins {
                 "plugin.failClosed names {no}, which is not installed yet: clients cannot send until it runs"
             );
         }
-        let (changed, writing, configuring, stopping, thread) = Default::default();
+        let (changed, writing, configuring, changing, merging, stopping, thread) = Default::default();
         let state = Mutex::new(state);
-        let plugins = Arc::new(Self { options, home, dir, state, changed, writing, configuring, stopping, thread });
+        let plugins = Arc::new(Self {
+            options,
+            home,
+            dir,
+            state,
+            changed,
+            writing,
+            configuring,
+            changing,
+            merging,
+            stopping,
+            thread,
+        });
         plugins.update(|_| ());
         Ok(plugins)
     }
 
     /// From now on the files of the directory are run.
     pub fn start(self: &Arc<Self>) {
+        if let Some(cluster) = &self.home.cluster {
+            for node in cluster.nodes().into_iter().filter(|node| *node != cluster.node()) {
+                self.home.hub.runtime().spawn(self.clone().spread(cluster.clone(), node));
+            }
+        }
         let (plugins, stopping) = (self.clone(), self.stopping.subscribe());
         match std::thread::Builder::new().name("plugins".to_owned()).spawn(move || supervisor::run(&plugins, stopping))
         {

@@ -2,14 +2,15 @@
 
 use super::limits;
 use super::proto::{Field, PluginInfo};
+use super::shared::{Entry, Key, Shared, Values};
 use crate::storage::{OpenError, PLUGINS, file};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::SystemTime;
-use wukong_core::ids::Receiver;
 use wukong_core::ids::channel::check_uid;
+use wukong_core::ids::{NodeId, Receiver};
 
 /// Stands for a secret in both directions.
 const MASK: &str = "******";
@@ -26,6 +27,9 @@ pub struct Records {
     pub installed: BTreeMap<String, Installed>,
     /// For each plugin number its bots, with when they were bound (ms).
     pub bindings: BTreeMap<String, BTreeMap<String, u64>>,
+    /// In a cluster, bindings and configurations follow from this.
+    #[serde(default, skip_serializing_if = "Shared::is_unused")]
+    pub shared: Shared,
 }
 
 /// A plugin that has started once, and was not uninstalled since.
@@ -91,7 +95,7 @@ impl Records {
     }
 
     /// A plugin has started, for the first time or again.
-    pub fn install(&mut self, info: PluginInfo, file: Option<String>) -> Result<(), String> {
+    pub fn install(&mut self, info: PluginInfo, file: Option<String>, alone: bool) -> Result<(), String> {
         let now = now_ms();
         // The file may have held another plugin before, and must not be removed with that.
         let others = self.installed.values_mut().filter(|other| other.info.no != info.no && other.file == file);
@@ -104,11 +108,15 @@ impl Records {
             }
             return Ok(());
         }
-        let receiver = Receiver(Receiver::FIRST_PLUGIN.0.saturating_add(self.receivers));
+        let receiver = if alone {
+            Receiver(Receiver::FIRST_PLUGIN.0.saturating_add(self.receivers))
+        } else {
+            self.common_receiver(&info.no)?
+        };
         if self.installed.len() >= limits::INSTALLED_MAX || receiver == NEVER_STARTED {
             return Err("too many plugins are installed: remove some with POST /plugin/uninstall".to_owned());
         }
-        self.receivers += 1;
+        self.receivers += u16::from(alone);
         let new = Installed {
             receiver,
             info,
@@ -119,7 +127,73 @@ impl Records {
             secrets: BTreeSet::new(),
         };
         self.installed.insert(new.info.no.clone(), new);
+        if !alone {
+            self.follow_shared();
+        }
         Ok(())
+    }
+
+    /// Debts move between nodes with their slots, so a plugin's receiver follows from its number alone. It is in keys on disk.
+    fn common_receiver(&self, no: &str) -> Result<Receiver, String> {
+        let first = Receiver::FIRST_PLUGIN.0;
+        let receiver = Receiver(first + (crc32fast::hash(no.as_bytes()) % u32::from(NEVER_STARTED.0 - first)) as u16);
+        match self.installed.values().find(|other| other.receiver == receiver) {
+            Some(other) => Err(format!(
+                "a cluster cannot tell it from {}, whose number has the same checksum: give one of them another number",
+                other.info.no
+            )),
+            None => Ok(receiver),
+        }
+    }
+
+    /// Makes a change of what `key` names, and notes it for the other nodes.
+    pub fn share(
+        &mut self,
+        node: NodeId,
+        key: Key,
+        change: impl FnOnce(&mut Self) -> Result<(), String>,
+    ) -> Result<(), String> {
+        change(self)?;
+        let values = self.values(&key);
+        let adds = values.is_some();
+        self.shared.set(node.0, now_ms(), key, values);
+        if adds && serde_json::to_vec(&self.shared).map_err(|e| e.to_string())?.len() > limits::SHARED_MAX {
+            return Err(format!(
+                "all configurations and bindings together may have {} bytes: remove some",
+                limits::SHARED_MAX
+            ));
+        }
+        self.follow_shared();
+        Ok(())
+    }
+
+    fn values(&self, key: &Key) -> Option<Values> {
+        match key {
+            Key::Binding { no, uid } => self.is_bound(no, uid).then(Values::default),
+            Key::Config { no } => {
+                let plugin = self.installed.get(no)?;
+                Some(Values { config: plugin.config.clone()?, secrets: plugin.secrets.clone() })
+            }
+        }
+    }
+
+    pub fn merge(&mut self, other: Shared) {
+        self.shared.merge(other);
+        self.follow_shared();
+    }
+
+    fn follow_shared(&mut self) {
+        self.bindings.clear();
+        for Entry { made: (at, _), key, values } in &self.shared.entries {
+            match key {
+                Key::Binding { no, uid } => drop(self.bindings.entry(no.clone()).or_default().insert(uid.clone(), *at)),
+                Key::Config { no } => {
+                    let Some(plugin) = self.installed.get_mut(no) else { continue };
+                    (plugin.config, plugin.secrets) = (Some(values.config.clone()), values.secrets.clone());
+                    plugin.updated_ms = plugin.updated_ms.max(*at);
+                }
+            }
+        }
     }
 
     pub fn bind(&mut self, no: String, uid: String) -> Result<(), String> {

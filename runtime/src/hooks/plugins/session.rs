@@ -216,7 +216,8 @@ impl Session {
             tracing::warn!("the plugin {} can keep no files: cannot make {}: {e}", link.no, sandbox.display());
         }
         let file = process.as_ref().map(|process| process.file.clone());
-        plugins.store(|records| records.install(info, file)).await?;
+        let alone = plugins.home.cluster.is_none();
+        plugins.store(move |records| records.install(info, file, alone)).await?;
         let config = plugins.update(|state| {
             state.seen.insert(link.no.clone(), Instant::now());
             if let Some(first) =

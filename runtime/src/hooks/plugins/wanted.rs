@@ -5,6 +5,7 @@ use super::records::NEVER_STARTED;
 use super::{Plugins, State, limits};
 use crate::hooks::Part;
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use wukong_core::api::hooks::HookAnswer;
 use wukong_core::config::{ChannelTypes, Checker, FeedConfig, HookConfig};
@@ -43,7 +44,9 @@ pub(super) fn publish(plugins: &Arc<Plugins>, state: &State) {
         }
     }
     // A feed that just vanished would leave its debts on disk for good.
-    for &(to, _) in &state.retired {
+    // In a cluster a plugin that is installed again has the same receiver.
+    let is_back = |to: &Receiver| records.installed.values().any(|plugin| plugin.receiver == *to);
+    for to in state.retired.iter().map(|(to, _)| *to).filter(|to| !is_back(to)).collect::<BTreeSet<_>>() {
         let feeds = [feed(to, FeedKind::Stored), receive(to, Vec::new())];
         config.feeds.extend(feeds.map(|feed| FeedConfig { channel_types: NOWHERE, ..feed }));
     }

@@ -19,6 +19,8 @@ pub enum Error {
     Closed,
     Damaged(String),
     Disk(String),
+    /// Another node has not taken what its index is owed.
+    Node(String),
 }
 
 impl fmt::Display for Error {
@@ -26,6 +28,7 @@ impl fmt::Display for Error {
         match self {
             Self::Core(refusal) => write!(f, "search cannot read the stored messages ({refusal:?}), and tries again"),
             Self::Unexpected => f.write_str("the core gave an answer of another call"),
+            Self::Node(why) => f.write_str(why),
             Self::Busy => f.write_str("search has too much to do at once; try again in a moment"),
             Self::Slow => {
                 let most = limits::QUERY_TIMEOUT.as_secs();

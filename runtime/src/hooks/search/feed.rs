@@ -9,6 +9,7 @@ use wukong_core::api::{ApiAnswer, ApiRequest, EventSync, Place};
 use wukong_core::config::{ChannelTypes, FeedConfig, HookConfig};
 use wukong_core::error::{Refusal, StoreFault};
 use wukong_core::ids::{ChannelKey, FeedKind, Receiver, kind};
+use wukong_core::limits::HOOK_PAUSE_MAX;
 use wukong_core::store::Record;
 use wukong_core::store::events::Lane;
 use wukong_core::store::hooks::EndedStream;
@@ -16,17 +17,19 @@ use wukong_proto::Text;
 use wukong_proto::events::text_of;
 
 /// Nobody could find commands, or messages of channels that are in no list of conversations.
-pub fn config() -> HookConfig {
-    let feed = |kind, batch| FeedConfig {
+pub fn config(search: &Search) -> HookConfig {
+    let feed = |to, kind, batch| FeedConfig {
         batch,
         calls: limits::CALLS,
         timeout: limits::CALL_TIMEOUT,
+        pause_max: if search.nodes.is_some() { limits::CLUSTER_PAUSE_MAX } else { HOOK_PAUSE_MAX },
         horizon: limits::HORIZON,
         channel_types: ChannelTypes::AllBut((0..=u8::MAX).filter(|number| !kind::of(*number).listed).collect()),
         commands: Some(Vec::new()),
-        ..FeedConfig::new(Receiver::SEARCH, kind)
+        ..FeedConfig::new(to, kind)
     };
-    let feeds = vec![feed(FeedKind::Stored, limits::BATCH), feed(FeedKind::Stream, limits::STREAM_BATCH)];
+    let both = |(to, _)| [feed(to, FeedKind::Stored, limits::BATCH), feed(to, FeedKind::Stream, limits::STREAM_BATCH)];
+    let feeds = search.receivers().into_iter().flat_map(both).collect();
     HookConfig { feeds, ..HookConfig::default() }
 }
 
@@ -36,7 +39,7 @@ impl Caller for Search {
             let Asked::Tell { items, .. } = call.what else {
                 return HookAnswer::Failed("search checks nothing".into());
             };
-            match self.take(items).await {
+            match self.take(call.to, items).await {
                 Ok(()) => HookAnswer::Accepted,
                 // One message may be to blame, which must not hold up the others.
                 Err(error @ Error::Core(Refusal::Invalid(_) | Refusal::Store(StoreFault::Corrupt))) => {
@@ -49,8 +52,15 @@ impl Caller for Search {
 }
 
 impl Search {
-    async fn take(&self, items: Vec<Item>) -> Result<(), Error> {
-        self.check_space()?;
+    async fn take(&self, to: Receiver, items: Vec<Item>) -> Result<(), Error> {
+        let far = self.nodes.as_ref().filter(|nodes| nodes.own() != to);
+        far.map_or_else(|| self.check_space(), |nodes| nodes.check_link(to))?;
+        let add = |documents| async move {
+            match far {
+                Some(nodes) => nodes.send(to, documents).await,
+                None => self.on(&self.writer, |index| index.add(documents)).await,
+            }
+        };
         let (mut documents, mut bytes) = (Vec::new(), 0);
         for item in items {
             let (channel, records) = match item {
@@ -66,14 +76,13 @@ impl Search {
                 let document = Document { channel: channel.clone(), record, streamed };
                 bytes += document.bytes();
                 documents.push(document);
-            }
-            if bytes >= limits::WRITE_BYTES {
-                let part = std::mem::take(&mut documents);
-                self.on(&self.writer, |index| index.add(part)).await?;
-                bytes = 0;
+                if bytes >= limits::WRITE_BYTES {
+                    add(std::mem::take(&mut documents)).await?;
+                    bytes = 0;
+                }
             }
         }
-        self.on(&self.writer, |index| index.add(documents)).await
+        add(documents).await
     }
 
     /// Lanes belong to a `client_msg_no`; the message id of an event is only what its producer said.

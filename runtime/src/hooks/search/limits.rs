@@ -16,6 +16,12 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 pub const HORIZON: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// Bytes of messages, with the texts of their streams, from which on a call is written in parts.
 pub const WRITE_BYTES: usize = 4 * MIB;
+/// Between two batches for the index of one other node, at least. Each takes a connection, whose port is not free again for a minute.
+pub const SEND_EVERY: Duration = Duration::from_millis(20);
+/// The longest pause of a feed in a cluster: a node that is back waits so long for what it has missed.
+pub const CLUSTER_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// How often an index that has caught up looks whether a link has changed.
+pub const LINKS_LOOK: Duration = Duration::from_millis(500);
 /// Jobs that wait for the writing thread.
 pub const WRITES_WAITING: usize = 128;
 

@@ -6,6 +6,7 @@ mod feed;
 mod find;
 mod index;
 pub mod limits;
+mod nodes;
 mod order;
 mod payload;
 mod query;
@@ -19,11 +20,13 @@ pub use find::{Hits, Matches};
 pub use index::Index;
 pub use query::Query;
 pub use terms::CONTENT;
-pub use upkeep::Status;
+pub use upkeep::{Owed, Status};
 
+use super::hub::usual_name;
 use super::{Hub, Part};
-use crate::http::{Core, Shards};
+use crate::http::{Cluster, Core, Shards};
 use crate::storage::Storage;
+use nodes::Nodes;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -41,6 +44,8 @@ pub const ROUTE: &str = "/plugins/wk.plugin.search/usersearch";
 pub struct Search {
     core: Arc<Shards>,
     storage: Weak<Storage>,
+    /// `None`: this node is alone.
+    nodes: Option<Nodes>,
     index: Arc<Index>,
     writer: Workers,
     readers: Workers,
@@ -59,10 +64,17 @@ impl Search {
     ///
     /// # Errors
     /// There is no thread.
-    pub fn start(index: Index, hub: &Hub, core: Arc<Shards>, storage: &Arc<Storage>) -> io::Result<Arc<Self>> {
+    pub fn start(
+        index: Index,
+        hub: &Hub,
+        core: Arc<Shards>,
+        storage: &Arc<Storage>,
+        cluster: Option<Arc<Cluster>>,
+    ) -> io::Result<Arc<Self>> {
         let search = Arc::new(Self {
             core,
             storage: Arc::downgrade(storage),
+            nodes: cluster.map(Nodes::new),
             index: Arc::new(index),
             writer: Workers::start("search-write", 1, limits::WRITES_WAITING)?,
             readers: Workers::start("search-read", limits::QUERY_THREADS, limits::QUERIES)?,
@@ -72,10 +84,16 @@ impl Search {
             damaged: AtomicBool::new(false),
             trouble: Mutex::default(),
         });
-        hub.serve(Receiver::SEARCH, &hub.name(Receiver::SEARCH), search.clone());
-        hub.configure(Part::Search, feed::config());
+        search.receivers().iter().for_each(|(to, name)| hub.serve(*to, name, search.clone()));
+        hub.configure(Part::Search, feed::config(&search));
         hub.runtime().spawn(search.clone().keep_up());
+        hub.runtime().spawn(search.clone().watch_links());
         Ok(search)
+    }
+
+    /// The indexes of all nodes, with their names.
+    fn receivers(&self) -> Vec<(Receiver, String)> {
+        self.nodes.as_ref().map_or_else(|| vec![(Receiver::SEARCH, usual_name(Receiver::SEARCH))], Nodes::receivers)
     }
 
     fn is_serving(&self) -> bool {

@@ -3,7 +3,7 @@
 
 use super::payload;
 use super::words::{Phrase, words};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use wukong_core::ids::{ChannelKey, kind};
 use wukong_core::store::Record;
@@ -15,6 +15,7 @@ pub const CONTENT: &str = "content";
 const GAP: &str = " x";
 
 /// A message on its way into the index.
+#[derive(Serialize, Deserialize)]
 pub struct Document {
     pub channel: ChannelKey,
     pub record: Record,

@@ -4,6 +4,7 @@
 //! the note in the index of how far the channels were gone through.
 
 use super::index::{Index, Progress};
+use super::nodes::Nodes;
 use super::{Error, Search, limits};
 use crate::reactor::ready::lock;
 use serde::{Deserialize, Serialize};
@@ -34,32 +35,79 @@ pub struct Status {
     pub error: String,
 }
 
+/// What an index has not got yet; see [`Status`].
+#[derive(Default, Serialize, Deserialize)]
+pub struct Owed {
+    pub(super) waiting: u64,
+    pub(super) more: bool,
+    pub(super) error: String,
+}
+
+impl Owed {
+    pub(super) fn add(&mut self, other: Self) {
+        self.waiting += other.waiting;
+        self.more |= other.more;
+        if self.error.is_empty() {
+            self.error = other.error;
+        }
+    }
+
+    /// Whether the index has caught up, by this look and those before it.
+    pub(super) fn is_paid(&self, calm_looks: &mut u32) -> bool {
+        let calm =
+            !self.more && self.waiting < u64::from(limits::BATCH) && (self.waiting == 0 || self.error.is_empty());
+        *calm_looks = if calm { *calm_looks + 1 } else { 0 };
+        calm && (self.waiting == 0 || *calm_looks >= limits::CALM_LOOKS)
+    }
+}
+
 impl Search {
     /// Whether older messages may not be found yet.
     #[must_use]
     pub fn is_rebuilding(&self) -> bool {
         self.index.state().is_none_or(|state| state.rebuild.is_some())
+            || self.nodes.as_ref().is_some_and(Nodes::is_behind)
+    }
+
+    /// What the slots that are led here owe an index.
+    ///
+    /// # Errors
+    /// A shard does not answer.
+    pub async fn owed_here(&self, to: Receiver) -> Result<Owed, Error> {
+        // In a cluster a rebuild is for all indexes.
+        let lists = self.index.state().and_then(|state| state.rebuild).is_some_and(|at| at.slot < self.core.slots);
+        let mut owed = Owed { more: lists && self.nodes.is_some(), ..Owed::default() };
+        let state_of = |shard| ApiRequest::Hooks(HookRequest::State { shard: ShardId(shard as u8) });
+        for answer in self.ask_all((0..self.core.inboxes.len()).map(state_of).collect()).await? {
+            let ApiAnswer::Hooks(report) = answer else { return Err(Error::Unexpected) };
+            let HookReport::State { feeds, .. } = *report else { return Err(Error::Unexpected) };
+            for feed in feeds.iter().filter(|state| state.feed.to == to) {
+                // The error of a shard that has handed its debts on stays until it is owed something again.
+                let error = if feed.waiting > 0 || feed.more { feed.error.to_string() } else { String::new() };
+                owed.add(Owed { waiting: feed.waiting, more: feed.more, error });
+            }
+        }
+        Ok(owed)
+    }
+
+    async fn owed(&self) -> Result<Owed, Error> {
+        let mut owed = Owed { error: lock(&self.trouble).clone(), ..Owed::default() };
+        owed.add(match &self.nodes {
+            Some(nodes) => nodes.owed(self).await?,
+            None => self.owed_here(Receiver::SEARCH).await?,
+        });
+        Ok(owed)
     }
 
     /// # Errors
     /// A shard does not answer.
     pub async fn status(&self) -> Result<Status, Error> {
-        let mut status = Status { slots: self.core.slots, error: lock(&self.trouble).clone(), ..Status::default() };
-        let state_of = |shard| ApiRequest::Hooks(HookRequest::State { shard: ShardId(shard as u8) });
-        for answer in self.ask_all((0..self.core.inboxes.len()).map(state_of).collect()).await? {
-            let ApiAnswer::Hooks(report) = answer else { return Err(Error::Unexpected) };
-            let HookReport::State { feeds, .. } = *report else { return Err(Error::Unexpected) };
-            for feed in feeds.iter().filter(|state| state.feed.to == Receiver::SEARCH) {
-                status.waiting += feed.waiting;
-                status.more_waiting |= feed.more;
-                if status.error.is_empty() {
-                    status.error = feed.error.to_string();
-                }
-            }
-        }
+        let Owed { waiting, more: more_waiting, error } = self.owed().await?;
+        let (slots, rebuilding) = (self.core.slots, self.is_rebuilding());
+        let status = Status { rebuilding, slots, waiting, more_waiting, error, ..Status::default() };
         let Some(state) = self.index.state() else { return Ok(Status { rebuilding: true, ..status }) };
-        let (rebuilding, slots_done) = state.rebuild.map_or((false, status.slots), |progress| (true, progress.slot));
-        Ok(Status { rebuilding, slots_done, messages: state.messages, bytes: self.index.bytes(), ..status })
+        let slots_done = state.rebuild.map_or(slots, |progress| progress.slot);
+        Ok(Status { slots_done, messages: state.messages, bytes: self.index.bytes(), ..status })
     }
 
     /// Empties the index. It is filled again from then on, whatever becomes of the caller or of the process.
@@ -114,13 +162,11 @@ impl Search {
                 self.on(&self.writer, |index| index.note(Some(progress))).await?;
             }
             Some(Some(_)) => {
-                let Status { waiting, more_waiting, messages, error, .. } = self.status().await?;
-                let calm = !more_waiting && waiting < u64::from(limits::BATCH) && (waiting == 0 || error.is_empty());
-                *calm_looks = if calm { *calm_looks + 1 } else { 0 };
-                if !calm || (waiting > 0 && *calm_looks < limits::CALM_LOOKS) {
+                if !self.owed().await?.is_paid(calm_looks) {
                     return Ok(limits::LOOK);
                 }
                 self.on(&self.writer, |index| index.note(None)).await?;
+                let messages = self.index.state().map_or(0, |state| state.messages);
                 tracing::info!("the search index is complete: {messages} messages");
             }
             Some(None) => {
@@ -139,8 +185,11 @@ impl Search {
             let ApiAnswer::Channels(channels) = self.ask(request).await? else { return Err(Error::Unexpected) };
             if let Some(last) = channels.last() {
                 progress.after = Some((last.id.to_string(), last.kind));
-                let replay = |channel| ApiRequest::Hooks(HookRequest::Replay { to: Receiver::SEARCH, channel });
-                self.ask_all(channels.into_iter().map(replay).collect()).await?;
+                // To all: a node that was down while the others ran without search cannot know that its index lacks something.
+                for (to, _) in self.receivers() {
+                    let replay = |channel| ApiRequest::Hooks(HookRequest::Replay { to, channel });
+                    self.ask_all(channels.iter().cloned().map(replay).collect()).await?;
+                }
                 break;
             }
             progress.slot += 1;

@@ -83,6 +83,12 @@ impl Settings {
         super::connect::trust(self).map(drop)
     }
 
+    /// Whether a receiver goes by this name, which is the section of its settings.
+    #[must_use]
+    pub fn has(&self, name: &str) -> bool {
+        self.receivers.iter().any(|(_, role)| role.name() == name)
+    }
+
     /// Open files that all receivers can use.
     #[must_use]
     pub fn files(&self) -> usize {

@@ -4,7 +4,7 @@ use super::super::body::text_list;
 use super::super::clock_text::elapsed;
 use super::super::cluster::{About, Cluster, Enquiry};
 use super::super::metrics::Metric;
-use super::{Addresses, Answer, Api, Failed, Members, Params, Table, answer, done, node};
+use super::{Addresses, Answer, Api, Failed, Members, Params, Table, answer, done, hooks, node, plugins, search};
 use crate::node::SLOTS;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
@@ -42,14 +42,31 @@ pub(super) fn other(api: &Api, id: u64) -> Result<Option<(&Cluster, NodeId)>, Fa
 /// What another node gets for its enquiry.
 pub async fn answer_enquiry(api: &Api, cluster: &Cluster, question: &[u8]) -> Bytes {
     let params = |query: &str| Params::of(&format!("/?{query}").parse().unwrap_or_default());
-    match Enquiry::read(question) {
-        Some(Enquiry::Card(_)) => Enquiry::answer(Ok(&cluster.card)),
-        Some(Enquiry::About) => Enquiry::answer(Ok(about(api).await)),
-        Some(Enquiry::Connz(query)) => Enquiry::answer(node::connections(api, &params(&query)).await),
-        Some(Enquiry::Varz(query)) => Enquiry::answer(Ok(node::figures(api, &params(&query)).await)),
-        Some(Enquiry::End { uid, conn_id, kick }) => Enquiry::answer(node::end_here(api, &uid, conn_id, kick).await),
-        None => Enquiry::answer::<()>(Err(Failed::new("it does not know this question; do the versions differ?"))),
-    }
+    let answering = async {
+        let unknown = || Failed::new("it does not know this question; do the versions differ?");
+        Ok(match Enquiry::read(question).ok_or_else(unknown)? {
+            Enquiry::Card(_) => yes(&cluster.card),
+            Enquiry::About => yes(about(api).await),
+            Enquiry::Connz(query) => yes(node::connections(api, &params(&query)).await?),
+            Enquiry::Varz(query) => yes(node::figures(api, &params(&query)).await),
+            Enquiry::End { uid, conn_id, kick } => node::end_here(api, &uid, conn_id, kick).await.map(yes)?,
+            Enquiry::Hooks => yes(hooks::States::here(api).await?),
+            Enquiry::Index(sent) => search::search(api)?.add_sent(sent).await.map(yes)?,
+            Enquiry::Owed(to) => yes(search::search(api)?.owed_here(to).await?),
+            Enquiry::Plugins(kind) => yes(plugins::rows(api, &kind)),
+            Enquiry::Uninstall(no) => plugins::plugins(api)?.uninstall(no).await.map(yes).map_err(Failed::new)?,
+            Enquiry::PluginNews(version) => yes(plugins::plugins(api)?.news(&version)),
+            Enquiry::PluginChanges(shared) => {
+                plugins::plugins(api)?.merge(shared).await.map(yes).map_err(Failed::new)?
+            }
+            Enquiry::PluginRoute(sent) => yes(plugins::plugins(api)?.forwarded(&sent).await.map_err(Failed::new)?),
+        })
+    };
+    answering.await.unwrap_or_else(|failed| Enquiry::answer::<()>(Err(failed)))
+}
+
+fn yes(answer: impl serde::Serialize) -> Bytes {
+    Enquiry::answer(Ok(answer))
 }
 
 /// The node that leads each slot, or 0.

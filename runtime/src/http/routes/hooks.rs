@@ -1,15 +1,18 @@
 //! How receivers do, and their dead letters (docs/hooks.md).
 
+use super::super::Enquiry;
 use super::super::clock_text::rfc3339;
 use super::super::metrics::Metric;
 use super::{Answer, Api, Failed, Members, Params, Table, answer, ask, unexpected};
 use axum::extract::State;
 use axum::http::Uri;
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::task::JoinSet;
 use wukong_core::api::hooks::{CheckerState, FeedState, HookReport, HookRequest, Item};
 use wukong_core::api::{ApiAnswer, ApiRequest};
@@ -22,6 +25,8 @@ const PAGE: usize = 100;
 const PAGE_MAX: usize = 1_000;
 /// Pages that one request with `all` changes.
 const ALL_PAGES: usize = 100;
+/// Between two looks whether all nodes have the receivers of this one.
+const COMPARE_EVERY: Duration = Duration::from_secs(60);
 
 /// Writes the body of the call that tells of an item.
 type Writer = Box<dyn Fn(&Item) -> io::Result<Vec<u8>> + Send + Sync>;
@@ -58,21 +63,92 @@ async fn report(api: &Api, request: HookRequest) -> Result<HookReport, Failed> {
     }
 }
 
-/// Feeds and checkers, each added up over the shards.
-async fn states(api: &Api) -> Result<(Vec<FeedState>, Vec<CheckerState>), Failed> {
-    let (mut all_feeds, mut all_checkers) = (BTreeMap::new(), BTreeMap::new());
-    for shard in (0..api.hooks.shards).map(ShardId) {
-        let HookReport::State { feeds, checkers } = report(api, HookRequest::State { shard }).await? else {
-            return Err(unexpected());
-        };
-        for one in feeds {
-            all_feeds.entry(one.feed).and_modify(|sum| add_feed(sum, &one)).or_insert(one);
+/// Feeds and checkers with the names of their receivers, each added up over shards or nodes.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct States {
+    feeds: Vec<(String, FeedState)>,
+    checkers: Vec<(String, CheckerState)>,
+}
+
+impl States {
+    pub(super) async fn here(api: &Api) -> Result<Self, Failed> {
+        let (mut sum, name) = (Self::default(), &api.hooks.name);
+        for shard in (0..api.hooks.shards).map(ShardId) {
+            let HookReport::State { feeds, checkers } = report(api, HookRequest::State { shard }).await? else {
+                return Err(unexpected());
+            };
+            sum.add(Self {
+                feeds: feeds.into_iter().map(|f| (name(f.feed.to), f)).collect(),
+                checkers: checkers.into_iter().map(|c| (name(c.receiver), c)).collect(),
+            });
         }
-        for one in checkers {
-            all_checkers.entry(one.receiver).and_modify(|sum| add_checker(sum, &one)).or_insert(one);
+        Ok(sum)
+    }
+
+    /// Of all nodes that answer, with a warning for each other one and for each receiver that a node lacks.
+    async fn everywhere(api: &Api) -> Result<(Self, Vec<String>), Failed> {
+        let here = Self::here(api).await?;
+        let Some(cluster) = &api.cluster else { return Ok((here, Vec::new())) };
+        let mut answers = cluster.ask_linked::<Self>(Enquiry::Hooks).await;
+        answers.insert(cluster.node(), Ok(here));
+        let (mut sum, mut warnings, mut roles) = (Self::default(), Vec::new(), BTreeMap::new());
+        for node in cluster.nodes() {
+            match answers.remove(&node).unwrap_or_else(|| Err(Failed::new("there is no link to it"))) {
+                Ok(mut states) => {
+                    let errors = states.feeds.iter_mut().map(|(_, f)| &mut f.error);
+                    let errors = errors.chain(states.checkers.iter_mut().map(|(_, c)| &mut c.error));
+                    errors.filter(|e| !e.is_empty()).for_each(|e| *e = format!("at node {node}: {e}").into());
+                    roles.insert(node, states.roles());
+                    sum.add(states);
+                }
+                Err(failed) => warnings.push(format!("the receivers of node {node} are not counted: {}", failed.msg)),
+            }
+        }
+        for (node, has) in roles {
+            let lacks = |role| {
+                format!("node {node} does not {role}, as others do: give all nodes the same webhooks and plugins")
+            };
+            warnings.extend((&sum.roles() - &has).into_iter().map(lacks));
+        }
+        Ok((sum, warnings))
+    }
+
+    fn roles(&self) -> BTreeSet<String> {
+        let told = self.feeds.iter().map(|(name, f)| format!("tell {name} of {}", f.feed.kind.event()));
+        told.chain(self.checkers.iter().map(|(name, _)| format!("ask {name}"))).collect()
+    }
+
+    fn add(&mut self, other: Self) {
+        for (name, one) in other.feeds {
+            match self.feeds.binary_search_by(|(n, f)| (f.feed, n).cmp(&(one.feed, &name))) {
+                Ok(at) => add_feed(&mut self.feeds[at].1, &one),
+                Err(at) => self.feeds.insert(at, (name, one)),
+            }
+        }
+        for (name, one) in other.checkers {
+            match self.checkers.binary_search_by(|(n, c)| (c.receiver, n).cmp(&(one.receiver, &name))) {
+                Ok(at) => add_checker(&mut self.checkers[at].1, &one),
+                Err(at) => self.checkers.insert(at, (name, one)),
+            }
         }
     }
-    Ok((all_feeds.into_values().collect(), all_checkers.into_values().collect()))
+}
+
+/// Logs each warning of `/hooks` when it is new. Webhooks and plugins come to one node after the other, so no start can insist on them.
+pub async fn compare_receivers(api: Arc<Api>) {
+    let mut logged = Vec::new();
+    loop {
+        tokio::time::sleep(COMPARE_EVERY).await;
+        if States::here(&api).await.is_ok_and(|here| !here.roles().is_empty())
+            && let Ok((_, warnings)) = States::everywhere(&api).await
+        {
+            warnings
+                .iter()
+                .filter(|warning| !logged.contains(*warning))
+                .for_each(|warning| tracing::warn!("{warning}"));
+            logged = warnings;
+        }
+    }
 }
 
 fn add_feed(sum: &mut FeedState, one: &FeedState) {
@@ -100,33 +176,37 @@ fn add_checker(sum: &mut CheckerState, one: &CheckerState) {
 
 /// GET /hooks
 async fn status(State(api): State<Arc<Api>>) -> Answer {
-    let (feeds, checkers) = states(&api).await?;
-    let feeds = feeds.iter().map(|f| {
+    let (States { feeds, checkers }, warnings) = States::everywhere(&api).await?;
+    let feeds = feeds.iter().map(|(name, f)| {
         json!({
-            "receiver": (api.hooks.name)(f.feed.to), "event": f.feed.kind.event(), "waiting": f.waiting, "more": f.more,
+            "receiver": name, "event": f.feed.kind.event(), "waiting": f.waiting, "more": f.more,
             "calls": f.counts.calls, "failed_calls": f.counts.failed_calls, "accepted": f.counts.accepted,
             "dead": f.counts.dead, "lost": f.counts.lost, "error": f.error.as_str(),
         })
     });
-    let checkers = checkers.iter().map(|c| {
+    let checkers = checkers.iter().map(|(name, c)| {
         json!({
-            "receiver": (api.hooks.name)(c.receiver), "breaker_open": c.open, "allowed": c.allowed, "denied": c.denied,
+            "receiver": name, "breaker_open": c.open, "allowed": c.allowed, "denied": c.denied,
             "unanswered": c.unanswered, "error": c.error.as_str(),
         })
     });
-    Ok(answer::raw(&json!({"feeds": feeds.collect::<Value>(), "checkers": checkers.collect::<Value>()})))
+    let mut shown = json!({"feeds": feeds.collect::<Value>(), "checkers": checkers.collect::<Value>()});
+    if !warnings.is_empty() {
+        shown["warnings"] = warnings.into();
+    }
+    Ok(answer::raw(&shown))
 }
 
-/// The same for /metrics; nothing unless all shards answer, since a smaller sum would look like a restart.
+/// The same of this node for /metrics; nothing unless all shards answer, since a smaller sum would look like a restart.
 pub(super) async fn metrics(api: &Api) -> Vec<Metric> {
-    let Ok((feeds, checkers)) = states(api).await else { return Vec::new() };
+    let Ok(States { feeds, checkers }) = States::here(api).await else { return Vec::new() };
     let label = |receiver| format!("receiver=\"{}\"", (api.hooks.name)(receiver).replace(['"', '\\', '\n'], "_"));
     let of_feeds = |metric: Metric, value: fn(&FeedState) -> u64| {
         let labels = |f: &FeedState| format!("{},event=\"{}\"", label(f.feed.to), f.feed.kind.event());
-        feeds.iter().fold(metric, |metric, f| metric.with(&labels(f), value(f) as f64))
+        feeds.iter().fold(metric, |metric, (_, f)| metric.with(&labels(f), value(f) as f64))
     };
     let of_checkers = |metric: Metric, value: fn(&CheckerState) -> u64| {
-        checkers.iter().fold(metric, |metric, c| metric.with(&label(c.receiver), value(c) as f64))
+        checkers.iter().fold(metric, |metric, (_, c)| metric.with(&label(c.receiver), value(c) as f64))
     };
     let counter = |name: &str, help| Metric::counter(format_args!("wukongim_{name}"), help);
     let gauge = |name: &str, help| Metric::gauge(format!("wukongim_{name}"), help);

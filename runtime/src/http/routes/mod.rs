@@ -18,6 +18,7 @@ mod users;
 
 pub(super) use cluster::{answer_enquiry, unhealthy, unready};
 pub use hooks::Hooks;
+pub(super) use hooks::compare_receivers;
 pub use node::connection_id;
 
 use super::Api;

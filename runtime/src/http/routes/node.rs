@@ -6,6 +6,7 @@ use super::super::metrics::{self, Process};
 use super::cluster::other;
 use super::{Answer, Api, Failed, Members, Params, Table, answer, done};
 use crate::reactor::inbox::{ConnSample, ShardSample};
+use crate::reactor::rank_of;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
@@ -17,8 +18,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use wukong_core::api::ApiRequest;
-use wukong_core::ids::ConnRef;
-use wukong_core::ids::ShardAddr;
+use wukong_core::ids::{ConnId, ConnRef, ShardAddr};
 
 /// A shard that does not tell its figures within this is left out.
 const SAMPLE: Duration = Duration::from_secs(1);
@@ -105,10 +105,13 @@ impl Row {
     }
 }
 
-/// The number by which back ends know a connection. Unique on this node.
+/// The lowest bits of [`connection_id`].
+const SHARD_BITS: u32 = 4;
+
+/// The number by which back ends know a connection. No two that are open have the same, also in a cluster.
 #[must_use]
 pub fn connection_id(conn: ConnRef) -> u64 {
-    conn.who.0 << 4 | u64::from(conn.shard.id().0)
+    conn.who.0 << SHARD_BITS | u64::from(conn.shard.id().0)
 }
 
 /// The orders of `sort`.
@@ -258,9 +261,12 @@ async fn end(api: &Api, body: &[u8], kick: bool) -> Answer {
         return Err(Failed::new("conn_id is required"));
     }
     let named = |name: &str| other(api, m.u64(name)?).map_err(|failed| Failed::new(format!("{name}: {}", failed.msg)));
-    let (owner, asked) = (named("node_id")?, named("op_node_id")?);
+    let (owner, _) = (named("node_id")?, named("op_node_id")?);
+    // Status lines name no node, but the id tells it.
+    let nodes = api.cluster.as_ref().map(|cluster| cluster.nodes());
+    let by_id = nodes.map_or(0, |nodes| nodes[rank_of(ConnId(id as u64 >> SHARD_BITS), nodes.len())].0);
     // Only the node that has the connection knows whether it is that user's.
-    match if m.u64("node_id")? == 0 { asked } else { owner } {
+    match if m.u64("node_id")? == 0 { other(api, by_id.into())? } else { owner } {
         Some((cluster, node)) => cluster.ask::<()>(node, &Enquiry::End { uid, conn_id: id, kick }).await?,
         None => end_here(api, &uid, id, kick).await?,
     }

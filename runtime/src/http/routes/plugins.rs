@@ -1,6 +1,8 @@
 //! Plugins (http-api 13).
 
+use super::super::Enquiry;
 use super::super::clock_text::rfc3339;
+use super::cluster::other;
 use super::{Answer, Api, Failed, Members, Params, Table, answer, ok};
 use crate::hooks::plugins::{Binding, CallError, HttpRequest, HttpResponse, Listed, Plugins};
 use axum::body::Body;
@@ -35,24 +37,24 @@ fn not_found() -> Failed {
     Failed::with_status(StatusCode::NOT_FOUND.as_u16(), "plugin not found")
 }
 
-fn plugins(api: &Api) -> Result<&Arc<Plugins>, Failed> {
+pub(super) fn plugins(api: &Api) -> Result<&Arc<Plugins>, Failed> {
     api.plugins.as_ref().ok_or_else(not_found)
-}
-
-fn this_node(api: &Api, node_id: u64) -> Result<(), Failed> {
-    if node_id == 0 || node_id == api.node_id {
-        return Ok(());
-    }
-    Err(Failed::new(format!("there is no node {node_id}: the node_id of this one is {}", api.node_id)))
 }
 
 /// GET /plugins
 async fn list(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
     let p = Params::of(&uri);
-    this_node(&api, p.number("node_id"))?;
+    Ok(answer::raw(&match other(&api, p.number("node_id"))? {
+        Some((cluster, node)) => cluster.ask(node, &Enquiry::Plugins(p.text("type").to_owned())).await?,
+        None => rows(&api, p.text("type")),
+    }))
+}
+
+/// Those of this node.
+pub(super) fn rows(api: &Api, kind: &str) -> Vec<Value> {
     let all = api.plugins.iter().flat_map(|plugins| plugins.list());
-    let wanted = all.filter(|listed| p.text("type") != "ai" || listed.plugin.info.has("Receive"));
-    Ok(answer::raw(&wanted.map(|listed| row(api.node_id, &listed)).collect::<Vec<_>>()))
+    let wanted = all.filter(|listed| kind != "ai" || listed.plugin.info.has("Receive"));
+    wanted.map(|listed| row(api.node_id, &listed)).collect()
 }
 
 fn row(node_id: u64, Listed { plugin, running, last_error }: &Listed) -> Value {
@@ -153,15 +155,16 @@ async fn configure(State(api): State<Arc<Api>>, Path(no): Path<String>, body: By
     let m = Members::parse(&body)?;
     match m.u64("node_id")? {
         0 => return Err(Failed::new(format!("node_id is required; that of this node is {}", api.node_id))),
-        node_id => this_node(&api, node_id)?,
-    }
+        // Whichever is named, it holds for all.
+        node_id => other(&api, node_id)?,
+    };
     plugins(&api)?.configure(no, &m.json("config")).await.map(ok).map_err(Failed::new)
 }
 
 /// GET /plugin/bind
 async fn bindings(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
     let p = Params::of(&uri);
-    this_node(&api, p.number("node_id"))?;
+    other(&api, p.number("node_id"))?;
     let matches = |name, value: &str| p.text(name).is_empty() || p.text(name) == value;
     let all = api.plugins.iter().flat_map(|plugins| plugins.bindings());
     let row = |Binding { no, uid, since_ms }| {
@@ -192,6 +195,8 @@ async fn unbind(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
 async fn uninstall(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
     let m = Members::parse(&body)?;
     let no = m.needed("plugin_no")?;
-    this_node(&api, m.u64("node_id")?)?;
+    if let Some((cluster, node)) = other(&api, m.u64("node_id")?)? {
+        return cluster.ask::<()>(node, &Enquiry::Uninstall(no)).await.map(ok);
+    }
     plugins(&api)?.uninstall(no).await.map(ok).map_err(Failed::new)
 }

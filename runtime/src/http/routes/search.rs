@@ -39,7 +39,7 @@ impl From<Error> for Failed {
     }
 }
 
-fn search(api: &Api) -> Result<&Search, Failed> {
+pub(super) fn search(api: &Api) -> Result<&Search, Failed> {
     api.search.as_deref().ok_or_else(|| Failed::new(OFF))
 }
 
