@@ -55,6 +55,15 @@ fn channels_of_every_shape_at_a_rate() {
 }
 
 #[test]
+fn three_nodes_tell_what_a_message_costs_between_them() {
+    let figures = own(&format!("--workload pairs --nodes 3 --pairs 20 --rate 40 {SHORT}"))["figures"].take();
+    assert_eq!((figures["accepted"].as_u64(), figures["delivered"].as_u64()), (Some(40), Some(40)));
+    for name in ["fsyncs", "peer_frames", "peer_bytes", "forwards", "far_pushes"] {
+        assert!(figures["cluster"]["per_message"][name].as_f64() > Some(0.0), "{name}: {figures}");
+    }
+}
+
+#[test]
 fn a_webhook_hears_of_every_message_or_is_dead() {
     let run = |kind: &str| own(&format!("--workload pairs --pairs 4 --rate 40 --webhook {kind} {SHORT}"));
     let json = run("accepting");

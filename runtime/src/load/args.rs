@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::ValueEnum;
 
+use super::nodes::{NODES_MAX, Spread};
 use super::webhook::Webhook;
 
 /// What the clients do.
@@ -61,6 +62,9 @@ pub enum Workload {
 ///     wukongim bench --workload slow-readers --self-host --receivers 1000 --rate 20
 ///     wukongim bench --workload search --self-host --messages 1000000
 ///
+/// Three nodes on this machine:
+///     wukongim bench --workload pairs --self-host --nodes 3 --rate 5000
+///
 /// A server that runs already (any that speaks the WuKongIM protocol); where clients connect is asked of GET /route:
 ///     wukongim bench --workload pairs --api http://host:5001 --token-auth --rate 1000
 ///
@@ -107,6 +111,14 @@ pub struct Args {
     /// Start a server for this run: `wukongim run` on free ports, with an empty data directory
     #[arg(long, conflicts_with_all = ["addr", "http", "server_pid"], help_heading = "Own server")]
     pub self_host: bool,
+
+    /// Start a cluster of so many processes, which run on any processor
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=NODES_MAX as i64), requires = "self_host", help_heading = "Own server")]
+    pub nodes: u8,
+
+    /// To which node of that cluster a client connects
+    #[arg(long, value_enum, default_value = "route", requires = "nodes", help_heading = "Own server")]
+    pub spread: Spread,
 
     /// Where its data directory goes; must be a real disk
     #[arg(long, value_name = "DIR", requires = "self_host", help_heading = "Own server")]

@@ -45,7 +45,7 @@ pub fn run(target: &Target, messages: &Messages, count: usize, payload: usize) -
     let mut net = target.log_in_all(&[uid])?;
     let mut report = Report::new("first-ack");
     let metrics = target.metrics();
-    let before = metrics.as_ref().and_then(Counters::read);
+    let before = metrics.as_deref().and_then(Counters::read);
     let mut latency = latency();
     let mut body = vec![0; payload];
     for no in 0..count as u64 {
@@ -76,7 +76,7 @@ pub fn run(target: &Target, messages: &Messages, count: usize, payload: usize) -
     report.row("channels", format!("{count} new ones, one message each, one at a time (closed loop)"));
     report.row("first SENDACK", latency_row(&latency));
     let mut figures = json!({ "first_ack": latency_json(&latency) });
-    if let (Some(before), Some(after)) = (before, metrics.as_ref().and_then(Counters::read)) {
+    if let (Some(before), Some(after)) = (before, metrics.as_deref().and_then(Counters::read)) {
         figures["server_counters"] = report.counters(&after.since(&before), count as u64);
     }
     report.set("figures", figures);

@@ -53,8 +53,13 @@ impl Target {
         pace: Pace,
         failed: &mut dyn FnMut(String) -> Result<(), String>,
     ) -> Result<Entered, String> {
+        let logins: Vec<Login> = logins.collect();
+        let addrs = match &self.nodes {
+            Some(nodes) => nodes.place(&self.api("--nodes")?, &logins)?,
+            None => vec![self.addr; logins.len()],
+        };
         let mut net = Net::new().map_err(|e| format!("epoll: {e}"))?;
-        let (mut logins, mut happened, mut latency) = (logins.peekable(), Vec::new(), latency());
+        let (mut logins, mut happened, mut latency) = (logins.iter().zip(addrs).peekable(), Vec::new(), latency());
         // By connection: since when it waits; nothing once it has an answer.
         let mut waiting: Vec<Option<Instant>> = Vec::new();
         let (begin, mut tried, mut in_flight, mut heard) = (Instant::now(), 0_u32, 0, Instant::now());
@@ -70,16 +75,16 @@ impl Target {
             let mut burst = 0;
             while burst < BURST
                 && may_try(tried, in_flight)
-                && let Some(login) = logins.next()
+                && let Some((login, addr)) = logins.next()
             {
                 let from = due(tried).unwrap_or_else(Instant::now);
                 (tried, burst) = (tried + 1, burst + 1);
-                match net.open(self.addr, self.source(net.count()), self.ws, &login) {
+                match net.open(addr, self.source(net.count()), self.ws, login) {
                     Ok(_) => {
                         waiting.push(Some(from));
                         in_flight += 1;
                     }
-                    Err(e) => failed(self.cannot_connect(net.count(), &e))?,
+                    Err(e) => failed(Target::cannot_connect(addr, net.count(), &e))?,
                 }
             }
             net.flush();

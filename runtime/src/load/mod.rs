@@ -11,6 +11,7 @@ mod idle;
 mod login;
 mod message;
 mod net;
+mod nodes;
 mod offline;
 mod phase;
 mod plan;
@@ -40,6 +41,7 @@ use wukong_client::fresh::random;
 
 pub use args::{Args, Workload};
 use message::Messages;
+use nodes::Nodes;
 use report::Report;
 use self_host::{SelfHost, Start, pin, raise_open_files};
 use server::Process;
@@ -75,7 +77,7 @@ fn attempt(args: &Args) -> Result<Report, String> {
     let mut machine = probe::machine();
     let trip = probe::round_trip().map_err(|e| format!("loopback: {e}"))?;
     machine["loopback"] = trip.json();
-    let own_cpu = match (args.pin, args.no_pin, args.self_host) {
+    let own_cpu = match (args.pin, args.no_pin || args.nodes > 1, args.self_host) {
         (Some(cpu), ..) => Some(cpu),
         (None, false, true) if machine["processors"].as_u64().unwrap_or(1) > 1 => Some(1),
         _ => None,
@@ -84,7 +86,7 @@ fn attempt(args: &Args) -> Result<Report, String> {
     let receiver = args.webhook.map(webhook::Receiver::bind).transpose().map_err(|e| format!("--webhook: {e}"))?;
     let server_args: Vec<String> =
         receiver.iter().flat_map(webhook::Receiver::server_args).chain(args.server_args.clone()).collect();
-    let mut host = None;
+    let mut hosts = Vec::new();
     if args.self_host {
         let parent = args.store.as_ref().or(args.data_dir.as_ref()).cloned().unwrap_or_else(std::env::temp_dir);
         std::fs::create_dir_all(&parent).map_err(|e| format!("{}: {e}", parent.display()))?;
@@ -104,11 +106,12 @@ fn attempt(args: &Args) -> Result<Report, String> {
             args: &server_args,
             parent: &parent,
             store: args.store.as_deref(),
-            cpu: own_cpu.map(|_| args.server_cpu),
+            cpu: server_cpu(args, own_cpu),
+            nodes: args.nodes.into(),
             search: args.workload == Workload::Search,
             token_auth: args.token_auth,
         };
-        host = Some(SelfHost::start(&start)?);
+        hosts = SelfHost::start(&start)?;
     }
     if let Some(cpu) = own_cpu {
         pin(cpu)?;
@@ -116,17 +119,15 @@ fn attempt(args: &Args) -> Result<Report, String> {
     if let Some(receiver) = &receiver {
         receiver.serve();
     }
-    let target = Target { webhook: receiver.clone(), ..target(args, host.as_ref())? };
-    let done = work(args, &target, host.as_mut(), own_cpu);
-    let mut report = done.map_err(|why| match &host {
-        Some(host) => format!("{why}\nThe server said:\n{}", host.said()),
-        None => why,
-    })?;
+    let target = Target { webhook: receiver.clone(), ..target(args, &hosts)? };
+    let done = work(args, &target, hosts.first_mut(), own_cpu);
+    let mut report =
+        done.map_err(|why| hosts.iter().fold(why, |why, host| format!("{why}\nThe server said:\n{}", host.said())))?;
     if let Some(receiver) = &receiver {
         receiver.report(&mut report);
     }
-    if let Some(host) = &mut host {
-        end(host, &mut report, args);
+    if args.self_host {
+        end(&mut hosts, &mut report, args);
     }
     report.set("machine", machine);
     if cfg!(debug_assertions) {
@@ -171,6 +172,9 @@ fn check_args(args: &Args) -> Result<(), String> {
     if args.workload == Workload::Search && !args.self_host {
         return Err("search empties the index of its server: add --self-host".into());
     }
+    if args.nodes > 1 && matches!(args.workload, Workload::Restart | Workload::Search) {
+        return Err("restart and search measure one node: leave --nodes out".into());
+    }
     if args.store.is_some() && args.workload != Workload::Restart {
         return Err("--store is for --workload restart".into());
     }
@@ -193,10 +197,11 @@ fn check_args(args: &Args) -> Result<(), String> {
     }
 }
 
-fn target(args: &Args, host: Option<&SelfHost>) -> Result<Target, String> {
+fn target(args: &Args, hosts: &[SelfHost]) -> Result<Target, String> {
     let process = |pid: u32| Process::of(pid).map_err(|e| format!("--server-pid {pid}: {e}"));
     let shared = Target {
         webhook: None,
+        nodes: None,
         addr: ([127, 0, 0, 1], 0).into(),
         http: args.http.clone(),
         metrics: args.metrics.clone(),
@@ -206,11 +211,12 @@ fn target(args: &Args, host: Option<&SelfHost>) -> Result<Target, String> {
         version: args.protocol,
         process: None,
     };
-    Ok(match host {
+    Ok(match hosts.first() {
         Some(host) => Target {
             addr: if args.ws { host.ws } else { host.tcp },
             http: Some(host.http.to_string()),
-            process: Some(process(host.pid())?),
+            process: Some(Process::all(hosts.iter().map(SelfHost::pid))),
+            nodes: (hosts.len() > 1).then(|| Nodes::balanced(hosts, args)).transpose()?,
             ..shared
         },
         None => {
@@ -224,6 +230,10 @@ fn target(args: &Args, host: Option<&SelfHost>) -> Result<Target, String> {
     })
 }
 
+fn server_cpu(args: &Args, own_cpu: Option<usize>) -> Option<usize> {
+    own_cpu.filter(|_| args.self_host && args.nodes == 1).map(|_| args.server_cpu)
+}
+
 fn parameters(args: &Args, own_cpu: Option<usize>) -> serde_json::Value {
     json!({
         "addr": if args.self_host { Some("self-host") } else { args.addr.as_deref() }, "token_auth": args.token_auth, "ws": args.ws,
@@ -232,7 +242,7 @@ fn parameters(args: &Args, own_cpu: Option<usize>) -> serde_json::Value {
         "channels": args.channels(), "members": args.members, "senders": args.senders, "receivers": args.receivers(),
         "stalled_percent": args.stalled, "messages": args.messages(), "repeat": args.repeat(), "kill": args.kill,
         "payload": args.payload, "seconds": args.seconds, "warmup": args.warmup,
-        "verify": args.verify, "pin": own_cpu, "server_cpu": own_cpu.filter(|_| args.self_host).map(|_| args.server_cpu),
+        "verify": args.verify, "pin": own_cpu, "server_cpu": server_cpu(args, own_cpu), "nodes": args.nodes,
     })
 }
 
@@ -241,13 +251,14 @@ fn write_json(path: &Path, report: &Report) -> Result<(), String> {
     std::fs::write(path, text).map_err(|e| format!("--json {}: {e}", path.display()))
 }
 
-/// Stops our own server; what it did until the end belongs to the run.
-fn end(host: &mut SelfHost, report: &mut Report, args: &Args) {
-    let written = Process::of(host.pid()).and_then(|process| process.written_bytes()).ok();
-    if let Err(why) = host.stop() {
+/// Stops our own server; what it did until the end belongs to the run. The figures of the disk are the mean of the nodes.
+fn end(hosts: &mut [SelfHost], report: &mut Report, args: &Args) {
+    let nodes = hosts.len() as u64;
+    let written = Process::all(hosts.iter().map(SelfHost::pid)).written_bytes().ok().map(|bytes| bytes / nodes);
+    for why in hosts.iter_mut().filter_map(|host| host.stop().err()) {
         report.flaw("server", 1, why);
     }
-    let bytes = host.disk_bytes();
+    let bytes = hosts.iter().map(SelfHost::disk_bytes).sum::<u64>() / nodes;
     report.set("disk_bytes", json!(bytes));
     if let Some(accepted) = report.json()["accepted"].as_u64().filter(|n| *n > 0) {
         // The process that wrote a store before a restart is gone with its count.
@@ -255,7 +266,7 @@ fn end(host: &mut SelfHost, report: &mut Report, args: &Args) {
         targets::disk(report, accepted, bytes, written, args.payload);
     }
     if args.keep || args.store.is_some() || report.failed() {
-        eprintln!("data and log of the server: {}", host.keep().display());
+        hosts.iter_mut().for_each(|host| eprintln!("data and log of the server: {}", host.keep().display()));
     }
 }
 

@@ -32,7 +32,7 @@ pub fn run(args: &Args, target: &Target, messages: &Messages) -> Result<Report, 
 
     let api = target.api("offline-sync")?;
     let metrics = target.metrics();
-    let before = metrics.as_ref().and_then(Counters::read);
+    let before = metrics.as_deref().and_then(Counters::read);
     let cpu = || target.process.and_then(|p| p.cpu_seconds().ok());
     let cpu_before = cpu();
     let body = json!({ "uid": reader, "version": 0, "last_msg_seqs": "", "msg_count": 1 });
@@ -73,7 +73,7 @@ pub fn run(args: &Args, target: &Target, messages: &Messages) -> Result<Report, 
         "sync_cpu_seconds": sync_cpu, "paged_seconds": paged, "paged_messages": found,
     });
     figures["resident_bytes"] = json!(report.memory(target.process));
-    if let (Some(before), Some(after)) = (before, metrics.as_ref().and_then(Counters::read)) {
+    if let (Some(before), Some(after)) = (before, metrics.as_deref().and_then(Counters::read)) {
         figures["server_counters"] = json!(after.since(&before));
     }
     report.set("figures", figures);

@@ -44,6 +44,8 @@ pub struct Start<'a> {
     pub cpu: Option<usize>,
     pub token_auth: bool,
     pub search: bool,
+    /// More than one are a cluster.
+    pub nodes: usize,
 }
 
 /// Servers without these limits may take their variables for mistakes.
@@ -53,11 +55,30 @@ fn has_user_limits(program: &Path) -> bool {
 }
 
 impl SelfHost {
-    /// Starts a server and waits until it serves.
+    /// Starts the nodes and waits until each serves.
     ///
     /// # Errors
     /// It does not come up; the text holds the end of what it printed.
-    pub fn start(start: &Start<'_>) -> Result<SelfHost, String> {
+    pub fn start(start: &Start<'_>) -> Result<Vec<SelfHost>, String> {
+        let ports = free_ports(start.nodes).map_err(|e| format!("no free ports on 127.0.0.1: {e}"))?;
+        let list: Vec<String> = ports.iter().zip(1..).map(|([.., peer], id)| format!("{id}@{peer}")).collect();
+        let secret = format!("{:032x}", u128::from_be_bytes(random()));
+        let mut hosts = Vec::new();
+        for ([tcp, ws, http, peer], id) in ports.into_iter().zip(1..) {
+            let cluster = [
+                ("WK_CLUSTER_NODEID", id.to_string()),
+                ("WK_CLUSTER_ADDR", peer.to_string()),
+                ("WK_CLUSTER_INITNODES", list.join(" ")),
+                ("WK_CLUSTER_SECRET", secret.clone()),
+                ("WK_EXTERNAL_TCPADDR", tcp.to_string()),
+            ];
+            hosts.push(SelfHost::spawn(start, [tcp, ws, http], if start.nodes > 1 { &cluster } else { &[] })?);
+        }
+        hosts.iter_mut().try_for_each(SelfHost::wait)?;
+        Ok(hosts)
+    }
+
+    fn spawn(start: &Start<'_>, [tcp, ws, http]: [SocketAddr; 3], env: &[(&str, String)]) -> Result<SelfHost, String> {
         let program = match start.program {
             Some(program) => program.to_owned(),
             None => std::env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?,
@@ -67,7 +88,6 @@ impl SelfHost {
         let made = |e: io::Error| format!("cannot write to {} (choose another with --data-dir): {e}", dir.display());
         fs::create_dir_all(&dir).map_err(made)?;
         let log = File::create(dir.join("server.log")).map_err(made)?;
-        let [tcp, ws, http] = free_ports().map_err(|e| format!("no free ports on 127.0.0.1: {e}"))?;
 
         let mut command = Command::new(&program);
         command.arg("run").args(start.args).args(start.search.then_some("--search"));
@@ -84,6 +104,7 @@ impl SelfHost {
             .env("WK_HTTPADDR", http.to_string())
             .env("WK_TOKENAUTHON", start.token_auth.to_string())
             .env("WK_LOG", "warn")
+            .envs(env.iter().cloned())
             .stdin(Stdio::null())
             .stdout(log.try_clone().map_err(made)?)
             .stderr(log);
@@ -95,9 +116,7 @@ impl SelfHost {
         }
         let child = launch(&mut command, start.cpu)?;
         let keep = start.store.is_some();
-        let mut host = SelfHost { child, command, cpu: start.cpu, dir, keep, tcp, ws, http };
-        host.wait()?;
-        Ok(host)
+        Ok(SelfHost { child, command, cpu: start.cpu, dir, keep, tcp, ws, http })
     }
 
     /// Ends the server, starts it again in the same place, and waits until it is ready; this thread then runs on
@@ -246,11 +265,11 @@ pub fn raise_open_files() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-fn free_ports() -> io::Result<[SocketAddr; 3]> {
-    let listeners = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0"));
-    let [a, b, c] = listeners;
-    let (a, b, c) = (a?, b?, c?);
-    Ok([a.local_addr()?, b.local_addr()?, c.local_addr()?])
+/// Four for each node. All are bound at once, so that they differ.
+fn free_ports(nodes: usize) -> io::Result<Vec<[SocketAddr; 4]>> {
+    let listeners = (0..4 * nodes).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>()?;
+    let addrs = listeners.iter().map(TcpListener::local_addr).collect::<io::Result<Vec<_>>>()?;
+    Ok(addrs.as_chunks().0.to_vec())
 }
 
 fn disk_bytes(dir: &Path) -> u64 {

@@ -6,13 +6,15 @@ use std::io;
 
 use wukong_client::blocking::Api;
 
+use super::nodes::NODES_MAX;
+
 /// What /proc counts processor time in; fixed on Linux.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// A process of this machine.
+/// A process of this machine, or those of a cluster taken as one: each figure is their sum.
 #[derive(Clone, Copy, Debug)]
 pub struct Process {
-    pid: u32,
+    pids: [Option<u32>; NODES_MAX],
 }
 
 impl Process {
@@ -21,15 +23,25 @@ impl Process {
     /// # Errors
     /// There is none.
     pub fn of(pid: u32) -> io::Result<Process> {
-        let process = Process { pid };
+        let process = Process::all([pid]);
         process.cpu_seconds()?;
         Ok(process)
+    }
+
+    /// The nodes of a cluster.
+    pub fn all(pids: impl IntoIterator<Item = u32>) -> Process {
+        let mut pids = pids.into_iter();
+        Process { pids: std::array::from_fn(|_| pids.next()) }
+    }
+
+    fn sum<T: std::iter::Sum>(&self, file: &str, figure: impl Fn(&str) -> io::Result<T>) -> io::Result<T> {
+        self.pids.iter().flatten().map(|pid| figure(&fs::read_to_string(format!("/proc/{pid}/{file}"))?)).sum()
     }
 
     /// This process.
     #[must_use]
     pub fn own() -> Process {
-        Process { pid: std::process::id() }
+        Process::all([std::process::id()])
     }
 
     /// User and system time of all threads, those that ended included.
@@ -37,7 +49,7 @@ impl Process {
     /// # Errors
     /// The process is gone.
     pub fn cpu_seconds(&self) -> io::Result<f64> {
-        cpu_of(&fs::read_to_string(format!("/proc/{}/stat", self.pid))?)
+        self.sum("stat", cpu_of)
     }
 
     /// The same by thread name.
@@ -46,7 +58,8 @@ impl Process {
     /// The process is gone.
     pub fn cpu_by_thread(&self) -> io::Result<BTreeMap<String, f64>> {
         let mut threads = BTreeMap::new();
-        for task in fs::read_dir(format!("/proc/{}/task", self.pid))? {
+        let tasks = self.pids.iter().flatten().map(|pid| fs::read_dir(format!("/proc/{pid}/task")));
+        for task in tasks.collect::<io::Result<Vec<_>>>()?.into_iter().flatten() {
             // A thread may end at any moment.
             let Ok(stat) = fs::read_to_string(task?.path().join("stat")) else {
                 continue;
@@ -62,8 +75,7 @@ impl Process {
     /// # Errors
     /// The process is gone.
     pub fn resident_bytes(&self) -> io::Result<u64> {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.pid))?;
-        Ok(kib_of(&status, "VmRSS:").unwrap_or(0) * 1024)
+        self.sum("status", |status| Ok(kib_of(status, "VmRSS:").unwrap_or(0) * 1024))
     }
 
     /// Bytes that it made the kernel write to disks since it began; files that were removed before they were written
@@ -72,11 +84,12 @@ impl Process {
     /// # Errors
     /// The process is gone, or belongs to somebody else.
     pub fn written_bytes(&self) -> io::Result<u64> {
-        let told = fs::read_to_string(format!("/proc/{}/io", self.pid))?;
-        let number = |label| told.lines().find_map(|line| line.strip_prefix(label)?.trim().parse::<u64>().ok());
-        let both = number("write_bytes:").zip(number("cancelled_write_bytes:"));
-        both.map(|(written, cancelled)| written.saturating_sub(cancelled))
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "/proc/PID/io has no write_bytes"))
+        self.sum("io", |told| {
+            let number = |label| told.lines().find_map(|line| line.strip_prefix(label)?.trim().parse::<u64>().ok());
+            let both = number("write_bytes:").zip(number("cancelled_write_bytes:"));
+            both.map(|(written, cancelled)| written.saturating_sub(cancelled))
+                .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "/proc/PID/io has no write_bytes"))
+        })
     }
 }
 
@@ -108,9 +121,10 @@ pub fn kernel_socket_bytes() -> Option<u64> {
 pub struct Counters(BTreeMap<String, f64>);
 
 impl Counters {
-    /// What `http` answers at /metrics; none if there is no such page.
-    pub fn read(http: &Api) -> Option<Counters> {
-        http.get("/metrics").ok().map(|text| Counters::parse(&text))
+    /// The sum of what `nodes` answer at /metrics; none if one has no such page.
+    pub fn read(nodes: &[Api]) -> Option<Counters> {
+        let pages: Option<Vec<String>> = nodes.iter().map(|node| node.get("/metrics").ok()).collect();
+        Some(Counters::parse(&pages?.join("\n")))
     }
 
     fn parse(text: &str) -> Counters {

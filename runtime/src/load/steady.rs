@@ -31,7 +31,7 @@ pub fn run(args: &Args, target: &Target, messages: &Messages, plan: Plan) -> Res
     let mut report = Report::new(&name(args.workload));
     report.row("clients", clients);
     let metrics = target.metrics();
-    let before = metrics.as_ref().and_then(Counters::read);
+    let before = metrics.as_deref().and_then(Counters::read);
     let threads_before = target.process.and_then(|p| p.cpu_by_thread().ok());
     let accepted_before = channels.accepted();
     let mut briefly = None;
@@ -75,7 +75,10 @@ pub fn run(args: &Args, target: &Target, messages: &Messages, plan: Plan) -> Res
         figures["server_threads"] = threads(&mut report, &before, &after, accepted);
     }
     figures["resident_bytes"] = json!(report.memory(target.process));
-    if let (Some(before), Some(after)) = (before, metrics.as_ref().and_then(Counters::read)) {
+    if let (Some(before), Some(after)) = (before, metrics.as_deref().and_then(Counters::read)) {
+        if let Some(nodes) = &target.nodes {
+            figures["cluster"] = nodes.report(&mut report, &after.since(&before), accepted);
+        }
         figures["server_counters"] = report.counters(&after.since(&before), accepted);
     }
     report.set("figures", figures);
@@ -105,7 +108,7 @@ pub fn with_slow_readers(args: &Args, target: &Target, messages: &Messages, plan
     }
     memory.push(resident());
     let metrics = target.metrics();
-    let counted = metrics.as_ref().and_then(Counters::read);
+    let counted = metrics.as_deref().and_then(Counters::read);
     // Spread over the group, and so over whatever the server keeps them in.
     channels.stall((0..slow).map(|i| receivers[i * receivers.len() / slow]));
     eprintln!("{slow} of {} receivers read no more", receivers.len());
@@ -117,7 +120,7 @@ pub fn with_slow_readers(args: &Args, target: &Target, messages: &Messages, plan
     report.row("some do not", format!("{stalled} of {}; the server closed {closed} of them", receivers.len()));
     let after = report.phase(&others);
     let mut lagged = BTreeMap::new();
-    if let (Some(before), Some(after)) = (counted, metrics.as_ref().and_then(Counters::read)) {
+    if let (Some(before), Some(after)) = (counted, metrics.as_deref().and_then(Counters::read)) {
         let added = after.since(&before);
         lagged = ["connections_lagged", "connections_caught_up", "recvs_missed", "recvs_caught_up"]
             .map(|name| (name, added.get(&format!("wukongim_{name}_total")).copied().unwrap_or(0.0)))

@@ -9,6 +9,7 @@ use wukong_client::blocking::Api;
 use wukong_client::fresh::random;
 
 use super::net::Net;
+use super::nodes::Nodes;
 use super::server::Process;
 
 /// Connections from one local address; beyond it the next of 127.0.0.x is used (a port is two bytes).
@@ -40,6 +41,8 @@ pub struct Target {
     pub process: Option<Process>,
     /// The receiver of its webhook, if the run has one.
     pub webhook: Option<Receiver>,
+    /// All nodes, if it is a cluster of our own. `addr` and `http` are then those of the first.
+    pub nodes: Option<Nodes>,
 }
 
 impl Target {
@@ -62,11 +65,14 @@ impl Target {
         Ok(Api::new(addr).with_manager_token(&self.http_token))
     }
 
-    /// A client of the page of metrics, if it is known where that is.
+    /// A client of each node's page of metrics, if it is known where that is.
     #[must_use]
-    pub fn metrics(&self) -> Option<Api> {
-        let addr = self.metrics.as_deref().or(self.http.as_deref())?;
-        Some(Api::new(addr).with_manager_token(&self.http_token))
+    pub fn metrics(&self) -> Option<Vec<Api>> {
+        let api = |addr: &String| Api::new(addr).with_manager_token(&self.http_token);
+        Some(match &self.nodes {
+            Some(nodes) => nodes.http.iter().map(api).collect(),
+            None => vec![api(self.metrics.as_ref().or(self.http.as_ref())?)],
+        })
     }
 
     /// Gives each user the same token, through the API, where tokens are asked for; returns the token.
@@ -173,7 +179,7 @@ impl Target {
         format!("the server refused a login: {reason}{hint}")
     }
 
-    pub(super) fn cannot_connect(&self, no: usize, error: &std::io::Error) -> String {
+    pub(super) fn cannot_connect(addr: SocketAddr, no: usize, error: &std::io::Error) -> String {
         let hint = match error.kind() {
             std::io::ErrorKind::ConnectionRefused => {
                 ". Nothing listens there: start a server with `wukongim run`, or let this command start one: --self-host"
@@ -183,7 +189,7 @@ impl Target {
             }
             _ => "",
         };
-        format!("cannot connect to {} (connection {no}): {error}{hint}", self.addr)
+        format!("cannot connect to {addr} (connection {no}): {error}{hint}")
     }
 
     /// On loopback the clients are spread over source addresses, for want of ports.

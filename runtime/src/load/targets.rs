@@ -18,6 +18,11 @@ pub fn steady(report: &mut Report, args: &Args, phase: &Phase) {
     let acked = phase.acked_in_time as f64 / phase.seconds;
     let delivered = phase.delivered_in_time as f64 / phase.seconds;
     match args.workload {
+        Workload::Pairs if args.nodes == 3 && (args.saturate || phase.rate >= 7_000.0) => {
+            report.target("pairs on three nodes", acked, AtLeast(7_000.0 * SLACK), "messages/s");
+            report.target("pairs on three nodes, SENDACK P99", p99_ms(&phase.ack), AtMost(50.0), "ms");
+        }
+        _ if args.nodes > 1 => {}
         Workload::Pairs => {
             if args.saturate {
                 report.target("pairs saturation", phase.rate, AtLeast(40_000.0), "messages/s");

@@ -10,6 +10,7 @@ use super::*;
 fn target(fault: Fault) -> Target {
     Target {
         webhook: None,
+        nodes: None,
         addr: fake::start(fault),
         http: None,
         metrics: None,

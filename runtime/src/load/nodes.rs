@@ -1,0 +1,111 @@
+//! `--nodes`: a cluster of our own. Where its clients connect, and what a message costs between its nodes.
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+use wukong_client::Login;
+use wukong_client::blocking::Api;
+
+use super::args::Args;
+use super::report::Report;
+use super::self_host::SelfHost;
+
+/// The most nodes that a cluster is founded with.
+pub const NODES_MAX: usize = 7;
+const BALANCE_MAX: Duration = Duration::from_secs(90);
+const LOOK: Duration = Duration::from_millis(100);
+const UIDS_PER_CALL: usize = 1000;
+
+/// What is told for each message, and the counter behind it.
+const COSTS: [(&str, &str); 5] = [
+    ("fsyncs", "wukongim_storage_syncs_total"),
+    ("peer_frames", "wukongim_peer_frames_out_total"),
+    ("peer_bytes", "wukongim_peer_bytes_out_total"),
+    ("forwards", "wukongim_sends_forwarded_total"),
+    ("far_pushes", "wukongim_pushes_far_total"),
+];
+
+/// To which node a client connects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Spread {
+    /// The one that /route names for its user
+    Route,
+    /// Each in turn, as behind a load balancer
+    Even,
+}
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub struct Nodes {
+    /// The API of each.
+    pub http: Vec<String>,
+    /// Of each: the address by which a route names it, and where the clients of this run connect.
+    addrs: Vec<(String, SocketAddr)>,
+    spread: Spread,
+}
+
+impl Nodes {
+    /// Waits until each node leads its share of the slots: one that moved later would disturb the run, and make routes old.
+    ///
+    /// # Errors
+    /// That does not come about.
+    pub fn balanced(hosts: &[SelfHost], args: &Args) -> Result<Nodes, String> {
+        let http: Vec<String> = hosts.iter().map(|host| host.http.to_string()).collect();
+        let (api, deadline) = (Api::new(&http[0]).with_manager_token(&args.http_token), Instant::now() + BALANCE_MAX);
+        loop {
+            let text = api.get("/cluster/status").map_err(|e| format!("GET /cluster/status: {e}"))?;
+            let status: Value = serde_json::from_str(&text).unwrap_or_default();
+            let share = (items(&status["slots"]).len() / hosts.len()) as u64;
+            if status["healthy"] == true
+                && items(&status["nodes"]).iter().all(|node| node["slots_led"].as_u64() >= Some(share))
+            {
+                let addrs = hosts.iter().map(|host| (host.tcp.to_string(), if args.ws { host.ws } else { host.tcp }));
+                return Ok(Nodes { http, addrs: addrs.collect(), spread: args.spread });
+            }
+            if Instant::now() > deadline {
+                return Err(format!("the nodes do not share the slots after {BALANCE_MAX:?}: {}", status["nodes"]));
+            }
+            std::thread::sleep(LOOK);
+        }
+    }
+
+    /// Where each of `logins` connects.
+    ///
+    /// # Errors
+    /// The API fails, or names none of our nodes.
+    pub fn place(&self, api: &Api, logins: &[Login]) -> Result<Vec<SocketAddr>, String> {
+        if self.spread == Spread::Even {
+            return Ok(self.addrs.iter().map(|(_, addr)| *addr).cycle().take(logins.len()).collect());
+        }
+        let uids: Vec<&str> = logins.iter().map(|login| login.uid.as_str()).collect();
+        let mut routes = HashMap::new();
+        for part in uids.chunks(UIDS_PER_CALL) {
+            for group in items(&api.post("/route/batch", &part).map_err(|e| format!("POST /route/batch: {e}"))?) {
+                let Some((_, addr)) = self.addrs.iter().find(|(name, _)| group["tcp_addr"] == *name) else { continue };
+                routes
+                    .extend(items(&group["uids"]).iter().filter_map(Value::as_str).map(|uid| (uid.to_owned(), *addr)));
+            }
+        }
+        uids.into_iter()
+            .map(|uid| routes.get(uid).copied().ok_or_else(|| format!("the route of {uid} names none of our nodes")))
+            .collect()
+    }
+
+    /// Adds lines on what all nodes counted while they acknowledged so many messages; returns the same as JSON.
+    pub fn report(&self, report: &mut Report, added: &BTreeMap<String, f64>, messages: u64) -> Value {
+        let costs = COSTS.map(|(name, counter)| (name, added.get(counter).unwrap_or(&0.0) / messages.max(1) as f64));
+        let (nodes, spread) = (self.http.len(), format!("{:?}", self.spread).to_lowercase());
+        report.row(
+            "cluster",
+            format!("{nodes} nodes, --spread {spread}; processor, memory and counters are of all, the disk is of one"),
+        );
+        report.row("per message", costs.map(|(name, cost)| format!("{cost:.3} {}", name.replace('_', " "))).join(", "));
+        json!({ "nodes": nodes, "spread": spread, "per_message": BTreeMap::from(costs) })
+    }
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map_or(&[], Vec::as_slice)
+}
