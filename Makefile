@@ -3,7 +3,7 @@ SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help setup compilers server run cluster dist-server dist image test check fmt fmt-check clippy tidy gate deny
-.PHONY: sim sim-runtime doctor small mutants fuzz fuzz-decoders bench clean
+.PHONY: sim sim-runtime doctor small mutants fuzz fuzz-decoders chaos bench clean
 
 ENV := source scripts/env.sh &&
 # In CI the lock file decides; elsewhere cargo may extend it.
@@ -14,6 +14,8 @@ SEEDS ?= 1000
 CLUSTER_SEEDS ?= $(shell expr $(SEEDS) / 10 + 1)
 FEW_SEEDS := $(shell expr $(CLUSTER_SEEDS) / 3 + 1)
 SECONDS ?= 60
+SEED ?= $$RANDOM
+RATE ?= 1000
 BENCH ?= --workload pairs --self-host
 ARGS ?=
 SIM_ARGS ?=
@@ -128,6 +130,10 @@ fuzz: setup ## all fuzz targets, that long together: make fuzz SECONDS=600
 
 fuzz-decoders: compilers ## those of them that need no RocksDB
 	$(FUZZ) decoders
+
+chaos: server ## three real processes under load and faults (docs/cluster.md): make chaos SECONDS=300 SEED=7 RATE=1000
+	$(ENV) WUKONGIM_BIN="$$CARGO_TARGET_DIR/release/wukongim" CHAOS_SECONDS=$(SECONDS) CHAOS_SEED=$(SEED) CHAOS_RATE=$(RATE) \
+		cargo test $(LOCKED) --workspace --test chaos what_was_acknowledged -- --nocapture
 
 bench: dist-server ## load a node on this machine: make bench BENCH="--workload fan-out --self-host"; all workloads in docs/benchmarks.md
 	$(ENV) "$$CARGO_TARGET_DIR/dist/wukongim" bench $(BENCH)

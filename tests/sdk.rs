@@ -114,7 +114,7 @@ fn sleep(seconds: f32) {
 
 #[test]
 fn people_chat_and_one_who_was_away_syncs() {
-    let server = Server::start(tokens());
+    let server = Server::service(tokens());
     let chat = Chat::start(&server);
     for n in 0..20 {
         for (from, to) in chat.people() {
@@ -163,7 +163,7 @@ fn people_chat_and_one_who_was_away_syncs() {
 
 #[test]
 fn a_crash_loses_nothing_and_the_sdk_comes_back() {
-    let mut server = Server::start(tokens());
+    let mut server = Server::service(tokens());
     let chat = Chat::start(&server);
     let back = chat.talk(|| {
         let mut back = Duration::ZERO;
@@ -191,7 +191,7 @@ fn a_crash_loses_nothing_and_the_sdk_comes_back() {
 fn a_stalled_disk_costs_no_promise() {
     let folder = wukong_tests::support::TempDir::new();
     let stall = folder.path().join("stall");
-    let server = Server::start(tokens().arg("--test-stall-file").arg(&stall));
+    let server = Server::service(tokens().arg("--test-stall-file").arg(&stall));
     let chat = Chat::start(&server);
     let answered = || chat.people().map(|(p, _)| p.told().account.acked());
     chat.talk(|| {
@@ -217,7 +217,7 @@ fn a_stalled_disk_costs_no_promise() {
 
 #[test]
 fn a_graceful_stop_loses_nothing_and_the_sdk_comes_back() {
-    let mut server = Server::start(tokens());
+    let mut server = Server::service(tokens());
     let chat = Chat::start(&server);
     chat.talk(|| {
         sleep(1.0);

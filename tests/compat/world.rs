@@ -27,7 +27,7 @@ impl World {
 
     pub fn with(options: Options) -> World {
         // More than one shard, so that users and channels of one test lie apart.
-        let server = Server::start(options.env("WK_SHARDS", "3"));
+        let server = Server::service(options.env("WK_SHARDS", "3"));
         let api = server.api();
         World { server, api }
     }

@@ -93,7 +93,7 @@ fn assert_no_faults(people: &[&Person]) {
 }
 
 fn two_people_chat(client: Client) {
-    let server = Server::start(tokens());
+    let server = Server::service(tokens());
     let [ann, bob] = people(&server, client, ["ann", "bob"]);
     for n in 0..20 {
         for (from, to) in [(&ann, &bob), (&bob, &ann)] {
@@ -119,7 +119,7 @@ fn two_people_chat(client: Client) {
 }
 
 fn a_group_talks(client: Client) {
-    let server = Server::start(tokens());
+    let server = Server::service(tokens());
     group(&server, &["ann", "bob", "cid"]);
     let [ann, bob, cid] = people(&server, client, ["ann", "bob", "cid"]);
     for n in 0..10 {
@@ -140,7 +140,7 @@ fn a_group_talks(client: Client) {
 }
 
 fn who_may_not_is_refused(client: Client) {
-    let server = Server::start(tokens());
+    let server = Server::service(tokens());
     group(&server, &["ann"]);
     let [ann, eve] = people(&server, client, ["ann", "eve"]);
     eve.send_to("g", 2, "let me in");
@@ -159,7 +159,7 @@ fn who_may_not_is_refused(client: Client) {
 }
 
 fn who_is_kicked_stays_away(client: Client) {
-    let server = Server::start(tokens());
+    let server = Server::service(tokens());
     let [ann, bob] = people(&server, client, ["ann", "bob"]);
     // A new token of a device that only one may use.
     let token = json!({"uid": "ann", "token": "new", "device_flag": client.device_flag(), "device_level": 1});
@@ -183,7 +183,7 @@ fn a_crash_loses_nothing(client: Client) {
     if client == Client::Go {
         return a_crash_loses_nothing_for_who_is_away(client);
     }
-    let mut server = Server::start(tokens());
+    let mut server = Server::service(tokens());
     let [ann, bob] = people(&server, client, ["ann", "bob"]);
     talk_through_a_crash(&mut server, [&ann, &bob], |person, text| {
         person.send(if person.uid() == "ann" { "bob" } else { "ann" }, text);
@@ -203,7 +203,7 @@ fn a_crash_loses_nothing(client: Client) {
 
 /// Nobody can take turns through a crash, so both write to a third, and get nothing but their answers.
 fn a_crash_loses_nothing_for_who_is_away(client: Client) {
-    let mut server = Server::start(tokens());
+    let mut server = Server::service(tokens());
     let [ann, bob] = people(&server, client, ["ann", "bob"]);
     talk_through_a_crash(&mut server, [&ann, &bob], |person, text| person.send("cid", text));
     for person in [&ann, &bob] {
@@ -218,7 +218,7 @@ fn a_crash_loses_nothing_for_who_is_away(client: Client) {
 }
 
 fn what_is_sent_again_is_there_once(client: Client) {
-    let server = Server::start(tokens());
+    let server = Server::service(tokens());
     let (scheme, port) = if client == Client::Go { ("tcp", server.tcp()) } else { ("ws", server.ws()) };
     let proxy = Proxy::start(&port, Duration::from_secs(30));
     server.api().set_token("ann", "t", client.device_flag());
@@ -243,7 +243,7 @@ fn what_is_sent_again_is_there_once(client: Client) {
 /// words of the server may be longer. The SDKs and the server keep their own times. [`Client::Go`] cannot do this.
 #[test]
 fn who_is_silent_behind_a_proxy_stays_connected() {
-    let server = Server::start(tokens());
+    let server = Server::service(tokens());
     let proxy = Proxy::start(&server.ws(), Duration::from_secs(30));
     let people = Client::OVER_WEBSOCKET.map(|client| {
         let uid = format!("{client:?}");

@@ -51,7 +51,7 @@ pub fn hears(person: &Person, count: usize) {
 
 #[test]
 fn members_of_a_group_talk_and_others_are_refused() {
-    let server = Server::start(tokens());
+    let server = Server::service(tokens());
     ok(&server, "/channel", &json!({"channel_id": "g", "channel_type": 2, "subscribers": ["ann", "bob"]}));
     let [ann, bob, eve] = people(&server, ["ann", "bob", "eve"]);
     for n in 0..10 {
@@ -83,7 +83,7 @@ fn members_of_a_group_talk_and_others_are_refused() {
 
 #[test]
 fn a_group_goes_on_after_a_crash() {
-    let mut server = Server::start(tokens());
+    let mut server = Server::service(tokens());
     ok(&server, "/channel", &json!({"channel_id": "g", "channel_type": 2, "subscribers": ["ann", "bob"]}));
     let [ann, bob] = people(&server, ["ann", "bob"]);
     talk_through_a_crash(&mut server, [&ann, &bob], |person, text| person.send_to("g", 2, text));
@@ -97,7 +97,7 @@ fn a_group_goes_on_after_a_crash() {
 
 #[test]
 fn commands_reach_the_command_listener_and_wait_for_who_is_away() {
-    let server = Server::start(tokens());
+    let server = Server::service(tokens());
     ok(&server, "/channel", &json!({"channel_id": "g", "channel_type": 2, "subscribers": ["ann", "bob"]}));
     let [ann] = people(&server, ["ann"]);
     let content = json!({"type": 99, "cmd": "typing", "param": {"n": 7}}).to_string();
@@ -116,7 +116,7 @@ fn commands_reach_the_command_listener_and_wait_for_who_is_away() {
 
 #[test]
 fn a_master_token_kicks_and_the_sdk_does_not_come_back() {
-    let server = Server::start(tokens());
+    let server = Server::service(tokens());
     let [ann, bob] = people(&server, ["ann", "bob"]);
     let token = json!({"uid": "ann", "token": "new", "device_flag": 1, "device_level": 1});
     ok(&server, "/user/token", &token);
@@ -133,7 +133,7 @@ fn a_master_token_kicks_and_the_sdk_does_not_come_back() {
 
 #[test]
 fn history_is_paged_through_the_data_source() {
-    let server = Server::start(tokens());
+    let server = Server::service(tokens());
     ok(&server, "/channel", &json!({"channel_id": "g", "channel_type": 2, "subscribers": ["ann", "bob"]}));
     let [ann] = people(&server, ["ann"]);
     for n in 1..=45 {

@@ -41,7 +41,9 @@ impl Cluster {
         })
     }
 
-    fn new(size: usize, options: impl Fn(&Cluster, usize) -> Options) -> Cluster {
+    /// Each node has the options that are made for its index, which must say how it finds the others. None runs yet.
+    #[must_use]
+    pub fn new(size: usize, options: impl Fn(&Cluster, usize) -> Options) -> Cluster {
         let mut cluster = Cluster { nodes: Vec::new(), ports: (0..size).map(|_| Port::claim()).collect() };
         for index in 0..size {
             let own = options(&cluster, index)
@@ -51,6 +53,23 @@ impl Cluster {
             cluster.nodes.push(Server::new(own));
         }
         cluster
+    }
+
+    /// Three nodes in the guise of one server: see [`Server::service`].
+    pub(super) fn behind_one(options: &Options) -> Server {
+        let mut cluster = Cluster::by_list(3, options);
+        let front = &cluster.nodes[0];
+        let routes = Options::default()
+            .env("WK_EXTERNAL_TCPADDR", front.tcp())
+            .env("WK_EXTERNAL_WSADDR", format!("ws://{}", front.ws()));
+        for node in &mut cluster.nodes {
+            // In front, so that a test's own settings win.
+            node.options.env.splice(..0, routes.env.clone());
+        }
+        cluster.launch();
+        let mut front = cluster.nodes.remove(0);
+        front.others = Some(cluster);
+        front
     }
 
     /// Where the other nodes reach one.

@@ -1,7 +1,7 @@
 //! The real server as a child process.
 
 use super::ports::Port;
-use super::{Api, Ports, TempDir};
+use super::{Api, Cluster, Ports, TempDir};
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -47,13 +47,15 @@ pub struct Server {
     pub options: Options,
     child: Option<Child>,
     pid: u32,
+    /// The rest of its cluster, if it stands for one.
+    pub(super) others: Option<Cluster>,
 }
 
 impl Server {
     /// One that does not run yet.
     #[must_use]
     pub fn new(options: Options) -> Server {
-        Server { dir: TempDir::new(), ports: Ports::claim(), options, child: None, pid: 0 }
+        Server { dir: TempDir::new(), ports: Ports::claim(), options, child: None, pid: 0, others: None }
     }
 
     /// Starts a server and waits until it says that it serves.
@@ -65,6 +67,20 @@ impl Server {
         let mut server = Server::new(options);
         server.launch();
         server
+    }
+
+    /// Like [`Self::start`], for tests that hold for a cluster too. With `WUKONGIM_TEST_NODES=3` it is the first of three nodes: clients
+    /// connect to it and signals hit it, while [`Self::http`] and [`Self::api`] are those of the second.
+    ///
+    /// # Panics
+    /// It does not come up, or the variable is neither 1 nor 3.
+    #[must_use]
+    pub fn service(options: Options) -> Server {
+        match std::env::var("WUKONGIM_TEST_NODES").as_deref() {
+            Err(_) | Ok("1") => Server::start(options),
+            Ok("3") => Cluster::behind_one(&options),
+            Ok(other) => panic!("WUKONGIM_TEST_NODES={other}: give 1 or 3"),
+        }
     }
 
     /// Starts it again on the same ports and data.
@@ -162,6 +178,15 @@ impl Server {
         }
     }
 
+    /// Sends it a signal, and waits for nothing.
+    ///
+    /// # Panics
+    /// It does not run.
+    pub fn signal(&mut self, which: Signal) {
+        assert!(self.runs(), "the server has ended");
+        signal(self.pid, which);
+    }
+
     /// Asks it to stop and waits.
     ///
     /// # Panics
@@ -220,7 +245,7 @@ impl Server {
 
     #[must_use]
     pub fn http(&self) -> String {
-        address(&self.ports.http)
+        address(&self.others.as_ref().map_or(self, |others| &others.nodes[0]).ports.http)
     }
 
     #[must_use]
