@@ -121,7 +121,7 @@ mutants: compilers ## plant known bugs; fails when the simulator misses one
 	$(ENV) $(SIM) --features mutants -- raft mutants
 	$(ENV) $(SIM) --features mutants -- mutants --nodes 3
 	$(ENV) cargo test $(LOCKED) --profile sim -p wukong-core -p wukong-sim --features mutants \
-		--test transcripts --test founding --test cluster --test planted planted
+		--test transcripts --test logins --test founding --test cluster --test planted planted
 
 FUZZ := $(ENV) FUZZ_TARGET_DIR="$${FUZZ_TARGET_DIR:-$$CARGO_TARGET_DIR/fuzz}" fuzz/run.sh $(SECONDS)
 

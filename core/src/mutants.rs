@@ -366,7 +366,7 @@ impl Mutant {
     ];
 
     /// Those that one node is enough for.
-    pub const ALL: [Self; 114] = [
+    pub const ALL: [Self; 113] = [
         Self::AckOnPersistStart,
         Self::TokenCompletesEarlier,
         Self::DedupTailNotRebuilt,
@@ -434,7 +434,6 @@ impl Mutant {
         Self::OnlyOneGetsAnId,
         Self::FramesLeftBehind,
         Self::LoginsCountedForEver,
-        Self::GhostLogin,
         Self::UserQueueSleeps,
         Self::UnackedOfTheKicked,
         Self::LastRepeatForgotten,

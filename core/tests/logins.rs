@@ -226,3 +226,25 @@ fn the_idle_shut_nobody_out() {
     assert_eq!(n.closed.keys().copied().collect::<Vec<_>>(), [1, 2], "who has waited longest goes");
     assert_eq!(counter(&n, "connections_too_many"), 2);
 }
+
+fn online_after_a_login_that_was_given_up(config: ShardConfig) -> usize {
+    let mut n = Node::new(config);
+    n.hold_loads = true;
+    n.connect(0, 1, "alice", "phone");
+    n.close(1);
+    n.hold_loads = false;
+    n.run();
+    n.shards.iter().flatten().map(|shard| shard.view().users_online()).sum()
+}
+
+#[test]
+fn a_client_that_goes_while_its_login_is_read_is_not_online() {
+    assert_eq!(online_after_a_login_that_was_given_up(config(1)), 0);
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn planted_ghost_login_is_caught() {
+    let mutant = Some(wukong_core::mutants::Mutant::GhostLogin);
+    assert_eq!(online_after_a_login_that_was_given_up(ShardConfig { mutant, ..config(1) }), 1);
+}
