@@ -79,6 +79,10 @@ impl GroupCore {
     /// States this replica's position to the leader.
     pub(super) fn fetch(&mut self) {
         let Some(leader) = self.leader else { return };
+        if self.installing() && self.follow.retry_at == Instant::NEVER {
+            // The leader was given up in the middle of its snapshot, and is heard again.
+            return self.resume_install();
+        }
         if !matches!(self.role, Role::Follower | Role::Damaged) || self.installing() || leader == self.config.me {
             return;
         }
