@@ -51,7 +51,7 @@ enum Task {
     Online(devices::Online),
     /// The command under way is all there is.
     Command,
-    Delete,
+    Delete(SlotId),
     /// Rows of a list that are read.
     ReadList(lists::ReadList),
     ReadChannel,
@@ -431,7 +431,11 @@ impl Calls {
 
     /// The authority of a channel that had to go answered.
     pub fn on_deleted(&mut self, m: &mut Machines<'_>, call: u64, result: Result<(), Refusal>) {
-        self.go_on(m, call, |_, _, _| result.map(|()| Next::Answer(ApiAnswer::Done)));
+        self.go_on(m, call, |_, m, task| match task {
+            // A leader that was replaced could still answer a resend from the deleted log.
+            Task::Delete(slot) => result.map(|()| m.forget(call, slot, &Forgotten::FormerLeader)),
+            other => Ok(Next::Wait(other)),
+        });
     }
 }
 
@@ -457,5 +461,5 @@ fn delete_channel(m: &mut Machines<'_>, call: u64, channel: ChannelKey) -> Step 
     }
     let home = m.ctx.home(&channel.id);
     m.ctx.ask(home, Question::Delete { back: m.ctx.here(call), channel });
-    Ok(Next::Wait(Task::Delete))
+    Ok(Next::Wait(Task::Delete(home.slot)))
 }

@@ -251,11 +251,12 @@ impl Channels {
     }
 
     /// A SEND arrived at its channel's authority.
-    pub fn on_send(&mut self, ctx: &mut Ctx, slots: &mut Slots, event: Box<SendEvent>) {
+    pub fn on_send(&mut self, ctx: &mut Ctx, slots: &mut Slots, mut event: Box<SendEvent>) {
         let Some(key) = &event.channel else {
             return answer_unstored(ctx, &event, ReasonCode::CHANNEL_ID_ERROR);
         };
         if let Some(forward) = event.forward {
+            event.message_id = forward.message_id;
             let home = ctx.home(&key.id);
             if home.shard != ctx.me()
                 || slots.epoch_led(home.slot) != Some(forward.epoch)

@@ -3,7 +3,7 @@
 //! Those of one sender to one channel are a series, which goes out in rounds, each by one route. A round ends when the route changes or a
 //! SEND is not taken. The next one begins with the oldest SEND, and not before all of the last are answered or given up for lost.
 
-use super::{Ctx, Timer};
+use super::{Ctx, RunKey, Timer};
 use crate::ids::{ChannelKey, Home, ShardAddr, SlotId};
 use crate::limits;
 use crate::mail::{Forward, SendEvent, SendOutcome, Work, WorkClass};
@@ -32,6 +32,8 @@ struct Kept {
     was_sent: bool,
     /// Nobody knows what became of an earlier attempt.
     in_doubt: bool,
+    /// For the next attempt. `None`: the last one may have used it up, and another has not been given yet.
+    message_id: Option<i64>,
 }
 
 #[derive(Clone, Debug)]
@@ -87,7 +89,8 @@ impl Forwards {
         let number = *self.by_key.entry(key.clone()).or_insert(self.next);
         let series = self.series.entry(number).or_insert_with(|| Box::new(Series::new(key, slot)));
         series.waiting += 1;
-        series.kept.push_back(Kept { event, state: State::Waits, was_sent: false, in_doubt: false });
+        let message_id = Some(event.message_id);
+        series.kept.push_back(Kept { event, message_id, state: State::Waits, was_sent: false, in_doubt: false });
         number
     }
 }
@@ -134,6 +137,7 @@ impl Series {
             SendOutcome::Refused(_) if kept.in_doubt => self.finish(ctx, at, SendOutcome::Unknown),
             SendOutcome::Unknown if repeatable => {
                 self.kept[at].in_doubt = true;
+                self.kept[at].message_id = None;
                 self.set(at, State::Waits);
             }
             SendOutcome::Moved | SendOutcome::Behind => self.set(at, State::Waits),
@@ -198,8 +202,9 @@ impl Series {
                 ctx.forwards.uncredited.insert((leader, series));
                 return;
             }
+            let Some(message_id) = kept.message_id else { return ctx.run.push_back(RunKey::RepeatIds(series)) };
             let mut event = kept.event.clone();
-            event.forward = Some(Forward { series, round: self.round, place: self.next_place, epoch });
+            event.forward = Some(Forward { series, round: self.round, place: self.next_place, epoch, message_id });
             if ctx.mutant(Mutant::ResentUnderNewNumber) && kept.in_doubt {
                 event.client_msg_no = Text::from(alloc::format!("{}", event.message_id));
             }
@@ -277,6 +282,20 @@ impl Ctx {
                 series.on_outcome(ctx, at, outcome);
             }
         });
+    }
+
+    /// Gives the repeats of a series new ids, and sends them. If `next` runs out, the timer tries again.
+    pub fn renew_ids(&mut self, number: u64, mut next: impl FnMut(&mut Self) -> Option<i64>) -> usize {
+        let Some(mut series) = self.forwards.series.remove(&number) else { return 1 };
+        let renewed = series.kept.iter_mut().all(|kept| {
+            kept.message_id = kept.message_id.or_else(|| next(self));
+            kept.message_id.is_some()
+        });
+        self.forwards.series.insert(number, series);
+        if renewed {
+            self.step_series(number, |_, _| {});
+        }
+        1
     }
 
     /// This shard has given credit for SENDs back.

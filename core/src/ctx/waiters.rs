@@ -100,6 +100,8 @@ pub enum RunKey {
     Relay,
     ColdPushes,
     PushesWithoutChannel,
+    /// A series of SENDs whose repeats need message ids.
+    RepeatIds(u64),
     Feeds,
     Retry,
     Offices,

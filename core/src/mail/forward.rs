@@ -15,6 +15,8 @@ pub struct Forward {
     pub place: u64,
     /// Of the slot. In another epoch it is not taken: its owner may have had an answer from another leader meanwhile.
     pub epoch: Epoch,
+    /// The id of the message, if this attempt stores it. An earlier one may have used its own in a log that was deleted since (INV-11).
+    pub message_id: i64,
 }
 
 /// What became of a [`Forward`].

@@ -21,8 +21,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let mut stored: BTreeMap<i64, u64> = BTreeMap::new();
     for (at, event) in &h.events {
         if let Event::Stored { id, .. } = event {
-            // The last time counts: a SEND that is repeated to the next leader keeps its id.
-            stored.insert(*id, *at);
+            stored.entry(*id).or_insert(*at);
         }
     }
     // Whether a message was there before a deletion that was over by then.

@@ -9,7 +9,7 @@ use crate::machine::Machine;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, shard_of, slot_of};
-use wukong_core::store::rows::{Applied, Format};
+use wukong_core::store::rows::{Applied, Assignment, Format};
 use wukong_core::store::{Family, Record, Write, WriteBatch, keys};
 use wukong_core::tables::Command;
 use wukong_core::tables::assignment::AssignCommand;
@@ -299,6 +299,15 @@ impl<M: Machine> World<M> {
         Some(format!("n{n} has rows of log {left:?}, which is nobody's"))
     }
 
+    /// Whether the node's own record says that its log is deleted. If that came in a snapshot, the log stays until anti-entropy finds it.
+    fn holds_void(&self, n: usize, channel: ChannelIx) -> bool {
+        let (disk, slots) = (&self.nodes[n].storage.disk, self.sc.node.slots);
+        let key = &self.history.channels[channel as usize].key;
+        let row = disk.row(Family::Meta, &keys::assignment(slot_of(&key.id, slots), key));
+        let record = row.and_then(|row| Assignment::decode(&row.value).ok());
+        head_of(disk, slots, key).zip(record).is_some_and(|(head, record)| head.generation <= record.void())
+    }
+
     /// Something that the nodes do not have in common yet.
     pub(super) fn unlike(&self) -> Option<String> {
         if !self.watches_replicas() {
@@ -325,6 +334,9 @@ impl<M: Machine> World<M> {
         };
         channels.into_iter().find_map(|channel| {
             let ids = |n: usize| {
+                if !self.sc.node.audit && self.holds_void(n, channel) {
+                    return Vec::new();
+                }
                 let log = log_of(&self.nodes[n].storage.disk, &self.history, self.sc.node.slots, channel);
                 log.unwrap_or_default().into_iter().map(|r| r.message_id).collect::<Vec<_>>()
             };
