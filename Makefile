@@ -10,9 +10,9 @@ ENV := source scripts/env.sh &&
 LOCKED := $(if $(CI),$(if $(wildcard Cargo.lock),--locked))
 
 SEEDS ?= 1000
-# A world of three nodes takes several times as long as one of the other two.
-CLUSTER_SEEDS ?= $(shell expr $(SEEDS) / 10 + 1)
-FEW_SEEDS := $(shell expr $(CLUSTER_SEEDS) / 3 + 1)
+# A world of three nodes takes several times as long as one of the other two. From 200 seeds on a sweep must reach all required states.
+CLUSTER_SEEDS ?= $(shell expr $(SEEDS) / 5 + 1)
+FEW_SEEDS := $(shell expr $(CLUSTER_SEEDS) / 6 + 1)
 SECONDS ?= 60
 SEED ?= $$RANDOM
 RATE ?= 1000
