@@ -29,6 +29,8 @@ const LINKED: Duration = Duration::from_secs(20);
 /// How long links are watched after that.
 const WATCHED: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(20);
+/// Each comparison of replicas copies all their logs.
+const COMPARE: Duration = Duration::from_secs(2);
 const PAGE: i64 = 1_000;
 
 /// Every message gets its SENDACK; then each is in its channel once, where the SENDACK said, also after the power fails.
@@ -81,7 +83,7 @@ async fn replicas(world: &World) {
         if Instant::now() > until {
             return world.tape.violation(format!("INV-2 after {ANSWERED:?}: {differs}"));
         }
-        sleep(LOOK).await;
+        sleep(COMPARE).await;
     }
 }
 
