@@ -272,7 +272,7 @@ impl Shard {
             RunKey::OwnerQueue(owner) => self.cluster_pusher.run_owner(ctx, owner),
             RunKey::Relay => self.cluster_pusher.relay.run(ctx),
             RunKey::ColdPushes => self.cluster_pusher.run_cold(ctx, slots, users),
-            RunKey::RepeatIds(series) => ctx.renew_ids(series, |ctx| conns.ids.next(ctx)),
+            RunKey::RepeatIds(series) => ctx.renew_ids(series, |ctx, conn| conns.repeat_id(ctx, conn)),
             RunKey::PushesWithoutChannel => channels.dispatch_without_channel(ctx),
             RunKey::Feeds => {
                 self.feeds.run(ctx, slots);

@@ -84,6 +84,15 @@ impl Origins {
 }
 
 impl Conns {
+    /// An id for the repeat of a SEND. Its connection knows the message as its own by this one, too (INV-16).
+    pub fn repeat_id(&mut self, ctx: &mut Ctx, conn: ConnId) -> Option<i64> {
+        let message_id = self.ids.next(ctx)?;
+        if conn.call().is_none() {
+            self.origins.note(message_id, conn);
+        }
+        Some(message_id)
+    }
+
     /// A SEND goes its way, behind those of its connection that wait.
     pub(super) fn send(&mut self, ctx: &mut Ctx, mut ban: SendBan, event: Box<SendEvent>) {
         let id = event.conn.who;

@@ -4,7 +4,7 @@
 //! SEND is not taken. The next one begins with the oldest SEND, and not before all of the last are answered or given up for lost.
 
 use super::{Ctx, RunKey, Timer};
-use crate::ids::{ChannelKey, Home, ShardAddr, SlotId};
+use crate::ids::{ChannelKey, ConnId, Home, ShardAddr, SlotId};
 use crate::limits;
 use crate::mail::{Forward, SendEvent, SendOutcome, Work, WorkClass};
 use crate::map::{BTreeMap, BTreeSet, Map, hasher};
@@ -285,10 +285,10 @@ impl Ctx {
     }
 
     /// Gives the repeats of a series new ids, and sends them. If `next` runs out, the timer tries again.
-    pub fn renew_ids(&mut self, number: u64, mut next: impl FnMut(&mut Self) -> Option<i64>) -> usize {
+    pub fn renew_ids(&mut self, number: u64, mut next: impl FnMut(&mut Self, ConnId) -> Option<i64>) -> usize {
         let Some(mut series) = self.forwards.series.remove(&number) else { return 1 };
         let renewed = series.kept.iter_mut().all(|kept| {
-            kept.message_id = kept.message_id.or_else(|| next(self));
+            kept.message_id = kept.message_id.or_else(|| next(self, kept.event.conn.who));
             kept.message_id.is_some()
         });
         self.forwards.series.insert(number, series);
