@@ -120,8 +120,7 @@ fn a_full_node_dies() {
     c.pass(2 * SECOND);
     let uid = |i: usize| format!("u{i}");
     // Somebody with whom this user has a channel that the dying node leads.
-    let partner =
-        |i| (0..).map(|k| format!("p{i}-{k}")).find(|p| slot_of(&compose(&uid(i), p), 64).0.is_multiple_of(3));
+    let partner = |i| (0..).map(|k| format!("p{i}-{k}")).find(|p| slot_of(compose(&uid(i), p), 64).0.is_multiple_of(3));
     let partners: Vec<String> = (0..users / 4).filter_map(partner).collect();
     // All log in at once, and then write. Milliseconds until all are registered, and until each ack.
     let storm = |c: &mut Cluster, node: fn(usize) -> usize, seq: u64| {

@@ -132,7 +132,7 @@ fn of_five_nodes_three_keep_a_channel_and_all_serve_it() {
     let mut c = Cluster::with(5, 2, |config| config.slots = 7);
     c.pass(2 * SECOND);
     assert_eq!(leaders(&c), [0, 1, 2, 3, 4, 0, 1]);
-    let first = usize::from(slot_of(&compose("alice", "bob"), 7).0);
+    let first = usize::from(slot_of(compose("alice", "bob"), 7).0);
     let ring = [0, 1, 2, 3, 4].map(|step| (first + step) % 5);
     c.connected(ring[3], 1, "alice");
     c.connected(ring[4], 2, "bob");
