@@ -1,9 +1,10 @@
 //! A handful of the seeds of `sim-runtime`, and planted bugs that its checks notice. Empty without `--cfg madsim` (`make sim-runtime` runs more).
 #![cfg(madsim)]
 
+use std::time::Duration;
 use wukong_sim::cli::scenarios_in;
 use wukong_sim::runtime::compare::compare;
-use wukong_sim::runtime::plan::{Bug, Drives, Plan};
+use wukong_sim::runtime::plan::{Bug, Drives, Fault, Keep, Kind, Plan};
 use wukong_sim::runtime::runs::{play, run, sweep};
 use wukong_sim::scenario::plan::{generate_on, scripted};
 
@@ -27,7 +28,14 @@ fn nothing_spins() {
 /// The first violation that a planted bug leads to within the first seeds of its kind.
 fn noticed(drives: Drives, bug: Bug) -> String {
     for seed in 0..60 {
-        let plan = Plan { bug: Some(bug), ..Plan::draw(seed) };
+        let mut plan = Plan { bug: Some(bug), ..Plan::draw(seed) };
+        if bug == Bug::CompleteBeforeSync {
+            // It shows when the power fails during a sync, which drawn faults seldom hit.
+            let fault = |at, kind| Fault { at: Duration::from_secs(at), span: Duration::from_secs(3), kind };
+            plan.faults =
+                vec![fault(2, Kind::Slow { node: 0, ms: 200 }), fault(4, Kind::Kill { node: 0, keep: Keep::Synced })];
+            plan.nodes.truncate(1);
+        }
         if plan.drives == drives
             && let Some(first) = run(plan, false).violations.into_iter().next()
         {

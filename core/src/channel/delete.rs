@@ -67,6 +67,9 @@ impl Channels {
         channel.control.dismiss();
         channel.control.answer_deletions(ctx, Ok(()));
         if !channel.admission.has_queued() && !channel.readers.are_waiting() {
+            // News of streams that came meanwhile: nobody will lead the channel and hand them on.
+            ctx.counters.events_untold += channel.outgoing.len() as u64;
+            channel.outgoing.clear();
             channel.control.release();
             return channel.arm(ctx, index);
         }

@@ -169,20 +169,25 @@ fn get_feed(r: &mut Row) -> Result<Feed, Damaged> {
     Ok(Feed { to: Receiver(r.u16()?), kind: *FeedKind::ALL.get(usize::from(r.u8()?)).ok_or(Damaged)? })
 }
 
-/// Stands before an address. Older rows have the number of a shard in its place, and no address.
+/// Stands before an address. Older rows have the number of a shard in its place, and are written again as they were.
 const ADDRESSED: u8 = 0xff;
 
 /// A connection and its device flag.
 pub(crate) fn put_conn((conn, flag): &(ConnRef, u8), out: &mut Vec<u8>) {
-    out.push(ADDRESSED);
-    put_u64(conn.shard.0, out);
+    match u8::try_from(conn.shard.0) {
+        Ok(number) if number < ADDRESSED => out.push(number),
+        _ => {
+            out.push(ADDRESSED);
+            put_u64(conn.shard.0, out);
+        }
+    }
     put_u64(conn.who.0, out);
     out.push(*flag);
 }
 
 pub(crate) fn get_conn(r: &mut Row) -> Result<(ConnRef, u8), Damaged> {
     let shard = match r.u8()? {
-        ADDRESSED => r.u64()?,
+        ADDRESSED => Some(r.u64()?).filter(|addr| *addr >= ADDRESSED.into()).ok_or(Damaged)?,
         number => number.into(),
     };
     Ok((ConnRef { shard: ShardAddr(shard), who: ConnId(r.u64()?) }, r.u8()?))
