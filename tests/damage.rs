@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Output};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -77,7 +77,24 @@ fn filled(to: &Path) -> Books {
     }
     server.kill9();
     copy(&server.data_dir(), to);
+    drop_obsolete_tables(to);
     books
+}
+
+/// RocksDB writes the first table of a family anew soon after a start. A crash at that moment leaves both, and damage to the one that
+/// is not used would be none.
+fn drop_obsolete_tables(dir: &Path) {
+    for table in files(dir, ".sst") {
+        let bytes = fs::read(&table).expect("a table");
+        fs::remove_file(&table).expect("removed");
+        if !check_data(dir).status.success() {
+            fs::write(&table, bytes).expect("written");
+        }
+    }
+}
+
+fn check_data(dir: &Path) -> Output {
+    Command::new(wukong_tests::server_binary()).arg("check-data").arg(dir).output().expect("it runs")
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -296,7 +313,7 @@ fn judge(server: &mut Server, whole: &Path, books: &Books, (name, damage, wanted
     damage(&dir);
 
     let before = content(&dir);
-    let check = Command::new(wukong_tests::server_binary()).arg("check-data").arg(&dir).output().expect("it runs");
+    let check = check_data(&dir);
     let told = format!("{}{}", String::from_utf8_lossy(&check.stdout), String::from_utf8_lossy(&check.stderr));
     assert!(content(&dir) == before, "{name}: the check changed something");
 

@@ -13,6 +13,9 @@ use wukong_sim::scenario::line::Value;
 use wukong_sim::scenario::plan;
 use wukong_sim::world::Mode;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 #[derive(Parser)]
 #[command(about = "Seeded worlds that drive the core through crashes, lost writes and clock trouble")]
 struct Args {

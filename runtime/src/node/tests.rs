@@ -130,12 +130,17 @@ fn a_recorded_run_of_two_shards_stops_cleanly_and_replays() {
     let hex = fs::read_to_string(run.join(KEY_FILE)).unwrap();
     let key = SealKey::from_hex(&hex).unwrap();
     let open = |n| Recording::open(fs::read(run.join(format!("flight-{n}.rec"))).unwrap().into(), &key).unwrap();
-    let mut mail = 0;
-    let summary = replay(vec![open(0), open(1)], &mut |_, _, seen| {
-        mail += u32::from(matches!(seen, Seen::Input(Input::Mail { .. })));
+    let (mut mail, mut opened, mut received) = (0, 0, 0);
+    let summary = replay(vec![open(0), open(1)], &mut |_, _, seen| match seen {
+        Seen::Input(Input::Mail { .. }) => mail += 1,
+        Seen::Input(Input::ConnOpened { .. }) => opened += 1,
+        Seen::Input(Input::ConnReceived { bytes, .. }) => received += bytes.len(),
+        _ => {}
     });
     let summary = summary.unwrap_or_else(|difference| panic!("{difference}"));
-    assert!(summary.inputs > 400 && mail > 100, "{summary:?}, {mail} mails");
+    // How many inputs carry this depends on timing. A SEND has a key of 32 bytes and a payload of 24, at least.
+    assert_eq!(opened, 6, "{summary:?}");
+    assert!(received > 6 * 20 * (32 + 24) && mail > 0, "{summary:?}, {received} bytes, {mail} mails");
 }
 
 #[test]
