@@ -87,15 +87,42 @@ impl Draft {
     }
 }
 
+/// How a round goes through its channels.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Pace {
+    /// Channels that record at once.
+    slice: usize,
+    pause: Duration,
+}
+
+impl Pace {
+    /// At least `least` at once, and all within half of the round.
+    fn brisk(round: Duration, channels: usize, least: usize) -> Self {
+        let turns = round.as_millis().div_ceil(2 * limits::HOOK_LINGER.as_millis()) as usize;
+        Self { slice: channels.div_ceil(turns).max(least), pause: limits::HOOK_LINGER }
+    }
+
+    /// For a busy shard, with `rate` messages a second. Feeds work as soon as a debt is recorded, and SENDs would queue behind a whole
+    /// round's worth of that. So each slice brings about one call, and they take nine tenths of the round.
+    fn even(round: Duration, channels: usize, rate: usize) -> Self {
+        let span = round * 9 / 10;
+        let calls = rate * round.as_millis() as usize / 1_000 / limits::GATHER_SLICE_MESSAGES;
+        let turns = calls.min((span.as_millis() / limits::HOOK_LINGER.as_millis()) as usize).max(1);
+        let slice = channels.div_ceil(turns).max(1);
+        Self { slice, pause: span / channels.div_ceil(slice).max(1) as u32 }
+    }
+}
+
 /// When the channels of a shard record, and their commands that are under way.
 #[derive(Clone, Debug)]
 pub(super) struct Recording {
     /// Not before this are stored messages recorded, and anything at all.
     gather_until: Instant,
     linger_until: Instant,
-    /// Channels whose messages have gathered, by slot, and how many of them record at once: all in one turn would make SENDs wait.
+    /// Channels whose messages have gathered, by slot, and when the next of them record: all in one turn would make SENDs wait.
     ripe: Vec<u32>,
-    slice: usize,
+    ripe_at: Instant,
+    pace: Pace,
     /// When the round before began, and how many entries the shard had appended then.
     round: (Instant, u64),
     /// The process stops.
@@ -112,7 +139,8 @@ impl Default for Recording {
             gather_until,
             linger_until,
             ripe: Vec::new(),
-            slice: 0,
+            ripe_at: Instant(0),
+            pace: Pace::default(),
             round: (Instant(0), 0),
             hurry: false,
             commands,
@@ -123,13 +151,38 @@ impl Default for Recording {
 }
 
 impl Recording {
-    /// How long the round lasts that begins now.
-    fn next_round(&mut self, ctx: &Ctx) -> Duration {
+    /// Says how long the round lasts that begins now, and its pace.
+    fn begin_round(&mut self, ctx: &Ctx) {
         let (began, appended) = core::mem::replace(&mut self.round, (ctx.now.mono, ctx.counters.appended_entries));
         let chosen =
             ctx.config.hooks.gather.unwrap_or(limits::HOOK_GATHER).clamp(limits::HOOK_LINGER, limits::HEAD_HINT);
         let rate = u128::from(self.round.1 - appended) * 1_000 / ctx.now.mono.since(began).as_millis().max(1);
-        stretched(chosen, ctx.debtors.gathering.len(), rate as usize)
+        let (channels, rate) = (self.ripe.len(), rate as usize);
+        let round = stretched(chosen, channels, rate);
+        (self.gather_until, self.ripe_at) = (ctx.now.mono + round, ctx.now.mono);
+        self.pace = if round > chosen {
+            Pace::even(round, channels, rate)
+        } else {
+            Pace::brisk(chosen, channels, ctx.config.pages.debtors as usize)
+        };
+    }
+
+    /// When there is something to propose.
+    fn due_at(&self, ctx: &Ctx) -> Instant {
+        match (ctx.debtors.soon.is_empty(), self.ripe.is_empty()) {
+            (true, true) => Instant::NEVER,
+            (true, false) if !self.hurry => self.linger_until.max(self.ripe_at),
+            _ => self.linger_until,
+        }
+    }
+
+    /// How many ripe channels have their turn by now. Turns that a late timer missed are made up for, or the round would end in a burst.
+    fn take_turns(&mut self, now: Instant) -> usize {
+        let mut count = if self.hurry { self.ripe.len() } else { 0 };
+        while self.ripe_at <= now && count < self.ripe.len() {
+            (count, self.ripe_at) = (count + self.pace.slice, self.ripe_at + self.pace.pause);
+        }
+        count
     }
 }
 
@@ -219,25 +272,21 @@ impl Channels {
     pub(super) fn record_debts(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         let now = ctx.now.mono;
         if !ctx.debtors.gathering.is_empty() && (self.recording.hurry || now >= self.recording.gather_until) {
-            let gather = self.recording.next_round(ctx);
             self.make_due(ctx, usize::MAX);
             let r = &mut self.recording;
             core::mem::swap(&mut r.ripe, &mut ctx.debtors.gathering);
             r.ripe.sort_by_cached_key(|index| self.slab.get(*index as usize).map(|channel| channel.slot));
-            // Spread over half of the time.
-            let turns = gather.as_millis().div_ceil(2 * limits::HOOK_LINGER.as_millis()) as usize;
-            (r.gather_until, r.slice) =
-                (now + gather, r.ripe.len().div_ceil(turns).max(ctx.config.pages.debtors as usize));
+            r.begin_round(ctx);
         }
-        let waits = |ctx: &Ctx, r: &Recording| !ctx.debtors.soon.is_empty() || !r.ripe.is_empty();
-        if waits(ctx, &self.recording) && now >= self.recording.linger_until {
+        if now >= self.recording.due_at(ctx) {
             self.recording.linger_until = now + limits::HOOK_LINGER;
-            self.make_due(ctx, self.recording.slice);
+            let count = self.recording.take_turns(now);
+            self.make_due(ctx, count);
             self.propose_debts(ctx, slots);
         }
         let r = &mut self.recording;
-        let times = [waits(ctx, r).then_some(r.linger_until), ctx.debtors.gathering.first().map(|_| r.gather_until)];
-        ctx.arm(Timer::Debts, &mut r.timer_at, times.into_iter().flatten().min().unwrap_or(Instant::NEVER));
+        let next = r.due_at(ctx).min(ctx.debtors.gathering.first().map_or(Instant::NEVER, |_| r.gather_until));
+        ctx.arm(Timer::Debts, &mut r.timer_at, next);
     }
 
     /// So many ripe channels record with the next command.
@@ -323,5 +372,20 @@ mod tests {
         let ms = |channels, rate| stretched(limits::HOOK_GATHER, channels, rate).as_millis();
         assert_eq!([ms(0, 0), ms(100, 50_000), ms(50_000, 3_000)], [500; 3]);
         assert_eq!([ms(1_000, 5_000), ms(1_000, 15_000), ms(1 << 20, 1 << 20)], [1_000, 2_500, 2_500]);
+    }
+
+    #[test]
+    fn a_busy_round_is_spread_evenly_and_ends_in_time_although_timers_are_late() {
+        let round = Duration::from_millis(2_500);
+        let mut r =
+            Recording { ripe: (0..1_000).collect(), pace: Pace::even(round, 1_000, 10_000), ..Recording::default() };
+        let mut now = Instant(0);
+        while !r.ripe.is_empty() {
+            now = r.ripe_at + Duration::from_millis(3);
+            let count = r.take_turns(now);
+            assert!((1..=4).contains(&count), "{count} channels with 25 messages each");
+            r.ripe.truncate(r.ripe.len().saturating_sub(count));
+        }
+        assert!((round * 8 / 10..round).contains(&now.since(Instant(0))));
     }
 }

@@ -14,7 +14,8 @@ use bytes::Bytes;
 /// Rows of all channels, numbered in the order in which they came.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Recent {
-    rows: VecDeque<Bytes>,
+    /// With the number of feeds that have not read each yet. It is empty when all have.
+    rows: VecDeque<(Bytes, u32)>,
     /// Number of the oldest.
     first: u64,
     bytes: usize,
@@ -29,7 +30,7 @@ pub(super) struct Numbers {
 }
 
 impl Recent {
-    pub fn add(&mut self, ctx: &Ctx, of: &mut Numbers, seq: u64, row: &Bytes) {
+    pub fn add(&mut self, ctx: &Ctx, of: &mut Numbers, seq: u64, row: &Bytes, readers: u32) {
         if of.seq + 1 != seq {
             of.numbers.clear();
         }
@@ -37,34 +38,44 @@ impl Recent {
         of.numbers.push_back(self.first + self.rows.len() as u64);
         of.seq = seq;
         self.bytes += row.len();
-        self.rows.push_back(row.clone());
-        while self.bytes > limits::RECENT_BYTES || self.rows.len() > ctx.config.pages.recent as usize {
-            self.bytes -= self.rows.pop_front().map_or(0, |row| row.len());
+        self.rows.push_back((row.clone(), readers));
+        while self.rows.front().is_some_and(|(_, readers)| *readers == 0)
+            || self.bytes > limits::RECENT_BYTES
+            || self.rows.len() > ctx.config.pages.recent as usize
+        {
+            self.bytes -= self.rows.pop_front().map_or(0, |(row, _)| row.len());
             self.first += 1;
         }
     }
 
-    fn row(&self, of: &Numbers, seq: u64) -> Option<&Bytes> {
+    /// A feed reads a row. The last one frees it, so that receivers that keep up cost little memory.
+    fn take(&mut self, of: &Numbers, seq: u64) -> Option<Bytes> {
         let at = (of.numbers.len() as u64).checked_sub(of.seq.checked_sub(seq)? + 1)?;
-        self.rows.get(of.numbers[at as usize].checked_sub(self.first)? as usize)
+        let (row, readers) = self.rows.get_mut(of.numbers[at as usize].checked_sub(self.first)? as usize)?;
+        *readers = readers.checked_sub(1)?;
+        if *readers > 0 {
+            return Some(row.clone());
+        }
+        self.bytes -= row.len();
+        Some(core::mem::take(row))
     }
 }
 
 impl Channels {
     /// The answer to a feed's read, if memory has it. What is committed stays so, and no group has to confirm that.
-    pub(super) fn read_recent(&self, job: &ReadJob) -> Option<ReadAnswer> {
+    pub(super) fn read_recent(&mut self, job: &ReadJob) -> Option<ReadAnswer> {
         let Want::Log { from, to, .. } = job.want else { return None };
         let channel = &self.slab[*self.by_key.get(&job.channel)? as usize];
         let last = job.want.end_of(channel.head.row().generation, channel.hw());
         let numbers = &channel.outgoing.owing.as_ref().filter(|_| to <= last)?.recent;
         let (mut records, mut bytes) = (Vec::with_capacity(numbers.numbers.len().min((to + 1 - from) as usize)), 0);
         for seq in from..=to {
-            let row = self.recent.row(numbers, seq)?;
+            let row = self.recent.take(numbers, seq)?;
+            records.push(Record::decode(seq, &row).ok()?);
             bytes += row.len();
-            if bytes > limits::HOOK_READ_BYTES as usize && seq > from {
+            if bytes >= limits::HOOK_READ_BYTES as usize {
                 break;
             }
-            records.push(Record::decode(seq, row).ok()?);
         }
         Some(ReadAnswer { last, records, ..empty(Ok(())) })
     }

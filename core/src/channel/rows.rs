@@ -3,6 +3,7 @@
 use super::{Channel, Channels};
 use crate::ctx::Ctx;
 use crate::ids::Epoch;
+use crate::ids::FeedKind;
 use crate::limits;
 use crate::mutants::Mutant;
 use crate::raft::group::Op;
@@ -83,7 +84,10 @@ impl Channels {
                 let hash = staged.key.is_some().then_some(staged.payload_hash);
                 channel.index_rows(ctx, &mut self.scratch, entry.index, row, &staged.record, hash);
                 if !ctx.config.hooks.feeds.is_empty() {
-                    self.recent.add(ctx, &mut channel.outgoing.owing.get_or_insert_default().recent, entry.index, row);
+                    let readers =
+                        [FeedKind::Stored, FeedKind::Offline].map(|kind| ctx.config.hooks.feeds_of(kind).count());
+                    let numbers = &mut channel.outgoing.owing.get_or_insert_default().recent;
+                    self.recent.add(ctx, numbers, entry.index, row, readers.iter().sum::<usize>() as u32);
                 }
                 channel.appended.hold(channel.key.clone(), entry.epoch, entry.index, staged);
             }

@@ -29,6 +29,8 @@ struct Totals {
 const JUDGED_FROM: u64 = 200;
 /// Some things happen in one world of a hundred. A sweep that has not met them yet goes on, up to so many times its seeds.
 const MORE: u64 = 4;
+/// Seeds between two lines that say how far a sweep is.
+const PROGRESS_EVERY: u64 = 250;
 
 impl Totals {
     fn is_vacuous(&self) -> bool {
@@ -73,7 +75,13 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, hooks: bool, how: Sweep) -> boo
         let batch = if next == how.from { seeds } else { seeds / 4 };
         each(next..next + batch, how.jobs, run, |seed, outcome| {
             let good = outcome.violations.is_empty();
+            if let Some(violation) = outcome.violations.first().filter(|_| how.keep_going) {
+                eprintln!("seed {seed} violates {}", violation.invariant);
+            }
             t.add(seed, outcome);
+            if t.runs.is_multiple_of(PROGRESS_EVERY) {
+                eprintln!("{} of {seeds} seeds, {} failed, {} s", t.runs, t.failed.len(), began.elapsed().as_secs());
+            }
             good || how.keep_going
         });
         next += batch;
