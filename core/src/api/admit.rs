@@ -1,8 +1,10 @@
 //! What can be said of a message that a back end sends, or of an event, without looking at anything stored (http-api 4.1, 4.2, 5.2, 5.3).
 //! The edge asks before a shard spends time on a request; the shard asks again, because it trusts no edge. The first fault counts.
 
+use super::hooks::HookRequest;
 use super::{ApiRequest, EventRequest, EventSync, SendRequest};
 use crate::error::Refusal;
+use crate::ids::ChannelKey;
 use crate::ids::channel::{self, has_reserved};
 use crate::ids::kind;
 use crate::limits;
@@ -56,6 +58,35 @@ impl ApiRequest {
             Self::EventSync(query) => {
                 query.event_key = Text::from(query.event_key.trim());
                 query.check()
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Of the names that a read only looks for. They need not be valid, but keys are made of them.
+    pub(crate) fn check_sought(&self) -> Checked {
+        let is_long = |name: &Text| name.len() > limits::LINK_CHANNEL_ID_MAX;
+        match self {
+            Self::FindMessages { at, .. } | Self::LastMessage { at } if at.login_uid.len() > limits::UID_MAX => {
+                invalid("login_uid must be at most 120 bytes")
+            }
+            Self::EventSync(query) if query.from_uid.len() > limits::UID_MAX => {
+                invalid("from_uid must be at most 120 bytes")
+            }
+            Self::FindMessages { client_msg_nos, .. }
+                if client_msg_nos.iter().any(|no| no.len() > limits::CLIENT_MSG_NO_MAX) =>
+            {
+                invalid("a client_msg_no must be at most 255 bytes")
+            }
+            Self::ReadList { after, .. }
+            | Self::UserChannels { after: Some(ChannelKey { id: after, .. }), .. }
+            | Self::Hooks(HookRequest::Channels { after: Some(ChannelKey { id: after, .. }), .. })
+                if is_long(after) =>
+            {
+                invalid("after must be the `next` of the page before")
+            }
+            Self::Hooks(HookRequest::Replay { channel, .. }) if is_long(&channel.id) => {
+                invalid("channel_id must be at most 255 bytes")
             }
             _ => Ok(()),
         }

@@ -242,6 +242,7 @@ impl Calls {
     }
 
     fn first_step(&mut self, m: &mut Machines<'_>, call: u64, request: ApiRequest) -> Step {
+        request.check_sought()?;
         match request {
             ApiRequest::SetToken { uid, token, device_flag, device_level } => {
                 devices::set_token(m, call, uid, token, device_flag, device_level)

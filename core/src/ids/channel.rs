@@ -116,10 +116,13 @@ pub fn stored(from: &str, id: &str, kind: u8) -> Result<ChannelKey, ReasonCode> 
 /// As [`stored`].
 pub fn read_form(login_uid: &str, id: &str, kind: u8) -> Result<ChannelKey, ReasonCode> {
     let own = origin(id);
+    if own.len() > limits::CHANNEL_ID_MAX {
+        return Err(ReasonCode::CHANNEL_ID_ERROR);
+    }
     let composed = matches!(kind, channel_type::PERSON | channel_type::AGENT) && split(own).is_some();
     let mut key = if composed && login_uid.is_empty() {
         let (a, b) = split(own).expect("just looked at");
-        if !is_plain(a) || !is_plain(b) || own.len() > limits::CHANNEL_ID_MAX {
+        if !is_plain(a) || !is_plain(b) {
             return Err(ReasonCode::CHANNEL_ID_ERROR);
         }
         let id = if kind == channel_type::PERSON { compose(a, b) } else { Text::from(own) };
