@@ -149,8 +149,14 @@ pub const ACCEPT_PROMPT_MAX: usize = 2_048;
 pub const PUSH_BY_READER_BYTES: usize = 64 * KIB;
 /// Pushes that wait for a roll call at one shard: beyond it they keep their credit.
 pub const COLD_PUSH_BYTES: usize = 32 * MIB;
-/// Pushes that wait for one shard of another node: beyond it the connections that further ones are for are closed.
+/// Pushes that wait for one shard of another node: beyond it they take of the reserve, or their connections are closed.
 pub const OWNER_BACKLOG_BYTES: usize = 64 * MIB;
+/// Room beyond that, so that a flood in one channel does not cost the readers of the others their connections.
+pub const OWNER_RESERVE_BYTES: usize = 32 * MIB;
+/// A channel that has so much of it gets no more.
+pub const OWNER_RESERVE_CHANNEL_BYTES: usize = 256 * KIB;
+/// Commands without a channel that have not left a shard, with their recipients: beyond it RateLimit.
+pub const UNPUSHED_BYTES_MAX: usize = 32 * MIB;
 /// Senders of a channel whose rights are remembered: beyond it all are forgotten, and read again as they come.
 pub const SENDER_FACTS_MAX: usize = 4_096;
 /// Members of a channel that are kept in memory, and read at once: more are read page by page for every push.
@@ -357,6 +363,8 @@ pub const DEDUP_BYTES_MAX: usize = 64 * MIB;
 
 /// Less than this between steady time and the time of day is how they are rounded; more is kept with a message.
 pub const CLOCK_ROUNDING_MS: u64 = 10;
+/// A channel's timestamps wait for a clock that is so far behind its last message. Beyond it a clock was wrong, and they go back.
+pub const CLOCK_SKEW_MAX_MS: u64 = 5 * 60 * 1_000;
 /// Length of a reserved block of message ids (semantics 4.9.1).
 pub const ID_BLOCK_MS: u64 = 1_000;
 /// A follower of a slot that its leader does not hear for so long stands still, though its link be open (cluster-and-raft 4.20): what
@@ -545,6 +553,10 @@ pub const LINK_RESET_GRACE: Duration = Duration::from_secs(1);
 pub const MAIL_BODIES_COMPARED: usize = 4 * PUSH_ENTRIES_MAX;
 /// Enums within enums in a peer's mail: beyond it the link is reset.
 pub const MAIL_DEPTH_MAX: usize = 32;
+/// The same of the bytes of a uid or another name that becomes part of a row. The edges allow far less.
+pub const MAIL_NAME_MAX: usize = 4 * KIB;
+/// The same of the credit that one mail gives back.
+pub const MAIL_CREDIT_PLAUSIBLE: usize = 128 * MAIL_CREDIT;
 
 /// Items of one call to a receiver that takes several, unless the operator says otherwise (docs/hooks.md); the same for the next five.
 pub const HOOK_BATCH: u32 = 100;

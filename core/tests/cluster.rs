@@ -2,6 +2,8 @@
 
 #![allow(clippy::std_instead_of_alloc, clippy::std_instead_of_core)]
 
+#[path = "cluster/absurd.rs"]
+mod absurd;
 #[path = "cluster/calls.rs"]
 mod calls;
 #[path = "cluster/facts.rs"]

@@ -5,6 +5,7 @@ use super::admission::Admitted;
 use super::dedup::{Dedup, Fingerprint, Stored};
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, ConnRef, Epoch};
+use crate::limits;
 use crate::mail::{Delivery, Forward, SendEvent, SendOutcome};
 use crate::mutants::Mutant;
 use crate::raft::Held;
@@ -40,7 +41,7 @@ struct EntryPromise {
 pub(super) struct Appended {
     /// The last entry; while it is not committed, an append is in flight.
     last: u64,
-    /// The latest timestamp in the log, whoever gave it.
+    /// The timestamp of the last message in the log, whoever gave it.
     latest_ms: u64,
     held: Held<EntryPromise>,
     /// Resends of entries that are in the log but not committed yet in this epoch.
@@ -52,14 +53,16 @@ impl Appended {
         self.last
     }
 
-    /// This message is in the log.
-    pub fn note_time(&mut self, record: &Record) {
-        self.latest_ms = self.latest_ms.max(record.timestamp_ms);
+    /// This message is the last in the log.
+    pub const fn note_time(&mut self, record: &Record) {
+        self.latest_ms = record.timestamp_ms;
     }
 
     /// The timestamp of the next message: the clock of the leader before may be ahead of this one (semantics 4.9.5).
     fn time(&self, ctx: &Ctx) -> WallTime {
-        if ctx.config.alone() { ctx.now.wall } else { WallTime(ctx.now.wall.0.max(self.latest_ms)) }
+        let ahead = self.latest_ms.saturating_sub(ctx.now.wall.0);
+        let follows = !ctx.config.alone() && (1..=limits::CLOCK_SKEW_MAX_MS).contains(&ahead);
+        if follows { WallTime(self.latest_ms) } else { ctx.now.wall }
     }
 
     /// A leader begins.

@@ -3,7 +3,7 @@
 
 use super::distribute::{NO_CHANNEL, records_of};
 use super::pending::{Pending, Source};
-use super::recipients::{Recipients, Targets, Walk, by_home};
+use super::recipients::{Recipients, Targets, Walk, by_home, bytes_of};
 use super::{Channel, Channels};
 use crate::ctx::{Ctx, LoadWaiter, Timer};
 use crate::error::StoreFault;
@@ -75,6 +75,7 @@ impl Channels {
             let at = if let [Some(at), _] = pending.next_lacking(ctx) {
                 at
             } else if let Some((uids, delivery)) = ctx.debtors.unpushed.pop_front_if(|_| !pending.is_full()) {
+                ctx.debtors.unpushed_bytes -= bytes_of(&uids) + delivery.size() as usize;
                 let targets = by_home(ctx, uids.iter().map(|uid| &**uid));
                 pending.add(ctx, smallvec::smallvec![delivery], slots_of(&targets), targets)
             } else {

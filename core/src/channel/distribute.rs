@@ -3,7 +3,7 @@
 
 use super::owe::Owing;
 use super::pending::Pending;
-use super::recipients::{Recipients, Targets, Walk, by_home};
+use super::recipients::{Recipients, Targets, Walk, by_home, bytes_of};
 use super::{Channel, Channels};
 use crate::ctx::{Ctx, LoadWaiter, RunKey};
 use crate::error::StoreFault;
@@ -263,7 +263,9 @@ fn near_without_credit(ctx: &Ctx, targets: &Targets) -> Option<ShardAddr> {
 /// A transient command to exactly these users, who have no channel (semantics 4.11.4).
 pub fn push_to(ctx: &mut Ctx, uids: &[Text], event: &mut SendEvent) -> ReasonCode {
     let targets = by_home(ctx, uids.iter().map(|u| &**u));
-    if near_without_credit(ctx, &targets).is_some() || ctx.debtors.unpushed.len() >= limits::OUTGOING_MAX {
+    let full =
+        ctx.debtors.unpushed.len() >= limits::OUTGOING_MAX || ctx.debtors.unpushed_bytes >= limits::UNPUSHED_BYTES_MAX;
+    if full || near_without_credit(ctx, &targets).is_some() {
         ctx.counters.queue_refusals += 1;
         return ReasonCode::RATE_LIMIT;
     }
@@ -271,6 +273,7 @@ pub fn push_to(ctx: &mut Ctx, uids: &[Text], event: &mut SendEvent) -> ReasonCod
     let record = event.take_record(ctx.now.wall, ctx.steady_ms());
     let delivery = Arc::new(Delivery::message(channel, record, None));
     if !ctx.config.alone() {
+        ctx.debtors.unpushed_bytes += bytes_of(uids) + delivery.size() as usize;
         ctx.debtors.unpushed.push_back((uids.to_vec(), delivery));
         ctx.run.push_back(RunKey::PushesWithoutChannel);
         return ReasonCode::SUCCESS;

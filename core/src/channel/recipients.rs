@@ -64,6 +64,11 @@ pub(super) fn by_home<'a>(ctx: &Ctx, uids: impl Iterator<Item = &'a str>) -> Tar
     homes.into_iter().map(|(slot, uids)| (slot, Arc::from(uids))).collect()
 }
 
+/// About the memory that a list of recipients takes.
+pub(super) fn bytes_of(uids: &[Text]) -> usize {
+    size_of_val(uids) + uids.iter().map(|uid| uid.len()).sum::<usize>()
+}
+
 impl Recipients {
     fn of(ctx: &Ctx, key: &ChannelKey) -> Self {
         match kind::pair(key) {

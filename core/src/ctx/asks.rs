@@ -6,6 +6,7 @@ use crate::api::Repeat;
 use crate::error::Refusal;
 use crate::ids::{Home, ShardAddr, SlotId};
 use crate::limits;
+use crate::link::mail::MailFault;
 use crate::mail::{Answer, Ask, Declined, Mail, Question, Ticket, Told};
 use crate::map::{BTreeMap, BTreeSet};
 use crate::mutants::Mutant;
@@ -225,6 +226,10 @@ impl Ctx {
         self.asks.queues.get(&key).filter(|queue| queue.route.leader == from && queue.sent.contains(&number))?;
         let in_doubt = kept.in_doubt && kept.question.repeat() != Repeat::Freely;
         let mut result = told.result;
+        if result.as_ref().is_ok_and(|answer| !answer.fits(&kept.question)) {
+            self.mail_links.fail(from.node(), MailFault::Implausible);
+            result = Err(Declined::Unknown);
+        }
         if in_doubt && let Ok(Answer::Call { answer, .. }) = &mut result {
             answer.doubt();
         }

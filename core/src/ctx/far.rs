@@ -31,6 +31,10 @@ impl Ctx {
         }
         let Arrived { from, clocks, bundle } = self.mail_links.receive(self.now.mono, node, frame)?;
         let mails = decode(&bundle, clocks).inspect_err(|_| self.mail_links.fail(node, MailFault::Unreadable)).ok()?;
+        if !mails.iter().all(|mail| mail.is_plausible(from, self.me)) {
+            self.mail_links.fail(node, MailFault::Implausible);
+            return None;
+        }
         for mail in &mails {
             if let Mail::Work(work) = mail {
                 self.hold_far_credit(from, work.class());

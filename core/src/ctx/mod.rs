@@ -70,6 +70,7 @@ pub struct Debtors {
     pub without_channel: BTreeMap<u64, (usize, Option<Box<Absences>>)>,
     /// In a cluster: those that have not left yet, with their recipients.
     pub unpushed: VecDeque<(Vec<Text>, Arc<Delivery>)>,
+    pub unpushed_bytes: usize,
     last_ticket: u64,
 }
 

@@ -130,7 +130,7 @@ impl Want {
 }
 
 /// Who reads, at the shard that is answered.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reader {
     /// A call, and which part of it.
     Call { call: u64, part: u32 },

@@ -3,11 +3,13 @@
 //! All of it may go to another node, so its types derive `Serialize` and `Deserialize`. An `Instant` needs nothing more: wherever it
 //! stands, it arrives as what remained of it, on the receiver's clock. A field with an `Arc` takes `#[serde(with = "crate::shared")]`.
 //! Fields and variants are known by their order: a change of a released one is a new version of the wire (`link::WIRE`).
+//! What may come from another node is listed in `plausible.rs`.
 
 mod answer;
 mod ask;
 mod forward;
 mod notice;
+mod plausible;
 mod push;
 mod told;
 mod work;

@@ -1,5 +1,6 @@
 //! The pair of mails in which a question travels to the leader of a slot, and what is particular to each kind of question
-//! (cluster-and-raft 4.24). A new kind needs a line in `back_mut` and in `refused`; if it only reads, in `repeat` and `reads_slot`, too.
+//! (cluster-and-raft 4.24). A new kind needs a line in `back_mut`, `refused` and `Answer::fits`; if it only reads, in `repeat` and
+//! `reads_slot`, too.
 
 use super::{Answer, PairFacts, Question, ReadAnswer};
 use crate::api::{ApiAnswer, Repeat};

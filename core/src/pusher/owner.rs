@@ -2,10 +2,10 @@
 
 use crate::ctx::{Ctx, RunKey};
 use crate::error::CloseReason;
-use crate::ids::{ConnId, ConnRef, Epoch, ShardAddr, SlotId};
+use crate::ids::{ChannelKey, ConnId, ConnRef, Epoch, ShardAddr, SlotId};
 use crate::limits;
 use crate::mail::{Deliveries, Notice, Work, WorkClass};
-use crate::map::BTreeSet;
+use crate::map::{BTreeMap, BTreeSet};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -32,6 +32,40 @@ impl Batch {
     }
 }
 
+/// The batches that were taken although the queue was full.
+#[derive(Clone, Debug, Default)]
+struct Reserve {
+    tickets: VecDeque<u64>,
+    bytes: BTreeMap<ChannelKey, usize>,
+}
+
+impl Reserve {
+    /// False: its channel has had its part.
+    fn take(&mut self, batch: &Batch) -> bool {
+        let Some(first) = batch.deliveries.first() else { return false };
+        let bytes = self.bytes.entry(first.channel.clone()).or_default();
+        let room = *bytes < limits::OWNER_RESERVE_CHANNEL_BYTES;
+        if room {
+            *bytes += batch.bytes();
+            self.tickets.push_back(batch.ticket);
+        }
+        room
+    }
+
+    /// The oldest batch of the queue has left.
+    fn release(&mut self, batch: &Batch) {
+        if self.tickets.pop_front_if(|ticket| *ticket == batch.ticket).is_some()
+            && let Some(first) = batch.deliveries.first()
+            && let Some(bytes) = self.bytes.get_mut(&first.channel)
+        {
+            *bytes -= batch.bytes();
+            if *bytes == 0 {
+                self.bytes.remove(&first.channel);
+            }
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct OwnerQueue {
     batches: VecDeque<Batch>,
@@ -44,13 +78,15 @@ pub(super) struct OwnerQueue {
     sent: u64,
     asked: u64,
     taken: u64,
-    /// Connections that were given up, and may still be in the registry.
-    closed: BTreeSet<ConnId>,
+    /// Connections that were given up, and may still be in the registry of that epoch.
+    closed: BTreeSet<(ConnId, Epoch)>,
+    reserve: Reserve,
 }
 
 impl OwnerQueue {
+    /// Batches, and channels that hold some of the reserve.
     pub fn len(&self) -> usize {
-        self.batches.len()
+        self.batches.len() + self.reserve.bytes.len()
     }
 
     pub const fn has_taken(&self, ticket: u64) -> bool {
@@ -60,11 +96,12 @@ impl OwnerQueue {
     /// Readers at a far owner that is too far behind are closed instead, and read by themselves what they missed. The ticket then stands
     /// for that word, which must not be lost either.
     pub fn push(&mut self, ctx: &mut Ctx, owner: ShardAddr, mut batch: Batch) {
-        if self.bytes >= limits::OWNER_BACKLOG_BYTES && !ctx.is_near(owner) {
+        if !ctx.is_near(owner) && !self.find_room(&batch) {
             let stored = batch.deliveries.iter().any(|d| d.record.seq > 0);
             ctx.counters.pushes_given_up += u64::from(!stored);
-            for (who, ..) in
-                core::mem::take(&mut batch.readers).into_iter().filter(|(who, ..)| stored && self.closed.insert(*who))
+            for (who, ..) in core::mem::take(&mut batch.readers)
+                .into_iter()
+                .filter(|(who, _, epoch)| stored && self.closed.insert((*who, *epoch)))
             {
                 ctx.counters.lagging_owner_behind += 1;
                 let (conn, reason) = (ConnRef { shard: owner, who }, CloseReason::Lagging);
@@ -76,6 +113,11 @@ impl OwnerQueue {
         self.bytes += batch.bytes();
         self.batches.push_back(batch);
         self.schedule(ctx, owner);
+    }
+
+    fn find_room(&mut self, batch: &Batch) -> bool {
+        self.bytes < limits::OWNER_BACKLOG_BYTES
+            || self.bytes < limits::OWNER_BACKLOG_BYTES + limits::OWNER_RESERVE_BYTES && self.reserve.take(batch)
     }
 
     pub fn schedule(&mut self, ctx: &mut Ctx, owner: ShardAddr) {
@@ -107,7 +149,8 @@ impl OwnerQueue {
                 let (reader, message) = if by_message { (at % readers, at / readers) } else { (at / each, at % each) };
                 let (who, slot, epoch) = batch.readers[reader];
                 let (conn, delivery) = (ConnRef { shard: owner, who }, batch.deliveries[message].clone());
-                if delivery.origin != Some(conn) {
+                // A kick has gone ahead of the queue, so its owner would throw this away.
+                if delivery.origin != Some(conn) && !self.closed.contains(&(who, epoch)) {
                     ctx.work(owner, Work::Deliver { conn, delivery, slot, epoch });
                 }
                 self.served += 1;
@@ -115,6 +158,7 @@ impl OwnerQueue {
             }
             (self.sent, self.served) = (batch.ticket, 0);
             self.bytes -= batch.bytes();
+            self.reserve.release(batch);
             left.push(batch.ticket);
             self.batches.pop_front();
         }

@@ -27,7 +27,8 @@ impl ShardView<'_> {
         all.extend([
             ("questions to checkers", s.checks.under_way()),
             ("deliveries in push queues", s.pusher.len()),
-            ("pushes that a slot has not accepted", s.channels.pending_pushes() + s.ctx.debtors.unpushed.len()),
+            ("pushes that a slot has not accepted", s.channels.pending_pushes()),
+            ("bytes of pushes without a channel that have not left", s.ctx.debtors.unpushed_bytes),
             ("slots that are given away", s.transfers.under_way()),
             ("calls", s.calls.len()),
             ("changes of lists that owe rows", s.outbox.len()),

@@ -7,6 +7,7 @@ use wukong_core::ids::{CallId, ChannelKey, SlotId, slot_of};
 use wukong_core::mutants::Mutant;
 use wukong_core::store::lists::List;
 use wukong_core::{Input, limits};
+use wukong_proto::{Flags, ReasonCode, Text};
 
 const READERS: u64 = 24;
 const WRITER: u64 = 100;
@@ -185,6 +186,67 @@ fn long_messages_of_one_push_do_not_cross_a_link_for_each_reader() {
     c.pass(SECOND);
     assert!((1..=8).all(|r| c.node(owner).recvs(r).len() == 2));
     assert!(c.carried - before < 5 * LONG, "{} bytes", c.carried - before);
+}
+
+/// The reason with which the back end is answered.
+fn post(c: &mut Cluster, n: usize, send: SendRequest) -> ReasonCode {
+    c.node(n).input(0, Input::Call { call: CallId(1), request: ApiRequest::Send(Box::new(send)) });
+    c.run();
+    match c.node(n).answers.pop() {
+        Some(ApiAnswer::Sent(sent)) => sent.reason,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_flood_for_a_far_owner_closes_its_own_readers_only() {
+    let mut c = Cluster::with(3, 1, |config| config.mail_credit = limits::CONNS_PER_UID);
+    let home = c.gateway();
+    let owner = (home + 1) % 3;
+    c.connected(owner, 1, "flooded");
+    c.connected(owner, 2, "calm");
+    c.delayed.insert((home, owner));
+    let long = bytes::Bytes::from(vec![b'x'; limits::PAYLOAD_MAX]);
+    let mut write = |from: usize, to: &str, bytes, flags| {
+        let (from_uid, payload) = (format!("u{from}").as_str().into(), long.slice(..bytes));
+        let send =
+            SendRequest { from_uid, channel_id: to.into(), channel_type: 1, payload, flags, ..Default::default() };
+        assert_eq!(post(&mut c, home, send), ReasonCode::SUCCESS);
+    };
+    let (stored, transient) = (Flags::default(), Flags::default().with(Flags::NO_PERSIST));
+    // Short ones use up the credit, and long ones, which count for a MiB each, fill the queue.
+    (0..limits::CONNS_PER_UID).for_each(|_| write(0, "flooded", 1, transient));
+    (0..limits::OWNER_BACKLOG_BYTES >> 20).for_each(|n| write(n / 4, "flooded", long.len(), transient));
+    (0..2).for_each(|_| write(0, "flooded", limits::OWNER_RESERVE_CHANNEL_BYTES, stored));
+    (0..3).for_each(|_| write(0, "calm", 100, stored));
+    c.pass(SECOND / 4);
+    let before = c.carried;
+    c.delayed.clear();
+    c.pass(SECOND);
+    assert_eq!(c.node(owner).closed.keys().collect::<Vec<_>>(), [&1]);
+    assert_eq!(c.node(owner).recvs(2), [(1, false), (2, false), (3, false)]);
+    assert!(c.carried - before < 4 * long.len(), "what waited for the closed one does not travel");
+    Talk { c, home, said: 0 }.comes_to_rest();
+}
+
+#[test]
+fn commands_without_a_channel_are_refused_when_their_payloads_or_recipients_pile_up() {
+    for (bytes, others) in [(limits::PAYLOAD_MAX, 0), (1, 5_000)] {
+        let mut c = Cluster::new(3, 1);
+        let home = c.gateway();
+        c.connected(home, 1, "bob");
+        let subscribers = [vec!["bob".into()], vec![Text::from("u".repeat(limits::UID_MAX)); others]].concat();
+        let (payload, flags) =
+            (vec![b'x'; bytes].into(), Flags::default().with(Flags::NO_PERSIST).with(Flags::SYNC_ONCE));
+        let send = SendRequest { subscribers, payload, flags, ..SendRequest::default() };
+        // While no time passes, no push is accepted.
+        let most = (limits::UNPUSHED_BYTES_MAX + limits::PENDING_BYTES_MAX) / (bytes + others * limits::UID_MAX);
+        let refused = (0..most).position(|_| post(&mut c, home, send.clone()) == ReasonCode::RATE_LIMIT);
+        assert!(refused > Some(most / 2), "{refused:?} of {most}");
+        c.pass(SECOND);
+        assert_eq!(post(&mut c, home, send), ReasonCode::SUCCESS);
+        Talk { c, home, said: 0 }.comes_to_rest();
+    }
 }
 
 #[cfg(feature = "mutants")]

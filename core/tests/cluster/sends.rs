@@ -103,3 +103,19 @@ fn planted_bugs_are_caught() {
     use super::catches;
     catches(sends_behind_a_refusal, &[Mutant::TakenBehindGap]);
 }
+
+#[test]
+fn timestamps_do_not_follow_a_clock_that_was_far_ahead() {
+    const YEAR: u64 = 365 * 24 * 3_600_000;
+    let (mut c, leader, owner) = chat(None);
+    c.node(leader).now.wall.0 += YEAR;
+    say(&mut c, owner, &[("a", "from the future")]);
+    c.node(leader).now.wall.0 -= YEAR;
+    say(&mut c, owner, &[("b", "a minute ahead")]);
+    c.crash(leader);
+    say(&mut c, owner, &[("c", "by the right clock")]);
+    c.pass(5 * SECOND);
+    let rows = c.node(owner).disk.0.iter().filter(|((family, _), _)| *family == Family::Log);
+    let times: Vec<u64> = rows.map(|(_, row)| Record::decode(0, &row.clone().into()).unwrap().timestamp_ms).collect();
+    assert!(times[1] >= times[0] + YEAR && times[2] < times[0] + 1_000 && times[3] == times[2], "{times:?}");
+}

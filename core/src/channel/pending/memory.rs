@@ -2,6 +2,7 @@
 //! can leave, and the others are given up.
 
 use super::{OpenPush, Pending};
+use crate::channel::recipients::bytes_of;
 use crate::ctx::Ctx;
 use crate::hook::offline;
 use crate::ids::{ChannelKey, SlotSet};
@@ -15,7 +16,8 @@ use core::ops::Range;
 
 impl OpenPush {
     pub(super) fn bytes(&self) -> usize {
-        self.deliveries.iter().map(|d| d.size() as usize).sum()
+        let recipients = self.targets.iter().map(|(_, uids)| bytes_of(uids));
+        self.deliveries.iter().map(|d| d.size() as usize).chain(recipients).sum()
     }
 
     /// Leaves stored messages to the log. Returns their bytes.
@@ -30,6 +32,7 @@ impl OpenPush {
         ctx.counters.pushes_given_up += u64::from(!self.lacking.is_empty());
         offline::tell_transient(ctx, &take(&mut self.deliveries), &take(&mut self.absent));
         self.lacking = SlotSet::default();
+        self.targets.clear();
     }
 
     /// Takes in the next push, if they differ in nothing but their seqs.

@@ -90,7 +90,7 @@ pub(super) struct Pending {
     /// The ticket of a read of the log, and the push that it is for.
     reading: Option<(u64, u64)>,
     read_at: Instant,
-    /// Of all deliveries in memory; names of absent users.
+    /// Of all deliveries and targets in memory; names of absent users.
     bytes: usize,
     absent: usize,
 }

@@ -41,6 +41,8 @@ pub enum MailFault {
     /// What was sent got no receipt.
     Stall,
     Unreadable,
+    /// It can be read, and no sound node would have sent it.
+    Implausible,
 }
 
 /// A whole bundle, for [`decode`].
@@ -119,6 +121,7 @@ impl MailLinks {
             MailFault::Overflow => &mut self.counters.far_mail_overflows,
             MailFault::Stall => &mut self.counters.far_mail_stalls,
             MailFault::Unreadable => &mut self.counters.far_mail_unreadable,
+            MailFault::Implausible => &mut self.counters.far_mail_implausible,
         } += 1;
     }
 
@@ -253,4 +256,5 @@ counters! {
     far_mail_overflows,
     far_mail_stalls,
     far_mail_unreadable,
+    far_mail_implausible,
 }
