@@ -258,6 +258,13 @@ impl Trace {
                 self.two(c.unread, c.read_to);
                 c.recents.iter().for_each(|r| self.record(r));
             }),
+            ApiAnswer::Commands(list, events) => {
+                for (channel, record) in list {
+                    self.bytes(channel.id.as_bytes());
+                    self.record(record);
+                }
+                self.bytes(format!("{events:?}").as_bytes());
+            }
             other => self.bytes(format!("{other:?}").as_bytes()),
         }
     }

@@ -103,6 +103,14 @@ pub struct Channel {
     pub origin: Option<ChannelIx>,
 }
 
+impl Channel {
+    /// Its two parties, if nobody else can take part in it.
+    #[must_use]
+    pub fn pair(&self) -> Option<&[UserIx]> {
+        matches!(self.key.kind, channel_type::PERSON | channel_type::AGENT).then_some(&self.users)
+    }
+}
+
 /// An API call and what was known when it began and ended.
 #[derive(Clone, Debug)]
 pub struct Call {
@@ -380,7 +388,10 @@ pub const BEHIND: u64 = wukong_core::limits::OWED_ACK.as_nanos() as u64 / 20;
 #[derive(Clone, Debug, Default)]
 pub struct History {
     pub users: Vec<Text>,
+    pub user_of: BTreeMap<Text, UserIx>,
     pub channels: Vec<Channel>,
+    /// The channels of two parties, by each of these; under `None` all other channels.
+    pub by_party: BTreeMap<Option<UserIx>, Vec<ChannelIx>>,
     pub channel_of: BTreeMap<Text, ChannelIx>,
     /// Of a channel that was deleted and made anew each generation is a channel of its own to the oracles; the first one seen is the
     /// channel itself. Here by the ids of committed messages.
@@ -475,9 +486,10 @@ impl History {
     }
 
     pub fn user(&mut self, uid: &str) -> UserIx {
-        if let Some(i) = self.users.iter().position(|u| *u == *uid) {
-            return i as UserIx;
+        if let Some(i) = self.user_ix(uid) {
+            return i;
         }
+        self.user_of.insert(Text::from(uid), self.users.len() as UserIx);
         self.users.push(Text::from(uid));
         (self.users.len() - 1) as UserIx
     }
@@ -495,8 +507,23 @@ impl History {
         }
         let ix = self.channels.len() as ChannelIx;
         self.channel_of.insert(key.id.clone(), ix);
-        self.channels.push(Channel { key, users, origin: None });
+        let channel = Channel { key, users, origin: None };
+        match channel.pair() {
+            Some(pair) => pair.iter().for_each(|user| self.by_party.entry(Some(*user)).or_default().push(ix)),
+            None => self.by_party.entry(None).or_default().push(ix),
+        }
+        self.channels.push(channel);
         ix
+    }
+
+    /// The channels that may hold something for a user, in order: those of commands, or the others.
+    #[must_use]
+    pub fn channels_of(&self, user: UserIx, commands: bool) -> Vec<ChannelIx> {
+        let all = [None, Some(user)].into_iter().filter_map(|party| self.by_party.get(&party)).flatten().copied();
+        let mut all: Vec<_> = all.filter(|c| self.channels[*c as usize].origin.is_some() == commands).collect();
+        all.sort_unstable();
+        all.dedup();
+        all
     }
 
     /// The channel of a channel's commands.
@@ -539,7 +566,7 @@ impl History {
 
     #[must_use]
     pub fn user_ix(&self, uid: &str) -> Option<UserIx> {
-        self.users.iter().position(|u| *u == *uid).map(|i| i as UserIx)
+        self.user_of.get(uid.as_bytes()).copied()
     }
 
     /// The generation of `channel` that a message belongs to.

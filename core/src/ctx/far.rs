@@ -13,8 +13,8 @@ use bytes::Bytes;
 
 impl Ctx {
     pub(super) fn mail_far(&mut self, to: ShardAddr, mail: Mail) {
-        if let Some(trace) = self.trace(self.me, to, &mail) {
-            self.note(Note::MailSent(trace, Bytes::copy_from_slice(Bundle::of(mail.clone()).bytes())));
+        if let Some((trace, bundle)) = self.trace(self.me, to, &mail) {
+            self.note(Note::MailSent(trace, bundle.into()));
         }
         if self.mutant(Mutant::AnswerToNextLife)
             && let Some(process) = self.linked(to.node())
@@ -43,18 +43,21 @@ impl Ctx {
         if self.config.mail_traced {
             // On the sender's clock, as its checksum was made.
             for mail in decode(&bundle, Clocks::default()).unwrap_or_default() {
-                self.out.extend(self.trace(from, self.me, &mail).map(|trace| Output::Note(Note::MailArrived(trace))));
+                self.out
+                    .extend(self.trace(from, self.me, &mail).map(|(trace, _)| Output::Note(Note::MailArrived(trace))));
             }
         }
         Some((from, mails))
     }
 
-    fn trace(&self, from: ShardAddr, to: ShardAddr, mail: &Mail) -> Option<MailTrace> {
+    /// With the bundle of this mail alone, of which the checksum is.
+    fn trace(&self, from: ShardAddr, to: ShardAddr, mail: &Mail) -> Option<(MailTrace, Vec<u8>)> {
         if !self.config.mail_traced {
             return None;
         }
         let link = self.mail_links.link(if from == self.me { to.node() } else { from.node() })?;
-        Some(MailTrace { from, to, link, checksum: crc32fast::hash(Bundle::of(mail.clone()).bytes()) })
+        let bundle = Bundle::of(mail.clone()).into_bytes();
+        Some((MailTrace { from, to, link, checksum: crc32fast::hash(&bundle) }, bundle))
     }
 
     /// See `ShardConfig::mail_coded`.

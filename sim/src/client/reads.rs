@@ -26,7 +26,7 @@ impl<M: Machine> World<M> {
         let shards = self.shards_up(n);
         let home = request.home(self.sc.node.slots, shards).0;
         let shard = if anywhere { self.rng.clients.below(u64::from(shards)) as u8 } else { home };
-        let bounds = channels.into_iter().map(|c| (c, self.bounds(c).0, 0)).collect();
+        let bounds = channels.into_iter().map(|c| (c, self.last_acked(c), 0)).collect();
         let call = self.history.calls.len();
         let wall = self.calendars();
         self.narrate(format_args!("call {call} at n{n}: {request:?}"));
@@ -108,12 +108,7 @@ impl<M: Machine> World<M> {
 
     /// Channels, not those of commands, that a user may have a row of.
     pub(crate) fn channels_of(&self, user: UserIx) -> Vec<ChannelIx> {
-        use wukong_core::ids::channel_type as t;
-        let all = self.history.channels.iter().enumerate();
-        let parties = |kind| matches!(kind, t::PERSON | t::AGENT);
-        all.filter(|(_, c)| c.origin.is_none() && (c.users.contains(&user) || !parties(c.key.kind)))
-            .map(|(i, _)| i as ChannelIx)
-            .collect()
+        self.history.channels_of(user, false)
     }
 
     pub(crate) fn conversations(&mut self, user: UserIx, query: ConversationSync, anywhere: bool) {
@@ -124,8 +119,7 @@ impl<M: Machine> World<M> {
 
     pub(crate) fn command_sync(&mut self, user: UserIx) {
         let uid = self.history.users[user as usize].clone();
-        let all = self.history.channels.iter().enumerate();
-        let logs = all.filter(|(_, c)| c.origin.is_some()).map(|(i, _)| i as ChannelIx).collect();
+        let logs = self.history.channels_of(user, true);
         let limit = *self.rng.clients.pick(&[1, 2, 5, 200, 200]);
         let limit = if self.phase > Phase::Active { 200 } else { limit };
         self.call(ApiRequest::CommandSync { uid, limit }, false, logs);

@@ -225,13 +225,10 @@ impl Model {
     /// What a change of a list does to the rows of conversations. Only users of the run are followed.
     fn take_rows(&mut self, h: &History, call: &Call, op: Op, key: &ChannelKey, list: List, change: &ListChange) {
         let follows = self.rows_follow(h, op);
+        let (ListChange::Add(uids) | ListChange::Remove(uids) | ListChange::Set(uids)) = change;
+        let (named, adds) = (uids.iter().collect::<BTreeSet<_>>(), !matches!(change, ListChange::Remove(_)));
         for uid in &h.users {
-            let (named, adds) = match change {
-                ListChange::Add(uids) => (uids.contains(uid), true),
-                ListChange::Remove(uids) => (uids.contains(uid), false),
-                ListChange::Set(uids) => (uids.contains(uid), true),
-            };
-            let touch = match (list, named, adds) {
+            let touch = match (list, named.contains(uid), adds) {
                 (List::Members, true, true) if matches!(change, ListChange::Add(_)) => {
                     // Who is a member already keeps what they have; others may take them off the list at the same time.
                     let new = self.member(key, uid, op.began, op.ended).never();

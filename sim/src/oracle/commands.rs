@@ -15,7 +15,8 @@ type Taken = BTreeMap<(UserIx, ChannelIx), Vec<(u64, u64)>>;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let settled = Settled::of(h);
-    let acked = acknowledged(h);
+    let syncs = syncs(h);
+    let acked = acknowledged(h, &syncs);
     let mut sure: BTreeMap<(UserIx, ChannelIx), u64> = BTreeMap::new();
     let mut handed: BTreeMap<UserIx, Option<&Call>> = BTreeMap::new();
     // Until when one of them was under way.
@@ -77,7 +78,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 let Some(Some(sync)) = handed.insert(user, None) else { continue };
                 if let Some(ApiAnswer::Commands(list, _)) = &sync.answer
                     && sync.ended.is_some_and(|e| e < call.began)
-                    && !overtaken(h, uid, call)
+                    && !overtaken(h, &syncs[user as usize], call)
                     && !restarted(h, sync.began, call.ended.unwrap_or(u64::MAX))
                 {
                     for (channel, seqs) in by_channel(h, list.iter().map(|(key, r)| (&key.id, r.seq))) {
@@ -105,10 +106,22 @@ fn over(h: &History, call: &Call) -> u64 {
 }
 
 /// A sync that began later, at another node, may have come before this acknowledgement.
-fn overtaken(h: &History, user: &Text, ack: &Call) -> bool {
+fn overtaken(h: &History, syncs: &[&Call], ack: &Call) -> bool {
     let meanwhile = ack.began..ack.ended.unwrap_or(u64::MAX);
-    let syncs = |c: &Call| matches!(&c.request, ApiRequest::CommandSync { uid, .. } if uid == user);
-    h.is_cluster() && h.calls.iter().any(|c| meanwhile.contains(&c.began) && syncs(c))
+    h.is_cluster() && syncs.iter().any(|c| meanwhile.contains(&c.began))
+}
+
+/// By user: the calls that ask for their commands.
+fn syncs(h: &History) -> Vec<Vec<&Call>> {
+    let mut all = vec![Vec::new(); h.users.len()];
+    for call in &h.calls {
+        if let ApiRequest::CommandSync { uid, .. } = &call.request
+            && let Some(user) = h.user_ix(uid)
+        {
+            all[user as usize].push(call);
+        }
+    }
+    all
 }
 
 fn restarted(h: &History, from: u64, to: u64) -> bool {
@@ -128,7 +141,7 @@ fn by_channel<'a>(h: &History, list: impl Iterator<Item = (&'a Text, u64)>) -> B
 }
 
 /// What may have been acknowledged: all that was handed out before an acknowledgement ended, and RECVACKs of masters.
-fn acknowledged(h: &History) -> Taken {
+fn acknowledged(h: &History, syncs: &[Vec<&Call>]) -> Taken {
     let mut taken = Taken::new();
     let acks = h
         .calls
@@ -138,11 +151,7 @@ fn acknowledged(h: &History) -> Taken {
         let ApiRequest::CommandAck { uid } = &ack.request else { continue };
         let Some(user) = h.user_ix(uid) else { continue };
         let until = over(h, ack);
-        for sync in h.calls.iter().filter(|c| c.began <= until) {
-            let ApiRequest::CommandSync { uid: of, .. } = &sync.request else { continue };
-            if of != uid {
-                continue;
-            }
+        for sync in syncs[user as usize].iter().filter(|c| c.began <= until) {
             match &sync.answer {
                 Some(ApiAnswer::Commands(list, _)) => {
                     for (channel, seqs) in by_channel(h, list.iter().map(|(key, r)| (&key.id, r.seq))) {

@@ -2,7 +2,7 @@
 //! if nothing goes wrong meanwhile.
 
 use super::troubles::Troubles;
-use super::{Logs, Spans, broken, first_read, recipient, spans};
+use super::{LinksByUser, Logs, Spans, broken, first_read, recipient, spans};
 use crate::clock::SEC;
 use crate::history::{Event, History, LinkIx, Violation};
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,9 +59,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         .into_iter()
         .filter(|(at, _)| h.calm && !troubles.shaken(*at, at + WITHIN))
         .filter_map(|(at, intent)| Some(Due { at, intent, channel: h.intents[intent as usize].channel?, seq: 0 }));
-    let open: Vec<LinkIx> = (0..h.links.len() as u32)
-        .filter(|l| s.connected[*l as usize].is_some() && s.ended[*l as usize].is_none())
-        .collect();
+    let links = LinksByUser::of(h);
     let mut judged = 0;
     for due in dues.chain(calm) {
         // What has a lifetime may be over before it is written.
@@ -69,7 +67,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             continue;
         }
         let from = first[due.intent as usize].min(due.at);
-        for link in open.iter().copied().filter(|l| !origins.contains(&(*l, due.intent))) {
+        let open = links.candidates(h, due.intent).into_iter().filter(|l| s.ended[*l as usize].is_none());
+        for link in open.filter(|l| !origins.contains(&(*l, due.intent))) {
             if !reaches(h, &s, &due, link, from, end) {
                 continue;
             }

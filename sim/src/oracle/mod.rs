@@ -243,6 +243,28 @@ fn recipient(h: &History, intent: IntentIx, user: UserIx, from: u64, to: u64) ->
     }
 }
 
+/// The connections of each user.
+struct LinksByUser(Vec<Vec<LinkIx>>);
+
+impl LinksByUser {
+    fn of(h: &History) -> Self {
+        let mut all = vec![Vec::new(); h.users.len()];
+        (0..).zip(&h.links).for_each(|(link, l)| all[l.user as usize].push(link));
+        Self(all)
+    }
+
+    /// In order, those of everybody whom [`recipient`] does not rule out at once.
+    fn candidates(&self, h: &History, intent: IntentIx) -> Vec<LinkIx> {
+        let i = &h.intents[intent as usize];
+        let pair = i.channel.filter(|_| i.only.is_empty()).and_then(|c| h.channels[h.origin(c) as usize].pair());
+        let Some(pair) = pair else { return (0..h.links.len() as LinkIx).collect() };
+        let mut all: Vec<LinkIx> = pair.iter().flat_map(|user| &self.0[*user as usize]).copied().collect();
+        all.sort_unstable();
+        all.dedup();
+        all
+    }
+}
+
 /// When each connection began to be served, and when it ended.
 struct Spans {
     connected: Vec<Option<u64>>,

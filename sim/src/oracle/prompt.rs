@@ -3,7 +3,7 @@
 //! later for as long as what was said before it is still being written.
 
 use super::troubles::Troubles;
-use super::{Logs, broken, first_read, recipient, spans};
+use super::{LinksByUser, Logs, broken, first_read, recipient, spans};
 use crate::clock::SEC;
 use crate::history::{Event, History, LinkIx, Violation};
 use std::cell::LazyCell;
@@ -51,10 +51,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             _ => {}
         }
     }
-    // By when they logged in: whoever came later than a message reads it.
-    let mut there: Vec<(u64, LinkIx)> =
-        s.connected.iter().enumerate().filter_map(|(link, at)| Some(((*at)?, link as LinkIx))).collect();
-    there.sort_unstable();
+    let links = LinksByUser::of(h);
     let mut writes: Vec<(u64, u64)> = written.iter().map(|((_, intent), at)| (*at, first[*intent as usize])).collect();
     writes.sort_unstable();
     let mut judged = 0;
@@ -69,7 +66,9 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         }
         let from = first[intent as usize].min(*at);
         let in_turn = LazyCell::new(|| due_in_turn(&troubles, &writes, *at));
-        for (_, link) in &there[..there.partition_point(|(since, _)| since < at)] {
+        // Whoever came later than a message reads it.
+        let is_there = |link: &&LinkIx| s.connected[**link as usize].is_some_and(|since| since < *at);
+        for link in links.candidates(h, intent).iter().filter(is_there) {
             let gone = s.ended[*link as usize].into_iter().chain(leaves.get(link).copied()).min().unwrap_or(end);
             // A client that reads nothing, or too slowly, gets it later.
             let reads = !s.frozen[*link as usize] && !h.lagged(*link);

@@ -64,7 +64,7 @@ pub enum Kind {
     Hook,
 }
 
-/// What a crash waits for.
+/// What a crash or a hang waits for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Of {
     #[default]
@@ -73,6 +73,7 @@ pub enum Of {
     Syncs,
     Acks,
     Recvs,
+    GroupRecvs,
     Mails,
 }
 
@@ -188,7 +189,7 @@ words! {
         "place" = Rows::Place, "events" = Rows::Events, "owed" = Rows::Owed, "head" = Rows::Head, "log" = Rows::Log,
         "keys" = Rows::Keys;
     Of: "outputs" = Of::Outputs, "persists" = Of::Persists, "syncs" = Of::Syncs, "acks" = Of::Acks,
-        "recvs" = Of::Recvs, "mails" = Of::Mails;
+        "recvs" = Of::Recvs, "group-recvs" = Of::GroupRecvs, "mails" = Of::Mails;
     Keep: "synced" = Keep::Synced, "all" = Keep::All, "some" = Keep::Some;
 }
 

@@ -54,16 +54,17 @@ impl<M: Machine> World<M> {
     }
 
     /// A node has written a RECV, and may have waited for that to stand still.
-    pub(super) fn countdown_to_hang(&mut self, n: usize) {
+    pub(super) fn countdown_to_hang(&mut self, n: usize, of_group: bool) {
         match self.nodes[n].hangs.take().filter(|_| self.phase == Phase::Active) {
-            Some((0, span)) => {
+            Some(hang @ (_, Of::GroupRecvs, _)) if !of_group => self.nodes[n].hangs = Some(hang),
+            Some((0, _, span)) => {
                 self.narrate(format_args!("fault hang: n{n} stands still"));
                 self.seen.hit("stood still in a fan-out");
                 self.history.faults.push((Kind::Pause, self.now, self.now + span));
                 self.note_still(n);
                 self.fault_of(n, Kind::Pause, &Fields { span: Span(span), ..Fields::default() }, false);
             }
-            Some((left, span)) => self.nodes[n].hangs = Some((left - 1, span)),
+            Some((left, of, span)) => self.nodes[n].hangs = Some((left - 1, of, span)),
             None => {}
         }
     }
@@ -148,7 +149,7 @@ impl<M: Machine> World<M> {
                 self.tell_space(n);
             }
             _ if ends => {}
-            Kind::Hang => self.nodes[n].hangs = Some((f.after, f.span.0)),
+            Kind::Hang => self.nodes[n].hangs = Some((f.after, f.of, f.span.0)),
             Kind::Crash => self.arm_crash(n, f),
             Kind::Stop if self.is_up(n) && !self.nodes[n].process.stopping => {
                 self.stop_all(n);

@@ -17,6 +17,19 @@ struct Sent {
     known: u64,
 }
 
+/// Why a row has to be there.
+struct Origin<'a> {
+    kind: &'static str,
+    channel: &'a str,
+    seq: u64,
+}
+
+impl std::fmt::Display for Origin<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} of {} seq {}", self.kind, self.channel, self.seq)
+    }
+}
+
 impl<M: Machine> World<M> {
     /// In the end, and at each crash.
     pub fn check_all_indexes(&mut self) {
@@ -46,18 +59,19 @@ impl<M: Machine> World<M> {
 
     fn wrong_index(&self, n: usize) -> Result<u64, String> {
         let (disk, slots) = (&self.nodes[n].storage.disk, self.sc.node.slots);
-        let mut expected: BTreeMap<Bytes, (Bytes, String)> = BTreeMap::new();
+        let channels = heads(disk, slots);
+        let mut expected: BTreeMap<Bytes, (Bytes, Origin)> = BTreeMap::new();
         let mut senders: BTreeMap<Bytes, Sent> = BTreeMap::new();
-        for channel in heads(disk, slots) {
-            let Some(head) = head_of(disk, slots, &channel) else { continue };
+        for channel in &channels {
+            let Some(head) = head_of(disk, slots, channel) else { continue };
             let (slot, no) = (slot_of(&channel.id, slots), head.channel_no);
-            let is_exact = disk.row(Family::Raft, &keys::dirty(slot, &channel)).is_none();
+            let is_exact = disk.row(Family::Raft, &keys::dirty(slot, channel)).is_none();
             let exact_to = if is_exact { head.end.index } else { head.hw };
-            for (seq, r) in (1..).zip(&log_of_key(disk, slots, &channel)?) {
+            for (seq, r) in (1..).zip(&log_of_key(disk, slots, channel)?) {
                 if r.seq != seq {
                     return Err(format!("{}: {} where {seq} is due", channel.id, r.seq));
                 }
-                let what = |kind: &str| format!("{kind} of {} seq {seq} ({})", channel.id, r.client_msg_no);
+                let what = |kind| Origin { kind, channel: &channel.id, seq };
                 if !r.client_msg_no.is_empty() {
                     let row = DedupRow { seq, message_id: r.message_id, payload_hash: r.sent_hash() };
                     let key = keys::dedup(slot, no, &r.from_uid, &r.client_msg_no);
@@ -80,6 +94,7 @@ impl<M: Machine> World<M> {
                 sent.seqs.push(seq);
             }
         }
+        let mut found = 0;
         for (key, row) in disk.all(Family::Index) {
             if self.history.deletes && self.index_is_doomed(n, key, &row.value) {
                 continue;
@@ -90,15 +105,17 @@ impl<M: Machine> World<M> {
                     return Err(format!("sender row {key:?} says {last}, the log {:?}", senders.get(key)));
                 }
             } else if expected.get(key).is_none_or(|(value, _)| *value != row.value) {
-                let should = expected.get(key).map_or("nothing", |(_, what)| what);
+                let should = expected.get(key).map_or("nothing".to_owned(), |(_, what)| what.to_string());
                 return Err(format!("an index row differs from its log: {key:?}, should be {should}"));
+            } else {
+                found += 1;
             }
         }
         let is_missing = |key: &Bytes| disk.row(Family::Index, key).is_none();
         if let Some((key, _)) = senders.iter().find(|(key, s)| s.known > 0 && is_missing(key)) {
             return Err(format!("the sender row {key:?} is missing"));
         }
-        match expected.iter().find(|(key, _)| is_missing(key)) {
+        match expected.iter().find(|(key, _)| found < expected.len() && is_missing(key)) {
             Some((_, (_, what))) => Err(format!("the {what} is missing")),
             None => Ok((expected.len() + senders.len()) as u64),
         }

@@ -136,8 +136,8 @@ pub struct Node<M> {
     pub storage: Storage,
     pub process: Process<M>,
     pub armed: Option<Armed>,
-    /// After so many more RECVs it stands still for so long.
-    pub(super) hangs: Option<(u32, u64)>,
+    /// After so many more RECVs, of any channel or of groups, it stands still for so long.
+    pub(super) hangs: Option<(u32, Of, u64)>,
     /// Slots that it serves, as far as anybody noticed.
     pub(super) offices: Vec<SlotId>,
     /// Where things are on its disk.

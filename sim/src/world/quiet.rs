@@ -320,8 +320,6 @@ impl<M: Machine> World<M> {
             return None;
         }
         let person = |u: u32| ![SYSTEM_UID, MANAGER_UID].contains(&self.history.users[u as usize].as_str());
-        let people: Vec<u32> = (0..self.history.users.len() as u32).filter(|u| person(*u)).collect();
-        let n = people.len();
         match c.users[..] {
             [a, b, ..] => Some(if person(a) && person(b) {
                 (a, b)
@@ -331,7 +329,11 @@ impl<M: Machine> World<M> {
                 (b, b)
             }),
             [a] => Some((a, a)),
-            [] => Some((people[channel as usize % n], people[(channel as usize + 1) % n])),
+            [] => {
+                let people: Vec<u32> = (0..self.history.users.len() as u32).filter(|u| person(*u)).collect();
+                let n = people.len();
+                Some((people[channel as usize % n], people[(channel as usize + 1) % n]))
+            }
         }
     }
 

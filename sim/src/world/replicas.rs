@@ -5,10 +5,10 @@ use super::process::AUDIT_EVERY;
 use super::truth::{REPLICAS, head_of, heads, log_of};
 use crate::clock::SEC;
 use crate::history::{ChannelIx, Event as Happened, Wrongs};
-use crate::machine::Machine;
+use crate::machine::{ChannelLook, Machine};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, shard_of, slot_of};
+use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, slot_of};
 use wukong_core::store::rows::{Applied, Assignment, Format};
 use wukong_core::store::{Family, Record, Write, WriteBatch, keys};
 use wukong_core::tables::Command;
@@ -26,8 +26,9 @@ pub type Generation = (ChannelIx, u64);
 /// See the module.
 #[derive(Clone, Debug, Default)]
 pub struct Replicas {
-    /// By node: channels whose log has grown there, and is not known to be committed to its end.
-    open: Vec<BTreeSet<ChannelIx>>,
+    /// By node: channels whose log has grown there, and is not known to be committed to its end; each behind its shard, and with what
+    /// was last seen of it.
+    open: Vec<BTreeMap<(u8, ChannelIx), Option<ChannelLook>>>,
     /// The same: up to where it has called each generation committed.
     said: Vec<BTreeMap<Generation, u64>>,
     /// What was committed, in order.
@@ -49,7 +50,7 @@ impl Replicas {
     pub fn new(nodes: usize, deletes: bool) -> Self {
         Self {
             deletes,
-            open: vec![BTreeSet::new(); nodes],
+            open: vec![BTreeMap::new(); nodes],
             said: vec![BTreeMap::new(); nodes],
             logs: vec![BTreeMap::new(); nodes],
             ..Self::default()
@@ -80,8 +81,8 @@ impl Replicas {
     }
 
     /// A row of a log was written.
-    pub(super) fn grew(&mut self, n: usize, channel: ChannelIx) {
-        self.open[n].insert(channel);
+    pub(super) fn grew(&mut self, n: usize, shard: u8, channel: ChannelIx) {
+        self.open[n].insert((shard, channel), None);
     }
 }
 
@@ -96,12 +97,13 @@ impl<M: Machine> World<M> {
         if !self.watches_replicas() || self.nodes[n].storage.has_failed() {
             return;
         }
-        let shards = self.shards_up(n);
-        for channel in self.replicas.open[n].clone() {
-            let key = &self.history.channels[channel as usize].key;
-            let home = shard_of(slot_of(&key.id, self.sc.node.slots), shards).0;
-            let seat = self.nodes[n].process.seats.get(usize::from(shard)).filter(|_| home == shard);
-            let Some(look) = seat.and_then(|seat| seat.machine.replica(key)) else { continue };
+        let Some(seat) = self.nodes[n].process.seats.get(usize::from(shard)) else { return };
+        let open = self.replicas.open[n].range_mut((shard, 0)..=(shard, ChannelIx::MAX));
+        let changed = open.filter_map(|((_, channel), seen)| {
+            let look = seat.machine.replica(&self.history.channels[*channel as usize].key)?;
+            (seen.replace(look) != Some(look)).then_some((*channel, look))
+        });
+        for (channel, look) in changed.collect::<Vec<_>>() {
             if look.distributed > look.committed {
                 let name = self.history.show_channel(channel);
                 let what = format!("n{n} {name}: handed on {}, committed {}", look.distributed, look.committed);
@@ -115,7 +117,7 @@ impl<M: Machine> World<M> {
             self.replicas.said[n].insert(home, look.committed.max(before));
             let done = !look.leads || look.distributed == look.committed;
             if done && self.log_row(n, channel, look.committed + 1).is_none() {
-                self.replicas.open[n].remove(&channel);
+                self.replicas.open[n].remove(&(shard, channel));
             }
         }
     }

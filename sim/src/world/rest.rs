@@ -92,7 +92,10 @@ impl<M: Machine> World<M> {
     }
 
     fn rows_of(&self, table: u8) -> usize {
-        let of = |disk: &Disk| disk.all(Family::Meta).filter(|(key, _)| key.get(2) == Some(&table)).count();
+        let of = |disk: &Disk| {
+            let of_slot = |[a, b]: [u8; 2]| disk.rows(Family::Meta, &[a, b, table], &[a, b, table + 1]).count();
+            (0..=self.sc.node.slots).map(u16::to_be_bytes).map(of_slot).sum()
+        };
         self.nodes.iter().map(|node| of(&node.storage.disk)).max().unwrap_or(0)
     }
 

@@ -7,7 +7,7 @@ use crate::machine::Machine;
 use crate::scenario::fault::Of;
 use bytes::Bytes;
 use wukong_core::api::ApiAnswer;
-use wukong_core::ids::{CallId, ConnId};
+use wukong_core::ids::{CallId, ConnId, channel_type};
 use wukong_core::output::Frames;
 use wukong_proto::{ConnAck, Frame, ReasonCode, SendAck, decode_one};
 
@@ -73,8 +73,12 @@ impl<M: Machine> World<M> {
             }
             Frame::Recv(recv) => {
                 self.tap_recv(link, recv);
-                self.countdown_to_hang(self.links[link as usize].node);
-                self.countdown_of(self.links[link as usize].node, Of::Recvs);
+                let (n, of_group) = (self.links[link as usize].node, recv.channel_type == channel_type::GROUP);
+                self.countdown_to_hang(n, of_group);
+                self.countdown_of(n, Of::Recvs);
+                if of_group {
+                    self.countdown_of(n, Of::GroupRecvs);
+                }
             }
             Frame::Event(event) => self.tap_event(link, event),
             Frame::Pong => self.happened(Happened::PongOut { link }),

@@ -6,7 +6,7 @@ use crate::disk::{Disk, Row};
 use crate::history::{BACK_END, ChannelIx, Cursors, Event as Happened, History, IntentIx, UserIx, Wrong, Wrongs};
 use crate::machine::Machine;
 use wukong_core::ids::channel::SYSTEM_UID;
-use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, channel_type, slot_of};
+use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, channel_type, shard_of, slot_of};
 use wukong_core::mail::{Mail, Work};
 use wukong_core::store::keys::{self, table};
 use wukong_core::store::lists::CommandCursor;
@@ -22,8 +22,8 @@ pub(super) const REPLICAS: usize = 3;
 /// Where things are on a disk: forgotten at every start of its process.
 #[derive(Debug, Default)]
 pub struct Places {
-    /// Number of each channel in this store.
-    numbers: Vec<Option<ChannelNo>>,
+    /// Slot and number of each channel in this store.
+    numbers: Vec<Option<(SlotId, ChannelNo)>>,
 }
 
 impl Places {
@@ -104,12 +104,12 @@ fn put<T: Copy + Default>(list: &mut Vec<T>, at: u32, value: T) {
 impl<M: Machine> World<M> {
     /// Where a node's disk has the log of a channel.
     pub(super) fn number_of(&mut self, n: usize, channel: ChannelIx) -> Option<(SlotId, ChannelNo)> {
-        let slot = slot_of(&self.history.channels[channel as usize].key.id, self.sc.node.slots);
-        if let Some(Some(no)) = self.nodes[n].places.numbers.get(channel as usize) {
-            return Some((slot, *no));
+        if let Some(Some(place)) = self.nodes[n].places.numbers.get(channel as usize) {
+            return Some(*place);
         }
+        let slot = slot_of(&self.history.channels[channel as usize].key.id, self.sc.node.slots);
         let no = head(&self.nodes[n].storage.disk, &self.history, self.sc.node.slots, channel)?.channel_no;
-        put(&mut self.nodes[n].places.numbers, channel, Some(no));
+        put(&mut self.nodes[n].places.numbers, channel, Some((slot, no)));
         Some((slot, no))
     }
 
@@ -133,20 +133,25 @@ impl<M: Machine> World<M> {
             return Some(record.clone());
         }
         // Two leaders may have stored one SEND at the same seq, each with its own time: only equal rows count together.
-        let (mut rows, mut others) = (Vec::<(Record, usize)>::new(), false);
+        let (mut rows, mut others) = (Vec::<(Record, bytes::Bytes, usize)>::new(), false);
         for n in 0..self.nodes.len() {
             let synced = self.nodes[n].storage.disk.synced();
             let Some(row) = self.log_row(n, channel, seq) else { continue };
             let is_synced = row.batch <= synced;
+            if let Some((.., durable)) = rows.iter_mut().find(|(_, known, _)| *known == row.value) {
+                *durable += usize::from(is_synced);
+                continue;
+            }
             match Record::decode(seq, &row.value).ok().filter(|r| r.message_id == id) {
-                Some(record) => match rows.iter_mut().find(|(known, _)| *known == record) {
-                    Some((_, durable)) => *durable += usize::from(is_synced),
-                    None => rows.push((record, usize::from(is_synced))),
+                Some(record) => match rows.iter_mut().find(|(known, ..)| *known == record) {
+                    Some((.., durable)) => *durable += usize::from(is_synced),
+                    None => rows.push((record, row.value.clone(), usize::from(is_synced))),
                 },
                 None => others = true,
             }
         }
-        let (found, durable) = rows.into_iter().max_by_key(|(_, durable)| *durable).unzip();
+        let (found, durable) =
+            rows.into_iter().map(|(record, _, durable)| (record, durable)).max_by_key(|(_, durable)| *durable).unzip();
         if found.is_none() {
             wrong.0 |= if others { Wrongs::OTHER_ROW } else { Wrongs::ABSENT };
         } else if durable < Some(self.majority()) {
@@ -207,8 +212,12 @@ impl<M: Machine> World<M> {
         })
     }
 
+    pub(crate) fn last_acked(&self, channel: ChannelIx) -> u64 {
+        self.acked.get(channel as usize).copied().unwrap_or_default()
+    }
+
     pub(super) fn note_acked(&mut self, channel: ChannelIx, seq: u64) {
-        let known = self.acked.get(channel as usize).copied().unwrap_or_default();
+        let known = self.last_acked(channel);
         put(&mut self.acked, channel, known.max(seq));
     }
 
@@ -265,7 +274,7 @@ impl<M: Machine> World<M> {
                 if !self.is_copy(n, channel, seq, id) {
                     self.happened(Happened::Stored { channel, seq, intent, id, node: n as u8 });
                 }
-                self.replicas.grew(n, channel);
+                self.replicas.grew(n, shard_of(place.0, self.sc.node.shards).0, channel);
             }
             _ if !allowed => self.happened(Happened::Phantom { batch, what: "a message that had to be refused" }),
             _ => self.happened(Happened::Phantom { batch, what: "a message with another sender, key or payload" }),
@@ -339,8 +348,8 @@ impl<M: Machine> World<M> {
         let Ok(head) = ChannelHead::decode(&bytes::Bytes::copy_from_slice(value)) else { return };
         let Some(channel) = self.history.channel_of.get(&channel_key.id).copied() else { return };
         if self.history.deletes {
-            put(&mut self.nodes[n].places.numbers, channel, Some(head.channel_no));
             let slot = slot_of(&channel_key.id, self.sc.node.slots);
+            put(&mut self.nodes[n].places.numbers, channel, Some((slot, head.channel_no)));
             self.replicas.names(n, (slot, head.channel_no), (channel, head.generation));
         }
         let lowest = self.nodes[n].process.pushes.iter().filter(|(c, _)| *c == channel).map(|(_, s)| *s).min();
@@ -381,9 +390,8 @@ impl<M: Machine> World<M> {
     /// Last seq acknowledged, and last seq written, of a channel.
     #[must_use]
     pub(crate) fn bounds(&self, channel: ChannelIx) -> (u64, u64) {
-        let acked = self.acked.get(channel as usize).copied().unwrap_or_default();
         let ends = self.nodes.iter().map(|node| end_of(&node.storage.disk, &self.history, self.sc.node.slots, channel));
-        (acked, ends.max().unwrap_or_default())
+        (self.last_acked(channel), ends.max().unwrap_or_default())
     }
 }
 

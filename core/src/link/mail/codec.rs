@@ -15,6 +15,9 @@ use serde::Serialize;
 /// Places among the deliveries of a mail, ascending, each with a place among those of the bundle.
 type Repeats = Vec<(usize, usize)>;
 
+/// Most mails have fewer bytes than this.
+const USUAL_MAIL: usize = 256;
+
 /// Writes one bundle.
 #[derive(Clone, Debug, Default)]
 pub struct Bundle {
@@ -27,7 +30,7 @@ impl Bundle {
     /// One that holds this mail.
     #[must_use]
     pub fn of(mail: Mail) -> Self {
-        let mut bundle = Self::default();
+        let mut bundle = Self { bytes: Vec::with_capacity(USUAL_MAIL), ..Self::default() };
         bundle.put(mail);
         bundle
     }
