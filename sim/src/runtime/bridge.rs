@@ -80,6 +80,12 @@ impl Bridge {
         lock(&self.by_address).get(&peer).copied()
     }
 
+    /// Whether the client still has the connection that was the first to come from this address.
+    #[must_use]
+    pub fn is_held(&self, peer: SocketAddr) -> bool {
+        self.line_of(peer).is_some_and(|link| lock(&self.lines).contains_key(&link))
+    }
+
     fn at(&self, ns: u64) -> Instant {
         self.start + Duration::from_nanos(ns)
     }

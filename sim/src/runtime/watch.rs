@@ -73,6 +73,11 @@ impl Watched {
         Some(line)
     }
 
+    /// A connection that has said nothing, from an address that its client has given up, may be a spare one of `Bridge::talk`.
+    fn is_known(&self, conn: ConnId) -> bool {
+        self.lines.contains_key(&conn) || self.addresses.get(&conn).is_some_and(|peer| self.bridge.is_held(*peer))
+    }
+
     fn enters(&mut self, input: &Input) {
         if let Input::ConnOpened { conn, peer, .. } = input {
             self.addresses.insert(*conn, *peer);
@@ -89,7 +94,8 @@ impl Watched {
 
     fn leaves(&mut self, output: &Output) {
         let conn = match output {
-            Output::Write { conn, .. } | Output::Close { conn, .. } => Some(*conn),
+            Output::Write { conn, .. } => Some(*conn),
+            Output::Close { conn, .. } if self.is_known(*conn) => Some(*conn),
             _ => None,
         };
         let link = conn.and_then(|conn| self.line(conn));

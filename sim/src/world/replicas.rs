@@ -80,6 +80,11 @@ impl Replicas {
         self.committed.entry(home).or_default().push(record);
     }
 
+    /// Whether the replica at this shard is looked at after each turn.
+    pub(super) fn is_open(&self, n: usize, shard: u8, channel: ChannelIx) -> bool {
+        self.open[n].contains_key(&(shard, channel))
+    }
+
     /// A row of a log was written.
     pub(super) fn grew(&mut self, n: usize, shard: u8, channel: ChannelIx) {
         self.open[n].insert((shard, channel), None);

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use wukong_core::api::ApiRequest;
 use wukong_core::counters::Counters;
 use wukong_core::error::BootError;
-use wukong_core::ids::{CallId, ChannelKey, ConnId, SlotId, shard_of, slot_of};
+use wukong_core::ids::{CallId, ChannelKey, ConnId, SlotId, shard_of};
 use wukong_core::output::Frames;
 use wukong_core::rng::Seed;
 use wukong_core::time::{Instant, Now};
@@ -289,8 +289,9 @@ impl World<Standing> {
         let (slots, shards) = (self.sc.node.slots, self.sc.node.shards);
         let mine = |slot: SlotId| shard_of(slot, shards).0 == shard;
         let served = (0..slots).map(SlotId).filter(|s| mine(*s) && Machine::serves(real, *s)).collect();
-        let here = |key: &ChannelKey| mine(slot_of(&key.id, slots));
-        let keys = self.history.channels.iter().map(|c| &c.key).filter(|key| here(key));
+        // Nobody asks for other replicas than the open ones before the final reads are over.
+        let is_wanted = |channel| self.quiet.read || self.replicas.is_open(n, shard, channel);
+        let keys = (0..).zip(&self.history.channels).filter(|(channel, _)| is_wanted(*channel)).map(|(_, c)| &c.key);
         let channels = keys.filter_map(|key| Some((key.clone(), Machine::replica(real, key)?))).collect();
         let standing = Standing {
             look: Machine::look(real),
