@@ -227,6 +227,8 @@ pub enum Mutant {
     LoginsCountedForEver,
     /// A login is finished although its client has gone.
     GhostLogin,
+    /// A new leader reports the connections that it finds as ended, and then as new.
+    GoneAndBackAtFailover,
     /// A new leader is told of no connections.
     RollCallSkipped,
     /// Of connections that exclude each other a rebuilt registry keeps the older.
@@ -341,7 +343,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// Those that several nodes are needed to notice, except those that tests in `core/tests/` catch.
-    pub const CLUSTER: [Self; 21] = [
+    pub const CLUSTER: [Self; 23] = [
         Self::TruncateKeepsDedupRows,
         Self::TruncateKeepsAudience,
         Self::FollowerIndexMissing,
@@ -351,6 +353,8 @@ impl Mutant {
         Self::ResentUnderNewNumber,
         Self::ForwardTwice,
         Self::RepeatsOutOfOrder,
+        Self::TakenBehindGap,
+        Self::GoneAndBackAtFailover,
         Self::ArrearsForgotten,
         Self::FollowerForgotten,
         Self::FetchesNumberedAnew,
@@ -366,7 +370,7 @@ impl Mutant {
     ];
 
     /// Those that one node is enough for.
-    pub const ALL: [Self; 113] = [
+    pub const ALL: [Self; 114] = [
         Self::AckOnPersistStart,
         Self::TokenCompletesEarlier,
         Self::DedupTailNotRebuilt,
@@ -434,6 +438,7 @@ impl Mutant {
         Self::OnlyOneGetsAnId,
         Self::FramesLeftBehind,
         Self::LoginsCountedForEver,
+        Self::GhostLogin,
         Self::UserQueueSleeps,
         Self::UnackedOfTheKicked,
         Self::LastRepeatForgotten,

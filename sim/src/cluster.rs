@@ -1,5 +1,9 @@
 //! The part of a history that only a cluster has: when its nodes were linked, and its slots led.
 
+use crate::history::LinkIx;
+use std::collections::BTreeMap;
+use wukong_core::mail::SendOutcome;
+
 /// Spans of true time, in order and apart. One that is not over ends at `u64::MAX`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Periods(Vec<(u64, u64)>);
@@ -55,13 +59,17 @@ impl FromIterator<(u64, u64)> for Periods {
     }
 }
 
+/// A round of SENDs (semantics 4.4.7): the address of their owner, its number for their series, and that of the round.
+pub type Round = (u64, u64, u32);
+
 /// A SEND went from one node to another.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Forward {
     pub at: u64,
     /// The id that it was given when it was read.
     pub id: i64,
-    pub intent: crate::history::IntentIx,
+    pub round: Round,
+    pub place: u64,
     /// The node of its connection or call.
     pub owner: usize,
     pub from: usize,
@@ -80,4 +88,10 @@ pub struct Cluster {
     /// One node stood still or was isolated: the place of that among the faults, and the node.
     pub stills: Vec<(usize, u8)>,
     pub forwards: Vec<Forward>,
+    /// What authorities answered to the forwards that they did not take, by round and place.
+    pub not_taken: BTreeMap<(Round, u64), SendOutcome>,
+    /// When a node heard that its link with a process that lives on had ended: the node, and that of the process.
+    pub unlinks: Vec<(u64, u8, u8)>,
+    /// When connections were kicked from another node.
+    pub kicks: BTreeMap<LinkIx, Vec<u64>>,
 }

@@ -54,6 +54,10 @@ pub trait Machine: Sized {
     fn under_way(&self) -> Amounts {
         Amounts::new()
     }
+    /// The connections that its registries name.
+    fn registered(&self) -> Vec<ConnId> {
+        Vec::new()
+    }
     /// Bytes of messages that are being written and are in memory only.
     fn stream_bytes(&self) -> usize {
         0
@@ -114,6 +118,10 @@ impl Machine for Shard {
 
     fn under_way(&self) -> Amounts {
         self.view().under_way()
+    }
+
+    fn registered(&self) -> Vec<ConnId> {
+        self.view().registered().map(|conn| conn.who).collect()
     }
 
     fn stream_bytes(&self) -> usize {

@@ -101,6 +101,9 @@ impl Courier {
     pub fn on_rebuilt(&mut self, ctx: &Ctx, ledger: &mut Ledger, users: &Users, slot: SlotId) {
         if self.config.feed.kind == FeedKind::Status {
             for uid in users.uids().filter(|uid| ctx.home(uid).slot == slot) {
+                if ctx.mutant(Mutant::GoneAndBackAtFailover) {
+                    ledger.status(ctx, self.config.feed.to, uid.clone(), None);
+                }
                 let conns = users.presences(uid).map(|p| (p.conn, p.device_flag)).collect();
                 ledger.present(ctx, self.config.feed.to, uid.clone(), conns);
             }

@@ -3,7 +3,7 @@
 use super::Shard;
 use crate::conn::figures::ConnFigures;
 use crate::counters::Counters;
-use crate::ids::{ChannelKey, ConnId, SlotId};
+use crate::ids::{ChannelKey, ConnId, ConnRef, SlotId};
 use crate::link::LinkCounters;
 use crate::link::mail::MailCounters;
 
@@ -80,6 +80,12 @@ impl<'a> ShardView<'a> {
     #[must_use]
     pub fn users_online(&self) -> usize {
         self.shard.users.online()
+    }
+
+    /// The connections that the registries of this shard name.
+    pub fn registered(&self) -> impl Iterator<Item = ConnRef> {
+        let users = &self.shard.users;
+        users.uids().flat_map(|uid| users.entries(uid)).map(|entry| entry.conn)
     }
 
     /// Channels in memory.

@@ -261,6 +261,7 @@ impl<M: Machine> World<M> {
         let f = &step.fields;
         let link = match self.devices[device as usize].state {
             State::Active(link) => Some(link),
+            State::Connecting(link) if step.action == Action::Cut => Some(link),
             _ => None,
         };
         let user = self.devices[device as usize].user;

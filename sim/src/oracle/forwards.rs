@@ -1,46 +1,70 @@
-//! FORWARD: a SEND takes one forward, from the node that read it. It takes that again only after a trouble, or behind a SEND of the same
-//! sender to the same channel that was refused (semantics 4.4.7).
+//! FORWARD: a SEND goes from the node that read it to its authority in one forward, and once in a round. It is in another round only
+//! after a trouble, or if the authority gave it back because it had not taken an earlier SEND of the same round (semantics 4.4.7).
 
 use super::troubles::Troubles;
-use super::{Logs, broken, judgements};
-use crate::history::{History, IntentIx, Violation};
-use std::collections::{BTreeMap, BTreeSet};
+use super::{Logs, broken};
+use crate::cluster::Forward;
+use crate::history::{History, Violation};
+use std::collections::BTreeMap;
+use wukong_core::mail::SendOutcome;
 
 const NAME: &str = "FORWARD";
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let troubles = Troubles::of(h);
-    let series = |intent: IntentIx| (h.intents[intent as usize].from, h.intents[intent as usize].channel);
-    let refused: BTreeSet<_> = judgements(h).iter().filter(|j| j.reason != Some(1)).map(|j| series(j.intent)).collect();
     let mut last = BTreeMap::new();
     for forward in &h.cluster.forwards {
         if forward.from != forward.owner {
             return broken(NAME, forward.at, format!("a node passes on what it has not read: {forward:?}"));
         }
         let Some(before) = last.insert(forward.id, forward) else { continue };
-        // The messages of a batch have one intent here, which does not say their channel.
-        let behind = refused.contains(&series(forward.intent)) || h.intents[forward.intent as usize].batch > 0;
-        if !(troubles.shaken(before.at, forward.at) || behind && before.to == forward.to) {
-            return broken(NAME, forward.at, format!("nothing is wrong, and {before:?} is followed by {forward:?}"));
+        let behind = before.to == forward.to && was_behind_gap(h, before);
+        if before.round == forward.round || !(behind || troubles.shaken(before.at, forward.at)) {
+            return broken(NAME, forward.at, format!("for no reason {before:?} is followed by {forward:?}"));
         }
     }
     Ok(h.cluster.forwards.len() as u64)
+}
+
+fn was_behind_gap(h: &History, forward: &Forward) -> bool {
+    let (answers, own) = (&h.cluster.not_taken, (forward.round, forward.place));
+    answers.get(&own) == Some(&SendOutcome::Behind)
+        && answers.range((forward.round, 0)..own).any(|(_, outcome)| *outcome != SendOutcome::Behind)
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::synthetic::*;
     use super::*;
-    use crate::cluster::Forward;
+    use wukong_proto::ReasonCode;
+
+    fn forwarded_in(rounds: [u32; 2]) -> History {
+        let mut h = History { nodes: 3, ..history(&[]) };
+        h.cluster.forwards = rounds.map(|n| Forward { to: 1, round: (0, 0, n), place: 1, ..Forward::default() }).into();
+        h
+    }
 
     #[test]
-    fn only_the_owner_repeats_and_only_for_a_reason() {
-        let mut h = History { nodes: 3, ..history(&[]) };
-        h.cluster.forwards = vec![Forward { to: 1, ..Forward::default() }; 2];
+    fn after_a_trouble_the_owner_repeats_in_another_round() {
+        let mut h = forwarded_in([1, 2]);
         broken_by(check, &h, &[], NAME);
         h.cluster.changing.set(0, true);
         fine(check, &h, &[]);
         h.cluster.forwards[1].from = 2;
         broken_by(check, &h, &[], NAME);
+        h.cluster.forwards = forwarded_in([1, 1]).cluster.forwards;
+        broken_by(check, &h, &[], NAME);
+    }
+
+    #[test]
+    fn a_refusal_excuses_only_what_was_given_back_behind_it() {
+        let (mut h, refused) = (forwarded_in([1, 2]), SendOutcome::Refused(ReasonCode::BAN));
+        let [earlier, own, later] = [0, 1, 2].map(|place| ((0, 0, 1), place));
+        h.cluster.not_taken = [(earlier, refused)].into();
+        broken_by(check, &h, &[], NAME);
+        h.cluster.not_taken = [(own, SendOutcome::Behind), (later, refused)].into();
+        broken_by(check, &h, &[], NAME);
+        h.cluster.not_taken.insert(earlier, refused);
+        fine(check, &h, &[]);
     }
 }

@@ -65,6 +65,7 @@ impl<M: Machine> World<M> {
             .filter(|(_, name, _)| long || !UNACKNOWLEDGED.contains(name))
             .map(|(shard, name, n)| format!("{n} {name} at n{} shard {}", shard / shards, shard % shards))
             .chain(self.left_to_delete())
+            .chain(self.left_in_registries())
             .collect();
         if busy.is_empty() {
             return self.check_text(long);
@@ -76,6 +77,16 @@ impl<M: Machine> World<M> {
         }
         self.violation("REST", format!("nobody wants anything, and there are still {}", busy.join(", ")));
         self.phase = Phase::Over;
+    }
+
+    /// A connection that has ended, and that a registry names.
+    fn left_in_registries(&self) -> Option<String> {
+        let mut named = self.nodes.iter().flat_map(|node| &node.process.seats).flat_map(|s| s.machine.registered());
+        let ended = named.find(|conn| {
+            let l = &self.links[conn.0 as usize];
+            !l.server_open || l.life != self.life(l.node)
+        })?;
+        Some(format!("ended connections in a registry, such as {}", self.history.show_link(ended.0 as LinkIx)))
     }
 
     /// Lists of which the rows are still to go, as the disk of a node alone has them.

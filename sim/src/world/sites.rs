@@ -1,15 +1,14 @@
 //! Where clients and back ends go, who know nothing of leaders; and how the cluster stands, which only faults and oracles know.
 
 use super::World;
-use super::truth::tag;
 use crate::cluster::Forward;
-use crate::history::Event as Happened;
+use crate::history::{Event as Happened, LinkIx};
 use crate::machine::Machine;
 use bytes::Bytes;
 use wukong_core::Input;
 use wukong_core::ids::{NodeId, SlotId, StoreId, shard_of};
 use wukong_core::link::mail::{Clocks, decode};
-use wukong_core::mail::{Mail, Work};
+use wukong_core::mail::{Answer, Mail, Notice, SendOutcome, Work};
 use wukong_core::note::MailTrace;
 use wukong_core::raft::config::Replica;
 
@@ -74,6 +73,9 @@ impl<M: Machine> World<M> {
             "n{n} shard {shard}: link to n{other}, process {life}, is {}",
             if up { "up" } else { "down" }
         ));
+        if self.nodes[n].process.seats[usize::from(shard)].linked.contains(&(other, life)) && self.lives(other, life) {
+            self.history.cluster.unlinks.push((self.now, n as u8, other as u8));
+        }
         // A new link ends the one before it, of whose end the shard may not have heard.
         self.nodes[n].process.seats[usize::from(shard)]
             .linked
@@ -90,11 +92,21 @@ impl<M: Machine> World<M> {
         let (from, to) = (node_of(trace.from.node()), node_of(trace.to.node()));
         for mail in decode(bundle, Clocks::default()).unwrap_or_default() {
             self.narrate(format_args!("mail n{from}/{} > n{to}/{}: {mail:?}", trace.from.id(), trace.to.id()));
-            if let Mail::Work(Work::ChannelSend(send)) = mail
-                && let Some(intent) = tag(&send.payload)
-            {
-                let (id, owner) = (send.message_id, node_of(send.conn.shard.node()));
-                self.history.cluster.forwards.push(Forward { at: self.now, id, intent, owner, from, to });
+            let (at, cluster) = (self.now, &mut self.history.cluster);
+            match mail {
+                Mail::Work(Work::ChannelSend(send)) => cluster.forwards.extend(send.forward.map(|f| {
+                    let (round, owner) = ((send.conn.shard.0, f.series, f.round), node_of(send.conn.shard.node()));
+                    Forward { at, id: send.message_id, round, place: f.place, owner, from, to }
+                })),
+                Mail::Answer(Answer::Forwarded { series, round, place, outcome })
+                    if !matches!(outcome, SendOutcome::Taken { .. }) =>
+                {
+                    cluster.not_taken.insert(((trace.to.0, series, round), place), outcome);
+                }
+                Mail::Notice(Notice::Kick { conn, .. }) => {
+                    cluster.kicks.entry(conn.who.0 as LinkIx).or_default().push(at)
+                }
+                _ => {}
             }
         }
     }

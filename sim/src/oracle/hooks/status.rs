@@ -6,7 +6,7 @@ use crate::clock::SEC;
 use crate::history::{Event, History, LinkInfo, LinkIx, Violation};
 use crate::model::Maybe;
 use crate::oracle::kick::master;
-use crate::oracle::troubles::{Troubles, hindrances};
+use crate::oracle::troubles::{SETTLES, Troubles};
 use crate::oracle::{Logs, broken};
 use crate::scenario::hooks::Feed;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,14 +31,32 @@ pub(super) struct Presence {
     ended: u64,
     /// The earliest and the latest time at which it ceased to count.
     leaves: (u64, u64),
+    /// See [`Self::find_lapses`].
+    lapses: Vec<u64>,
 }
 
 impl Presence {
-    /// When it may have left the registry and come again by a roll call: the slot of its user changed hands, or its node was not heard.
-    fn reported_anew(&self, h: &History) -> impl Iterator<Item = u64> {
-        let slot = h.slot(&h.users[h.links[self.link as usize].user as usize]);
-        let all = h.offices_of(slot).map(|(at, ..)| (at, at)).chain(hindrances(h));
-        all.filter(|(from, to)| h.is_cluster() && *from <= self.leaves.1 && *to >= self.opened).map(|(from, _)| from)
+    /// When a registry may have dropped it although it was open, so that it is reported as gone, and perhaps as back (semantics 3.8.9).
+    /// A change of the leader alone is not among these.
+    fn find_lapses(&self, h: &History, troubles: &Troubles) -> Vec<u64> {
+        let l = &h.links[self.link as usize];
+        let (slot, open) = (h.slot(&h.users[l.user as usize]), self.opened..=self.ended);
+        let offices = || h.offices_of(slot).filter(|(at, _, on)| *on && open.contains(at)).map(|(at, ..)| at);
+        let login_repeated = offices().filter(|at| self.connected.is_none_or(|connected| *at <= connected));
+        // Whoever misses a roll call is closed.
+        let not_called =
+            offices().filter(|at| troubles.unheard(*at, at + SETTLES) && self.ended <= troubles.due(*at, HEARD));
+        let cut = |(at, node, from): &&(u64, u8, u8)| {
+            *from == l.shard >> 4 && open.contains(at) && leads(h, slot, *node, *at)
+        };
+        let unlinked = h.cluster.unlinks.iter().filter(cut).map(|(at, ..)| *at);
+        let kicks = h.cluster.kicks.get(&self.link).into_iter().flatten().copied();
+        let kick_lost = kicks.filter(|at| troubles.shaken(*at, at + SETTLES));
+        login_repeated.chain(not_called).chain(unlinked).chain(kick_lost).collect()
+    }
+
+    fn has_lapsed(&self, by: u64) -> bool {
+        self.lapses.iter().any(|at| *at <= by)
     }
 
     pub fn within(&self, from: u64, to: u64) -> Maybe {
@@ -75,7 +93,8 @@ pub(super) fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
         let crash = crash.filter(|_| !h.is_cluster());
         let leaves = (ended.saturating_sub(early), late.min(crash.unwrap_or(u64::MAX)));
         let master = master(h, link, connected.unwrap_or(leaves.1));
-        let presence = Presence { link, master, opened: l.opened, connected, ended, leaves };
+        let mut presence = Presence { link, master, opened: l.opened, connected, ended, leaves, lapses: Vec::new() };
+        presence.lapses = presence.find_lapses(h, &troubles);
         all.entry(&h.users[l.user as usize]).or_default().push(presence);
     }
     all
@@ -89,7 +108,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         for p in presences.values().filter(|all| 2 * all.len() < STATUS_LINES_MAX).flatten() {
             complete(h, &fates, &losses, p)?;
             for (fact, fate) in fates.range(Fact::Line(p.link, false)..=Fact::Line(p.link, true)) {
-                losses.once(h, NAME, *fact, fate, 1 + p.reported_anew(h).count())?;
+                losses.once(h, NAME, *fact, fate, 1 + p.lapses.len())?;
             }
         }
     }
@@ -118,22 +137,17 @@ fn in_order(
         let Some(p) = all.iter().find(|p| p.link as usize == link && h.links[link].flag == line.device_flag) else {
             return wrong("no such login");
         };
-        let leads = leads(h, h.slot(uid), x.node(), x.at);
-        let moved = !leads || p.reported_anew(h).any(|at| at <= x.at);
-        if !line.online && x.at < p.leaves.0 && !moved {
+        if !line.online && x.at < p.leaves.0 && !p.has_lapsed(x.at) {
             return wrong("it is still there");
         }
         if 2 * all.len() >= STATUS_LINES_MAX {
             continue;
         }
-        if leads {
+        if leads(h, h.slot(uid), x.node(), x.at) {
             last.insert(link, (p, line.online));
         }
         // What is reported anew looks like a repetition.
-        if !seen.insert((link, line.online))
-            || gaps.contains(uid)
-            || all.iter().any(|p| p.reported_anew(h).any(|at| at <= x.at))
-        {
+        if !seen.insert((link, line.online)) || gaps.contains(uid) || all.iter().any(|p| p.has_lapsed(x.at)) {
             continue;
         }
         let view = views.entry(uid).or_default();
@@ -171,7 +185,7 @@ fn is_old(h: &History, at: u64) -> bool {
 
 fn complete(h: &History, fates: &Fates<'_>, losses: &Losses, p: &Presence) -> Result<(), Violation> {
     // A retry leaves out what is not true any more.
-    let outdated = |online: bool| online && p.ended < u64::MAX || p.reported_anew(h).next().is_some();
+    let outdated = |online: bool| online && p.ended < u64::MAX || !p.lapses.is_empty();
     let is_told = |online| {
         fates
             .get(&Fact::Line(p.link, online))
