@@ -10,6 +10,8 @@ mod calls;
 mod facts;
 #[path = "cluster/failover.rs"]
 mod failover;
+#[path = "cluster/leftovers.rs"]
+mod leftovers;
 #[path = "cluster/presence.rs"]
 mod presence;
 #[path = "cluster/push.rs"]
@@ -174,7 +176,7 @@ impl Cluster {
 
     fn run(&mut self) {
         let links = self.links;
-        loop {
+        for _ in 0..100_000 {
             assert!(self.links < links + 10, "links are reset again and again while no time passes");
             let mut moved = false;
             for from in 0..self.nodes.len() {
@@ -209,6 +211,7 @@ impl Cluster {
                 return;
             }
         }
+        panic!("nodes answer each other without end while no time passes");
     }
 
     fn pass(&mut self, ns: u64) {

@@ -235,10 +235,14 @@ impl Outbox {
             part.state = if recorded { State::Recorded } else { State::Due };
         }
         if entry.parts.iter().all(|p| p.state == State::Recorded) {
-            self.close(slot, index);
             // Should it be lost, the rows are found by the next leader, and paid again.
             let paid = ListCommand::Paid { indexes: alloc::vec![index] };
-            slots.propose(ctx, slot, Command::Lists(paid), Waiter::Nobody);
+            if !slots.propose(ctx, slot, Command::Lists(paid), Waiter::Nobody) {
+                // There may be no next leader, as when a transfer fails: the timer asks for one part again, which leads back here.
+                entry.parts.iter_mut().take(1).for_each(|part| part.state = State::Due);
+                return self.answered.append(&mut entry.calls);
+            }
+            self.close(slot, index);
             ctx.counters.outbox_paid += 1;
             if !self.stopping {
                 // What could not be read begins at 0, and waits for the timer.

@@ -175,7 +175,9 @@ impl Slot {
                 let sought = match open {
                     Some(o) if o.to != to => return,
                     Some(o) if o.snapshot.id == id => o.seek(offset),
-                    _ => Sought::Unknown,
+                    // It is told of the one that is open. Were another begun, two requests under way would outdate each other for ever.
+                    Some(_) => return self.step(ctx, told, Input::SnapshotPart { to, id, offset, part: None }),
+                    None => Sought::Unknown,
                 };
                 match sought {
                     Sought::Here => self.read_chunk(ctx),

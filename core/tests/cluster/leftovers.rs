@@ -1,0 +1,61 @@
+//! What a slot has begun comes to its end under the same leader, although a step of it was late or refused.
+
+use super::facts::{count, leader, three};
+use super::failover::{MS, set_token};
+use super::support::SECOND;
+use super::{Cluster, Family, TICK, keys};
+use wukong_core::Input;
+use wukong_core::api::{ApiRequest, ListChange};
+use wukong_core::ids::{CallId, ChannelKey, NodeId, SlotId};
+use wukong_core::store::lists::List;
+
+#[test]
+fn late_requests_for_a_snapshot_that_was_given_up_begin_one_other() {
+    let mut c = Cluster::with(3, 1, |config| (config.slot_log_suffix, config.slot_log_max) = (2, 2));
+    let leader = c.gateway();
+    let follower = (leader + 1) % 3;
+    c.crash(follower);
+    for n in 0..20 {
+        c.node(leader).input(0, set_token(&format!("u{n}")));
+        c.pass(TICK);
+    }
+    c.node(leader).hold_loads = true;
+    c.start(follower);
+    c.pass(2 * SECOND);
+    let snapshots = |c: &Cluster| (count(c, |of| of.snapshots_begun), count(c, |of| of.snapshots_restored));
+    assert_eq!(snapshots(&c), (1, 0));
+    c.delayed.insert((follower, leader));
+    c.pass(7 * SECOND);
+    c.delayed.clear();
+    c.run();
+    c.node(leader).hold_loads = false;
+    c.pass(3 * SECOND);
+    assert_eq!(snapshots(&c), (2, 1));
+}
+
+fn owes_rows(c: &mut Cluster) -> bool {
+    c.node(0).disk.0.keys().any(|(family, key)| *family == Family::Meta && key.get(2) == Some(&keys::table::OWED))
+}
+
+#[test]
+fn what_is_paid_during_a_transfer_that_fails_is_owed_no_more() {
+    let mut c = three(1, 1, None);
+    let call = |c: &mut Cluster, n, request| c.node(0).input(0, Input::Call { call: CallId(n), request });
+    let (channel, change) = (ChannelKey { id: "team".into(), kind: 2 }, ListChange::Add(vec!["ann".into()]));
+    (c.node(1).hold, c.node(2).hold) = (true, true);
+    call(&mut c, 1, ApiRequest::ChangeList { channel, list: List::Members, change });
+    // One commit after the other, until only Ann's row waits for its own.
+    for _ in 0..10 {
+        c.pass(TICK);
+        if !owes_rows(&mut c) {
+            (1..3).for_each(|n| c.node(n).release());
+            (c.node(1).hold, c.node(2).hold) = (true, true);
+        }
+    }
+    call(&mut c, 2, ApiRequest::TransferSlot { slot: SlotId(0), to: NodeId(3) });
+    c.pass(1_600 * MS);
+    assert_eq!((owes_rows(&mut c), &c.node(0).answers[..]), (true, &[][..]));
+    c.node(1).release();
+    c.pass(15 * SECOND);
+    assert_eq!((leader(&c, SlotId(0)), owes_rows(&mut c)), (Some(0), false));
+}
