@@ -431,6 +431,10 @@ impl<M: Machine> World<M> {
         }
     }
 
+    pub(super) fn lift_ban(&mut self, channel: ChannelKey) {
+        self.until_done(ApiRequest::SetChannel { channel, flags: ChannelFlags::default() }, Vec::new(), 100 * MS);
+    }
+
     /// The run calms down: who was banned may connect again, whoever has no token gets one.
     pub(crate) fn make_peace(&mut self) {
         let mut banned: Vec<ChannelKey> = Vec::new();
@@ -444,7 +448,7 @@ impl<M: Machine> World<M> {
             }
         }
         for channel in banned {
-            self.until_done(ApiRequest::SetChannel { channel, flags: ChannelFlags::default() }, Vec::new(), 100 * MS);
+            self.lift_ban(channel);
         }
         // A visitor needs none until one of their devices is given one; then the others wait for theirs.
         let has = |d: &Device| !d.stranger && !d.token.is_empty();

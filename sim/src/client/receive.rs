@@ -6,7 +6,9 @@ use crate::history::{IntentIx, LinkIx, UserIx, Wrong};
 use crate::machine::Machine;
 use crate::world::net::Mark;
 use crate::world::{Event, Phase, World};
+use wukong_core::error::Refusal;
 use wukong_core::ids::CallId;
+use wukong_core::ids::channel::person;
 use wukong_proto::jsonrpc::put_recv_ack;
 use wukong_proto::{ConnAck, Frame, ReasonCode, Recv, RecvAck, SendAck, Text, encode_recv_ack};
 
@@ -147,6 +149,11 @@ impl<M: Machine> World<M> {
             (&c.request, &c.answer)
         {
             let (uid, token, flag): (Text, Text, u8) = (uid.clone(), token.clone(), *device_flag);
+            // A ban that was on its way through another node has arrived behind the call that lifts it, and whom it kicked stays away.
+            let banned = matches!(c.answer, Some(ApiAnswer::Refused(Refusal::Reason(ReasonCode::BAN))));
+            if banned && self.history.is_cluster() && self.phase == Phase::Settling {
+                self.lift_ban(person(&uid));
+            }
             let user = self.history.user(&uid);
             let current = self.devices.iter().any(|d| d.user == user && d.flag == flag && d.token == token);
             if current {
