@@ -62,6 +62,11 @@ impl Lag {
         self.page > 0
     }
 
+    /// Whether the client counts as one that reads: it has not been behind for long.
+    pub fn reads(&self, now: Instant) -> bool {
+        self.behind.is_none_or(|since| now < since + limits::LAGGING_PATIENCE)
+    }
+
     /// A message was pushed to the connection.
     pub fn judge(&mut self, ctx: &mut Ctx, delivery: &Delivery) -> Fate {
         if ctx.mutant(Mutant::FloodUnbounded) {
@@ -82,7 +87,7 @@ impl Lag {
         if !behind && room && !known {
             return Fate::Written;
         }
-        let reads = self.behind.is_none_or(|since| ctx.now.mono < since + limits::LAGGING_PATIENCE);
+        let reads = self.reads(ctx.now.mono);
         let most = ctx.config.missed_max * if reads { limits::MISSED_READING } else { 1 };
         if !known {
             if self.missed.len() >= most {

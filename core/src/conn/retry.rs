@@ -182,10 +182,12 @@ impl Conns {
     fn repeat(&mut self, ctx: &mut Ctx, id: ConnId) -> usize {
         let (now, mut count, mut bytes) = (ctx.now.mono, 0, 0);
         while let Some(conn) = self.map.get_mut(&id) {
-            if conn.lagging {
+            // One long RECV makes a client that reads lag for a moment. That must not cost the others a whole span.
+            if conn.lagging && !conn.lag.as_ref().is_some_and(|lag| lag.reads(now)) {
                 conn.unacked.postpone(now);
             }
-            if bytes <= ctx.config.outbound_lagging / 8
+            if !conn.lagging
+                && bytes <= ctx.config.outbound_lagging / 8
                 && !conn.lag.as_ref().is_some_and(|lag| lag.awaits_page())
                 && let Some(delivery) = conn.unacked.take_due(ctx.now, &mut self.retries.bytes)
             {
