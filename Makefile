@@ -2,7 +2,7 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup compilers server run cluster dist-server dist image test check fmt fmt-check clippy tidy gate deny
+.PHONY: help setup compilers server run cluster dist-server dist image test test-cluster check fmt fmt-check clippy tidy gate deny
 .PHONY: sim sim-runtime doctor small mutants fuzz fuzz-decoders chaos bench clean
 
 ENV := source scripts/env.sh &&
@@ -62,6 +62,11 @@ test: ## every test, end to end ones included: make test ARGS="-p wukong-core na
 	@$(ENV) { test -d "$$CARGO_TARGET_DIR/debug" || echo "test: first build, release and debug: several minutes"; }
 	$(ENV) cargo build $(LOCKED) --release -p wukong-runtime
 	$(ENV) WUKONGIM_BIN="$$CARGO_TARGET_DIR/release/wukongim" cargo test $(LOCKED) $(if $(ARGS),$(ARGS),--workspace)
+
+# These tests mostly wait, so more of them run at once than there may be processors.
+test-cluster: ## the tests of compatibility and of the SDKs against three nodes, one of which is killed during each
+	WUKONGIM_TEST_NODES=3+kill RUST_TEST_THREADS="$${RUST_TEST_THREADS:-4}" $(MAKE) --no-print-directory test \
+		ARGS="--workspace --no-fail-fast --test compat --test sdk $(ARGS)"
 
 check: ## fast, changes nothing: format, lints, rules of the tree, purity gate, licences
 	@scripts/setup.sh packages

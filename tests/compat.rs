@@ -1,6 +1,8 @@
 //! What back ends written against the reference rely on, line by line, against the real server. Each test is named in
 //! `docs/compatibility.md`, which the module `document` writes and checks.
 
+#[path = "compat/any_node.rs"]
+mod any_node;
 #[path = "compat/channels.rs"]
 mod channels;
 #[path = "compat/conversations.rs"]

@@ -6,6 +6,8 @@
 mod cases;
 #[path = "sdk/client.rs"]
 mod client;
+#[path = "sdk/failover.rs"]
+mod failover;
 #[path = "sdk/groups.rs"]
 mod groups;
 #[path = "sdk/person.rs"]
@@ -34,7 +36,7 @@ impl Chat {
     fn start(server: &Server) -> Chat {
         let [a, b] = ["ann", "bob"].map(|uid| {
             server.api().set_token(uid, &format!("token of {uid}"), 1);
-            Person::start(uid, &format!("token of {uid}"), &server.http())
+            Person::start(uid, &format!("token of {uid}"), server)
         });
         a.wait_connected();
         b.wait_connected();
@@ -141,12 +143,12 @@ fn people_chat_and_one_who_was_away_syncs() {
 
     // The wrong token is refused for good, and says why.
     server.api().set_token("cid", "right", 1);
-    let wrong = Person::start("cid", "wrong", &server.http());
+    let wrong = Person::start("cid", "wrong", &server);
     let refused = wait_for("a refusal", Duration::from_secs(10), || wrong.told().statuses.first().copied());
     assert_eq!((refused.0, refused.1), (3, 2));
     drop(wrong);
 
-    let cid = Person::start("cid", "right", &server.http());
+    let cid = Person::start("cid", "right", &server);
     cid.wait_connected();
     let list = cid.ask(&json!({"order": "conversations"}));
     let row = &list["rows"][0];
@@ -163,7 +165,7 @@ fn people_chat_and_one_who_was_away_syncs() {
 
 #[test]
 fn a_crash_loses_nothing_and_the_sdk_comes_back() {
-    let mut server = Server::service(tokens());
+    let mut server = Server::service_to_end(tokens());
     let chat = Chat::start(&server);
     let back = chat.talk(|| {
         let mut back = Duration::ZERO;
@@ -175,6 +177,9 @@ fn a_crash_loses_nothing_and_the_sdk_comes_back() {
             server.launch();
             chat.wait_connects(crash + 1);
             back = back.max(start.elapsed());
+            // The SDK forgets a message whose copy with the old keys is refused. A crash before the other copy is answered would leave
+            // it at that refusal.
+            chat.people().iter().for_each(|(person, _)| person.wait_caught_up());
         }
         sleep(1.0);
         back
@@ -194,7 +199,10 @@ fn a_stalled_disk_costs_no_promise() {
     let server = Server::service(tokens().arg("--test-stall-file").arg(&stall));
     let chat = Chat::start(&server);
     let answered = || chat.people().map(|(p, _)| p.told().account.acked());
+    // It could not come back on a stalled disk.
+    server.victim.spare();
     chat.talk(|| {
+        wait_for("the first acknowledgements", Duration::from_secs(30), || (!answered().contains(&0)).then_some(()));
         sleep(1.0);
         fs::write(&stall, "").expect("the disk stalls");
         sleep(1.0);
@@ -206,6 +214,7 @@ fn a_stalled_disk_costs_no_promise() {
             let now = answered();
             (now[0] > before[0] && now[1] > before[1]).then_some(())
         });
+        server.victim.kill();
         sleep(1.0);
     });
     let verdict = chat.settle(&server);
@@ -217,7 +226,7 @@ fn a_stalled_disk_costs_no_promise() {
 
 #[test]
 fn a_graceful_stop_loses_nothing_and_the_sdk_comes_back() {
-    let mut server = Server::service(tokens());
+    let mut server = Server::service_to_end(tokens());
     let chat = Chat::start(&server);
     chat.talk(|| {
         sleep(1.0);

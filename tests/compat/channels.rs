@@ -441,7 +441,7 @@ fn temporary_channels_take_a_list() {
 
 #[test]
 fn lists_survive_a_crash() {
-    let mut w = World::start();
+    let mut w = World::to_crash();
     w.group("g", &["ann", "bob"]);
     w.ok("/channel/blacklist_add", of("g", 2, json!({"uids": ["bob"]})));
     w.ok("/channel/whitelist_add", of("h", 2, json!({"uids": ["ann"]})));

@@ -227,7 +227,7 @@ fn a_deleted_conversation_comes_back_with_the_next_message() {
 
 #[test]
 fn cursors_and_rows_survive_a_crash() {
-    let mut w = World::start();
+    let mut w = World::to_crash();
     w.chatter("ann", "bob", 1, 3);
     w.ok("/conversations/setUnread", at("bob", "ann", 1, json!({"unread": 2})));
     w.group("g", &["ann", "bob"]);

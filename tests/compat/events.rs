@@ -1,4 +1,6 @@
 //! Events of messages that are written while they are read (http-api 5).
+//!
+//! The text of an open stream dies with its leader, which the last test is about. The others spare the victim while they need such text.
 
 use super::world::{Person, World, base64, members, merge};
 use serde_json::{Value, json};
@@ -66,6 +68,7 @@ fn a_stream_has_a_session_wherever_its_events_go() {
     let sent = begin(&w, "m1");
     // Nobody says who the sender is, or which message it is: the session does, on whatever shard.
     let mut bob = w.client("bob");
+    w.server.victim.spare();
     let got = add(&w, delta("m1", "e1", "hel"));
     assert_eq!((&got["from_uid"], &got["channel_id"]), (&json!("bot"), &json!("bob")));
     let (_, _, data) = hears(&mut bob);
@@ -84,6 +87,7 @@ fn a_stream_has_a_session_wherever_its_events_go() {
 #[test]
 fn events_reach_who_is_there_and_are_stored_when_they_end() {
     let w = World::start();
+    w.server.victim.spare();
     begin(&w, "m1");
     let device = |id: &str| Login { device_id: id.to_owned(), ..Login::new("bob") };
     let (mut bob, mut old) = (w.login(&device("new")), w.login(&Login { version: 4, ..device("old") }));
@@ -129,6 +133,7 @@ fn events_reach_who_is_there_and_are_stored_when_they_end() {
     }
     // Codecs before version 5 fail on it.
     old.hears_nothing();
+    w.server.victim.kill();
     let shown = message(&w, json!({}));
     assert_eq!(
         (&shown["end"], &shown["end_reason"], &shown["stream_data"]),
@@ -231,7 +236,7 @@ fn the_lanes_of_a_message_are_synced() {
 
 #[test]
 fn what_was_answered_survives_a_crash_and_what_was_lost_is_said_to_be() {
-    let mut w = World::start();
+    let mut w = World::to_crash();
     begin(&w, "m1");
     add(
         &w,

@@ -120,6 +120,8 @@ fn an_outcome_that_is_not_known_in_time_is_a_failure() {
     let folder = TempDir::new();
     let stall = folder.path().join("stall");
     let w = World::with(Options::default().arg("--test-stall-file").arg(&stall));
+    // Nobody is elected on stalled disks.
+    w.server.victim.spare();
     w.chatter("ann", "bob", 1, 1);
     std::fs::write(&stall, "").expect("the disk stalls");
     let body =
@@ -132,9 +134,11 @@ fn an_outcome_that_is_not_known_in_time_is_a_failure() {
     assert_eq!(fast["message_seq"], json!(0), "who does not wait is answered");
     std::fs::remove_file(&stall).expect("the disk goes on");
     // Asked again, it is one message.
-    let again = w.read("/message/send", body);
+    let again = w.read("/message/send", body.clone());
     assert_eq!((&again["reason"], &again["message_seq"]), (&json!(1), &json!(2)));
     wait_for("the third", Duration::from_secs(10), || (w.seqs("bob", "ann", 1) == [1, 2, 3]).then_some(()));
+    w.server.victim.kill();
+    assert_eq!(w.read("/message/send", body), again);
 }
 
 #[test]
@@ -239,7 +243,7 @@ fn commands_to_a_person_show_their_channel_as_the_reference_does() {
 
 #[test]
 fn a_list_of_subscribers_gets_a_command() {
-    let mut w = World::start();
+    let mut w = World::to_crash();
     let (mut ann, mut eve) = (w.client("ann"), w.client("eve"));
     let to = |no_persist: u8| json!({"subscribers": ["ann", "bob"], "header": {"sync_once": 1, "no_persist": no_persist}, "payload": "aGk="});
     assert_eq!(w.read("/message/send", to(0))["status"], json!(200));
@@ -427,6 +431,8 @@ fn messagesync_has_the_five_windows() {
 fn a_limit_of_zero_is_a_hundred() {
     let w = World::start();
     w.group("g", &["ann"]);
+    // Who does not wait is promised nothing.
+    w.server.victim.spare();
     for _ in 0..101 {
         w.say("ann", "g", 2, json!({"wait": 0}));
     }
@@ -434,6 +440,7 @@ fn a_limit_of_zero_is_a_hundred() {
         let last = w.get("/channel/max_message_seq?channel_id=g&channel_type=2");
         (last["message_seq"] == json!(101)).then_some(())
     });
+    w.server.victim.kill();
     for limit in [0, -5] {
         let (newest, more) = window(&w, 0, 0, limit, 0);
         assert_eq!((newest.len(), newest[0], more), (100, 2, 1));

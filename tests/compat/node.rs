@@ -6,7 +6,12 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 use wukong_proto::Flags;
-use wukong_tests::support::Options;
+use wukong_tests::support::{Api, Options};
+
+/// Figures are those of one node: in a cluster the back end names that of the clients.
+fn figures(w: &World, path: &str) -> Value {
+    if w.server.is_cluster() { w.get(&format!("{path}&node_id={}", w.server.node_id())) } else { w.get(path) }
+}
 
 #[test]
 fn cors_and_preflight() {
@@ -90,22 +95,31 @@ fn addresses_have_the_formats_of_the_sdks() {
     assert_eq!(w.get("/route?uid=ann"), outside);
     assert_eq!(w.get("/route?intranet=2"), outside);
     assert_eq!(w.get("/route?intranet=1")["ws_addr"], json!(""));
+    // A cluster has a group for each leader, so these two are of one slot. Those of several are in tests/cluster.rs.
     let mut many = outside;
-    many["uids"] = json!(["ann", "bob"]);
-    assert_eq!(w.read("/route/batch", json!(["ann", "bob"])), json!([many]));
+    many["uids"] = json!(["ann", "bob70"]);
+    assert_eq!(w.read("/route/batch", many["uids"].clone()), json!([many]));
+    if !w.server.is_cluster() {
+        many["uids"] = json!(["ann", "bob"]);
+        assert_eq!(w.read("/route/batch", many["uids"].clone()), json!([many]));
+    }
     assert_eq!(w.read("/route/batch?intranet=1", json!([]))[0]["uids"], json!([]));
     w.err("/route/batch", json!({}));
     assert_failed(&w.api.get("/route?node_id=4711"));
     let wss = World::with(Options::default().env("WK_EXTERNAL_WSSADDR", "wss://im.example:443"));
+    wss.server.victim.kill();
     assert_eq!(wss.get("/route")["wss_addr"], json!("wss://im.example:443"));
 }
 
 #[test]
 fn probes_and_metrics() {
     let w = World::start();
+    // It would tell of a node that is missing.
+    w.server.victim.spare();
     assert_eq!(w.get("/health"), json!({"status": "ok"}));
     assert_eq!(w.get("/healthz"), json!({"status": "ok"}));
     assert_eq!(w.get("/readyz"), json!({"ready": true}));
+    w.server.victim.kill();
     let page = w.api.get("/metrics");
     assert!(page.status == 200 && page.header("content-type").is_some_and(|t| t.starts_with("text/plain")));
     assert!(page.body.lines().any(|line| line.starts_with("wukongim_sends_total")), "{}", page.body);
@@ -118,24 +132,30 @@ fn figures_of_connections_and_of_the_node() {
     let (mut ann, mut bob) = (w.client("ann"), w.client("bob"));
     assert_eq!(ann.send("g", 2, Flags::RED_DOT).0, 1);
     bob.message();
-    let connz = w.get("/connz?uid=bob");
+    let connz = figures(&w, "/connz?uid=bob");
     let row = &connz["connections"][0];
     assert_eq!((&connz["total"], connz["connections"].as_array().map(Vec::len)), (&json!(2), Some(1)), "{connz}");
     assert_eq!(
         (&row["uid"], &row["ip"], &row["out_msgs"], &row["in_msgs"]),
         (&json!("bob"), &json!("127.0.0.1"), &json!(1), &json!(0))
     );
-    assert_eq!((&row["out_msg_bytes"], &row["device"], &row["node_id"]), (&json!(2), &json!("APP"), &json!(1001)));
+    assert_eq!(
+        (&row["out_msg_bytes"], &row["device"], &row["node_id"]),
+        (&json!(2), &json!("APP"), &json!(w.server.node_id()))
+    );
     assert!(
         row["in_packet_bytes"].as_u64().is_some_and(|n| n > 20) && row["out_packets"].as_u64().is_some_and(|n| n >= 2),
         "{row}"
     );
     assert!(row["port"].as_u64().is_some_and(|p| p > 0) && row["version"].as_u64().is_some_and(|v| v > 0));
-    let sorted = w.get("/connz?sort=inMsgDesc&limit=1");
+    let sorted = figures(&w, "/connz?sort=inMsgDesc&limit=1");
     assert_eq!(sorted["connections"][0]["uid"], json!("ann"));
     assert_failed(&w.api.get("/connz?node_id=4711"));
-    let varz = w.get("/varz?show=conn");
-    assert_eq!((&varz["connections"], &varz["server_id"], &varz["in_msgs"]), (&json!(2), &json!("1001"), &json!(1)));
+    let varz = figures(&w, "/varz?show=conn");
+    assert_eq!(
+        (&varz["connections"], &varz["server_id"], &varz["in_msgs"]),
+        (&json!(2), &json!(w.server.node_id().to_string()), &json!(1))
+    );
     assert!(varz["mem"].as_u64().is_some_and(|n| n > 0) && varz["cpu"].is_number(), "{varz}");
     assert_eq!(varz["conns"].as_array().map(Vec::len), Some(2));
     assert_eq!(w.get("/varz/setting")["stress_on"], json!(0));
@@ -146,7 +166,7 @@ fn one_connection_is_ended() {
     let w = World::start();
     for (path, reason) in [("/conn/kick", Some(12)), ("/conn/remove", None)] {
         let (mut ann, mut bob) = (w.client("ann"), w.client("bob"));
-        let id = w.get("/connz?uid=ann")["connections"][0]["id"].clone();
+        let id = figures(&w, "/connz?uid=ann")["connections"][0]["id"].clone();
         w.ok(path, json!({"uid": "bob", "conn_id": id}));
         ann.hears_nothing();
         w.ok(path, json!({"uid": "ann", "conn_id": id}));
@@ -184,6 +204,7 @@ fn a_body_or_a_list_that_is_too_long_is_refused() {
     let mut status = [0; 12];
     stream.read_exact(&mut status).expect("it is not waited for");
     assert_eq!(&status, b"HTTP/1.1 413");
+    w.server.victim.kill();
     let many: Vec<Value> = (0..10_001).map(|n| json!(format!("u{n}"))).collect();
     assert_failed(&w.api.post("/user/onlinestatus", &json!(many)));
 }
@@ -213,5 +234,7 @@ fn load_generators_prepare_what_they_measure() {
     assert_eq!(w.verdict("u0", "g", 2), 3);
     let reset = batch("items", json!([{"channel_id": "g", "channel_type": 2, "subscribers": ["u0"], "reset": true}]));
     assert_failed(&post("/bench/v1/channels/subscribers", reset));
-    assert!(get("/bench/v1/snapshot")["counts"]["sends"].as_u64().is_some_and(|n| n >= 3));
+    // SENDs are counted at the node of their connection.
+    let snapshot = Api::new(&w.server.own_http()).raw("GET", "/bench/v1/snapshot", &bearer, "").json();
+    assert!(snapshot["counts"]["sends"].as_u64().is_some_and(|n| n >= 3));
 }

@@ -51,6 +51,8 @@ fn check_applies_the_rights_of_the_sender() {
 fn a_message_for_some_reaches_them_alone() {
     let w = World::start();
     w.group("g", &["ann", "bob"]);
+    // The text of an open stream dies with its leader.
+    w.server.victim.spare();
     let [mut ann, mut bob, mut removed] = ["ann", "bob", "cid"].map(|uid| w.client(uid));
     w.say("", "g", 2, json!({"subscribers": ["cid", "ann", "ann"], "client_msg_no": "n", "is_stream": 1}));
     let delta = json!({
@@ -64,6 +66,7 @@ fn a_message_for_some_reaches_them_alone() {
     let told = ann.client.recv(Duration::from_secs(10));
     assert!(matches!(told, Ok(Some(Event::Other(Frame::Event(_))))), "{told:?}");
     assert_eq!(["ann", "bob"].map(|uid| reads(&w, uid, "secret")), [true, false]);
+    w.server.victim.kill();
 
     let many: Vec<String> = (0..1_001).map(|n| format!("{n:0120}")).collect();
     for (kind, to) in
@@ -92,6 +95,8 @@ fn reads(w: &World, uid: &str, text: &str) -> bool {
 fn events_keep_to_the_audience_without_is_stream() {
     let w = World::start();
     w.group("g", &["ann", "eve"]);
+    // The text of an open stream dies with its leader.
+    w.server.victim.spare();
     let [mut ann, mut eve] = ["ann", "eve"].map(|uid| w.client(uid));
     w.say("bot", "g", 2, json!({"subscribers": ["ann"], "client_msg_no": "n", "wait": 0}));
     assert!(writes(&w, "n", "secret", json!({"from_uid": "bot"})));
@@ -100,6 +105,8 @@ fn events_keep_to_the_audience_without_is_stream() {
     let next = [&mut ann, &mut eve].map(|person| person.client.recv(Duration::from_secs(10)));
     assert_eq!(next.map(|told| matches!(told, Ok(Some(Event::Other(Frame::Event(_)))))), [true, false]);
     assert!(!reads(&w, "eve", "secret"));
+    w.server.victim.kill();
+    assert_eq!(w.seqs("eve", "g", 2), [2]);
 }
 
 #[test]
@@ -108,6 +115,8 @@ fn of_messages_with_one_number_the_first_takes_events() {
     w.group("g", &["ann", "eve"]);
     let stream = |no, to: &[&str]| json!({"subscribers": to, "client_msg_no": no, "is_stream": 1});
     for (no, to) in [("some", &["eve"][..]), ("all", &[])] {
+        // The text of an open stream dies with its leader.
+        w.server.victim.spare();
         let first = w.say("bot", "g", 2, stream(no, to))["message_id"].take();
         let second = w.say("other", "g", 2, stream(no, &["ann"]))["message_id"].take();
         for names in [json!({"from_uid": "other"}), json!({"message_id": second}), json!({})] {
@@ -115,7 +124,9 @@ fn of_messages_with_one_number_the_first_takes_events() {
         }
         assert!(writes(&w, no, no, json!({"from_uid": "bot"})) && writes(&w, no, "!", json!({"message_id": first})));
         assert!(reads(&w, "eve", &format!("{no}!")));
+        w.server.victim.kill();
     }
+    w.server.victim.spare();
     // What is not stored is no resend, so one sender can have two messages of one number.
     let unstored = |to| w.say("bot", "g", 2, json!({"subscribers": [to], "client_msg_no": "twice", "no_persist": 1}));
     let names = ["eve", "ann"].map(|to| json!({"from_uid": "bot", "message_id": unstored(to)["message_id"]}));
@@ -150,7 +161,7 @@ fn reads_and_cursors_ask_for_no_membership() {
 
 #[test]
 fn a_message_for_others_is_in_no_page_and_no_count() {
-    let mut w = World::start();
+    let mut w = World::to_crash();
     w.group("g", &["ann", "bob"]);
     for seq in 1..=50 {
         let to = if [2, 4, 30].contains(&seq) { json!([]) } else { json!(["ann"]) };

@@ -13,7 +13,6 @@ pub enum Proof {
 
 use Proof::{By, Kept, Not};
 
-const NODES: &str = "needs several nodes that pass events on, which this version does not";
 const NO_TAGS: &str = "receivers are read from the members' rows, there are no tags";
 
 pub const SEMANTICS: &[(u8, &str, Proof)] = &[
@@ -34,7 +33,11 @@ pub const SEMANTICS: &[(u8, &str, Proof)] = &[
     ),
     (6, "order of pushes per channel not kept", By("sim/src/oracle/order.rs")),
     (7, "linear lists per uid and channel", Not("a matter of speed: the load generator measures it")),
-    (8, "forwarding is fire and forget", Not(NODES)),
+    (
+        8,
+        "forwarding is fire and forget",
+        By("core/tests/cluster/sends.rs::what_a_dead_leader_left_unanswered_is_stored_once_and_in_order"),
+    ),
     (9, "no CONNACK on authentication failure", By("sim/src/oracle/session.rs users::a_token_admits_its_device")),
     (
         10,
@@ -46,7 +49,11 @@ pub const SEMANTICS: &[(u8, &str, Proof)] = &[
         "a connection could close right after its login",
         By("tests/vectors.rs::a_send_before_connack_is_taken_when_it_is_repeated"),
     ),
-    (12, "presence lost on leader change", Not(NODES)),
+    (
+        12,
+        "presence lost on leader change",
+        By("core/tests/cluster/presence.rs::a_connection_and_a_login_outlive_the_leader"),
+    ),
     (13, "no offline status line for users of slot 0", By("tests/hooks/bodies.rs::bob_comes_and_goes")),
     (
         14,
@@ -120,7 +127,11 @@ pub const SEMANTICS: &[(u8, &str, Proof)] = &[
         By("channels::members_who_join_hear_the_next_message channels::members_are_removed"),
     ),
     (31, "tag missing at a receiver", Not(NO_TAGS)),
-    (32, "a message could reach nobody", Not(NODES)),
+    (
+        32,
+        "a message could reach nobody",
+        By("core/tests/cluster/push.rs::a_node_that_stands_still_stops_nobody_and_its_slots_catch_up_from_the_log"),
+    ),
     (33, "receivers of temporary channels are volatile", By("messages::a_list_of_subscribers_gets_a_command")),
     (
         34,
@@ -164,7 +175,7 @@ pub const SEMANTICS: &[(u8, &str, Proof)] = &[
     (45, "a cut command sync skips commands", By("messages::a_cut_hand_out_loses_no_command")),
     (46, "the client's seq is never found for people", By("conversations::a_sync_tells_only_what_the_client_lacks")),
     (47, "deleted boundary off by one", By("conversations::a_deleted_conversation_comes_back_with_the_next_message")),
-    (48, "one failing node fails the sync", Not(NODES)),
+    (48, "one failing node fails the sync", By(super::table::ANY_NODE)),
     (49, "paging before filtering", By("conversations::a_sync_has_pages")),
     (50, "downward windows unclamped", By("messages::a_start_above_the_newest_is_the_newest sim/src/oracle/window.rs")),
     (51, "the first message loses its header", By("messages::a_message_object_has_the_members_of_the_reference")),

@@ -181,6 +181,7 @@ pub const ROUTES: &[Line] = &[
     line("11.5", "GET /metrics (on the API port)", Same, "node::probes_and_metrics"),
 ];
 
+pub const ANY_NODE: &str = "any_node::all_nodes_answer_alike_also_when_one_is_dead";
 const NO_MANAGER: &str = "there is no manager port yet";
 
 /// The other routes, and what version 3 added.
@@ -306,12 +307,7 @@ pub const CHECKLIST: &[Line] = &[
         "users::who_is_online_is_told_by_connection",
     ),
     line("9", "/route formats", Same, "node::addresses_have_the_formats_of_the_sdks"),
-    line(
-        "10",
-        "Every node answers every P0 route identically",
-        Missing("nodes do not pass calls on to each other yet; one node alone serves all"),
-        "",
-    ),
+    line("10", "Every node answers every P0 route identically", Same, ANY_NODE),
     line(
         "11",
         "Flags reset when not given; reasons 3, 4, 13, 19, 24, 25 seen by a client",
@@ -361,12 +357,7 @@ pub const DEFECTS: &[Line] = &[
         Better("6"),
         "messages::a_channel_that_was_never_used_is_empty_and_stays_so",
     ),
-    line(
-        "7",
-        "clearUnread, setUnread, delete use the local replica",
-        Missing("needs several nodes that pass calls on"),
-        "",
-    ),
+    line("7", "clearUnread, setUnread, delete use the local replica", Better("7"), ANY_NODE),
     line(
         "8",
         "setUnread cannot raise, underflows",
@@ -430,7 +421,7 @@ pub const DEFECTS: &[Line] = &[
         Better("20"),
         "events::a_stream_has_a_session_wherever_its_events_go",
     ),
-    line("21", "systemuids_add answers 400 after a stored change", Missing("needs several nodes"), ""),
+    line("21", "systemuids_add answers 400 after a stored change", Better("21"), ANY_NODE),
     line(
         "22",
         "/message/sync cut by its limit skips messages",
@@ -455,7 +446,7 @@ pub const DEFECTS: &[Line] = &[
         Better("25"),
         "sim/src/oracle/durable.rs sim/src/oracle/window.rs",
     ),
-    line("26", "A failing node fails conversation/sync", Missing("needs several nodes that pass calls on"), ""),
+    line("26", "A failing node fails conversation/sync", Better("26"), ANY_NODE),
     line(
         "27",
         "Former members could go on reading a group",

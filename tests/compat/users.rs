@@ -12,6 +12,7 @@ fn device(uid: &str, flag: u8, token: &str) -> Login {
 }
 
 fn refused(w: &World, login: &Login) -> u8 {
+    w.server.victim.step();
     match Connection::connect(&w.server.tcp(), login) {
         Err(ConnectError::Refused(reason)) => reason.0,
         other => panic!("not refused: {:?}", other.map(|_| ())),
@@ -44,7 +45,7 @@ fn tokens_are_never_logged() {
     w.ok("/user/token", json!({"uid": "ann", "token": "the-stored-one"}));
     assert_eq!(refused(&w, &device("ann", 0, "the-wrong-one")), 2);
     drop(w.login(&device("ann", 0, "the-stored-one")));
-    let log = w.server.log();
+    let log = w.server.logs();
     assert!(!log.contains("the-stored-one") && !log.contains("the-wrong-one"), "{log}");
 }
 

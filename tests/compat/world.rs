@@ -4,11 +4,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::{Value, json};
+use std::collections::HashSet;
 use std::time::Duration;
 use wukong_client::blocking::Connection;
 use wukong_client::{Event, Login, Outgoing, fresh};
 use wukong_proto::{Flags, Recv, Text};
-use wukong_tests::support::{Answer, Api, Options, Server, wait_for};
+use wukong_tests::support::{Answer, Api, Options, Server, Victim, wait_for};
 
 /// How long something that must come may take.
 const SOON: Duration = Duration::from_secs(10);
@@ -26,8 +27,17 @@ impl World {
     }
 
     pub fn with(options: Options) -> World {
+        World::of(Server::service, options)
+    }
+
+    /// For a test that kills the server itself.
+    pub fn to_crash() -> World {
+        World::of(Server::service_to_end, Options::default())
+    }
+
+    fn of(start: fn(Options) -> Server, options: Options) -> World {
         // More than one shard, so that users and channels of one test lie apart.
-        let server = Server::service(options.env("WK_SHARDS", "3"));
+        let server = start(options.env("WK_SHARDS", "3"));
         let api = server.api();
         World { server, api }
     }
@@ -86,8 +96,9 @@ impl World {
     }
 
     pub fn login(&self, login: &Login) -> Person {
+        self.server.victim.step();
         let client = Connection::connect(&self.server.tcp(), login).unwrap_or_else(|e| panic!("{}: {e}", login.uid));
-        Person { client, seq: 0 }
+        Person { client, seq: 0, victim: self.server.victim.clone(), heard: HashSet::new() }
     }
 
     /// The reason code of a SEND by `from` on a fresh connection.
@@ -134,15 +145,32 @@ impl World {
 pub struct Person {
     pub client: Connection,
     seq: u32,
+    victim: Victim,
+    heard: HashSet<i64>,
 }
 
 impl Person {
+    /// Where leaders die, a message may come again if it is marked so (semantics 5.9.4).
+    fn next(&mut self, most: Duration) -> Result<Option<Event>, String> {
+        loop {
+            match self.client.recv(most).map_err(|e| e.to_string())? {
+                Some(Event::Recv(recv))
+                    if self.victim.exists() && !self.heard.insert(recv.message_id) && recv.flags.dup() =>
+                {
+                    self.client.recv_ack(&recv).expect("acknowledged");
+                }
+                other => return Ok(other),
+            }
+        }
+    }
+
     /// Reason, message id, seq.
     pub fn send(&mut self, channel_id: &str, channel_type: u8, flags: Flags) -> (u8, i64, u64) {
         self.send_as(&fresh::msg_no(), channel_id, channel_type, flags)
     }
 
     pub fn send_as(&mut self, no: &str, channel_id: &str, channel_type: u8, flags: Flags) -> (u8, i64, u64) {
+        self.victim.step();
         self.seq += 1;
         let message = Outgoing {
             client_seq: self.seq,
@@ -154,7 +182,7 @@ impl Person {
         };
         self.client.write(&message).expect("sent");
         loop {
-            match self.client.recv(SOON) {
+            match self.next(SOON) {
                 Ok(Some(Event::SendAck(ack))) if ack.client_seq == self.seq => {
                     return (ack.reason.0, ack.message_id, ack.message_seq);
                 }
@@ -166,7 +194,7 @@ impl Person {
 
     /// The next message, acknowledged.
     pub fn message(&mut self) -> Recv {
-        match self.client.recv(SOON) {
+        match self.next(SOON) {
             Ok(Some(Event::Recv(recv))) => {
                 self.client.recv_ack(&recv).expect("acknowledged");
                 recv
@@ -177,7 +205,7 @@ impl Person {
 
     /// Nothing comes.
     pub fn hears_nothing(&mut self) {
-        match self.client.recv(QUIET) {
+        match self.next(QUIET) {
             Ok(None) => {}
             other => panic!("something came: {other:?}"),
         }
@@ -185,7 +213,7 @@ impl Person {
 
     /// The reason of the DISCONNECT that comes.
     pub fn disconnected(&mut self) -> u8 {
-        match self.client.recv(SOON) {
+        match self.next(SOON) {
             Ok(Some(Event::Disconnect { reason, .. })) => reason.0,
             other => panic!("no DISCONNECT: {other:?}"),
         }
@@ -193,7 +221,7 @@ impl Person {
 
     /// The server closes within `most`.
     pub fn closed(&mut self, most: Duration) {
-        let gone = self.client.recv(most);
+        let gone = self.next(most);
         assert!(gone.is_err(), "still open: {gone:?}");
     }
 }

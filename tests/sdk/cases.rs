@@ -75,7 +75,7 @@ fn turn(client: Client, from: &Person, hearers: &[&Person], send: impl FnOnce())
 fn people<const N: usize>(server: &Server, client: Client, uids: [&str; N]) -> [Person; N] {
     let all = uids.map(|uid| {
         server.api().set_token(uid, "t", client.device_flag());
-        Person::with(client, uid, "t", &server.http(), None)
+        Person::with(client, uid, "t", server, None)
     });
     all.iter().for_each(Person::wait_connected);
     all
@@ -152,7 +152,7 @@ fn who_may_not_is_refused(client: Client) {
     hears(&ann, 1);
     assert_eq!(texts(&ann), ["thank you"]);
     // The wrong token is refused for good, and says why.
-    let wrong = Person::with(client, "eve", "wrong", &server.http(), None);
+    let wrong = Person::with(client, "eve", "wrong", &server, None);
     let refused = wait_for("a refusal", Duration::from_secs(60), || wrong.told().statuses.first().copied());
     assert_eq!((refused.0, refused.1), (3, 2));
     assert_no_faults(&[&ann, &eve, &wrong]);
@@ -171,7 +171,7 @@ fn who_is_kicked_stays_away(client: Client) {
     // Whoever lost the connection would be back by then.
     sleep(4.0);
     assert_eq!(ann.told().connects(), 1, "kicked is not lost");
-    let again = Person::with(client, "ann", "new", &server.http(), None);
+    let again = Person::with(client, "ann", "new", &server, None);
     again.wait_connected();
     bob.send("ann", "there again?");
     hears(&again, 1);
@@ -183,7 +183,7 @@ fn a_crash_loses_nothing(client: Client) {
     if client == Client::Go {
         return a_crash_loses_nothing_for_who_is_away(client);
     }
-    let mut server = Server::service(tokens());
+    let mut server = Server::service_to_end(tokens());
     let [ann, bob] = people(&server, client, ["ann", "bob"]);
     talk_through_a_crash(&mut server, [&ann, &bob], |person, text| {
         person.send(if person.uid() == "ann" { "bob" } else { "ann" }, text);
@@ -203,7 +203,7 @@ fn a_crash_loses_nothing(client: Client) {
 
 /// Nobody can take turns through a crash, so both write to a third, and get nothing but their answers.
 fn a_crash_loses_nothing_for_who_is_away(client: Client) {
-    let mut server = Server::service(tokens());
+    let mut server = Server::service_to_end(tokens());
     let [ann, bob] = people(&server, client, ["ann", "bob"]);
     talk_through_a_crash(&mut server, [&ann, &bob], |person, text| person.send("cid", text));
     for person in [&ann, &bob] {
@@ -222,7 +222,7 @@ fn what_is_sent_again_is_there_once(client: Client) {
     let (scheme, port) = if client == Client::Go { ("tcp", server.tcp()) } else { ("ws", server.ws()) };
     let proxy = Proxy::start(&port, Duration::from_secs(30));
     server.api().set_token("ann", "t", client.device_flag());
-    let ann = Person::with(client, "ann", "t", &server.http(), Some(&proxy.url(scheme)));
+    let ann = Person::with(client, "ann", "t", &server, Some(&proxy.url(scheme)));
     ann.wait_connected();
     // The message arrives; its answer does not.
     proxy.mute(true);
@@ -248,12 +248,12 @@ fn who_is_silent_behind_a_proxy_stays_connected() {
     let people = Client::OVER_WEBSOCKET.map(|client| {
         let uid = format!("{client:?}");
         server.api().set_token(&uid, "t", 1);
-        Person::with(client, &uid, "t", &server.http(), Some(&proxy.url("ws")))
+        Person::with(client, &uid, "t", &server, Some(&proxy.url("ws")))
     });
     people.iter().for_each(Person::wait_connected);
     sleep(60.0);
     server.api().set_token("ann", "t", 1);
-    let ann = Person::with(Client::JavaScript, "ann", "t", &server.http(), None);
+    let ann = Person::with(Client::JavaScript, "ann", "t", &server, None);
     ann.wait_connected();
     for person in &people {
         ann.send(person.uid(), "still there?");

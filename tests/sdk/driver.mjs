@@ -74,7 +74,7 @@ function setUp(order) {
   sdk.connectManager.addConnectStatusListener((status, reason) => tell({ event: "status", status, reason }));
   sdk.chatManager.addMessageListener((message) => {
     if (message.fromUID === order.uid) return;
-    tell({ event: "recv", ...plain(message), channel: message.channel.channelID });
+    tell({ event: "recv", ...plain(message), dup: message.header.dup, channel: message.channel.channelID });
   });
   sdk.chatManager.addCMDListener((message) => {
     const { cmd, param } = message.content;

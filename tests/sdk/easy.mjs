@@ -43,6 +43,7 @@ obey({
         seq: m.messageSeq,
         clientMsgNo: m.clientMsgNo,
         text: m.payload.content,
+        dup: m.header?.dup,
       }),
     );
     await im.connect().catch((error) => tell({ event: "status", status: 3, reason: error.code }));

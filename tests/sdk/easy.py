@@ -73,6 +73,7 @@ class User:
             seq=message["messageSeq"],
             clientMsgNo=message["clientMsgNo"],
             text=message["payload"]["content"],
+            dup=message.get("header", {}).get("dup"),
         )
 
     async def send(self, to, type, text):

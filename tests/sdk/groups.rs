@@ -19,7 +19,7 @@ pub fn ok(server: &Server, path: &str, body: &Value) {
 fn people<const N: usize>(server: &Server, uids: [&str; N]) -> [Person; N] {
     let all = uids.map(|uid| {
         server.api().set_token(uid, "t", 1);
-        Person::start(uid, "t", &server.http())
+        Person::start(uid, "t", server)
     });
     all.iter().for_each(Person::wait_connected);
     all
@@ -83,7 +83,7 @@ fn members_of_a_group_talk_and_others_are_refused() {
 
 #[test]
 fn a_group_goes_on_after_a_crash() {
-    let mut server = Server::service(tokens());
+    let mut server = Server::service_to_end(tokens());
     ok(&server, "/channel", &json!({"channel_id": "g", "channel_type": 2, "subscribers": ["ann", "bob"]}));
     let [ann, bob] = people(&server, ["ann", "bob"]);
     talk_through_a_crash(&mut server, [&ann, &bob], |person, text| person.send_to("g", 2, text));
@@ -124,7 +124,7 @@ fn a_master_token_kicks_and_the_sdk_does_not_come_back() {
     assert_eq!(kicked.1, 12);
     sleep(4.0);
     assert_eq!(ann.told().connects(), 1, "kicked is not lost");
-    let again = Person::start("ann", "new", &server.http());
+    let again = Person::start("ann", "new", &server);
     again.wait_connected();
     bob.send("ann", "there again?");
     hears(&again, 1);
@@ -141,7 +141,7 @@ fn history_is_paged_through_the_data_source() {
     }
     ann.wait_settled();
     server.api().set_token("bob", "t", 1);
-    let bob = Person::start("bob", "t", &server.http());
+    let bob = Person::start("bob", "t", &server);
     bob.wait_connected();
     let page = |start: u64, end: u64, mode: u8| -> Vec<u64> {
         let order =

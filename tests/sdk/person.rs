@@ -9,7 +9,7 @@ use std::process::{Child, ChildStdin, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
-use wukong_tests::support::{Account, Sent, TempDir, wait_for};
+use wukong_tests::support::{Account, Sent, Server, TempDir, Victim, wait_for};
 
 /// The SDK tries again 3 s after a loss; the rest is for a busy machine.
 pub const RECONNECT_MAX: Duration = Duration::from_secs(12);
@@ -22,6 +22,8 @@ pub struct Received {
     pub seq: u64,
     pub client_msg_no: String,
     pub text: String,
+    /// The server says that it may have come before.
+    pub dup: bool,
 }
 
 impl Received {
@@ -33,6 +35,7 @@ impl Received {
             seq: event["seq"].as_u64().expect("a seq"),
             client_msg_no: text("clientMsgNo"),
             text: text("text"),
+            dup: event["dup"] == true,
         }
     }
 }
@@ -42,6 +45,8 @@ impl Received {
 pub struct Told {
     pub account: Account,
     by_client_seq: HashMap<u64, usize>,
+    /// Then a message may come again if it is marked so (semantics 5.9.4), and is dropped as an application would.
+    leaders_die: bool,
     pub received: Vec<Received>,
     /// Content, channel and type of commands.
     pub commands: Vec<Value>,
@@ -98,7 +103,12 @@ impl Told {
                 }
             }
             Some("command") => self.commands.push(event),
-            Some("recv") => self.received.push(Received::parse(&event)),
+            Some("recv") => {
+                let new = Received::parse(&event);
+                if !(self.leaders_die && new.dup && self.received.iter().any(|old| old.id == new.id)) {
+                    self.received.push(new);
+                }
+            }
             Some("status") => self.statuses.push((number("status"), number("reason"), Instant::now())),
             Some("fault") => self.faults.push(event["text"].as_str().unwrap_or_default().to_owned()),
             _ => self.answers.push(event),
@@ -113,16 +123,17 @@ pub struct Person {
     told: Arc<Mutex<Told>>,
     ordered: AtomicUsize,
     dir: TempDir,
+    victim: Victim,
 }
 
 impl Person {
-    /// A user of the SDK in old apps who connects to the server whose API is at `http`, with `token`.
-    pub fn start(uid: &str, token: &str, http: &str) -> Person {
-        Person::with(Client::OldJavaScript, uid, token, http, None)
+    /// A user of the SDK in old apps who connects to where the API of `server` says, with `token`.
+    pub fn start(uid: &str, token: &str, server: &Server) -> Person {
+        Person::with(Client::OldJavaScript, uid, token, server, None)
     }
 
     /// The same of any SDK. `addr` is where to connect, when not where the API says.
-    pub fn with(client: Client, uid: &str, token: &str, http: &str, addr: Option<&str>) -> Person {
+    pub fn with(client: Client, uid: &str, token: &str, server: &Server, addr: Option<&str>) -> Person {
         let dir = TempDir::new();
         let errors = File::create(dir.path().join("sdk.log")).expect("a log file");
         let mut child = client
@@ -132,7 +143,9 @@ impl Person {
             .stderr(errors)
             .spawn()
             .unwrap_or_else(|e| panic!("{client:?} does not start: {e}"));
-        let told = Arc::new(Mutex::new(Told { account: Account::new(uid), ..Told::default() }));
+        let victim = server.victim.clone();
+        let told =
+            Arc::new(Mutex::new(Told { account: Account::new(uid), leaders_die: victim.exists(), ..Told::default() }));
         let (stdout, ears) = (child.stdout.take().expect("piped"), told.clone());
         std::thread::spawn(move || {
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
@@ -143,8 +156,9 @@ impl Person {
         let stdin = Mutex::new(child.stdin.take().expect("piped"));
         let ordered = AtomicUsize::new(0);
         let uid = uid.to_owned();
-        let person = Person { uid, child, stdin, told, ordered, dir };
-        let mut start = json!({"order": "start", "uid": person.uid, "token": token, "api": format!("http://{http}")});
+        let person = Person { uid, child, stdin, told, ordered, dir, victim };
+        let mut start =
+            json!({"order": "start", "uid": person.uid, "token": token, "api": format!("http://{}", server.http())});
         if let Some(addr) = addr {
             start["addr"] = json!(addr);
         }
@@ -161,6 +175,11 @@ impl Person {
     }
 
     fn order(&self, order: &Value) {
+        if self.victim.exists() {
+            // Or a burst of orders would still lie in the pipe when the victim dies, and nothing be under way.
+            std::thread::sleep(Duration::from_millis(15));
+            self.victim.step();
+        }
         let mut stdin = self.stdin.lock().expect("nobody panics with it");
         writeln!(stdin, "{order}").and_then(|()| stdin.flush()).unwrap_or_else(|e| panic!("{} is gone: {e}", self.uid));
     }
@@ -194,6 +213,14 @@ impl Person {
         wait_for("the SDK to connect", most, || {
             let told = self.told();
             (told.connected() && told.connects() >= times).then_some(())
+        });
+    }
+
+    /// Waits for the answers to what was sent until now, while more is sent.
+    pub fn wait_caught_up(&self) {
+        let count = self.told().account.sent.len();
+        wait_for("answers to the earlier messages", Duration::from_secs(30), || {
+            self.told().account.sent[..count].iter().all(|sent| sent.ack.is_some() || sent.refused).then_some(())
         });
     }
 

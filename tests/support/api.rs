@@ -1,5 +1,6 @@
 //! The management API: whole answers for the tests of its envelopes, and whole channels for the books.
 
+use super::Victim;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -49,12 +50,13 @@ pub struct Stored {
 pub struct Api {
     addr: String,
     http: blocking::Api,
+    pub(super) victim: Victim,
 }
 
 impl Api {
     #[must_use]
     pub fn new(addr: &str) -> Api {
-        Api { addr: addr.to_owned(), http: blocking::Api::new(addr) }
+        Api { addr: addr.to_owned(), http: blocking::Api::new(addr), victim: Victim::default() }
     }
 
     /// One request on a connection of its own, with the answer as it comes.
@@ -77,6 +79,7 @@ impl Api {
     /// There is no answer, or it is not HTTP.
     #[must_use]
     pub fn exchange(&self, request: &str) -> Answer {
+        self.victim.step();
         let mut stream = TcpStream::connect(&self.addr).expect("the API listens");
         stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a time-out");
         stream.write_all(request.as_bytes()).expect("the request is taken");
@@ -118,6 +121,7 @@ impl Api {
     /// # Panics
     /// The API fails.
     pub fn log(&mut self, me: &str, channel_id: &str, channel_type: u8, seq: u64) -> Vec<Stored> {
+        self.victim.step();
         let mut all = Vec::new();
         let mut next = seq.max(1);
         loop {

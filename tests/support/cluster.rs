@@ -1,13 +1,15 @@
 //! Several real servers that are one cluster.
 
 use super::ports::Port;
-use super::{Options, Server, wait_for};
-use serde_json::Value;
+use super::{Answer, Api, Options, Server, Victim, wait_for};
+use serde_json::{Value, json};
 use std::time::Duration;
 
 /// What the nodes of all tests prove to each other.
 pub const SECRET: &str = "a secret of this test";
 const HEAL_MAX: Duration = Duration::from_secs(60);
+const SLOTS: usize = 64;
+const TRANSFERS_AT_ONCE: usize = 16;
 
 /// Nodes with the ids 1, 2, 3 and so on, in this order. They end with their owner.
 #[derive(Debug)]
@@ -56,7 +58,7 @@ impl Cluster {
     }
 
     /// Three nodes in the guise of one server: see [`Server::service`].
-    pub(super) fn behind_one(options: &Options) -> Server {
+    pub(super) fn behind_one(options: &Options, with_victim: bool) -> Server {
         let mut cluster = Cluster::by_list(3, options);
         let front = &cluster.nodes[0];
         let routes = Options::default()
@@ -68,6 +70,9 @@ impl Cluster {
         }
         cluster.launch();
         let mut front = cluster.nodes.remove(0);
+        if with_victim {
+            front.victim = Victim::new(cluster.nodes.remove(1), [Operator::at(&front), cluster.operator(0)]);
+        }
         front.others = Some(cluster);
         front
     }
@@ -96,20 +101,69 @@ impl Cluster {
             }
         }
         self.nodes.iter_mut().for_each(|node| node.until_ready().expect("a node that serves"));
-        for index in 0..self.nodes.len() {
-            wait_for("a healthy cluster", HEAL_MAX, || (self.status(index)["healthy"] == true).then_some(()));
-        }
+        self.nodes.iter().for_each(|node| Operator::at(node).until_healthy());
     }
 
     /// GET /cluster/status at one node.
     #[must_use]
     pub fn status(&self, index: usize) -> Value {
-        let node = &self.nodes[index];
-        let token =
-            node.options.env.iter().rfind(|(name, _)| name == "WK_MANAGERTOKEN").and_then(|(_, token)| token.to_str());
-        let ask =
-            || node.api().raw("GET", "/cluster/status", token.map(|token| ("token", token)).as_slice(), "").json();
+        self.operator(index).status()
+    }
+
+    #[must_use]
+    pub fn operator(&self, index: usize) -> Operator {
+        Operator::at(&self.nodes[index])
+    }
+}
+
+/// What an operator does at one node.
+#[derive(Debug)]
+pub struct Operator {
+    node_id: u64,
+    http: String,
+    token: Option<String>,
+}
+
+impl Operator {
+    pub(super) fn at(node: &Server) -> Operator {
+        let token = node.options.variable("WK_MANAGERTOKEN").map(str::to_owned);
+        Operator { node_id: node.node_id(), http: node.own_http(), token }
+    }
+
+    fn call(&self, method: &str, path: &str, body: &str) -> Answer {
+        Api::new(&self.http).raw(method, path, self.token.as_deref().map(|token| ("token", token)).as_slice(), body)
+    }
+
+    fn status(&self) -> Value {
         // The API's client has a runtime of its own, which an async test may not drop.
+        let ask = || self.call("GET", "/cluster/status", "").json();
         std::thread::scope(|scope| scope.spawn(ask).join().expect("an answer"))
+    }
+
+    pub(super) fn until_healthy(&self) {
+        wait_for("a healthy cluster", HEAL_MAX, || (self.status()["healthy"] == true).then_some(()));
+    }
+
+    /// Waits until this node forwards nothing to a dead one, which would leave the outcome of a write unknown. Not for new leaders.
+    pub(super) fn until_missed(&self, dead: u64) {
+        wait_for("a death to be noticed", HEAL_MAX, || {
+            self.status()["slots"].as_array()?.iter().all(|slot| slot["leader_id"] != dead).then_some(())
+        });
+    }
+
+    /// This node leads everything from now on, until it ends.
+    pub fn take_all_slots(&self) {
+        let take = |slot: usize| {
+            let body = json!({"slot": slot, "node_id": self.node_id}).to_string();
+            // It is refused while the node catches up.
+            wait_for("a slot", HEAL_MAX, || {
+                (self.call("POST", "/cluster/transfer", &body).status == 200).then_some(())
+            });
+        };
+        std::thread::scope(|scope| {
+            for first in 0..TRANSFERS_AT_ONCE {
+                scope.spawn(move || (first..SLOTS).step_by(TRANSFERS_AT_ONCE).for_each(take));
+            }
+        });
     }
 }

@@ -7,6 +7,7 @@ pub mod ledger;
 pub mod ports;
 pub mod server;
 pub mod temp;
+pub mod victim;
 
 pub use api::{Answer, Api, Stored};
 pub use cluster::Cluster;
@@ -15,6 +16,7 @@ pub use ledger::{Account, Sent, Verdict};
 pub use ports::Ports;
 pub use server::{Options, Server};
 pub use temp::TempDir;
+pub use victim::Victim;
 
 use std::time::{Duration, Instant};
 

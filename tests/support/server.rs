@@ -1,7 +1,8 @@
 //! The real server as a child process.
 
+use super::cluster::Operator;
 use super::ports::Port;
-use super::{Api, Cluster, Ports, TempDir};
+use super::{Api, Cluster, Ports, TempDir, Victim};
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -36,6 +37,29 @@ impl Options {
         self.env.push((name.to_owned(), value.into()));
         self
     }
+
+    pub(super) fn variable(&self, name: &str) -> Option<&str> {
+        self.env.iter().rfind(|(known, _)| known == name)?.1.to_str()
+    }
+}
+
+/// What [`Server::service`] starts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    Alone,
+    Three,
+    ThreeAndKill,
+}
+
+impl Mode {
+    fn chosen() -> Mode {
+        match std::env::var("WUKONGIM_TEST_NODES").as_deref() {
+            Err(_) | Ok("1") => Mode::Alone,
+            Ok("3") => Mode::Three,
+            Ok("3+kill") => Mode::ThreeAndKill,
+            Ok(other) => panic!("WUKONGIM_TEST_NODES={other}: give 1, 3 or 3+kill"),
+        }
+    }
 }
 
 /// A server on ports and in a data directory of its own. Ends with its owner.
@@ -49,13 +73,23 @@ pub struct Server {
     pid: u32,
     /// The rest of its cluster, if it stands for one.
     pub(super) others: Option<Cluster>,
+    /// The node of that cluster which dies during the test.
+    pub victim: Victim,
 }
 
 impl Server {
     /// One that does not run yet.
     #[must_use]
     pub fn new(options: Options) -> Server {
-        Server { dir: TempDir::new(), ports: Ports::claim(), options, child: None, pid: 0, others: None }
+        Server {
+            dir: TempDir::new(),
+            ports: Ports::claim(),
+            options,
+            child: None,
+            pid: 0,
+            others: None,
+            victim: Victim::default(),
+        }
     }
 
     /// Starts a server and waits until it says that it serves.
@@ -70,17 +104,28 @@ impl Server {
     }
 
     /// Like [`Self::start`], for tests that hold for a cluster too. With `WUKONGIM_TEST_NODES=3` it is the first of three nodes: clients
-    /// connect to it and signals hit it, while [`Self::http`] and [`Self::api`] are those of the second.
+    /// connect to it and signals hit it, while [`Self::http`] and [`Self::api`] are those of the second. With `3+kill` the third is a
+    /// [`Victim`].
     ///
     /// # Panics
-    /// It does not come up, or the variable is neither 1 nor 3.
+    /// It does not come up, or the variable has another value.
     #[must_use]
     pub fn service(options: Options) -> Server {
-        match std::env::var("WUKONGIM_TEST_NODES").as_deref() {
-            Err(_) | Ok("1") => Server::start(options),
-            Ok("3") => Cluster::behind_one(&options),
-            Ok(other) => panic!("WUKONGIM_TEST_NODES={other}: give 1 or 3"),
+        match Mode::chosen() {
+            Mode::Alone => Server::start(options),
+            mode => Cluster::behind_one(&options, mode == Mode::ThreeAndKill),
         }
+    }
+
+    /// The same for a test that ends the node of its clients. That one leads all slots, and no other dies.
+    #[must_use]
+    pub fn service_to_end(options: Options) -> Server {
+        if Mode::chosen() == Mode::Alone {
+            return Server::start(options);
+        }
+        let front = Cluster::behind_one(&options, false);
+        Operator::at(&front).take_all_slots();
+        front
     }
 
     /// Starts it again on the same ports and data.
@@ -227,6 +272,23 @@ impl Server {
         self.child.as_mut().is_some_and(|c| matches!(c.try_wait(), Ok(None)))
     }
 
+    /// Whether it should run.
+    pub(super) fn is_started(&self) -> bool {
+        self.child.is_some()
+    }
+
+    /// Whether it stands for three nodes.
+    #[must_use]
+    pub fn is_cluster(&self) -> bool {
+        self.others.is_some()
+    }
+
+    /// The one that its environment gives it, or the default.
+    #[must_use]
+    pub fn node_id(&self) -> u64 {
+        self.options.variable("WK_CLUSTER_NODEID").and_then(|id| id.parse().ok()).unwrap_or(1001)
+    }
+
     /// Of the server itself, whatever it runs under.
     #[must_use]
     pub fn pid(&self) -> u32 {
@@ -245,7 +307,13 @@ impl Server {
 
     #[must_use]
     pub fn http(&self) -> String {
-        address(&self.others.as_ref().map_or(self, |others| &others.nodes[0]).ports.http)
+        self.others.as_ref().map_or(self, |others| &others.nodes[0]).own_http()
+    }
+
+    /// That of this very node, also if it stands for a cluster.
+    #[must_use]
+    pub fn own_http(&self) -> String {
+        address(&self.ports.http)
     }
 
     #[must_use]
@@ -255,7 +323,9 @@ impl Server {
 
     #[must_use]
     pub fn api(&self) -> Api {
-        Api::new(&self.http())
+        let mut api = Api::new(&self.http());
+        api.victim = self.victim.clone();
+        api
     }
 
     /// The folder that holds everything of this server.
@@ -282,6 +352,13 @@ impl Server {
     #[must_use]
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(self.log_file()).unwrap_or_default()).into_owned()
+    }
+
+    /// The same of all nodes that it stands for.
+    #[must_use]
+    pub fn logs(&self) -> String {
+        let others = self.others.iter().flat_map(|others| &others.nodes);
+        others.chain([self]).map(Server::log).chain([self.victim.log()]).collect()
     }
 
     #[must_use]

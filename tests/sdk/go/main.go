@@ -115,6 +115,7 @@ func onMessage(m *wksdk.Message) {
 	check(json.Unmarshal(m.Payload, &payload))
 	tell("recv", object{
 		"from": m.FromUID, "id": fmt.Sprint(m.MessageID), "seq": m.MessageSeq, "clientMsgNo": m.ClientMsgNo, "text": payload["content"],
+		"dup": m.DUP,
 	})
 }
 
