@@ -202,13 +202,19 @@ fn a_stalled_disk_costs_no_promise() {
     // It could not come back on a stalled disk.
     server.victim.spare();
     chat.talk(|| {
-        wait_for("the first acknowledgements", Duration::from_secs(30), || (!answered().contains(&0)).then_some(()));
         sleep(1.0);
         fs::write(&stall, "").expect("the disk stalls");
-        sleep(1.0);
+        // Answers to earlier messages may still be on their way, however long that takes.
+        let earlier = chat.people().map(|(person, _)| (person, person.ordered()));
+        sleep(12.0);
+        for (person, count) in earlier {
+            let later = person.told().account.sent[count..].to_vec();
+            assert!(
+                !later.is_empty() && later.iter().all(|s| s.ack.is_none()),
+                "nothing is promised that is not synced"
+            );
+        }
         let before = answered();
-        sleep(11.0);
-        assert_eq!(answered(), before, "nothing is promised that is not synced");
         fs::remove_file(&stall).expect("the disk goes on");
         wait_for("acknowledgements to go on", Duration::from_secs(15), || {
             let now = answered();

@@ -193,6 +193,11 @@ impl Person {
         self.order(&json!({"order": "send", "to": to, "type": channel_type, "text": text}));
     }
 
+    /// How many messages it was told to send.
+    pub fn ordered(&self) -> usize {
+        self.ordered.load(Ordering::Relaxed)
+    }
+
     /// Gives an order that is answered, and waits for the answer.
     pub fn ask(&self, order: &Value) -> Value {
         self.order(order);
@@ -228,7 +233,7 @@ impl Person {
     pub fn wait_settled(&self) {
         wait_for("answers to all messages", Duration::from_secs(30), || {
             let account = &self.told().account;
-            let all = account.sent.len() == self.ordered.load(Ordering::Relaxed);
+            let all = account.sent.len() == self.ordered();
             (all && account.open() == 0).then_some(())
         });
     }
