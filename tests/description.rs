@@ -159,3 +159,43 @@ fn pages_lead_to_the_whole_list() {
     let none = api.get("/channel/info?channel_id=nobody&channel_type=2").json();
     assert_eq!((&none["exists"], &none["subscriber_count"]), (&json!(0), &json!(0)), "{none}");
 }
+
+/// Values of this schema that no key or counter can hold.
+fn extremes(schema: &Value) -> Vec<Value> {
+    match schema["type"].as_str() {
+        Some("string") => vec![json!("x".repeat(70_000)), json!(format!("ann@{}", "x".repeat(70_000)))],
+        Some("integer") => vec![json!(0), json!(-1), json!(u32::MAX), json!(i64::MAX), json!(u64::MAX)],
+        Some("array") => extremes(&schema["items"]).into_iter().map(|item| json!([item])).collect(),
+        _ => Vec::new(),
+    }
+}
+
+#[test]
+fn no_member_of_a_body_is_large_enough_to_end_the_server() {
+    let server = Server::start(Options::default().arg("--search"));
+    let api = server.api();
+    let (told, mut tried) = (api.get("/openapi.json").json(), 0);
+    let group = json!({"channel_id": "group1", "channel_type": 2, "subscribers": ["ann", "bob"]});
+    let message = json!({"channel_id": "group1", "channel_type": 2, "payload": "aGVsbG8=", "client_msg_no": "n1", "is_stream": 1});
+    for (path, _, what) in routes(&told).into_iter().filter(|(_, method, _)| *method == "post") {
+        // The route before may have disbanded it.
+        assert_eq!(
+            [api.post("/channel", &group).status, api.post("/message/send", &message).status],
+            [200; 2],
+            "{path}"
+        );
+        let body = &what["requestBody"]["content"]["application/json"];
+        for (name, schema) in body["schema"]["properties"].as_object().into_iter().flatten() {
+            println!("{path} {name}");
+            for (value, channel_type) in extremes(schema).iter().flat_map(|value| [(value, 1), (value, 2)]) {
+                let mut request = body["example"].clone();
+                request["channel_type"] = json!(channel_type);
+                request[name] = value.clone();
+                api.post(&path.replace("{plugin}", "x"), &request);
+                tried += 1;
+            }
+        }
+    }
+    assert_eq!(api.post("/channel", &group).status, 200);
+    assert!(tried > 500, "{tried}");
+}
