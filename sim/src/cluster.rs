@@ -1,6 +1,6 @@
 //! The part of a history that only a cluster has: when its nodes were linked, and its slots led.
 
-use crate::history::LinkIx;
+use crate::history::{ChannelIx, LinkIx};
 use std::collections::BTreeMap;
 use wukong_core::mail::SendOutcome;
 
@@ -94,4 +94,6 @@ pub struct Cluster {
     pub unlinks: Vec<(u64, u8, u8)>,
     /// When connections were kicked from another node.
     pub kicks: BTreeMap<LinkIx, Vec<u64>>,
+    /// Without anti-entropy: of logs whose end was not acknowledged, how many entries a majority had when the final reads began.
+    pub decided: BTreeMap<ChannelIx, usize>,
 }

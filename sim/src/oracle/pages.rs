@@ -5,6 +5,7 @@ use super::{Logs, broken};
 use crate::history::{Event, History, Violation};
 use std::collections::BTreeMap;
 use wukong_core::api::{ApiAnswer, ApiRequest};
+use wukong_core::ids::ChannelKey;
 
 /// As many as one answer may hold: whoever asks for so many reads the whole list.
 pub const WHOLE: u32 = 10_000;
@@ -13,7 +14,13 @@ pub const WHOLE: u32 = 10_000;
 struct List {
     whole: Option<Vec<String>>,
     pages: Option<Vec<String>>,
+    /// Channels whose first message was never acknowledged. A read may take them up, which makes their rows (semantics 6.2.8).
+    unopened: Vec<String>,
     ended: u64,
+}
+
+fn name_of(channel: &ChannelKey) -> String {
+    format!("{} {}", channel.id, channel.kind)
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
@@ -22,7 +29,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     for call in h.calls.iter().filter(|c| c.began > quiet) {
         let (name, limit, names): (_, _, Vec<String>) = match (&call.request, &call.answer) {
             (ApiRequest::UserChannels { uid, limit, .. }, Some(ApiAnswer::Channels(page))) => {
-                (format!("channels of {uid}"), *limit, page.iter().map(|c| format!("{} {}", c.id, c.kind)).collect())
+                (format!("channels of {uid}"), *limit, page.iter().map(name_of).collect())
             }
             (ApiRequest::ReadList { channel, list, limit, .. }, Some(ApiAnswer::List { entries, .. })) => {
                 let name = format!("{list:?} of {} {}", channel.id, channel.kind);
@@ -33,6 +40,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         let list = lists.entry(name).or_default();
         list.ended = call.ended.unwrap_or(call.began);
         if limit == WHOLE {
+            let silent = call.bounds.iter().filter(|(_, acked, _)| *acked == 0 && h.is_cluster());
+            let of_parties = silent.map(|(c, ..)| &h.channels[*c as usize]).filter(|c| !c.users.is_empty());
+            list.unopened.extend(of_parties.map(|c| name_of(&c.key)));
             list.whole.get_or_insert_default().extend(names);
         } else {
             list.pages.get_or_insert_default().extend(names);
@@ -42,8 +52,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     for (name, list) in &lists {
         let (Some(whole), Some(pages)) = (&list.whole, &list.pages) else { continue };
         judged += 1;
+        let counts = |name: &&String| !list.unopened.contains(name) || whole.contains(name) && pages.contains(name);
+        let [whole, pages] = [whole, pages].map(|names| names.iter().filter(counts).collect::<Vec<_>>());
         if whole != pages {
-            let at = whole.iter().zip(pages).position(|(a, b)| a != b).unwrap_or(whole.len().min(pages.len()));
+            let at = whole.iter().zip(&pages).position(|(a, b)| a != b).unwrap_or(whole.len().min(pages.len()));
             let (there, told) = (whole.get(at), pages.get(at));
             return broken("INV-35", list.ended, format!("pages of the {name}: {told:?} in the place of {there:?}"));
         }
@@ -55,7 +67,6 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
 mod tests {
     use super::super::synthetic::*;
     use super::*;
-    use wukong_core::ids::ChannelKey;
 
     #[test]
     fn pages_are_the_whole() {

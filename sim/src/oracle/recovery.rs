@@ -7,6 +7,7 @@ use crate::history::{Call, Event, History, Violation};
 use crate::model::By;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_core::api::{ApiAnswer, ApiRequest, Conversation};
+use wukong_core::store::Record;
 use wukong_proto::Text;
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
@@ -26,7 +27,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     }
     let mut judged = 0;
     for (channel, (readers, seqs)) in &read {
-        let log = logs.get(*channel as usize).map(Vec::as_slice).unwrap_or_default();
+        let log = decided(h, logs, *channel);
         for r in log.iter().filter(|r| r.expire == 0 && readers.iter().any(|uid| sees(uid, r))) {
             judged += 1;
             if !seqs.contains(&r.seq) {
@@ -51,6 +52,12 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         judged += together(h, logs, call, &rows)?;
     }
     Ok(judged)
+}
+
+/// A log without what only a minority had: one of the final reads may cause the election that commits it, after others were answered.
+fn decided<'a>(h: &History, logs: &'a Logs, channel: u32) -> &'a [Record] {
+    let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
+    h.cluster.decided.get(&channel).and_then(|end| log.get(..*end)).unwrap_or(log)
 }
 
 /// All pages of a user's conversations have each once.
@@ -78,7 +85,7 @@ fn listed(h: &History, logs: &Logs, call: &Call, rows: &[Conversation]) -> Resul
     let mut judged = 0;
     for (channel, ..) in &call.bounds {
         let c = &h.channels[*channel as usize];
-        let log = logs.get(*channel as usize).map(Vec::as_slice).unwrap_or_default();
+        let log = decided(h, logs, *channel);
         let log: Vec<_> = log.iter().filter(|r| sees(&q.uid, r)).collect();
         // A page of which everything is hidden leaves the channel out.
         let shown = log.last().filter(|_| log.iter().rev().take(q.msg_count.max(1) as usize).all(|r| r.expire == 0));

@@ -238,6 +238,11 @@ impl<M: Machine> World<M> {
     /// Every user lists the conversations and pages every channel from the start (INV-36).
     fn final_reads(&mut self) {
         self.quiet.first_call = self.history.calls.len();
+        if self.nodes.len() > 1 && !self.sc.node.audit {
+            let channels = 0..self.history.channels.len() as u32;
+            let open = channels.filter(|c| matches!(self.bounds(*c), (acked, written) if acked < written));
+            self.history.cluster.decided = open.filter_map(|c| Some((c, self.log(c).ok()?.len()))).collect();
+        }
         self.read_on();
     }
 
