@@ -6,6 +6,7 @@ use super::{Logs, broken};
 use crate::cluster::Forward;
 use crate::history::{History, Violation};
 use std::collections::BTreeMap;
+use wukong_core::limits::{TRANSFER_DRAIN, TRANSFER_ELECTION};
 use wukong_core::mail::SendOutcome;
 
 const NAME: &str = "FORWARD";
@@ -19,7 +20,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         }
         let Some(before) = last.insert(forward.id, forward) else { continue };
         let behind = before.to == forward.to && was_behind_gap(h, before);
-        if before.round == forward.round || !(behind || troubles.shaken(before.at, forward.at)) {
+        // A leader that hands its slot over gives SENDs back during the last two steps of its drain.
+        let moved = h.cluster.not_taken.get(&(before.round, before.place)) == Some(&SendOutcome::Moved);
+        let until = forward.at + if moved { (2 * TRANSFER_DRAIN + TRANSFER_ELECTION).as_nanos() as u64 } else { 0 };
+        if before.round == forward.round || !(behind || troubles.shaken(before.at, until)) {
             return broken(NAME, forward.at, format!("for no reason {before:?} is followed by {forward:?}"));
         }
     }

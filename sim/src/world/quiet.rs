@@ -308,7 +308,8 @@ impl<M: Machine> World<M> {
         if !self.sc.node.tokens || since < 16 || !since.is_multiple_of(16) {
             return;
         }
-        let out = |d: &&Device| d.wanted && d.state == State::Off;
+        // Whoever is refused stays until the server closes, which is nearly all the time.
+        let out = |d: &&Device| d.wanted && !matches!(d.state, State::Active(_));
         let mut flags: Vec<(u32, u8)> = self.devices.iter().filter(out).map(|d| (d.user, d.flag)).collect();
         flags.sort_unstable();
         flags.dedup();

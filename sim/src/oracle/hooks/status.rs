@@ -65,7 +65,7 @@ impl Presence {
     }
 }
 
-/// Of each user, the connections that said CONNECT and were not refused.
+/// Of each user, the connections that said CONNECT and may have been accepted.
 pub(super) fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
     let (mut answers, mut closed, mut ends) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     for (at, event) in &h.events {
@@ -79,9 +79,6 @@ pub(super) fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
     let (troubles, mut all) = (Troubles::of(h), BTreeMap::<_, Vec<_>>::new());
     for (link, l) in (0..).zip(&h.links).filter(|(_, l)| l.token.is_some()) {
         let answer = answers.get(&link);
-        if answer.is_some_and(|(_, reason)| matches!(reason, 2 | 19)) {
-            continue;
-        }
         let connected = answer.filter(|(_, reason)| *reason == 1).map(|(at, _)| *at);
         let crash = ends.iter().find(|(at, node)| *at >= l.opened && *node == l.shard >> 4).map(|(at, _)| *at);
         let ends = [crash, closed.get(&link).copied(), h.hooks.closed.get(&link).copied()];
@@ -95,6 +92,10 @@ pub(super) fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
         let master = master(h, link, connected.unwrap_or(leaves.1));
         let mut presence = Presence { link, master, opened: l.opened, connected, ended, leaves, lapses: Vec::new() };
         presence.lapses = presence.find_lapses(h, &troubles);
+        // An acceptance that was lost may have come before the refusal of the same CONNECT.
+        if answer.is_some_and(|(at, reason)| matches!(reason, 2 | 19) && !presence.has_lapsed(*at)) {
+            continue;
+        }
         all.entry(&h.users[l.user as usize]).or_default().push(presence);
     }
     all
