@@ -4,14 +4,17 @@
 //!
 //! ```text
 //! D -> A   hello
-//! A -> D   hello, authenticator "accept"      or refused
+//! A -> D   hello                              or refused
 //! D -> A   authenticator "dial"               or refused
+//! A -> D   authenticator "accept"             or refused
 //! A -> D   (empty: welcome)                   or refused
 //! ```
 //!
 //! An authenticator is HMAC-SHA256, keyed with the secret of the cluster, of [`transcript`]: the side's word and both
 //! hellos as they were sent. Each hello has a nonce of its own, so nothing can be used again. After the welcome both sides
 //! send frames of the links above, each a message of its own, and pings.
+//!
+//! D proves first, so whoever merely reaches the port gets nothing against which to try secrets.
 //!
 //! An enquiry has bare nonces in place of the hellos, and after the welcome one question and its answer. A hello is longer than a nonce,
 //! so no authenticator of the one serves for the other.
@@ -64,7 +67,7 @@ pub struct Hello {
     pub class: u8,
     /// Counts the links that the dialling process opened: the streams of one link have one number.
     pub link: u64,
-    /// Fingerprint of the settings that must be equal at all nodes.
+    /// Fingerprint of the settings that must be equal at all nodes. It is keyed with the secret, so the accepting side says 0.
     pub settings: u64,
     /// Random, new for each stream.
     pub nonce: [u8; 32],
@@ -224,17 +227,13 @@ pub enum Handshake {
     Hello {
         /// [`Hello::encode`].
         hello: Bytes,
-        /// Empty in the first message.
-        authenticator: Bytes,
     },
     /// In place of a hello: the stream is for one question, and no part of a link.
     Enquiry {
         /// Random, new for each stream.
         nonce: [u8; 32],
-        /// Empty in the first message.
-        authenticator: Bytes,
     },
-    /// The dialling side's proof.
+    /// A side's proof.
     Authenticator(Bytes),
     /// The stream is open.
     Welcome,
@@ -248,13 +247,11 @@ impl Handshake {
     pub fn encode(&self) -> Bytes {
         let mut message = HandshakeMessage::default();
         match self {
-            Self::Hello { hello, authenticator } => {
+            Self::Hello { hello } => {
                 message.hello = hello.clone();
-                message.authenticator = authenticator.clone();
             }
-            Self::Enquiry { nonce, authenticator } => {
+            Self::Enquiry { nonce } => {
                 message.enquiry = Bytes::copy_from_slice(nonce);
-                message.authenticator = authenticator.clone();
             }
             Self::Authenticator(authenticator) => message.authenticator = authenticator.clone(),
             Self::Welcome => {}
@@ -280,10 +277,10 @@ impl Handshake {
             let reason: String = refused.reason.chars().filter(|c| !c.is_control()).take(REASON_MAX).collect();
             Self::Refused(Refusal { code, reason: reason.into() })
         } else if !m.hello.is_empty() {
-            Self::Hello { hello: m.hello, authenticator: m.authenticator }
+            Self::Hello { hello: m.hello }
         } else if !m.enquiry.is_empty() {
             let nonce = m.enquiry.as_ref().try_into().map_err(|_| Malformed("a nonce"))?;
-            Self::Enquiry { nonce, authenticator: m.authenticator }
+            Self::Enquiry { nonce }
         } else if !m.authenticator.is_empty() {
             Self::Authenticator(m.authenticator)
         } else {
@@ -414,7 +411,7 @@ mod tests {
     fn messages_come_back() {
         let refusal = Refusal { code: RefusalCode::OldIncarnation, reason: "too old".into() };
         for message in [
-            Handshake::Hello { hello: hello().encode(), authenticator: Bytes::from_static(b"a") },
+            Handshake::Hello { hello: hello().encode() },
             Handshake::Authenticator(Bytes::from_static(b"b")),
             Handshake::Welcome,
             Handshake::Refused(refusal),

@@ -3,7 +3,7 @@
 //! It needs no link and no shard, so nodes found a cluster with it; later it carries what an operator asks of another node, and what
 //! plugins and the indexes of search exchange.
 
-use super::handshake::{Authenticator, Failed, refusal, unexpected};
+use super::handshake::{Failed, refusal, unexpected};
 use super::queue::OutQueue;
 use super::strangers::{Ending, Strangers, Visit};
 use super::wire::{self, Listener, Wire};
@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use wukong_core::ids::LinkClass;
 use wukong_core::rng::Stream;
-use wukong_proto::hello::{Handshake, RefusalCode, Side};
+use wukong_proto::hello::{Handshake, RefusalCode};
 
 /// From the connection to the answer, at most.
 pub const ENQUIRY: Duration = Duration::from_secs(5);
@@ -81,7 +81,7 @@ impl Enquiries {
     pub async fn ask(&self, addr: &str, question: Bytes, most: Duration) -> Result<Bytes, Unanswered> {
         match timeout(most, self.dial(addr, question)).await {
             Ok(Ok(answer)) => Ok(answer),
-            Ok(Err(Failed::Refuse(refusal))) if refusal.code == RefusalCode::WrongSecret => {
+            Ok(Err(Failed::Refuse(refusal) | Failed::Refused(refusal))) if refusal.code == RefusalCode::WrongSecret => {
                 Err(Unanswered::OtherSecret)
             }
             Ok(Err(failed)) => Err(Unanswered::Failed(failed.to_string())),
@@ -93,12 +93,11 @@ impl Enquiries {
         let out = Cut(OutQueue::new(FRAME_MAX));
         let incoming = wire::dial(addr, LinkClass::Bulk, out.0.clone()).await.map_err(Failed::Broke)?;
         let (mut wire, mine) = (Wire { out: out.0.clone(), incoming }, self.nonce());
-        wire.say(&Handshake::Enquiry { nonce: mine, authenticator: Bytes::new() });
-        let Handshake::Enquiry { nonce, authenticator } = wire.hear().await? else {
+        wire.say(&Handshake::Enquiry { nonce: mine });
+        let Handshake::Enquiry { nonce } = wire.hear().await? else {
             return Err(unexpected("no nonce"));
         };
-        Authenticator::new(&self.secret, Side::Accept, &mine, &nonce).check(&authenticator).map_err(Failed::Refuse)?;
-        wire.say(&Handshake::Authenticator(Authenticator::new(&self.secret, Side::Dial, &mine, &nonce).bytes()));
+        wire.prove_first(&self.secret, &mine, &nonce).await?;
         let Handshake::Welcome = wire.hear().await? else { return Err(unexpected("not a welcome")) };
         wire.incoming.prove();
         wire.out.push([question]);
@@ -109,16 +108,17 @@ impl Enquiries {
     pub(super) async fn accept(&self, mut wire: Wire, visit: &Visit, theirs: [u8; 32]) {
         if let Ok(Err(failed)) = timeout(ENQUIRY, self.answer(&mut wire, visit, theirs)).await {
             tracing::debug!("an enquiry was not answered: {failed}");
+            if let Failed::Refuse(refusal) = failed {
+                wire.say(&Handshake::Refused(refusal));
+            }
         }
         leave(wire, visit, ENQUIRY).await;
     }
 
     async fn answer(&self, wire: &mut Wire, visit: &Visit, theirs: [u8; 32]) -> Result<(), Failed> {
         let nonce = self.nonce();
-        let authenticator = Authenticator::new(&self.secret, Side::Accept, &theirs, &nonce).bytes();
-        wire.say(&Handshake::Enquiry { nonce, authenticator });
-        let Handshake::Authenticator(proof) = wire.hear().await? else { return Err(unexpected("no authenticator")) };
-        Authenticator::new(&self.secret, Side::Dial, &theirs, &nonce).check(&proof).map_err(Failed::Refuse)?;
+        wire.say(&Handshake::Enquiry { nonce });
+        wire.prove_second(&self.secret, &theirs, &nonce).await?;
         visit.prove();
         wire.incoming.prove();
         wire.out.set_room(FRAME_MAX);
@@ -140,7 +140,7 @@ impl Enquiries {
         let accepted: wire::Accepted = Arc::new(move |mut wire, visit| {
             let enquiries = self.clone();
             tokio::spawn(async move {
-                if let Ok(Ok(Handshake::Enquiry { nonce, .. })) = timeout(FORMING, wire.hear()).await {
+                if let Ok(Ok(Handshake::Enquiry { nonce })) = timeout(FORMING, wire.hear()).await {
                     return enquiries.accept(wire, &visit, nonce).await;
                 }
                 wire.say(&Handshake::Refused(refusal(RefusalCode::Busy, "that node is still starting")));

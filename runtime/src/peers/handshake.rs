@@ -47,22 +47,22 @@ pub(super) fn unexpected(what: impl fmt::Display) -> Failed {
 }
 
 /// HMAC-SHA256 of the transcript under the cluster's secret.
-pub(super) struct Authenticator(Hmac<Sha256>);
+struct Authenticator(Hmac<Sha256>);
 
 impl Authenticator {
-    pub(super) fn new(secret: &[u8], side: Side, dialled: &[u8], accepted: &[u8]) -> Self {
+    fn new(secret: &[u8], side: Side, dialled: &[u8], accepted: &[u8]) -> Self {
         // HMAC takes a key of any length.
         let mut mac = Hmac::<Sha256>::new_from_slice(secret).unwrap_or_else(|_| unreachable!());
         mac.update(&transcript(side, dialled, accepted));
         Self(mac)
     }
 
-    pub(super) fn bytes(self) -> Bytes {
+    fn bytes(self) -> Bytes {
         Bytes::copy_from_slice(&self.0.finalize().into_bytes())
     }
 
     /// Takes the same time wherever the first difference is.
-    pub(super) fn check(self, given: &[u8]) -> Result<(), Refusal> {
+    fn check(self, given: &[u8]) -> Result<(), Refusal> {
         self.0.verify_slice(given).map_err(|_| {
             refusal(
                 RefusalCode::WrongSecret,
@@ -146,6 +146,24 @@ impl Wire {
         self.out.push([message.encode()]);
     }
 
+    /// The dialling side proves the secret, and checks the proof that it gets in return.
+    pub(super) async fn prove_first(&mut self, secret: &[u8], dialled: &[u8], accepted: &[u8]) -> Result<(), Failed> {
+        self.say(&Handshake::Authenticator(Authenticator::new(secret, Side::Dial, dialled, accepted).bytes()));
+        self.hear_proof(Authenticator::new(secret, Side::Accept, dialled, accepted)).await
+    }
+
+    /// The accepting side proves it only to whoever has.
+    pub(super) async fn prove_second(&mut self, secret: &[u8], dialled: &[u8], accepted: &[u8]) -> Result<(), Failed> {
+        self.hear_proof(Authenticator::new(secret, Side::Dial, dialled, accepted)).await?;
+        self.say(&Handshake::Authenticator(Authenticator::new(secret, Side::Accept, dialled, accepted).bytes()));
+        Ok(())
+    }
+
+    async fn hear_proof(&mut self, wanted: Authenticator) -> Result<(), Failed> {
+        let Handshake::Authenticator(proof) = self.hear().await? else { return Err(unexpected("no authenticator")) };
+        wanted.check(&proof).map_err(Failed::Refuse)
+    }
+
     pub(super) async fn hear(&mut self) -> Result<Handshake, Failed> {
         match self.incoming.next().await {
             Ok(Some(message)) => match Handshake::decode(&message).map_err(unexpected)? {
@@ -169,8 +187,8 @@ pub(super) async fn dial(
     let local = &hub.local;
     let mine = local.hello(class, link, hub);
     let sent = mine.encode();
-    wire.say(&Handshake::Hello { hello: sent.clone(), authenticator: Bytes::new() });
-    let Handshake::Hello { hello, authenticator } = wire.hear().await? else {
+    wire.say(&Handshake::Hello { hello: sent.clone() });
+    let Handshake::Hello { hello } = wire.hear().await? else {
         return Err(unexpected("not a hello"));
     };
     let theirs = Hello::decode(&hello).map_err(unexpected)?;
@@ -185,12 +203,9 @@ pub(super) async fn dial(
     if greeted.class != class || greeted.link != link {
         return Err(unexpected("an answer for another stream"));
     }
-    let check = Authenticator::new(&hub.secret, Side::Accept, &sent, &hello);
-    check.check(&authenticator).map_err(Failed::Refuse)?;
     // Before the proof, so that the other side never takes for open what is refused here.
-    hub.remember(&greeted.process).map_err(Failed::Refuse)?;
-    let proof = Authenticator::new(&hub.secret, Side::Dial, &sent, &hello).bytes();
-    wire.say(&Handshake::Authenticator(proof));
+    hub.check_store(&greeted.process, false).map_err(Failed::Refuse)?;
+    wire.prove_first(&hub.secret, &sent, &hello).await?;
     match wire.hear().await? {
         Handshake::Welcome => Ok(greeted),
         _ => Err(unexpected("not a welcome")),
@@ -200,19 +215,16 @@ pub(super) async fn dial(
 /// The accepting side, up to but not including the welcome: that is said when the stream has its seat.
 pub(super) async fn accept(hub: &Hub, wire: &mut Wire, first: Handshake) -> Result<Greeted, Failed> {
     let local = &hub.local;
-    let Handshake::Hello { hello, .. } = first else { return Err(unexpected("not a hello")) };
+    let Handshake::Hello { hello } = first else { return Err(unexpected("not a hello")) };
     let theirs = Hello::decode(&hello).map_err(unexpected)?;
     let class = LinkClass::of(theirs.class).ok_or_else(|| unexpected("an unknown class"))?;
-    let mine = local.hello(class, theirs.link, hub);
+    let mine = Hello { settings: 0, ..local.hello(class, theirs.link, hub) };
     let greeted = local.judge(&mine, &theirs).map_err(Failed::Refuse)?;
     let sent = mine.encode();
-    let authenticator = Authenticator::new(&hub.secret, Side::Accept, &hello, &sent).bytes();
-    wire.say(&Handshake::Hello { hello: sent.clone(), authenticator });
-    let Handshake::Authenticator(proof) = wire.hear().await? else { return Err(unexpected("no authenticator")) };
-    let check = Authenticator::new(&hub.secret, Side::Dial, &hello, &sent);
-    check.check(&proof).map_err(Failed::Refuse)?;
+    wire.say(&Handshake::Hello { hello: sent.clone() });
+    wire.prove_second(&hub.secret, &hello, &sent).await?;
     // After the proof: with another secret the fingerprints differ too.
-    if theirs.settings != mine.settings {
+    if theirs.settings != hub.admission.settings {
         let reason = format!(
             "nodes {} and {} differ in a setting that must be equal. Restart one of them: it then names the setting.",
             theirs.node, mine.node

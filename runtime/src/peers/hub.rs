@@ -206,7 +206,7 @@ impl Hub {
             return Err(refusal(RefusalCode::UnknownNode, reason));
         };
         let mut state = lock(&peer.state);
-        self.remember(&process)?;
+        self.check_store(&process, true)?;
         self.make_room(&mut state, &process, class, number)?;
         let current = state.current.get_or_insert_with(|| Current {
             link: Arc::new(Link {
@@ -230,8 +230,8 @@ impl Hub {
         Ok(Seat { hub: self.clone(), link, class, out: out.clone() })
     }
 
-    /// A store has one node, and its incarnations never go back.
-    pub fn remember(&self, process: &PeerProcess) -> Result<(), Refusal> {
+    /// A store has one node, and its incarnations never go back. What a process says is remembered only if it has proved the secret.
+    pub fn check_store(&self, process: &PeerProcess, is_proved: bool) -> Result<(), Refusal> {
         if let Some(store) = self.admission.stores.get(&process.node).filter(|store| **store != process.store) {
             let reason = format!(
                 "node {} is store {} in this cluster. Start it with that data directory.",
@@ -241,7 +241,7 @@ impl Hub {
             return Err(refusal(RefusalCode::OtherStore, reason));
         }
         let mut known = lock(&self.known);
-        let (node, newest) = *known.entry(process.store).or_insert((process.node, process.incarnation));
+        let (node, newest) = known.get(&process.store).copied().unwrap_or((process.node, process.incarnation));
         if node != process.node {
             let reason = format!(
                 "the store {} is known as node {node}, and now node {} has it: a copied data directory. Start one of them \
@@ -259,7 +259,9 @@ impl Hub {
             );
             return Err(refusal(RefusalCode::OldIncarnation, reason));
         }
-        known.insert(process.store, (node, process.incarnation));
+        if is_proved {
+            known.insert(process.store, (node, process.incarnation));
+        }
         Ok(())
     }
 

@@ -62,7 +62,7 @@ pub(super) async fn dial(hub: &Arc<Hub>, node: NodeId, addr: &str, class: LinkCl
 pub(super) async fn accept(hub: &Arc<Hub>, mut wire: Wire, visit: Arc<Visit>) {
     let begun = Instant::now();
     let greeted = match (timeout(FORMING, wire.hear()).await, &hub.admission.enquiries) {
-        (Ok(Ok(Handshake::Enquiry { nonce, .. })), Some(enquiries)) => {
+        (Ok(Ok(Handshake::Enquiry { nonce })), Some(enquiries)) => {
             return enquiries.accept(wire, &visit, nonce).await;
         }
         (Ok(Ok(first)), _) => {

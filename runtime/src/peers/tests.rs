@@ -10,6 +10,7 @@ use tonic::codegen::http;
 use tonic::transport::server::TcpIncoming;
 use wukong_core::Input;
 use wukong_core::ids::LinkEnd;
+use wukong_proto::hello::{Handshake, Hello, RefusalCode, WIRE_MAX, WIRE_MIN};
 
 const WAIT: Duration = Duration::from_secs(10);
 const SECRET: &str = "a secret for tests";
@@ -231,6 +232,44 @@ fn strangers_are_refused_with_the_reason() {
     refused(|c| c.local.node = NodeId(1), "both ends call themselves node 1");
     refused(|c| c.local.store = StoreId(1), "nodes 2 and 1 have the same store");
     refused(|c| c.peers.clear(), "node 2 does not know node 1");
+}
+
+#[test]
+fn a_stranger_hears_nothing_that_depends_on_the_secret() {
+    let hello = Hello {
+        cluster: 7,
+        node: 1,
+        store: 1,
+        incarnation: 1,
+        shards: 1,
+        wire_min: WIRE_MIN,
+        wire_max: WIRE_MAX,
+        class: 0,
+        link: 1,
+        settings: 0,
+        nonce: [1; 32],
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let heard = |secret: u8, first: &Handshake| {
+        let (port, at) = listener();
+        let mut config = PeersConfig { secret: vec![secret], ..config(2, &[]) };
+        config.admission.settings = secret.into();
+        config.admission.enquiries = Some(Enquiries::new(&config.secret, &config.seed).0);
+        let _node = Process::start(config, port);
+        runtime.block_on(async {
+            let out = queue::OutQueue::new(FRAME_MAX);
+            let incoming = wire::dial(&at.to_string(), LinkClass::Control, out.clone()).await.unwrap();
+            let mut wire = wire::Wire { out, incoming };
+            wire.say(first);
+            let answer = wire.incoming.next().await.unwrap().unwrap();
+            let guessed = wire.prove_first(b"a guess", b"", b"").await;
+            assert!(matches!(guessed, Err(handshake::Failed::Refused(why)) if why.code == RefusalCode::WrongSecret));
+            answer
+        })
+    };
+    for first in [Handshake::Hello { hello: hello.encode() }, Handshake::Enquiry { nonce: [1; 32] }] {
+        assert_eq!(heard(1, &first), heard(2, &first));
+    }
 }
 
 #[test]
