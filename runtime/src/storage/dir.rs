@@ -24,6 +24,8 @@ use wukong_core::founding::Standing;
 use wukong_core::ids::{Incarnation, NodeId, StoreId};
 
 const FORMAT: u32 = 2;
+/// Of a directory that belongs to a cluster. A version without clusters would overlook its standing, and serve it alone.
+const MEMBER_FORMAT: u32 = 3;
 const TITLE: &str = "wukongim data directory";
 const IDENTITY: &str = "IDENTITY";
 const IDENTITY_COPY: &str = "IDENTITY.copy";
@@ -342,7 +344,8 @@ fn create(path: &Path, node: NodeId, cluster: Option<ClusterId>) -> Result<Ident
 
 fn write_identity(path: &Path, identity: Identity, standing: &Standing) -> Result<(), OpenError> {
     let Identity { cluster, node, store } = identity;
-    let mut body = format!("{TITLE}\nformat {FORMAT}\ncluster {cluster}\nnode {node}\nstore {:032x}\n", store.0);
+    let format = if *standing == Standing::Free { FORMAT } else { MEMBER_FORMAT };
+    let mut body = format!("{TITLE}\nformat {format}\ncluster {cluster}\nnode {node}\nstore {:032x}\n", store.0);
     if *standing != Standing::Free {
         let text = serde_json::to_string(standing).map_err(|e| OpenError::io("write the identity")(e.into()))?;
         body = format!("{body}standing {text}\n");
@@ -373,8 +376,8 @@ fn read_identity(dir: &Path, name: &str) -> Result<Option<(Identity, Standing)>,
         value.map(str::to_owned).ok_or_else(|| bad(format!("it lacks the line \"{name}\"")))
     };
     let format = field("format")?;
-    if format != FORMAT.to_string() {
-        return Err(OpenError::OtherFormat { path: dir.to_path_buf(), stored: format, known: FORMAT });
+    if !matches!(format.parse(), Ok(FORMAT | MEMBER_FORMAT)) {
+        return Err(OpenError::OtherFormat { path: dir.to_path_buf(), stored: format, known: MEMBER_FORMAT });
     }
     let wide = |text: String| u128::from_str_radix(&text, 16).map_err(|_| bad(format!("\"{text}\" is not an id")));
     let cluster = ClusterId(wide(field("cluster")?)?);

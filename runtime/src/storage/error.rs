@@ -91,7 +91,7 @@ impl fmt::Display for OpenError {
             ),
             Self::OtherFormat { path, stored, known } => write!(
                 f,
-                "the data directory {} has format {stored}; this version reads format {known}. \
+                "the data directory {} has format {stored}; the newest that this version reads is {known}. \
                  Start it with the version that wrote it, or a later one.",
                 path.display()
             ),

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::storage::SelfCheck;
+use wukong_core::founding::Standing;
 
 fn open(path: &Path) -> Result<DataDir, OpenError> {
     DataDir::open(path, NODE, None)
@@ -48,13 +49,27 @@ fn it_belongs_to_one_node() {
 }
 
 #[test]
+fn only_a_member_has_a_format_that_older_versions_refuse() {
+    let scratch = Scratch::new();
+    let says =
+        |line| ["IDENTITY", "IDENTITY.copy"].map(|name| fs::read_to_string(scratch.join(name)).unwrap().contains(line));
+    let mut dir = open(&scratch).unwrap();
+    assert_eq!(says("\nformat 2\n"), [true; 2]);
+    let pledged = Standing::Pledged(dir.identity().store);
+    dir.set_standing(pledged.clone()).unwrap();
+    drop(dir);
+    assert_eq!(says("\nformat 3\n"), [true; 2]);
+    assert_eq!(*open(&scratch).unwrap().standing(), pledged);
+}
+
+#[test]
 fn a_later_format_is_named() {
     let scratch = Scratch::new();
     drop(open(&scratch).unwrap());
-    let later = crate::storage::file::seal("wukongim data directory\nformat 3\nsomething new\n");
+    let later = crate::storage::file::seal("wukongim data directory\nformat 4\nsomething new\n");
     fs::write(scratch.join("IDENTITY"), later).unwrap();
     let text = refusal(&scratch);
-    assert!(text.contains("format 3") && text.contains("later"), "{text}");
+    assert!(text.contains("format 4") && text.contains("later"), "{text}");
 }
 
 /// A file as damage leaves it: cut, not text, and with each of its bits flipped.
