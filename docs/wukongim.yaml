@@ -166,6 +166,8 @@ cluster:
   # Where the others reach this node, if no list says so.
   #serverAddr: 10.0.0.1:11110
   #secret: at-least-sixteen-characters
+  # Raise it at all nodes to change settings that the cluster has stored (cluster.md).
+  settingsRevision: 0
 
 # Record everything that enters the server, for `sim replay`. Holds what users write.
 #record: /var/tmp/wukongim-flight

@@ -83,11 +83,26 @@ fn a_list_founds_one_cluster_when_all_are_there() {
     let (code, said) = command(&cluster.nodes[0], "status");
     assert_eq!((code, said.matches("unreachable").count()), (Some(3), 2), "{said}");
 
-    // While all are stopped, a shared setting may change.
-    cluster.nodes[0].kill9();
-    cluster.nodes.iter_mut().for_each(|node| node.options.args.push("--token-auth".into()));
+    // No other node runs, so it is the stored state that refuses. A setting changes only with a new revision.
+    assert_eq!(cluster.nodes[0].sigterm().code(), Some(0));
+    let before = cluster.nodes[0].options.clone();
+    refused(&mut cluster.nodes[0], before.clone().arg("--token-auth"), "--settings-revision 1");
+    for node in &mut cluster.nodes {
+        node.options.args.extend(["--token-auth".into(), "--settings-revision=1".into()]);
+    }
     cluster.launch();
     assert_eq!(ids(&cluster), founded);
+    assert_eq!(cluster.status(2)["cluster_slot"]["stored"]["settings"]["tokenAuthOn"], "true");
+    let (_, said) = command(&cluster.nodes[1], "status");
+    assert!(said.contains("3 members, settings of revision 1, features of level 1. The nodes [1,2,3] vote"), "{said}");
+
+    assert_eq!(cluster.nodes[0].sigterm().code(), Some(0));
+    cluster.nodes[1..].iter_mut().for_each(Server::kill9);
+    refused(&mut cluster.nodes[0], before, "have been revised");
+    let checked =
+        Command::new(server_binary()).arg("check-data").arg(cluster.nodes[0].data_dir()).output().expect("it starts");
+    let said = String::from_utf8_lossy(&checked.stdout);
+    assert!(checked.status.success() && said.contains(" 1 state of the cluster"), "{said}");
 }
 
 #[test]

@@ -10,6 +10,7 @@ use crate::limits;
 use crate::mutants::Mutant;
 use crate::pages::Pages;
 use crate::raft::config::Replica;
+use crate::store::cluster::ClusterState;
 use alloc::vec::Vec;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
@@ -49,6 +50,8 @@ pub struct ShardConfig {
     pub replicas: Vec<Replica>,
     /// Names the cluster: frames of another one are dropped.
     pub cluster: u128,
+    /// What this node expects in the cluster's slot. None: there is no such slot.
+    pub state: Option<ClusterState>,
     /// Work mail in flight to one shard, at least `limits::CONNS_PER_UID`; results do not depend on it.
     pub mail_credit: usize,
     /// Bytes of mail in one frame (`limits::MAIL_PART_BYTES`); results do not depend on it.
@@ -108,6 +111,7 @@ impl Default for ShardConfig {
             dedup_bytes_max: limits::DEDUP_BYTES_MAX,
             replicas: Vec::new(),
             cluster: 0,
+            state: None,
             mail_credit: limits::MAIL_CREDIT,
             mail_part: limits::MAIL_PART_BYTES,
             mail_coded: 0,
@@ -134,7 +138,21 @@ impl ShardConfig {
     /// Whether this shard has a replica of the slot.
     #[must_use]
     pub fn hosts(&self, slot: SlotId) -> bool {
-        shard_of(slot, self.shards) == self.shard && (self.alone() || self.ring(slot).any(|r| r.node == self.node))
+        let everywhere = self.alone() || self.cluster_slot() == Some(slot);
+        shard_of(slot, self.shards) == self.shard && (everywhere || self.ring(slot).any(|r| r.node == self.node))
+    }
+
+    /// The slot of the cluster's state. It comes after the `slots` that keys hash to, and has no route, user or channel.
+    #[must_use]
+    pub fn cluster_slot(&self) -> Option<SlotId> {
+        self.state.as_ref().map(|_| SlotId(self.slots))
+    }
+
+    /// Who has a replica of a slot and no vote.
+    #[must_use]
+    pub fn learners(&self, slot: SlotId) -> Vec<Replica> {
+        let learns = |r: &Replica| self.cluster_slot() == Some(slot) && !self.ring(slot).any(|voter| voter == *r);
+        self.replicas.iter().copied().filter(learns).collect()
     }
 
     /// Nobody else may lead its slots: what this process has not applied yet, nobody has.
@@ -160,10 +178,14 @@ impl ShardConfig {
         self.ring(slot).next()
     }
 
-    /// Slot s lies on nodes s, s + 1 and s + 2, counted by id and modulo their number.
+    /// Slot s lies on nodes s, s + 1 and s + 2, counted by id and modulo their number. In the cluster's slot the first 1, 3 or 5 vote.
     fn ring(&self, slot: SlotId) -> impl Iterator<Item = Replica> {
         let mut nodes = self.replicas.clone();
         nodes.sort_unstable_by_key(|r| r.node);
+        if self.cluster_slot() == Some(slot) {
+            let odd = nodes.len().saturating_sub(1) | 1;
+            return nodes.into_iter().take(odd.min(limits::CLUSTER_VOTERS_MAX));
+        }
         nodes.rotate_left(usize::from(slot.0) % self.replicas.len().max(1));
         nodes.into_iter().take(limits::REPLICAS)
     }

@@ -79,6 +79,12 @@ impl Plan {
 /// Values of the settings that must be equal at all nodes, by their keys.
 pub type SharedSettings = BTreeMap<String, String>;
 
+/// The first key whose values differ, and these. A key that only one of two versions knows does not count.
+pub(crate) fn difference(here: &SharedSettings, there: &SharedSettings) -> Option<[String; 3]> {
+    here.iter()
+        .find_map(|(key, own)| Some([key, own, there.get(key).filter(|other| *other != own)?].map(String::clone)))
+}
+
 /// All that a node tells of itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Card {
@@ -114,11 +120,8 @@ impl Card {
     }
 
     fn check_settings(&self, other: &Self) -> Result<(), Unfit> {
-        let differs = |(key, here): (&String, &String)| {
-            let there = other.settings.get(key).filter(|there| *there != here)?.clone();
-            Some(Unfit::Setting { node: other.member.node, key: key.clone(), here: here.clone(), there })
-        };
-        self.settings.iter().find_map(differs).map_or(Ok(()), Err)
+        difference(&self.settings, &other.settings)
+            .map_or(Ok(()), |[key, here, there]| Err(Unfit::Setting { node: other.member.node, key, here, there }))
     }
 
     /// Whether this node has a place in that founder's gathering. Both ask this, so they agree.
@@ -168,6 +171,22 @@ pub enum Unfit {
         here: String,
         there: String,
     },
+    /// The cluster's slot holds another value under the same revision.
+    StoredSetting {
+        key: String,
+        here: String,
+        stored: String,
+        revision: u64,
+    },
+    /// It holds this later revision.
+    OldRevision(u64),
+    /// It holds another charter, of this cluster.
+    OtherCharter(u128),
+    /// It holds a level of features that this version does not know.
+    Level {
+        known: u16,
+        stored: u16,
+    },
 }
 
 impl fmt::Display for Unfit {
@@ -207,7 +226,26 @@ impl fmt::Display for Unfit {
             Self::Setting { node, key, here, there } => write!(
                 f,
                 "{key} must be equal at all nodes, but is {here} here and {there} at node {node}. Correct it; to change it for the \
-                 cluster, stop all nodes first."
+                 cluster, stop all nodes first, and raise --settings-revision."
+            ),
+            Self::StoredSetting { key, here, stored, revision } => write!(
+                f,
+                "{key} is {here} here, but the cluster has stored {stored}. Correct it; to change it for the cluster, stop all nodes and \
+                 start them with the new value and --settings-revision {}.",
+                revision.saturating_add(1)
+            ),
+            Self::OldRevision(stored) => write!(
+                f,
+                "the settings of the cluster have been revised. Give this node those of the others, and --settings-revision {stored}."
+            ),
+            Self::OtherCharter(cluster) => write!(
+                f,
+                "the database belongs to cluster {cluster:032x}, and the file IDENTITY beside it names another cluster or other members. \
+                 Start this node with its own data directory, whole."
+            ),
+            Self::Level { known, stored } => write!(
+                f,
+                "the cluster uses features of level {stored}, and this version knows level {known}. Start this node with a newer version."
             ),
         }
     }

@@ -211,6 +211,8 @@ pub const DIRTY_AT_ONCE: usize = 40;
 pub const DIRTY_PACE: Duration = Duration::from_millis(20);
 /// Voters of a slot and of its channels, if there are as many nodes.
 pub const REPLICAS: usize = 3;
+/// Voters of the cluster's slot. Further nodes are its learners.
+pub const CLUSTER_VOTERS_MAX: usize = 5;
 /// Followers whose link to their leader broke stand one after the other, so far apart.
 pub const STAND_APART: Duration = Duration::from_millis(50);
 /// After its start a slot's preferred node stands this soon, which is before any other that started with it.

@@ -117,6 +117,12 @@ pub enum Mutant {
     SnapshotCutShort,
     /// A founder takes whoever shows up for pledged. There are no shards yet, so `core/tests/founding.rs` hunts it.
     TwoFoundings,
+    /// A later leader of the cluster's slot stores its settings as a new revision.
+    RevisedByNextLeader,
+    /// The cluster's slot reaches its voters alone.
+    LearnersLeftOut,
+    /// A node serves whatever the cluster has stored.
+    ServesUnadmitted,
     /// A replica goes on with the log that it has when its channel was made anew (M30).
     OldGenerationKept,
     /// A change is answered although a node that has not forgotten still holds a lease.
@@ -343,7 +349,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// Those that several nodes are needed to notice, except those that tests in `core/tests/` catch.
-    pub const CLUSTER: [Self; 23] = [
+    pub const CLUSTER: [Self; 24] = [
         Self::TruncateKeepsDedupRows,
         Self::TruncateKeepsAudience,
         Self::FollowerIndexMissing,
@@ -361,6 +367,7 @@ impl Mutant {
         Self::CommitTakenForDurable,
         Self::SnapshotOfToday,
         Self::SnapshotCutShort,
+        Self::RevisedByNextLeader,
         Self::OldGenerationKept,
         Self::AntiEntropySkipped,
         Self::BulkCreditKept,

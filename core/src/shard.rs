@@ -26,11 +26,13 @@ use crate::ids::{ChannelNo, ConnId, SlotId, channel_type};
 use crate::input::{Completion, Input};
 use crate::limits;
 use crate::mail::{Answer, Forgotten};
+use crate::mutants::Mutant;
 use crate::note::Note;
 use crate::output::Output;
 use crate::pusher::Pusher;
 use crate::pusher::cluster::ClusterPusher;
 use crate::rng::{Seed, Stream};
+use crate::slot::cluster::ClusterSlot;
 use crate::slot::grants::Grants;
 use crate::slot::outbox::{self, Outbox};
 use crate::slot::sweep::Sweep;
@@ -52,6 +54,7 @@ pub struct Shard {
     pusher: Pusher,
     cluster_pusher: ClusterPusher,
     slots: Slots,
+    cluster: Option<ClusterSlot>,
     calls: Calls,
     audits: Audits,
     outbox: Outbox,
@@ -97,6 +100,7 @@ impl Shard {
         let slots = Slots::boot(&mut ctx);
         channels.boot(&mut ctx);
         Ok(Self {
+            cluster: ClusterSlot::boot(&mut ctx),
             feeds: Feeds::new(&ctx),
             cluster_pusher: ClusterPusher::new(ctx.config.slots),
             checks: Checks::default(),
@@ -362,6 +366,11 @@ impl Shard {
                     }
                 }
             }
+            LoadWaiter::Cluster => {
+                if let Some(cluster) = &mut self.cluster {
+                    cluster.on_row(ctx, found);
+                }
+            }
             LoadWaiter::SlotBoot(id) => slots.on_boot_rows(ctx, id, found),
             LoadWaiter::SlotEntries(id, from) => slots.on_entries(ctx, id, from, found),
             LoadWaiter::SlotRows(id, load) => slots.on_rows(ctx, id, load, found),
@@ -409,9 +418,16 @@ impl Shard {
             self.transfers.on_lost(slot);
         }
         for slot in core::mem::take(&mut self.slots.replaced) {
-            self.channels.on_replaced(slot);
+            match self.cluster.as_mut().filter(|cluster| cluster.id() == slot) {
+                Some(cluster) => cluster.read(&mut self.ctx),
+                None => self.channels.on_replaced(slot),
+            }
         }
         for slot in core::mem::take(&mut self.slots.won) {
+            if let Some(cluster) = self.cluster.as_ref().filter(|cluster| cluster.id() == slot) {
+                cluster.on_won(&mut self.ctx, &mut self.slots);
+                continue;
+            }
             self.announce(slot);
             Outbox::on_won(&mut self.ctx, slot);
             self.users.on_won(&mut self.ctx, &self.slots, slot);
@@ -491,6 +507,7 @@ impl Shard {
             Touched::Debts(changed) => self.feeds.on_debts(ctx, slot, changed),
             Touched::System if tells => self.system.read(ctx),
             Touched::System => {}
+            Touched::Cluster => self.cluster.iter_mut().for_each(|cluster| cluster.read(ctx)),
         }
     }
 
@@ -514,6 +531,7 @@ impl Shard {
                 Timer::Outbox => self.outbox.on_timer(ctx),
                 Timer::Sweep => self.sweep.on_timer(ctx),
                 Timer::System => self.system.on_timer(ctx),
+                Timer::Cluster => self.cluster.iter_mut().for_each(|cluster| cluster.on_timer(ctx)),
                 Timer::Leases => ctx.wake_lease_waiters(),
                 Timer::Grants => self.on_leases_out(),
                 Timer::Streams => channels.on_stream_timer(ctx),
@@ -533,13 +551,25 @@ impl Shard {
         }
     }
 
+    fn is_admitted(&self) -> bool {
+        if self.ctx.mutant(Mutant::ServesUnadmitted) {
+            return true;
+        }
+        self.cluster.as_ref().is_none_or(|cluster| cluster.admits(&self.slots))
+    }
+
     fn check_ready(&mut self) {
         let lacks_system = !self.ready && self.slots.ready() && self.ctx.system_uids.is_none();
         if lacks_system && self.ctx.config.alone() && self.slots.hosts(SlotId(0)) {
             // A slot that has stopped never begins to lead. In a cluster another node does, and tells them.
             self.system.read_once(&mut self.ctx);
         }
-        if !self.ready && self.slots.ready() && self.conns.ids.ready() && self.ctx.system_uids.is_some() {
+        if !self.ready
+            && self.slots.ready()
+            && self.conns.ids.ready()
+            && self.ctx.system_uids.is_some()
+            && self.is_admitted()
+        {
             self.ready = true;
             self.ctx.note(Note::Ready);
         }

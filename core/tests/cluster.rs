@@ -20,6 +20,8 @@ mod push;
 mod quiet;
 #[path = "cluster/sends.rs"]
 mod sends;
+#[path = "cluster/state.rs"]
+mod state;
 mod support;
 #[path = "cluster/transfer.rs"]
 mod transfer;
@@ -88,6 +90,7 @@ impl Cluster {
     fn with(nodes: usize, shards: u8, change: impl FnOnce(&mut ShardConfig)) -> Self {
         let replicas = (0..nodes).map(replica).collect();
         let mut config = ShardConfig { slots: u16::from(shards), replicas, cluster: 42, ..config(shards) };
+        config.state = (nodes > 1).then(|| state::founded(nodes));
         change(&mut config);
         let mut c = Self {
             nodes: (0..nodes).map(|_| None).collect(),

@@ -37,6 +37,8 @@ pub enum LoadWaiter {
     DeadRows(u16, u64),
     /// The system accounts.
     System,
+    /// The state of the cluster.
+    Cluster,
     /// Entries for a follower: the group's number of the request.
     SlotLog(u16, u64),
     /// Rows that queued slot commands read.
@@ -170,6 +172,8 @@ pub enum Timer {
     Sweep,
     /// System accounts that could not be read.
     System,
+    /// The same of the state of the cluster.
+    Cluster,
     /// Machines that wait for a lease; changes that wait until leases are out.
     Leases,
     Grants,
@@ -197,7 +201,9 @@ impl Timer {
             Self::Retry => TimerKind::Retry,
             Self::Pushes | Self::Acceptance | Self::Heads => TimerKind::Channel,
             Self::Channel(_) | Self::Doomed | Self::Audit | Self::Streams | Self::Debts => TimerKind::Channel,
-            Self::Slot(_) | Self::Outbox | Self::Sweep | Self::System | Self::Leases | Self::Grants => TimerKind::Slot,
+            Self::Slot(_) | Self::Outbox | Self::Sweep | Self::System | Self::Cluster | Self::Leases | Self::Grants => {
+                TimerKind::Slot
+            }
             Self::Calls | Self::Asks | Self::Feeds | Self::Checks => TimerKind::Call,
             Self::Dirty | Self::Transfers => TimerKind::Slot,
             Self::Stop => TimerKind::Stop,

@@ -30,6 +30,7 @@ impl ShardView<'_> {
             ("pushes that a slot has not accepted", s.channels.pending_pushes()),
             ("bytes of pushes without a channel that have not left", s.ctx.debtors.unpushed_bytes),
             ("slots that are given away", s.transfers.under_way()),
+            ("reads of the cluster's state", s.cluster.as_ref().map_or(0, |cluster| cluster.under_way())),
             ("calls", s.calls.len()),
             ("changes of lists that owe rows", s.outbox.len()),
             ("room for them that is taken", s.outbox.open()),

@@ -6,6 +6,7 @@ use crate::counters::Counters;
 use crate::ids::{ChannelKey, ConnId, ConnRef, SlotId};
 use crate::link::LinkCounters;
 use crate::link::mail::MailCounters;
+use crate::slot::cluster::ClusterReport;
 
 /// A cheap read-only look at a shard.
 #[derive(Clone, Copy)]
@@ -44,6 +45,18 @@ impl<'a> ShardView<'a> {
     #[must_use]
     pub fn halted(&self) -> bool {
         self.shard.ctx.halted
+    }
+
+    /// The node differs from the stored state of its cluster, and the process must end. [`Self::cluster`] says why.
+    #[must_use]
+    pub fn unfit(&self) -> bool {
+        self.shard.cluster.as_ref().is_some_and(|cluster| cluster.unfit().is_some())
+    }
+
+    /// The cluster's slot, if it is at this shard.
+    #[must_use]
+    pub fn cluster(&self) -> Option<ClusterReport> {
+        Some(self.shard.cluster.as_ref()?.report(&self.shard.ctx, &self.shard.slots))
     }
 
     /// Open sockets.

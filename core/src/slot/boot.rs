@@ -44,6 +44,12 @@ impl Slot {
         );
     }
 
+    pub(super) fn members(&self, ctx: &Ctx) -> Arc<Config> {
+        let learners = ctx.config.learners(self.id);
+        let learners = ctx.plant(Mutant::LearnersLeftOut, learners, Vec::new());
+        Arc::new(Config { learners, ..Config::of(ctx.config.voters(self.id, ctx.store)) })
+    }
+
     fn hydrate(&mut self, ctx: &mut Ctx, found: Vec<Found>) -> Result<(), Damaged> {
         let mut found = found.into_iter();
         let hard: HardState = point(found.next())?;
@@ -71,11 +77,11 @@ impl Slot {
         }
         let log = Log::recovered(hint.base, marks, last);
         let hw = hint.hw.max(applied.index).min(log.end().index);
-        let voters = ctx.config.voters(self.id, ctx.store);
+        let members = self.members(ctx);
         let voted_for = (hard.voted_for.0 > 0).then(|| {
             // A vote for a store that is no member any more still binds: nobody else gets it in this epoch.
             let gone = Replica { node: hard.voted_for, store: StoreId(0) };
-            voters.iter().copied().find(|r| r.node == hard.voted_for).unwrap_or(gone)
+            members.voters.iter().copied().find(|r| r.node == hard.voted_for).unwrap_or(gone)
         });
         let stored = Stored {
             epoch: hard.epoch.max(log.end().epoch),
@@ -84,7 +90,7 @@ impl Slot {
             hw,
             distributed: 0,
             tail: Vec::new(),
-            configs: alloc::vec![(0, Arc::new(Config::of(voters)))],
+            configs: alloc::vec![(0, members)],
             snapshot: None,
             damaged: false,
         };

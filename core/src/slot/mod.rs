@@ -1,6 +1,7 @@
 //! Slots: the replication groups of the tables that hold all metadata, and what a slot owes to others.
 
 pub mod boot;
+pub mod cluster;
 mod confirm;
 pub mod control;
 pub mod grants;

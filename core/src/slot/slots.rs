@@ -96,6 +96,8 @@ pub(super) enum Phase {
 #[derive(Clone, Debug)]
 pub(super) struct Slot {
     pub id: SlotId,
+    /// Keys hash to it. The cluster's slot is hidden from the machines that serve keys, whatever slot their mail names.
+    has_keys: bool,
     pub phase: Phase,
     /// When it last began to serve.
     pub serving_since: Instant,
@@ -170,20 +172,21 @@ impl Slots {
     pub fn boot(ctx: &mut Ctx) -> Self {
         let rows_max = ctx.config.overlay_rows_max;
         let mut slots = BTreeMap::new();
-        for id in 0..ctx.config.slots {
-            let id = SlotId(id);
+        for id in (0..ctx.config.slots).map(SlotId).chain(ctx.config.cluster_slot()) {
+            let has_keys = id.0 < ctx.config.slots;
             if ctx.config.hosts(id) {
                 let overlay = Overlay::new(rows_max);
                 let overlay = ctx.plant(Mutant::StaleLoadAfterEviction, overlay, Overlay::careless(rows_max));
                 let slot = Slot {
                     id,
+                    has_keys,
                     phase: Phase::Loading,
                     serving_since: Instant(0),
                     announced: false,
                     returns_sends: false,
                     retired: false,
                     group: None,
-                    known: false,
+                    known: !has_keys,
                     applied: 0,
                     next_channel_no: 1,
                     overlay,
@@ -208,7 +211,7 @@ impl Slots {
                 slots.insert(id.0, slot);
             }
         }
-        let waiting_boot = slots.len();
+        let waiting_boot = slots.values().filter(|slot| !slot.known).count();
         Self {
             slots,
             done: VecDeque::new(),
@@ -220,7 +223,7 @@ impl Slots {
         }
     }
 
-    /// Every slot has a leader, or has been stopped.
+    /// Every slot of keys has a leader, or has been stopped.
     #[must_use]
     pub const fn ready(&self) -> bool {
         self.waiting_boot == 0
@@ -245,13 +248,13 @@ impl Slots {
     /// Whether the slot takes commands and serves reads.
     #[must_use]
     pub fn leads(&self, id: SlotId) -> bool {
-        self.slots.get(&id.0).is_some_and(|s| s.phase == Phase::Serving)
+        self.slots.get(&id.0).is_some_and(|s| s.phase == Phase::Serving && s.has_keys)
     }
 
     /// The epoch in which it does.
     #[must_use]
     pub fn epoch_led(&self, id: SlotId) -> Option<Epoch> {
-        self.slots.get(&id.0).filter(|s| s.phase == Phase::Serving)?.group.as_ref().map(|g| g.epoch())
+        self.slots.get(&id.0).filter(|s| s.phase == Phase::Serving && s.has_keys)?.group.as_ref().map(|g| g.epoch())
     }
 
     /// Who leads the slot, as far as is known here.
@@ -276,6 +279,10 @@ impl Slots {
         self.slots.contains_key(&id.0)
     }
 
+    pub(super) fn has_stopped(&self, id: SlotId) -> bool {
+        self.slots.get(&id.0).is_some_and(|s| s.phase == Phase::Stopped)
+    }
+
     /// Its log and counters are read.
     #[must_use]
     pub fn hydrated(&self, id: SlotId) -> bool {
@@ -284,11 +291,8 @@ impl Slots {
 
     /// Appends a command; `waiter` learns its outcome once it is committed and applied. False: the slot does not take it.
     pub fn propose(&mut self, ctx: &mut Ctx, id: SlotId, command: Command, waiter: Waiter) -> bool {
-        if !self.leads(id) {
-            return false;
-        }
         let Self { slots, done, .. } = self;
-        let slot = slots.get_mut(&id.0).expect("it leads");
+        let Some(slot) = slots.get_mut(&id.0).filter(|s| s.phase == Phase::Serving) else { return false };
         let taken = slot.propose(ctx, done, command, waiter);
         ctx.counters.slot_entries += u64::from(taken);
         self.after_step(ctx, id.0);
@@ -367,6 +371,7 @@ impl Slots {
         let Some(slot) = self.slots.get_mut(&id) else { return };
         slot.try_restore(ctx);
         match slot.judge(ctx.now.mono) {
+            Some(true) if !slot.has_keys => self.won.push(slot.id),
             Some(true) => {
                 slot.begin_dirty_scan(ctx, None);
                 self.won.push(slot.id);

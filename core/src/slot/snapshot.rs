@@ -8,7 +8,7 @@ use crate::ids::Position;
 use crate::limits;
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
-use crate::raft::config::{Config, Replica};
+use crate::raft::config::Replica;
 use crate::raft::group::Input;
 use crate::raft::message::Snapshot;
 use crate::store::rows::{Damaged, Row, seal};
@@ -198,7 +198,7 @@ impl Slot {
     fn begin_snapshot(&mut self, ctx: &mut Ctx, told: &mut Told, to: Replica) {
         let Some(group) = self.group.as_ref().filter(|g| g.is_leader()) else { return };
         let base = Position { epoch: group.log().epoch_of(self.applied), index: self.applied };
-        let config = Arc::new(Config::of(ctx.config.voters(self.id, ctx.store)));
+        let config = self.members(ctx);
         let id = ctx.jitter();
         let snapshot = Arc::new(Snapshot { id, base, config, config_index: 0, size: u64::MAX });
         self.outgoing = Some(Outgoing {
@@ -247,6 +247,7 @@ impl Slot {
 
 #[cfg(test)]
 mod tests {
+    use crate::raft::config::Config;
     use crate::slot::snapshot::*;
 
     fn rows(of: &[(&'static str, &'static str)]) -> BTreeMap<Bytes, Bytes> {

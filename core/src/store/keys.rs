@@ -44,6 +44,8 @@ pub mod table {
     pub const FEED_CURSOR: u8 = 0x41;
     pub const LETTER: u8 = 0x42;
     pub const REPORTED: u8 = 0x43;
+    /// The cluster's slot: the state of the cluster.
+    pub const CLUSTER: u8 = 0x50;
     /// `raft`: rows of slot groups and of channel replicas.
     pub const HARD: u8 = 0x01;
     pub const MARK: u8 = 0x02;

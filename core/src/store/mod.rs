@@ -1,6 +1,7 @@
 //! What is on disk: key layouts, row formats, write batches and bounded reads. docs/storage.md is their description.
 
 pub mod batch;
+pub mod cluster;
 pub mod events;
 pub mod hooks;
 pub mod keys;

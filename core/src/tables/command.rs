@@ -11,6 +11,7 @@ use super::user::{UserCommand, reduce_membership};
 use crate::ids::channel::person;
 use crate::ids::{ChannelKey, Epoch, Incarnation, ShardAddr, SlotId};
 use crate::limits;
+use crate::store::cluster::ClusterState;
 use crate::store::hooks::{get_all, put_all};
 use crate::store::keys;
 use crate::store::lists::{ChannelRecord, Dead, Join, Owed};
@@ -43,6 +44,8 @@ pub enum Command {
     UpsertMembership { uid: Text, channel: ChannelKey, version: u64, join_seq: u64, now_ms: u64 },
     /// 75: the registry of the slot goes on with these owners alone (semantics 3.8.6).
     Roll { owners: Vec<ShardAddr>, next: Stamp },
+    /// 76: what a leader of the cluster's slot was started with (4.22).
+    Cluster(Box<ClusterState>),
     /// A channel's record and lists, and the system accounts.
     Lists(ListCommand),
     /// Rows of users.
@@ -108,6 +111,8 @@ pub enum Touched {
     Channel { channel: ChannelKey, record: Box<ChannelRecord>, owed: Option<Box<Owed>>, died: Vec<(u64, Dead)> },
     /// The system accounts.
     System,
+    /// The state of the cluster.
+    Cluster,
     /// What is owed to receivers, in the order of the changes.
     Debts(Vec<ChangedDebt>),
 }
@@ -155,6 +160,7 @@ impl Command {
             Self::SetDirectoryReady { .. } => 62,
             Self::UpsertMembership { .. } => 63,
             Self::Roll { .. } => 75,
+            Self::Cluster(_) => 76,
             Self::Lists(c) => c.kind(),
             Self::User(c) => c.kind(),
             Self::Hooks(_) => HookCommand::KIND,
@@ -190,6 +196,7 @@ impl Command {
                 put_all(owners, &mut out, |owner, out| put_u64(owner.0, out));
                 next.put(&mut out);
             }
+            Self::Cluster(state) => state.body(&mut out),
             Self::Lists(c) => c.put(&mut out),
             Self::User(c) => c.put(&mut out),
             Self::Hooks(c) => c.put(&mut out),
@@ -229,6 +236,7 @@ impl Command {
                 now_ms: r.u64()?,
             },
             75 => Self::Roll { owners: get_all(r, |r| r.u64().map(ShardAddr))?, next: Stamp::get(r)? },
+            76 => Self::Cluster(Box::new(ClusterState::parse(r)?)),
             HookCommand::KIND => Self::Hooks(HookCommand::get(r)?),
             kind @ (43 | 68 | 69) => Self::Events(EventCommand::get(kind, r)?),
             kind => match ListCommand::get(kind, r)? {
@@ -259,6 +267,7 @@ impl Command {
                 vec![keys::membership(slot, uid, channel)]
             }
             Self::Roll { .. } => vec![keys::single(slot, keys::table::ROLL)],
+            Self::Cluster(_) => vec![keys::single(slot, keys::table::CLUSTER)],
             Self::Lists(c) => c.reads(slot),
             Self::User(c) => c.reads(slot),
             Self::Hooks(c) => c.reads(slot),
@@ -336,6 +345,13 @@ impl Command {
                 let written = vec![(keys::single(slot, keys::table::ROLL), Some(roll.to_bytes()))];
                 Applied::with(Outcome::Roll(Box::new(roll)), written)
             }
+            Self::Cluster(state) => match state.after(row.map(|r| ClusterState::decode(&r)).transpose()?.as_ref()) {
+                None => Applied::with(Outcome::Stale, Vec::new()),
+                Some(new) => {
+                    let written = vec![(keys::single(slot, keys::table::CLUSTER), Some(new.to_bytes()))];
+                    Applied { touched: Some(Touched::Cluster), ..Applied::done(written) }
+                }
+            },
             Self::Lists(c) => c.apply(slot, index, rows)?,
             Self::User(c) => c.apply(slot, rows)?,
             Self::Hooks(c) => c.apply(slot, index, rows)?,

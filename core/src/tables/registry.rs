@@ -2,6 +2,7 @@
 //! the fuzz target `stored` and docs/storage.md take them from here.
 
 use super::Command;
+use crate::store::cluster::ClusterState;
 use crate::store::events::{MessageEvents, StreamSession};
 use crate::store::hooks::{DeadLetter, Debt, FeedCursor, Reported};
 use crate::store::keys::{NODE_SLOT, parse_log_seq, table};
@@ -157,6 +158,7 @@ pub const TABLES: &[Table] = &[
     ),
     of(Meta, table::LETTER, "dead letters", "u64 index u16 part", "DeadLetter", row::<DeadLetter>),
     of(Meta, table::REPORTED, "users reported online", "feed uid", "Reported", row::<Reported>),
+    of(Meta, table::CLUSTER, "state of the cluster", "", "ClusterState, in the cluster's slot", row::<ClusterState>),
     Table::whole(Log, "messages", "u64 channel_no u64 seq", "Record", message),
     Table::whole(Marks, "marks", "u64 channel_no u64 epoch", "Mark", row::<Mark>),
     of(Index, table::DEDUP, "dedup rows", "u64 channel_no text16(client_msg_no) uid", "Dedup", row::<DedupRow>),

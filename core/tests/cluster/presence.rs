@@ -136,6 +136,9 @@ fn a_node_that_is_cut_off_lets_its_clients_go_and_recovers() {
 fn cut_off(mutant: Option<Mutant>) {
     for from_all in [false, true] {
         let (mut c, [leader, owner, third]) = with_bob(mutant);
+        // A follower learns with the next beat that the state of the cluster is stored.
+        c.pass(SECOND / 2);
+        assert!(c.node(owner).ready());
         c.cut(owner, leader);
         if from_all {
             c.cut(owner, third);

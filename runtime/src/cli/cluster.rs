@@ -78,6 +78,19 @@ fn act(api: &Api, action: Action) -> Result<(String, u8), ApiError> {
     }
 }
 
+fn cluster_slot(slot: &Value) -> String {
+    let (stored, leader) = (&slot["stored"], &slot["leader_id"]);
+    let holds = stored["members"].as_array().map_or_else(
+        || "none at this node".to_owned(),
+        |members| {
+            let (revision, level) = (&stored["settings_revision"], &stored["feature_level"]);
+            format!("{} members, settings of revision {revision}, features of level {level}", members.len())
+        },
+    );
+    let leader = if leader == 0 { "none".to_owned() } else { leader.to_string() };
+    format!("Stored state: {holds}. The nodes {} vote on it, and {leader} leads.\n", slot["voters"])
+}
+
 fn status(state: &Value) -> (String, u8) {
     let share = |name: &str, is_well: fn(&Value) -> bool| {
         let all = state[name].as_array().map_or(&[][..], Vec::as_slice);
@@ -88,9 +101,10 @@ fn status(state: &Value) -> (String, u8) {
         id => format!("Cluster {id}, as node {} sees it", state["node_id"]),
     };
     let (nodes, slots) = (share("nodes", |n| n["state"] == "ready"), share("slots", |s| s["leader_id"] != 0));
+    let stored = state.get("cluster_slot").map(cluster_slot).unwrap_or_default();
     let rows = table(&state["nodes"], "id state slots_led connections uptime trouble").unwrap_or_default();
     (
-        format!("{who}: {nodes} are ready, {slots} have a leader.\n\n{rows}"),
+        format!("{who}: {nodes} are ready, {slots} have a leader.\n{stored}\n{rows}"),
         if state["healthy"] == true { 0 } else { DEGRADED },
     )
 }

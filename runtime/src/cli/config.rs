@@ -169,6 +169,10 @@ pub struct RunArgs {
     #[arg(long, env = "WK_CLUSTER_ID", value_name = "HEX", value_parser = cluster_id)]
     cluster_id: Option<ClusterId>,
 
+    /// Raise it at all nodes to change settings that the cluster has stored, such as --token-auth
+    #[arg(long, env = "WK_CLUSTER_SETTINGSREVISION", value_name = "N", default_value_t = 0)]
+    settings_revision: u64,
+
     /// Secret that the nodes of a cluster prove to each other, at least 16 characters
     #[arg(long, env = "WK_CLUSTER_SECRET", value_name = "SECRET", hide_env_values = true)]
     cluster_secret: Option<String>,
@@ -340,6 +344,7 @@ impl RunArgs {
             record: self.record.clone(),
             storage: StorageOptions { faults, reserve_bytes: self.storage_reserve, ..StorageOptions::default() },
             cluster: self.cluster_id,
+            settings_revision: self.settings_revision,
             peers,
         })
     }

@@ -140,6 +140,7 @@ const SERVED: &[Key] = &[
     list("plugin.failOpen", "plugin_fail_open", "none"),
     option("cluster.nodeId", "node_id", ""),
     option("cluster.id", "cluster_id", "the founder makes one"),
+    option("cluster.settingsRevision", "settings_revision", ""),
     option("cluster.addr", "peer_listen", ""),
     option("cluster.serverAddr", "peer_addr", "as in cluster.initNodes, or the address of the LAN"),
     list("cluster.initNodes", "peers", "a node alone"),

@@ -18,6 +18,7 @@ use tracing_subscriber::filter::ParseError;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use wukong_core::error::StoreFault;
+use wukong_core::founding::Unfit;
 
 /// The disk failed: the node can promise nothing more.
 const HALTED: u8 = 70;
@@ -81,6 +82,7 @@ async fn serve(args: &RunArgs, layers: &Layers) -> ExitCode {
     let ready = tokio::select! {
         biased;
         () = signals.next() => false,
+        why = node.unfit() => return refused(node, &why).await,
         () = node.ready() => true,
         () = banner::waiting(&node) => false,
     };
@@ -93,7 +95,10 @@ async fn serve(args: &RunArgs, layers: &Layers) -> ExitCode {
         banner::ready(&node, begin.elapsed(), config.token_auth);
         // Once more, where it is seen.
         layers.unknown.iter().for_each(|unknown| banner::warn(unknown));
-        signals.next().await;
+        tokio::select! {
+            () = signals.next() => {}
+            why = node.unfit() => return refused(node, &why).await,
+        }
     }
     banner::say("stopping: finishing what was accepted (a second signal ends at once)");
     tokio::select! {
@@ -117,6 +122,14 @@ async fn serve(args: &RunArgs, layers: &Layers) -> ExitCode {
         },
     }
     ExitCode::SUCCESS
+}
+
+/// Ends a node that differs from the stored state of its cluster.
+async fn refused(node: Node, why: &Unfit) -> ExitCode {
+    if let Err(fault) = node.stop().await {
+        tracing::error!("{fault}. {}", remedy(fault));
+    }
+    failed(&why.to_string())
 }
 
 /// What asks the server to stop.

@@ -25,6 +25,7 @@ use wukong_core::founding::Card;
 use wukong_core::ids::{Incarnation, NodeId, PeerProcess, Receiver, ShardAddr};
 use wukong_core::limits::FOUNDING_NODES_MAX;
 use wukong_core::route::Route;
+use wukong_core::slot::cluster::ClusterReport;
 
 /// Enquiries under way to one node, by [`Enquiry::class`].
 const ASKED_MAX: [usize; 3] = [2, 1, 4];
@@ -152,7 +153,7 @@ pub struct Cluster {
     pub(super) peers: Peers,
     others: BTreeMap<NodeId, Other>,
     enquiries: Arc<Enquiries>,
-    /// Of any shard: each knows all leaders.
+    /// Of the shard of the cluster's slot. Like any other, it knows all leaders.
     inbox: Arc<Inbox>,
 }
 
@@ -219,6 +220,13 @@ impl Cluster {
         let (to, routes) = oneshot::channel();
         self.inbox.control(Control::Routes(to));
         timeout(BRIEF, routes).await.ok()?.ok()
+    }
+
+    /// The cluster's slot. `None`: the shard does not answer.
+    pub(crate) async fn report(&self) -> Option<ClusterReport> {
+        let (to, report) = oneshot::channel();
+        self.inbox.control(Control::Cluster(to));
+        timeout(BRIEF, report).await.ok()?.ok()?
     }
 
     /// How many slots have no leader that this node reaches. `None`: the shard does not answer.

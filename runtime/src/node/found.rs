@@ -15,6 +15,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use wukong_core::founding::{Card, Charter, Founding, Member, Plan, SharedSettings, Standing};
+use wukong_core::store::cluster::ClusterState;
 
 /// Between two cards for one node.
 const AGAIN: Duration = Duration::from_millis(200);
@@ -25,7 +26,8 @@ const CONNECTIONS: usize = 32;
 
 /// What the rest of the start needs.
 pub(super) struct Founded {
-    pub charter: Charter,
+    /// What this node expects in the cluster's slot.
+    pub state: ClusterState,
     pub card: Card,
     pub enquiries: Arc<Enquiries>,
     pub questions: Questions,
@@ -85,8 +87,10 @@ pub(super) async fn found(
     let bound = peer_port.local_addr().map_err(failed)?;
     let addr = options.addr.clone().unwrap_or_else(|| announce::reachable(bound).to_string());
     let member = Member { node: config.node_id, store: dir.identity().store, addr };
-    let card =
-        Card::new(member, options.plan.clone(), shared_settings(config, &options.secret), dir.standing().clone());
+    let settings = shared_settings(config, &options.secret);
+    let mut card = Card::new(member, options.plan.clone(), settings.clone(), dir.standing().clone());
+    // So nodes are linked only within one revision, and whichever of them leads stores it.
+    card.settings.insert("cluster.settingsRevision".to_owned(), config.settings_revision.to_string());
     let machine = Founding::new(card, dir.identity().cluster.0)?;
     let (enquiries, mut questions) = Enquiries::new(options.secret.as_bytes(), &seed);
     let (waiting, told) = watch::channel("the node is starting".to_owned());
@@ -99,7 +103,7 @@ pub(super) async fn found(
     };
     let card = Card { runs: true, ..driver.machine.card().clone() };
     dir.check_cluster(config.cluster)?;
-    Ok(Founded { charter, card, enquiries, questions })
+    Ok(Founded { state: ClusterState::new(charter, config.settings_revision, settings), card, enquiries, questions })
 }
 
 struct Driver<'a> {

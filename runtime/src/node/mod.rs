@@ -29,8 +29,8 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use wukong_core::config::{AddressLimits, UserLimits};
 use wukong_core::error::StoreFault;
-use wukong_core::founding::{Charter, Member, Plan};
-use wukong_core::ids::{Incarnation, NodeId, ShardId};
+use wukong_core::founding::{Charter, Member, Plan, Unfit};
+use wukong_core::ids::{Incarnation, NodeId, ShardId, SlotId, shard_of};
 use wukong_core::limits;
 
 /// Slots of a node; fixed at the first start.
@@ -74,6 +74,8 @@ pub struct NodeConfig {
     pub storage: StorageOptions,
     /// The cluster that the data directory must belong to; a new one is made for it.
     pub cluster: Option<ClusterId>,
+    /// Of the settings that must be equal at all nodes: those of a higher one replace the stored ones.
+    pub settings_revision: u64,
     pub peers: Option<PeerOptions>,
 }
 
@@ -185,6 +187,19 @@ impl Node {
         }
     }
 
+    /// Returns if the node differs from the stored state of its cluster. It has to be stopped then.
+    pub async fn unfit(&self) -> Unfit {
+        let mut state = of_cluster_slot(&self.states).clone();
+        while let Some(links) = &self.links
+            && state.wait_for(|s| s.unfit).await.is_ok()
+        {
+            if let Some(why) = links.cluster.report().await.and_then(|report| report.unfit) {
+                return why;
+            }
+        }
+        std::future::pending().await
+    }
+
     /// The links to the other nodes.
     #[must_use]
     pub fn peers(&self) -> Vec<PeerStatus> {
@@ -252,6 +267,11 @@ pub enum Stopped {
     Owing,
     /// The disk did not answer.
     WithoutTheDisk,
+}
+
+/// What belongs to the shard of the cluster's slot.
+fn of_cluster_slot<T>(by_shard: &[T]) -> &T {
+    &by_shard[usize::from(shard_of(SlotId(SLOTS), by_shard.len() as u8).0)]
 }
 
 fn report_end(what: &str, thread: JoinHandle<io::Result<()>>) {

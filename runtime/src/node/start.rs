@@ -2,7 +2,9 @@
 
 use super::files::{FileBudget, TooFewFiles};
 use super::found::{self, Founded};
-use super::{External, Links, Listening, Node, NodeConfig, OnHalt, PeerOptions, SLOTS, announce, stats};
+use super::{
+    External, Links, Listening, Node, NodeConfig, OnHalt, PeerOptions, SLOTS, announce, of_cluster_slot, stats,
+};
 use crate::access::{Host, Origins, Pages, TrustedProxies};
 use crate::clock::Clock;
 use crate::hooks::Hub;
@@ -158,7 +160,8 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         let founded = found::found(&config, options, &mut dir, [&listeners[0], &http_list[0]], random()?).await?;
         member = Some((options, listeners.remove(0), founded));
     }
-    let charter = member.as_ref().map(|(_, _, founded)| founded.charter.clone());
+    let expected = member.as_ref().map(|(_, _, founded)| founded.state.clone());
+    let charter = expected.as_ref().map(|state| &state.charter);
     let (identity, incarnation) = (dir.identity(), dir.incarnation());
     let index = config.search.then(|| Index::of(&dir));
 
@@ -228,7 +231,8 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
             backlog_max: usize::try_from(config.unwritten_max).unwrap_or(usize::MAX) / usize::from(config.shards),
             hooks: hub.config(),
             replicas: replicas.clone(),
-            cluster: charter.as_ref().map_or(0, |charter| charter.cluster),
+            cluster: charter.map_or(0, |charter| charter.cluster),
+            state: expected.clone(),
             ..ShardConfig::default()
         };
         let seed = Seed { keys: random()?, jitter: random()? };
@@ -313,11 +317,12 @@ fn link(
     local: Local,
     options: &PeerOptions,
     listener: std::net::TcpListener,
-    Founded { charter, card, enquiries, questions }: Founded,
+    Founded { state, card, enquiries, questions }: Founded,
     files: FileBudget,
     http: SocketAddr,
     inboxes: &[Arc<Inbox>],
 ) -> Result<(Links, Questions), StartError> {
+    let charter = state.charter;
     let config = PeersConfig {
         local,
         secret: options.secret.clone().into_bytes(),
@@ -332,7 +337,14 @@ fn link(
     };
     let peers = Peers::new(config, inboxes.to_vec());
     let api_addr = announce::reachable(http).to_string();
-    let cluster = Arc::new(Cluster::new(charter.cluster, card, api_addr, peers.clone(), enquiries, inboxes[0].clone()));
+    let cluster = Arc::new(Cluster::new(
+        charter.cluster,
+        card,
+        api_addr,
+        peers.clone(),
+        enquiries,
+        of_cluster_slot(inboxes).clone(),
+    ));
     let (stop, stopped) = watch::channel(false);
     let thread = links_thread::spawn(peers.clone(), listener, stopped).map_err(StartError::Threads)?;
     Ok((Links { peers, cluster, stop, thread }, questions))

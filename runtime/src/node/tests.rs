@@ -64,6 +64,7 @@ fn config(folder: &Path, shards: u8) -> NodeConfig {
         record: Some(folder.join("flight")),
         storage: StorageOptions::default(),
         cluster: None,
+        settings_revision: 0,
         peers: None,
     }
 }

@@ -21,6 +21,7 @@ use wukong_core::ids::{ConnId, HookId, Incarnation, LinkEnd, NodeId, OpId, PeerP
 use wukong_core::mail::Mail;
 use wukong_core::note::Note;
 use wukong_core::route::Route;
+use wukong_core::slot::cluster::ClusterReport;
 use wukong_core::{Completion, Input};
 
 /// API calls waiting to be handed to one shard: beyond it the caller is told that the shard is busy.
@@ -61,6 +62,8 @@ pub enum Control {
     Sample(oneshot::Sender<ShardSample>),
     /// Who leads each slot.
     Routes(oneshot::Sender<Vec<Route>>),
+    /// How the cluster's slot stands.
+    Cluster(oneshot::Sender<Option<ClusterReport>>),
     /// Who is connected, a page at a time: from this place on.
     Connections(usize, oneshot::Sender<ConnPage>),
 }

@@ -3,6 +3,7 @@
 use wukong_core::conn::figures::ConnFigures;
 use wukong_core::ids::{ConnId, OpId};
 use wukong_core::route::Route;
+use wukong_core::slot::cluster::ClusterReport;
 use wukong_core::store::{Load, WriteBatch};
 use wukong_core::time::{Instant, Now};
 use wukong_core::{Completion, Input, Output, PersistClass, Shard};
@@ -31,6 +32,10 @@ pub trait Machine: Send + 'static {
     fn routes(&self) -> Vec<Route> {
         Vec::new()
     }
+    /// The cluster's slot, if it has that.
+    fn cluster(&self) -> Option<ClusterReport> {
+        None
+    }
     /// What it knows of an authenticated connection.
     fn connection(&self, _: ConnId) -> Option<ConnFigures> {
         None
@@ -42,6 +47,8 @@ pub trait Machine: Send + 'static {
 pub struct MachineState {
     pub ready: bool,
     pub stopped: bool,
+    /// The node differs from the stored state of its cluster.
+    pub unfit: bool,
 }
 
 /// What metrics show of a machine.
@@ -81,7 +88,7 @@ impl Machine for Shard {
 
     fn state(&self) -> MachineState {
         let view = self.view();
-        MachineState { ready: view.ready(), stopped: view.stopped() }
+        MachineState { ready: view.ready(), stopped: view.stopped(), unfit: view.unfit() }
     }
 
     fn sample(&self) -> Sample {
@@ -102,6 +109,10 @@ impl Machine for Shard {
 
     fn routes(&self) -> Vec<Route> {
         self.view().routes().iter().map(|(_, route)| route).collect()
+    }
+
+    fn cluster(&self) -> Option<ClusterReport> {
+        self.view().cluster()
     }
 
     fn connection(&self, conn: ConnId) -> Option<ConnFigures> {

@@ -321,6 +321,7 @@ impl<M: Machine, S: Store> Reactor<M, S> {
                     let _ = to.send(self.sample());
                 }
                 Control::Routes(to) => drop(to.send(self.machine.routes())),
+                Control::Cluster(to) => drop(to.send(self.machine.cluster())),
                 Control::Connections(from, to) => {
                     let _ = to.send(self.connections(from));
                 }

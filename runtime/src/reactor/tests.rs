@@ -158,7 +158,7 @@ impl Machine for Echo {
     }
 
     fn state(&self) -> MachineState {
-        MachineState { ready: true, stopped: self.stopped }
+        MachineState { ready: true, stopped: self.stopped, unfit: false }
     }
 
     fn sample(&self) -> Sample {

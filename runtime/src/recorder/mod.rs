@@ -20,6 +20,7 @@ use wukong_core::conn::figures::ConnFigures;
 use wukong_core::flight::{Encoder, Header, OutputHash, SealKey};
 use wukong_core::ids::{ConnId, Incarnation};
 use wukong_core::route::Route;
+use wukong_core::slot::cluster::ClusterReport;
 use wukong_core::time::{Instant, Now};
 use wukong_core::{Input, Output};
 
@@ -154,6 +155,10 @@ impl<M: Machine> Machine for Recorded<M> {
 
     fn state(&self) -> MachineState {
         self.machine.state()
+    }
+
+    fn cluster(&self) -> Option<ClusterReport> {
+        self.machine.cluster()
     }
 
     fn routes(&self) -> Vec<Route> {

@@ -199,7 +199,7 @@ impl Machine for Counter {
     }
 
     fn state(&self) -> MachineState {
-        MachineState { ready: true, stopped: false }
+        MachineState { ready: true, stopped: false, unfit: false }
     }
 
     fn sample(&self) -> Sample {

@@ -82,6 +82,8 @@ lines! {
         allowing: bool = false,
         /// Of several: settled channels are compared; without, nothing hides what replication itself forgets.
         audit: bool = true,
+        /// Several nodes have the cluster's slot, as those of every seed do. Older scenarios depend on their timing without it.
+        state: bool = false,
         /// One shard begins so much later than the others, whenever the process starts.
         late: line::Span = line::Span(0),
         /// In the first second after each start a sync takes so much longer.

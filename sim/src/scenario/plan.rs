@@ -75,6 +75,7 @@ pub fn generate(seed: u64, events: u64) -> Scenario {
 pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
     let mut s = on_nodes(nodes, seed, events);
     if nodes > 1 {
+        s.node.state = true;
         super::cluster::spread(&mut s);
     }
     s.perhaps_with_hooks()
@@ -179,6 +180,7 @@ pub fn scripted(seed: u64) -> Scenario {
     };
     (sc.node.nodes, sc.node.shards) = (if rng.chance(200) { 1 } else { 3 }, rng.between(1, 4) as u8);
     sc.node.slots = *rng.pick(if sc.node.nodes == 1 { &[1, 4, 64] } else { &[1, 3, 6] });
+    sc.node.state = sc.node.nodes > 1;
     if !turns {
         sc.groups = vec![Groups { count: 2, share: 1_000, ..Groups::default() }];
     }
@@ -293,6 +295,7 @@ fn node(rng: &mut Rng) -> Node {
     Node {
         nodes: 1,
         audit: true,
+        state: false,
         log: 0,
         shards: *rng.pick(&[1, 1, 2, 2, 3, 4, 8]),
         slots: *rng.pick(&[1, 4, 16, 64, 64]),

@@ -12,6 +12,7 @@ pub mod replicas;
 pub mod rest;
 pub mod shell;
 pub mod sites;
+mod state;
 pub mod storage;
 pub mod tap;
 pub mod tap_recv;

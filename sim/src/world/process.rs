@@ -306,6 +306,7 @@ impl<M: Machine> World<M> {
         let node = &self.sc.node;
         config.replicas = (0..self.nodes.len()).map(|n| self.replica(n)).collect();
         config.cluster = CLUSTER;
+        config.state = self.cluster_state();
         (config.audit_every, config.audit_soon) = if node.audit { (AUDIT_EVERY, AUDIT_SOON) } else { (NEVER, NEVER) };
         config.mail_traced = true;
         if node.wire > 0 {

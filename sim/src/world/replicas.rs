@@ -255,6 +255,9 @@ impl<M: Machine> World<M> {
         };
         // Of several in one batch the last one counts.
         let last: BTreeMap<SlotId, u64> = batch.iter().filter_map(applied).collect();
+        if last.contains_key(&SlotId(self.sc.node.slots)) {
+            self.check_state(n);
+        }
         for (slot, index) in last.into_iter().filter(|(_, index)| index.is_multiple_of(APPLIED_EVERY)) {
             let hash = self.hash_of_slot(n, slot);
             if *self.replicas.applied.entry((slot.0, index)).or_insert(hash) != hash {
@@ -326,7 +329,7 @@ impl<M: Machine> World<M> {
         let differs = |(slot, hosts): (u16, &Vec<usize>)| {
             hosts.iter().skip(1).find_map(|n| self.other_row(hosts[0], *n, SlotId(slot)))
         };
-        let row = (0..).zip(&self.placement).find_map(differs);
+        let row = (0..).zip(&self.placement).find_map(differs).or_else(|| self.lacks_state());
         if row.is_some() {
             return row;
         }

@@ -18,6 +18,7 @@ use wukong_core::api::ApiRequest;
 use wukong_core::error::Refusal;
 use wukong_core::ids::{NodeId, SlotId, slot_of};
 use wukong_core::limits;
+use wukong_core::slot::cluster::ClusterReport;
 
 pub(super) fn routes(table: Table) -> Table {
     table
@@ -196,6 +197,22 @@ fn node_row(id: u64, peer_addr: &str, about: Result<About, String>) -> Value {
     row
 }
 
+fn cluster_slot(report: ClusterReport) -> Value {
+    let stored = report.stored.map(|mut state| {
+        // Whoever asks has the token, and could try secrets against its fingerprint.
+        state.settings.remove("managerToken");
+        let members = state.charter.members.iter().map(|m| json!({"id": m.node.0, "peer_addr": m.addr}));
+        json!({
+            "members": members.collect::<Value>(),
+            "feature_level": state.level,
+            "settings_revision": state.revision,
+            "settings": state.settings,
+        })
+    });
+    let voters: Value = report.voters.iter().map(|node| node.0).collect();
+    json!({"leader_id": report.leader.map_or(0, |node| node.0), "voters": voters, "stored": stored})
+}
+
 /// GET /cluster/status: as this node sees it. It needs no majority, since it is wanted most when there is none.
 async fn status(State(api): State<Arc<Api>>) -> Answer {
     let mut asked = JoinSet::new();
@@ -218,13 +235,17 @@ async fn status(State(api): State<Arc<Api>>) -> Answer {
     for row in &mut nodes {
         row["slots_led"] = leaders.iter().filter(|id| row["id"] == **id).count().into();
     }
-    Ok(answer::raw(&json!({
+    let mut status = json!({
         "cluster_id": cluster.map(|c| format!("{:032x}", c.id)).unwrap_or_default(),
         "node_id": api.node_id,
         "healthy": !leaders.contains(&0) && nodes.iter().all(|row| row["state"] == "ready"),
         "nodes": nodes,
         "slots": leaders.iter().enumerate().map(|(id, leader)| json!({"id": id, "leader_id": leader})).collect::<Value>(),
-    })))
+    });
+    if let Some(cluster) = cluster {
+        status["cluster_slot"] = cluster_slot(cluster.report().await.ok_or(Refusal::Busy)?);
+    }
+    Ok(answer::raw(&status))
 }
 
 /// POST /cluster/transfer
