@@ -191,7 +191,8 @@ fn no_member_of_a_body_is_large_enough_to_end_the_server() {
                 let mut request = body["example"].clone();
                 request["channel_type"] = json!(channel_type);
                 request[name] = value.clone();
-                api.post(&path.replace("{plugin}", "x"), &request);
+                // Any answer will do; without one this panics.
+                let _ = api.post(&path.replace("{plugin}", "x"), &request);
                 tried += 1;
             }
         }

@@ -4,6 +4,7 @@ use super::stream::Stream;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
+use std::io;
 use wukong_core::api::{Conversation, Events, MessagePage};
 use wukong_core::ids::channel::{SYSTEM_UID, split};
 use wukong_core::ids::channel_type;
@@ -41,12 +42,6 @@ pub struct Message<'a> {
 impl<'a> Message<'a> {
     #[must_use]
     pub fn new(record: &'a Record, stored_id: &'a str, kind: u8) -> Self {
-        Self { payload: STANDARD.encode(&record.payload), ..Self::without_payload(record, stored_id, kind) }
-    }
-
-    /// The same with an empty payload, which is its last member.
-    #[must_use]
-    pub fn without_payload(record: &'a Record, stored_id: &'a str, kind: u8) -> Self {
         let from_uid = if record.from_uid == SYSTEM_UID { "" } else { record.from_uid.as_str() };
         Self {
             header: Header {
@@ -66,8 +61,45 @@ impl<'a> Message<'a> {
             topic: record.topic.as_str(),
             expire: record.expire,
             timestamp: record.timestamp(),
-            payload: String::new(),
+            payload: STANDARD.encode(&record.payload),
         }
+    }
+
+    /// Appends the JSON of [`Self::new`] without its closing brace. Every message comes this way to a webhook, where escaping the names of
+    /// members and the base64 was the larger part of the work.
+    ///
+    /// # Errors
+    /// None that is known: all is written to memory.
+    pub fn write_open(out: &mut Vec<u8>, record: &Record, stored_id: &str, kind: u8) -> io::Result<()> {
+        fn put(out: &mut Vec<u8>, before: &str, value: impl Serialize) -> serde_json::Result<()> {
+            out.extend_from_slice(before.as_bytes());
+            serde_json::to_writer(out, &value)
+        }
+        let from_uid = if record.from_uid == SYSTEM_UID { "" } else { record.from_uid.as_str() };
+        put(out, r#"{"header":{"no_persist":"#, u8::from(record.flags.no_persist()))?;
+        put(out, r#","red_dot":"#, u8::from(record.flags.red_dot()))?;
+        put(out, r#","sync_once":"#, u8::from(record.flags.sync_once()))?;
+        put(out, r#"},"setting":"#, record.setting.0)?;
+        put(out, r#","message_id":"#, record.message_id)?;
+        put(out, r#","message_idstr":""#, record.message_id)?;
+        put(out, r#"","client_msg_no":"#, record.client_msg_no.as_str())?;
+        put(out, r#","message_seq":"#, record.seq)?;
+        put(out, r#","from_uid":"#, from_uid)?;
+        // The one difference: the reference names a note to self by its stored id, in `msg.notify` alone.
+        let to_self = split(stored_id).is_some_and(|(a, b)| a == b);
+        put(out, r#","channel_id":"#, if to_self { stored_id } else { shown_id(stored_id, kind, from_uid) })?;
+        put(out, r#","channel_type":"#, kind)?;
+        if !record.topic.is_empty() {
+            put(out, r#","topic":"#, record.topic.as_str())?;
+        }
+        put(out, r#","expire":"#, record.expire)?;
+        put(out, r#","timestamp":"#, record.timestamp())?;
+        out.extend_from_slice(br#","payload":""#);
+        let at = out.len();
+        out.resize(at + 4 * record.payload.len().div_ceil(3), 0);
+        STANDARD.encode_slice(&record.payload, &mut out[at..]).map_err(io::Error::other)?;
+        out.push(b'"');
+        Ok(())
     }
 
     /// With a person channel named as this one of its two names it, whoever sent the message.
@@ -282,5 +314,30 @@ mod tests {
                 "version": 1_700_000_000_000_000_000_i64, "recents": null,
             })
         );
+    }
+
+    #[test]
+    fn what_is_written_by_hand_is_the_message_object() {
+        for (flags, from_uid, topic) in [(1, "ann", ""), (2, "bob", "a \"b\"\n"), (4, SYSTEM_UID, "t")] {
+            let record = Record {
+                seq: 7,
+                message_id: i64::MAX,
+                timestamp_ms: 9_000,
+                expire: 5,
+                flags: wukong_proto::Flags(flags),
+                setting: wukong_proto::Setting(8),
+                from_uid: from_uid.into(),
+                client_msg_no: "n\\1".into(),
+                topic: topic.into(),
+                payload: vec![0xff; flags.into()].into(),
+                ..Record::default()
+            };
+            let mut out = Vec::new();
+            Message::write_open(&mut out, &record, "ann@bob", 1).unwrap();
+            assert_eq!(
+                String::from_utf8(out).unwrap() + "}",
+                serde_json::to_string(&Message::new(&record, "ann@bob", 1)).unwrap()
+            );
+        }
     }
 }

@@ -75,19 +75,8 @@ struct Stream<'a> {
     snapshot: Option<&'a RawValue>,
 }
 
-/// Every message comes this way, so its base64 is written in place: nothing in it has to be escaped.
 fn write_stored(out: &mut Vec<u8>, channel: &ChannelKey, record: &Record) -> io::Result<()> {
-    let mut message = Message::without_payload(record, &channel.id, channel.kind);
-    // The reference names a note to self by its stored id, in this event alone.
-    if channel::split(&channel.id).is_some_and(|(a, b)| a == b) {
-        message.channel_id = &channel.id;
-    }
-    serde_json::to_writer(&mut *out, &message)?;
-    debug_assert!(out.ends_with(br#""payload":""}"#));
-    let at = out.len() - br#""}"#.len();
-    out.resize(at + 4 * record.payload.len().div_ceil(3), 0);
-    STANDARD.encode_slice(&record.payload, &mut out[at..]).map_err(io::Error::other)?;
-    out.push(b'"');
+    Message::write_open(out, record, &channel.id, channel.kind)?;
     if !record.audience().is_empty() {
         out.extend_from_slice(br#","subscribers":"#);
         serde_json::to_writer(&mut *out, &record.audience().iter().map(Text::as_str).collect::<Vec<_>>())?;
