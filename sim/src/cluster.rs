@@ -68,6 +68,7 @@ pub struct Forward {
     pub at: u64,
     /// The id that it was given when it was read.
     pub id: i64,
+    pub intent: Option<IntentIx>,
     pub round: Round,
     pub place: u64,
     /// The node of its connection or call.

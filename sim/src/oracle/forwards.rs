@@ -4,7 +4,7 @@
 use super::troubles::Troubles;
 use super::{Logs, broken};
 use crate::cluster::Forward;
-use crate::history::{History, Violation};
+use crate::history::{Event, History, Violation};
 use std::collections::BTreeMap;
 use wukong_core::limits::{TRANSFER_DRAIN, TRANSFER_ELECTION};
 use wukong_core::mail::SendOutcome;
@@ -32,8 +32,21 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
 
 fn was_behind_gap(h: &History, forward: &Forward) -> bool {
     let (answers, own) = (&h.cluster.not_taken, (forward.round, forward.place));
+    // A client's resend that meets its original at the authority shares its outcome, also if that is behind a gap of another round.
+    let begins_gap = |f: &Forward| {
+        f.round == forward.round
+            && f.place <= forward.place
+            && answers.contains_key(&(f.round, f.place))
+            && is_resend(h, f)
+    };
     answers.get(&own) == Some(&SendOutcome::Behind)
-        && answers.range((forward.round, 0)..own).any(|(_, outcome)| *outcome != SendOutcome::Behind)
+        && (answers.range((forward.round, 0)..own).any(|(_, outcome)| *outcome != SendOutcome::Behind)
+            || h.cluster.forwards.iter().any(begins_gap))
+}
+
+fn is_resend(h: &History, forward: &Forward) -> bool {
+    let is_read = |event: &Event| matches!(*event, Event::SendIn { intent, .. } if Some(intent) == forward.intent);
+    h.events.iter().filter(|(_, event)| is_read(event)).count() > 1
 }
 
 #[cfg(test)]
@@ -58,6 +71,17 @@ mod tests {
         broken_by(check, &h, &[], NAME);
         h.cluster.forwards = forwarded_in([1, 1]).cluster.forwards;
         broken_by(check, &h, &[], NAME);
+    }
+
+    #[test]
+    fn a_resend_may_be_given_back_with_its_original() {
+        let mut h = forwarded_in([1, 2]);
+        h.cluster.forwards[0].intent = Some(0);
+        h.cluster.not_taken = [(((0, 0, 1), 1), SendOutcome::Behind)].into();
+        h.events.push((0, send(0)));
+        broken_by(check, &h, &[], NAME);
+        h.events.push((0, send(0)));
+        fine(check, &h, &[]);
     }
 
     #[test]

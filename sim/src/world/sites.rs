@@ -1,6 +1,7 @@
 //! Where clients and back ends go, who know nothing of leaders; and how the cluster stands, which only faults and oracles know.
 
 use super::World;
+use super::truth::tag;
 use crate::cluster::Forward;
 use crate::history::{Event as Happened, LinkIx};
 use crate::machine::Machine;
@@ -96,7 +97,16 @@ impl<M: Machine> World<M> {
             match mail {
                 Mail::Work(Work::ChannelSend(send)) => cluster.forwards.extend(send.forward.map(|f| {
                     let (round, owner) = ((send.conn.shard.0, f.series, f.round), node_of(send.conn.shard.node()));
-                    Forward { at, id: send.message_id, round, place: f.place, owner, from, to }
+                    Forward {
+                        at,
+                        id: send.message_id,
+                        intent: tag(&send.payload),
+                        round,
+                        place: f.place,
+                        owner,
+                        from,
+                        to,
+                    }
                 })),
                 Mail::Answer(Answer::Forwarded { series, round, place, outcome })
                     if !matches!(outcome, SendOutcome::Taken { .. }) =>
