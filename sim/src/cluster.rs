@@ -1,6 +1,6 @@
 //! The part of a history that only a cluster has: when its nodes were linked, and its slots led.
 
-use crate::history::{ChannelIx, LinkIx};
+use crate::history::{ChannelIx, IntentIx, LinkIx};
 use std::collections::BTreeMap;
 use wukong_core::mail::SendOutcome;
 
