@@ -345,6 +345,8 @@ pub enum Mutant {
     BreakerNeverCloses,
     /// What is given up leaves no dead letter.
     DeadLetterNotStored,
+    /// A channel goes on before its dead letter is recorded.
+    DeadLetterNotAwaited,
 }
 
 impl Mutant {
@@ -377,7 +379,7 @@ impl Mutant {
     ];
 
     /// Those that one node is enough for.
-    pub const ALL: [Self; 114] = [
+    pub const ALL: [Self; 115] = [
         Self::AckOnPersistStart,
         Self::TokenCompletesEarlier,
         Self::DedupTailNotRebuilt,
@@ -492,6 +494,7 @@ impl Mutant {
         Self::ChangedPayloadConflicts,
         Self::BreakerNeverCloses,
         Self::DeadLetterNotStored,
+        Self::DeadLetterNotAwaited,
     ];
 }
 

@@ -101,6 +101,7 @@ impl Channels {
                 let hash = keyed.then(|| record.sent_hash());
                 channel.index_rows(ctx, &mut self.scratch, entry.index, row, &record, hash);
                 channel.admission.follow();
+                channel.last_active = ctx.now.mono;
             }
         }
         Ok(())

@@ -142,11 +142,13 @@ impl Channel {
     }
 
     fn may_leave(&self, now: Instant) -> bool {
-        let asleep = self.is_asleep();
+        // A follower whose leader died before it settled would wait for ever. Its dirty row stays, as it does over a restart.
+        let abandoned = !self.leading && !self.control.is_wanted();
+        let asleep = self.is_asleep() && (abandoned || !self.head.is_dirty());
         let done = match self.phase {
             Phase::Loading => false,
             Phase::Stopped => now >= self.last_active + limits::READ_RETRY && self.writes == 0,
-            Phase::Running => now >= self.last_active + limits::EVICT_IDLE && asleep && !self.head.is_dirty(),
+            Phase::Running => now >= self.last_active + limits::EVICT_IDLE && asleep,
         };
         done && self.reading == 0 && self.is_quiet()
     }

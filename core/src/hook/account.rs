@@ -3,7 +3,7 @@
 //! ```text
 //! idle ─► due ─► being read ─► ready ─► in a call ─► accepted: idle, due or ready;  failed with others: ready
 //!                    ▲                      │ failed alone
-//!                suspects ◄── resting ◄─────┘
+//!                suspects ◄── resting ◄─────┴─► given up: idle until the dead letter is recorded
 //! ```
 
 use super::ledger::Ledger;
@@ -68,6 +68,9 @@ pub(super) struct Account {
     pub source: Source,
     /// Ahead of the row's until that is recorded.
     pub told: u64,
+    /// The last place that was given up. Until the row says so too, nothing behind it is told: whoever leads next would find it still
+    /// owed, and tell it after later ones.
+    pub given_up: u64,
     /// What there is to tell of the places up to `read_to`.
     pub items: VecDeque<(u64, Item)>,
     pub read_to: u64,
@@ -176,6 +179,7 @@ impl Accounts {
         let account = Account {
             source,
             told,
+            given_up: 0,
             items,
             read_to: told,
             strikes: None,
@@ -250,7 +254,11 @@ impl Accounts {
             account.weights[usize::from(account.strikes.is_some())] = 1 + debt.bytes() / limits::DEBT_BYTES;
         }
         self.weights = [0, 1].map(|of| self.weights[of] + account.weights[of] - before[of]);
-        account.idle = account.items.is_empty() && account.told >= account.owed();
+        let awaits_letter = matches!(&account.source, Source::Row { debt, .. } if debt.told < account.given_up);
+        if awaits_letter {
+            account.items = VecDeque::new();
+        }
+        account.idle = awaits_letter || (account.items.is_empty() && account.told >= account.owed());
         match account.source {
             Source::Memory { .. } if account.idle => self.close(number),
             Source::Row { .. } if account.idle => {}

@@ -117,6 +117,10 @@ impl Courier {
             self.accounts.counts.lost += items;
             return;
         }
+        account.given_up = upto;
+        if ctx.mutant(Mutant::DeadLetterNotAwaited) {
+            account.given_up = 0;
+        }
         if ctx.mutant(Mutant::DeadLetterNotStored) {
             account.record(ctx, ledger, |name| Change::Told { name, upto });
         }
