@@ -239,3 +239,31 @@ fn members_of_a_group_are_told_whoever_is_named() {
     assert_eq!(n.add(e), Ok((0, Status::Open)), "the message need not be there");
     assert_eq!((told(&mut n, 1).len(), told(&mut n, 2).len()), (1, 0));
 }
+
+#[test]
+fn an_event_that_overtakes_the_session_of_its_message_does_not_go_to_everybody() {
+    let mut n = Node::new(config(1));
+    n.connected(0, 1, "alice");
+    n.connected(0, 2, "bob");
+    let channel = ChannelKey { id: "g".into(), kind: 2 };
+    let change = ListChange::Add(vec!["alice".into(), "bob".into()]);
+    n.call(ApiRequest::ChangeList { channel, list: List::Members, change });
+    let send = SendRequest {
+        from_uid: "bot".into(),
+        channel_id: "g".into(),
+        channel_type: 2,
+        subscribers: vec!["alice".into()],
+        setting: Setting::STREAM,
+        client_msg_no: "m".into(),
+        payload: Bytes::from_static(b"{}"),
+        ..SendRequest::default()
+    };
+    let e = EventRequest { channel_id: "g".into(), channel_type: 2, from_uid: "bot".into(), ..delta("1", "a") };
+    n.hold = true;
+    assert_eq!(n.call_at(0, ApiRequest::Send(send.into())), None);
+    let early = n.call_at(0, ApiRequest::AppendEvent(e.clone().into()));
+    assert_eq!(early, Some(ApiAnswer::Refused(Refusal::Busy)));
+    n.release();
+    assert_eq!(n.add(e), Ok((0, Status::Open)));
+    assert_eq!((told(&mut n, 1).len(), told(&mut n, 2).len()), (1, 0));
+}

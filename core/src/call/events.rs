@@ -2,11 +2,12 @@
 //! says what they leave out; the authority of the channel deals with them.
 
 use super::{DAMAGED, Machines, Next, Step, Task, not_served, points};
-use crate::api::{ApiAnswer, EventRequest, EventSync, Sent};
+use crate::api::{ApiAnswer, EventRequest, EventSync, SendRequest, Sent};
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, channel, kind};
 use crate::limits;
 use crate::mail::{EventJob, Question};
+use crate::map::BTreeSet;
 use crate::store::events::{Lane, MessageEvents, NUMBER_TAKEN, StreamSession};
 use crate::store::rows::Format;
 use crate::store::{Family, Found, Query, keys};
@@ -16,7 +17,32 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wukong_proto::Text;
 
-pub(super) fn append(m: &mut Machines<'_>, call: u64, event: Box<EventRequest>) -> Step {
+/// Recent calls that send a message with an audience, by its channel and number. Its readers have it before its session is stored.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ForSome(BTreeSet<(ChannelKey, Text, u64)>);
+
+impl ForSome {
+    pub fn message_of(send: &SendRequest) -> Option<(ChannelKey, Text)> {
+        let for_some = !send.channel_id.is_empty() && !send.subscribers.is_empty();
+        for_some.then(|| (named(&send.channel_id.detached(), send.channel_type), send.client_msg_no.detached()))
+    }
+
+    pub fn add(&mut self, message: Option<(ChannelKey, Text)>, call: u64) {
+        self.0.extend(message.map(|(channel, no)| (channel, no, call)));
+    }
+
+    /// Those whose message this event may be of. A number that the server makes is not known here.
+    pub fn calls(&self, event: &EventRequest) -> impl Iterator<Item = u64> {
+        let key = |call: u64| (named(&event.channel_id, event.channel_type), event.client_msg_no.clone(), call);
+        self.0.range(key(0)..=key(u64::MAX)).map(|(_, _, call)| *call)
+    }
+
+    pub fn retain(&mut self, keep: impl Fn(u64) -> bool) {
+        self.0.retain(|(_, _, call)| keep(*call));
+    }
+}
+
+pub(super) fn append(m: &mut Machines<'_>, call: u64, event: Box<EventRequest>, early: bool) -> Step {
     event.check()?;
     // Only the session knows whether the message has an audience.
     if !event.from_uid.is_empty() && event.message_id != 0 && !kind::takes_audience(event.channel_type) {
@@ -28,7 +54,7 @@ pub(super) fn append(m: &mut Machines<'_>, call: u64, event: Box<EventRequest>) 
     }
     let key = keys::stream(slot, &named(&event.channel_id, event.channel_type), &event.client_msg_no);
     m.load(call, [Query::Get { family: Family::Meta, key }]);
-    Ok(Next::Wait(Task::Event(event)))
+    Ok(Next::Wait(Task::Event(event, early)))
 }
 
 /// A channel as its sender names it.
@@ -37,8 +63,18 @@ fn named(id: &Text, kind: u8) -> ChannelKey {
 }
 
 /// The session was read: it fills in what the producer left out.
-pub(super) fn on_session(m: &mut Machines<'_>, call: u64, mut event: EventRequest, found: Option<Vec<Found>>) -> Step {
+pub(super) fn on_session(
+    m: &mut Machines<'_>,
+    call: u64,
+    mut event: EventRequest,
+    early: bool,
+    found: Option<Vec<Found>>,
+) -> Step {
     let row = points(found)?.pop().flatten();
+    // Without its session it would go to everybody.
+    if early && row.is_none() {
+        return Err(Refusal::Busy);
+    }
     let mut for_some = StreamSession::default();
     if let Some(session) = row.map(|r| StreamSession::decode(&r)).transpose().map_err(|_| DAMAGED)? {
         if !session.takes(&event.from_uid, event.message_id) {

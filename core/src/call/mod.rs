@@ -71,8 +71,8 @@ enum Task {
     Commands(Box<commands::CommandSync>),
     CommandAck(Text),
     Readable(readable::Readable),
-    /// An event whose session is being read.
-    Event(Box<EventRequest>),
+    /// An event whose session is being read, and whether a message with an audience was being sent under its number.
+    Event(Box<EventRequest>, bool),
     EventSync(Box<EventSync>),
     /// A message that is stored, while its session is.
     Registered(Sent),
@@ -103,13 +103,15 @@ pub struct Machines<'a> {
 pub struct Calls {
     pending: BTreeMap<u64, Pending>,
     deadlines: VecDeque<(Instant, u64)>,
+    for_some: events::ForSome,
     timer_at: Instant,
     next: u64,
 }
 
 impl Default for Calls {
     fn default() -> Self {
-        Self { pending: BTreeMap::new(), deadlines: VecDeque::new(), timer_at: Instant::NEVER, next: 1 }
+        let for_some = events::ForSome::default();
+        Self { pending: BTreeMap::new(), deadlines: VecDeque::new(), for_some, timer_at: Instant::NEVER, next: 1 }
     }
 }
 
@@ -259,7 +261,10 @@ impl Calls {
                 lists::read_list(m, call, lists::ReadList::new(channel, list, after, limit))
             }
             ApiRequest::ReadChannel { channel } => lists::read_channel(m, call, &channel),
-            ApiRequest::Send(send) => send::send(m, call, *send),
+            ApiRequest::Send(send) => {
+                let message = events::ForSome::message_of(&send);
+                send::send(m, call, *send).inspect(|_| self.for_some.add(message, call))
+            }
             ApiRequest::SendBatch { from_uid, subscribers, flags, payload } => {
                 send::batch(m, call, &from_uid, &subscribers, flags, &payload)
             }
@@ -282,7 +287,10 @@ impl Calls {
             }
             ApiRequest::CommandSync { uid, limit } => commands::sync(m, call, uid, limit),
             ApiRequest::CommandAck { uid } => commands::ack(m, call, uid),
-            ApiRequest::AppendEvent(event) => events::append(m, call, event),
+            ApiRequest::AppendEvent(event) => {
+                let early = self.for_some.calls(&event).any(|send| self.pending.contains_key(&send));
+                events::append(m, call, event, early)
+            }
             ApiRequest::EventSync(query) => events::sync(m, call, query),
             ApiRequest::TransferSlot { slot, to } => stay(m, slot, to),
             ApiRequest::Hooks(request) => hooks::begin(m, call, request),
@@ -295,6 +303,7 @@ impl Calls {
     /// Calls that are overdue get their answer: the outcome is unknown.
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
         self.timer_at = Instant::NEVER;
+        self.for_some.retain(|call| self.pending.contains_key(&call));
         while let Some((deadline, call)) = self.deadlines.front().copied() {
             if ctx.mutant(Mutant::CallTimerNotRearmed) && deadline > ctx.now.mono {
                 return;
@@ -360,7 +369,7 @@ impl Calls {
             Task::Commands(sync) => sync.on_rows(m, call, found),
             Task::Readable(task) => task.on_rows(m, call, found),
             Task::CommandAck(uid) => commands::on_handed(m, call, uid, found),
-            Task::Event(event) => events::on_session(m, call, *event, found),
+            Task::Event(event, early) => events::on_session(m, call, *event, early, found),
             Task::EventSync(query) => events::on_lanes(&query, found),
             other => Ok(Next::Wait(other)),
         });
