@@ -40,9 +40,10 @@ impl fmt::Display for SendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             SendError::Refused(reason) => write!(f, "the server refused the message: {reason}"),
-            SendError::Unknown(_) => {
-                f.write_str("the server could not say whether the message was stored: send the same draft again")
-            }
+            SendError::Unknown(_) => f.write_str(
+                "the server could not say whether the message was stored (it may be overloaded, or a hook may have failed; its log \
+                 tells): send the same draft again",
+            ),
             SendError::TooLong(error) => write!(f, "the message does not fit the wire: {error}"),
             SendError::Ended(ended) => write!(f, "whether the message was stored is unknown: {ended}"),
         }

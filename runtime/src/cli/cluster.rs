@@ -44,7 +44,7 @@ enum Action {
     /// Has another node lead a slot
     Transfer {
         /// As `slots` shows it
-        #[arg(value_parser = clap::value_parser!(u16).range(..i64::from(SLOTS)))]
+        #[arg(value_parser = clap::value_parser!(u16).range(0..=i64::from(SLOTS) - 1))]
         slot: u16,
         /// A node that has a replica of it
         #[arg(long, value_name = "NODE")]

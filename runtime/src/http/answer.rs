@@ -51,7 +51,10 @@ impl From<Refusal> for Failed {
     fn from(refusal: Refusal) -> Self {
         Self::new(match refusal {
             Refusal::Invalid(why) => why.to_string(),
-            Refusal::Timeout => "no answer within 10 s; whether it was done is unknown, ask again".to_owned(),
+            Refusal::Timeout => {
+                "no answer within 10 s, or the node that had the call was lost; whether it was done is unknown, ask again"
+                    .to_owned()
+            }
             Refusal::Busy => "the server is busy or still starting; try again in a moment".to_owned(),
             Refusal::Store(fault) => fault.to_string(),
             Refusal::StreamClosed => "stream closed: nothing is added to an event_key behind its end".to_owned(),

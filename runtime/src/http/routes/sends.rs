@@ -52,7 +52,8 @@ pub async fn send(State(api): State<Arc<Api>>, uri: Uri, body: Bytes) -> Answer 
     let request = send_request(&m, &p)?;
     let sent = ask_within(&api, ApiRequest::Send(Box::new(request)), OUTCOME).await.map_err(|refusal| match refusal {
         Refusal::Timeout => Failed::new(
-            "no outcome within 5 s; whether the message is stored is unknown: send it again with the same client_msg_no",
+            "no outcome within 5 s, or the node that had the message was lost; whether it is stored is unknown: send it again \
+             with the same client_msg_no (without one it may be stored twice)",
         ),
         other => other.into(),
     })?;

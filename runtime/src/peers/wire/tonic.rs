@@ -84,14 +84,14 @@ pub(in crate::peers) async fn dial(addr: &str, _: LinkClass, out: Arc<OutQueue>)
         .http2_keep_alive_interval(SILENCE / 3)
         .keep_alive_timeout(SILENCE)
         .keep_alive_while_idle(true);
-    let mut channel = endpoint.connect().await.map_err(|e| causes(&e))?;
-    poll_fn(|cx| channel.poll_ready(cx)).await.map_err(|e| causes(&e))?;
+    let mut channel = endpoint.connect().await.map_err(|e| cause(&e))?;
+    poll_fn(|cx| channel.poll_ready(cx)).await.map_err(|e| cause(&e))?;
     let request = http::Request::post(METHOD)
         .header(http::header::TE, "trailers")
         .header(http::header::CONTENT_TYPE, GRPC)
         .body(Body::new(Outgoing::new(out, false)))
-        .map_err(|e| causes(&e))?;
-    let response = channel.call(request).await.map_err(|e| causes(&e))?;
+        .map_err(|e| cause(&e))?;
+    let response = channel.call(request).await.map_err(|e| cause(&e))?;
     let status = response.status();
     if status != http::StatusCode::OK {
         return Err(format!("something else than a node answers there: {status}"));
@@ -227,15 +227,9 @@ fn told(status: &Status) -> String {
     }
 }
 
-/// An error and what caused it: the outermost one alone says "transport error".
-fn causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(cause) = next {
-        text = format!("{text}: {cause}");
-        next = cause.source();
-    }
-    text
+/// Only the innermost cause says something to an operator: the outermost one is "transport error".
+fn cause(error: &(dyn std::error::Error + 'static)) -> String {
+    std::iter::successors(Some(error), |&e| e.source()).last().unwrap_or(error).to_string()
 }
 
 const GRPC: &str = "application/grpc";
