@@ -22,7 +22,10 @@ SIM_ARGS ?=
 # A finished server for dist and image. Without it they build one.
 BINARY ?=
 RUNTIME_ARGS ?=
-SIM := cargo run $(LOCKED) --profile sim -p wukong-sim --bin sim
+# Each other set of features has the core and the simulator compiled once more, so all tests share one, and so do all sweeps. A planted bug
+# does nothing until it is named, and the server under test has none.
+ALL_TESTS := --workspace --features wukong-sim/mutants
+SIM := cargo run $(LOCKED) --profile sim -p wukong-sim --bin sim --features mutants
 
 help: ## this list
 	@echo "First time on a machine with Rust: make run, or make test (wants Node and Python too). Both set everything up and say so."
@@ -61,12 +64,12 @@ test: ## every test, end to end ones included: make test ARGS="-p wukong-core na
 	@scripts/setup.sh test
 	@$(ENV) { test -d "$$CARGO_TARGET_DIR/debug" || echo "test: first build, release and debug: several minutes"; }
 	$(ENV) cargo build $(LOCKED) --release -p wukong-runtime
-	$(ENV) WUKONGIM_BIN="$$CARGO_TARGET_DIR/release/wukongim" cargo test $(LOCKED) $(if $(ARGS),$(ARGS),--workspace)
+	$(ENV) WUKONGIM_BIN="$$CARGO_TARGET_DIR/release/wukongim" cargo test $(LOCKED) $(if $(ARGS),$(ARGS),$(ALL_TESTS))
 
 # These tests mostly wait, so more of them run at once than there may be processors.
 test-cluster: ## the tests of compatibility and of the SDKs against three nodes, one of which is killed during each
 	WUKONGIM_TEST_NODES=3+kill RUST_TEST_THREADS="$${RUST_TEST_THREADS:-4}" $(MAKE) --no-print-directory test \
-		ARGS="--workspace --no-fail-fast --test compat --test sdk $(ARGS)"
+		ARGS="$(ALL_TESTS) --no-fail-fast --test compat --test sdk $(ARGS)"
 
 check: ## fast, changes nothing: format, lints, rules of the tree, purity gate, licences
 	@scripts/setup.sh packages
@@ -121,12 +124,11 @@ doctor: compilers ## the simulator is deterministic
 small: compilers ## small worlds of replication, in every order (a few minutes)
 	$(ENV) $(SIM) -- raft small
 
+# Those that are too rare for seeds have tests, which `make test` runs.
 mutants: compilers ## plant known bugs; fails when the simulator misses one
-	$(ENV) $(SIM) --features mutants -- mutants
-	$(ENV) $(SIM) --features mutants -- raft mutants
-	$(ENV) $(SIM) --features mutants -- mutants --nodes 3
-	$(ENV) cargo test $(LOCKED) --profile sim -p wukong-core -p wukong-sim --features mutants \
-		--test transcripts --test logins --test founding --test cluster --test planted planted
+	$(ENV) $(SIM) -- mutants
+	$(ENV) $(SIM) -- raft mutants
+	$(ENV) $(SIM) -- mutants --nodes 3
 
 FUZZ := $(ENV) FUZZ_TARGET_DIR="$${FUZZ_TARGET_DIR:-$$CARGO_TARGET_DIR/fuzz}" fuzz/run.sh $(SECONDS)
 
@@ -138,7 +140,7 @@ fuzz-decoders: compilers ## those of them that need no RocksDB
 
 chaos: server ## three real processes under load and faults (docs/cluster.md): make chaos SECONDS=300 SEED=7 RATE=1000
 	$(ENV) WUKONGIM_BIN="$$CARGO_TARGET_DIR/release/wukongim" CHAOS_SECONDS=$(SECONDS) CHAOS_SEED=$(SEED) CHAOS_RATE=$(RATE) \
-		cargo test $(LOCKED) --workspace --test chaos what_was_acknowledged -- --nocapture
+		cargo test $(LOCKED) $(ALL_TESTS) --test chaos what_was_acknowledged -- --nocapture
 
 bench: dist-server ## load a node on this machine: make bench BENCH="--workload fan-out --self-host"; all workloads in docs/benchmarks.md
 	$(ENV) "$$CARGO_TARGET_DIR/dist/wukongim" bench $(BENCH)

@@ -29,7 +29,8 @@ for target in "$@"; do
         # In the target folder and with the flags of every other test; other seeds each time.
         status=0
         said=$(WUKONG_FUZZ_SECONDS=$share WUKONG_FUZZ_SEED=$(date +%s)000000 cargo test ${CI:+--locked} -q \
-            --manifest-path "$here/../Cargo.toml" -p wukong-runtime --lib "fuzz_$target" -- --nocapture 2>&1) || status=$?
+            --manifest-path "$here/../Cargo.toml" --workspace --features wukong-sim/mutants \
+            --lib "fuzz_$target" -- --nocapture 2>&1) || status=$?
         [ "$status" -ne 0 ] || said=$(echo "$said" | grep -o 'fuzz [a-z_]*: .*')
         echo "$said"
         [ "$status" -eq 0 ] || failed="$failed $target"

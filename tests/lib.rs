@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 /// The root of the source tree.
 #[must_use]
 pub fn workspace_root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ lies in the root").to_path_buf()
+    // Asked for now and not when compiling, so that a build serves any clone (.ci/run).
+    let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo names the package: run tests with `make test`");
+    Path::new(&package).parent().expect("tests/ lies in the root").to_path_buf()
 }
 
 /// The release build of the server. `make test` builds it and names it in `WUKONGIM_BIN`.

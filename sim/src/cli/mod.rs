@@ -27,7 +27,9 @@ pub fn kept() -> PathBuf {
 /// The scenario files of a folder of `tests/scenarios`, in order; none if there is no such folder.
 #[must_use]
 pub fn scenarios_in(folder: &str) -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/scenarios").join(folder);
+    // Asked for now and not when compiling, so that a build serves any clone (.ci/run). Without cargo: from the root of the tree.
+    let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| "sim".into());
+    let folder = Path::new(&package).join("../tests/scenarios").join(folder);
     let mut files: Vec<_> = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|e| e.path()).collect();
     files.retain(|f| f.extension().is_some_and(|e| e == "scn"));
     files.sort();
