@@ -115,7 +115,9 @@ fn it_is_repeated_like_everything_that_is_not_acknowledged() {
         (1..last).map(|seq| (seq, true)).collect::<Vec<_>>(),
         "what they had before, until they lag"
     );
-    n.idle(16);
+    n.idle(1);
+    assert_eq!(n.recvs(BOB), [(last, true)], "they lagged for less than 10 s, so what was due has only waited");
+    n.idle(15);
     assert_eq!(n.recvs(BOB), [(last + 1, true)], "a minute after it was written");
 }
 

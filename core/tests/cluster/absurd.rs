@@ -1,5 +1,6 @@
 //! Callers and peers say what is well-formed and makes no sense. No shard panics, and the service goes on.
 
+use super::facts::until;
 use super::support::SECOND;
 use super::{Cluster, TICK, replica};
 use std::sync::Arc;
@@ -69,10 +70,12 @@ fn names_that_no_key_can_hold_are_refused_to_the_caller() {
         ApiRequest::Hooks(HookRequest::Channels { slot: SlotId(0), after }),
     ];
     let (edge, links) = ((leader + 1) % 3, c.links);
+    until(&mut c, |c| c.node(edge).shards.iter().flatten().all(|shard| shard.view().ready()).then_some(()));
     for (n, request) in requests.into_iter().enumerate() {
         c.node(edge).input(0, Input::Call { call: CallId(1), request });
         c.pass(SECOND / 4);
-        assert!(matches!(c.node(edge).answers.pop(), Some(ApiAnswer::Refused(Refusal::Invalid(_)))), "request {n}");
+        let answer = c.node(edge).answers.pop();
+        assert!(matches!(answer, Some(ApiAnswer::Refused(Refusal::Invalid(_)))), "request {n}: {answer:?}");
     }
     assert_eq!(c.links, links);
 }
