@@ -74,6 +74,8 @@ fn episodes_happen() {
         assert_eq!(outcome.violations, Vec::<String>::new(), "seed {seed}");
         seen.add(&outcome.seen);
     }
+    let failing = scenarios_in("cluster").into_iter().find(|file| file.ends_with("failed_sync.scn"));
+    seen.add(&play(&failing.expect("it is kept")).unwrap().seen);
     let happened = [
         "crashes",
         "crash_mid_drain",
