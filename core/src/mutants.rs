@@ -347,6 +347,8 @@ pub enum Mutant {
     DeadLetterNotStored,
     /// A channel goes on before its dead letter is recorded.
     DeadLetterNotAwaited,
+    /// Bots are told of messages before the shard knows which senders are system accounts.
+    BotsBeforeSystemAccounts,
 }
 
 impl Mutant {
@@ -379,7 +381,7 @@ impl Mutant {
     ];
 
     /// Those that one node is enough for.
-    pub const ALL: [Self; 115] = [
+    pub const ALL: [Self; 116] = [
         Self::AckOnPersistStart,
         Self::TokenCompletesEarlier,
         Self::DedupTailNotRebuilt,
@@ -495,6 +497,7 @@ impl Mutant {
         Self::BreakerNeverCloses,
         Self::DeadLetterNotStored,
         Self::DeadLetterNotAwaited,
+        Self::BotsBeforeSystemAccounts,
     ];
 }
 

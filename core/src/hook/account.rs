@@ -91,6 +91,11 @@ impl Account {
         if let Source::Row { debt, .. } = &self.source { debt.owed } else { 1 }
     }
 
+    /// See [`Self::given_up`].
+    pub const fn awaits_letter(&self) -> bool {
+        matches!(&self.source, Source::Row { debt, .. } if debt.told < self.given_up)
+    }
+
     /// Its first `count` items are done with. Returns the last place that is done with them.
     pub fn take(&mut self, count: usize) -> u64 {
         self.items.drain(..count);
@@ -254,7 +259,7 @@ impl Accounts {
             account.weights[usize::from(account.strikes.is_some())] = 1 + debt.bytes() / limits::DEBT_BYTES;
         }
         self.weights = [0, 1].map(|of| self.weights[of] + account.weights[of] - before[of]);
-        let awaits_letter = matches!(&account.source, Source::Row { debt, .. } if debt.told < account.given_up);
+        let awaits_letter = account.awaits_letter();
         if awaits_letter {
             account.items = VecDeque::new();
         }

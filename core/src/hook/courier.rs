@@ -6,7 +6,7 @@ use super::ledger::Ledger;
 use super::scan::Scan;
 use crate::api::hooks::{Asked, FeedState, HookCall, Item};
 use crate::config::FeedConfig;
-use crate::ctx::Ctx;
+use crate::ctx::{Ctx, RunKey};
 use crate::error::{Refusal, StoreFault};
 use crate::ids::{FeedKind, HookId, SlotId};
 use crate::limits;
@@ -174,12 +174,23 @@ impl Courier {
             if !self.reported.is_done() && ledger.under_way() < limits::HOOK_ROWS {
                 next = next.min(self.reported.step(ctx, feed, table::REPORTED));
             }
-            next = next.min(self.try_suspect(ctx, ledger)).min(self.make_calls(ctx, ledger));
+            if self.lacks_system_accounts(ctx) {
+                ctx.wait_lease(RunKey::Feeds);
+            } else {
+                next = next.min(self.try_suspect(ctx, ledger)).min(self.make_calls(ctx, ledger));
+            }
         }
         // A read is slow after the first of these times, and given up after the second.
         let ends = self.reads.values().flat_map(|read| [read.began + limits::READ_RETRY, read.began + limits::CALL]);
         let read = ends.filter(|at| *at > now).min().unwrap_or(Instant::NEVER);
         next.min(read).min(self.call_deadline())
+    }
+
+    /// Bots are not told what system accounts wrote, and arrears may be owed before the shard has heard who these are.
+    fn lacks_system_accounts(&self, ctx: &mut Ctx) -> bool {
+        let matters = self.config.bots.is_some() && !self.accounts.all.is_empty();
+        let matters = ctx.plant(Mutant::BotsBeforeSystemAccounts, matters, false);
+        matters && (ctx.system_uids.is_none() || !ctx.system_holds())
     }
 
     fn call_deadline(&self) -> Instant {
@@ -344,6 +355,7 @@ impl Courier {
         for (number, count) in &parts {
             let account = self.accounts.all.get_mut(number).expect("its items were just taken");
             debug_assert!(!account.in_call && *count > 0, "two calls with items of one debt may arrive in any order");
+            debug_assert!(!account.awaits_letter(), "the next leader would tell what was given up after these items");
             account.in_call = true;
             if ctx.mutant(Mutant::CursorBeforeAnswer) {
                 account.record(ctx, ledger, |name| Change::Told { name, upto: account.items[count - 1].0 });
