@@ -630,6 +630,11 @@ pub const CHECKS_BYTES: usize = 64 * MIB;
 pub const CHECKS_AT_ONCE: usize = 64;
 pub const CHECKS_IN_CHANNEL_MAX: usize = OWED_ACKS_MAX;
 pub const CHECKS_SHARE: usize = 4;
+/// `CHECKS_AT_ONCE` in a process of so many shards. All of them together take at most half of the 512 calls that a receiver is given at once.
+#[must_use]
+pub const fn checks_at_once(shards: u8) -> usize {
+    if shards <= 4 { CHECKS_AT_ONCE } else { 4 * CHECKS_AT_ONCE / shards as usize }
+}
 /// Calls in a row whose time ran out while a checker answered nothing: its circuit breaker opens, and lets one through after each pause.
 pub const BREAKER_FAILURES: u8 = 5;
 pub const BREAKER_PAUSE: Duration = Duration::from_secs(2);

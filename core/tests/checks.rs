@@ -14,10 +14,14 @@ use wukong_core::{CloseReason, Input, ShardConfig, limits};
 use wukong_proto::{Frame, ReasonCode};
 
 fn checked() -> Node {
+    checked_by(1)
+}
+
+fn checked_by(shards: u8) -> Node {
     let (timeout, fail_open) = (Duration::from_secs(1), ChannelTypes::Only(Vec::new()));
     let checkers =
         vec![Checker { receiver: Receiver::BEFORE_SEND, timeout, channel_types: ChannelTypes::ALL, fail_open }];
-    let mut n = Node::new(ShardConfig { hooks: HookConfig { checkers, ..HookConfig::default() }, ..config(1) });
+    let mut n = Node::new(ShardConfig { hooks: HookConfig { checkers, ..HookConfig::default() }, ..config(shards) });
     n.connected(0, 1, "ann");
     n.connected(0, 2, "bob");
     n
@@ -48,6 +52,13 @@ fn a_burst_fills_neither_the_checker_nor_the_channel() {
         answer_newest(&mut n, HookAnswer::Allowed(None));
     }
     assert_eq!(acked(&mut n, 1) + acked(&mut n, 3), limits::CHECKS_IN_CHANNEL_MAX);
+}
+
+#[test]
+fn one_sender_leaves_room_at_the_checker_however_many_shards_ask() {
+    let mut n = checked_by(8);
+    (0..1_000).for_each(|i| n.send(1, &format!("peer{i}"), &format!("{i}"), "x"));
+    assert!((200..=256).contains(&n.hook_calls.len()), "{} calls", n.hook_calls.len());
 }
 
 #[test]

@@ -410,6 +410,8 @@ pub struct History {
     pub outbound: (u64, u64),
     /// How much the shards did at once.
     pub pages: Pages,
+    /// Of each node.
+    pub shards: u8,
     /// Conversations of one answer, if anybody may have more.
     pub conversations_max: Option<usize>,
     /// The same for all clients of a shard.

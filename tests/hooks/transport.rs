@@ -46,6 +46,7 @@ fn grpc_goes_before_http_and_carries_the_secret() {
         w.told(event, 1);
         for call in w.calls(event) {
             assert_eq!((call.header("content-type"), call.header("auth_token")), ("application/grpc", "hush-hush"));
+            assert_eq!(call.header("x-call-id").len(), 32);
         }
     }
 }

@@ -4,6 +4,7 @@
 use super::Channels;
 use super::read::empty;
 use crate::ctx::Ctx;
+use crate::ids::FeedKind;
 use crate::limits;
 use crate::mail::{ReadAnswer, ReadJob, Want};
 use crate::store::Record;
@@ -27,6 +28,13 @@ pub(super) struct Numbers {
     numbers: VecDeque<u64>,
     /// Of the last one.
     seq: u64,
+}
+
+/// How many feeds may want a row that is appended now.
+pub(super) fn readers(ctx: &Ctx) -> u32 {
+    let feeds = ctx.config.hooks.feeds.iter().map(|config| config.feed);
+    let of_logs = feeds.filter(|feed| matches!(feed.kind, FeedKind::Stored | FeedKind::Offline));
+    of_logs.filter(|feed| !ctx.debtors.failing.contains(feed)).count() as u32
 }
 
 impl Recent {

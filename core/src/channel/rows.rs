@@ -1,9 +1,8 @@
 //! What a write of the replica means in rows: the log, its indexes, marks, the head row and the dirty row (docs/storage.md).
 
-use super::{Channel, Channels};
+use super::{Channel, Channels, recent};
 use crate::ctx::Ctx;
 use crate::ids::Epoch;
-use crate::ids::FeedKind;
 use crate::limits;
 use crate::mutants::Mutant;
 use crate::raft::group::Op;
@@ -83,11 +82,9 @@ impl Channels {
             Some(staged) => {
                 let hash = staged.key.is_some().then_some(staged.payload_hash);
                 channel.index_rows(ctx, &mut self.scratch, entry.index, row, &staged.record, hash);
-                if !ctx.config.hooks.feeds.is_empty() {
-                    let readers =
-                        [FeedKind::Stored, FeedKind::Offline].map(|kind| ctx.config.hooks.feeds_of(kind).count());
+                if let readers @ 1.. = recent::readers(ctx) {
                     let numbers = &mut channel.outgoing.owing.get_or_insert_default().recent;
-                    self.recent.add(ctx, numbers, entry.index, row, readers.iter().sum::<usize>() as u32);
+                    self.recent.add(ctx, numbers, entry.index, row, readers);
                 }
                 channel.appended.hold(channel.key.clone(), entry.epoch, entry.index, staged);
             }

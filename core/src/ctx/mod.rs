@@ -16,10 +16,10 @@ use crate::api::hooks::HookCall;
 use crate::config::{Boot, ShardConfig, TimerKind};
 use crate::counters::Counters;
 use crate::error::StoreFault;
-use crate::ids::ShardAddr;
 use crate::ids::{
     Address, ChannelKey, ConnId, Home, HookId, Incarnation, NodeId, OpId, PeerProcess, SlotId, StoreId, slot_of,
 };
+use crate::ids::{Feed, ShardAddr};
 use crate::input::Completion;
 use crate::limits;
 use crate::link::mail::MailLinks;
@@ -71,6 +71,8 @@ pub struct Debtors {
     /// In a cluster: those that have not left yet, with their recipients.
     pub unpushed: VecDeque<(Vec<Text>, Arc<Delivery>)>,
     pub unpushed_bytes: usize,
+    /// Feeds whose last call failed. They will not read soon, so no rows are kept in memory for them.
+    pub failing: Vec<Feed>,
     last_ticket: u64,
 }
 

@@ -157,7 +157,8 @@ impl Checks {
 
     /// Those of a sender's messages whose turn it is.
     fn begin(&mut self, ctx: &mut Ctx, uid: &Text) {
-        while let Some(sender) = self.senders.get_mut(uid).filter(|sender| sender.asked < limits::CHECKS_AT_ONCE) {
+        let most = limits::checks_at_once(ctx.config.shards);
+        while let Some(sender) = self.senders.get_mut(uid).filter(|sender| sender.asked < most) {
             let Some(job) = sender.waiting.pop_front() else {
                 if sender.asked == 0 {
                     self.senders.remove(uid);

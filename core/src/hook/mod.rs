@@ -130,7 +130,7 @@ impl Feeds {
         self.with(ctx, feed, |courier, _, _| courier.backoff.accepting(at));
     }
 
-    /// Calls that are under way are waited for, so that the next process repeats nothing.
+    /// Calls that are under way are waited for within `STOP_GRACE`, so that the next process does not repeat them.
     pub fn stop(&mut self, ctx: &mut Ctx) {
         self.stopping = true;
         self.schedule(ctx);

@@ -22,6 +22,8 @@ impl Courier {
         let error = if *answer == HookAnswer::Accepted { Text::EMPTY } else { super::error_of(answer) };
         if error.is_empty() != self.error.is_empty() {
             ctx.note(Note::FeedTurned { feed: self.config.feed, error: error.clone() });
+            ctx.debtors.failing.retain(|feed| *feed != self.config.feed);
+            ctx.debtors.failing.extend((!error.is_empty()).then_some(self.config.feed));
         }
         self.error = error;
         match answer {

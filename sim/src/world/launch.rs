@@ -96,7 +96,7 @@ impl<M: Machine> World<M> {
         let few = config.conversations_max < wukong_core::limits::CONVERSATIONS_MAX;
         self.history.conversations_max = few.then_some(config.conversations_max as usize);
         // As drawn: pages of lists and snapshots are small in other worlds, too, and hold up no message.
-        self.history.pages = self.sc.node.pages();
+        (self.history.pages, self.history.shards) = (self.sc.node.pages(), self.sc.node.shards);
         (self.history.backlog, self.history.pace) = (config.backlog_max as u64, config.user_limits);
         (self.history.nodes, self.history.slots) = (self.nodes.len(), self.sc.node.slots);
         self.placement = (0..self.sc.node.slots).map(|slot| self.hosts(SlotId(slot))).collect();

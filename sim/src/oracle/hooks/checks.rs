@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wukong_core::api::ApiRequest;
 use wukong_core::api::hooks::HookAnswer;
 use wukong_core::ids::{Receiver, channel_type};
-use wukong_core::limits::{BREAKER_FAILURES, BREAKER_PAUSE, CHECKS_AT_ONCE, CHECKS_TIMEOUT};
+use wukong_core::limits::{BREAKER_FAILURES, BREAKER_PAUSE, CHECKS_TIMEOUT, checks_at_once};
 use wukong_proto::{ReasonCode, Text};
 
 const NAME: &str = "INV-52";
@@ -77,7 +77,7 @@ impl<'a> Checks<'a> {
     /// A checker without whose verdict nothing passes may have given none; or the message waited too long for its turn among its sender's.
     pub fn unanswered(&self, intent: IntentIx, from: u64, to: u64) -> bool {
         let ahead = self.of_sender(intent).filter(|x| x.at <= to && x.over() >= from).count();
-        (to - from >= BUDGET && ahead >= CHECKS_AT_ONCE)
+        (to - from >= BUDGET && ahead >= checks_at_once(self.h.shards))
             || self.checkers(intent).filter(|c| !c.open).any(|c| {
                 self.about(intent, to).any(|x| x.call.to == c.receiver() && !x.succeeded())
                     || self.may_skip(c, from, to)
