@@ -1,9 +1,11 @@
 //! Three real processes: how they become a cluster, who is turned away, and that they are one service, also while one of them is dead.
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -226,4 +228,51 @@ async fn people_at_different_nodes_chat_while_a_node_dies_and_returns() {
         cluster.nodes.iter_mut().for_each(|node| assert_eq!(node.sigterm().code(), Some(0)));
     });
     read_and_stop.await.expect("all is there");
+}
+
+/// As real back ends send: without a `client_msg_no`.
+fn news(group: usize) -> Value {
+    json!({"from_uid": "office", "channel_id": format!("team{group}"), "channel_type": 2, "payload": "bmV3cw=="})
+}
+
+#[test]
+fn a_message_without_a_number_is_stored_once_although_its_leader_dies() {
+    let mut cluster = Cluster::start(&Options::default());
+    let groups = 0..3 * PAIRS;
+    for n in groups.clone() {
+        let group = json!({"channel_id": format!("team{n}"), "channel_type": 2, "subscribers": ["bob"]});
+        assert_eq!(cluster.nodes[1].api().post("/channel", &group).status, 200);
+    }
+    assert_ne!(cluster.status(1)["nodes"][0]["slots_led"], 0, "its death would prove nothing");
+    // What is sent to a node that stands still is under way when it dies.
+    cluster.nodes[0].signal(Signal::STOP);
+    let call = |n| {
+        let api = cluster.nodes[1].api();
+        thread::spawn(move || api.post("/message/send", &news(n)))
+    };
+    let calls: Vec<_> = groups.clone().map(call).collect();
+    until("the other leaders to answer", || calls.iter().any(JoinHandle::is_finished));
+    cluster.nodes[0].kill9();
+    for (n, call) in groups.zip(calls) {
+        let answer = call.join().expect("an answer");
+        assert_eq!((answer.status, &answer.json()["message_seq"]), (200, &json!(1)), "{}", answer.body);
+        assert_eq!(cluster.nodes[2].api().log("bob", &format!("team{n}"), 2, 1).len(), 1);
+    }
+}
+
+/// The time of day at which the milliseconds of message ids begin (semantics 4.9.1).
+const ID_EPOCH_MS: i64 = 1_288_834_974_657;
+
+#[test]
+fn messages_of_a_node_that_restarts_at_once_are_not_dated_ahead() {
+    let mut cluster = Cluster::start(&Options::default());
+    for to in ["ann", "bob", "cy"] {
+        cluster.nodes[0].restart();
+        // The node that takes a batch gives its ids.
+        let batch = json!({"from_uid": "office", "subscribers": [to], "payload": "eA=="});
+        assert_eq!(cluster.nodes[0].api().post("/message/sendbatch", &batch).json()["fail_uids"], json!([]));
+        let now = wukong_client::fresh::wall_ms();
+        let ahead = (cluster.nodes[1].api().channel(to, "office", 1)[0].id >> 22) + ID_EPOCH_MS - now;
+        assert!(ahead <= 10, "its id is {ahead} ms ahead, and conversations are ordered by that");
+    }
 }

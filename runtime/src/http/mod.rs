@@ -26,7 +26,7 @@ pub use cluster::{Cluster, ENQUIRIES_MAX, Enquiry, Packed, serve_waiting};
 pub use edge::router;
 pub use guests::CONNECTIONS_MAX;
 pub use message::Message;
-pub use routes::{Addresses, Hooks, connection_id};
+pub use routes::{Addresses, Hooks, connection_id, numbered};
 pub use serve::serve;
 
 use crate::access::Pages;

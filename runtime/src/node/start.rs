@@ -26,6 +26,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::Duration;
 use tokio::sync::watch;
 use wukong_core::error::BootError;
 use wukong_core::flight::Header;
@@ -134,6 +135,14 @@ struct Berth {
     on_halt: OnHalt,
 }
 
+/// Steady time goes on above the ids that the process before had reserved. If they still lay in the future, messages of this node would
+/// count as newer than later ones of other nodes, and conversations would be in the wrong order.
+async fn outwait_reserved_ids(dir: &DataDir) {
+    // A block, and the half of the one before that is left when it is reserved.
+    let lead = Duration::from_millis(limits::ID_BLOCK_MS * 3 / 2);
+    tokio::time::sleep(dir.unwritten_for().map_or(Duration::ZERO, |past| lead.saturating_sub(past))).await;
+}
+
 pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartError> {
     let nodes = config.peers.as_ref().map_or(0, |peers| peers.plan.size().unwrap_or(limits::FOUNDING_NODES_MAX) - 1);
     let limit = file_limit().soft.saturating_sub(if config.search { search::limits::FILES } else { 0 });
@@ -141,6 +150,9 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let files = files.with_hooks(config.webhooks.files()).with_plugins(config.plugins.files(&config.data_dir));
     let mut dir = DataDir::open(&config.data_dir, config.node_id, config.cluster)?;
     found::check_directory(&dir, config.peers.is_some())?;
+    if config.peers.is_some() {
+        outwait_reserved_ids(&dir).await;
+    }
 
     let count = usize::from(config.shards);
     let listen = |what, option, addr, count| {

@@ -142,6 +142,13 @@ impl DataDir {
         self.db().exists()
     }
 
+    /// How long ago a file of the database was last written, by the time of day. None: there is none, or that lies in the future.
+    #[must_use]
+    pub fn unwritten_for(&self) -> Option<Duration> {
+        let files = std::fs::read_dir(self.db()).ok()?;
+        files.filter_map(|file| file.ok()?.metadata().ok()?.modified().ok()).max()?.elapsed().ok()
+    }
+
     /// How often this directory was opened, this time included.
     #[must_use]
     pub const fn incarnation(&self) -> Incarnation {

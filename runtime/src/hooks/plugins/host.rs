@@ -61,7 +61,7 @@ pub fn send_request(message: SendReq) -> Result<SendRequest, String> {
         channel_id: message.channel_id.into(),
         channel_type: channel_type(message.channel_type)?,
         flags: flags.into_iter().filter(|(set, _)| *set).fold(Flags::default(), |all, (_, flag)| all.with(flag)),
-        client_msg_no: message.client_msg_no.into(),
+        client_msg_no: crate::http::numbered(&message.client_msg_no),
         payload: message.payload,
         wait: true,
         by_plugin: true,

@@ -20,6 +20,7 @@ pub(super) use cluster::{answer_enquiry, unhealthy, unready};
 pub use hooks::Hooks;
 pub(super) use hooks::compare_receivers;
 pub use node::connection_id;
+pub use sends::numbered;
 
 use super::Api;
 use super::answer::{self, Failed};

@@ -50,18 +50,35 @@ fn flags(m: &Members) -> Result<Flags, Failed> {
 pub async fn send(State(api): State<Arc<Api>>, uri: Uri, body: Bytes) -> Answer {
     let (m, p) = (Members::parse(&body)?, Params::of(&uri));
     let request = send_request(&m, &p)?;
-    let sent = ask_within(&api, ApiRequest::Send(Box::new(request)), OUTCOME).await.map_err(|refusal| match refusal {
-        Refusal::Timeout => Failed::new(
-            "no outcome within 5 s, or the node that had the message was lost; whether it is stored is unknown: send it again \
-             with the same client_msg_no (without one it may be stored twice)",
-        ),
-        other => other.into(),
-    })?;
+    let known_by = (!request.channel_id.trim().is_empty()).then(|| request.client_msg_no.clone());
+    let sent =
+        ask_within(&api, ApiRequest::Send(Box::new(request)), OUTCOME).await.map_err(|refusal| match refusal {
+            Refusal::Timeout => unknown_outcome(known_by),
+            other => other.into(),
+        })?;
     match sent {
         ApiAnswer::Sent(sent) => Ok(answer::raw(&Outcome::from(&sent))),
         ApiAnswer::Done => Ok(answer::ok()),
         _ => Err(unexpected()),
     }
+}
+
+/// `known_by`: the number by which its channel would know the message again.
+fn unknown_outcome(known_by: Option<Text>) -> Failed {
+    let remedy = known_by.map_or_else(
+        || "sent again, it may come twice".to_owned(),
+        |no| format!("send it again with the same client_msg_no, {no}"),
+    );
+    Failed::new(format!(
+        "no outcome within 5 s, or the node that had the message was lost; whether it is stored is unknown: {remedy}"
+    ))
+}
+
+/// The caller's `client_msg_no`, or a new one (http-api 2.6). It is made by the node that takes the call, so that this node can send the
+/// message again when the channel's leader dies.
+#[must_use]
+pub fn numbered(given: &str) -> Text {
+    if given.trim().is_empty() { Text::from(wukong_client::fresh::msg_no() + "0") } else { Text::from(given) }
 }
 
 fn send_request(m: &Members, p: &Params) -> Result<SendRequest, Failed> {
@@ -80,7 +97,7 @@ fn send_request(m: &Members, p: &Params) -> Result<SendRequest, Failed> {
         subscribers: m.texts("subscribers", limits::LIST_CHANGE_MAX)?,
         flags: flags(m)?,
         setting,
-        client_msg_no: Text::from(m.text("client_msg_no")?),
+        client_msg_no: numbered(&m.text("client_msg_no")?),
         expire: m.u32("expire")?,
         topic: Text::from(m.text("topic")?),
         payload: m.bytes("payload")?.into(),

@@ -90,6 +90,19 @@ fn a_message_is_sent_and_its_fate_told_to_every_generation() {
 }
 
 #[test]
+fn a_message_without_a_number_gets_one_by_which_it_can_be_sent_again() {
+    let site = site(ApiAnswer::Refused(Refusal::Timeout));
+    let numbers = [r#""client_msg_no":" ""#, r#""topic":"""#].map(|more| {
+        let body = format!(r#"{{"channel_id":"g","channel_type":2,"payload":"eA==",{more}}}"#);
+        let got = site.post("/message/send", body).json();
+        let no = asked_to_send(&site).client_msg_no;
+        assert!(no.len() == 33 && got["msg"].as_str().unwrap().ends_with(no.as_str()), "{no}: {got}");
+        no
+    });
+    assert_ne!(numbers[0], numbers[1]);
+}
+
+#[test]
 fn what_a_message_needs_is_asked_in_order() {
     let site = site(sent(ReasonCode::SUCCESS));
     let wrong = [
