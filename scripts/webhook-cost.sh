@@ -1,25 +1,50 @@
 #!/usr/bin/env bash
-# The highest rate of `pairs` without a webhook, with one that accepts, and with a dead one (docs/benchmarks.md).
-# A machine whose speed drifts spoils searches that run one after the other, so here the three take turns at every try. Each goes up
-# after a try that was sustained and down after one that was not, and so comes to move around its highest rate.
+# What a webhook costs `pairs`: the highest rate, and P99 at a fixed one (docs/benchmarks.md).
+# A machine whose speed drifts spoils searches that run one after the other, so here the servers take turns at every try. The control is a
+# second server without a receiver: how far it is from the first is what the machine alone makes of equal servers.
 set -euo pipefail
-binary=${1:?usage: scripts/webhook-cost.sh BINARY [FIRST_RATE] [ROUNDS]}
-first=${2:-16000} rounds=${3:-12}
-kinds=(none accepting dead) rates=("$first" "$first" "$first") sums=(0 0 0)
-settling=$((rounds / 4))
+binary=${1:?usage: scripts/webhook-cost.sh BINARY [FIRST_RATE] [ROUNDS] [FIXED_RATE]}
+first=${2:-16000} rounds=${3:-28} fixed=${4:-5000}
+kinds=(none accepting control dead)
+tries=$(mktemp)
+trap 'rm -f "$tries"' EXIT
 
-for ((round = 0; round < rounds; round++)); do
-    for turn in 0 1 2; do
-        k=$(((round + turn) % 3))
-        args=(--workload pairs --self-host --warmup 4 --seconds 4 --rate "${rates[k]}")
-        ((k == 0)) || args+=(--webhook "${kinds[k]}")
-        report=$("$binary" bench "${args[@]}" 2>&1) || { echo "$report" >&2; exit 1; }
-        # As `--saturate` judges: both P99 below 100 ms, and 98 % acknowledged and delivered in time.
-        verdict=$(awk '/^rate /{ok += $4 + 0 >= 0.98 * $2 && $6 + 0 >= 0.98 * $2} /^(SENDACK|RECV) /{ok += $5 < 100; p99 = $5}
-            END {print (ok == 3 ? "sustained" : "missed") ", RECV P99 " p99 " ms"}' <<<"$report")
-        echo "round $((round + 1)) of $rounds: ${kinds[k]} at ${rates[k]}/s $verdict"
-        if [[ $verdict == sustained* ]]; then rates[k]=$((rates[k] * 106 / 100)); else rates[k]=$((rates[k] * 100 / 106)); fi
-        ((round < settling)) || sums[k]=$((sums[k] + rates[k]))
+# Prints the higher P99 of SENDACK and RECV in ms, and how many seconds' worth of messages the receiver was told after the load.
+try() {
+    local kind=$1 rate=$2 args=() report
+    [[ $kind == none || $kind == control ]] || args=(--webhook "$kind")
+    report=$("$binary" bench --workload pairs --self-host --warmup 4 --seconds 4 --rate "$rate" "${args[@]}" 2>&1) ||
+        { echo "$report" >&2; return 1; }
+    awk -v rate="$rate" '/^(SENDACK|RECV) / && $5 > p99 {p99 = $5} /^webhook +told/ {late = $6} END {printf "%s %.2f\n", p99, late / rate}' <<<"$report"
+}
+
+# Of a column of the tries of one part and kind: its median, or its geometric mean.
+column() { awk -v part="$1" -v kind="$2" -v at="$3" '$1 == part && $2 == kind {print $at}' "$tries"; }
+median() { column "$@" | sort -g | awk '{all[NR] = $1} END {print (all[int((NR + 1) / 2)] + all[int(NR / 2) + 1]) / 2}'; }
+mean() { column "$@" | awk '{sum += log($1)} END {printf "%.0f\n", exp(sum / NR)}'; }
+
+# Each goes up after a P99 below 100 ms and down after one above, the further the more it was off. So it moves around its highest rate.
+rates=("$first" "$first" "$first" "$first")
+for ((round = 1; round <= rounds; round++)); do
+    for turn in 0 1 2 3; do
+        k=$(((round + turn) % 4))
+        found=$(try "${kinds[k]}" "${rates[k]}")
+        echo "round $round of $rounds: ${kinds[k]} at ${rates[k]}/s: P99 ${found% *} ms, told ${found#* } s late"
+        rates[k]=$(awk -v rate="${rates[k]}" -v p99="${found% *}" 'BEGIN {printf "%.0f", rate * (100 / p99) ^ 0.07}')
+        ((round <= rounds / 7)) || echo "highest ${kinds[k]} ${rates[k]} $found" >>"$tries"
     done
 done
-for k in 0 1 2; do echo "${kinds[k]}: $((sums[k] / (rounds - settling)))/s, $((100 * sums[k] / sums[0])) %"; done
+for ((round = 1; round <= (rounds + 3) / 4; round++)); do
+    for turn in 0 1 2 3; do
+        kind=${kinds[(round + turn) % 4]}
+        found=$(try "$kind" "$fixed")
+        echo "fixed rate, round $round: $kind: P99 ${found% *} ms"
+        echo "fixed $kind $fixed $found" >>"$tries"
+    done
+done
+
+none=$(mean highest none 3)
+for kind in none control accepting dead; do
+    rate=$(mean highest "$kind" 3)
+    echo "$kind: $rate/s, $(((100 * rate + none / 2) / none)) %, told $(median highest "$kind" 5) s late; at $fixed/s P99 $(median fixed "$kind" 4) ms"
+done
