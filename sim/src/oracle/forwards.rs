@@ -19,7 +19,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             return broken(NAME, forward.at, format!("a node passes on what it has not read: {forward:?}"));
         }
         let Some(before) = last.insert(forward.id, forward) else { continue };
-        let behind = before.to == forward.to && was_behind_gap(h, before);
+        let behind = before.to == forward.to && was_behind_gap(h, before, forward.at);
         // A leader that hands its slot over gives SENDs back during the last two steps of its drain.
         let moved = h.cluster.not_taken.get(&(before.round, before.place)) == Some(&SendOutcome::Moved);
         let until = forward.at + if moved { (2 * TRANSFER_DRAIN + TRANSFER_ELECTION).as_nanos() as u64 } else { 0 };
@@ -30,23 +30,24 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(h.cluster.forwards.len() as u64)
 }
 
-fn was_behind_gap(h: &History, forward: &Forward) -> bool {
+/// `by`: when it had been given back.
+fn was_behind_gap(h: &History, forward: &Forward, by: u64) -> bool {
     let (answers, own) = (&h.cluster.not_taken, (forward.round, forward.place));
     // A client's resend that meets its original at the authority shares its outcome, also if that is behind a gap of another round.
     let begins_gap = |f: &Forward| {
         f.round == forward.round
             && f.place <= forward.place
             && answers.contains_key(&(f.round, f.place))
-            && is_resend(h, f)
+            && is_resend(h, f, by)
     };
     answers.get(&own) == Some(&SendOutcome::Behind)
         && (answers.range((forward.round, 0)..own).any(|(_, outcome)| *outcome != SendOutcome::Behind)
             || h.cluster.forwards.iter().any(begins_gap))
 }
 
-fn is_resend(h: &History, forward: &Forward) -> bool {
+fn is_resend(h: &History, forward: &Forward, by: u64) -> bool {
     let is_read = |event: &Event| matches!(*event, Event::SendIn { intent, .. } if Some(intent) == forward.intent);
-    h.events.iter().filter(|(_, event)| is_read(event)).count() > 1
+    h.events.iter().filter(|(at, event)| *at <= by && is_read(event)).count() > 1
 }
 
 #[cfg(test)]
@@ -79,6 +80,8 @@ mod tests {
         h.cluster.forwards[0].intent = Some(0);
         h.cluster.not_taken = [(((0, 0, 1), 1), SendOutcome::Behind)].into();
         h.events.push((0, send(0)));
+        broken_by(check, &h, &[], NAME);
+        h.events.push((1, send(0)));
         broken_by(check, &h, &[], NAME);
         h.events.push((0, send(0)));
         fine(check, &h, &[]);

@@ -39,6 +39,11 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     Ok(judged)
 }
 
+/// Whether its CONNECT may have been accepted at some time until `at`.
+pub(super) fn may_be_let_in(h: &History, link: LinkIx, at: u64) -> bool {
+    matches!(rule(h, link, at), ((true, _), (true, _)))
+}
+
 /// Whether the token may be right, and whether it may be wrong; whether the user may be free, and whether they may be banned.
 fn rule(h: &History, link: LinkIx, at: u64) -> ((bool, bool), (bool, bool)) {
     let l = &h.links[link as usize];

@@ -6,6 +6,7 @@ use crate::clock::SEC;
 use crate::history::{Event, History, LinkInfo, LinkIx, Violation};
 use crate::model::Maybe;
 use crate::oracle::kick::master;
+use crate::oracle::session::may_be_let_in;
 use crate::oracle::troubles::{SETTLES, Troubles};
 use crate::oracle::{Logs, broken};
 use crate::scenario::hooks::Feed;
@@ -93,7 +94,8 @@ pub(super) fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
         let mut presence = Presence { link, master, opened: l.opened, connected, ended, leaves, lapses: Vec::new() };
         presence.lapses = presence.find_lapses(h, &troubles);
         // An acceptance that was lost may have come before the refusal of the same CONNECT.
-        if answer.is_some_and(|(at, reason)| matches!(reason, 2 | 19) && !presence.has_lapsed(*at)) {
+        let was_in = |at| presence.has_lapsed(at) && may_be_let_in(h, link, at);
+        if answer.is_some_and(|(at, reason)| matches!(reason, 2 | 19) && !was_in(*at)) {
             continue;
         }
         all.entry(&h.users[l.user as usize]).or_default().push(presence);
@@ -209,4 +211,27 @@ fn complete(h: &History, fates: &Fates<'_>, losses: &Losses, p: &Presence) -> Re
         return broken(NAME, p.ended, format!("{} has no offline line", h.show_link(p.link)));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::oracle::synthetic::{call, history};
+    use wukong_core::api::{ApiAnswer, ApiRequest};
+
+    #[test]
+    fn a_login_that_is_refused_over_an_election_counts_only_if_its_token_was_right_once() {
+        let counts = |token: &'static str| {
+            let mut h = History { tokens: true, ..history(&[(10, Event::Connack { link: 2, reason: 2 })]) };
+            h.links.push(LinkInfo { token: Some(token.into()), opened: 5 * SEC, ..h.links[0].clone() });
+            for (at, token) in [(1, "old"), (7, "new")] {
+                let (uid, token) = ("a".into(), token.into());
+                let request = ApiRequest::SetToken { uid, token, device_flag: 0, device_level: 0 };
+                call(&mut h, at, at + 1, request, ApiAnswer::Done);
+            }
+            h.offices.push((6 * SEC, h.slot("a"), 0, true));
+            presences(&h).values().flatten().any(|p| p.link == 2)
+        };
+        assert_eq!([counts("old"), counts("never")], [true, false]);
+    }
 }
