@@ -80,7 +80,7 @@ webhook:
   #onlineDevices: false
   # Send msg.stream with the whole text when a stream has ended.
   #streamEvent: false
-# Calls of msg.offline that may be under way at once. Default: 16 for each shard.
+# Calls of one event that may be under way at once. Default: 16 for each shard, and of msg.notify never more than 4 for each.
 #eventPoolSize: 64
 # Lists of more recipients than this are compressed in msg.offline; 0: none.
 channel:

@@ -4,7 +4,7 @@
 # second server without a receiver: how far it is from the first is what the machine alone makes of equal servers.
 set -euo pipefail
 binary=${1:?usage: scripts/webhook-cost.sh BINARY [FIRST_RATE] [ROUNDS] [FIXED_RATE]}
-first=${2:-16000} rounds=${3:-28} fixed=${4:-5000}
+first=${2:-16000} rounds=${3:-24} fixed=${4:-5000}
 kinds=(none accepting control dead)
 tries=$(mktemp)
 trap 'rm -f "$tries"' EXIT
@@ -43,7 +43,8 @@ for ((round = 1; round <= (rounds + 3) / 4; round++)); do
     done
 done
 
-none=$(mean highest none 3)
+# Per cent are of both servers without a receiver.
+none=$((($(mean highest none 3) + $(mean highest control 3)) / 2))
 for kind in none control accepting dead; do
     rate=$(mean highest "$kind" 3)
     echo "$kind: $rate/s, $(((100 * rate + none / 2) / none)) %, told $(median highest "$kind" 5) s late; at $fixed/s P99 $(median fixed "$kind" 4) ms"

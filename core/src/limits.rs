@@ -574,10 +574,10 @@ pub const HOOK_HORIZON: Duration = Duration::from_secs(86_400);
 pub const HOOK_GATHER: Duration = Duration::from_millis(500);
 /// A shard with n times so many channels that gather, and n times so many messages a second, gathers n times as long, up to the third.
 pub const GATHER_CHANNELS: usize = 100;
-pub const GATHER_RATE: usize = 2_000;
+pub const GATHER_RATE: usize = 1_000;
 pub const GATHER_STRETCH_MAX: usize = 5;
 /// In such a round the channels that record together have about so many messages: fewer make calls that are half empty.
-pub const GATHER_SLICE_MESSAGES: usize = 256;
+pub const GATHER_SLICE_MESSAGES: usize = 360;
 /// What has no time to lose gathers for so long: who is offline, what was accepted, a call that is not full.
 pub const HOOK_LINGER: Duration = Duration::from_millis(5);
 /// Connections that came and went gather for so long.

@@ -370,8 +370,8 @@ mod tests {
     #[test]
     fn only_a_busy_shard_with_many_channels_gathers_longer() {
         let ms = |channels, rate| stretched(limits::HOOK_GATHER, channels, rate).as_millis();
-        assert_eq!([ms(0, 0), ms(100, 50_000), ms(50_000, 3_000)], [500; 3]);
-        assert_eq!([ms(1_000, 5_000), ms(1_000, 15_000), ms(1 << 20, 1 << 20)], [1_000, 2_500, 2_500]);
+        assert_eq!([ms(0, 0), ms(100, 50_000), ms(50_000, 1_999)], [500; 3]);
+        assert_eq!([ms(1_000, 2_000), ms(1_000, 5_000), ms(1 << 20, 1 << 20)], [1_000, 2_500, 2_500]);
     }
 
     #[test]
@@ -383,7 +383,7 @@ mod tests {
         while !r.ripe.is_empty() {
             now = r.ripe_at + Duration::from_millis(3);
             let count = r.take_turns(now);
-            assert!((1..=11).contains(&count), "{count} channels with 25 messages each");
+            assert!((1..=15).contains(&count), "{count} channels with 25 messages each");
             r.ripe.truncate(r.ripe.len().saturating_sub(count));
         }
         assert!((round * 8 / 10..round).contains(&now.since(Instant(0))));

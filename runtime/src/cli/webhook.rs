@@ -1,7 +1,7 @@
 //! The options of `wukongim run` about calls to back ends (webhooks-and-config 1.1).
 
 use super::duration::duration;
-use crate::hooks::webhook::limits::BATCH_MAX;
+use crate::hooks::webhook::limits::{BATCH_MAX, NOTIFY_CALLS};
 use crate::hooks::webhook::{Address, Role, Secret, Settings, Style};
 use clap::builder::BoolishValueParser;
 use std::path::PathBuf;
@@ -83,7 +83,7 @@ pub struct WebhookArgs {
           value_parser = BoolishValueParser::new())]
     webhook_stream_event: bool,
 
-    /// Calls of msg.offline, and of msg.stream, that may be under way at once [default: 16 for each shard]
+    /// Calls of one event that may be under way at once; of msg.notify at most 4 for each shard [default: 16 for each shard]
     #[arg(long, env = "WK_EVENTPOOLSIZE", value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     webhook_calls: Option<u32>,
 
@@ -219,17 +219,16 @@ impl WebhookArgs {
             any_connection: self.webhook_any_connection_is_online,
             ..FeedConfig::new(to, kind)
         };
+        let calls = self.webhook_calls.map(|calls| (calls / u32::from(shards)).max(1));
         match kind {
             FeedKind::Stored => {
-                feed.batch = self.webhook_batch;
+                (feed.batch, feed.calls) = (self.webhook_batch, calls.map_or(NOTIFY_CALLS, |n| n.min(NOTIFY_CALLS)));
                 if self.agent_webhook_http_addr.is_some() {
                     let of = if to == Receiver::AGENT_WEBHOOK { ChannelTypes::Only } else { ChannelTypes::AllBut };
                     feed.channel_types = of(vec![channel_type::AGENT]);
                 }
             }
-            FeedKind::Offline | FeedKind::Stream => {
-                feed.calls = self.webhook_calls.map_or(feed.calls, |calls| (calls / u32::from(shards)).max(1));
-            }
+            FeedKind::Offline | FeedKind::Stream => feed.calls = calls.unwrap_or(feed.calls),
             FeedKind::Status => {}
         }
         feed

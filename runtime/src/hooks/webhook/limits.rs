@@ -22,6 +22,9 @@ pub const DRAIN: Duration = Duration::from_millis(250);
 pub const QUOTE_MAX: usize = 200;
 /// Messages of one `msg.notify` that an operator may ask for.
 pub const BATCH_MAX: u32 = 5_000;
+/// Calls of `msg.notify` that one shard has under way. An answer waits for the shard's next turn, so with one a busy shard falls behind;
+/// and calls that leave together cost less than each alone.
+pub const NOTIFY_CALLS: u32 = 4;
 /// The data source has so long for its answer.
 pub const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after its first failure; each further one doubles it, up to `datasource.interval`.
