@@ -577,7 +577,7 @@ pub const GATHER_CHANNELS: usize = 100;
 pub const GATHER_RATE: usize = 1_000;
 pub const GATHER_STRETCH_MAX: usize = 5;
 /// In such a round the channels that record together have about so many messages: fewer make calls that are half empty.
-pub const GATHER_SLICE_MESSAGES: usize = 360;
+pub const GATHER_SLICE_MESSAGES: usize = 256;
 /// What has no time to lose gathers for so long: who is offline, what was accepted, a call that is not full.
 pub const HOOK_LINGER: Duration = Duration::from_millis(5);
 /// Connections that came and went gather for so long.

@@ -383,7 +383,7 @@ mod tests {
         while !r.ripe.is_empty() {
             now = r.ripe_at + Duration::from_millis(3);
             let count = r.take_turns(now);
-            assert!((1..=15).contains(&count), "{count} channels with 25 messages each");
+            assert!((1..=11).contains(&count), "{count} channels with 25 messages each");
             r.ripe.truncate(r.ripe.len().saturating_sub(count));
         }
         assert!((round * 8 / 10..round).contains(&now.since(Instant(0))));
