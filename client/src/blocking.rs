@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
+use tokio::task::yield_now;
 use tokio::time::timeout;
 use wukong_proto::{EncodeError, Recv};
 
@@ -131,7 +132,12 @@ impl Api {
     /// # Errors
     /// Those of the call.
     pub fn wait<T>(&self, call: impl AsyncFnOnce(&crate::Api) -> Result<T, ApiError>) -> Result<T, ApiError> {
-        self.runtime.block_on(call(&self.api))
+        self.runtime.block_on(async {
+            // Nothing ran since the last call. One turn finds sockets that were closed meanwhile, and the next takes them out of the pool.
+            yield_now().await;
+            yield_now().await;
+            call(&self.api).await
+        })
     }
 
     /// GET of any route: its answer as text.
@@ -139,7 +145,7 @@ impl Api {
     /// # Errors
     /// See [`ApiError`].
     pub fn get(&self, path: &str) -> Result<String, ApiError> {
-        let answer = self.runtime.block_on(self.api.get(path))?;
+        let answer = self.wait(async |api| api.get(path).await)?;
         Ok(String::from_utf8_lossy(&answer).into_owned())
     }
 
@@ -156,6 +162,32 @@ impl Api {
     /// # Errors
     /// See [`ApiError`].
     pub fn post_for_bytes(&self, path: &str, body: &impl Serialize) -> Result<Bytes, ApiError> {
-        self.runtime.block_on(self.api.post(path, body))
+        self.wait(async |api| api.post(path, body).await)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
+    use std::sync::mpsc;
+
+    #[test]
+    fn a_connection_that_the_server_closed_between_calls_is_not_used_again() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let api = Api::new(&listener.local_addr().unwrap().to_string());
+        let (answered, idle) = mpsc::channel();
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().map_while(Result::ok).take(3) {
+                BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+                stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}").unwrap();
+                answered.send(stream).unwrap();
+            }
+        });
+        for _ in 0..3 {
+            assert_eq!(api.get("/health").unwrap(), "{}");
+            drop(idle.recv().unwrap());
+        }
     }
 }
