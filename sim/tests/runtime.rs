@@ -25,6 +25,21 @@ fn nothing_spins() {
     assert!(total.failed.is_empty(), "{:?}", total.sum.violations);
 }
 
+/// Mail for a stream that had just broken was counted as dropped for want of room.
+#[test]
+fn a_broken_mail_stream_is_no_full_queue() {
+    let total = sweep(1_917_804_368, 1, 1);
+    assert!(total.failed.is_empty(), "{:?}", total.sum.violations);
+}
+
+/// A SEND ran out of time after its connection had ended, a later one was stored, and the client's resend of the first came behind it.
+#[test]
+fn resends_after_a_long_outage_keep_their_order() {
+    for seed in [94, 199, 241] {
+        assert_eq!(run(Plan::draw(seed), false).violations, Vec::<String>::new(), "seed {seed}");
+    }
+}
+
 /// The first violation that a planted bug leads to within the first seeds of its kind.
 fn noticed(drives: Drives, bug: Bug) -> String {
     for seed in 0..60 {

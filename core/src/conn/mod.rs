@@ -380,6 +380,9 @@ impl Conns {
         self.retries.forget(&mut conn.unacked);
         conn.lag = None;
         self.lagging -= usize::from(core::mem::take(&mut conn.lagging));
+        if conn.owed_count > 0 {
+            ctx.orphan_forwards(id);
+        }
         conn.owed.clear();
         (conn.owed_count, conn.owed_bytes) = (0, 0);
         // What waits is written within seconds, or never.

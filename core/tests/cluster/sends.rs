@@ -80,6 +80,26 @@ fn what_a_dead_leader_left_unanswered_is_stored_once_and_in_order() {
 }
 
 #[test]
+fn what_an_ended_connection_left_does_not_overtake_a_send_that_ran_out_of_time() {
+    // The others come back before "a" is overdue, or between then and the deadline of "b".
+    for (outage, left) in [(2 * SECOND, &["first", "a", "b"][..]), (6 * SECOND + SECOND / 5, &["first"])] {
+        let (mut c, _, owner) = chat(None);
+        let others = [(owner + 1) % 3, (owner + 2) % 3];
+        others.iter().for_each(|n| c.crash(*n));
+        say(&mut c, owner, &[("a", "a")]);
+        c.pass(4 * SECOND);
+        say(&mut c, owner, &[("b", "b")]);
+        c.node(owner).close(ALICE);
+        c.pass(outage);
+        others.iter().for_each(|n| c.start(*n));
+        c.pass(6 * SECOND);
+        assert_eq!(stored(&c, owner), left);
+        c.connected(owner, 2, "alice");
+        assert_eq!(["a", "b"].map(|no| c.send(owner, 2, "bob", no).1), [2, 3]);
+    }
+}
+
+#[test]
 fn a_leader_that_stands_still_is_not_waited_for() {
     let (mut c, leader, owner) = chat(None);
     c.freeze(leader);

@@ -410,8 +410,10 @@ impl Hub {
         add(&self.stats.peer_frames_out, pushed.taken);
         add(&self.stats.peer_bytes_out, pushed.bytes);
         if let Some(current) = state.current.as_ref().filter(|_| pushed.refused > 0 && class == LinkClass::Mail) {
+            let lost =
+                if pushed.ended { &self.stats.peer_frames_without_link } else { &self.stats.peer_frames_dropped };
+            add(lost, pushed.refused);
             // The receiver takes nothing behind the gap.
-            add(&self.stats.peer_frames_dropped, pushed.refused);
             current.ask_reset("its mail queue is full or its mail stream broke");
         } else if pushed.ended {
             // The transport knows already what the reading side is about to see.
