@@ -52,6 +52,35 @@ fn grpc_goes_before_http_and_carries_the_secret() {
 }
 
 #[test]
+fn a_shard_has_four_calls_of_stored_messages_under_way() {
+    let w = World::new(&format!("{HTTP} --webhook-focus-events={NOTIFY} --shards=1"));
+    w.answer(|_| Reply::Silence);
+    let send_to = |n: usize| w.send(json!({"channel_id": format!("bob{n}")}));
+    for n in 1..=4 {
+        send_to(n);
+        w.feed(NOTIFY, |feed| feed["calls"] == n);
+    }
+    for n in 5..=7 {
+        send_to(n);
+        assert_eq!(w.feed(NOTIFY, |feed| feed["waiting"] == n)["calls"], 4);
+    }
+}
+
+#[test]
+fn webhooks_yield_the_processor_and_checks_do_not() {
+    let w = World::new(HTTP);
+    w.send(json!({}));
+    w.told(NOTIFY, 1);
+    let nice = |name: &str| -> i32 {
+        let tasks = std::fs::read_dir(format!("/proc/{}/task", w.server.pid())).unwrap();
+        let mut stats = tasks.filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("stat")).ok());
+        let stat = stats.find(|stat| stat.contains(&format!("({name})"))).expect(name);
+        stat.split(' ').nth(18).unwrap().parse().unwrap()
+    };
+    assert_eq!((nice("hooks"), nice("webhooks")), (nice("shard-0"), (nice("shard-0") + 10).min(19)));
+}
+
+#[test]
 fn connections_are_used_again_and_a_closed_one_costs_no_call() {
     for way in [HTTP, GRPC] {
         let mut w = World::new(&format!("{way} --webhook-focus-events={NOTIFY}"));

@@ -1,6 +1,8 @@
-//! Where the shards' calls meet those who make them, on a thread of its own.
+//! Where the shards' calls meet those who make them, on two threads: `hooks` for what somebody may be waiting for, and `webhooks`
+//! for what is told afterwards. That one yields the processor, so its bodies and system calls take the time that messages leave over.
 
 use super::log::Log;
+use super::webhook::limits::NICE;
 use crate::reactor::inbox::{Control, Inbox, Outlet};
 use crate::reactor::ready::lock;
 use std::collections::BTreeMap;
@@ -9,7 +11,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
+use tokio::sync::watch;
 use wukong_core::api::hooks::{HookAnswer, HookCall};
 use wukong_core::config::HookConfig;
 use wukong_core::ids::{HookId, Receiver, ShardId};
@@ -20,7 +22,7 @@ pub type Answering = Pin<Box<dyn Future<Output = HookAnswer> + Send>>;
 
 /// Makes the calls to one receiver, each once.
 pub trait Caller: Send + Sync {
-    /// Runs on the hub's thread, and must not block it.
+    /// Runs on a thread of the hub, and must not block it.
     fn call(self: Arc<Self>, call: HookCall) -> Answering;
 }
 
@@ -36,11 +38,15 @@ pub enum Part {
 /// A caller, and what operators know it by.
 type Named = (String, Arc<dyn Caller>);
 
+/// The hub's threads, by name. They end after [`Hub::stop`].
+pub type Threads = [(&'static str, JoinHandle<io::Result<()>>); 2];
+
 /// See the module.
 pub struct Hub {
     inboxes: Vec<Arc<Inbox>>,
     runtime: Handle,
-    stop: Arc<Notify>,
+    yielding: Handle,
+    stop: watch::Sender<bool>,
     log: Arc<Log>,
     callers: Mutex<BTreeMap<Receiver, Named>>,
     parts: Mutex<BTreeMap<Part, HookConfig>>,
@@ -49,30 +55,19 @@ pub struct Hub {
 impl Hub {
     /// # Errors
     /// There is no thread, or no file for its event loop.
-    pub fn start(inboxes: Vec<Arc<Inbox>>) -> io::Result<(Arc<Self>, JoinHandle<io::Result<()>>)> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (stop, callers, parts) = (Arc::new(Notify::new()), Mutex::default(), Mutex::default());
-        let hub = Arc::new(Self {
-            inboxes,
-            runtime: runtime.handle().clone(),
-            stop: stop.clone(),
-            log: Arc::default(),
-            callers,
-            parts,
-        });
-        let thread = std::thread::Builder::new().name("hooks".to_owned()).spawn(move || {
-            runtime.block_on(stop.notified());
-            // A name that is being looked up must not keep the process.
-            runtime.shutdown_background();
-            Ok(())
-        })?;
-        Ok((hub, thread))
+    pub fn start(inboxes: Vec<Arc<Inbox>>) -> io::Result<(Arc<Self>, Threads)> {
+        let stop = watch::Sender::new(false);
+        let (runtime, hooks) = event_loop("hooks", 0, stop.subscribe())?;
+        let (yielding, webhooks) = event_loop("webhooks", NICE, stop.subscribe())?;
+        let (callers, parts) = (Mutex::default(), Mutex::default());
+        let hub = Self { inboxes, runtime, yielding, stop, log: Arc::default(), callers, parts };
+        Ok((Arc::new(hub), [("hooks", hooks), ("webhooks", webhooks)]))
     }
 
-    /// Ends the thread and every task on it.
+    /// Ends the threads and every task on them.
     pub fn stop(&self) {
         lock(&self.callers).clear();
-        self.stop.notify_one();
+        self.stop.send_replace(true);
     }
 
     /// For tasks of callers.
@@ -123,7 +118,9 @@ impl Hub {
 
 impl Outlet for Hub {
     fn call(self: Arc<Self>, shard: ShardId, id: HookId, call: Box<HookCall>) {
-        self.runtime.spawn(self.clone().carry_out(shard, id, call));
+        let yields = matches!(call.to, Receiver::WEBHOOK | Receiver::AGENT_WEBHOOK);
+        let runtime = if yields { &self.yielding } else { &self.runtime };
+        runtime.spawn(self.clone().carry_out(shard, id, call));
     }
 
     fn note(&self, shard: ShardId, note: &Note) {
@@ -135,6 +132,27 @@ impl Outlet for Hub {
             _ => {}
         }
     }
+}
+
+/// A thread for tasks, whose nice value is so much above that of the process.
+fn event_loop(
+    name: &str,
+    nice: i32,
+    mut stop: watch::Receiver<bool>,
+) -> io::Result<(Handle, JoinHandle<io::Result<()>>)> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let handle = runtime.handle().clone();
+    let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        // On Linux this is of the thread alone. It is only about speed: a kernel that refuses changes nothing else.
+        if cfg!(target_os = "linux") {
+            let _ = rustix::process::nice(nice);
+        }
+        let _ = runtime.block_on(stop.wait_for(|stopped| *stopped));
+        // A name that is being looked up must not keep the process.
+        runtime.shutdown_background();
+        Ok(())
+    })?;
+    Ok((handle, thread))
 }
 
 /// Dead letters outlast the setting that switched their receiver on. Built-in ones go by the section of their settings.

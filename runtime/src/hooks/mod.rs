@@ -6,4 +6,4 @@ pub mod plugins;
 pub mod search;
 pub mod webhook;
 
-pub use hub::{Answering, Caller, Hub, Part};
+pub use hub::{Answering, Caller, Hub, Part, Threads};

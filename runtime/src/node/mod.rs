@@ -151,7 +151,7 @@ pub struct Node {
     links: Option<Links>,
     plugins: Arc<Plugins>,
     hub: Arc<Hub>,
-    hooks: JoinHandle<io::Result<()>>,
+    hooks: crate::hooks::Threads,
 }
 
 /// The thread of the links.
@@ -248,7 +248,9 @@ impl Node {
         }
         report_end("HTTP", self.http);
         self.hub.stop();
-        report_end("hooks", self.hooks);
+        for (name, thread) in self.hooks {
+            report_end(name, thread);
+        }
         // Last: shards that stop finish what they owe to other nodes.
         if let Some(links) = self.links {
             links.stop.send_replace(true);

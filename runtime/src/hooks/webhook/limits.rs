@@ -25,6 +25,9 @@ pub const BATCH_MAX: u32 = 5_000;
 /// Calls of `msg.notify` that one shard has under way. An answer waits for the shard's next turn, so with one a busy shard falls behind;
 /// and calls that leave together cost less than each alone.
 pub const NOTIFY_CALLS: u32 = 4;
+/// Nice value of the thread that calls webhooks: it gets a tenth of a processor that it shares with a busy reactor. Telling what that one
+/// takes in needs a fifteenth.
+pub const NICE: i32 = 10;
 /// The data source has so long for its answer.
 pub const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after its first failure; each further one doubles it, up to `datasource.interval`.
