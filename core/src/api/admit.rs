@@ -109,8 +109,7 @@ impl SendRequest {
             );
         }
         if self.channel_id.is_empty() {
-            // Messages to a list have numbers of the server's own.
-            (self.channel_type, self.client_msg_no) = (0, Text::EMPTY);
+            self.channel_type = 0;
         } else if has_reserved(&self.channel_id) {
             return invalid("channel_id must not contain @, # or &");
         } else if self.channel_type == 0 {
@@ -257,7 +256,7 @@ mod tests {
         let payload = Bytes::from_static(b"x");
         let to = vec!["".into(), "a".into(), " ".into()];
         let send = SendRequest { subscribers: to, flags: Flags::SYNC_ONCE, payload, ..SendRequest::default() };
-        let given = SendRequest { channel_id: " ".into(), channel_type: 2, client_msg_no: "n".into(), ..send.clone() };
+        let given = SendRequest { channel_id: " ".into(), channel_type: 2, client_msg_no: " ".into(), ..send.clone() };
         assert_eq!(admitted(given), Ok(SendRequest { subscribers: vec!["a".into()], ..send }));
     }
 

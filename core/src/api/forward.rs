@@ -30,10 +30,8 @@ impl ApiRequest {
 
     pub(crate) fn repeat(&self) -> Repeat {
         match self {
-            // Only a log knows a number again, and a command to a list is given a new one each time.
-            Self::Send(s) if s.flags.no_persist() || s.channel_id.is_empty() || s.client_msg_no.trim().is_empty() => {
-                Repeat::Never
-            }
+            // Only a log knows a number again.
+            Self::Send(s) if s.flags.no_persist() || s.client_msg_no.trim().is_empty() => Repeat::Never,
             Self::Send(_) => Repeat::InOrder,
             // These wait for no space on the disk, and change something all the same.
             Self::SendBatch { .. }

@@ -105,9 +105,7 @@ pub(super) fn on_sender(m: &mut Machines<'_>, call: u64, send: SendRequest, foun
 /// The members of the temporary channel are there: the command follows.
 pub(super) fn to_list(m: &mut Machines<'_>, call: u64, channel: ChannelKey, send: SendRequest) -> Step {
     let id = channel::command(&channel.id);
-    // Its number is always made here (http-api 4.1).
-    let send =
-        SendRequest { channel_id: channel.id, channel_type: channel.kind, client_msg_no: Text::default(), ..send };
+    let send = SendRequest { channel_id: channel.id, channel_type: channel.kind, ..send };
     one(m, call, ChannelKey { id, kind: channel.kind }, send)
 }
 

@@ -120,6 +120,29 @@ fn lost_leader(mutant: Option<Mutant>) {
 }
 
 #[test]
+fn a_command_to_a_list_outlives_its_leader() {
+    let (mut c, leader, edge) = led(None);
+    let command = SendRequest {
+        subscribers: vec!["ann".into(), "bob".into()],
+        flags: wukong_proto::Flags::SYNC_ONCE,
+        client_msg_no: "1".into(),
+        payload: "ring".into(),
+        wait: true,
+        ..SendRequest::default()
+    };
+    // It is stored, and the answer dies with the leader.
+    c.delayed.insert((leader, edge));
+    begin(&mut c, edge, ApiRequest::Send(Box::new(command)));
+    c.pass(SECOND / 2);
+    assert_eq!((c.log(leader).len(), c.node(edge).answers.len()), (1, 0));
+    c.crash(leader);
+    c.delayed.clear();
+    assert!(is_stored(&answers(&mut c, edge, 1)[0]));
+    c.pass(SECOND);
+    assert_eq!(c.log(edge).len(), 1);
+}
+
+#[test]
 fn a_leader_that_stood_still_does_not_answer_by_old_rows() {
     read_at_a_former_leader(None);
 }

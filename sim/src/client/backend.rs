@@ -399,10 +399,8 @@ impl<M: Machine> World<M> {
         let channel = self.history.place(key, Vec::new());
         let log = self.history.commands(channel);
         let from = Text::from_static(channel::SYSTEM_UID);
-        // That of a stored one is made by the server, whatever is given (http-api 4.1).
         let given = Text::from(format!("m{}", self.history.intents.len()));
-        let no = if passing { given.clone() } else { Text::default() };
-        let intent = self.api_intent(&from, log, flags, no, only);
+        let intent = self.api_intent(&from, log, flags, given.clone(), only);
         let request = ApiRequest::Send(Box::new(SendRequest {
             subscribers,
             flags,

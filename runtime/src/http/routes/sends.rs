@@ -88,16 +88,19 @@ fn send_request(m: &Members, p: &Params) -> Result<SendRequest, Failed> {
     if m.flag("is_stream")? {
         setting = setting.with(Setting::STREAM);
     }
+    let (channel_id, given) = (m.text("channel_id")?, m.text("client_msg_no")?);
+    // Commands to a list have numbers of the server's own (http-api 4.1).
+    let client_msg_no = numbered(if channel_id.trim().is_empty() { "" } else { &given });
     Ok(SendRequest {
         check: m.boolean("check")?,
         by_plugin: false,
         from_uid: Text::from(from_uid.unwrap_or_default()),
-        channel_id: Text::from(m.text("channel_id")?),
+        channel_id: Text::from(channel_id),
         channel_type: m.u8("channel_type")?,
         subscribers: m.texts("subscribers", limits::LIST_CHANGE_MAX)?,
         flags: flags(m)?,
         setting,
-        client_msg_no: numbered(&m.text("client_msg_no")?),
+        client_msg_no,
         expire: m.u32("expire")?,
         topic: Text::from(m.text("topic")?),
         payload: m.bytes("payload")?.into(),

@@ -148,7 +148,7 @@ fn newer_callers_and_those_who_do_not_wait() {
     let got = site.post("/message/send", body);
     assert_eq!(got.json()["status"], json!(200));
     let request = asked_to_send(&site);
-    assert_eq!((request.subscribers, request.client_msg_no), (list(&["a", "b"]), Text::default()));
+    assert_eq!((request.subscribers, request.client_msg_no.len()), (list(&["a", "b"]), 33));
     assert_eq!((request.channel_id, request.channel_type), (Text::default(), 0));
 }
 
