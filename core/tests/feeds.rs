@@ -246,3 +246,22 @@ fn what_is_not_stored_does_not_starve_what_is() {
     n.send(1, "bob", "1", "stored");
     assert!(serve(&mut n, 2, well).iter().position(|item| text(item) == b"stored").is_some_and(|at| at < 100));
 }
+
+#[test]
+fn the_rest_of_a_channel_that_a_full_call_cut_makes_no_call_of_its_own() {
+    let feeds = vec![FeedConfig { calls: 4, ..FeedConfig::new(Receiver::WEBHOOK, FeedKind::Stored) }];
+    let hooks = HookConfig { feeds, ..HookConfig::default() };
+    let mut n = Node::new(ShardConfig { hooks, slots: 1, ..config(1) });
+    write(&mut n, "early", "begins a round");
+    (0..7 * 17).for_each(|i| write(&mut n, &format!("g{}", i % 7), "x"));
+    let mut sizes = Vec::new();
+    for _ in 0..1_000 {
+        while let Some((shard, id, call)) = n.hook_calls.pop_front() {
+            let Asked::Tell { items, .. } = call.what else { panic!("nobody is asked") };
+            sizes.push(items.len());
+            n.input(shard, Input::HookAnswered { id, answer: HookAnswer::Accepted });
+        }
+        n.pass(SECOND / 1_000);
+    }
+    assert_eq!(sizes, [1, 100, 19]);
+}

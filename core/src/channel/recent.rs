@@ -76,15 +76,15 @@ impl Channels {
         let channel = &self.slab[*self.by_key.get(&job.channel)? as usize];
         let last = job.want.end_of(channel.head.row().generation, channel.hw());
         let numbers = &channel.outgoing.owing.as_ref().filter(|_| to <= last)?.recent;
-        let (mut records, mut bytes) = (Vec::with_capacity(numbers.numbers.len().min((to + 1 - from) as usize)), 0);
+        let (mut rows, mut bytes) = (Vec::with_capacity(numbers.numbers.len().min((to + 1 - from) as usize)), 0);
         for seq in from..=to {
             let row = self.recent.take(numbers, seq)?;
-            records.push(Record::decode(seq, &row).ok()?);
             bytes += row.len();
+            rows.push(row);
             if bytes >= limits::HOOK_READ_BYTES as usize {
                 break;
             }
         }
-        Some(ReadAnswer { last, records, ..empty(Ok(())) })
+        Some(ReadAnswer { last, records: Record::decode_own(from, &rows).ok()?, ..empty(Ok(())) })
     }
 }

@@ -66,6 +66,8 @@ pub(super) struct Courier {
     next_read: u64,
     /// The newest account was read since the last call: see [`Backoff::newest_first`].
     has_newest: bool,
+    /// A call had many stored messages: until then the next one waits to be full.
+    filling_until: Instant,
     debts: Scan,
     /// For connections that ended with an earlier leader.
     reported: Scan,
@@ -85,6 +87,7 @@ impl Courier {
             reads: BTreeMap::new(),
             next_read: 0,
             has_newest: false,
+            filling_until: ctx.now.mono,
             debts: Scan::default(),
             reported: Scan::default(),
         }
@@ -238,6 +241,7 @@ impl Courier {
             // What is being read may fill the call.
             let full = self.accounts.ready.items >= self.backoff.size(&self.config) && !self.backoff.newest_first;
             let linger = self.reads.values().next().map_or(now, |read| read.began + limits::HOOK_LINGER);
+            let linger = if self.error.is_empty() { linger.max(self.filling_until) } else { linger };
             if !full && now < linger {
                 return linger;
             }
@@ -344,6 +348,9 @@ impl Courier {
                 0 => self.accounts.ready.push(number, account, true),
                 count => parts.push((number, count)),
             }
+        }
+        if self.config.feed.kind == FeedKind::Stored && items.len() >= limits::HOOK_BATCH as usize {
+            self.filling_until = ctx.now.mono + limits::HOOK_FILL;
         }
         if !items.is_empty() {
             self.has_newest = false;

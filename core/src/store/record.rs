@@ -201,7 +201,23 @@ impl Record {
     /// # Errors
     /// The row fails its checksum or has a format this version does not know.
     pub fn decode(seq: u64, row: &Bytes) -> Result<Self, Damaged> {
-        let mut r = rows::Row::open(row, FORMAT)?;
+        Self::read(seq, rows::Row::open(row, FORMAT)?)
+    }
+
+    /// Rows from `first` on that this process wrote and has kept in memory: their checksums are not looked at.
+    pub(crate) fn decode_own(first: u64, own: &[Bytes]) -> Result<Vec<Self>, Damaged> {
+        // They have left the caches. In a loop that does nothing else the processor fetches many at once.
+        if own.iter().filter(|row| row.first() == Some(&FORMAT)).count() < own.len() {
+            return Err(Damaged);
+        }
+        let mut records = Vec::with_capacity(own.len());
+        for (seq, row) in (first..).zip(own) {
+            records.push(Self::read(seq, rows::Row::open_own(row, FORMAT)?)?);
+        }
+        Ok(records)
+    }
+
+    fn read(seq: u64, mut r: rows::Row) -> Result<Self, Damaged> {
         let (flags, setting, parts) = (Flags(r.u8()?), Setting(r.u8()?), r.u8()?);
         let record = Self {
             seq,

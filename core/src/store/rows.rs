@@ -24,7 +24,19 @@ impl Row {
     pub fn open(row: &Bytes, format: u8) -> Result<Self, Damaged> {
         let n = row.len().checked_sub(4).ok_or(Damaged)?;
         let crc = u32::from_be_bytes(row[n..].try_into().map_err(|_| Damaged)?);
-        if n == 0 || crc32fast::hash(&row[..n]) != crc || row[0] != format {
+        if crc32fast::hash(&row[..n]) != crc {
+            return Err(Damaged);
+        }
+        Self::open_own(row, format)
+    }
+
+    /// The same without the checksum, for a row that this process sealed and has kept in memory.
+    ///
+    /// # Errors
+    /// It has another format.
+    pub fn open_own(row: &Bytes, format: u8) -> Result<Self, Damaged> {
+        let n = row.len().saturating_sub(4);
+        if n == 0 || row[0] != format {
             return Err(Damaged);
         }
         Ok(Self { body: row.slice(1..n), at: 0 })

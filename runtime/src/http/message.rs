@@ -9,6 +9,7 @@ use wukong_core::api::{Conversation, Events, MessagePage};
 use wukong_core::ids::channel::{SYSTEM_UID, split};
 use wukong_core::ids::channel_type;
 use wukong_core::store::Record;
+use wukong_proto::Text;
 
 #[derive(Debug, Serialize)]
 struct Header {
@@ -70,27 +71,29 @@ impl<'a> Message<'a> {
     ///
     /// # Errors
     /// None that is known: all is written to memory.
-    pub fn write_open(out: &mut Vec<u8>, record: &Record, stored_id: &str, kind: u8) -> io::Result<()> {
+    pub fn write_open(out: &mut Vec<u8>, record: &Record, stored_id: &Text, kind: u8) -> io::Result<()> {
         fn put(out: &mut Vec<u8>, before: &str, value: impl Serialize) -> serde_json::Result<()> {
             out.extend_from_slice(before.as_bytes());
             serde_json::to_writer(out, &value)
         }
-        let from_uid = if record.from_uid == SYSTEM_UID { "" } else { record.from_uid.as_str() };
+        let from_uid = record.from_uid.as_bytes();
         put(out, r#"{"header":{"no_persist":"#, u8::from(record.flags.no_persist()))?;
         put(out, r#","red_dot":"#, u8::from(record.flags.red_dot()))?;
         put(out, r#","sync_once":"#, u8::from(record.flags.sync_once()))?;
         put(out, r#"},"setting":"#, record.setting.0)?;
-        put(out, r#","message_id":"#, record.message_id)?;
-        put(out, r#","message_idstr":""#, record.message_id)?;
-        put(out, r#"","client_msg_no":"#, record.client_msg_no.as_str())?;
+        out.extend_from_slice(br#","message_id":"#);
+        let digits = out.len();
+        put(out, "", record.message_id)?;
+        let digits = digits..out.len();
+        out.extend_from_slice(br#","message_idstr":""#);
+        out.extend_from_within(digits);
+        put_text(out, r#"","client_msg_no":"#, record.client_msg_no.as_bytes())?;
         put(out, r#","message_seq":"#, record.seq)?;
-        put(out, r#","from_uid":"#, from_uid)?;
-        // The one difference: the reference names a note to self by its stored id, in `msg.notify` alone.
-        let to_self = split(stored_id).is_some_and(|(a, b)| a == b);
-        put(out, r#","channel_id":"#, if to_self { stored_id } else { shown_id(stored_id, kind, from_uid) })?;
+        put_text(out, r#","from_uid":"#, if from_uid == SYSTEM_UID.as_bytes() { b"" } else { from_uid })?;
+        put_text(out, r#","channel_id":"#, notified_id(stored_id.as_bytes(), kind, from_uid))?;
         put(out, r#","channel_type":"#, kind)?;
         if !record.topic.is_empty() {
-            put(out, r#","topic":"#, record.topic.as_str())?;
+            put_text(out, r#","topic":"#, record.topic.as_bytes())?;
         }
         put(out, r#","expire":"#, record.expire)?;
         put(out, r#","timestamp":"#, record.timestamp())?;
@@ -126,6 +129,30 @@ fn shown_id<'a>(stored_id: &'a str, kind: u8, from_uid: &str) -> &'a str {
         }
         _ => stored_id,
     }
+}
+
+/// [`shown_id`] of bytes, but for one difference: in `msg.notify` the reference names a note to self by its stored id.
+fn notified_id<'a>(stored_id: &'a [u8], kind: u8, from_uid: &[u8]) -> &'a [u8] {
+    let mut parts = stored_id.split(|byte| *byte == b'@');
+    match (parts.next(), parts.next(), parts.next()) {
+        (Some(first), Some(second), None) if kind == channel_type::PERSON && first != second => {
+            let sender = if from_uid.is_empty() { SYSTEM_UID.as_bytes() } else { from_uid };
+            if second == sender { first } else { second }
+        }
+        _ => stored_id,
+    }
+}
+
+/// Appends UTF-8 as a string of JSON. Most names need neither a check nor an escape.
+fn put_text(out: &mut Vec<u8>, before: &str, text: &[u8]) -> serde_json::Result<()> {
+    out.extend_from_slice(before.as_bytes());
+    if !text.iter().fold(true, |plain, byte| plain & matches!(byte, b' '..=b'~') & !matches!(byte, b'"' | b'\\')) {
+        return serde_json::to_writer(out, &String::from_utf8_lossy(text));
+    }
+    out.push(b'"');
+    out.extend_from_slice(text);
+    out.push(b'"');
+    Ok(())
 }
 
 /// Answer of `/channel/messagesync`.
@@ -318,7 +345,9 @@ mod tests {
 
     #[test]
     fn what_is_written_by_hand_is_the_message_object() {
-        for (flags, from_uid, topic) in [(1, "ann", ""), (2, "bob", "a \"b\"\n"), (4, SYSTEM_UID, "t")] {
+        for (flags, from_uid, topic) in
+            [(1, "ann", ""), (2, "bob", "a \"b\"\n"), (4, SYSTEM_UID, "话题"), (3, "a\x7f", "t")]
+        {
             let record = Record {
                 seq: 7,
                 message_id: i64::MAX,
@@ -333,7 +362,7 @@ mod tests {
                 ..Record::default()
             };
             let mut out = Vec::new();
-            Message::write_open(&mut out, &record, "ann@bob", 1).unwrap();
+            Message::write_open(&mut out, &record, &"ann@bob".into(), 1).unwrap();
             assert_eq!(
                 String::from_utf8(out).unwrap() + "}",
                 serde_json::to_string(&Message::new(&record, "ann@bob", 1)).unwrap()
