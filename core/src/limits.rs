@@ -580,7 +580,7 @@ pub const GATHER_STRETCH_MAX: usize = 5;
 pub const GATHER_SLICE_MESSAGES: usize = 256;
 /// What has no time to lose gathers for so long: who is offline, what was accepted, a call that is not full.
 pub const HOOK_LINGER: Duration = Duration::from_millis(5);
-/// After a call of at least `HOOK_BATCH` stored messages, one that is not full waits for so long. A full call mostly ends in the middle
+/// After a call of at least `HOOK_BATCH` stored messages, one of fewer waits for so long. A full call mostly ends in the middle
 /// of a channel's messages, whose rest would make a call of its own; and a call costs as much as a hundred messages in it.
 pub const HOOK_FILL: Duration = Duration::from_millis(50);
 /// Connections that came and went gather for so long.

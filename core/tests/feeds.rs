@@ -247,21 +247,36 @@ fn what_is_not_stored_does_not_starve_what_is() {
     assert!(serve(&mut n, 2, well).iter().position(|item| text(item) == b"stored").is_some_and(|at| at < 100));
 }
 
-#[test]
-fn the_rest_of_a_channel_that_a_full_call_cut_makes_no_call_of_its_own() {
+/// The calls for these messages, which gather in one round: when each began in ms, and how many it had.
+fn calls_for(groups: impl Iterator<Item = String>) -> Vec<(u64, usize)> {
     let feeds = vec![FeedConfig { calls: 4, ..FeedConfig::new(Receiver::WEBHOOK, FeedKind::Stored) }];
     let hooks = HookConfig { feeds, ..HookConfig::default() };
     let mut n = Node::new(ShardConfig { hooks, slots: 1, ..config(1) });
     write(&mut n, "early", "begins a round");
-    (0..7 * 17).for_each(|i| write(&mut n, &format!("g{}", i % 7), "x"));
-    let mut sizes = Vec::new();
-    for _ in 0..1_000 {
+    groups.for_each(|group| write(&mut n, &group, "x"));
+    let mut calls = Vec::new();
+    for ms in 0..1_000 {
         while let Some((shard, id, call)) = n.hook_calls.pop_front() {
             let Asked::Tell { items, .. } = call.what else { panic!("nobody is asked") };
-            sizes.push(items.len());
+            calls.push((ms, items.len()));
             n.input(shard, Input::HookAnswered { id, answer: HookAnswer::Accepted });
         }
         n.pass(SECOND / 1_000);
     }
-    assert_eq!(sizes, [1, 100, 19]);
+    calls.split_off(1)
+}
+
+#[test]
+fn the_rest_of_a_channel_that_a_full_call_cut_makes_no_call_of_its_own() {
+    let calls = calls_for((0..7 * 17).map(|i| format!("g{}", i % 7)));
+    assert_eq!(calls.iter().map(|(_, size)| *size).collect::<Vec<_>>(), [100, 19]);
+}
+
+#[test]
+fn a_channel_with_a_backlog_does_not_wait_for_company() {
+    let quiet = |name: &str| [name.to_owned()];
+    let calls = calls_for(quiet("a").into_iter().chain(vec!["hot".to_owned(); 2_000]).chain(quiet("z")));
+    let waits = calls.windows(2).filter(|two| two[1].0 - two[0].0 >= limits::HOOK_FILL.as_millis() as u64 / 2);
+    assert!(waits.count() <= 1, "only the last call may wait: {calls:?}");
+    assert_eq!(calls.iter().map(|(_, size)| size).sum::<usize>(), 2_002);
 }

@@ -3,6 +3,7 @@
 //! Those of one sender to one channel are a series, which goes out in rounds, each by one route. A round ends when the route changes or a
 //! SEND is not taken. The next one begins with the oldest SEND, and not before all of the last are answered or given up for lost.
 
+use super::orphans::Orphans;
 use super::{Ctx, RunKey, Timer};
 use crate::ids::{ChannelKey, ConnId, Home, ShardAddr, SlotId};
 use crate::limits;
@@ -52,8 +53,6 @@ struct Series {
     again_at: Option<Instant>,
     /// The slot has another leader: until when the former one may still answer.
     grace: Instant,
-    /// Connections of which a SEND failed that may succeed when it comes again.
-    failed: BTreeSet<ConnId>,
 }
 
 /// See the module.
@@ -63,8 +62,7 @@ pub(super) struct Forwards {
     series: BTreeMap<u64, Box<Series>>,
     /// Series whose far leader had no credit.
     uncredited: BTreeSet<(ShardAddr, u64)>,
-    /// Connections that ended with SENDs unanswered, and when the last of these is overdue.
-    ended: BTreeMap<ConnId, Instant>,
+    orphans: Orphans,
     bytes: usize,
     bytes_by_slot: Vec<usize>,
     next: u64,
@@ -77,7 +75,7 @@ impl Forwards {
             by_key: Map::with_hasher(hasher(hash_seed)),
             series: BTreeMap::new(),
             uncredited: BTreeSet::new(),
-            ended: BTreeMap::new(),
+            orphans: Orphans::default(),
             bytes: 0,
             bytes_by_slot: alloc::vec![0; usize::from(slots)],
             next: 0,
@@ -103,8 +101,7 @@ impl Forwards {
 impl Series {
     fn new(key: (Text, Option<ChannelKey>), slot: SlotId) -> Self {
         let (kept, route, grace) = (VecDeque::new(), Route::default(), Instant::NEVER);
-        let failed = BTreeSet::new();
-        Self { key, slot, kept, waiting: 0, sent: 0, round: 0, route, next_place: 0, again_at: None, grace, failed }
+        Self { key, slot, kept, waiting: 0, sent: 0, round: 0, route, next_place: 0, again_at: None, grace }
     }
 
     fn set(&mut self, at: usize, state: State) {
@@ -121,22 +118,16 @@ impl Series {
         ctx.forwards.bytes -= event.size();
         ctx.forwards.bytes_by_slot[usize::from(self.slot.0)] -= event.size();
         ctx.counters.sends_unknown += u64::from(outcome == SendOutcome::Unknown);
-        let failed = matches!(outcome, SendOutcome::Unknown | SendOutcome::Refused(ReasonCode::SYSTEM_ERROR));
-        if failed && event.conn.who.call().is_none() {
-            self.failed.insert(event.conn.who);
+        if matches!(outcome, SendOutcome::Unknown | SendOutcome::Refused(ReasonCode::SYSTEM_ERROR)) {
+            ctx.forwards.orphans.on_failed(ctx.now.mono, &event);
         }
         ctx.end_send(&event, outcome);
     }
 
-    /// A client whose connection has ended hears of no failure, and sends all that is unanswered again, in order. What is left of that
-    /// connection must not be stored ahead of the one that failed.
-    fn give_up_behind_failures(&mut self, ctx: &mut Ctx) {
-        let ended: Vec<ConnId> = self.failed.iter().copied().filter(|c| ctx.forwards.ended.contains_key(c)).collect();
-        if ended.is_empty() {
-            return;
-        }
+    /// See [`Orphans`].
+    fn give_up_orphans(&mut self, ctx: &mut Ctx) {
         for at in (0..self.kept.len()).rev() {
-            if self.kept[at].state == State::Waits && ended.contains(&self.kept[at].event.conn.who) {
+            if self.kept[at].state == State::Waits && ctx.forwards.orphans.would_overtake(&self.kept[at].event) {
                 self.finish(ctx, at, SendOutcome::Unknown);
             }
         }
@@ -280,8 +271,8 @@ impl Ctx {
         change(self, &mut series);
         let open = series.follow_route(self);
         series.release(self);
-        if !series.failed.is_empty() {
-            series.give_up_behind_failures(self);
+        if open && series.waiting > 0 && self.forwards.orphans.matter(self.now.mono) {
+            series.give_up_orphans(self);
         }
         if series.kept.is_empty() {
             self.forwards.by_key.remove(&series.key);
@@ -337,8 +328,8 @@ impl Ctx {
 
     /// A connection has ended with SENDs unanswered.
     pub fn orphan_forwards(&mut self, conn: ConnId) {
-        if !self.forwards.series.is_empty() {
-            self.forwards.ended.insert(conn, self.now.mono + limits::OWED_ACK);
+        if !self.config.alone() {
+            self.forwards.orphans.on_ended(self.now.mono, conn);
         }
     }
 
@@ -360,8 +351,6 @@ impl Ctx {
     pub fn on_forwards_timer(&mut self) {
         self.forwards.timer_at = Instant::NEVER;
         self.step_all_series(|_, _| {});
-        let Forwards { ended, series, .. } = &mut self.forwards;
-        ended.retain(|_, until| *until > self.now.mono && !series.is_empty());
         self.arm_forwards();
     }
 

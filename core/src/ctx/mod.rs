@@ -7,6 +7,7 @@ mod forwards;
 mod gaps;
 mod lease;
 mod mail;
+mod orphans;
 mod waiters;
 
 pub(crate) use mail::answer_unstored;

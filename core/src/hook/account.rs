@@ -172,6 +172,12 @@ impl Accounts {
         self.weights[0] + self.weights[1].saturating_sub(limits::DEBTS_MAX)
     }
 
+    /// What is ready makes a small call, and none of its accounts has more to read, which it does only after that call.
+    pub fn can_wait_for_more(&self) -> bool {
+        let mut ready = self.ready.queue.iter().filter_map(|(number, ..)| self.all.get(number));
+        self.ready.items < limits::HOOK_BATCH as usize && ready.all(|account| account.read_to >= account.owed())
+    }
+
     /// The next one to read. What is stored and what is not take turns.
     pub fn next_due(&mut self) -> Option<u64> {
         self.urgent_was_last = !self.urgent.is_empty() && (!self.urgent_was_last || self.due.is_empty());

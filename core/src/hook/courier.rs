@@ -241,7 +241,8 @@ impl Courier {
             // What is being read may fill the call.
             let full = self.accounts.ready.items >= self.backoff.size(&self.config) && !self.backoff.newest_first;
             let linger = self.reads.values().next().map_or(now, |read| read.began + limits::HOOK_LINGER);
-            let linger = if self.error.is_empty() { linger.max(self.filling_until) } else { linger };
+            let fills = now < self.filling_until && self.error.is_empty() && self.accounts.can_wait_for_more();
+            let linger = if fills { linger.max(self.filling_until) } else { linger };
             if !full && now < linger {
                 return linger;
             }
