@@ -1,10 +1,14 @@
-//! What other machines get: the archive of `make dist`, and the first program of the container image. The image itself is built by hand.
+//! What other machines get: the archive of `make dist`, the first program of the container image, and the script of `make cluster`. The image
+//! itself is built by hand.
 
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Command, Output};
-use wukong_tests::support::TempDir;
+use std::process::{Child, Command, Output};
+use std::time::Duration;
+use wukong_tests::support::{Api, TempDir, wait_for};
 use wukong_tests::{server_binary, workspace_root};
 
 fn said(out: &Output) -> String {
@@ -81,4 +85,42 @@ fn the_image_sets_what_nobody_else_sets() {
     assert_eq!(start(""), format!("{line}, root , api \n"));
     fs::write(&file, "managerToken: secret\n").expect("written");
     assert_eq!(start(""), format!("{line}, root {volume}, api 0.0.0.0:5001\n"));
+}
+
+/// Is told to stop when it is dropped, and waited for. Not by SIGINT, which a shell cannot trap if the tests run in the background.
+struct Script(Child);
+
+impl Drop for Script {
+    fn drop(&mut self) {
+        let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn make_cluster_starts_three_nodes_that_serve_and_stops_them() {
+    let dir = TempDir::new();
+    let printed = dir.path().join("printed");
+    // Below the ports that other tests claim.
+    let offset = 7_000 + 4 * (std::process::id() % 400);
+    let mut script = Command::new(workspace_root().join("scripts/cluster.sh"));
+    script.arg(server_binary()).env("CLUSTER_DIR", dir.path()).env("PORT_OFFSET", offset.to_string());
+    let mut script = Script(script.stdout(fs::File::create(&printed).expect("a file")).spawn().expect("it starts"));
+    let table = wait_for("the table of nodes", Duration::from_secs(120), || {
+        assert!(script.0.try_wait().expect("our child").is_none(), "the script has ended");
+        fs::read_to_string(&printed).ok().filter(|text| text.contains("Ctrl-C"))
+    });
+    let rows = table.lines().filter(|line| line.starts_with("100"));
+    let rows: Vec<Vec<&str>> = rows.map(|line| line.split_whitespace().collect()).collect();
+    assert_eq!(rows.len(), 3, "{table}");
+
+    let message = json!({"from_uid": "ann", "channel_id": "bob", "channel_type": 1, "payload": "aGk="});
+    assert_eq!(Api::new(rows[0][4]).post("/message/send", &message).json()["message_seq"], 1);
+    for row in &rows {
+        assert_eq!(Api::new(row[4]).channel("bob", "ann", 1)[0].payload, b"hi");
+    }
+    drop(script);
+    for row in &rows {
+        assert!(!Path::new("/proc").join(row[1]).exists(), "node {} still runs", row[0]);
+    }
 }

@@ -240,3 +240,22 @@ fn a_shard_that_gets_no_receipt_asks_for_a_new_link() {
     node.pass(SECOND);
     assert_eq!(node.resets, [NodeId(1)]);
 }
+
+/// The sender's connection, the channel, the recipient's home and the recipient's connection are each at a shard of their own.
+#[test]
+fn a_message_over_four_shards_takes_few_mails() {
+    let mut n = Node::new(support::config(4));
+    let alice = n.uid_on(1, "alice");
+    let mut names = (0..).map(|i| n.uid_on(2, &format!("bob{i}-")));
+    let bob = names.find(|bob| n.home(&wukong_core::ids::channel::compose(&alice, bob)) == 1).unwrap();
+    n.connected(0, 1, &alice);
+    n.connected(3, 2, &bob);
+    let mails = |n: &Node| n.shards.iter().flatten().map(|s| s.view().counters().mail_out).sum::<u64>();
+    n.send(1, &bob, "first", "opens the channel");
+    let before = mails(&n);
+    (0..100).for_each(|i| n.send(1, &bob, &format!("m{i}"), "text"));
+    assert_eq!((n.acks(1).len(), n.recvs(2).len()), (101, 101));
+    let each = (mails(&n) - before) as f64 / 100.0;
+    println!("{each} mails for a message, credits included");
+    assert!(each <= 9.0, "{each}");
+}
