@@ -141,10 +141,10 @@ impl Conns {
         let mut handled = 0;
         while let Some(event) = queue.events.pop_front() {
             let size = event.size();
-            // After its deadline the connection's timer answers it.
-            if event.deadline > ctx.now.mono
-                && let Some(event) = self.pass(ctx, &mut queue.ban, event)
-            {
+            if event.deadline <= ctx.now.mono {
+                // The connection's timer answers it.
+                ctx.fail_unforwarded(&event);
+            } else if let Some(event) = self.pass(ctx, &mut queue.ban, event) {
                 queue.events.push_front(event);
                 break;
             }
@@ -166,6 +166,7 @@ impl Conns {
         queue.ban.banned = banned;
         if let Some(event) = queue.events.pop_front_if(|_| banned.is_none()) {
             self.waiting.bytes -= event.size();
+            ctx.fail_unforwarded(&event);
             answer_unstored(ctx, &event, ReasonCode::SYSTEM_ERROR);
         }
         ctx.run.push_back(RunKey::Sends(id));

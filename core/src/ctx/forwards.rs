@@ -333,6 +333,13 @@ impl Ctx {
         }
     }
 
+    /// A SEND has failed before it was forwarded.
+    pub fn fail_unforwarded(&mut self, event: &SendEvent) {
+        if !self.config.alone() {
+            self.forwards.orphans.on_failed(self.now.mono, event);
+        }
+    }
+
     /// Routes have changed.
     pub fn reroute_forwards(&mut self) {
         self.step_all_series(|_, _| {});

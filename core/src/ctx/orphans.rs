@@ -1,10 +1,11 @@
 //! SENDs whose connection has ended (semantics 4.4.7).
 
-use crate::ids::{ChannelKey, ConnId};
+use crate::ids::ConnId;
 use crate::limits;
 use crate::mail::SendEvent;
 use crate::map::BTreeMap;
 use crate::time::Instant;
+use wukong_proto::Text;
 
 /// A client whose connection has ended hears of no failure, and sends all that is unanswered again, in order. So what that connection
 /// left behind a SEND that failed is given up: it would be stored ahead of it.
@@ -14,10 +15,15 @@ use crate::time::Instant;
 pub(super) struct Orphans {
     ended: BTreeMap<ConnId, Instant>,
     /// With the id of the first SEND to a channel that failed. A shard's ids ascend as it reads.
-    failed: BTreeMap<(ConnId, Option<ChannelKey>), (i64, Instant)>,
+    failed: BTreeMap<(ConnId, Text, u8), (i64, Instant)>,
     /// Of the last failure.
     until: Instant,
     sweep_at: Instant,
+}
+
+/// The channel as the sender named it: a SEND may fail before its chain has found the stored name.
+fn key(event: &SendEvent) -> (ConnId, Text, u8) {
+    (event.conn.who, event.channel_id.detached(), event.channel_type)
 }
 
 impl Orphans {
@@ -35,7 +41,7 @@ impl Orphans {
         self.sweep(now);
         self.until = now + limits::OWED_ACK;
         let new = (event.message_id, self.until);
-        let known = self.failed.entry((event.conn.who, event.channel.clone())).or_insert(new);
+        let known = self.failed.entry(key(event)).or_insert(new);
         *known = if known.1 > now { (known.0.min(new.0), new.1) } else { new };
     }
 
@@ -46,10 +52,9 @@ impl Orphans {
 
     /// Whether it was read behind a SEND that failed and before that did, on a connection that has ended.
     pub fn would_overtake(&self, event: &SendEvent) -> bool {
-        let conn = event.conn.who;
         let behind = |(first, until): &(i64, Instant)| *first < event.message_id && event.deadline <= *until;
-        self.ended.get(&conn).is_some_and(|until| event.deadline <= *until)
-            && self.failed.get(&(conn, event.channel.clone())).is_some_and(behind)
+        self.ended.get(&event.conn.who).is_some_and(|until| event.deadline <= *until)
+            && self.failed.get(&key(event)).is_some_and(behind)
     }
 
     fn sweep(&mut self, now: Instant) {
