@@ -256,6 +256,5 @@ fn a_message_over_four_shards_takes_few_mails() {
     (0..100).for_each(|i| n.send(1, &bob, &format!("m{i}"), "text"));
     assert_eq!((n.acks(1).len(), n.recvs(2).len()), (101, 101));
     let each = (mails(&n) - before) as f64 / 100.0;
-    println!("{each} mails for a message, credits included");
-    assert!(each <= 9.0, "{each}");
+    assert!(each <= 9.0, "{each} mails for a message, credits included");
 }
