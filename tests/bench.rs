@@ -64,6 +64,14 @@ fn three_nodes_tell_what_a_message_costs_between_them() {
 }
 
 #[test]
+fn two_nodes_take_over_from_a_killed_one() {
+    let figures = own("--workload failover --nodes 3 --conns 40 --channels 10 --senders 2")["figures"].take();
+    // An election for each channel at least.
+    assert!(figures["slot_entries"].as_f64() >= Some(10.0), "{figures}");
+    assert!(figures["registered_seconds"].as_f64() > Some(0.0), "{figures}");
+}
+
+#[test]
 fn a_webhook_hears_of_every_message_or_is_dead() {
     let run = |kind: &str| own(&format!("--workload pairs --pairs 4 --rate 40 --webhook {kind} {SHORT}"));
     let json = run("accepting");

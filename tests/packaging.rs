@@ -1,5 +1,5 @@
-//! What other machines get: the archive of `make dist`, the first program of the container image, and the script of `make cluster`. The image
-//! itself is built by hand.
+//! What other machines get: the archive of `make dist`, the first program of the container image, the script of `make cluster`, and the
+//! settings of the examples for three nodes. The image itself is built by hand, and neither Docker nor systemd runs here.
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
@@ -8,8 +8,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Child, Command, Output};
 use std::time::Duration;
-use wukong_tests::support::{Api, TempDir, wait_for};
+use wukong_tests::support::cluster::SECRET;
+use wukong_tests::support::{Api, Cluster, Options, TempDir, wait_for};
 use wukong_tests::{server_binary, workspace_root};
+
+const MANAGER_TOKEN: &str = "the token of this test";
 
 fn said(out: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr))
@@ -123,4 +126,62 @@ fn make_cluster_starts_three_nodes_that_serve_and_stops_them() {
     for row in &rows {
         assert!(!Path::new("/proc").join(row[1]).exists(), "node {} still runs", row[0]);
     }
+}
+
+/// Starts three nodes with the variables that a file has for each, and sends a message through them. Hosts become ports of loopback.
+fn serves_with(hosts: [&str; 3], variables: impl Fn(usize) -> Vec<(String, String)>) -> Cluster {
+    let mut cluster = Cluster::new(3, |_, _| Options::default());
+    let addrs = [0, 1, 2].map(|index| cluster.peer_addr(index));
+    let near = |value: String| hosts.iter().zip(&addrs).fold(value, |value, (host, addr)| value.replace(host, addr));
+    for (index, node) in cluster.nodes.iter_mut().enumerate() {
+        let own = variables(index).into_iter().map(|(name, value)| (name, near(value.replace(":11110", "")).into()));
+        node.options.env.extend(own);
+    }
+    cluster.launch();
+    let message = json!({"from_uid": "ann", "channel_id": "bob", "channel_type": 1, "payload": "aGk="}).to_string();
+    for (node, seq) in cluster.nodes.iter().zip(1..) {
+        assert_eq!(node.node_id(), 1000 + seq);
+        let answer = node.api().raw("POST", "/message/send", &[("token", MANAGER_TOKEN)], &message);
+        assert_eq!(answer.json()["message_seq"], seq, "{answer:?}");
+    }
+    cluster
+}
+
+#[test]
+fn the_variables_of_the_compose_file_make_a_cluster() {
+    let file = fs::read_to_string(workspace_root().join("packaging/compose-cluster.yaml")).expect("the file");
+    let given = [("${CLUSTER_SECRET", SECRET), ("${MANAGER_TOKEN", MANAGER_TOKEN), ("${EXTERNAL_IP", "192.0.2.1")];
+    let variable = |line: &str| {
+        let (name, value) = line.trim().split_once(": ").filter(|(name, _)| name.starts_with("WK_"))?;
+        let fill = |value: String, (opening, text): &(&str, &str)| match value.split_once(opening) {
+            Some((before, rest)) => format!("{before}{text}{}", rest.split_once('}').expect("its end").1),
+            None => value,
+        };
+        Some((name.to_owned(), given.iter().fold(value.trim_matches('"').to_owned(), fill)))
+    };
+    // What all share, and then each service.
+    let parts: Vec<&str> = file.split("\n  node").collect();
+    let of = |index: usize| parts[0].lines().chain(parts[1 + index].lines()).filter_map(variable).collect();
+    let cluster = serves_with(["node1", "node2", "node3"], of);
+
+    // Clients are sent to a port that is published.
+    let route = cluster.nodes[0].api().raw("GET", "/route?uid=ann", &[("token", MANAGER_TOKEN)], "").json();
+    let port =
+        route["tcp_addr"].as_str().and_then(|addr| addr.strip_prefix("192.0.2.1:")).expect("the machine's address");
+    assert!(file.contains(&format!("\"{port}:5100\"")), "{route}");
+}
+
+#[test]
+fn the_variables_of_the_systemd_example_make_a_cluster() {
+    let file = fs::read_to_string(workspace_root().join("packaging/wukongim-cluster.conf")).expect("the file");
+    let lines = file.lines().filter_map(|line| line.strip_prefix("Environment=")?.trim_matches('"').split_once('='));
+    serves_with(["10.0.0.1", "10.0.0.2", "10.0.0.3"], |index| {
+        // The file says that these two differ from machine to machine.
+        let own = |(name, value): (&str, &str)| match name {
+            "WK_CLUSTER_NODEID" => (name.to_owned(), (1001 + index).to_string()),
+            "WK_CLUSTER_ADDR" => (name.to_owned(), value.replace(".1:", &format!(".{}:", 1 + index))),
+            _ => (name.to_owned(), value.to_owned()),
+        };
+        lines.clone().map(own).chain([("WK_MANAGERTOKEN".to_owned(), MANAGER_TOKEN.to_owned())]).collect()
+    });
 }

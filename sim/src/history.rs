@@ -393,9 +393,12 @@ pub struct History {
     /// The channels of two parties, by each of these; under `None` all other channels.
     pub by_party: BTreeMap<Option<UserIx>, Vec<ChannelIx>>,
     pub channel_of: BTreeMap<Text, ChannelIx>,
-    /// Of a channel that was deleted and made anew each generation is a channel of its own to the oracles; the first one seen is the
-    /// channel itself. Here by the ids of committed messages.
+    /// The generations that are over (`eras.rs`), by the ids of their committed messages.
     pub era_of: BTreeMap<i64, ChannelIx>,
+    /// From when on each of them may have been gone.
+    pub era_ends: BTreeMap<ChannelIx, u64>,
+    /// The earliest of these for each channel.
+    pub first_deletion: BTreeMap<ChannelIx, u64>,
     pub links: Vec<LinkInfo>,
     pub intents: Vec<Intent>,
     pub calls: Vec<Call>,
@@ -563,7 +566,8 @@ impl History {
         if first.batch == 0 {
             return Some(tag);
         }
-        (tag..tag + first.batch).find(|i| channel.is_none() || self.intents[*i as usize].channel == channel)
+        (tag..tag + first.batch)
+            .find(|i| channel.is_none() || self.intents[*i as usize].channel == channel.map(|c| self.named(c)))
     }
 
     #[must_use]
@@ -575,6 +579,12 @@ impl History {
     #[must_use]
     pub fn era(&self, channel: ChannelIx, id: i64) -> ChannelIx {
         self.era_of.get(&id).copied().unwrap_or(channel)
+    }
+
+    /// The channel of which this is a generation.
+    #[must_use]
+    pub fn named(&self, era: ChannelIx) -> ChannelIx {
+        self.channel_of.get(&self.channels[era as usize].key.id).copied().unwrap_or(era)
     }
 
     /// So much waited for the client that it may have been called lagging.

@@ -12,6 +12,7 @@ pub mod clock;
 pub mod cluster;
 pub mod corners;
 pub mod disk;
+pub mod eras;
 pub mod external;
 pub mod hash;
 pub mod heap;

@@ -71,15 +71,7 @@ pub fn finish<M: Machine>(world: &mut World<M>) -> Outcome {
                 }
             }
         }
-        // To the oracles each generation that is over is a channel of its own.
-        let over: Vec<_> = world.replicas.over().map(|(channel, log)| (channel, log.clone())).collect();
-        for (channel, log) in over {
-            let era = world.history.channels.len() as u32;
-            world.history.era_of.extend(log.iter().map(|r| (r.message_id, era)));
-            let again = world.history.channels[channel as usize].clone();
-            world.history.channels.push(again);
-            logs.push(log);
-        }
+        crate::eras::split(&mut world.history, &mut logs, world.replicas.over());
         world.history.heads = world.all_heads();
         world.note_silence();
         let (found, counts) = oracle::judge(&world.history, &logs);

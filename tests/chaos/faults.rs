@@ -4,7 +4,7 @@ use super::NODES;
 use super::books::GROUPS;
 use super::relay::Flow;
 use super::world::{PATIENCE, World};
-use rustix::process::Signal;
+use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 use std::fs;
 use std::ops::Range;
 use std::thread::sleep;
@@ -16,6 +16,8 @@ use wukong_tests::support::{Server, wait_for};
 const FIRST_MS: [Range<u64>; 2] = [100..400, 1_000..2_500];
 const LATER_MS: [Range<u64>; 2] = [0..8_000, 100..12_000];
 const LATENCY_MS: Range<u64> = 20..400;
+/// The exit code of a node whose disk has failed.
+const HALTED: i32 = 70;
 
 #[derive(Clone, Copy, Debug)]
 enum Kind {
@@ -27,6 +29,7 @@ enum Kind {
     Slow,
     OneWay,
     FullDisk,
+    FailedWrite,
 }
 
 /// Rounds, in each of which every kind of fault comes once.
@@ -57,7 +60,7 @@ impl Plan {
     pub fn draw(&mut self) -> Fault {
         use Kind::*;
         if self.left.is_empty() {
-            self.left = vec![Kill, KillAll, Stop, Freeze, Cut, Slow, OneWay, FullDisk];
+            self.left = vec![Kill, KillAll, Stop, Freeze, Cut, Slow, OneWay, FullDisk, FailedWrite];
         }
         let spans = if self.is_in_first_round() { FIRST_MS } else { LATER_MS };
         let [after, lasts] = spans.map(|span| Duration::from_millis(self.within(span)));
@@ -131,6 +134,14 @@ impl Fault {
             Kind::OneWay if self.coin => self.at_links(world, victim, [Flow::Held, Flow::Open]),
             Kind::OneWay => self.at_links(world, victim, [Flow::Open, Flow::Held]),
             Kind::FullDisk => self.fill_disk(node),
+            Kind::FailedWrite => {
+                // No file can grow any more, as when somebody else has used up the disk.
+                let pid = i32::try_from(node.pid()).ok().and_then(Pid::from_raw).expect("a process");
+                prlimit(Some(pid), Resource::Fsize, Rlimit { current: Some(0), maximum: Some(0) }).expect("our child");
+                world.shared.urge.send_replace(());
+                assert_eq!(node.wait_exit().code(), Some(HALTED));
+                sleep(self.lasts);
+            }
         }
     }
 

@@ -41,7 +41,9 @@ impl World {
     pub fn start(rate: u64) -> World {
         let (port, webhook) = (Port::claim(), receiver::books(|_| OK));
         let receiver = Receiver::start(port.number(), webhook.clone(), None);
-        let options = Options::default()
+        // A write beyond the limit of a file's size is to fail, and not to end the process by a signal.
+        let under = ["sh", "-c", r#"trap "" XFSZ; exec "$@""#, "sh"].map(Into::into).into();
+        let options = Options { under, ..Options::default() }
             .arg("--shards=2")
             .arg(format!("--webhook-http-addr=http://127.0.0.1:{}", port.number()))
             .arg("--webhook-focus-events=msg.notify");

@@ -271,7 +271,7 @@ impl Ctx {
         change(self, &mut series);
         let open = series.follow_route(self);
         series.release(self);
-        if open && series.waiting > 0 && self.forwards.orphans.matter(self.now.mono) {
+        if open && series.waiting > 0 && self.forwards.orphans.may_overtake(self.now.mono) {
             series.give_up_orphans(self);
         }
         if series.kept.is_empty() {
@@ -357,6 +357,7 @@ impl Ctx {
     /// Deadlines, pauses and graces are looked at together, as long as anything is kept.
     pub fn on_forwards_timer(&mut self) {
         self.forwards.timer_at = Instant::NEVER;
+        self.forwards.orphans.sweep(self.now.mono);
         self.step_all_series(|_, _| {});
         self.arm_forwards();
     }

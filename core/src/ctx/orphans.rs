@@ -10,7 +10,8 @@ use wukong_proto::Text;
 /// A client whose connection has ended hears of no failure, and sends all that is unanswered again, in order. So what that connection
 /// left behind a SEND that failed is given up: it would be stored ahead of it.
 ///
-/// Each entry has the time at which all SENDs that had been read by then are overdue.
+/// Each entry has the time at which all SENDs that had been read by then are overdue. There is at most one for each SEND that was kept
+/// within two such spans, so the limits of those bound these.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Orphans {
     ended: BTreeMap<ConnId, Instant>,
@@ -45,8 +46,8 @@ impl Orphans {
         *known = if known.1 > now { (known.0.min(new.0), new.1) } else { new };
     }
 
-    /// False: no SEND would overtake.
-    pub fn matter(&self, now: Instant) -> bool {
+    /// False: [`Self::would_overtake`] holds of no SEND.
+    pub fn may_overtake(&self, now: Instant) -> bool {
         now < self.until && !self.ended.is_empty()
     }
 
@@ -57,7 +58,8 @@ impl Orphans {
             && self.failed.get(&key(event)).is_some_and(behind)
     }
 
-    fn sweep(&mut self, now: Instant) {
+    /// Forgets what is overdue, now and then.
+    pub fn sweep(&mut self, now: Instant) {
         if now >= self.sweep_at {
             self.sweep_at = now + limits::OWED_ACK;
             self.ended.retain(|_, until| *until > now);

@@ -41,6 +41,8 @@ pub enum Workload {
     FirstAck,
     /// Search: time and bytes to index messages, then queries for common and rare words (--self-host only)
     Search,
+    /// A node with many connections and active channels is killed: time until the others serve them (--self-host --nodes 3)
+    Failover,
 }
 
 /// Puts load on a server and measures it, checking in every run that nothing is lost, doubled, or out of order
@@ -64,6 +66,7 @@ pub enum Workload {
 ///
 /// Three nodes on this machine:
 ///     wukongim bench --workload pairs --self-host --nodes 3 --rate 5000
+///     wukongim bench --workload failover --self-host --nodes 3 --conns 20000 --channels 5000
 ///
 /// A server that runs already (any that speaks the WuKongIM protocol); where clients connect is asked of GET /route:
 ///     wukongim bench --workload pairs --api http://host:5001 --token-auth --rate 1000
@@ -162,11 +165,11 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 1000, help_heading = "Load")]
     pub pairs: usize,
 
-    /// idle, connect-storm: connections
+    /// idle, connect-storm, failover: connections
     #[arg(long, value_name = "N", default_value_t = 10_000, help_heading = "Load")]
     pub conns: usize,
 
-    /// many-channels, search: groups; offline-sync: conversations; restart, first-ack: channels
+    /// many-channels, search, failover: groups; offline-sync: conversations; restart, first-ack: channels
     /// [default: 500; many-channels, restart: 1000; search: 2000]
     #[arg(long, value_name = "N", help_heading = "Load")]
     pub channels: Option<usize>,
@@ -175,7 +178,7 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u16).range(2..), help_heading = "Load")]
     pub members: u16,
 
-    /// hot-channel, many-channels: connections that write
+    /// hot-channel, many-channels, failover: connections that write
     #[arg(long, value_name = "N", default_value_t = 64, help_heading = "Load")]
     pub senders: usize,
 
@@ -284,6 +287,7 @@ impl Args {
             Workload::ManyChannels => self.senders + self.channels(),
             Workload::FanOut | Workload::SlowReaders => 1 + self.receivers(),
             Workload::Idle | Workload::ConnectStorm => self.conns,
+            Workload::Failover => self.conns + self.senders,
             Workload::OfflineSync => self.channels().div_ceil(2),
             Workload::Restart => self.channels(),
             Workload::FirstAck | Workload::Search => 1,

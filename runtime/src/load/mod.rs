@@ -4,6 +4,7 @@ mod args;
 mod channels;
 mod check;
 mod corpus;
+mod failover;
 #[cfg(test)]
 pub(crate) mod fake;
 mod first_ack;
@@ -120,7 +121,7 @@ fn attempt(args: &Args) -> Result<Report, String> {
         receiver.serve();
     }
     let target = Target { webhook: receiver.clone(), ..target(args, &hosts)? };
-    let done = work(args, &target, hosts.first_mut(), own_cpu);
+    let done = work(args, &target, hosts.last_mut(), own_cpu);
     let mut report =
         done.map_err(|why| hosts.iter().fold(why, |why, host| format!("{why}\nThe server said:\n{}", host.said())))?;
     if let Some(receiver) = &receiver {
@@ -174,6 +175,9 @@ fn check_args(args: &Args) -> Result<(), String> {
     }
     if args.nodes > 1 && matches!(args.workload, Workload::Restart | Workload::Search) {
         return Err("restart and search measure one node: leave --nodes out".into());
+    }
+    if args.nodes < 3 && args.workload == Workload::Failover {
+        return Err("failover kills a node of its own cluster: add --self-host --nodes 3".into());
     }
     if args.store.is_some() && args.workload != Workload::Restart {
         return Err("--store is for --workload restart".into());
@@ -293,6 +297,7 @@ fn work(args: &Args, target: &Target, host: Option<&mut SelfHost>, own_cpu: Opti
         Workload::ConnectStorm => storm::run(target, &messages, args.conns, args.rate),
         Workload::OfflineSync => offline::run(args, target, &messages),
         Workload::Restart => restart::run(args, target, host.ok_or("restart needs --self-host")?, own_cpu),
+        Workload::Failover => failover::run(args, target, &messages, host.ok_or("failover needs --self-host")?),
         Workload::Search => search::run(args, target),
         Workload::FirstAck => first_ack::run(target, &messages, args.channels(), args.payload),
     }

@@ -79,7 +79,22 @@ impl Nodes {
         if self.spread == Spread::Even {
             return Ok(self.addrs.iter().map(|(_, addr)| *addr).cycle().take(logins.len()).collect());
         }
-        let uids: Vec<&str> = logins.iter().map(|login| login.uid.as_str()).collect();
+        self.route(api, &logins.iter().map(|login| login.uid.as_str()).collect::<Vec<_>>())
+    }
+
+    /// The nodes that stay when the one with this address for clients is gone. Clients go to each in turn.
+    #[must_use]
+    pub fn without(&self, gone: SocketAddr) -> Nodes {
+        let all = self.http.iter().cloned().zip(self.addrs.iter().cloned());
+        let (http, addrs) = all.filter(|(_, (_, addr))| *addr != gone).unzip();
+        Nodes { http, addrs, spread: Spread::Even }
+    }
+
+    /// Where each of these users is sent: to the node that leads their slot.
+    ///
+    /// # Errors
+    /// The API fails, or names none of our nodes.
+    pub fn route(&self, api: &Api, uids: &[&str]) -> Result<Vec<SocketAddr>, String> {
         let mut routes = HashMap::new();
         for part in uids.chunks(UIDS_PER_CALL) {
             for group in items(&api.post("/route/batch", &part).map_err(|e| format!("POST /route/batch: {e}"))?) {
@@ -88,8 +103,8 @@ impl Nodes {
                     .extend(items(&group["uids"]).iter().filter_map(Value::as_str).map(|uid| (uid.to_owned(), *addr)));
             }
         }
-        uids.into_iter()
-            .map(|uid| routes.get(uid).copied().ok_or_else(|| format!("the route of {uid} names none of our nodes")))
+        uids.iter()
+            .map(|uid| routes.get(*uid).copied().ok_or_else(|| format!("the route of {uid} names none of our nodes")))
             .collect()
     }
 

@@ -126,8 +126,7 @@ impl SelfHost {
     /// It does not end well, or does not come up.
     pub fn restart(&mut self, kill: bool, own_cpu: Option<usize>) -> Result<Instant, String> {
         if kill {
-            let killed = self.child.kill().and_then(|()| self.child.wait());
-            killed.map_err(|e| format!("the server cannot be killed: {e}"))?;
+            self.kill()?;
         } else {
             self.stop()?;
         }
@@ -138,6 +137,15 @@ impl SelfHost {
             pin(cpu)?;
         }
         Ok(begin)
+    }
+
+    /// Ends it by SIGKILL, if it still runs.
+    ///
+    /// # Errors
+    /// The operating system refuses.
+    pub fn kill(&mut self) -> Result<(), String> {
+        let killed = self.child.kill().and_then(|()| self.child.wait());
+        killed.map(drop).map_err(|e| format!("the server cannot be killed: {e}"))
     }
 
     fn wait(&mut self) -> Result<(), String> {

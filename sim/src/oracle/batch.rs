@@ -9,10 +9,13 @@ use wukong_core::api::{ApiAnswer, ApiRequest};
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut stored: BTreeMap<u32, u32> = BTreeMap::new();
     for (channel, log) in logs.iter().enumerate() {
-        for r in log {
-            if let Some(i) = tag(&r.payload).and_then(|t| h.intent_of(t, Some(channel as u32))) {
-                *stored.entry(i).or_default() += 1;
-            }
+        // A channel that is made anew knows nothing of what it held before.
+        let mut here: BTreeMap<u32, u32> = BTreeMap::new();
+        for i in log.iter().filter_map(|r| h.intent_of(tag(&r.payload)?, Some(channel as u32))) {
+            *here.entry(i).or_default() += 1;
+        }
+        for (i, times) in here {
+            stored.entry(i).and_modify(|most| *most = times.max(*most)).or_insert(times);
         }
     }
     let mut judged = 0;

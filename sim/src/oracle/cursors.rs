@@ -2,11 +2,17 @@
 //! not there.
 
 use super::{Logs, broken};
-use crate::history::{Event, History, Violation};
+use crate::history::{ChannelIx, Event, History, Violation};
 use std::collections::BTreeMap;
 use wukong_core::api::{ApiRequest, CursorMove};
 
-pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+/// Rows keep their numbers when their channel is deleted, and a call may have read the end before that.
+fn deleted_end(h: &History, logs: &Logs, channel: ChannelIx, at: u64) -> u64 {
+    let over = h.era_ends.iter().filter(|(era, end)| h.named(**era) == channel && **end <= at);
+    over.map(|(era, _)| logs[*era as usize].len() as u64).max().unwrap_or(0)
+}
+
+pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut unread: BTreeMap<(u32, u32), u64> = BTreeMap::new();
     for call in &h.calls {
         if let ApiRequest::MoveCursor { uid, to: CursorMove::Unread(_), .. } = &call.request
@@ -27,7 +33,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 let back = new.join < old.join || new.deleted < old.deleted || (new.read < old.read && !excused);
                 let what = if back && !anew {
                     format!("cursors went back: {old:?}, then {new:?}")
-                } else if new.read > last && new.read > old.read {
+                } else if new.read > last.max(deleted_end(h, logs, channel, *at)) && new.read > old.read {
                     format!("read up to {} of {last}", new.read)
                 } else {
                     continue;

@@ -6,17 +6,20 @@ use std::collections::BTreeMap;
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut times: BTreeMap<u32, u32> = BTreeMap::new();
-    let mut stored: BTreeMap<u32, u64> = BTreeMap::new();
+    let mut stored: BTreeMap<u32, (u64, i64)> = BTreeMap::new();
     let kept =
         |channel: u32, seq: u64, id| logs[channel as usize].get(seq as usize - 1).is_some_and(|r| r.message_id == id);
     for (_, event) in &h.events {
         match *event {
             Event::SendIn { intent, .. } => *times.entry(intent).or_default() += 1,
             // A leader that is cut off writes rows that it will cut, while the connection goes on.
-            Event::Stored { channel, seq, id, .. } if h.is_cluster() && !kept(channel, seq, id) => {}
+            // Of such a row in a deleted channel nobody knows the generation either.
+            Event::Stored { channel, seq, id, .. }
+                if (h.is_cluster() || h.first_deletion.contains_key(&channel))
+                    && !kept(h.era(channel, id), seq, id) => {}
             // Written again after a crash took it back: only where it stayed counts.
-            Event::Stored { intent, seq, .. } => {
-                stored.insert(intent, seq);
+            Event::Stored { intent, seq, id, .. } => {
+                stored.insert(intent, (seq, id));
             }
             _ => {}
         }
@@ -25,12 +28,14 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut judged = 0;
     for (at, event) in &h.events {
         let Event::SendIn { link, intent } = *event else { continue };
-        let (Some(channel), Some(seq)) = (h.intents[intent as usize].channel, stored.get(&intent)) else { continue };
+        let (Some(channel), Some((seq, id))) = (h.intents[intent as usize].channel, stored.get(&intent)) else {
+            continue;
+        };
         if times.get(&intent) != Some(&1) {
             continue;
         }
         judged += 1;
-        let before = last.entry((link, channel)).or_insert((0, intent));
+        let before = last.entry((link, h.era(channel, *id))).or_insert((0, intent));
         if *seq <= before.0 {
             let what = format!(
                 "{}: message {} was sent before {intent} on {} and is seq {}, after {seq}",

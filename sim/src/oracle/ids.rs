@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut place = BTreeMap::new();
-    let stored =
-        logs.iter().enumerate().flat_map(|(c, log)| log.iter().map(move |r| (u64::MAX, r.message_id, c as u32, r.seq)));
+    let rows = (0..).zip(logs).flat_map(|(channel, log)| log.iter().map(move |r| (channel, r)));
+    let stored = rows.map(|(channel, r)| (u64::MAX, r.message_id, h.era(channel, r.message_id), r.seq));
     let pushed = h.events.iter().filter_map(|(at, event)| match *event {
         Event::RecvOut { channel, seq, id, .. } => Some((*at, id, h.era(channel, id), seq)),
         Event::AckOut { intent, id, seq, reason: 1, .. } => {

@@ -19,7 +19,6 @@ mod disband;
 mod durable;
 mod echo;
 mod events;
-mod exemptions;
 mod farewell;
 mod fifo;
 mod forwards;
@@ -149,7 +148,7 @@ pub const SILENT: u64 = wukong_core::limits::IDLE.as_nanos() as u64;
 pub fn judge(history: &History, logs: &Logs) -> (Vec<Violation>, Vec<(&'static str, u64)>) {
     let (mut violations, mut judged) = (Vec::new(), Vec::new());
     let more = OF_CLUSTERS.into_iter().filter(|(nodes, _)| history.nodes >= *nodes).map(|(_, oracle)| oracle);
-    for (name, check) in ALL.iter().copied().chain(more).filter(|(name, _)| exemptions::is_asked(name, history)) {
+    for (name, check) in ALL.iter().copied().chain(more) {
         match check(history, logs) {
             Ok(n) => judged.push((name, n)),
             Err(v) => violations.push(Violation { what: format!("[{name}] {}", v.what), ..v }),

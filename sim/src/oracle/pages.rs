@@ -3,7 +3,7 @@
 
 use super::{Logs, broken};
 use crate::history::{Event, History, Violation};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use wukong_core::api::{ApiAnswer, ApiRequest};
 use wukong_core::ids::ChannelKey;
 
@@ -25,6 +25,7 @@ fn name_of(channel: &ChannelKey) -> String {
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let Some(quiet) = h.events.iter().find(|(_, e)| *e == Event::Quiet).map(|(at, _)| *at) else { return Ok(0) };
+    let sent: BTreeSet<_> = h.intents.iter().filter_map(|i| Some(h.origin(i.channel?))).collect();
     let mut lists: BTreeMap<String, List> = BTreeMap::new();
     for call in h.calls.iter().filter(|c| c.began > quiet) {
         let (name, limit, names): (_, _, Vec<String>) = match (&call.request, &call.answer) {
@@ -40,7 +41,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         let list = lists.entry(name).or_default();
         list.ended = call.ended.unwrap_or(call.began);
         if limit == WHOLE {
-            let silent = call.bounds.iter().filter(|(_, acked, _)| *acked == 0 && h.is_cluster());
+            let silent = call.bounds.iter().filter(|(c, acked, _)| *acked == 0 && h.is_cluster() && sent.contains(c));
             let of_parties = silent.map(|(c, ..)| &h.channels[*c as usize]).filter(|c| !c.users.is_empty());
             list.unopened.extend(of_parties.map(|c| name_of(&c.key)));
             list.whole.get_or_insert_default().extend(names);

@@ -57,8 +57,9 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut judged = 0;
     for (at, event) in &h.events {
         let Event::Stored { channel, seq, intent, id, .. } = *event else { continue };
-        let kept =
-            logs.get(channel as usize).and_then(|log| log.get(seq as usize - 1)).is_some_and(|r| r.message_id == id);
+        let era = h.era(channel, id);
+        let lasts = h.era_ends.get(&era).copied().unwrap_or(u64::MAX);
+        let kept = logs.get(era as usize).and_then(|log| log.get(seq as usize - 1)).is_some_and(|r| r.message_id == id);
         let due = troubles.due(*at, WITHIN);
         // What has a lifetime may be over before it is written.
         if !kept || due > end || h.intents[intent as usize].expire > 0 {
@@ -78,7 +79,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             judged += 1;
             let waited = written.get(&(*link, intent)).map_or(gone, |first| gone.min(*first));
             let user = h.links[*link as usize].user;
-            let misses = |due| waited > due && recipient(h, intent, user, from, due).certainly();
+            let misses = |due| waited.min(lasts) > due && recipient(h, intent, user, from, due).certainly();
             if misses(due) && misses(*in_turn) {
                 let (name, to) = (h.show_channel(channel), h.show_link(*link));
                 let what =

@@ -4,9 +4,11 @@ use super::World;
 use super::process::AUDIT_EVERY;
 use super::truth::{REPLICAS, head_of, heads, log_of};
 use crate::clock::SEC;
+use crate::eras::Ended;
 use crate::history::{ChannelIx, Event as Happened, Wrongs};
 use crate::machine::{ChannelLook, Machine};
 use bytes::Bytes;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, slot_of};
 use wukong_core::store::rows::{Applied, Assignment, Format};
@@ -37,8 +39,8 @@ pub struct Replicas {
     home: BTreeMap<i64, Generation>,
     /// Channels are deleted in this run.
     deletes: bool,
-    /// Generations that somebody proposed to end: perhaps nothing is left of them.
-    ended: BTreeSet<Generation>,
+    /// Generations that somebody proposed to end: perhaps nothing is left of them. Each with the time of that.
+    ended: BTreeMap<Generation, u64>,
     /// By node: which generation a log of this number is.
     logs: Vec<BTreeMap<(SlotId, ChannelNo), Generation>>,
     /// What a slot's rows are once so much is applied.
@@ -59,14 +61,15 @@ impl Replicas {
 
     /// A message of a generation that may be gone, if it was committed.
     pub(super) fn gone(&self, id: i64) -> Option<&Record> {
-        let home = self.home.get(&id).filter(|home| self.ended.contains(home))?;
+        let home = self.home.get(&id).filter(|home| self.ended.contains_key(home))?;
         self.committed[home].iter().find(|r| r.message_id == id)
     }
 
-    /// What was committed of generations that are over, and of which channel it is.
-    pub fn over(&self) -> impl Iterator<Item = (ChannelIx, &Vec<Record>)> {
-        let over = self.committed.iter().filter(|(home, _)| self.ended.contains(home));
-        over.map(|((channel, _), log)| (*channel, log))
+    /// The generations that may be over.
+    #[must_use]
+    pub fn over(&self) -> Vec<Ended> {
+        let log = |home| self.committed.get(home).cloned().unwrap_or_default();
+        self.ended.iter().map(|(home, at)| Ended { channel: home.0, at: *at, log: log(home) }).collect()
     }
 
     /// A head row names the log of a generation.
@@ -146,7 +149,7 @@ impl<M: Machine> World<M> {
                 let mut wrong = Wrongs::default();
                 self.judge_row(channel, seq, id, &mut wrong);
                 // Of a generation that is over it was on enough disks when that was asked.
-                if wrong != Wrongs::default() && !self.replicas.ended.contains(&home) {
+                if wrong != Wrongs::default() && !self.replicas.ended.contains_key(&home) {
                     self.violation("INV-2", format!("n{n} {name}: commits {seq}: {}", wrong.names()));
                 }
             }
@@ -181,7 +184,7 @@ impl<M: Machine> World<M> {
                 let home = self.replicas.home.get(&r.message_id)?;
                 (self.replicas.committed[home].get(r.seq as usize - 1) == Some(r)).then_some((*home, r.message_id))
             };
-            let lost = records.iter().filter_map(home).find(|(home, _)| !self.replicas.ended.contains(home));
+            let lost = records.iter().filter_map(home).find(|(home, _)| !self.replicas.ended.contains_key(home));
             if let Some(((channel, _), id)) = lost {
                 let name = self.history.show_channel(channel);
                 self.violation("INV-3", format!("n{n} {name}: cuts {id}, which is committed"));
@@ -235,8 +238,9 @@ impl<M: Machine> World<M> {
         };
         if let (AssignCommand::Delete { generation, .. }, Some(channel)) =
             (command, self.history.channel_of.get(&channel.id))
-            && self.replicas.ended.insert((*channel, generation))
+            && let Entry::Vacant(new) = self.replicas.ended.entry((*channel, generation))
         {
+            new.insert(self.now);
             self.seen.hit("a generation of a channel ended");
         }
     }

@@ -142,7 +142,8 @@ impl Judge<'_> {
             for uid in people.iter().filter(|uid| record.is_none_or(|r| r.is_visible_to(uid))) {
                 let missing = match self.fates.get(&Fact::Absent(id, uid)) {
                     Some(fate) if fate.is_settled() => false,
-                    _ => self.is_named(intent, uid, to).certainly(),
+                    // What is owed goes with a generation that is deleted.
+                    _ => !h.era_of.contains_key(&id) && self.is_named(intent, uid, to).certainly(),
                 };
                 if missing {
                     let what = format!("{uid} was not online for message {intent} (id {id}, seq {seq})");

@@ -1,0 +1,139 @@
+//! Channels that were deleted and made anew. To the oracles each generation that is over is a channel of its own, an *era*, and each read
+//! is a read of one of them.
+
+use crate::history::{Call, ChannelIx, Event, History};
+use std::collections::BTreeMap;
+use wukong_core::api::{ApiAnswer, ApiRequest};
+use wukong_core::store::Record;
+
+/// A generation that somebody proposed to end.
+#[derive(Clone, Debug)]
+pub struct Ended {
+    pub channel: ChannelIx,
+    /// When that was proposed, ns.
+    pub at: u64,
+    /// What was committed in it.
+    pub log: Vec<Record>,
+}
+
+/// A message was acknowledged.
+struct Ack {
+    at: u64,
+    era: ChannelIx,
+    seq: u64,
+}
+
+/// Adds the eras to the channels and their logs, and says of each call what it may have met.
+pub fn split(h: &mut History, logs: &mut Vec<Vec<Record>>, ended: Vec<Ended>) {
+    for Ended { channel, at, log } in ended {
+        let (era, asked) = (h.channels.len() as ChannelIx, asked(h, channel, at));
+        h.era_of.extend(log.iter().map(|r| (r.message_id, era)));
+        h.era_ends.insert(era, asked);
+        h.first_deletion.entry(channel).and_modify(|first| *first = asked.min(*first)).or_insert(asked);
+        h.channels.push(h.channels[channel as usize].clone());
+        logs.push(log);
+    }
+    let acks = acks(h);
+    for call in 0..h.calls.len() {
+        for at in 0..h.calls[call].bounds.len() {
+            let bounds = h.calls[call].bounds[at];
+            if let Some(acks) = acks.get(&bounds.0) {
+                h.calls[call].bounds[at] = met(h, logs, &h.calls[call], bounds, acks);
+            }
+        }
+    }
+}
+
+/// When the first call began that may have led to a proposal at this time. One that was refused may still take effect.
+fn asked(h: &History, channel: ChannelIx, proposed: u64) -> u64 {
+    let id = &h.channels[channel as usize].key.id;
+    let deletes = |c: &&Call| matches!(&c.request, ApiRequest::DeleteChannel { channel_id, .. } if channel_id == id);
+    let was_done = |c: &&Call| matches!(c.answer, Some(ApiAnswer::Done)) && c.ended < Some(proposed);
+    h.calls.iter().filter(deletes).filter(|c| !was_done(c)).map(|c| c.began).fold(proposed, u64::min)
+}
+
+/// Of each channel that was deleted, in the order of time.
+fn acks(h: &History) -> BTreeMap<ChannelIx, Vec<Ack>> {
+    let mut all: BTreeMap<ChannelIx, Vec<Ack>> = h.first_deletion.keys().map(|c| (*c, Vec::new())).collect();
+    let to_clients = h.events.iter().filter_map(|(at, event)| match *event {
+        Event::AckOut { intent, id, seq, reason: 1, .. } => Some((*at, intent, id, seq)),
+        _ => None,
+    });
+    let to_callers = h.calls.iter().filter_map(|call| match &call.answer {
+        Some(ApiAnswer::Sent(sent)) => Some((call.ended?, call.intent?, sent.message_id, sent.seq)),
+        _ => None,
+    });
+    for (at, intent, id, seq) in to_clients.chain(to_callers).filter(|(.., seq)| *seq > 0) {
+        let Some(channel) = h.intents[intent as usize].channel else { continue };
+        if let Some(acks) = all.get_mut(&channel) {
+            acks.push(Ack { at, era: h.era(channel, id), seq });
+        }
+    }
+    all.values_mut().for_each(|acks| acks.sort_by_key(|ack| ack.at));
+    all
+}
+
+/// [`Call::bounds`] of a channel that was deleted. What a read returns names its era; else that of the last acknowledgement is meant.
+fn met(
+    h: &History,
+    logs: &[Vec<Record>],
+    call: &Call,
+    (channel, _, high): (ChannelIx, u64, u64),
+    acks: &[Ack],
+) -> (ChannelIx, u64, u64) {
+    let before = &acks[..acks.partition_point(|ack| ack.at < call.began)];
+    let lasts = |era: ChannelIx| h.era_ends.get(&era).is_none_or(|end| call.ended.is_some_and(|at| at < *end));
+    let (is_read, shown) = match &call.answer {
+        Some(ApiAnswer::Messages(page)) => (true, page.messages.first()),
+        Some(ApiAnswer::Conversations(list)) => {
+            let own = list.iter().find(|c| c.stored_id == h.channels[channel as usize].key.id);
+            (true, own.and_then(|c| c.recents.first()))
+        }
+        _ => (false, None),
+    };
+    let shown = shown.map(|r| h.era(channel, r.message_id));
+    let acked = before.iter().rfind(|ack| lasts(ack.era)).or(before.last()).map(|ack| ack.era);
+    let era = shown.or(acked).unwrap_or(channel);
+    // A call that meets a deletion may find nothing.
+    let owed = before.iter().filter(|ack| ack.era == era && (shown.is_some() || lasts(era)));
+    let low = owed.map(|ack| ack.seq).max().unwrap_or(0);
+    // The disks may have lost, by the time of the answer, what it saw.
+    let gone = h.era_ends.keys().filter(|e| h.named(**e) == channel && !lasts(**e) && (**e == era || !is_read));
+    let high = gone.map(|e| logs[*e as usize].len() as u64).fold(high, u64::max);
+    (if is_read { era } else { channel }, low, high)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clock::SEC;
+    use crate::oracle::synthetic::*;
+    use wukong_core::api::{MessagePage, MessageSync};
+
+    /// Seqs 1 and 2 are acknowledged, the channel is deleted from 10 s to 12 s, and another seq 1 is acknowledged at 20 s.
+    fn broken(began: u64, ended: u64, messages: Vec<Record>) -> bool {
+        let again =
+            Event::AckOut { link: 0, intent: 2, id: anew().message_id, seq: 1, reason: 1, wrong: <_>::default() };
+        let mut h = history(&[(1, ack(0, 1)), (2, ack(1, 2)), (20, again)]);
+        let delete = ApiRequest::DeleteChannel { channel_id: h.channels[0].key.id.clone(), channel_type: 1 };
+        call(&mut h, 10, 12, delete, ApiAnswer::Done);
+        let page = MessagePage { messages, ..MessagePage::default() };
+        call(&mut h, began, ended, ApiRequest::MessageSync(MessageSync::default()), ApiAnswer::Messages(page));
+        h.calls[1].bounds = vec![(0, 2, if began < 10 { 2 } else { u64::from(began > 20) })];
+        let mut logs = vec![vec![anew()]];
+        split(&mut h, &mut logs, vec![Ended { channel: 0, at: 11 * SEC, log: log(2).remove(0) }]);
+        crate::oracle::window::check(&h, &logs).is_err()
+    }
+
+    fn anew() -> Record {
+        Record { seq: 1, ..record(2) }
+    }
+
+    #[test]
+    fn a_read_is_judged_by_the_generation_that_it_met() {
+        let old = || log(2).remove(0);
+        assert!(!broken(3, 4, old()) && broken(3, 4, vec![record(0)]) && broken(3, 4, vec![]));
+        assert!(!broken(10, 11, old()) && !broken(10, 11, vec![]) && broken(10, 11, vec![record(0)]));
+        assert!(!broken(21, 22, vec![anew()]) && broken(21, 22, vec![]) && broken(21, 22, vec![anew(), record(1)]));
+    }
+}
