@@ -16,6 +16,7 @@ FEW_SEEDS := $(shell expr $(CLUSTER_SEEDS) / 6 + 1)
 SECONDS ?= 60
 SEED ?= $$RANDOM
 RATE ?= 1000
+FAULTS ?=
 BENCH ?= --workload pairs --self-host
 ARGS ?=
 SIM_ARGS ?=
@@ -138,8 +139,8 @@ fuzz: setup ## all fuzz targets, that long together: make fuzz SECONDS=600
 fuzz-decoders: compilers ## those of them that need no RocksDB
 	$(FUZZ) decoders
 
-chaos: server ## three real processes under load and faults (docs/cluster.md): make chaos SECONDS=300 SEED=7 RATE=1000
-	$(ENV) WUKONGIM_BIN="$$CARGO_TARGET_DIR/release/wukongim" CHAOS_SECONDS=$(SECONDS) CHAOS_SEED=$(SEED) CHAOS_RATE=$(RATE) \
+chaos: server ## three real processes under load and faults (docs/cluster.md): make chaos SECONDS=300 SEED=7 RATE=1000 FAULTS=Kill,Cut
+	$(ENV) WUKONGIM_BIN="$$CARGO_TARGET_DIR/release/wukongim" CHAOS_SECONDS=$(SECONDS) CHAOS_SEED=$(SEED) CHAOS_RATE=$(RATE) CHAOS_FAULTS=$(FAULTS) \
 		cargo test $(LOCKED) $(ALL_TESTS) --test chaos what_was_acknowledged -- --nocapture
 
 bench: dist-server ## load a node on this machine: make bench BENCH="--workload fan-out --self-host"; all workloads in docs/benchmarks.md

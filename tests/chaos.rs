@@ -1,6 +1,6 @@
 //! Three real processes under load, and one fault after the other. docs/cluster.md ("Break it") says what is counted.
 //!
-//! By itself it plays each kind of fault once. `make chaos` sets `CHAOS_SECONDS`, `CHAOS_SEED` and `CHAOS_RATE`.
+//! By itself it plays each kind of fault once. `make chaos` sets `CHAOS_SECONDS`, `CHAOS_SEED`, `CHAOS_RATE` and `CHAOS_FAULTS`.
 
 #[path = "chaos/books.rs"]
 mod books;
@@ -33,7 +33,8 @@ fn what_was_acknowledged_stays_whatever_happens_to_the_nodes() {
     let length = Duration::from_secs(setting("CHAOS_SECONDS", 0));
     assert!((1..=100_000).contains(&rate), "CHAOS_RATE={rate}: give 1 to 100000 messages a second");
     println!("chaos: seed {seed}, {rate} messages a second");
-    let (mut world, mut plan) = (World::start(rate), Plan::new(seed));
+    let mut plan = Plan::new(seed, &std::env::var("CHAOS_FAULTS").unwrap_or_default());
+    let mut world = World::start(rate);
     let begin = Instant::now();
     let mut recovered = world.recovers();
     while recovered && (plan.is_in_first_round() || begin.elapsed() < length) {

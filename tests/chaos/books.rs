@@ -13,6 +13,8 @@ pub const GROUPS: usize = USERS / 2;
 /// Who waits for so many acks in a channel writes nothing new there.
 const OPEN_MAX: usize = 32;
 const EXAMPLES: usize = 5;
+/// Longer ones are named when they end, behind their fault.
+const SLOW_FAILOVER: Duration = Duration::from_millis(500);
 
 pub fn uid(user: usize) -> String {
     format!("user{user}")
@@ -167,7 +169,13 @@ impl Books {
         seat.written[name.count].ack = Some((id, seq));
         let (at, room) = (seat.written[name.count].at, &mut self.rooms[name.room]);
         room.told.insert((seq, id));
-        self.findings.failovers.extend(room.died.take_if(|died| *died < at).map(|died| died.elapsed()));
+        if let Some(died) = room.died.take_if(|died| *died < at) {
+            let took = died.elapsed();
+            if took > SLOW_FAILOVER {
+                println!("{:11}{name} is the next ack after {took:.1?}; it was written after {:.1?}", "", at - died);
+            }
+            self.findings.failovers.push(took);
+        }
         // A message id names the node that has taken the SEND.
         if self.left_over.remove(&name) && self.stopping.is_some_and(|node| (id >> 12) & 1023 == node as i64 + 1) {
             self.findings.add(Flaw::MissedAtStop, format!("{name} was taken and stored, but not answered"));

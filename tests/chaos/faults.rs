@@ -36,12 +36,21 @@ enum Kind {
 pub struct Plan {
     state: u64,
     rounds: u32,
+    kinds: Vec<Kind>,
     left: Vec<Kind>,
 }
 
 impl Plan {
-    pub fn new(seed: u64) -> Plan {
-        Plan { state: seed, rounds: 0, left: Vec::new() }
+    /// `only` names the kinds, as a run prints them and with commas between; all if it is empty.
+    pub fn new(seed: u64, only: &str) -> Plan {
+        use Kind::*;
+        let all = [Kill, KillAll, Stop, Freeze, Cut, Slow, OneWay, FullDisk, FailedWrite];
+        let named = |name: &str| {
+            let kind = all.into_iter().find(|kind| format!("{kind:?}") == name);
+            kind.unwrap_or_else(|| panic!("CHAOS_FAULTS={only}: give some of {all:?}"))
+        };
+        let kinds = if only.is_empty() { all.into() } else { only.split(',').map(named).collect() };
+        Plan { state: seed, rounds: 0, kinds, left: Vec::new() }
     }
 
     pub fn is_in_first_round(&self) -> bool {
@@ -58,9 +67,8 @@ impl Plan {
     }
 
     pub fn draw(&mut self) -> Fault {
-        use Kind::*;
         if self.left.is_empty() {
-            self.left = vec![Kill, KillAll, Stop, Freeze, Cut, Slow, OneWay, FullDisk, FailedWrite];
+            self.left.clone_from(&self.kinds);
         }
         let spans = if self.is_in_first_round() { FIRST_MS } else { LATER_MS };
         let [after, lasts] = spans.map(|span| Duration::from_millis(self.within(span)));
