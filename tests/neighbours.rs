@@ -74,7 +74,8 @@ fn who_sends_too_much_is_slowed_down_and_refused_nothing() {
 #[test]
 fn who_opens_too_many_chats_is_slowed_down_as_well() {
     let server = Server::start(Options::default().env("WK_LIMITS_NEWCHATSPERUSER", "100"));
-    let (turns, took) = sends_without_end(&server, 1_200, |i| format!("peer {i}"));
+    // A chat counts when it is stored, so the 512 SENDs that may be under way pass on top of the burst of 500.
+    let (turns, took) = sends_without_end(&server, 1_500, |i| format!("peer {i}"));
     assert!(took > Duration::from_secs(3) && turns > 10, "{took:?}, {turns}");
     assert!(figure(&server, "connections_paused_total") > 0);
 }
