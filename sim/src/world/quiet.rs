@@ -13,10 +13,8 @@ use std::ops::Range;
 use wukong_core::Input;
 use wukong_core::api::{ApiAnswer, ApiRequest, ConversationSync, MessageSync};
 use wukong_core::ids::channel::{MANAGER_UID, SYSTEM_UID};
-use wukong_core::ids::slot_of;
 use wukong_core::limits::{PACE_PAUSE_MAX, SYNC_MESSAGES_MAX};
 use wukong_core::store::lists::List;
-use wukong_core::store::{Family, keys};
 
 /// How long clients may take to get all their answers.
 const SETTLE_MAX: u64 = 240 * SEC;
@@ -451,24 +449,13 @@ impl<M: Machine> World<M> {
         self.check_rest();
     }
 
-    /// The world has no anti-entropy, this follower says itself that it has not settled, and the leader that knew of that has gone.
-    fn is_left_to_anti_entropy(&self, n: usize, channel: u32) -> bool {
-        let (h, key) = (&self.history, &self.history.channels[channel as usize].key);
-        let slot = slot_of(&key.id, h.slots);
-        let is_dirty = self.nodes[n].storage.disk.row(Family::Raft, &keys::dirty(slot, key)).is_some();
-        let stored = h.events.iter().rfind(|(_, e)| matches!(e, Happened::Stored { channel: c, .. } if *c == channel));
-        let is_succeeded = stored.is_some_and(|(last, _)| h.offices_of(slot.0).any(|(at, _, on)| on && at > *last));
-        !self.sc.node.audit && is_dirty && is_succeeded && !self.nodes[n].serves(slot)
-    }
-
     /// What a disk says of channels that settled.
     fn check_heads(&mut self, n: usize) {
         for channel in 0..self.history.channels.len() as u32 {
             let disk = &self.nodes[n].storage.disk;
             let Some(head) = super::truth::head(disk, &self.history, self.sc.node.slots, channel) else { continue };
             let (_, last) = self.bounds(channel);
-            let is_behind = head.end.index != last || head.hw != last || head.distributed != last;
-            if is_behind && !self.is_left_to_anti_entropy(n, channel) {
+            if head.end.index != last || head.hw != last || head.distributed != last {
                 let name = self.history.show_channel(channel);
                 let (end, hw, distributed) = (head.end.index, head.hw, head.distributed);
                 let what = format!("{name}: settled at {last}, n{n} says end {end} hw {hw} distributed {distributed}");
