@@ -69,6 +69,8 @@ pub enum Mutant {
     MailOverflowElects,
     /// A slot's new leader elects all dirty channels at once, and SENDs wait behind them.
     HerdFirst,
+    /// A slot's new leader takes up only the channels that are dirty on its own disk.
+    DirtyOfLeaderOnly,
     /// A question whose leader is gone is neither asked again nor refused.
     AskForgotten,
     /// A leader answers by its tables without a beat.

@@ -14,8 +14,8 @@ pub use view::ShardView;
 
 use crate::audit::{Around, Audits};
 use crate::call::{Calls, Machines};
-use crate::channel::Channels;
 use crate::channel::pair::Pairs;
+use crate::channel::{Channels, dirty};
 use crate::config::{Boot, ShardConfig, TimerKind};
 use crate::conn::Conns;
 use crate::ctx::{Ctx, Done, LoadWaiter, PersistWaiter, RunKey, Timer};
@@ -382,6 +382,7 @@ impl Shard {
                 channels.on_dirty(ctx, slots, dirty);
                 self.audits.on_led(ctx, SlotId(id));
             }
+            LoadWaiter::DirtyFor(leader, slot) => dirty::on_read(ctx, leader, slot, found),
             LoadWaiter::IdBlock => {
                 if let Err(fault) = conns.ids.on_row(ctx, found) {
                     // Without it an id might repeat one of before.
@@ -430,6 +431,7 @@ impl Shard {
             }
             self.announce(slot);
             Outbox::on_won(&mut self.ctx, slot);
+            dirty::ask_voters(&mut self.ctx, slot, |_| true);
             self.users.on_won(&mut self.ctx, &self.slots, slot);
             self.feeds.on_won(&mut self.ctx, &self.slots, &self.users, slot);
             Sweep::on_won(&mut self.ctx, slot);

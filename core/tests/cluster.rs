@@ -67,6 +67,7 @@ fn catches(test: fn(Option<Mutant>), mutants: &[Mutant]) {
 }
 
 /// Nodes whose frames arrive at once, in order, unless a pair is cut or a node is down.
+#[derive(Clone)]
 struct Cluster {
     nodes: Vec<Option<Node>>,
     disks: Vec<Disk>,
@@ -183,38 +184,44 @@ impl Cluster {
             assert!(self.links < links + 10, "links are reset again and again while no time passes");
             let mut moved = false;
             for from in 0..self.nodes.len() {
-                let Some(node) = self.nodes[from].as_mut() else { continue };
-                node.run();
-                let incarnation = Incarnation(self.incarnations[from]);
-                for to in std::mem::take(&mut node.resets) {
-                    let to = usize::from(to.0) - 1;
-                    self.part(from, to);
-                    self.join(from, to);
-                }
-                let frames = self.nodes[from].as_mut().map(|n| std::mem::take(&mut n.frames)).unwrap_or_default();
-                for (to, frame) in frames {
-                    if self.delayed.contains(&(from, usize::from(to.0) - 1)) {
-                        self.node(from).frames.push_back((to, frame));
-                        continue;
-                    }
-                    moved = true;
-                    self.carried += frame.len();
-                    let to = usize::from(to.0) - 1;
-                    if self.cut.contains(&(from.min(to), from.max(to))) {
-                        continue;
-                    }
-                    let shard = wukong_proto::peer::frame_shard(&frame).expect("a header");
-                    let node = replica(from).node;
-                    if let Some(target) = self.nodes[to].as_mut() {
-                        target.feed(usize::from(shard), Input::PeerFrame { node, incarnation, frame });
-                    }
-                }
+                moved |= self.carry(from);
             }
             if !moved {
                 return;
             }
         }
         panic!("nodes answer each other without end while no time passes");
+    }
+
+    /// One node does what it can, and its frames go their way. False if there were none.
+    fn carry(&mut self, from: usize) -> bool {
+        let Some(node) = self.nodes[from].as_mut() else { return false };
+        node.run();
+        let incarnation = Incarnation(self.incarnations[from]);
+        for to in std::mem::take(&mut node.resets) {
+            let to = usize::from(to.0) - 1;
+            self.part(from, to);
+            self.join(from, to);
+        }
+        let mut moved = false;
+        for (to, frame) in std::mem::take(&mut self.node(from).frames) {
+            if self.delayed.contains(&(from, usize::from(to.0) - 1)) {
+                self.node(from).frames.push_back((to, frame));
+                continue;
+            }
+            moved = true;
+            self.carried += frame.len();
+            let to = usize::from(to.0) - 1;
+            if self.cut.contains(&(from.min(to), from.max(to))) {
+                continue;
+            }
+            let shard = wukong_proto::peer::frame_shard(&frame).expect("a header");
+            let node = replica(from).node;
+            if let Some(target) = self.nodes[to].as_mut() {
+                target.feed(usize::from(shard), Input::PeerFrame { node, incarnation, frame });
+            }
+        }
+        moved
     }
 
     fn pass(&mut self, ns: u64) {
@@ -494,7 +501,8 @@ fn who_was_away_while_all_settled_is_found_though_nobody_remembers() {
     let g = c.gateway();
     c.connected(g, 1, "alice");
     assert_eq!(c.send(g, 1, "bob", "m1").1, 1);
-    c.pass(SECOND);
+    // It leaves settled, so that it has no dirty row to tell of.
+    c.pass(SECOND * 12);
     let away = (g + 1) % 3;
     c.crash(away);
     for i in 2..=6 {

@@ -98,6 +98,19 @@ fn messages_beyond_the_burst_come_at_the_rate() {
 }
 
 #[test]
+fn sends_that_cannot_be_read_cost_as_well() {
+    let mut n = node(1, UserLimits { messages: 10, ..NONE });
+    n.pass(SECOND);
+    let frames: Vec<u8> = (0..100).flat_map(|i| unreadable_send("bob", &i.to_string()).to_vec()).collect();
+    n.bytes(ALICE, &frames);
+    assert_eq!(n.acks(ALICE)[0].0, ReasonCode::PAYLOAD_DECODE_ERROR);
+    assert!(!wanted(&n, 0, ALICE));
+    n.bytes(ALICE, &frames);
+    n.pass(SECOND);
+    assert_eq!(n.acks(ALICE).len(), 1, "one passes between two pauses");
+}
+
+#[test]
 fn bytes_cost_as_well() {
     let mut n = node(1, UserLimits { bytes: 1_000, ..NONE });
     n.pass(SECOND);

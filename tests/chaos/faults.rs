@@ -114,7 +114,12 @@ impl Fault {
                 node.signal(Signal::KILL);
                 world.shared.books().leader_died((0..GROUPS).filter(|group| leaders[*group] == victim));
                 world.shared.urge.send_replace(());
+                let signalled = std::time::Instant::now();
                 node.kill9();
+                // A process that waits for its disk cannot end, and its links stay open: the others take it for a silent one.
+                if signalled.elapsed() > Duration::from_millis(200) {
+                    println!("{:11}the process ended only after {:.1?}", "", signalled.elapsed());
+                }
                 sleep(self.lasts);
                 // Two nodes have to do without the third.
                 wait_for("acks after a death", PATIENCE, || (!world.shared.books().awaits_failover()).then_some(()));

@@ -110,7 +110,12 @@ impl Channels {
     }
 
     /// Channels that may owe distribution after a crash are activated.
-    pub(super) fn activate_dirty(&mut self, ctx: &mut Ctx, slots: &mut Slots, channels: Vec<ChannelKey>) {
+    pub(super) fn activate_dirty(
+        &mut self,
+        ctx: &mut Ctx,
+        slots: &mut Slots,
+        channels: impl IntoIterator<Item = ChannelKey>,
+    ) {
         for key in channels {
             // A page may come when its slot is led elsewhere: whoever leads it reads the list anew.
             if self.want(ctx, slots, &key).is_none() && slots.leads(slot_of(&key.id, ctx.config.slots)) {

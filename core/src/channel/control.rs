@@ -39,6 +39,8 @@ pub(super) struct Control {
     wanted: bool,
     /// The slot did not take its first assignment: the timer proposes it again.
     refused: bool,
+    /// It is wanted only for what another voter has of it: if it turns out to be deleted, that is no reason to make it anew.
+    roused: bool,
     facts: Facts,
     /// Only with several voters.
     controller: Option<Box<Controller>>,
@@ -48,7 +50,14 @@ pub(super) struct Control {
 
 impl Default for Control {
     fn default() -> Self {
-        Self { wanted: false, refused: false, facts: Facts::Unknown, controller: None, deletions: Vec::new() }
+        Self {
+            wanted: false,
+            refused: false,
+            roused: false,
+            facts: Facts::Unknown,
+            controller: None,
+            deletions: Vec::new(),
+        }
     }
 }
 
@@ -59,7 +68,7 @@ impl Control {
 
     /// Somebody wants it served: what the slot's tables say is being read.
     pub fn want(&mut self) {
-        (self.wanted, self.facts) = (true, Facts::Loading);
+        (self.wanted, self.roused, self.facts) = (true, false, Facts::Loading);
     }
 
     /// Nobody wants it served any more, or it is for others to see to that.
@@ -128,6 +137,9 @@ impl Channels {
         let assignment = assignment.filter(|a| !a.deleted);
         if channel.control.has_deletions() {
             return self.decide_deletion(ctx, slots, index, assignment);
+        }
+        if core::mem::take(&mut channel.control.roused) && assignment.is_none() {
+            return self.gone(ctx, slots, index);
         }
         let command = match assignment {
             None => {
@@ -323,17 +335,18 @@ impl Channels {
         }
     }
 
-    /// A member of this slot, which is led here, has something else of a settled channel than this node: its leader serves it again.
+    /// A member of this slot, which is led here, has something else of a channel than this node: its leader serves it again.
     pub fn rouse(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey, member: Replica) {
-        let known = self.by_key.contains_key(key);
+        let wanted = self.by_key.get(key).is_some_and(|index| self.slab[*index as usize].control.wanted);
         let Some(index) = self.want(ctx, slots, key) else { return };
         let channel = &mut self.slab[index as usize];
+        channel.control.roused |= !wanted;
         channel.last_active = ctx.now.mono;
         if channel.leading {
             return self.step(ctx, slots, index, Input::Rouse(member));
         }
         // Whoever begins to lead calls all; who leads elsewhere is asked to hand over, which calls them too.
-        if let Some(controller) = channel.control.controller.as_mut().filter(|_| known) {
+        if let Some(controller) = channel.control.controller.as_mut() {
             wish_for(ctx, controller);
             self.drive(ctx, slots, index);
         }
@@ -342,7 +355,7 @@ impl Channels {
     /// The slot is led elsewhere from now on: others look after its channels.
     pub fn on_slot_lost(&mut self, ctx: &mut Ctx, slot: SlotId) {
         self.forget_streams(ctx, slot);
-        self.dirty.retain(|key| ctx.home(&key.id).slot != slot);
+        self.dirty.retain(|due| ctx.home(&due.channel().id).slot != slot);
         self.backlog.retain(|key| ctx.home(&key.id).slot != slot);
         let all: Vec<u32> = self.slab.iter().filter(|(_, c)| c.slot == slot).map(|(i, _)| i as u32).collect();
         for index in all {

@@ -20,6 +20,7 @@ mod control;
 pub mod dedup;
 mod delete;
 mod directory;
+pub mod dirty;
 mod dispatch;
 pub mod distribute;
 pub mod filter;
@@ -160,7 +161,7 @@ pub struct Channels {
     /// Channels found dirty at boot and waiting for room.
     pub backlog: VecDeque<ChannelKey>,
     /// In a cluster they wait for their turn first.
-    dirty: VecDeque<ChannelKey>,
+    dirty: VecDeque<dirty::Due>,
     dirty_at: Instant,
 }
 

@@ -96,7 +96,7 @@ const fn end_of(head: &ChannelHead) -> SettledEnd {
 }
 
 /// The shard that has the slot at another voter, if mail reaches it.
-fn shard_at(ctx: &Ctx, voter: Replica, slot: SlotId) -> Option<ShardAddr> {
+pub(super) fn shard_at(ctx: &Ctx, voter: Replica, slot: SlotId) -> Option<ShardAddr> {
     let peer = ctx.peer(voter.node).filter(|peer| peer.store == voter.store)?;
     Some(ctx.linked(voter.node)?.beside(shard_of(slot, peer.shards)))
 }

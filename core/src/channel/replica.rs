@@ -12,6 +12,7 @@ use crate::raft::config::Replica;
 use crate::raft::group::{Input, Op, Ops, Output, Role};
 use crate::raft::journal::Token;
 use crate::raft::message::{Body, Entry, Message};
+use crate::raft::succession::Order;
 use crate::slot::Slots;
 use crate::slot::control::FenceAnswer;
 use crate::store::{Family, Found, Query, Record, keys};
@@ -137,6 +138,15 @@ impl Channels {
         let leading: Vec<u32> = self.slab.iter().filter(|(_, c)| c.leading).map(|(i, _)| i as u32).collect();
         for index in leading {
             self.step(ctx, slots, index, Input::PeerUp(back));
+        }
+    }
+
+    /// The link to a process broke: no channel waits any longer to be handed over to it.
+    pub fn on_peer_down(&mut self, ctx: &mut Ctx, slots: &mut Slots, peer: Replica) {
+        let gives_way = |c: &Channel| c.group.as_ref().is_some_and(|g| g.gives_way());
+        let waiting: Vec<u32> = self.slab.iter().filter(|(_, c)| gives_way(c)).map(|(i, _)| i as u32).collect();
+        for index in waiting {
+            self.step(ctx, slots, index, Input::PeerDown { peer, order: Order::Ascending });
         }
     }
 

@@ -1,46 +1,17 @@
 //! The channels of a slot whose leader changes (cluster-and-raft 4.23). The old leader lets them settle if it has the time. The new one
-//! takes up those that somebody wants at once, and those that are only dirty at a pace, so that no SEND waits behind their elections.
+//! takes up those that somebody wants at once, and the [dirty](super::dirty) ones at a pace.
 
 use super::{Channel, Channels};
-use crate::ctx::{Ctx, Timer};
-use crate::ids::{ChannelKey, SlotId};
+use crate::ctx::Ctx;
+use crate::ids::SlotId;
 use crate::limits;
 use crate::map::BTreeSet;
-use crate::mutants::Mutant;
 use crate::raft::config::Replica;
 use crate::raft::group::Input;
 use crate::slot::Slots;
-use crate::time::Instant;
 use alloc::vec::Vec;
 
 impl Channels {
-    /// A page of the channels that may owe distribution was read.
-    pub fn on_dirty(&mut self, ctx: &mut Ctx, slots: &mut Slots, channels: Vec<ChannelKey>) {
-        let paced = !ctx.config.alone();
-        let paced = ctx.plant(Mutant::HerdFirst, paced, false);
-        if paced {
-            self.dirty.extend(channels);
-            self.arm_dirty(ctx);
-        } else {
-            self.activate_dirty(ctx, slots, channels);
-        }
-    }
-
-    /// The next few are due.
-    pub fn on_dirty_timer(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
-        self.dirty_at = Instant::NEVER;
-        let share = limits::DIRTY_AT_ONCE.div_ceil(usize::from(ctx.config.shards));
-        let due = self.dirty.drain(..share.min(self.dirty.len())).collect();
-        self.activate_dirty(ctx, slots, due);
-        self.arm_dirty(ctx);
-    }
-
-    fn arm_dirty(&mut self, ctx: &mut Ctx) {
-        if !self.dirty.is_empty() && self.dirty_at == Instant::NEVER {
-            ctx.arm(Timer::Dirty, &mut self.dirty_at, ctx.now.mono + limits::DIRTY_PACE);
-        }
-    }
-
     /// Slots in which a SEND is not answered, or a message not pushed. Looks at all channels.
     #[must_use]
     pub fn busy_slots(&self) -> BTreeSet<SlotId> {

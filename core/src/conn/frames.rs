@@ -206,6 +206,8 @@ impl Conns {
             // Nothing else of this connection is decoded meanwhile.
             if let Some(conn) = self.map.get_mut(&id) {
                 if conn.without_ids {
+                    conn.used.add(ctx, id, &conn.uid, send.payload.len());
+                    self.breathed(ctx, id);
                     self.refuse_without_id(ctx, id, send, request);
                     return Step::Again;
                 }
@@ -286,6 +288,9 @@ impl Conns {
                 return;
             }
             Err(_) => {
+                // It was work, although nothing came of it.
+                conn.used.add(ctx, id, &conn.uid, send.payload.len());
+                self.breathed(ctx, id);
                 return self.on_send_ack(ctx, id, message_id, message_id, 0, ReasonCode::PAYLOAD_DECODE_ERROR);
             }
         };

@@ -4,6 +4,7 @@
 //! passes, with what stands before it.
 
 use super::{Conns, State};
+use crate::ctx::pace::Pace;
 use crate::ctx::{Ctx, RunKey};
 use crate::ids::{ConnId, ConnRef};
 use crate::limits;
@@ -37,10 +38,13 @@ impl Pause {
 }
 
 /// What a connection has sent, and its user's authority has not heard of.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Used {
     messages: u32,
     bytes: u32,
+    /// What it has told an authority on another shard. That one's word takes time, or is lost with a link, and SENDs that are refused
+    /// here wait for nothing meanwhile: so a connection that alone is beyond its user's limits pauses by itself.
+    told: Option<Box<Pace>>,
 }
 
 impl Used {
@@ -51,8 +55,22 @@ impl Used {
         let rates = ctx.config.user_limits;
         let worth = |used: u32, rate: u64| rate > 0 && u64::from(used) * limits::PACE_REPORTS_PER_SECOND >= rate;
         if worth(self.messages, rates.messages.into()) || worth(self.bytes, rates.bytes) {
-            let Self { messages, bytes } = core::mem::take(self);
-            ctx.tell(ctx.home(uid).shard, Notice::Used { conn: ctx.here(id), uid: uid.clone(), messages, bytes });
+            self.tell(ctx, ctx.here(id), uid);
+        }
+    }
+
+    fn tell(&mut self, ctx: &mut Ctx, conn: ConnRef, uid: &Text) {
+        let (messages, bytes) = (core::mem::take(&mut self.messages), core::mem::take(&mut self.bytes));
+        let authority = ctx.home(uid).shard;
+        ctx.tell(authority, Notice::Used { conn, uid: uid.clone(), messages, bytes });
+        if authority == conn.shard || ctx.is_system(uid) {
+            return;
+        }
+        let (now, prices) = (ctx.now.mono, ctx.config.user_limits.into());
+        let told = self.told.get_or_insert_default();
+        told.add_messages(now, prices, messages, bytes);
+        if let Some(until) = told.pause(now, prices) {
+            ctx.slow_down(uid, conn, until);
         }
     }
 }

@@ -8,6 +8,7 @@ mod gaps;
 mod lease;
 mod mail;
 mod orphans;
+pub mod pace;
 mod waiters;
 
 pub(crate) use mail::answer_unstored;

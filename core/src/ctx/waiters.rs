@@ -1,7 +1,7 @@
 //! Names of the machines that wait: for the store, for their turn, for a time.
 
 use crate::config::TimerKind;
-use crate::ids::{ConnId, ConnRef, Feed, ShardAddr};
+use crate::ids::{ConnId, ConnRef, Feed, ShardAddr, SlotId};
 use crate::raft::journal::Token;
 use alloc::collections::VecDeque;
 
@@ -30,6 +30,8 @@ pub enum LoadWaiter {
     /// Entries that are not applied, from this index on.
     SlotEntries(u16, u64),
     SlotDirty(u16),
+    /// The same for the slot's leader, which is that shard of another node.
+    DirtyFor(ShardAddr, SlotId),
     /// What the slot owes to users.
     SlotOwed(u16),
     /// Lists of the slot that came to their end; then rows of one, by its generation.

@@ -3,7 +3,7 @@
 use super::{ChannelRef, Deliveries, OwedPart, ReadAnswer, Reader, SendOutcome};
 use crate::api::{ApiAnswer, EventAnswer, OnlineDevice};
 use crate::error::{LoginFault, Refusal};
-use crate::ids::{CallId, ConnId, ConnRef, Feed, ShardAddr};
+use crate::ids::{CallId, ChannelKey, ConnId, ConnRef, Feed, ShardAddr, SlotId};
 use crate::store::hooks::Absent;
 use crate::store::roll::Stamp;
 use crate::tables::Outcome;
@@ -113,6 +113,13 @@ pub enum Answer {
     Deleted {
         call: u64,
         result: Result<(), Refusal>,
+    },
+    /// A page of the channels that are dirty at the shard `by`, and whether another one follows.
+    Dirty {
+        by: ShardAddr,
+        slot: SlotId,
+        channels: Vec<ChannelKey>,
+        more: bool,
     },
 }
 

@@ -49,6 +49,8 @@ pub enum Question {
     Propose { back: Address<u64>, slot: SlotId, command: Box<Command> },
     /// A call → channel authority: the channel has to go.
     Delete { back: Address<u64>, channel: ChannelKey },
+    /// The leader of a slot → another voter: which of its channels are dirty there? One page, behind this one.
+    Dirty { back: ShardAddr, slot: SlotId, after: Option<ChannelKey> },
 }
 
 /// What a slot owes to users of another one: the index of its command, and a part of it.

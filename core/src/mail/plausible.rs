@@ -30,6 +30,8 @@ impl Mail {
             Self::Work(Work::Deliver { .. }) => true,
             Self::Question(Question::Forget { back, .. } | Question::Lease { back }) => back.shard == from,
             Self::Question(Question::Heads { back, .. }) => *back == from,
+            Self::Question(Question::Dirty { back, after, .. }) => *back == from && after.iter().all(is_channel),
+            Self::Answer(Answer::Dirty { by, channels, .. }) => *by == from && channels.iter().all(is_channel),
             Self::Ask(ask) => ask.question.is_plausible(),
             Self::Answer(Answer::Pushed(receipt)) => receipt.id.back.shard.node() == to.node(),
             Self::Answer(answer) => answer.crosses_alone(),
@@ -93,9 +95,8 @@ impl Question {
             Self::Delete { channel, .. } => is_channel(channel),
             // A call is forwarded as its caller made it, and checked where it is served.
             Self::Call { .. } | Self::Online { .. } => true,
-            Self::Forget { .. } | Self::Lease { .. } | Self::Heads { .. } | Self::Check(_) | Self::Token { .. } => {
-                false
-            }
+            Self::Forget { .. } | Self::Lease { .. } | Self::Heads { .. } | Self::Dirty { .. } => false,
+            Self::Check(_) | Self::Token { .. } => false,
         }
     }
 }

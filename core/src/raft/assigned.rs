@@ -20,6 +20,8 @@ pub struct Handover {
     pub until: Instant,
     /// It told the slot that it is done, and never resumes this epoch.
     pub fenced: bool,
+    /// The link to the target broke afterwards.
+    pub target_lost: bool,
 }
 
 /// `Settle`s without an answer before a peer counts as unreachable.
@@ -72,6 +74,7 @@ impl GroupCore {
             Some(_) if mine && self.role == Role::Follower && self.assigned.led < a.epoch => {
                 self.report(Report::NeedElect { epoch: a.epoch });
             }
+            Some(_) if mine && self.is_fenced_in_vain() => self.report(Report::NeedElect { epoch: a.epoch }),
             Some(_) if mine && self.role == Role::Damaged => self.report(Report::NeedElect { epoch: a.epoch }),
             Some((leader, _)) if leader != me && self.role != Role::Leader && self.hear(leader) => self.fetch(),
             _ => {}
@@ -93,7 +96,14 @@ impl GroupCore {
         if fit {
             self.become_leader();
             self.try_commit();
+        } else if self.is_fenced_in_vain() {
+            self.report(Report::NeedElect { epoch: self.epoch });
         }
+    }
+
+    /// It has stepped down for a target that is lost. The slot's next leader knows nothing of that, and takes this one for the leader.
+    fn is_fenced_in_vain(&self) -> bool {
+        self.assigned.led == self.epoch && self.assigned.handover.is_some_and(|h| h.target_lost)
     }
 
     /// The owner of a leader handed on the committed entries up to here: what followers hear, and what settling waits for.
@@ -151,7 +161,7 @@ impl GroupCore {
         let until = self.now + self.config.timing.t_min;
         let heard =
             self.lead.as_ref().and_then(|l| l.peer_ref(target)).map_or_else(Default::default, Progress::last_heard);
-        self.assigned.handover = Some(Handover { target, heard, until, fenced: false });
+        self.assigned.handover = Some(Handover { target, heard, until, fenced: false, target_lost: false });
         // Its answer says what it has now.
         self.wake_peer(target);
     }
@@ -173,6 +183,14 @@ impl GroupCore {
                 return;
             }
             self.step_down();
+        }
+    }
+
+    /// A handover to a peer whose link broke is given up now, as it would be after T_min.
+    pub(super) fn give_up_handover(&mut self, lost: Replica) {
+        if let Some(h) = self.assigned.handover.as_mut().filter(|h| h.target == lost) {
+            (h.until, h.target_lost) = (self.now, true);
+            self.handover_time();
         }
     }
 

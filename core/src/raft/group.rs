@@ -235,7 +235,10 @@ impl GroupCore {
             return;
         }
         match m.message {
-            Message::PreVoteReq { next_epoch, pos } => return self.on_pre_vote_req(m.from, next_epoch, pos),
+            Message::PreVoteReq { next_epoch, pos } => {
+                self.learn_from_pre_vote(m.from, m.epoch, pos);
+                return self.on_pre_vote_req(m.from, next_epoch, pos);
+            }
             Message::PreVoteResp { next_epoch, granted, .. } if granted || m.epoch <= self.epoch => {
                 return self.on_pre_vote_resp(m.from, next_epoch, granted);
             }

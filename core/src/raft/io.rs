@@ -80,7 +80,8 @@ pub enum Input {
     },
     /// A peer is reachable again.
     PeerUp(Replica),
-    /// Elected mode: the link to a peer broke. If that one leads, its followers stand at once, in this order.
+    /// The link to a peer broke. Elected mode: if that one leads or nobody does, followers stand at once, in this order. Assigned mode:
+    /// a handover to it is given up.
     PeerDown {
         peer: Replica,
         order: super::succession::Order,

@@ -3,7 +3,7 @@
 
 use super::config::Replica;
 use super::group::{GroupCore, Mode, Role};
-use crate::ids::Position;
+use crate::ids::{Epoch, Position};
 use crate::limits;
 use crate::time::Instant;
 
@@ -25,9 +25,12 @@ impl Order {
 
 impl GroupCore {
     pub(super) fn on_peer_down(&mut self, peer: Replica, order: Order) {
+        self.give_up_handover(peer);
         // A lease rests on the promise to help nobody into office for T_min.
         let may_hurry = self.config.mode == Mode::Elected && !self.config.lease;
-        if !may_hurry || self.role != Role::Follower || self.leader != Some(peer) {
+        // It may also be lost as a candidate, above all as the target of a transfer, after it has deposed the leader.
+        let awaited = self.leader.or(self.voted_for).is_none_or(|r| r == peer);
+        if !may_hurry || self.role != Role::Follower || !awaited {
             return;
         }
         (self.leader, self.follow.contact, self.follow.succession) = (None, None, Some(order));
@@ -44,6 +47,25 @@ impl GroupCore {
         let (me, end, stands) = (self.config.me, self.log.end(), self.may_campaign());
         let better = |order: &mut Order| stands && (end > pos || (end == pos && order.is_before(me, other)));
         self.follow.succession.take_if(better).is_some()
+    }
+
+    /// What a pre-vote tells besides: that its sender leads no more, or that a transfer has deposed this leader without its hearing
+    /// of it. A pre-vote is not asked again before T_min, so to learn that later would cost as much.
+    pub(super) fn learn_from_pre_vote(&mut self, from: Replica, epoch: Epoch, pos: Position) {
+        if self.config.mode != Mode::Elected || self.config.lease || epoch <= self.epoch {
+            return;
+        }
+        if self.role == Role::Follower && self.leader == Some(from) {
+            self.follow.contact = None;
+        } else if self.lead.as_ref().is_some_and(|lead| lead.lease_off) {
+            self.adopt(epoch);
+        } else {
+            return;
+        }
+        // It has to refuse, so it stands itself.
+        if self.log.end() > pos {
+            self.stand_by(self.now);
+        }
     }
 
     /// Unless it hears a leader, it asks for pre-votes then at the latest.

@@ -2,6 +2,7 @@
 
 use super::Shard;
 use crate::call::Ack;
+use crate::channel::dirty;
 use crate::ctx::Ctx;
 use crate::error::CloseReason;
 use crate::ids::ShardAddr;
@@ -99,6 +100,7 @@ impl Shard {
             }
             Question::Read(job) => channels.on_read(ctx, slots, job),
             Question::Heads { back, channels: asked } => channels.on_heads_asked(ctx, back, &asked),
+            Question::Dirty { back, slot, after } => dirty::on_asked(ctx, back, slot, after.as_ref()),
             Question::Event(job) => channels.on_event(ctx, slots, job),
             Question::Check(job) => self.checks.on_send(ctx, job),
             Question::Token { back, check } => self.checks.on_token(ctx, back, check),
@@ -152,6 +154,7 @@ impl Shard {
                 self.feeds.on_read(ctx, feed, ticket, *answer)
             }
             Answer::Heads { by, ends } => channels.on_heads(ctx, slots, by, ends),
+            Answer::Dirty { by, slot, channels: page, more } => channels.on_dirty_at(ctx, slots, by, slot, page, more),
             Answer::Forgot { call, by } => self.on_forgot(call, by),
             Answer::Lease { by, sent } => ctx.on_lease(by, Instant(sent)),
             Answer::Online { call, devices } => self.with_calls(|calls, m| calls.on_online(m, call, devices)),

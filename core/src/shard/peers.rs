@@ -2,6 +2,7 @@
 
 use super::Shard;
 use crate::audit::Around;
+use crate::channel::dirty;
 use crate::ids::Epoch;
 use crate::ids::ShardAddr;
 use crate::ids::{Incarnation, LinkClass, LinkEnd, NodeId, PeerProcess, SlotId};
@@ -49,6 +50,7 @@ impl Shard {
         if end == LinkEnd::Lost {
             if let Some(store) = gone {
                 slots.on_peer_down(ctx, Replica { node, store });
+                channels.on_peer_down(ctx, slots, Replica { node, store });
             }
             channels.elect_for_lost(ctx, slots);
         }
@@ -114,6 +116,9 @@ impl Shard {
             self.ctx.tell(to, Notice::Leads { slots: slots.clone() });
         }
         self.tell_willing();
+        for slot in (0..self.ctx.config.slots).map(SlotId).filter(|slot| self.slots.leads(*slot)) {
+            dirty::ask_voters(&mut self.ctx, slot, |voter| voter.node == peer.node);
+        }
         if self.slots.leads(SlotId(0)) {
             self.system.read(&mut self.ctx);
         }

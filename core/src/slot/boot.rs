@@ -143,21 +143,24 @@ impl Slot {
         if self.queued() > before || end <= before || self.cut { Ok(()) } else { Err(Damaged) }
     }
 
-    /// Channels that may owe distribution: from the start of the table, or after the last key of the page before.
+    /// Channels that may owe distribution.
     pub(super) fn begin_dirty_scan(&mut self, ctx: &mut Ctx, after: Option<Bytes>) {
-        let from = after.as_ref().map_or_else(|| keys::single(self.id, keys::table::DIRTY), keys::after);
+        let page = dirty_page(ctx, self.id, after.as_ref());
         self.dirty_after = after;
-        ctx.load(
-            LoadWaiter::SlotDirty(self.id.0),
-            [Query::Range {
-                family: Family::Raft,
-                from,
-                to: keys::table_end(self.id, keys::table::DIRTY),
-                rows_max: ctx.config.pages.dirty,
-                bytes_max: limits::SLOT_PAGE_BYTES,
-                reverse: false,
-            }],
-        );
+        ctx.load(LoadWaiter::SlotDirty(self.id.0), [page]);
+    }
+}
+
+/// A page of the dirty rows of a slot: from the start of the table, or after the last key of the page before.
+#[must_use]
+pub fn dirty_page(ctx: &Ctx, slot: SlotId, after: Option<&Bytes>) -> Query {
+    Query::Range {
+        family: Family::Raft,
+        from: after.map_or_else(|| keys::single(slot, keys::table::DIRTY), keys::after),
+        to: keys::table_end(slot, keys::table::DIRTY),
+        rows_max: ctx.config.pages.dirty,
+        bytes_max: limits::SLOT_PAGE_BYTES,
+        reverse: false,
     }
 }
 

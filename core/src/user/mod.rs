@@ -11,6 +11,7 @@ pub use register::Kick;
 
 use crate::config::UserLimits;
 use crate::ctx::Ctx;
+use crate::ctx::pace::Pace;
 use crate::ids::{ConnRef, SlotId};
 use crate::mail::{Answer, ConnectEvent, ConnectVerdict};
 use crate::map::{BTreeMap, BTreeSet, Map, hasher};
@@ -19,7 +20,7 @@ use crate::time::Instant;
 use alloc::boxed::Box;
 use login::Auth;
 use office::Office;
-use pace::{Pace, Paces};
+use pace::Paces;
 use presence::Presence;
 use slab::Slab;
 use smallvec::SmallVec;

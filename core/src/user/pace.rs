@@ -4,71 +4,12 @@
 use super::Users;
 use crate::config::UserLimits;
 use crate::ctx::Ctx;
+use crate::ctx::pace::{Pace, Prices};
 use crate::ids::ConnRef;
 use crate::limits;
-use crate::mail::Notice;
 use crate::map::{BTreeMap, BTreeSet};
-use crate::mutants::Mutant;
 use crate::time::Instant;
-use core::time::Duration;
 use wukong_proto::Text;
-
-/// The same as what each costs: one second divided by the rate.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Prices {
-    message_ns: u64,
-    /// Picoseconds: a byte may cost less than a nanosecond.
-    byte_ps: u64,
-    new_chat_ns: u64,
-    burst: Duration,
-}
-
-impl From<UserLimits> for Prices {
-    fn from(limits: UserLimits) -> Self {
-        let each = |second: u64, rate: u64| second.checked_div(rate).unwrap_or(0);
-        Self {
-            message_ns: each(1_000_000_000, limits.messages.into()),
-            byte_ps: each(1_000_000_000_000, limits.bytes),
-            new_chat_ns: each(1_000_000_000, limits.new_chats.into()),
-            burst: Duration::from_secs(limits.burst.into()),
-        }
-    }
-}
-
-/// Until when what a user did is paid for, at the rates they have. The burst is how far that may lie ahead.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Pace {
-    messages: Instant,
-    bytes: Instant,
-    new_chats: Instant,
-}
-
-impl Pace {
-    fn paid_until(self) -> Instant {
-        self.messages.max(self.bytes).max(self.new_chats)
-    }
-
-    fn add_messages(&mut self, now: Instant, prices: Prices, count: u32, bytes: u32) {
-        self.messages = Instant(self.messages.max(now).0.saturating_add(prices.message_ns * u64::from(count)));
-        let cost = u64::from(bytes).saturating_mul(prices.byte_ps) / 1_000;
-        self.bytes = Instant(self.bytes.max(now).0.saturating_add(cost));
-    }
-
-    fn add_readers(&mut self, now: Instant, prices: Prices, count: u32) {
-        let messages = u64::from(count / limits::READERS_PER_MESSAGE);
-        self.messages = Instant(self.messages.max(now).0.saturating_add(prices.message_ns.saturating_mul(messages)));
-    }
-
-    fn add_new_chat(&mut self, now: Instant, prices: Prices) {
-        self.new_chats = Instant(self.new_chats.max(now).0.saturating_add(prices.new_chat_ns));
-    }
-
-    /// When they are within the burst again, if they are not now.
-    fn pause(self, now: Instant, prices: Prices) -> Option<Instant> {
-        let until = self.paid_until() - prices.burst;
-        (until > now).then_some(until)
-    }
-}
 
 /// What is not paid for by users who are gone: it is theirs again when they come back.
 #[derive(Clone, Debug)]
@@ -136,18 +77,8 @@ impl Users {
         self.paces.now = now;
         add(&mut user.pace, now, self.paces.prices);
         if let Some(until) = user.pace.pause(now, self.paces.prices) {
-            slow_down(ctx, &user.uid, conn, until);
+            ctx.slow_down(&user.uid, conn, until);
         }
         self.retire(index);
-    }
-}
-
-/// Tells the owner of a connection to decode nothing until then.
-fn slow_down(ctx: &mut Ctx, uid: &Text, conn: ConnRef, until: Instant) {
-    if ctx.mutant(Mutant::PaceIgnored) {
-        return;
-    }
-    if !ctx.is_system(uid) {
-        ctx.tell(conn.shard, Notice::SlowDown { conn, until });
     }
 }

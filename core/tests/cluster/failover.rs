@@ -2,14 +2,14 @@
 
 use super::facts::{count, leader, three, until};
 use super::support::SECOND;
-use super::{Cluster, TICK, replica};
+use super::{Cluster, TICK, plant, replica};
 use wukong_core::Input;
 use wukong_core::api::{ApiAnswer, ApiRequest};
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{CallId, ChannelKey, Incarnation, LinkEnd, ShardAddr, SlotId, slot_of};
 use wukong_core::mutants::Mutant;
 use wukong_core::store::{Family, keys};
-use wukong_proto::ReasonCode;
+use wukong_proto::{Frame, ReasonCode};
 
 pub const MS: u64 = SECOND / 1_000;
 pub const OK: ReasonCode = ReasonCode::SUCCESS;
@@ -102,6 +102,40 @@ fn entries_before_an_ack(mutant: Option<Mutant>) -> u64 {
 #[test]
 fn a_channel_with_a_send_is_elected_before_those_that_are_only_dirty() {
     assert!(entries_before_an_ack(None) < 10);
+}
+
+/// How many of nine acknowledged messages their readers get within two seconds, when the node that leads next has none of them.
+fn pushed_by_a_leader_that_lagged(mutant: Option<Mutant>) -> usize {
+    let mut c = Cluster::with(3, 1, |config| {
+        config.pages.dirty = 2;
+        plant(config, mutant);
+    });
+    c.pass(2 * SECOND);
+    c.connected(0, 100, "alice");
+    for i in 0..9 {
+        c.connected(1, i, &format!("u{i}"));
+        assert_eq!(c.send(0, 100, &format!("u{i}"), "before").0, OK);
+    }
+    c.pass(12 * SECOND);
+    (0..9).for_each(|i| assert_eq!(c.node(1).take(i).len(), 1));
+    c.delayed.insert((0, 1));
+    (0..9).for_each(|i| assert_eq!(c.send(0, 100, &format!("u{i}"), "after").0, OK));
+    c.crash(0);
+    c.pass(2 * SECOND);
+    assert_eq!(leader(&c, SlotId(0)), Some(1));
+    let is_after = |frame: &Frame| matches!(frame, Frame::Recv(recv) if recv.message_seq == 2);
+    (0..9).filter(|i| c.node(1).take(*i).iter().any(is_after)).count()
+}
+
+#[test]
+fn what_the_next_leader_never_saw_is_pushed_without_waiting_for_anti_entropy() {
+    assert_eq!(pushed_by_a_leader_that_lagged(None), 9);
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn planted_leader_that_asks_nobody_pushes_nothing() {
+    assert_eq!(pushed_by_a_leader_that_lagged(Some(Mutant::DirtyOfLeaderOnly)), 0);
 }
 
 #[cfg(feature = "mutants")]

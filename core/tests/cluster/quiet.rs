@@ -103,6 +103,10 @@ fn restart_led_by(c: &mut Cluster, winner: usize, other: usize) {
     for _ in 0..3 * SECOND / TICK {
         c.node(winner).pass(TICK);
         c.run();
+        // No longer: it would take up what is dirty at the other one, and have nothing left to be wrong about.
+        if leader(c, SlotId(0)) == Some(winner) {
+            break;
+        }
     }
     assert_eq!(leader(c, SlotId(0)), Some(winner));
 }

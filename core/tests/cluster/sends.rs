@@ -2,6 +2,7 @@
 
 use super::support::{SECOND, send_frame};
 use super::{Cluster, Family, Record, plant};
+use wukong_core::config::UserLimits;
 use wukong_core::mutants::Mutant;
 use wukong_proto::{Frame, ReasonCode};
 
@@ -138,4 +139,21 @@ fn timestamps_do_not_follow_a_clock_that_was_far_ahead() {
     let rows = c.node(owner).disk.0.iter().filter(|((family, _), _)| *family == Family::Log);
     let times: Vec<u64> = rows.map(|(_, row)| Record::decode(0, &row.clone().into()).unwrap().timestamp_ms).collect();
     assert!(times[1] >= times[0] + YEAR && times[2] < times[0] + 1_000 && times[3] == times[2], "{times:?}");
+}
+
+#[test]
+fn a_connection_beyond_its_limits_pauses_before_a_far_authority_has_answered() {
+    let user_limits = UserLimits { messages: 5, bytes: 0, new_chats: 0, burst: 1 };
+    let mut c = Cluster::with(3, 1, |config| config.user_limits = user_limits);
+    let leader = c.gateway();
+    let owner = (leader + 1) % 3;
+    c.node(owner).connect(0, ALICE, "alice", "dev");
+    c.pass(SECOND);
+    assert_eq!(c.send(owner, ALICE, "bob", "first").0, OK);
+    c.delayed.insert((leader, owner));
+    // Her own node refuses these, so no window of unanswered SENDs holds her back.
+    let too_long = "n".repeat(wukong_core::limits::CLIENT_MSG_NO_MAX + 1);
+    say(&mut c, owner, &[(too_long.as_str(), "x"); 2_000]);
+    let answered = acks(&mut c, owner).len();
+    assert!((5..=wukong_core::limits::OWED_ACKS_MAX).contains(&answered), "{answered}");
 }

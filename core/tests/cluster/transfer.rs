@@ -8,7 +8,7 @@ use wukong_core::Input;
 use wukong_core::api::{ApiAnswer, ApiRequest};
 use wukong_core::error::Refusal;
 use wukong_core::ids::channel::compose;
-use wukong_core::ids::{CallId, NodeId, SlotId, slot_of};
+use wukong_core::ids::{CallId, ChannelKey, NodeId, SlotId, slot_of};
 use wukong_core::mutants::Mutant;
 
 fn leaders(c: &Cluster) -> Vec<usize> {
@@ -125,6 +125,65 @@ fn what_waited_for_a_transfer_that_fails_is_served() {
     assert!(matches!(until(&mut c, |c| c.node(0).answers.pop()), ApiAnswer::Refused(Refusal::Invalid(_))));
     c.pass(110 * MS);
     assert_eq!((c.node(1).answers.pop(), c.node(1).acks(1)[0].0), (Some(ApiAnswer::Done), OK));
+}
+
+/// Frames go the first way that has some, by this order of the nodes; if none has, a tick passes.
+fn carry_one_way(c: &mut Cluster, order: [usize; 3]) {
+    let ways = || order.into_iter().flat_map(|from| order.map(|to| (from, to)));
+    let moved = ways().any(|way| {
+        c.delayed = ways().filter(|other| *other != way).collect();
+        c.carry(way.0)
+    });
+    if !moved {
+        c.delayed = ways().collect();
+        c.pass(TICK);
+    }
+    c.delayed.clear();
+}
+
+/// Milliseconds until alice, who waits for so many acks, has those and one more.
+fn outage(mut c: Cluster, owner: usize, victim: usize, owed: usize) -> u64 {
+    c.crash(victim);
+    let (since, mut acks) = (c.time, Vec::new());
+    c.node(owner).send(1, "bob", "after", "text");
+    until(&mut c, |c| {
+        acks.extend(c.node(owner).acks(1).into_iter().map(|ack| (ack.0, ack.1)));
+        (acks.len() > owed).then_some(())
+    });
+    assert_eq!(acks, (2..).map(|seq| (OK, seq)).take(owed + 1).collect::<Vec<_>>());
+    (c.time - since) / MS
+}
+
+/// What a death costs after each step of the transfer of a slot, until its new leader leads the channel too.
+fn outages(mut c: Cluster, to: usize, victim: usize, order: [usize; 3]) -> Vec<u64> {
+    let owner = (victim + 1) % 3;
+    c.connected(owner, 1, "alice");
+    assert_eq!(c.send(owner, 1, "bob", "before").0, OK);
+    c.node(0).input(0, wish(0, to as u16 + 1));
+    let (channel, mut took) = (ChannelKey { id: compose("alice", "bob"), kind: 1 }, Vec::new());
+    while !c.node(to).shards[0].as_ref().unwrap().view().channel_led(&channel) {
+        assert!(took.len() < 100, "the transfer does not end");
+        took.push(outage(c.clone(), owner, victim, took.len() / 8));
+        if took.len().is_multiple_of(8) {
+            c.node(owner).send(1, "bob", &took.len().to_string(), "text");
+        }
+        carry_one_way(&mut c, order);
+    }
+    took
+}
+
+#[test]
+fn a_death_at_any_step_of_a_transfer_waits_for_no_time_out() {
+    let (c, mut slow) = (three(1, 1, None), Vec::new());
+    for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        for (to, victim) in [1, 2].into_iter().flat_map(|to| [0, 1, 2].map(|victim| (to, victim))) {
+            let took = outages(c.clone(), to, victim, order);
+            if took.iter().any(|ms| *ms > 200) {
+                slow.push(format!("to {to}, {victim} dies, order {order:?}: {took:?} ms"));
+            }
+        }
+    }
+    assert!(slow.is_empty(), "{}", slow.join("\n"));
 }
 
 #[test]

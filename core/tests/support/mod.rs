@@ -51,6 +51,7 @@ impl Snapshot for View<'_> {
 }
 
 /// A connection as its client sees it.
+#[derive(Clone)]
 struct Client {
     shard: usize,
     decoder: Decoder,
@@ -62,6 +63,7 @@ struct Client {
 }
 
 /// All shards of one node.
+#[derive(Clone)]
 pub struct Node {
     pub shards: Vec<Option<Shard>>,
     pub config: ShardConfig,
@@ -539,6 +541,11 @@ pub fn transient_send(to: &str, no: &str) -> BytesMut {
 /// A SEND that expires after so many seconds; 0 = never.
 pub fn expiring_send(to: &str, no: &str, expire: u32) -> BytesMut {
     encoded(Send { expire, ..plain_send(to, no, "x") })
+}
+
+/// A SEND that claims to be encrypted, and is not.
+pub fn unreadable_send(to: &str, no: &str) -> BytesMut {
+    encoded(Send { setting: Setting::default(), ..plain_send(to, no, "x") })
 }
 
 fn plain_send(to: &str, no: &str, payload: &str) -> Send {
