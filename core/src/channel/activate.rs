@@ -87,8 +87,8 @@ impl Channels {
     /// The same, to be served by this node. `None`: no room, or its slot is led elsewhere.
     pub(super) fn want(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey) -> Option<u32> {
         let known = self.by_key.get(key).copied();
-        let channel = known.map(|index| &self.slab[index as usize]);
-        if channel.is_some_and(|c| c.control.is_wanted()) {
+        if let Some(control) = known.map(|index| &mut self.slab[index as usize].control).filter(|c| c.is_wanted()) {
+            control.want_again();
             return known;
         }
         if !slots.leads(slot_of(&key.id, ctx.config.slots)) {
@@ -118,7 +118,7 @@ impl Channels {
     ) {
         for key in channels {
             // A page may come when its slot is led elsewhere: whoever leads it reads the list anew.
-            if self.want(ctx, slots, &key).is_none() && slots.leads(slot_of(&key.id, ctx.config.slots)) {
+            if self.tend(ctx, slots, &key).is_none() && slots.leads(slot_of(&key.id, ctx.config.slots)) {
                 self.backlog.push_back(key);
             }
         }

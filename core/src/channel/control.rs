@@ -39,8 +39,8 @@ pub(super) struct Control {
     wanted: bool,
     /// The slot did not take its first assignment: the timer proposes it again.
     refused: bool,
-    /// It is wanted only for what another voter has of it: if it turns out to be deleted, that is no reason to make it anew.
-    roused: bool,
+    /// It is wanted only for what it may owe: if it turns out to be deleted, that is no reason to make it anew.
+    tended: bool,
     facts: Facts,
     /// Only with several voters.
     controller: Option<Box<Controller>>,
@@ -53,7 +53,7 @@ impl Default for Control {
         Self {
             wanted: false,
             refused: false,
-            roused: false,
+            tended: false,
             facts: Facts::Unknown,
             controller: None,
             deletions: Vec::new(),
@@ -68,7 +68,12 @@ impl Control {
 
     /// Somebody wants it served: what the slot's tables say is being read.
     pub fn want(&mut self) {
-        (self.wanted, self.roused, self.facts) = (true, false, Facts::Loading);
+        (self.wanted, self.tended, self.facts) = (true, false, Facts::Loading);
+    }
+
+    /// One more wants it served, and for more than what it may owe.
+    pub const fn want_again(&mut self) {
+        self.tended = false;
     }
 
     /// Nobody wants it served any more, or it is for others to see to that.
@@ -138,7 +143,7 @@ impl Channels {
         if channel.control.has_deletions() {
             return self.decide_deletion(ctx, slots, index, assignment);
         }
-        if core::mem::take(&mut channel.control.roused) && assignment.is_none() {
+        if core::mem::take(&mut channel.control.tended) && assignment.is_none() {
             return self.gone(ctx, slots, index);
         }
         let command = match assignment {
@@ -290,7 +295,7 @@ impl Channels {
     ) {
         // It may have debts that only the slot's leader can record.
         if !ctx.config.hooks.feeds.is_empty() && from != ctx.replica() {
-            self.want(ctx, slots, key);
+            self.tend(ctx, slots, key);
         }
         let Some(index) = self.by_key.get(key).copied() else { return };
         let channel = &mut self.slab[index as usize];
@@ -335,12 +340,24 @@ impl Channels {
         }
     }
 
+    pub(super) fn is_wanted(&self, key: &ChannelKey) -> bool {
+        self.by_key.get(key).is_some_and(|index| self.slab[*index as usize].control.wanted)
+    }
+
+    /// Like [`Self::want`], for a channel that nobody has asked for: one that is deleted stays so.
+    pub(super) fn tend(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey) -> Option<u32> {
+        if self.is_wanted(key) {
+            return self.by_key.get(key).copied();
+        }
+        let index = self.want(ctx, slots, key)?;
+        self.slab[index as usize].control.tended = true;
+        Some(index)
+    }
+
     /// A member of this slot, which is led here, has something else of a channel than this node: its leader serves it again.
     pub fn rouse(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey, member: Replica) {
-        let wanted = self.by_key.get(key).is_some_and(|index| self.slab[*index as usize].control.wanted);
-        let Some(index) = self.want(ctx, slots, key) else { return };
+        let Some(index) = self.tend(ctx, slots, key) else { return };
         let channel = &mut self.slab[index as usize];
-        channel.control.roused |= !wanted;
         channel.last_active = ctx.now.mono;
         if channel.leading {
             return self.step(ctx, slots, index, Input::Rouse(member));

@@ -92,18 +92,33 @@ impl Channels {
         self.arm_dirty(ctx);
     }
 
-    /// The next few are due.
+    /// The link to a process has ended: it is asked from the start when it is back.
+    pub fn forget_dirty_at(&mut self, process: ShardAddr) {
+        self.dirty.retain(|due| match due {
+            Due::Here(_) => true,
+            Due::At(_, voter) => voter.node != process.node(),
+            Due::After(_, shard) => !shard.is_beside(process),
+        });
+    }
+
+    /// The next few are due. Most are named by every voter, and count once.
     pub fn on_dirty_timer(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         self.dirty_at = Instant::NEVER;
-        for _ in 0..limits::DIRTY_AT_ONCE.div_ceil(usize::from(ctx.config.shards)) {
-            match self.dirty.pop_front() {
-                Some(Due::Here(key)) => self.activate_dirty(ctx, slots, [key]),
-                Some(Due::At(key, voter)) => self.rouse(ctx, slots, &key, voter),
-                Some(Due::After(key, to)) => {
+        let mut share = limits::DIRTY_AT_ONCE.div_ceil(usize::from(ctx.config.shards));
+        for _ in 0..limits::DIRTY_PAGE {
+            let Some(due) = self.dirty.pop_front() else { break };
+            let wanted = self.is_wanted(due.channel());
+            match due {
+                Due::At(key, voter) if wanted => self.rouse(ctx, slots, &key, voter),
+                Due::Here(key) | Due::At(key, _) => self.activate_dirty(ctx, slots, [key]),
+                Due::After(key, to) => {
                     let slot = ctx.home(&key.id).slot;
                     ctx.ask_shard(to, Question::Dirty { back: ctx.me(), slot, after: Some(key) });
                 }
-                None => break,
+            }
+            share -= usize::from(!wanted);
+            if share == 0 {
+                break;
             }
         }
         self.arm_dirty(ctx);

@@ -111,7 +111,7 @@ impl Channels {
     fn forget(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         self.leave(ctx, index);
         while let Some(key) = self.backlog.pop_front() {
-            if self.want(ctx, slots, &key).is_none() {
+            if self.tend(ctx, slots, &key).is_none() {
                 self.backlog.push_front(key);
                 break;
             }

@@ -132,6 +132,7 @@ impl Shard {
         self.on_willing(process.node(), None);
         self.tell_willing();
         self.channels.on_heads_lost(&mut self.ctx, &mut self.slots, process);
+        self.channels.forget_dirty_at(process);
         self.ctx.routes.vacate(|_, leader| leader.is_beside(process));
         self.ctx.unlink_forwards(process);
         self.ctx.unlink_asks(process);

@@ -132,6 +132,21 @@ fn what_the_next_leader_never_saw_is_pushed_without_waiting_for_anti_entropy() {
     assert_eq!(pushed_by_a_leader_that_lagged(None), 9);
 }
 
+#[test]
+fn a_channel_that_is_deleted_before_its_turn_as_a_dirty_one_stays_deleted() {
+    let mut c = three(1, 1, None);
+    c.connected(1, 1, "alice");
+    assert_eq!(c.send(1, 1, "bob", "before").0, OK);
+    c.crash(0);
+    until(&mut c, |c| leader(c, SlotId(0)));
+    let request = ApiRequest::DeleteChannel { channel_id: compose("alice", "bob"), channel_type: 1 };
+    c.node(1).input(0, Input::Call { call: CallId(1), request });
+    assert_eq!(until(&mut c, |c| c.node(1).answers.pop()), ApiAnswer::Done);
+    c.pass(SECOND);
+    let head = keys::head(SlotId(0), &ChannelKey { id: compose("alice", "bob"), kind: 1 });
+    assert!(!c.node(1).disk.0.contains_key(&(Family::Raft, head.to_vec())));
+}
+
 #[cfg(feature = "mutants")]
 #[test]
 fn planted_leader_that_asks_nobody_pushes_nothing() {
