@@ -393,12 +393,12 @@ pub struct History {
     /// The channels of two parties, by each of these; under `None` all other channels.
     pub by_party: BTreeMap<Option<UserIx>, Vec<ChannelIx>>,
     pub channel_of: BTreeMap<Text, ChannelIx>,
-    /// The generations that are over (`eras.rs`), by the ids of their committed messages.
-    pub era_of: BTreeMap<i64, ChannelIx>,
+    /// The generations that are over (`generations.rs`), by the ids of their committed messages.
+    pub generation_of: BTreeMap<i64, ChannelIx>,
     /// From when on each of them may have been gone.
-    pub era_ends: BTreeMap<ChannelIx, u64>,
-    /// The earliest of these for each channel.
-    pub first_deletion: BTreeMap<ChannelIx, u64>,
+    pub generation_ends: BTreeMap<ChannelIx, u64>,
+    /// The channels that they are of.
+    pub deleted: std::collections::BTreeSet<ChannelIx>,
     pub links: Vec<LinkInfo>,
     pub intents: Vec<Intent>,
     pub calls: Vec<Call>,
@@ -566,8 +566,9 @@ impl History {
         if first.batch == 0 {
             return Some(tag);
         }
-        (tag..tag + first.batch)
-            .find(|i| channel.is_none() || self.intents[*i as usize].channel == channel.map(|c| self.named(c)))
+        (tag..tag + first.batch).find(|i| {
+            channel.is_none() || self.intents[*i as usize].channel == channel.map(|c| self.channel_of_generation(c))
+        })
     }
 
     #[must_use]
@@ -577,14 +578,14 @@ impl History {
 
     /// The generation of `channel` that a message belongs to.
     #[must_use]
-    pub fn era(&self, channel: ChannelIx, id: i64) -> ChannelIx {
-        self.era_of.get(&id).copied().unwrap_or(channel)
+    pub fn generation(&self, channel: ChannelIx, id: i64) -> ChannelIx {
+        self.generation_of.get(&id).copied().unwrap_or(channel)
     }
 
     /// The channel of which this is a generation.
     #[must_use]
-    pub fn named(&self, era: ChannelIx) -> ChannelIx {
-        self.channel_of.get(&self.channels[era as usize].key.id).copied().unwrap_or(era)
+    pub fn channel_of_generation(&self, generation: ChannelIx) -> ChannelIx {
+        self.channel_of.get(&self.channels[generation as usize].key.id).copied().unwrap_or(generation)
     }
 
     /// So much waited for the client that it may have been called lagging.

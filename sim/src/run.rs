@@ -71,7 +71,7 @@ pub fn finish<M: Machine>(world: &mut World<M>) -> Outcome {
                 }
             }
         }
-        crate::eras::split(&mut world.history, &mut logs, world.replicas.over());
+        crate::generations::split(&mut world.history, &mut logs, world.replicas.over());
         world.history.heads = world.all_heads();
         world.note_silence();
         let (found, counts) = oracle::judge(&world.history, &logs);

@@ -88,7 +88,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                     return broken("INV-7", *at, what);
                 }
                 let i = &h.intents[intent as usize];
-                let channel = i.channel.filter(|_| !i.flags.no_persist()).map(|c| h.era(c, id));
+                let channel = i.channel.filter(|_| !i.flags.no_persist()).map(|c| h.generation(c, id));
                 if let (1, Some(channel), 1) = (reason, channel, attempts.get(&intent).copied().unwrap_or_default()) {
                     let before = last.entry((link, channel)).or_default();
                     if seq <= *before {

@@ -46,9 +46,9 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
 }
 
 /// The generation whose messages it shows.
-fn era_of(h: &History, c: &Conversation) -> Option<ChannelIx> {
+fn generation_of(h: &History, c: &Conversation) -> Option<ChannelIx> {
     let channel = *h.channel_of.get(&c.stored_id)?;
-    Some(c.recents.first().map_or(channel, |r| h.era(channel, r.message_id)))
+    Some(c.recents.first().map_or(channel, |r| h.generation(channel, r.message_id)))
 }
 
 /// Whether an answer may leave this channel out because it holds as many as it may, and all of them may have newer messages.
@@ -56,7 +56,7 @@ pub(super) fn no_room(h: &History, logs: &Logs, call: &Call, list: &[Conversatio
     let log = |c: ChannelIx| logs.get(c as usize).map(Vec::as_slice).unwrap_or_default();
     let ApiRequest::ConversationSync(q) = &call.request else { return false };
     // One that had something to show when it was chosen may have none when it is read.
-    let is_gone = |c| h.era_ends.get(&c).is_some_and(|end| call.ended >= Some(*end));
+    let is_gone = |c| h.generation_ends.get(&c).is_some_and(|end| call.ended >= Some(*end));
     let expiring = call.bounds.iter().filter(|(c, ..)| is_gone(*c) || log(*c).iter().any(|r| r.expire > 0)).count();
     if h.conversations_max.is_none_or(|most| list.len() + expiring < most) {
         return false;
@@ -70,7 +70,7 @@ pub(super) fn no_room(h: &History, logs: &Logs, call: &Call, list: &[Conversatio
     };
     let newest = ids(channel, u64::MAX).min();
     let is_older = |c: &Conversation| {
-        let of = era_of(h, c);
+        let of = generation_of(h, c);
         let shown = c.recents.first().map_or(0, |r| r.seq);
         of.is_some_and(|of| ids(of, shown).max().is_some_and(|id| newest.is_some_and(|newest| id < newest)))
     };
@@ -137,7 +137,7 @@ fn due(
 }
 
 fn row(h: &History, logs: &Logs, call: &Call, q: &ConversationSync, c: &Conversation) -> Result<(), String> {
-    let channel = era_of(h, c).ok_or("no such channel")?;
+    let channel = generation_of(h, c).ok_or("no such channel")?;
     let user = h.user_ix(&q.uid).ok_or("no such user")?;
     let ch = &h.channels[channel as usize];
     let parties = matches!(ch.key.kind, t::PERSON | t::AGENT);

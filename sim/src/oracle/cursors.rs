@@ -8,8 +8,11 @@ use wukong_core::api::{ApiRequest, CursorMove};
 
 /// Rows keep their numbers when their channel is deleted, and a call may have read the end before that.
 fn deleted_end(h: &History, logs: &Logs, channel: ChannelIx, at: u64) -> u64 {
-    let over = h.era_ends.iter().filter(|(era, end)| h.named(**era) == channel && **end <= at);
-    over.map(|(era, _)| logs[*era as usize].len() as u64).max().unwrap_or(0)
+    let over = h
+        .generation_ends
+        .iter()
+        .filter(|(generation, end)| h.channel_of_generation(**generation) == channel && **end <= at);
+    over.map(|(generation, _)| logs[*generation as usize].len() as u64).max().unwrap_or(0)
 }
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {

@@ -44,7 +44,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             continue;
         };
         judged += page.messages.len() as u64;
-        if let Some(m) = page.messages.iter().find(|m| is_over(h.named(*channel), m.message_id, call.began)) {
+        if let Some(m) =
+            page.messages.iter().find(|m| is_over(h.channel_of_generation(*channel), m.message_id, call.began))
+        {
             let what =
                 format!("{}: a read returned {}, deleted before it began", h.show_channel(*channel), m.message_id);
             return broken("S80", call.began, what);

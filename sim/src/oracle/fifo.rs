@@ -15,8 +15,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             // A leader that is cut off writes rows that it will cut, while the connection goes on.
             // Of such a row in a deleted channel nobody knows the generation either.
             Event::Stored { channel, seq, id, .. }
-                if (h.is_cluster() || h.first_deletion.contains_key(&channel))
-                    && !kept(h.era(channel, id), seq, id) => {}
+                if (h.is_cluster() || h.deleted.contains(&channel)) && !kept(h.generation(channel, id), seq, id) => {}
             // Written again after a crash took it back: only where it stayed counts.
             Event::Stored { intent, seq, id, .. } => {
                 stored.insert(intent, (seq, id));
@@ -35,7 +34,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             continue;
         }
         judged += 1;
-        let before = last.entry((link, h.era(channel, *id))).or_insert((0, intent));
+        let before = last.entry((link, h.generation(channel, *id))).or_insert((0, intent));
         if *seq <= before.0 {
             let what = format!(
                 "{}: message {} was sent before {intent} on {} and is seq {}, after {seq}",

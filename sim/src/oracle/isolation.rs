@@ -11,7 +11,8 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         for r in log {
             judged += 1;
             let known = tag(&r.payload).and_then(|t| h.intent_of(t, Some(channel as u32)));
-            let here = known.is_some_and(|i| h.intents[i as usize].channel == Some(h.named(channel as u32)));
+            let here =
+                known.is_some_and(|i| h.intents[i as usize].channel == Some(h.channel_of_generation(channel as u32)));
             if r.flags.sync_once() != commands || !here {
                 let name = h.show_channel(channel as u32);
                 let what = format!("{name} seq {}: {:?} does not belong here", r.seq, r.client_msg_no);

@@ -13,7 +13,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             continue;
         }
         judged += 1;
-        let channel = h.era(channel, id);
+        let channel = h.generation(channel, id);
         let before = last.entry((link, channel)).or_default();
         if seq <= *before {
             let what = format!("{} on {}: seq {seq} after {before}", h.show_channel(channel), h.show_link(link));

@@ -57,9 +57,10 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut judged = 0;
     for (at, event) in &h.events {
         let Event::Stored { channel, seq, intent, id, .. } = *event else { continue };
-        let era = h.era(channel, id);
-        let lasts = h.era_ends.get(&era).copied().unwrap_or(u64::MAX);
-        let kept = logs.get(era as usize).and_then(|log| log.get(seq as usize - 1)).is_some_and(|r| r.message_id == id);
+        let generation = h.generation(channel, id);
+        let lasts = h.generation_ends.get(&generation).copied().unwrap_or(u64::MAX);
+        let kept =
+            logs.get(generation as usize).and_then(|log| log.get(seq as usize - 1)).is_some_and(|r| r.message_id == id);
         let due = troubles.due(*at, WITHIN);
         // What has a lifetime may be over before it is written.
         if !kept || due > end || h.intents[intent as usize].expire > 0 {

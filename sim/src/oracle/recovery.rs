@@ -20,7 +20,7 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         if let (Some(ApiAnswer::Messages(page)), Some((channel, ..)), ApiRequest::MessageSync(q)) =
             (&call.answer, call.bounds.first(), &call.request)
         {
-            let (readers, seqs) = read.entry(h.named(*channel)).or_default();
+            let (readers, seqs) = read.entry(h.channel_of_generation(*channel)).or_default();
             readers.insert(&q.login_uid);
             seqs.extend(page.messages.iter().map(|m| m.seq));
         }
@@ -85,7 +85,7 @@ fn listed(h: &History, logs: &Logs, call: &Call, rows: &[Conversation]) -> Resul
     let mut judged = 0;
     for (channel, ..) in &call.bounds {
         let c = &h.channels[*channel as usize];
-        let log = decided(h, logs, h.named(*channel));
+        let log = decided(h, logs, h.channel_of_generation(*channel));
         let log: Vec<_> = log.iter().filter(|r| sees(&q.uid, r)).collect();
         // A page of which everything is hidden leaves the channel out.
         let shown = log.last().filter(|_| log.iter().rev().take(q.msg_count.max(1) as usize).all(|r| r.expire == 0));

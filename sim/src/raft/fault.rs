@@ -10,6 +10,7 @@ use wukong_core::ids::Position;
 use wukong_core::raft::config::{Change, Config, Replica};
 use wukong_core::raft::group::{Input, Role};
 use wukong_core::raft::message::Snapshot;
+use wukong_core::raft::succession::Order;
 use wukong_core::slot::control::Wish;
 use wukong_core::time::Instant;
 
@@ -154,6 +155,20 @@ impl Cluster {
         }
     }
 
+    /// Others learn that their link to `n` has ended.
+    fn peer_down(&mut self, n: NodeNo) {
+        let peer = self.nodes[n].me();
+        for other in (0..self.plan.nodes).filter(|o| *o != n) {
+            for g in 0..=self.plan.channels {
+                if self.has(other, g) && self.nodes[other].paused_until <= self.now {
+                    self.cover.hit("link lost");
+                    self.step(other, g, Input::PeerDown { peer, order: Order::Ascending });
+                }
+            }
+            self.arm(other);
+        }
+    }
+
     /// M35: only what lacks something is woken.
     fn woken(&mut self, n: NodeNo, g: GroupNo, peer: Replica, aware: bool) {
         self.cover.hit("woken");
@@ -209,6 +224,9 @@ impl Cluster {
             Kind::Idle => self.idle += 1,
             Kind::Cut(..) | Kind::OneWay(..) | Kind::Isolate(_) | Kind::Split(_) => self.cut(episode.kind, true),
             Kind::SlowNet(_) | Kind::Datagrams(_) => self.weigh(),
+        }
+        if let (Kind::Crash(n) | Kind::Isolate(n) | Kind::Reset(n), true) = (episode.kind, self.plan.notice) {
+            self.peer_down(n);
         }
     }
 

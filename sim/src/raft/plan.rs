@@ -86,6 +86,8 @@ pub struct Plan {
     /// Of an operation's reads, in a thousand.
     pub reads: u32,
     pub lease: bool,
+    /// Replicas are told when the link to a node ends, whether it has died or not.
+    pub notice: bool,
     /// Entries in a batch, at most.
     pub batch: u64,
     /// Proposals that a client makes without waiting, at most.
@@ -124,6 +126,7 @@ impl Plan {
             think: 0,
             reads: rng.between(30, 150) as u32,
             lease,
+            notice: Rng::fork(seed, "notice", 0).chance(500),
             batch: *rng.pick(&[1, 1, 3, 16]),
             train: *rng.pick(&[1, 32, 64, 64, 64, 128, 128, 128, 128, 128]),
             // Disks are mostly slower than links: then a sync takes several appends.

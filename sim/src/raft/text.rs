@@ -16,6 +16,7 @@ impl Plan {
         line("think", self.think);
         line("reads", u64::from(self.reads));
         line("lease", u64::from(self.lease));
+        line("notice", u64::from(self.notice));
         line("batch", self.batch);
         line("train", self.train);
         line("latency", self.latency);
@@ -44,7 +45,7 @@ impl Plan {
         if first.is_none_or(|(_, l)| l != "raft scenario v1") {
             return Err("the first line must be `raft scenario v1`".into());
         }
-        let mut plan = Self { episodes: Vec::new(), train: 1, ..Self::generate(0, 0) };
+        let mut plan = Self { episodes: Vec::new(), train: 1, notice: false, ..Self::generate(0, 0) };
         for (n, line) in lines.filter(|(_, l)| !l.is_empty()) {
             plan.line(line).map_err(|why| format!("line {}: `{line}`: {why}", n + 1))?;
         }
@@ -80,6 +81,7 @@ impl Plan {
             "think" => self.think = v.max(1),
             "reads" => self.reads = v as u32,
             "lease" => self.lease = v != 0,
+            "notice" => self.notice = v != 0,
             "batch" => self.batch = v.max(1),
             "train" => self.train = v.max(1),
             "latency" => self.latency = v.max(1),

@@ -4,7 +4,7 @@ use super::World;
 use super::process::AUDIT_EVERY;
 use super::truth::{REPLICAS, head_of, heads, log_of};
 use crate::clock::SEC;
-use crate::eras::Ended;
+use crate::generations::Ended;
 use crate::history::{ChannelIx, Event as Happened, Wrongs};
 use crate::machine::{ChannelLook, Machine};
 use bytes::Bytes;

@@ -44,7 +44,7 @@ fn whole(h: &History, feed: &Feed, fates: &Fates<'_>, channel: ChannelIx, log: &
         }
         let Some(fate) = fate.filter(|f| f.is_settled()) else {
             // Of a generation that was deleted.
-            if h.era_of.contains_key(&r.message_id) {
+            if h.generation_of.contains_key(&r.message_id) {
                 poisoned = true;
                 continue;
             }

@@ -143,7 +143,7 @@ impl Judge<'_> {
                 let missing = match self.fates.get(&Fact::Absent(id, uid)) {
                     Some(fate) if fate.is_settled() => false,
                     // What is owed goes with a generation that is deleted.
-                    _ => !h.era_of.contains_key(&id) && self.is_named(intent, uid, to).certainly(),
+                    _ => !h.generation_of.contains_key(&id) && self.is_named(intent, uid, to).certainly(),
                 };
                 if missing {
                     let what = format!("{uid} was not online for message {intent} (id {id}, seq {seq})");

@@ -1,5 +1,5 @@
-//! Channels that were deleted and made anew. To the oracles each generation that is over is a channel of its own, an *era*, and each read
-//! is a read of one of them.
+//! Channels that were deleted and made anew. To the oracles each generation that is over is a channel of its own, and each read is a
+//! read of one of them.
 
 use crate::history::{Call, ChannelIx, Event, History};
 use std::collections::BTreeMap;
@@ -19,17 +19,17 @@ pub struct Ended {
 /// A message was acknowledged.
 struct Ack {
     at: u64,
-    era: ChannelIx,
+    generation: ChannelIx,
     seq: u64,
 }
 
-/// Adds the eras to the channels and their logs, and says of each call what it may have met.
+/// Adds the generations to the channels and their logs, and says of each call what it may have met.
 pub fn split(h: &mut History, logs: &mut Vec<Vec<Record>>, ended: Vec<Ended>) {
     for Ended { channel, at, log } in ended {
-        let (era, asked) = (h.channels.len() as ChannelIx, asked(h, channel, at));
-        h.era_of.extend(log.iter().map(|r| (r.message_id, era)));
-        h.era_ends.insert(era, asked);
-        h.first_deletion.entry(channel).and_modify(|first| *first = asked.min(*first)).or_insert(asked);
+        let (generation, asked) = (h.channels.len() as ChannelIx, asked(h, channel, at));
+        h.generation_of.extend(log.iter().map(|r| (r.message_id, generation)));
+        h.generation_ends.insert(generation, asked);
+        h.deleted.insert(channel);
         h.channels.push(h.channels[channel as usize].clone());
         logs.push(log);
     }
@@ -54,7 +54,7 @@ fn asked(h: &History, channel: ChannelIx, proposed: u64) -> u64 {
 
 /// Of each channel that was deleted, in the order of time.
 fn acks(h: &History) -> BTreeMap<ChannelIx, Vec<Ack>> {
-    let mut all: BTreeMap<ChannelIx, Vec<Ack>> = h.first_deletion.keys().map(|c| (*c, Vec::new())).collect();
+    let mut all: BTreeMap<ChannelIx, Vec<Ack>> = h.deleted.iter().map(|c| (*c, Vec::new())).collect();
     let to_clients = h.events.iter().filter_map(|(at, event)| match *event {
         Event::AckOut { intent, id, seq, reason: 1, .. } => Some((*at, intent, id, seq)),
         _ => None,
@@ -66,14 +66,14 @@ fn acks(h: &History) -> BTreeMap<ChannelIx, Vec<Ack>> {
     for (at, intent, id, seq) in to_clients.chain(to_callers).filter(|(.., seq)| *seq > 0) {
         let Some(channel) = h.intents[intent as usize].channel else { continue };
         if let Some(acks) = all.get_mut(&channel) {
-            acks.push(Ack { at, era: h.era(channel, id), seq });
+            acks.push(Ack { at, generation: h.generation(channel, id), seq });
         }
     }
     all.values_mut().for_each(|acks| acks.sort_by_key(|ack| ack.at));
     all
 }
 
-/// [`Call::bounds`] of a channel that was deleted. What a read returns names its era; else that of the last acknowledgement is meant.
+/// [`Call::bounds`] of a channel that was deleted. What a read returns names its generation; else that of the last acknowledgement is meant.
 fn met(
     h: &History,
     logs: &[Vec<Record>],
@@ -82,7 +82,9 @@ fn met(
     acks: &[Ack],
 ) -> (ChannelIx, u64, u64) {
     let before = &acks[..acks.partition_point(|ack| ack.at < call.began)];
-    let lasts = |era: ChannelIx| h.era_ends.get(&era).is_none_or(|end| call.ended.is_some_and(|at| at < *end));
+    let lasts = |generation: ChannelIx| {
+        h.generation_ends.get(&generation).is_none_or(|end| call.ended.is_some_and(|at| at < *end))
+    };
     let (is_read, shown) = match &call.answer {
         Some(ApiAnswer::Messages(page)) => (true, page.messages.first()),
         Some(ApiAnswer::Conversations(list)) => {
@@ -91,16 +93,19 @@ fn met(
         }
         _ => (false, None),
     };
-    let shown = shown.map(|r| h.era(channel, r.message_id));
-    let acked = before.iter().rfind(|ack| lasts(ack.era)).or(before.last()).map(|ack| ack.era);
-    let era = shown.or(acked).unwrap_or(channel);
+    let shown = shown.map(|r| h.generation(channel, r.message_id));
+    let acked = before.iter().rfind(|ack| lasts(ack.generation)).or(before.last()).map(|ack| ack.generation);
+    let generation = shown.or(acked).unwrap_or(channel);
     // A call that meets a deletion may find nothing.
-    let owed = before.iter().filter(|ack| ack.era == era && (shown.is_some() || lasts(era)));
+    let owed = before.iter().filter(|ack| ack.generation == generation && (shown.is_some() || lasts(generation)));
     let low = owed.map(|ack| ack.seq).max().unwrap_or(0);
     // The disks may have lost, by the time of the answer, what it saw.
-    let gone = h.era_ends.keys().filter(|e| h.named(**e) == channel && !lasts(**e) && (**e == era || !is_read));
+    let gone = h
+        .generation_ends
+        .keys()
+        .filter(|e| h.channel_of_generation(**e) == channel && !lasts(**e) && (**e == generation || !is_read));
     let high = gone.map(|e| logs[*e as usize].len() as u64).fold(high, u64::max);
-    (if is_read { era } else { channel }, low, high)
+    (if is_read { generation } else { channel }, low, high)
 }
 
 #[cfg(test)]
