@@ -71,6 +71,8 @@ pub enum Mutant {
     HerdFirst,
     /// A slot's new leader takes up only the channels that are dirty on its own disk.
     DirtyOfLeaderOnly,
+    /// A channel's leader that does not lead the slot pushes to the members that its own replica of the slot has.
+    StandInPushes,
     /// A question whose leader is gone is neither asked again nor refused.
     AskForgotten,
     /// A leader answers by its tables without a beat.
@@ -355,7 +357,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// Those that several nodes are needed to notice, except those that tests in `core/tests/` catch.
-    pub const CLUSTER: [Self; 24] = [
+    pub const CLUSTER: [Self; 25] = [
         Self::TruncateKeepsDedupRows,
         Self::TruncateKeepsAudience,
         Self::FollowerIndexMissing,
@@ -368,6 +370,7 @@ impl Mutant {
         Self::TakenBehindGap,
         Self::GoneAndBackAtFailover,
         Self::ArrearsForgotten,
+        Self::StandInPushes,
         Self::FollowerForgotten,
         Self::FetchesNumberedAnew,
         Self::CommitTakenForDurable,

@@ -139,6 +139,9 @@ impl Channels {
         let Facts::Known(assignment) = channel.control.facts.clone() else { return };
         let me = ctx.replica();
         let (key, slot, activation) = (channel.key.clone(), channel.slot, channel.activation);
+        // A deletion that came with a snapshot of the slot has ended nothing yet.
+        self.void(ctx, index, assignment.as_ref().map_or(0, |a| a.void()));
+        let channel = &mut self.slab[index as usize];
         let assignment = assignment.filter(|a| !a.deleted);
         if channel.control.has_deletions() {
             return self.decide_deletion(ctx, slots, index, assignment);
@@ -293,8 +296,8 @@ impl Channels {
         from: Replica,
         report: Report,
     ) {
-        // It may have debts that only the slot's leader can record.
-        if !ctx.config.hooks.feeds.is_empty() && from != ctx.replica() {
+        // It may have debts that only the slot's leader can record, or messages whose readers only that one knows.
+        if from != ctx.replica() {
             self.tend(ctx, slots, key);
         }
         let Some(index) = self.by_key.get(key).copied() else { return };

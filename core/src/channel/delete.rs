@@ -81,6 +81,11 @@ impl Channels {
     pub fn on_deleted(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey, generation: u64) {
         // Without room it stays until somebody looks at it: whoever does learns first that it is void.
         let Some(index) = self.ensure(ctx, slots, key) else { return };
+        self.void(ctx, index, generation);
+    }
+
+    /// Generations up to this one are over.
+    pub(super) fn void(&mut self, ctx: &mut Ctx, index: u32, generation: u64) {
         let channel = &mut self.slab[index as usize];
         channel.head.void(generation);
         if channel.phase == Phase::Running {

@@ -52,6 +52,13 @@ impl Channels {
     /// Pushes what can leave, and notes what the rest waits for.
     pub(super) fn dispatch(&mut self, ctx: &mut Ctx, index: u32) {
         let Some(channel) = self.slab.get_mut(index as usize).filter(|channel| channel.leading) else { return };
+        channel.stands_in &= !channel.control.is_wanted();
+        let waits = channel.waits_for_slot_leader();
+        let waits = ctx.plant(Mutant::StandInPushes, waits, false);
+        if waits {
+            channel.ask_at = channel.ask_at.min(ctx.now.mono + limits::READ_RETRY);
+            return channel.arm(ctx, index);
+        }
         channel.take_accepted(ctx, index);
         while channel.outgoing.may_push() && channel.step_dispatch(ctx, index) {
             channel.take_accepted(ctx, index);
@@ -169,6 +176,12 @@ impl Channels {
 }
 
 impl Channel {
+    /// A fence round elects whoever has most of the channel, however far that node lags in the slot. The members that it has may be
+    /// older than the messages, so it leaves these to the slot's leader, who takes the channel over.
+    pub(super) fn waits_for_slot_leader(&self) -> bool {
+        self.stands_in && self.leading && !self.outgoing.is_empty() && kind::pair(&self.key).is_none()
+    }
+
     fn take_accepted(&mut self, ctx: &mut Ctx, index: u32) {
         while let Some(push) = self.outgoing.pending.as_mut().and_then(|pending| pending.take_accepted()) {
             offline::tell_transient(ctx, &push.deliveries, &push.absent);

@@ -108,6 +108,8 @@ struct Channel {
     fault: Option<StoreFault>,
     /// This replica leads.
     leading: bool,
+    /// It began to lead while the slot was led elsewhere, and that has not changed.
+    stands_in: bool,
     scheduled: bool,
     in_flush_list: bool,
     opening: Opening,
@@ -381,6 +383,7 @@ impl Channel {
             phase: Phase::Loading,
             fault: None,
             leading: false,
+            stands_in: false,
             scheduled: false,
             in_flush_list: false,
             opening: Opening::Not,

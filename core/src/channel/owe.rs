@@ -249,8 +249,8 @@ impl Channel {
         draft.parts.push(part);
     }
 
-    /// Its slot is led elsewhere, so it cannot record. A leader of the slot that hears of it takes the channel over, with its arrears.
-    fn call_slot_leader(&self, ctx: &mut Ctx, slots: &Slots) {
+    /// Its slot is led elsewhere, so it cannot go on. A leader of the slot that hears of it takes the channel over, with its arrears.
+    pub(super) fn call_slot_leader(&self, ctx: &mut Ctx, slots: &Slots) {
         let leader = slots.leader(self.slot).filter(|leader| *leader != ctx.replica());
         if let (Some(to), Some(group)) = (leader, self.group.as_ref().filter(|group| group.epoch_committed())) {
             ctx.post_report(to, &self.key, self.head.row().generation, Report::Ready { epoch: group.epoch() });

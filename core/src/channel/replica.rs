@@ -292,6 +292,7 @@ impl Channels {
             return;
         }
         channel.last_active = ctx.now.mono;
+        channel.stands_in = !channel.control.is_wanted();
         channel.appended.begin();
         channel.begin_arrears(ctx, index);
         channel.schedule(ctx, index);

@@ -33,6 +33,9 @@ impl Channels {
         let channel = &mut self.slab[index as usize];
         if channel.ask_at <= now {
             channel.ask_at = Instant::NEVER;
+            if channel.waits_for_slot_leader() {
+                channel.call_slot_leader(ctx, slots);
+            }
             channel.retry_arrears(ctx, index);
             channel.schedule(ctx, index);
             self.on_opening_timer(ctx, slots, index);
