@@ -23,6 +23,8 @@ pub const BAN_CLOSE: Duration = Duration::ZERO;
 pub const TOKEN_KICK_CLOSE: Duration = Duration::from_secs(10);
 /// A graceful stop finishes commits within this.
 pub const STOP_GRACE: Duration = Duration::from_secs(5);
+/// Connections that are closed at the end of the grace have so long to take what is written to them.
+pub const STOP_CLOSE: Duration = Duration::from_millis(500);
 /// Channels that a stop brings to rest in one write.
 pub const SEAL_BATCH: u32 = 4_096;
 /// Time until those are looked at again that were still handing something on.

@@ -90,15 +90,19 @@ impl Shard {
         }
     }
 
-    /// Another round is due, or the grace is over.
+    /// Another round is due, or the grace is over, or the time for connections to close.
     pub(super) fn on_stop_timer(&mut self) {
         self.stop_timer_at = Instant::NEVER;
-        match self.stopping {
-            Some(end) if self.ctx.now.mono < end => self.ctx.arm(Timer::Stop, &mut self.stop_timer_at, end),
-            _ => {
-                self.seal.late_from = Some(self.ctx.next_op());
-                self.conns.stop(&mut self.ctx, true);
-            }
+        let Some(end) = self.stopping else { return };
+        if self.ctx.now.mono < end {
+            return self.ctx.arm(Timer::Stop, &mut self.stop_timer_at, end);
+        }
+        self.seal.late_from.get_or_insert(self.ctx.next_op());
+        self.conns.stop(&mut self.ctx, true);
+        // The shell looks whether it may end when a step is over.
+        let closed = end + limits::STOP_CLOSE;
+        if self.ctx.now.mono < closed {
+            self.ctx.arm(Timer::Stop, &mut self.stop_timer_at, closed);
         }
     }
 }

@@ -21,15 +21,15 @@ impl<'a> ShardView<'a> {
         self.shard.ready && !self.shard.conns.is_cut_off()
     }
 
-    /// A graceful stop has finished: no SEND and no call is owed its answer, all connections are closed, nothing waits for the disk, and
-    /// what was handed on is written down, unless the grace was too short for that.
+    /// A graceful stop has finished: no SEND and no call is owed its answer, all connections are closed or have had their time for it,
+    /// nothing waits for the disk, and what was handed on is written down, unless the grace was too short for that.
     #[must_use]
     pub fn stopped(&self) -> bool {
         let s = self.shard;
         let late = s.stopping.is_some_and(|end| s.ctx.now.mono >= end);
         (late || (s.sealed() && s.calls.is_empty() && s.ctx.asks.calls() == 0 && s.feeds.has_stopped()))
             && s.stopping.is_some()
-            && s.conns.is_empty()
+            && (s.conns.is_empty() || s.stopping.is_some_and(|end| s.ctx.now.mono >= end + crate::limits::STOP_CLOSE))
             && s.has_written()
             && s.ctx.outputs_waiting() == 0
     }

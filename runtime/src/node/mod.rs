@@ -36,7 +36,7 @@ use wukong_core::limits;
 /// Slots of a node; fixed at the first start.
 pub const SLOTS: u16 = 64;
 pub const SHARDS_MAX: u8 = 16;
-/// Beyond the core's own limit for a graceful stop: closing connections takes 2 s at most.
+/// Beyond the core's own limit for a graceful stop: connections close, and what was written within it is synced.
 const STOP_MARGIN: Duration = Duration::from_millis(2_500);
 /// How often a start looks whether all slots have leaders.
 const LOOK: Duration = Duration::from_millis(50);
