@@ -117,9 +117,11 @@ impl Channels {
         channels: impl IntoIterator<Item = ChannelKey>,
     ) {
         for key in channels {
-            // A page may come when its slot is led elsewhere: whoever leads it reads the list anew.
-            if self.tend(ctx, slots, &key).is_none() && slots.leads(slot_of(&key.id, ctx.config.slots)) {
-                self.backlog.push_back(key);
+            match self.tend(ctx, slots, &key) {
+                Some(index) => self.slab[index as usize].may_owe = true,
+                None if slots.leads(slot_of(&key.id, ctx.config.slots)) => self.backlog.push_back(key),
+                // A page may come when its slot is led elsewhere: whoever leads it reads the list anew.
+                None => {}
             }
         }
     }

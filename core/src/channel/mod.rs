@@ -110,6 +110,8 @@ struct Channel {
     leading: bool,
     /// It began to lead while the slot was led elsewhere, and that has not changed.
     stands_in: bool,
+    /// It was taken up as a dirty one, so it is again if the store could not read it just then.
+    may_owe: bool,
     scheduled: bool,
     in_flush_list: bool,
     opening: Opening,
@@ -384,6 +386,7 @@ impl Channel {
             fault: None,
             leading: false,
             stands_in: false,
+            may_owe: false,
             scheduled: false,
             in_flush_list: false,
             opening: Opening::Not,

@@ -3,6 +3,7 @@
 
 use super::{Channel, Channels, Phase};
 use crate::ctx::{Ctx, PersistWaiter, Timer};
+use crate::error::StoreFault;
 use crate::limits;
 use crate::mutants::Mutant;
 use crate::output::PersistClass;
@@ -112,12 +113,16 @@ impl Channels {
     }
 
     fn forget(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
+        let channel = &self.slab[index as usize];
+        let unread = (channel.may_owe && channel.fault == Some(StoreFault::Io)).then(|| channel.key.clone());
         self.leave(ctx, index);
+        self.activate_dirty(ctx, slots, unread);
         while let Some(key) = self.backlog.pop_front() {
-            if self.tend(ctx, slots, &key).is_none() {
+            let Some(index) = self.tend(ctx, slots, &key) else {
                 self.backlog.push_front(key);
                 break;
-            }
+            };
+            self.slab[index as usize].may_owe = true;
         }
     }
 }
