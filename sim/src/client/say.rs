@@ -114,6 +114,8 @@ impl<M: Machine> World<M> {
                     key = e.no.clone();
                     log = e.channel;
                     draft.flags = e.flags;
+                    // It is stored if the earlier one is not, and no command expires (see `draft`).
+                    draft.expire = if e.flags.sync_once() { 0 } else { draft.expire };
                 }
                 None => draft.wrong = Wrong::Nothing,
             }
