@@ -151,17 +151,20 @@ fn a_file_configures_and_is_judged_alike_by_check_and_run() {
     assert_eq!(server.api().get("/varz").status, 401, "the token of the file is wanted");
     let log = server.log();
     assert_says(&log, &[&format!("config      {path}"), " WARN ", "WK_WEBHOOK_ENABLED does nothing"]);
-    let (_, last) = log.split_once("Ready after").expect("it serves");
-    assert_says(last, &["warning     tokenAuth ("]);
+    wait_for("the warning to be repeated at the end", Duration::from_secs(20), || {
+        server.log().split_once("Ready after")?.1.contains("warning     tokenAuth (").then_some(())
+    });
 }
 
-/// The log and what the start tells go to the same place here: a full disk, a reader that is gone, and one that reads nothing while
-/// somebody else fills its pipe.
+/// The log and what the start tells go to the same place here: a full disk, a reader that is gone, and one that reads nothing after
+/// somebody else has filled its pipe.
 #[test]
 fn a_log_that_cannot_be_written_costs_lines_only() {
     let run = "exec \"$0\" \"$@\"";
-    let full_pipe = format!("{{ cat /dev/zero & {run} 2>&1; }} | sleep 20");
-    for place in [format!("{run} >/dev/full 2>&1"), format!("{run} 2>&1 | true"), full_pipe] {
+    // `cat` ends when the reader has gone, and `dd` when the pipe is full.
+    let gone = format!("{{ cat /dev/zero 2>/dev/null; {run} 2>&1; }} | true");
+    let full_pipe = format!("{{ dd if=/dev/zero of=/dev/stdout oflag=nonblock 2>/dev/null; {run} 2>&1; }} | sleep 20");
+    for place in [format!("{run} >/dev/full 2>&1"), gone, full_pipe] {
         let under = ["sh", "-c", &place].map(Into::into).to_vec();
         let mut server = Server::start(Options { under, ..Options::default() });
         let mut client = Connection::connect(&server.tcp(), &Login::new("ann")).expect("a login");

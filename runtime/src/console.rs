@@ -127,15 +127,14 @@ mod tests {
         let written = 1_000 - usize::try_from(dropped).unwrap();
 
         // It reads again: what follows is whole, and it is said how much is missing.
-        let reading = std::thread::spawn(move || {
-            let mut all = String::new();
-            reader.read_to_string(&mut all).map(|_| all)
-        });
-        std::thread::sleep(Duration::from_millis(100));
+        let whole: String = (0..written).map(line).collect();
+        let mut all = vec![0; whole.len()];
+        reader.read_exact(&mut all).unwrap();
+        assert!(all == whole.as_bytes(), "what was written is whole");
         console.write_lines(b"again\n");
         drop(console);
-        let all = reading.join().unwrap().unwrap();
-        assert!(all.starts_with(&(0..written).map(line).collect::<String>()), "what was written is whole");
+        let mut all = whole;
+        reader.read_to_string(&mut all).unwrap();
         let end = format!("\n... {dropped} lines are missing here: they could not be written\nagain\n");
         assert!(all.ends_with(&end), "{}", &all[all.len() - 200..]);
     }

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use tokio_rustls::TlsAcceptor;
-use wukong_tests::support::TempDir;
+use wukong_tests::support::{TempDir, wait_for};
 
 #[test]
 fn calls_over_http_are_signed_and_keep_what_the_url_says() {
@@ -80,6 +80,16 @@ fn webhooks_yield_the_processor_and_checks_do_not() {
     assert_eq!((nice("hooks"), nice("webhooks")), (nice("shard-0"), (nice("shard-0") + 10).min(19)));
 }
 
+/// Whether any socket that called this port has not been closed by the caller.
+fn is_connected_to(port: u16) -> bool {
+    const OPEN: [&str; 2] = ["01", "08"]; // ESTABLISHED, CLOSE_WAIT
+    let remote = format!(":{port:04X}");
+    std::fs::read_to_string("/proc/net/tcp").unwrap().lines().any(|row| {
+        let row: Vec<&str> = row.split_whitespace().collect();
+        row[2].ends_with(&remote) && OPEN.contains(&row[3])
+    })
+}
+
 #[test]
 fn connections_are_used_again_and_a_closed_one_costs_no_call() {
     for way in [HTTP, GRPC] {
@@ -88,6 +98,8 @@ fn connections_are_used_again_and_a_closed_one_costs_no_call() {
         for n in 1..=12 {
             if n > 10 {
                 w.listen();
+                let port = w.port.number();
+                wait_for("the server to close its end", PATIENCE, || (!is_connected_to(port)).then_some(()));
             }
             w.send(json!({}));
             assert_eq!(w.feed(NOTIFY, |feed| feed["accepted"] == n)["calls"], n, "{way}");

@@ -122,7 +122,7 @@ fn a_file_starts_when_it_is_complete_again_when_it_changes_and_stops_when_it_goe
     w.install("a", probe("a", 1));
     let begun = Instant::now();
     while begun.elapsed() < Duration::from_secs(3) {
-        std::thread::sleep(Duration::from_millis(250));
+        std::thread::sleep(Duration::from_millis(25));
         File::options().append(true).open(w.file("a")).unwrap().write_all(b"# more\n").unwrap();
     }
     assert_eq!(w.processes("a"), (0, 0));

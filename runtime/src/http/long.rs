@@ -268,7 +268,7 @@ mod tests {
     #[test]
     fn whoever_takes_slowly_makes_room() {
         block_on(async {
-            let answers = Answers::new(4 * MIB, Duration::from_millis(600));
+            let answers = Answers::new(4 * MIB, Duration::from_secs(5));
             let seat = Arc::new(Guests::new(1).admit(std::net::Ipv4Addr::LOCALHOST.into()).await);
             let text = "x".repeat(PIECE);
             let held = answers.reserve(4 * MIB).await.unwrap();
@@ -277,8 +277,9 @@ mod tests {
             let ends = async {
                 seat.told_to_leave().await;
                 drop(slow);
+                Ok(())
             };
-            let (next, ()) = tokio::join!(answers.reserve(4 * MIB), ends);
+            let next = tokio::try_join!(answers.reserve(4 * MIB), ends);
             assert!(next.is_ok());
         });
     }

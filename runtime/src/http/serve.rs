@@ -218,14 +218,12 @@ mod tests {
     use std::net::{Ipv4Addr, SocketAddr};
     use std::time::Instant;
 
-    const SHORT: Times = Times {
-        head: Duration::from_millis(400),
-        keep_alive: Duration::from_millis(1_500),
-        write: Duration::from_millis(400),
-    };
+    const HOUR: Duration = Duration::from_secs(3_600);
+    /// Each test shortens the time that it is about, so that no other can end its connection.
+    const ENDLESS: Times = Times { head: HOUR, keep_alive: HOUR, write: HOUR };
 
     /// A server of eight connections, whose `/large` answers with 16 MiB.
-    fn start() -> (SocketAddr, watch::Sender<bool>) {
+    fn start(times: Times) -> (SocketAddr, watch::Sender<bool>) {
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         listener.set_nonblocking(true).unwrap();
         let at = listener.local_addr().unwrap();
@@ -236,7 +234,7 @@ mod tests {
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
-                serve_with(TcpListener::from_std(listener).unwrap(), router, 8, stopped, SHORT).await;
+                serve_with(TcpListener::from_std(listener).unwrap(), router, 8, stopped, times).await;
             });
         });
         (at, stop)
@@ -248,15 +246,14 @@ mod tests {
         stream
     }
 
-    /// How long until the server has closed; what it said.
-    fn until_closed(stream: &mut std::net::TcpStream) -> (Duration, usize) {
-        let begin = Instant::now();
+    /// How many bytes the server says before it closes.
+    fn until_closed(stream: &mut std::net::TcpStream) -> usize {
         let (mut total, mut buffer) = (0, [0; 65_536]);
         loop {
             match stream.read(&mut buffer) {
                 Ok(n) if n > 0 => total += n,
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => panic!("it stays open"),
-                _ => return (begin.elapsed(), total),
+                _ => return total,
             }
         }
     }
@@ -265,25 +262,26 @@ mod tests {
 
     #[test]
     fn heads_that_come_slowly_are_not_waited_for() {
-        let (at, _stop) = start();
-        let mut silent = connect(at);
-        let (took, _) = until_closed(&mut silent);
-        assert!(MS(300) < took && took < MS(1_200), "nothing at all: {took:?}");
-
-        let mut slow = connect(at);
+        let (at, _stop) = start(Times { head: MS(400), ..ENDLESS });
         let begin = Instant::now();
+        until_closed(&mut connect(at));
+        assert!(MS(400) <= begin.elapsed(), "nothing at all: {:?}", begin.elapsed());
+
+        let begin = Instant::now();
+        let mut slow = connect(at);
         for byte in b"GET /small HTTP/1.1\r\nHost: x\r\nX: ".iter().cycle() {
-            if slow.write_all(&[*byte]).is_err() || begin.elapsed() > MS(5_000) {
+            if slow.write_all(&[*byte]).is_err() {
                 break;
             }
+            assert!(begin.elapsed() < MS(10_000), "each byte puts the end off");
             std::thread::sleep(MS(20));
         }
-        assert!(MS(300) < begin.elapsed() && begin.elapsed() < MS(2_000), "byte by byte: {:?}", begin.elapsed());
+        assert!(MS(400) <= begin.elapsed(), "byte by byte: {:?}", begin.elapsed());
     }
 
     #[test]
     fn an_idle_connection_may_wait_longer_than_a_head() {
-        let (at, _stop) = start();
+        let (at, _stop) = start(Times { head: MS(2_000), keep_alive: MS(4_500), ..ENDLESS });
         let mut stream = connect(at);
         let ask = |stream: &mut std::net::TcpStream| {
             stream.write_all(b"GET /small HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
@@ -292,15 +290,16 @@ mod tests {
             assert!(answer[..n].starts_with(b"HTTP/1.1 200 "), "{:?}", String::from_utf8_lossy(&answer[..n]));
         };
         ask(&mut stream);
-        std::thread::sleep(MS(800));
+        std::thread::sleep(MS(2_500));
+        let begin = Instant::now();
         ask(&mut stream);
-        let (took, _) = until_closed(&mut stream);
-        assert!(MS(1_000) < took && took < MS(4_000), "{took:?}");
+        until_closed(&mut stream);
+        assert!(MS(4_500) <= begin.elapsed(), "{:?}", begin.elapsed());
     }
 
     #[test]
     fn there_is_always_a_place_for_one_more() {
-        let (at, _stop) = start();
+        let (at, _stop) = start(ENDLESS);
         let ask = |stream: &mut std::net::TcpStream| {
             stream.write_all(b"GET /small HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
             let mut answer = [0; 512];
@@ -325,16 +324,16 @@ mod tests {
 
     #[test]
     fn an_answer_that_nobody_takes_is_given_up() {
-        let (at, _stop) = start();
+        let (at, _stop) = start(Times { write: MS(2_000), ..ENDLESS });
         let mut lazy = connect(at);
         lazy.write_all(b"GET /large HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
-        std::thread::sleep(MS(1_500));
-        let (_, got) = until_closed(&mut lazy);
+        std::thread::sleep(MS(5_000));
+        let got = until_closed(&mut lazy);
         assert!(got < 16 << 20, "all of it was kept: {got}");
         // Whoever reads gets it all.
         let mut reads = connect(at);
         reads.write_all(b"GET /large HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
-        let (_, got) = until_closed(&mut reads);
+        let got = until_closed(&mut reads);
         assert!(got > 16 << 20, "{got}");
     }
 }

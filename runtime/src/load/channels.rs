@@ -19,6 +19,9 @@ use super::verify::Expected;
 const BURST: u32 = 128;
 /// Messages without SENDACK while a store is filled as fast as the server takes them.
 const FILL_UNACKED: u64 = 2_000;
+/// How long after the end of a phase messages still leave that were due in it; ns. Without them a pause of this program at the end
+/// would be missing from the figures.
+const OVERTIME: u64 = 2_000_000_000;
 
 /// What a connection is there for.
 #[derive(Clone, Debug)]
@@ -227,7 +230,8 @@ impl Channels {
             if cpu_before.is_none() && now >= from {
                 cpu_before = Some((cpu(server), cpu(Some(Process::own()))));
             }
-            if now >= end || self.phase.aborted.is_some() {
+            let all_sent = due_of(next) >= end;
+            if now >= end + if all_sent { 0 } else { OVERTIME } || self.phase.aborted.is_some() {
                 break;
             }
             let tick = begin + second * 1_000_000_000;

@@ -166,8 +166,9 @@ mod tests {
         let own = Process::own();
         let before = own.cpu_seconds().unwrap();
         let start = std::time::Instant::now();
-        while start.elapsed().as_millis() < 60 {}
-        assert!(own.cpu_seconds().unwrap() > before);
+        while own.cpu_seconds().unwrap() <= before {
+            assert!(start.elapsed().as_secs() < 30, "spinning takes no processor time");
+        }
         assert!(own.resident_bytes().unwrap() > 100_000);
         assert!(own.written_bytes().is_ok());
         assert!(!own.cpu_by_thread().unwrap().is_empty());

@@ -22,18 +22,22 @@ fn target(fault: Fault) -> Target {
     }
 }
 
-/// 20 pairs, 200 messages; returns the phase and the kinds of flaws.
-fn pairs(fault: Fault) -> (Phase, Vec<&'static str>) {
+/// Only a test that fails waits so long.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+fn twenty_pairs(fault: Fault) -> Channels {
     let messages = Messages::new(random());
     let plan = plan::pairs(&messages.run(), 20);
-    let mut pairs = Channels::start(&target(fault), messages, plan, 100).unwrap();
-    let mut ticks = 0;
-    let mut watch = |_: &Tick| {
-        ticks += 1;
-        ControlFlow::Continue(())
-    };
+    Channels::start(&target(fault), messages, plan, 100).unwrap()
+}
+
+/// 20 pairs, 200 messages; returns the phase and the kinds of flaws.
+fn pairs(fault: Fault) -> (Phase, Vec<&'static str>) {
+    let mut pairs = twenty_pairs(fault);
+    let mut watch = |_: &Tick| ControlFlow::Continue(());
     pairs.run(400.0, Duration::from_millis(100), Duration::from_millis(500), None, &mut watch).unwrap();
-    pairs.drain(Duration::from_millis(300)).unwrap();
+    let leaves_something_out = matches!(fault, Fault::NoAck | Fault::NoDelivery | Fault::Hangs);
+    pairs.drain(if leaves_something_out { Duration::from_millis(300) } else { PATIENCE }).unwrap();
     let phase = pairs.settled();
     let (flaws, ..) = pairs.finish();
     (phase, flaws.counts().keys().copied().collect())
@@ -50,6 +54,19 @@ fn a_good_server_has_figures() {
     let figures = report.phase(&phase);
     assert_eq!(figures["rate_due"], 400.0);
     assert!(report.text().contains("SENDACK"));
+}
+
+#[test]
+fn what_was_due_while_the_generator_paused_is_sent_after_the_end() {
+    let mut pairs = twenty_pairs(Fault::None);
+    // Asked after one second. By the time it returns the phase is over, and more than a burst is due.
+    let mut pause = |_: &Tick| {
+        std::thread::sleep(Duration::from_millis(500));
+        ControlFlow::Continue(())
+    };
+    let phase = pairs.run(400.0, Duration::ZERO, Duration::from_millis(1_500), None, &mut pause).unwrap();
+    assert_eq!(phase.sent, 600);
+    assert!(phase.lag.max() >= 490_000, "the pause is in the figures: {} µs", phase.lag.max());
 }
 
 #[test]
@@ -104,7 +121,10 @@ fn idle_connections_and_first_acks() {
 
 #[test]
 fn what_counts_as_sustained() {
-    let phase = pairs(Fault::None).0;
+    let mut phase =
+        Phase { sent: 200, owed: 200, acked_in_time: 196, delivered_in_time: 196, ..Phase::new(400.0, 0.5) };
+    phase.ack.record_n(1_000, 200).expect("in range");
+    phase.recv.record_n(1_000, 200).expect("in range");
     assert_eq!(saturate::not_sustained(&phase, true), None);
     let why = saturate::not_sustained(&phase, false).unwrap();
     assert!(why.contains("outstanding"));

@@ -175,14 +175,14 @@ fn talk_once(at: Listening, round: usize) {
     }
 }
 
-/// An address that was free a moment ago.
-fn free() -> SocketAddr {
-    std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|l| l.local_addr()).unwrap()
+/// An address that was free a moment ago, at a host of its own: whoever asks 127.0.0.1 for any port does not take it.
+fn free(host: u8) -> SocketAddr {
+    std::net::TcpListener::bind((Ipv4Addr::new(127, 0, 0, host), 0)).and_then(|l| l.local_addr()).unwrap()
 }
 
 #[test]
 fn nodes_of_one_cluster_link_and_one_of_another_does_not() {
-    let (folders, at) = ([1, 2].map(|n| Folder::new(&format!("peer-{n}"))), [free(), free()]);
+    let (folders, at) = ([1, 2].map(|n| Folder::new(&format!("peer-{n}"))), [free(2), free(3)]);
     let with = |index: usize, cluster| {
         let (me, other) = (index as u16 + 1, 2 - index as u16);
         let peers = PeerOptions {

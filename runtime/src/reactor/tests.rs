@@ -402,7 +402,7 @@ fn a_close_writes_what_was_handed_over_before() {
     stream.write_all(b"!bye").unwrap();
     let mut all = Vec::new();
     // Bytes that the server never reads must not turn the close into a reset.
-    std::thread::sleep(Duration::from_millis(50));
+    server.wait_for("socket_reads", 1);
     stream.write_all(b"more").unwrap();
     stream.read_to_end(&mut all).unwrap();
     assert_eq!(all.len(), 64 * 16_384);

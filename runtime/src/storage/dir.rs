@@ -64,7 +64,7 @@ pub struct DataDir {
     identity: Identity,
     standing: Standing,
     incarnation: Incarnation,
-    _lock: File,
+    _lock: Lock,
 }
 
 impl DataDir {
@@ -240,7 +240,7 @@ pub struct Held {
     path: PathBuf,
     found: Found,
     /// None: there is no lock file, so no server has it.
-    _lock: Option<File>,
+    _lock: Option<Lock>,
 }
 
 impl Held {
@@ -249,10 +249,7 @@ impl Held {
     pub fn take(path: &Path) -> Result<Self, OpenError> {
         refuse_foreign(path)?;
         let lock = match File::open(path.join("LOCK")) {
-            Ok(mut lock) => {
-                lock_exclusively(path, &mut lock)?;
-                Some(lock)
-            }
+            Ok(file) => Some(lock_exclusively(path, file)?),
             Err(e) if e.kind() == io::ErrorKind::NotFound => None,
             Err(e) => return Err(OpenError::io(format!("open {}", path.join("LOCK").display()))(e)),
         };
@@ -310,22 +307,34 @@ fn refuse_foreign(path: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-fn lock(dir: &Path) -> Result<File, OpenError> {
+/// The file `LOCK`, held.
+#[derive(Debug)]
+struct Lock(File);
+
+impl Drop for Lock {
+    /// Closing is not enough: a child that another thread has just forked shares the lock until it runs its program.
+    fn drop(&mut self) {
+        let _ = rustix::fs::flock(&self.0, FlockOperation::Unlock);
+    }
+}
+
+fn lock(dir: &Path) -> Result<Lock, OpenError> {
     let path = dir.join("LOCK");
     let doing = || format!("lock {}", path.display());
     let mut options = File::options();
-    let mut file =
+    let file =
         options.read(true).write(true).create(true).truncate(false).open(&path).map_err(OpenError::io(doing()))?;
-    lock_exclusively(dir, &mut file)?;
-    file.set_len(0)
-        .and_then(|()| file.write_all(format!("pid {}\n", std::process::id()).as_bytes()))
+    let mut lock = lock_exclusively(dir, file)?;
+    lock.0
+        .set_len(0)
+        .and_then(|()| lock.0.write_all(format!("pid {}\n", std::process::id()).as_bytes()))
         .map_err(OpenError::io(doing()))?;
-    Ok(file)
+    Ok(lock)
 }
 
-fn lock_exclusively(dir: &Path, file: &mut File) -> Result<(), OpenError> {
-    match rustix::fs::flock(&*file, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(()),
+fn lock_exclusively(dir: &Path, mut file: File) -> Result<Lock, OpenError> {
+    match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(Lock(file)),
         Err(rustix::io::Errno::WOULDBLOCK) => {
             let mut text = String::new();
             // The pid is only there to help; without it the message is still true.

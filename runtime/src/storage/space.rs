@@ -133,7 +133,11 @@ mod tests {
     fn low_space_is_told_once_and_its_return_too() {
         let folder = std::env::temp_dir();
         let pretend = folder.join(format!("wukongim-space-{}", std::process::id()));
-        let pretended = |free: u64| fs::write(&pretend, free.to_string()).unwrap();
+        // In one step, or the watch could find the file empty.
+        let pretended = |free: u64| {
+            let next = pretend.with_extension("next");
+            fs::write(&next, free.to_string()).and_then(|()| fs::rename(&next, &pretend)).unwrap();
+        };
         pretended(10);
         let (told, heard) = channel();
         let tell = Box::new(move |low| told.send(low).unwrap());

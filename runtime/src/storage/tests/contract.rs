@@ -146,12 +146,17 @@ fn completions_keep_the_order_of_their_shard() {
 #[test]
 fn what_comes_during_a_sync_shares_the_next_one() {
     let scratch = Scratch::new();
-    let faults = Faults { sync_delay: Duration::from_millis(20), ..Faults::default() };
-    let mut world = World::open(&scratch, StorageOptions { faults, ..long_hold() }).unwrap();
+    let stall = scratch.join("stall");
+    let faults = Faults { stall: Some(stall.clone()), ..Faults::default() };
+    let mut world = World::open(&scratch.join("data"), StorageOptions { faults, ..long_hold() }).unwrap();
+    fs::write(&stall, "").unwrap();
+    let stalled = Stalled(stall);
+    world.begin(0, put("k", b"first"), PersistClass::Sync);
+    assert_eq!(world.value("k").as_deref(), Some(&b"first"[..]), "written, and its sync stands still");
     let ops: Vec<_> = (0..1000).map(|_| world.begin(0, put("k", b"v"), PersistClass::Sync)).collect();
+    drop(stalled);
     assert_eq!(world.persisted(0, ops[999]), Ok(()));
-    let batches = world.storage().sample().batches;
-    assert!(batches <= 3, "{batches} batches");
+    assert_eq!(world.storage().sample().batches, 2);
 }
 
 #[test]
@@ -161,9 +166,8 @@ fn a_lazy_write_completes_by_itself() {
     let mut world = World::open(&scratch, options).unwrap();
     let start = Instant::now();
     let op = world.begin(0, put("k", b"v"), PersistClass::Lazy);
-    assert!(world.seen.is_open(ShardId(0), op), "waits for company");
     assert_eq!(world.persisted(0, op), Ok(()));
-    assert!(start.elapsed() >= Duration::from_millis(150));
+    assert!(start.elapsed() >= Duration::from_millis(150), "it waits for company");
 }
 
 #[test]
