@@ -322,6 +322,18 @@ impl<M: Machine> World<M> {
         head_of(disk, slots, key).zip(record).is_some_and(|(head, record)| head.generation <= record.void())
     }
 
+    /// The channels of which every replica must get all entries. Without anti-entropy, nothing but a new message wakes one that
+    /// settled while somebody was away.
+    pub(super) fn repaired_channels(&self) -> BTreeSet<ChannelIx> {
+        if self.sc.node.audit || self.nodes.len() == 1 {
+            return (0..self.history.channels.len() as ChannelIx).collect();
+        }
+        let events = self.history.events.iter().rev().take_while(|(_, event)| *event != Happened::Quiet);
+        let stored =
+            |event: &Happened| if let Happened::Stored { channel, .. } = event { Some(*channel) } else { None };
+        events.filter_map(|(_, event)| stored(event)).collect()
+    }
+
     /// Something that the nodes do not have in common yet.
     pub(super) fn unlike(&self) -> Option<String> {
         if !self.watches_replicas() {
@@ -337,16 +349,7 @@ impl<M: Machine> World<M> {
         if row.is_some() {
             return row;
         }
-        let channels: BTreeSet<ChannelIx> = if self.sc.node.audit {
-            (0..self.history.channels.len() as ChannelIx).collect()
-        } else {
-            // Nothing but a new message wakes a channel that settled while somebody was away.
-            let events = self.history.events.iter().rev().take_while(|(_, event)| *event != Happened::Quiet);
-            let stored =
-                |event: &Happened| if let Happened::Stored { channel, .. } = event { Some(*channel) } else { None };
-            events.filter_map(|(_, event)| stored(event)).collect()
-        };
-        channels.into_iter().find_map(|channel| {
+        self.repaired_channels().into_iter().find_map(|channel| {
             let ids = |n: usize| {
                 if !self.sc.node.audit && self.holds_void(n, channel) {
                     return Vec::new();
