@@ -380,6 +380,8 @@ pub const SLOT_LOG_SUFFIX: u64 = 10_000;
 pub const SLOT_PAGE_BYTES: u32 = MIB as u32;
 /// Entries that a slot keeps for members that lack them: who lacks more begins at a snapshot.
 pub const SLOT_LOG_MAX: u64 = 50_000;
+/// So many times as much is kept for a member that was sent a snapshot, until it has caught up.
+pub const SNAPSHOT_CATCH_UP: u64 = 20;
 /// Bytes of a snapshot's chunk, as far as rows have not changed since; with all that did it fits a frame.
 pub const SNAPSHOT_CHUNK: usize = MIB / 2;
 /// Rows of a chunk.

@@ -51,7 +51,7 @@ pub enum Input {
         keep: u64,
     },
     /// The owner needs no entry up to here, and drops them. Of those that a member may lack the last `keep` stay: who lacks more
-    /// begins at a snapshot.
+    /// begins at a snapshot. For who has taken one, more stay (`limits::SNAPSHOT_CATCH_UP`).
     Compact {
         upto: u64,
         keep: u64,

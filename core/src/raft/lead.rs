@@ -52,6 +52,8 @@ pub struct Progress {
     pub begin_at: Instant,
     pub begin_wait: Duration,
     pub settle_acked: bool,
+    /// It asked for a snapshot, and has not come near the end of the log since.
+    pub catching_up: bool,
     /// For the planted bug M7, which checks only once.
     pub repaired: bool,
 }
@@ -114,6 +116,7 @@ impl Progress {
             begin_at: now,
             begin_wait: retry,
             settle_acked: false,
+            catching_up: false,
             repaired: false,
         }
     }

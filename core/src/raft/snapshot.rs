@@ -7,6 +7,7 @@ use super::log::Log;
 use super::message::{Message, RefuseKind, Snapshot};
 use super::tail::Tail;
 use crate::ids::{Epoch, Position};
+use crate::limits::SNAPSHOT_CATCH_UP;
 use crate::mutants::RaftMutant;
 use alloc::sync::Arc;
 use bytes::Bytes;
@@ -45,14 +46,21 @@ impl GroupCore {
     }
 
     pub(super) fn on_compact(&mut self, upto: u64, keep: u64) {
-        let held = |r: &Replica| {
-            // Whoever leads next may have to serve anybody.
-            let known = self.lead.as_ref().and_then(|lead| lead.peer_ref(*r)).filter(|p| p.durable.epoch == self.epoch);
-            known.map_or(0, |p| p.durable.index)
-        };
-        let others = self.members().members().into_iter().filter(|r| *r != self.config.me);
-        let least = others.map(|r| held(&r)).min().unwrap_or(u64::MAX);
-        self.drop_prefix(upto.min(least.max(upto.saturating_sub(keep))).min(self.hw));
+        let (me, epoch, usual) = (self.config.me, self.epoch, upto.saturating_sub(keep));
+        let mut to = upto.min(self.hw);
+        for member in self.members().members().into_iter().filter(|r| *r != me) {
+            let Some(p) = self.lead.as_mut().and_then(|lead| lead.peer(member)) else {
+                // Whoever leads next may have to serve anybody.
+                to = to.min(usual);
+                continue;
+            };
+            let held = if p.durable.epoch == epoch { p.durable.index } else { 0 };
+            p.catching_up &= held < usual;
+            // The log goes on while a snapshot is sent and restored. Cut as usual, it could leave its taker in need of the next, for ever.
+            let floor = if p.catching_up { upto.saturating_sub(keep.saturating_mul(SNAPSHOT_CATCH_UP)) } else { usual };
+            to = to.min(held.max(floor));
+        }
+        self.drop_prefix(to);
     }
 
     fn drop_prefix(&mut self, to: u64) {
@@ -146,6 +154,7 @@ impl GroupCore {
         let now = self.now;
         if let Some(p) = self.lead_mut().peer(from) {
             p.seen = Some(now);
+            p.catching_up = true;
             p.begin_at = crate::time::Instant::NEVER;
         }
         self.out.push_back(Output::ReadSnapshot { to: from, id, offset });

@@ -7,6 +7,7 @@ use super::{Cluster, Family, TICK, keys};
 use wukong_core::Input;
 use wukong_core::api::{ApiRequest, ListChange};
 use wukong_core::ids::{CallId, ChannelKey, NodeId, SlotId};
+use wukong_core::limits;
 use wukong_core::store::lists::List;
 
 #[test]
@@ -31,6 +32,38 @@ fn late_requests_for_a_snapshot_that_was_given_up_begin_one_other() {
     c.node(leader).hold_loads = false;
     c.pass(3 * SECOND);
     assert_eq!(snapshots(&c), (2, 1));
+}
+
+/// Snapshots begun and restored, when the leader writes so many entries while a follower puts the rows of one in place.
+fn snapshots_after_a_slow_restore(entries: u64) -> (u64, u64) {
+    let mut c = Cluster::with(3, 1, |config| (config.slot_log_suffix, config.slot_log_max) = (2, 2));
+    let leader = c.gateway();
+    let follower = (leader + 1) % 3;
+    let write = |c: &mut Cluster, entries: u64| {
+        for n in 0..entries {
+            c.node(leader).input(0, set_token(&format!("u{n}")));
+            c.pass(TICK);
+        }
+    };
+    c.crash(follower);
+    write(&mut c, 20);
+    c.node(leader).hold_loads = true;
+    c.start(follower);
+    c.pass(2 * SECOND);
+    (c.node(leader).hold_loads, c.node(follower).hold_loads) = (false, true);
+    c.pass(7 * SECOND);
+    write(&mut c, entries);
+    assert_eq!(count(&c, |of| of.snapshots_restored), 0);
+    c.node(follower).hold_loads = false;
+    c.pass(8 * SECOND);
+    (count(&c, |of| of.snapshots_begun), count(&c, |of| of.snapshots_restored))
+}
+
+#[test]
+fn who_restores_a_snapshot_finds_the_entries_after_it_but_not_without_end() {
+    let kept = 2 * limits::SNAPSHOT_CATCH_UP;
+    assert_eq!(snapshots_after_a_slow_restore(kept / 2), (1, 1));
+    assert_eq!(snapshots_after_a_slow_restore(kept * 2), (2, 2));
 }
 
 fn owes_rows(c: &mut Cluster) -> bool {
