@@ -1,5 +1,6 @@
 //! INV-28: a login ends the earlier connections of its uid and device flag that it must, within five seconds, and no others.
 
+use super::hooks::status::may_have_counted;
 use super::troubles::{Troubles, stood_still};
 use super::{Logs, Spans, broken, spans};
 use crate::clock::SEC;
@@ -22,9 +23,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let s = spans(h);
     let end = h.events.last().map_or(0, |(at, _)| *at);
     let slack = SEC + h.pause_max;
-    let unanswered = unanswered(h);
+    let unsure = unsure(h);
     let mut by_user: BTreeMap<(u32, u8), Vec<LinkIx>> = BTreeMap::new();
-    for (ix, l) in h.links.iter().enumerate().filter(|(ix, _)| s.connected[*ix].is_some() || unanswered.contains(ix)) {
+    for (ix, l) in h.links.iter().enumerate().filter(|(ix, _)| s.connected[*ix].is_some() || unsure.contains(ix)) {
         by_user.entry((l.user, l.flag)).or_default().push(ix as LinkIx);
     }
     let mut judged = 0;
@@ -104,11 +105,15 @@ fn may_displace(h: &History, new: LinkIx, old: LinkIx, at: u64) -> bool {
     h.links[new as usize].device_id == h.links[old as usize].device_id || master(h, new, at).yes
 }
 
-/// Connections that ended before their CONNECT was answered: whether it was accepted nobody knows.
-fn unanswered(h: &History) -> BTreeSet<usize> {
+/// Connections of which nobody knows whether they were accepted: they ended before their CONNECT was answered, or its first answer
+/// may have been lost between nodes, and token or ban refused the repeat.
+fn unsure(h: &History) -> BTreeSet<usize> {
+    let counted: BTreeSet<LinkIx> = if h.is_cluster() { may_have_counted(h).collect() } else { BTreeSet::new() };
     let mut asked: BTreeSet<usize> = (0..h.links.len()).filter(|ix| h.links[*ix].token.is_some()).collect();
     for (_, event) in &h.events {
-        if let Event::Connack { link, .. } = *event {
+        if let Event::Connack { link, reason } = *event
+            && !(matches!(reason, 2 | 19) && counted.contains(&link))
+        {
             asked.remove(&(link as usize));
         }
     }

@@ -103,6 +103,11 @@ pub(super) fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
     all
 }
 
+/// The connections that said CONNECT and may have been accepted, if only for a while.
+pub fn may_have_counted(h: &History) -> impl Iterator<Item = LinkIx> {
+    presences(h).into_values().flatten().map(|p| p.link)
+}
+
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut judged = 0;
     for feed in feeds(h, FeedKind::Status) {
