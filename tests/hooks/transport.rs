@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio_rustls::TlsAcceptor;
-use wukong_tests::support::{TempDir, wait_for};
+use wukong_tests::support::TempDir;
 
 #[test]
 fn calls_over_http_are_signed_and_keep_what_the_url_says() {
@@ -98,8 +99,11 @@ fn connections_are_used_again_and_a_closed_one_costs_no_call() {
         for n in 1..=12 {
             if n > 10 {
                 w.listen();
-                let port = w.port.number();
-                wait_for("the server to close its end", PATIENCE, || (!is_connected_to(port)).then_some(()));
+                // The server gets time to see the close, but less than after which it drops an idle connection anyway.
+                let until = Instant::now() + Duration::from_millis(700);
+                while is_connected_to(w.port.number()) && Instant::now() < until {
+                    std::thread::sleep(Duration::from_millis(5));
+                }
             }
             w.send(json!({}));
             assert_eq!(w.feed(NOTIFY, |feed| feed["accepted"] == n)["calls"], n, "{way}");

@@ -16,14 +16,10 @@ fn late_requests_for_a_snapshot_that_was_given_up_begin_one_other() {
     let leader = c.gateway();
     let follower = (leader + 1) % 3;
     c.crash(follower);
-    for n in 0..20 {
-        c.node(leader).input(0, set_token(&format!("u{n}")));
-        c.pass(TICK);
-    }
+    write(&mut c, leader, 20);
     c.node(leader).hold_loads = true;
     c.start(follower);
     c.pass(2 * SECOND);
-    let snapshots = |c: &Cluster| (count(c, |of| of.snapshots_begun), count(c, |of| of.snapshots_restored));
     assert_eq!(snapshots(&c), (1, 0));
     c.delayed.insert((follower, leader));
     c.pass(7 * SECOND);
@@ -34,36 +30,51 @@ fn late_requests_for_a_snapshot_that_was_given_up_begin_one_other() {
     assert_eq!(snapshots(&c), (2, 1));
 }
 
-/// Snapshots begun and restored, when the leader writes so many entries while a follower puts the rows of one in place.
-fn snapshots_after_a_slow_restore(entries: u64) -> (u64, u64) {
+fn write(c: &mut Cluster, leader: usize, entries: u64) {
+    for n in 0..entries {
+        c.node(leader).input(0, set_token(&format!("u{n}")));
+        c.pass(TICK);
+    }
+}
+
+/// Begun and restored.
+fn snapshots(c: &Cluster) -> (u64, u64) {
+    (count(c, |of| of.snapshots_begun), count(c, |of| of.snapshots_restored))
+}
+
+/// The leader writes so many entries while a follower puts the rows of a snapshot in place. Gives the two with their cluster.
+fn slow_restore(entries: u64) -> (Cluster, usize, usize) {
     let mut c = Cluster::with(3, 1, |config| (config.slot_log_suffix, config.slot_log_max) = (2, 2));
     let leader = c.gateway();
     let follower = (leader + 1) % 3;
-    let write = |c: &mut Cluster, entries: u64| {
-        for n in 0..entries {
-            c.node(leader).input(0, set_token(&format!("u{n}")));
-            c.pass(TICK);
-        }
-    };
     c.crash(follower);
-    write(&mut c, 20);
+    write(&mut c, leader, 20);
     c.node(leader).hold_loads = true;
     c.start(follower);
     c.pass(2 * SECOND);
     (c.node(leader).hold_loads, c.node(follower).hold_loads) = (false, true);
     c.pass(7 * SECOND);
-    write(&mut c, entries);
-    assert_eq!(count(&c, |of| of.snapshots_restored), 0);
+    write(&mut c, leader, entries);
+    assert_eq!(snapshots(&c), (1, 0));
     c.node(follower).hold_loads = false;
     c.pass(8 * SECOND);
-    (count(&c, |of| of.snapshots_begun), count(&c, |of| of.snapshots_restored))
+    (c, leader, follower)
 }
 
 #[test]
 fn who_restores_a_snapshot_finds_the_entries_after_it_but_not_without_end() {
     let kept = 2 * limits::SNAPSHOT_CATCH_UP;
-    assert_eq!(snapshots_after_a_slow_restore(kept / 2), (1, 1));
-    assert_eq!(snapshots_after_a_slow_restore(kept * 2), (2, 2));
+    assert_eq!(snapshots(&slow_restore(kept * 2).0), (2, 2));
+    let (mut c, leader, follower) = slow_restore(kept / 2);
+    assert_eq!(snapshots(&c), (1, 1));
+
+    // It has caught up: no more is kept for it than for anybody.
+    write(&mut c, leader, 5);
+    c.crash(follower);
+    write(&mut c, leader, kept / 2);
+    c.start(follower);
+    c.pass(8 * SECOND);
+    assert_eq!(snapshots(&c).0, 2);
 }
 
 fn owes_rows(c: &mut Cluster) -> bool {

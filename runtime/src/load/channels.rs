@@ -215,7 +215,8 @@ impl Channels {
         self.phase = Phase::new(rate, measured.as_secs_f64());
         let due_of = |k: u64| begin + (k as f64 * 1e9 / rate) as u64;
         let cpu = |p: Option<Process>| p.and_then(|p| p.cpu_seconds().ok());
-        let (mut cpu_before, mut next, mut second) = (None, 0, 1);
+        let both = || (cpu(server), cpu(Some(Process::own())));
+        let (mut cpu_before, mut cpu_after, mut next, mut second) = (None, None, 0, 1);
         let (sent0, acked0, delivered0) = (self.sent, self.acked, self.delivered);
         let mut last = (sent0, begin);
         loop {
@@ -228,7 +229,10 @@ impl Channels {
             self.net.flush();
             now = self.elapsed();
             if cpu_before.is_none() && now >= from {
-                cpu_before = Some((cpu(server), cpu(Some(Process::own()))));
+                cpu_before = Some(both());
+            }
+            if cpu_after.is_none() && now >= end {
+                cpu_after = Some(both());
             }
             let all_sent = due_of(next) >= end;
             if now >= end + if all_sent { 0 } else { OVERTIME } || self.phase.aborted.is_some() {
@@ -260,7 +264,7 @@ impl Channels {
                 self.phase.aborted = Some(why.clone());
             }
         }
-        let after = (cpu(server), cpu(Some(Process::own())));
+        let after = cpu_after.unwrap_or_else(both);
         if let Some((server_before, own_before)) = cpu_before {
             self.phase.server_cpu = server_before.zip(after.0).map(|(before, after)| after - before);
             self.phase.own_cpu = own_before.zip(after.1).map_or(0.0, |(before, after)| after - before);

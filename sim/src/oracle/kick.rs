@@ -25,7 +25,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let slack = SEC + h.pause_max;
     let unsure = unsure(h);
     let mut by_user: BTreeMap<(u32, u8), Vec<LinkIx>> = BTreeMap::new();
-    for (ix, l) in h.links.iter().enumerate().filter(|(ix, _)| s.connected[*ix].is_some() || unsure.contains(ix)) {
+    for (ix, l) in h.links.iter().enumerate().filter(|(ix, _)| s.connected[*ix].is_some() || unsure.contains_key(ix)) {
         by_user.entry((l.user, l.flag)).or_default().push(ix as LinkIx);
     }
     let mut judged = 0;
@@ -62,6 +62,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 *o != link
                     && h.links[*o as usize].opened <= *at
                     && s.connected[*o as usize].is_none_or(|c| c >= l.opened)
+                    && unsure.get(&(*o as usize)).is_none_or(|refused| *refused >= l.opened)
                     && may_displace(h, *o, link, s.connected[*o as usize].unwrap_or(*at))
             });
             let crowd = others.len() > wukong_core::limits::CONNS_PER_UID;
@@ -106,18 +107,19 @@ fn may_displace(h: &History, new: LinkIx, old: LinkIx, at: u64) -> bool {
 }
 
 /// Connections of which nobody knows whether they were accepted: they ended before their CONNECT was answered, or its first answer
-/// may have been lost between nodes, and token or ban refused the repeat.
-fn unsure(h: &History) -> BTreeSet<usize> {
+/// may have been lost between nodes, and token or ban refused the repeat. Each with the time of that refusal.
+fn unsure(h: &History) -> BTreeMap<usize, u64> {
     let counted: BTreeSet<LinkIx> = if h.is_cluster() { may_have_counted(h).collect() } else { BTreeSet::new() };
-    let mut asked: BTreeSet<usize> = (0..h.links.len()).filter(|ix| h.links[*ix].token.is_some()).collect();
-    for (_, event) in &h.events {
-        if let Event::Connack { link, reason } = *event
-            && !(matches!(reason, 2 | 19) && counted.contains(&link))
-        {
-            asked.remove(&(link as usize));
-        }
+    let asked = (0..h.links.len()).filter(|ix| h.links[*ix].token.is_some());
+    let mut all: BTreeMap<usize, u64> = asked.map(|ix| (ix, u64::MAX)).collect();
+    for (at, event) in &h.events {
+        match *event {
+            Event::Connack { link, reason: 2 | 19 } if counted.contains(&link) => all.insert(link as usize, *at),
+            Event::Connack { link, .. } => all.remove(&(link as usize)),
+            _ => None,
+        };
     }
-    asked
+    all
 }
 
 pub(super) fn banned(h: &History, uid: &Text, from: u64, to: u64) -> Maybe {

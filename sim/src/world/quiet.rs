@@ -451,15 +451,13 @@ impl<M: Machine> World<M> {
 
     /// What a disk says of channels that settled.
     fn check_heads(&mut self, n: usize) {
-        // A leader that stays in memory calls who was away; one that crashed since does not know of it.
-        let crashed = self.history.events.iter().any(|(_, event)| matches!(event, Happened::Crash { .. }));
         let repaired = self.repaired_channels();
         for channel in 0..self.history.channels.len() as u32 {
             let disk = &self.nodes[n].storage.disk;
             let Some(head) = super::truth::head(disk, &self.history, self.sc.node.slots, channel) else { continue };
             let (_, last) = self.bounds(channel);
-            let left_behind = head.end.index < last && crashed && !repaired.contains(&channel);
-            let at = if left_behind { head.end.index } else { last };
+            let left_behind = !repaired.contains(&channel) && self.may_be_forgotten(n, channel, head.end.index + 1);
+            let at = if left_behind { head.end.index.min(last) } else { last };
             if head.end.index != at || head.hw != at || head.distributed != at {
                 let name = self.history.show_channel(channel);
                 let (end, hw, distributed) = (head.end.index, head.hw, head.distributed);

@@ -334,6 +334,14 @@ impl<M: Machine> World<M> {
         events.filter_map(|(_, event)| stored(event)).collect()
     }
 
+    /// Another node has crashed since this message was stored. A leader calls who lacks it only as long as it remembers that.
+    pub(super) fn may_be_forgotten(&self, n: usize, of: ChannelIx, lacks: u64) -> bool {
+        let is_it =
+            |event: &Happened| matches!(*event, Happened::Stored { channel, seq, .. } if channel == of && seq == lacks);
+        let mut since = self.history.events.iter().skip_while(|(_, event)| !is_it(event));
+        since.any(|(_, event)| matches!(*event, Happened::Crash { node, .. } if usize::from(node) != n))
+    }
+
     /// Something that the nodes do not have in common yet.
     pub(super) fn unlike(&self) -> Option<String> {
         if !self.watches_replicas() {
