@@ -163,6 +163,13 @@ fn any_node_tells_of_the_others() {
         })
     });
 
+    // It is refused while the slot moves for balance.
+    for to in [1, 2] {
+        let said = (Some(0), format!("Slot 17 was handed to node {to}.\n"));
+        until("a transfer", || command(far, &format!("transfer 17 --to {to}")) == said);
+        until("its new leader", || cluster.status(2)["slots"][17]["leader_id"] == to);
+    }
+
     for path in ["/conn/remove", "/conn/kick"] {
         let _ann = Connection::connect(&far.tcp(), &Login::new("ann")).expect("a login");
         let listed = || api.get("/connz?node_id=3").json()["connections"][0].clone();
@@ -195,6 +202,26 @@ async fn round(pairs: &mut [[(Client, Inbox); 2]], back_end: &Api, seq: u64) {
     }
 }
 
+/// A survivor has every metric that docs/cluster.md tells operators to watch, and these have moved.
+fn metrics_tell_of_a_death(survivor: &Server) {
+    let value = |name: &str| {
+        let (all, name) = (survivor.api().get("/metrics").body, format!("wukongim_{name}"));
+        let values = all.lines().filter(|line| line.starts_with(&name)).filter_map(|line| line.rsplit(' ').next());
+        values.map(|value| value.parse::<f64>().expect("a number")).reduce(|a, b| a + b)
+    };
+    let page = include_str!("../docs/cluster.md").split_once("| `wukongim_` |").expect("the table of metrics").1;
+    let cells = page.lines().skip(2).map_while(|row| row.split('|').nth(1));
+    let names: Vec<&str> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
+    assert!(names.len() >= 20, "{names:?}");
+    for name in names {
+        assert!(value(name.split('*').next().unwrap_or(name)).is_some(), "no metric {name}");
+    }
+    for name in ["cluster_nodes_unlinked", "peer_links_down_total", "sends_forwarded_total", "registries_rebuilt_total"]
+    {
+        until(name, || value(name) > Some(0.0));
+    }
+}
+
 #[tokio::test]
 async fn people_at_different_nodes_chat_while_a_node_dies_and_returns() {
     let mut cluster = Cluster::start(&Options::default().arg("--shards=2"));
@@ -212,6 +239,7 @@ async fn people_at_different_nodes_chat_while_a_node_dies_and_returns() {
     assert_ne!(cluster.status(0)["nodes"][0]["slots_led"], 0, "its death would prove nothing");
     cluster.nodes[0].kill9();
     round(&mut pairs, &apis[1], 2).await;
+    metrics_tell_of_a_death(&cluster.nodes[1]);
     cluster.launch();
     round(&mut pairs, &apis[0], 3).await;
 

@@ -211,6 +211,10 @@ pub const DIRTY_PAGE: u32 = 256;
 pub const DIRTY_AT_ONCE: usize = 40;
 /// Time before each such batch: 2,000 channels a second.
 pub const DIRTY_PACE: Duration = Duration::from_millis(20);
+/// Channels that a shard leads, and that hear at once that a node is back.
+pub const RETURNED_PAGE: u32 = 256;
+/// Time before the next of these pages: 12,800 channels a second.
+pub const RETURNED_PACE: Duration = Duration::from_millis(20);
 /// Voters of a slot and of its channels, if there are as many nodes.
 pub const REPLICAS: usize = 3;
 /// Voters of the cluster's slot. Further nodes are its learners.
@@ -382,7 +386,7 @@ pub const SLOT_PAGE_BYTES: u32 = MIB as u32;
 pub const SLOT_LOG_MAX: u64 = 50_000;
 /// So many times as much is kept for a member that was sent a snapshot, until it has caught up.
 pub const SNAPSHOT_CATCH_UP: u64 = 20;
-/// Bytes of a snapshot's chunk, as far as rows have not changed since; with all that did it fits a frame.
+/// Bytes of a snapshot's chunk, unless it is one row.
 pub const SNAPSHOT_CHUNK: usize = MIB / 2;
 /// Rows of a chunk.
 pub const SNAPSHOT_CHUNK_ROWS: u32 = 4_096;
@@ -517,8 +521,9 @@ pub const LINK_CONTROL_WINDOW: usize = 4 * MIB;
 pub const LINK_DATA_WINDOW: usize = 8 * MIB;
 /// Snapshots may be slow: one item is under way while the next is read.
 pub const LINK_BULK_WINDOW: usize = 2 * MIB;
-/// Bytes waiting for credit, estimated. Control beyond it: the link is broken and reset.
-pub const LINK_CONTROL_QUEUE_MAX: usize = 4 * MIB;
+/// Bytes waiting for credit, estimated. Control beyond it: the link is broken and reset. There is room for a word from every channel of a
+/// shard, because what they all say at once they would say again on the next link.
+pub const LINK_CONTROL_QUEUE_MAX: usize = CHANNELS_MAX * 256;
 /// The same for Data: the oldest are dropped. Its producers have one answer under way per group and follower.
 pub const LINK_DATA_QUEUE_MAX: usize = 16 * MIB;
 /// From so much data that waits for credit on, groups give that peer nothing more; below half of it they go on (4.21).

@@ -89,6 +89,8 @@ pages! {
     debtors = limits::DEBTORS_AT_ONCE,
     /// Rows that a shard keeps in memory for its feeds.
     recent = limits::RECENT_ROWS,
+    /// Channels that hear at once that a node is back.
+    returned = limits::RETURNED_PAGE,
     /// Rows of a slot's snapshot that go at once.
     snapshot = limits::SNAPSHOT_CHUNK_ROWS,
 }

@@ -546,6 +546,7 @@ impl Shard {
                 Timer::Feeds => self.feeds.on_timer(ctx),
                 Timer::Checks => self.checks.on_timer(ctx),
                 Timer::Dirty => channels.on_dirty_timer(ctx, slots),
+                Timer::Returned => channels.on_returned_timer(ctx, slots),
                 Timer::Transfers => self.on_transfers_timer(),
                 Timer::Stop => self.on_stop_timer(),
             }

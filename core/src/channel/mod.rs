@@ -37,6 +37,7 @@ mod readers;
 mod recent;
 mod recipients;
 mod replica;
+mod returned;
 mod rows;
 mod settle;
 mod span;
@@ -167,6 +168,7 @@ pub struct Channels {
     /// In a cluster they wait for their turn first.
     dirty: VecDeque<dirty::Due>,
     dirty_at: Instant,
+    returned: returned::Returned,
 }
 
 impl Channels {
@@ -194,6 +196,7 @@ impl Channels {
             backlog: VecDeque::new(),
             dirty: VecDeque::new(),
             dirty_at: Instant::NEVER,
+            returned: returned::Returned::new(),
         }
     }
 
@@ -208,13 +211,14 @@ impl Channels {
     }
 
     /// What channels have under way, or wait for.
-    pub fn under_way(&self) -> [(&'static str, usize); 7] {
+    pub fn under_way(&self) -> [(&'static str, usize); 8] {
         let (events, astray) = self.streams.under_way();
         [
             ("message keys of what is on its way", self.dedup.pending()),
             ("reads", self.reads.len()),
             ("channels that somebody opens", self.openings.len()),
             ("channels that wait for room or their turn", self.backlog.len() + self.dirty.len()),
+            ("nodes of whose return not all channels know", self.returned.len()),
             ("events of messages", events),
             ("bytes of text that is nowhere", astray),
             ("logs that go", self.doomed.len()),

@@ -3,7 +3,7 @@
 use super::{Channel, Channels, Phase};
 use crate::ctx::{Ctx, LoadWaiter, PersistWaiter};
 use crate::error::{Refusal, StoreFault};
-use crate::ids::{ChannelKey, PeerProcess};
+use crate::ids::ChannelKey;
 use crate::limits;
 use crate::mutants::Mutant;
 use crate::note::Note;
@@ -129,15 +129,6 @@ impl Channels {
         let index = if calls { self.ensure(ctx, slots, key) } else { self.by_key.get(key).copied() };
         if let Some(index) = index {
             self.peer_input(ctx, slots, index, generation, input);
-        }
-    }
-
-    /// A process is there: followers of it that settled leaders know to lag are called.
-    pub fn on_peer_up(&mut self, ctx: &mut Ctx, slots: &mut Slots, peer: PeerProcess) {
-        let back = Replica { node: peer.node, store: peer.store };
-        let leading: Vec<u32> = self.slab.iter().filter(|(_, c)| c.leading).map(|(i, _)| i as u32).collect();
-        for index in leading {
-            self.step(ctx, slots, index, Input::PeerUp(back));
         }
     }
 

@@ -207,7 +207,7 @@ impl Conns {
             if let Some(conn) = self.map.get_mut(&id) {
                 if conn.without_ids {
                     conn.used.add(ctx, id, &conn.uid, send.payload.len());
-                    self.breathed(ctx, id);
+                    self.renew_pause(ctx, id);
                     self.refuse_without_id(ctx, id, send, request);
                     return Step::Again;
                 }
@@ -290,7 +290,7 @@ impl Conns {
             Err(_) => {
                 // It was work, although nothing came of it.
                 conn.used.add(ctx, id, &conn.uid, send.payload.len());
-                self.breathed(ctx, id);
+                self.renew_pause(ctx, id);
                 return self.on_send_ack(ctx, id, message_id, message_id, 0, ReasonCode::PAYLOAD_DECODE_ERROR);
             }
         };
@@ -326,7 +326,7 @@ impl Conns {
         self.send(ctx, ban, Box::new(event));
         self.arm_by(ctx, id, deadline);
         if paced {
-            self.breathed(ctx, id);
+            self.renew_pause(ctx, id);
         }
     }
 }

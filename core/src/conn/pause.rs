@@ -106,8 +106,8 @@ impl Conns {
         self.pause(ctx, conn_ref.who, until);
     }
 
-    /// A SEND passed during a pause: it was the only one.
-    pub(super) fn breathed(&mut self, ctx: &mut Ctx, id: ConnId) {
+    /// A SEND has passed. During a pause it was the only one that may, so the next waits again.
+    pub(super) fn renew_pause(&mut self, ctx: &mut Ctx, id: ConnId) {
         if let Some(until) = self.map.get(&id).and_then(|c| c.pause.as_ref()).map(|p| p.until) {
             self.pause(ctx, id, until);
         }

@@ -191,6 +191,8 @@ pub enum Timer {
     Checks,
     /// Dirty channels that wait for their turn.
     Dirty,
+    /// Channels that have not heard yet that a node is back.
+    Returned,
     /// Slots that are given to other nodes.
     Transfers,
     Stop,
@@ -207,7 +209,7 @@ impl Timer {
                 TimerKind::Slot
             }
             Self::Calls | Self::Asks | Self::Feeds | Self::Checks => TimerKind::Call,
-            Self::Dirty | Self::Transfers => TimerKind::Slot,
+            Self::Dirty | Self::Returned | Self::Transfers => TimerKind::Slot,
             Self::Stop => TimerKind::Stop,
         }
     }

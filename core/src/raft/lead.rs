@@ -87,8 +87,8 @@ pub struct Lead {
     /// Send time of the newest one that is; before that, when it began to lead.
     pub followed_at: Instant,
     pub lease_until: Instant,
-    /// No lease for the rest of the epoch.
-    pub lease_off: bool,
+    /// It offered its office to somebody in this epoch, who may take it at any time: no lease for the rest of the epoch.
+    pub office_offered: bool,
     pub check_at: Instant,
     /// Nodes that take no more data for the time being.
     pub paused: Vec<NodeId>,
@@ -170,7 +170,7 @@ impl GroupCore {
             beats: VecDeque::new(),
             followed_at: self.now,
             lease_until: Instant(0),
-            lease_off: false,
+            office_offered: false,
             check_at: self.now + timing.t_min,
             waiting: self.now,
             reads: VecDeque::new(),

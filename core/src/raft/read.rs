@@ -170,7 +170,7 @@ impl GroupCore {
         let alone = self.members().quorum(|r| r == self.config.me);
         let Some(lead) = self.lead.as_ref().filter(|_| lease) else { return self.refuse(ctx, RefuseKind::NotLeader) };
         let held = alone || self.now < lead.lease_until;
-        let off = lead.lease_off;
+        let off = lead.office_offered;
         let off = self.config.plant(RaftMutant::LeaseAfterTransfer, off, false);
         let valid = lead.epoch_committed && held && !off;
         let index = if valid { Ok(self.hw) } else { Err(RefuseKind::Busy) };

@@ -99,8 +99,8 @@ impl GroupCore {
         let p = lead.peer(from).expect("just added");
         let reborn = incarnation > p.incarnation;
         if reborn {
-            let (claimed, old) = (p.claimed, p.incarnation);
-            *p = Progress { incarnation, claimed, ..Progress::new(from, now, retry) };
+            let (claimed, catching_up, old) = (p.claimed, p.catching_up, p.incarnation);
+            *p = Progress { incarnation, claimed, catching_up, ..Progress::new(from, now, retry) };
             p.suspect = claimed.epoch == epoch && old.0 > 0 && f.durable < claimed;
         } else if f.seq <= p.fetch_seq {
             return false;

@@ -55,7 +55,7 @@ impl GroupCore {
                 continue;
             };
             let held = if p.durable.epoch == epoch { p.durable.index } else { 0 };
-            p.catching_up &= held < usual;
+            p.catching_up &= held <= usual;
             // The log goes on while a snapshot is sent and restored. Cut as usual, it could leave its taker in need of the next, for ever.
             let floor = if p.catching_up { upto.saturating_sub(keep.saturating_mul(SNAPSHOT_CATCH_UP)) } else { usual };
             to = to.min(held.max(floor));

@@ -57,7 +57,7 @@ impl GroupCore {
         }
         if self.role == Role::Follower && self.leader == Some(from) {
             self.follow.contact = None;
-        } else if self.lead.as_ref().is_some_and(|lead| lead.lease_off) {
+        } else if self.lead.as_ref().is_some_and(|lead| lead.office_offered) {
             self.adopt(epoch);
         } else {
             return;

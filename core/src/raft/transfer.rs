@@ -26,8 +26,7 @@ impl GroupCore {
             Some(lead) if lead.peer_ref(target).is_none() => self.refuse_proposal(ctx, RefuseKind::Busy),
             Some(lead) => {
                 lead.transfer = Some(Transfer { ctx, target, until, sent: false });
-                // A late TransferNow may depose this leader at any time from now on.
-                lead.lease_off = true;
+                lead.office_offered = true;
                 self.transfer_progress();
             }
             None => self.refuse_proposal(ctx, RefuseKind::NotLeader),

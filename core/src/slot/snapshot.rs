@@ -89,19 +89,38 @@ impl Outgoing {
         }
     }
 
-    /// The chunk, of a page of today's rows that reaches to `end`.
-    fn fill(&mut self, page: Vec<(Bytes, Bytes)>, end: &Bytes) -> Bytes {
+    /// The chunk, of a page of today's rows that reaches to `end`, and whether it reaches as far. Rows that were deleted since the base
+    /// take no room in a page, so with them it may be many chunks.
+    fn fill(&mut self, page: Vec<(Bytes, Bytes)>, end: &Bytes, rows_max: usize) -> (Bytes, bool) {
         let mut rows: BTreeMap<Bytes, Bytes> = page.into_iter().collect();
+        let mut put_back = 0;
         for (key, old) in self.before.range(self.chunk.key.clone()..end.clone()) {
             match old {
                 Some(old) => rows.insert(key.clone(), old.clone()),
                 None => rows.remove(key),
             };
+            put_back += usize::from(old.is_some());
+            if put_back > rows_max {
+                break;
+            }
         }
-        let bytes = to_chunk(&rows);
-        self.next = Some(Cut { offset: self.chunk.offset + bytes.len() as u64, key: end.clone() });
-        bytes
+        let mut bytes = 0;
+        let beyond = rows.iter().enumerate().find_map(|(n, (key, row))| {
+            bytes += key.len() + row.len();
+            (n == rows_max || (n > 0 && bytes > limits::SNAPSHOT_CHUNK)).then(|| key.clone())
+        });
+        if let Some(key) = &beyond {
+            rows.split_off(key);
+        }
+        let (chunk, whole) = (to_chunk(&rows), beyond.is_none());
+        let key = beyond.unwrap_or_else(|| end.clone());
+        self.next = Some(Cut { offset: self.chunk.offset + chunk.len() as u64, key });
+        (chunk, whole)
     }
+}
+
+fn chunk_rows(ctx: &Ctx) -> u32 {
+    limits::SNAPSHOT_CHUNK_ROWS.min(ctx.config.pages.snapshot)
 }
 
 /// `u8 format | (u32 length | key | u32 length | row)* | u32 crc32`; keys without the slot.
@@ -221,7 +240,7 @@ impl Slot {
             family: Family::Meta,
             from: o.chunk.key.clone(),
             to: keys::applied_rows(self.id).1,
-            rows_max: limits::SNAPSHOT_CHUNK_ROWS.min(ctx.config.pages.snapshot),
+            rows_max: chunk_rows(ctx),
             bytes_max: limits::SNAPSHOT_CHUNK as u32,
             reverse: false,
         };
@@ -238,9 +257,9 @@ impl Slot {
         if ctx.mutant(Mutant::SnapshotOfToday) {
             o.before.clear();
         }
-        let bytes = o.fill(rows, &end);
+        let (bytes, whole) = o.fill(rows, &end, chunk_rows(ctx) as usize);
         let to = o.to;
-        let part = Some((bytes, !more));
+        let part = Some((bytes, whole && !more));
         self.step(ctx, told, Input::SnapshotPart { to, id, offset, part });
     }
 }
@@ -270,12 +289,14 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_page_is_put_back_to_what_it_was() {
-        let key = |k: &'static str| Bytes::from_static(k.as_bytes());
+    fn key(k: &'static str) -> Bytes {
+        Bytes::from_static(k.as_bytes())
+    }
+
+    fn outgoing() -> Outgoing {
         let config = Arc::new(Config::of(Vec::new()));
         let snapshot = Snapshot { id: 1, base: Position::default(), config, config_index: 0, size: u64::MAX };
-        let mut o = Outgoing {
+        Outgoing {
             snapshot: Arc::new(snapshot),
             to: Replica::default(),
             chunk: Cut { offset: 0, key: key("s1") },
@@ -283,13 +304,36 @@ mod tests {
             before: BTreeMap::new(),
             weight: 0,
             until: Instant::NEVER,
-        };
+        }
+    }
+
+    #[test]
+    fn rows_that_were_deleted_meanwhile_come_in_chunks_that_a_link_carries() {
+        for (row_bytes, rows_max, chunks) in [(100_000, 4_096, 8), (1, 3, 14), (600_000, 4_096, 40)] {
+            let (mut o, mut got) = (outgoing(), Vec::new());
+            let row = Bytes::from(alloc::vec![0; row_bytes]);
+            (0..40).for_each(|n| o.remember(&Bytes::from(alloc::vec![b's', b'1', n]), Some(&row)));
+            let mut offset = 0;
+            for left in (0..chunks).rev() {
+                assert!(matches!(o.seek(offset), Sought::Here));
+                let (chunk, whole) = o.fill(Vec::new(), &key("s2"), rows_max);
+                assert!(chunk.len() < limits::LINK_ITEM_MAX && whole == (left == 0), "{row_bytes}: {left} left");
+                got.extend(from_chunk(&chunk).expect("whole").iter().map(|(key, _)| key[0]));
+                offset += chunk.len() as u64;
+            }
+            assert!(got.into_iter().eq(0..40));
+        }
+    }
+
+    #[test]
+    fn a_page_is_put_back_to_what_it_was() {
+        let mut o = outgoing();
         o.remember(&key("s1b"), Some(&key("old")));
         o.remember(&key("s1b"), Some(&key("newer")));
         o.remember(&key("s1c"), None);
         o.remember(&key("s1x"), Some(&key("later")));
         let page = [("s1a", "same"), ("s1b", "newest"), ("s1c", "made since")];
-        let chunk = o.fill(rows(&page).into_iter().collect(), &key("s1d"));
+        let (chunk, _) = o.fill(rows(&page).into_iter().collect(), &key("s1d"), 3);
         assert_eq!(from_chunk(&chunk).expect("whole"), [(key("a"), key("same")), (key("b"), key("old"))]);
         let next = chunk.len() as u64;
         assert!(matches!(o.seek(0), Sought::Here) && matches!(o.seek(next + 1), Sought::Unknown));

@@ -10,8 +10,8 @@ use wukong_core::ids::{CallId, ChannelKey, NodeId, SlotId};
 use wukong_core::limits;
 use wukong_core::store::lists::List;
 
-#[test]
-fn late_requests_for_a_snapshot_that_was_given_up_begin_one_other() {
+/// A follower is behind the log, and the leader waits for its disk to make a snapshot. Gives the cluster, leader and follower.
+fn snapshot_wanted() -> (Cluster, usize, usize) {
     let mut c = Cluster::with(3, 1, |config| (config.slot_log_suffix, config.slot_log_max) = (2, 2));
     let leader = c.gateway();
     let follower = (leader + 1) % 3;
@@ -20,6 +20,12 @@ fn late_requests_for_a_snapshot_that_was_given_up_begin_one_other() {
     c.node(leader).hold_loads = true;
     c.start(follower);
     c.pass(2 * SECOND);
+    (c, leader, follower)
+}
+
+#[test]
+fn late_requests_for_a_snapshot_that_was_given_up_begin_one_other() {
+    let (mut c, leader, follower) = snapshot_wanted();
     assert_eq!(snapshots(&c), (1, 0));
     c.delayed.insert((follower, leader));
     c.pass(7 * SECOND);
@@ -44,14 +50,7 @@ fn snapshots(c: &Cluster) -> (u64, u64) {
 
 /// The leader writes so many entries while a follower puts the rows of a snapshot in place. Gives the two with their cluster.
 fn slow_restore(entries: u64) -> (Cluster, usize, usize) {
-    let mut c = Cluster::with(3, 1, |config| (config.slot_log_suffix, config.slot_log_max) = (2, 2));
-    let leader = c.gateway();
-    let follower = (leader + 1) % 3;
-    c.crash(follower);
-    write(&mut c, leader, 20);
-    c.node(leader).hold_loads = true;
-    c.start(follower);
-    c.pass(2 * SECOND);
+    let (mut c, leader, follower) = snapshot_wanted();
     (c.node(leader).hold_loads, c.node(follower).hold_loads) = (false, true);
     c.pass(7 * SECOND);
     write(&mut c, leader, entries);

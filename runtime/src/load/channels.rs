@@ -217,8 +217,7 @@ impl Channels {
         let cpu = |p: Option<Process>| p.and_then(|p| p.cpu_seconds().ok());
         let both = || (cpu(server), cpu(Some(Process::own())));
         let (mut cpu_before, mut cpu_after, mut next, mut second) = (None, None, 0, 1);
-        let (sent0, acked0, delivered0) = (self.sent, self.acked, self.delivered);
-        let mut last = (sent0, begin);
+        let (before, mut last) = ([self.sent, self.acked, self.delivered], (self.sent, begin));
         loop {
             let mut now = self.elapsed();
             let mut burst = 0;
@@ -240,18 +239,8 @@ impl Channels {
             }
             let tick = begin + second * 1_000_000_000;
             if now >= tick {
-                let state = Tick {
-                    second,
-                    warming: tick <= from,
-                    sent: self.sent - sent0,
-                    acked: self.acked - acked0,
-                    delivered: self.delivered - delivered0,
-                    unacked: self.unacked,
-                    undelivered: self.undelivered,
-                    rate: (self.sent - last.0) as f64 * 1e9 / (now - last.1) as f64,
-                    ack_p99_us: self.phase.ack.value_at_quantile(0.99),
-                    recv_p99_us: self.phase.recv.value_at_quantile(0.99),
-                };
+                let rate = (self.sent - last.0) as f64 * 1e9 / (now - last.1) as f64;
+                let state = self.tick(second, tick <= from, rate, before);
                 last = (self.sent, now);
                 second += 1;
                 if let ControlFlow::Break(why) = watch(&state) {
@@ -270,6 +259,22 @@ impl Channels {
             self.phase.own_cpu = own_before.zip(after.1).map_or(0.0, |(before, after)| after - before);
         }
         Ok(self.phase.clone())
+    }
+
+    /// How a phase stands, before which so many messages had been sent, acknowledged and delivered.
+    fn tick(&self, second: u64, warming: bool, rate: f64, [sent, acked, delivered]: [u64; 3]) -> Tick {
+        Tick {
+            second,
+            warming,
+            sent: self.sent - sent,
+            acked: self.acked - acked,
+            delivered: self.delivered - delivered,
+            unacked: self.unacked,
+            undelivered: self.undelivered,
+            rate,
+            ack_p99_us: self.phase.ack.value_at_quantile(0.99),
+            recv_p99_us: self.phase.recv.value_at_quantile(0.99),
+        }
     }
 
     /// Waits until nothing is outstanding; false if that took longer than `most`.

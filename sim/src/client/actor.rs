@@ -16,6 +16,11 @@ use wukong_core::api::{ApiRequest, ConversationSync, MessageSync};
 use wukong_proto::jsonrpc::{put_connect, put_leave, put_ping};
 use wukong_proto::{Connect, Disconnect, Flags, Text, encode_disconnect, encode_ping};
 
+/// Mean pause of a device before it connects again, if its population has none of its own.
+const USUAL_BACKOFF: u64 = 200 * MS;
+/// After so many failures in a row even the most eager device pauses as usual. Millions of logins at a dead token check show nothing new.
+const EAGER_ATTEMPTS: u32 = 5_000;
+
 /// Breaks of the protocol, each closing the connection (wire-protocol 10).
 const GARBAGE: [&[u8]; 6] = [
     &[0x00, 0x00],
@@ -222,7 +227,9 @@ impl<M: Machine> World<M> {
         if !d.wanted {
             return;
         }
-        let mean = d.population.and_then(|p| self.sc.populations.get(p)).map_or(200 * MS, |p| p.backoff.0);
+        let mean = d.population.and_then(|p| self.sc.populations.get(p)).map_or(USUAL_BACKOFF, |p| p.backoff.0);
+        d.failures += 1;
+        let mean = if d.failures > EAGER_ATTEMPTS { mean.max(USUAL_BACKOFF) } else { mean };
         let after = if self.phase == Phase::Active { d.rng.spread(mean) } else { d.rng.spread(300 * MS) };
         let life = d.life;
         self.later(after, Event::Reconnect { device, life });

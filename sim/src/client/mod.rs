@@ -46,6 +46,8 @@ pub struct Device {
     pub state: State,
     /// It wants to be connected.
     pub wanted: bool,
+    /// Connections that ended or could not be opened since it was last let in.
+    pub failures: u32,
     /// It belongs to somebody else than its user, whose tokens it does not have.
     pub stranger: bool,
     pub pings: bool,

@@ -43,7 +43,7 @@ impl<M: Machine> World<M> {
         if d.state != State::Connecting(link) || ack.reason != ReasonCode::SUCCESS {
             return;
         }
-        d.state = State::Active(link);
+        (d.state, d.failures) = (State::Active(link), 0);
         // The JavaScript SDK repeats everything unanswered, in the order of the numbers as text.
         let mut again: Vec<_> = d.pending.values().copied().collect();
         if d.follows {

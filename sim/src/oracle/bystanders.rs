@@ -11,7 +11,7 @@ use wukong_proto::ReasonCode;
 
 const NAME: &str = "BYSTANDER";
 const ANSWERED: u64 = SEC;
-/// A push may wait besides for the roll call of a slot that the node has lost.
+/// A push to a group may wait besides for the roll call of a slot that the node has lost.
 const WRITTEN: u64 = ANSWERED + SETTLES;
 
 /// A span in which this node is the only thing that is wrong.
@@ -91,7 +91,8 @@ fn beside(h: &History, still: &Still) -> Result<u64, Violation> {
         {
             return wrong(origin, &format!("is answered {:?} at {}", j.reason, j.to));
         }
-        let due = j.to + WRITTEN;
+        let is_pair = h.intents[j.intent as usize].channel.is_some_and(|c| h.channels[c as usize].key.kind == 1);
+        let due = j.to + if is_pair { ANSWERED } else { WRITTEN };
         if j.seq == 0 || due >= still.to || h.intents[j.intent as usize].expire > 0 {
             continue;
         }
@@ -124,7 +125,7 @@ mod tests {
     fn only_who_needs_the_node_waits_for_it() {
         fine(check, &served(6, 7), &[]);
         broken_by(check, &served(8, 8), &[], NAME);
-        broken_by(check, &served(6, 20), &[], NAME);
+        broken_by(check, &served(6, 8), &[], NAME);
         assert_eq!(check(&History { offices: vec![(0, 0, 2, true)], ..served(8, 8) }, &[]), Ok(0));
     }
 }

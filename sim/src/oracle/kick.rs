@@ -1,6 +1,6 @@
 //! INV-28: a login ends the earlier connections of its uid and device flag that it must, within five seconds, and no others.
 
-use super::hooks::status::may_have_counted;
+use super::presence::presences;
 use super::troubles::{Troubles, stood_still};
 use super::{Logs, Spans, broken, spans};
 use crate::clock::SEC;
@@ -109,7 +109,8 @@ fn may_displace(h: &History, new: LinkIx, old: LinkIx, at: u64) -> bool {
 /// Connections of which nobody knows whether they were accepted: they ended before their CONNECT was answered, or its first answer
 /// may have been lost between nodes, and token or ban refused the repeat. Each with the time of that refusal.
 fn unsure(h: &History) -> BTreeMap<usize, u64> {
-    let counted: BTreeSet<LinkIx> = if h.is_cluster() { may_have_counted(h).collect() } else { BTreeSet::new() };
+    let presences = if h.is_cluster() { presences(h) } else { BTreeMap::new() };
+    let counted: BTreeSet<LinkIx> = presences.values().flatten().map(|p| p.link).collect();
     let asked = (0..h.links.len()).filter(|ix| h.links[*ix].token.is_some());
     let mut all: BTreeMap<usize, u64> = asked.map(|ix| (ix, u64::MAX)).collect();
     for (at, event) in &h.events {
@@ -213,6 +214,25 @@ mod tests {
         };
         fine(check, &told(Some("")), &[]);
         broken_by(check, &told(None), &[], "INV-28");
+    }
+
+    #[test]
+    fn a_refused_login_explains_a_kick_only_if_its_acceptance_may_have_been_lost() {
+        let told = |nodes, elected: bool| {
+            let mut h = history(&[(8, KICKED), (10, Event::Connack { link: 2, reason: 2 }), END]);
+            (h.nodes, h.tokens) = (nodes, true);
+            h.links.push(LinkInfo { opened: 5 * SEC, token: Some("old".into()), ..h.links[0].clone() });
+            for (at, token) in [(1, "old"), (7, "new")] {
+                let (uid, token) = ("a".into(), token.into());
+                let request = ApiRequest::SetToken { uid, token, device_flag: 0, device_level: 0 };
+                call(&mut h, at, at + 1, request, ApiAnswer::Done);
+            }
+            h.offices.extend(elected.then(|| (6 * SEC, h.slot("a"), 0, true)));
+            h
+        };
+        fine(check, &told(3, true), &[]);
+        broken_by(check, &told(3, false), &[], "INV-28");
+        broken_by(check, &told(1, true), &[], "INV-28");
     }
 
     #[test]

@@ -40,6 +40,7 @@ mod once;
 mod online;
 mod order;
 pub mod pages;
+mod presence;
 mod progress;
 mod prompt;
 mod recovery;

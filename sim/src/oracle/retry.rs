@@ -6,7 +6,7 @@ use crate::clock::SEC;
 use crate::history::{Event, History, Violation};
 use std::collections::BTreeMap;
 use wukong_core::config::UserLimits;
-use wukong_core::limits::{UNACKED_BYTES_MAX, UNACKED_MAX};
+use wukong_core::limits::{REPEAT_PACE, RETRY_EVERY, UNACKED_BYTES_MAX, UNACKED_MAX};
 
 const EVERY: u64 = 60 * SEC;
 const TIMES: u32 = 6;
@@ -104,8 +104,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         }
         let until = s.ended[*link as usize].unwrap_or(end);
         // A connection that is on its way out hears nothing new, for up to ten seconds.
-        let due = until.saturating_sub(t.first + slack + 12 * SEC) / wukong_core::limits::RETRY_EVERY.as_nanos() as u64;
-        if u64::from(t.times) < (1 + due).min(u64::from(TIMES)) {
+        let due =
+            |waited| 1 + until.saturating_sub(t.first + slack + 12 * SEC + waited) / RETRY_EVERY.as_nanos() as u64;
+        let lacks = |waited| u64::from(t.times) < due(waited).min(u64::from(TIMES));
+        if lacks(0) && lacks(behind_others(h, *link, t.first)) {
             let what = format!(
                 "message id {id}: written {} times to {} in {} s",
                 t.times,
@@ -116,6 +118,17 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         }
     }
     Ok(judged)
+}
+
+/// How long a RECV that was first written then may have waited behind others of its connection, which are repeated at a pace.
+fn behind_others(h: &History, of: u32, first: u64) -> u64 {
+    let (pace, due) = (REPEAT_PACE.as_nanos() as u64, first + RETRY_EVERY.as_nanos() as u64);
+    let repeats = h
+        .events
+        .iter()
+        .filter(|(at, event)| *at >= due && matches!(*event, Event::RecvOut { link, dup: true, .. } if link == of));
+    let gaps = repeats.clone().zip(repeats.skip(1)).map(|((before, _), (at, _))| at - before);
+    gaps.filter(|gap| gap.abs_diff(pace) < pace / 10).sum()
 }
 
 #[cfg(test)]
@@ -149,5 +162,23 @@ mod tests {
         good(check, &seven[..6], 1);
         bad(check, &seven, 1, "INV-18");
         bad(check, &[(1, recv(0, 1)), (100, Event::Quiet)], 1, "INV-19");
+    }
+
+    #[test]
+    fn a_repetition_waits_only_while_others_go_at_their_pace() {
+        let behind = |others: u64, gap_ms: u64| {
+            let mut h = history(&[(1, recv(0, 1)), (100, Event::Quiet)]);
+            let other = |n: u64| {
+                let (id, wrong) = (1_000 + n as i64, Default::default());
+                let event = Event::RecvOut { link: 1, channel: 0, seq: 1, id, intent: 0, dup: true, wrong };
+                (66 * SEC + n * gap_ms * SEC / 1_000, event)
+            };
+            h.events.extend((0..others).map(other));
+            h.events.sort_by_key(|(at, _)| *at);
+            h
+        };
+        fine(check, &behind(600, 50), &log(1));
+        broken_by(check, &behind(100, 50), &log(1), "INV-19");
+        broken_by(check, &behind(300, 100), &log(1), "INV-19");
     }
 }

@@ -1,6 +1,6 @@
 //! What a seed draws for a cluster only: its slots, and worlds in which a single thing goes wrong, so that tight promises can be judged.
 
-use super::fault::{Fault, Fields, Kind, Where};
+use super::fault::{Fault, Fields, Kind, Of, Where};
 use super::line::Span;
 use super::{Backend, Groups, Node, Population, Run, Scenario};
 use crate::clock::{MS, SEC};
@@ -38,7 +38,10 @@ pub(super) fn directed(drawn: &Scenario) -> Option<Scenario> {
     let f = Fields { at: Span(rng.between(5_000, 7_000) * MS), node, ..Fields::default() };
     let long = Span(rng.between(15_000, 18_000) * MS);
     let (kind, fields, lasts) = match rng.below(6) {
-        0 | 1 => (Kind::Hang, Fields { after: rng.below(30) as u32, span: Span(long.0 / 2), ..f }, long.0 / 2),
+        way @ (0 | 1) => {
+            let of = if way == 0 { Of::Recvs } else { Of::GroupRecvs };
+            (Kind::Hang, Fields { after: rng.below(30) as u32, of, span: Span(long.0 / 2), ..f }, long.0 / 2)
+        }
         2 => (Kind::Isolate, Fields { span: long, ..f }, long.0),
         3 => (Kind::Crash, Fields { down: long, ..f }, long.0),
         _ => (Kind::Roll, Fields { span: Span(rng.below(3_000) * MS), ..f }, u64::from(nodes) * 4 * SEC),

@@ -59,7 +59,9 @@ impl<M: Machine> World<M> {
             Some(hang @ (_, Of::GroupRecvs, _)) if !of_group => self.nodes[n].hangs = Some(hang),
             Some((0, _, span)) => {
                 self.narrate(format_args!("fault hang: n{n} stands still"));
-                self.seen.hit("stood still in a fan-out");
+                if of_group {
+                    self.seen.hit("stood still in a fan-out");
+                }
                 self.history.faults.push((Kind::Pause, self.now, self.now + span));
                 self.note_still(n);
                 self.fault_of(n, Kind::Pause, &Fields { span: Span(span), ..Fields::default() }, false);

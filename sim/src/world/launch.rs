@@ -162,6 +162,7 @@ impl<M: Machine> World<M> {
             rooms: Vec::new(),
             state: State::Off,
             wanted: false,
+            failures: 0,
             stranger: false,
             pings: true,
             acks: 1000,

@@ -65,7 +65,7 @@ impl<M: Machine> World<M> {
             .filter(|(_, name, _)| long || !UNACKNOWLEDGED.contains(name))
             .map(|(shard, name, n)| format!("{n} {name} at n{} shard {}", shard / shards, shard % shards))
             .chain(self.left_to_delete())
-            .chain(self.left_in_registries())
+            .chain(self.wrong_in_registries())
             .collect();
         if busy.is_empty() {
             return self.check_text(long);
@@ -79,14 +79,21 @@ impl<M: Machine> World<M> {
         self.phase = Phase::Over;
     }
 
-    /// A connection that has ended, and that a registry names.
-    fn left_in_registries(&self) -> Option<String> {
-        let mut named = self.nodes.iter().flat_map(|node| &node.process.seats).flat_map(|s| s.machine.registered());
-        let ended = named.find(|conn| {
-            let l = &self.links[conn.0 as usize];
-            !l.server_open || l.life != self.life(l.node)
-        })?;
-        Some(format!("ended connections in a registry, such as {}", self.history.show_link(ended.0 as LinkIx)))
+    /// The registries of all nodes name each connection that was let in and is open once, and none that has ended (INV-25 to 27).
+    fn wrong_in_registries(&self) -> Option<String> {
+        if self.shell.is_some() {
+            return None;
+        }
+        let mut named = vec![0; self.links.len()];
+        let seats = self.nodes.iter().flat_map(|node| &node.process.seats);
+        seats.flat_map(|seat| seat.machine.registered()).for_each(|conn| named[conn.0 as usize] += 1);
+        (0..).zip(self.links.iter().zip(named)).find_map(|(link, (l, named))| {
+            let open = l.server_open && l.life == self.life(l.node);
+            let due = usize::from(open && l.connected && !l.closing)..=usize::from(open);
+            let is = if open { "open" } else { "ended" };
+            (!due.contains(&named))
+                .then(|| format!("{named} entries in registries for the {is} {}", self.history.show_link(link)))
+        })
     }
 
     /// Lists of which the rows are still to go, as the disk of a node alone has them.

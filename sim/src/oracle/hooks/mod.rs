@@ -8,6 +8,7 @@ pub mod status;
 pub mod streams;
 pub mod unhindered;
 
+use super::presence::leads;
 use super::troubles::Troubles;
 use super::{Logs, broken};
 use crate::history::{ChannelIx, Event, History, LinkIx, Violation};
@@ -188,10 +189,4 @@ impl Losses {
         }
         Ok(())
     }
-}
-
-/// Whether nobody has taken the slot over from this node. One that is cut off goes on telling what it knows.
-fn leads(h: &History, slot: u16, node: u8, at: u64) -> bool {
-    let last = h.offices_of(slot).rfind(|(when, of, on)| *when <= at && (*on || *of == node));
-    !h.is_cluster() || last.is_some_and(|(_, of, on)| on && of == node)
 }

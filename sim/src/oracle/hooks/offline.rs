@@ -1,10 +1,10 @@
 //! INV-22: recipients who surely were not online for a message are named, once, and nobody who surely was, or whom it is not for.
 
-use super::status::{Presence, presences};
-use super::{Fact, Fates, Losses, fates, feeds, is_followed, leads, takes};
+use super::{Fact, Fates, Losses, fates, feeds, is_followed, takes};
 use crate::clock::SEC;
 use crate::history::{ChannelIx, Event, History, IntentIx, Violation};
 use crate::model::Maybe;
+use crate::oracle::presence::{Presence, leads, presences};
 use crate::oracle::{Logs, broken, first_read, recipient};
 use crate::scenario::hooks::Feed;
 use crate::world::truth::tag;
