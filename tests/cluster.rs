@@ -108,6 +108,21 @@ fn a_list_founds_one_cluster_when_all_are_there() {
 }
 
 #[test]
+fn a_node_that_missed_a_revision_keeps_nobody_from_starting() {
+    let mut cluster = Cluster::start(&Options::default());
+    cluster.nodes.iter_mut().for_each(Server::kill9);
+    cluster.nodes[2].spawn().expect("a process");
+    until("its port", || std::net::TcpStream::connect(cluster.nodes[2].http()).is_ok());
+    until("the stale node to run", || cluster.nodes[2].api().get("/readyz").body.contains("no majority"));
+    for node in &mut cluster.nodes[..2] {
+        node.options.args.extend(["--token-auth".into(), "--settings-revision=1".into()]);
+        node.spawn().expect("a process");
+    }
+    cluster.nodes[..2].iter_mut().for_each(|node| node.until_ready().expect("a node that serves"));
+    assert_eq!(cluster.nodes[2].api().get("/readyz").status, 503, "with other settings it is not linked");
+}
+
+#[test]
 fn nodes_join_a_founder_and_who_does_not_fit_is_told_why() {
     let mut cluster = Cluster::by_joining(3, &Options::default());
     cluster.nodes[..2].iter_mut().for_each(|node| node.spawn().expect("a process"));

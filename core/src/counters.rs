@@ -101,6 +101,8 @@ counters! {
     /// SENDs and calls that were refused because space was low; because too much waited for the disk.
     space_refusals,
     disk_refusals,
+    /// Answers of leaders with entries that were not taken for one of these reasons. They are sent again.
+    entries_put_off,
     frames_ignored,
     violations,
     channels_activated,

@@ -94,7 +94,7 @@ pub struct Card {
     pub standing: Standing,
     /// Of a founder that has no charter yet: who is there, itself included, ascending by node.
     pub gathered: Vec<Member>,
-    /// Its shards run, so a node with other settings gives way to it.
+    /// Its shards run and it is linked with a majority, so a node with other settings gives way to it.
     pub runs: bool,
 }
 
@@ -230,8 +230,13 @@ impl fmt::Display for Unfit {
             ),
             Self::StoredSetting { key, here, stored, revision } => write!(
                 f,
-                "{key} is {here} here, but the cluster has stored {stored}. Correct it; to change it for the cluster, stop all nodes and \
+                "{key} is {here} here, but the cluster has stored {stored}. Correct it{}; to change it for the cluster, stop all nodes and \
                  start them with the new value and --settings-revision {}.",
+                if here.contains("fingerprint") {
+                    " or the cluster secret, on which a fingerprint depends"
+                } else {
+                    ""
+                },
                 revision.saturating_add(1)
             ),
             Self::OldRevision(stored) => write!(

@@ -189,6 +189,8 @@ pub const ENTRY_OVERHEAD: usize = 256;
 /// Bytes that wait for the disk, of all shards of a node: a shard with more than its part refuses what would write, SENDs with RateLimit.
 /// What was taken before may still become twice as much. The storage ends the process at four times this.
 pub const WRITES_WAITING_MAX: usize = 256 * MIB;
+/// What all shards together write after space has run low, before they take no more entries of channels from other nodes.
+pub const LOW_SPACE_ENTRIES_BYTES: u64 = 32 * MIB as u64;
 /// What each write takes beside its rows, as it is counted there.
 pub const WRITE_OVERHEAD: usize = KIB;
 /// Uncommitted bytes a group keeps in memory: beyond it proposals are refused.
@@ -211,6 +213,8 @@ pub const DIRTY_PAGE: u32 = 256;
 pub const DIRTY_AT_ONCE: usize = 40;
 /// Time before each such batch: 2,000 channels a second.
 pub const DIRTY_PACE: Duration = Duration::from_millis(20);
+/// Logs of channels that a shard reads at once for followers that lag, up to a MiB of each.
+pub const LOG_READS_MAX: u32 = 16;
 /// Channels that a shard leads, and that hear at once that a node is back.
 pub const RETURNED_PAGE: u32 = 256;
 /// Time before the next of these pages: 12,800 channels a second.

@@ -89,6 +89,8 @@ pages! {
     debtors = limits::DEBTORS_AT_ONCE,
     /// Rows that a shard keeps in memory for its feeds.
     recent = limits::RECENT_ROWS,
+    /// Logs of channels that are read at once for followers that lag.
+    log_reads = limits::LOG_READS_MAX,
     /// Channels that hear at once that a node is back.
     returned = limits::RETURNED_PAGE,
     /// Rows of a slot's snapshot that go at once.

@@ -148,7 +148,7 @@ impl Shard {
             Input::PeerUp { peer } => self.on_peer_up(peer),
             Input::PeerDown { node, incarnation, end } => self.on_peer_down(node, incarnation, end),
             Input::PeerFrame { node, incarnation, frame } => self.on_peer_frame(node, incarnation, &frame),
-            Input::Space { low } => self.ctx.space_low = low,
+            Input::Space { low } => self.ctx.set_space_low(low),
             Input::HookAnswered { id, answer } => {
                 if !self.checks.on_answer(&mut self.ctx, id, &answer) {
                     self.feeds.on_answer(&mut self.ctx, id, &answer);
@@ -339,7 +339,7 @@ impl Shard {
             LoadWaiter::ChannelArrears(index, replica) => channels.on_arrears(ctx, index, replica, found),
             LoadWaiter::ChannelLacking(index, ticket) => channels.on_lacking(ctx, index, ticket, found),
             LoadWaiter::ChannelEntries(index, replica, request) => {
-                channels.on_entries(ctx, slots, index, replica, request, found);
+                channels.on_entries(ctx, slots, (index, replica, request), found);
             }
             LoadWaiter::ChannelDedup(index, activation, load) => {
                 channels.on_dedup_rows(ctx, index, activation, load, found)

@@ -10,6 +10,8 @@ mod calls;
 mod facts;
 #[path = "cluster/failover.rs"]
 mod failover;
+#[path = "cluster/laggards.rs"]
+mod laggards;
 #[path = "cluster/leftovers.rs"]
 mod leftovers;
 #[path = "cluster/presence.rs"]

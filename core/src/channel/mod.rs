@@ -25,6 +25,7 @@ mod dispatch;
 pub mod distribute;
 pub mod filter;
 mod head;
+mod log_reads;
 mod opening;
 mod owe;
 pub mod pair;
@@ -169,6 +170,7 @@ pub struct Channels {
     dirty: VecDeque<dirty::Due>,
     dirty_at: Instant,
     returned: returned::Returned,
+    log_reads: log_reads::LogReads,
 }
 
 impl Channels {
@@ -197,6 +199,7 @@ impl Channels {
             dirty: VecDeque::new(),
             dirty_at: Instant::NEVER,
             returned: returned::Returned::new(),
+            log_reads: log_reads::LogReads::default(),
         }
     }
 
@@ -211,14 +214,17 @@ impl Channels {
     }
 
     /// What channels have under way, or wait for.
-    pub fn under_way(&self) -> [(&'static str, usize); 8] {
+    pub fn under_way(&self) -> [(&'static str, usize); 10] {
         let (events, astray) = self.streams.under_way();
+        let (read, unread) = self.log_reads.under_way();
         [
             ("message keys of what is on its way", self.dedup.pending()),
             ("reads", self.reads.len()),
             ("channels that somebody opens", self.openings.len()),
             ("channels that wait for room or their turn", self.backlog.len() + self.dirty.len()),
             ("nodes of whose return not all channels know", self.returned.len()),
+            ("logs that are read for followers", read),
+            ("logs that wait to be read for followers", unread),
             ("events of messages", events),
             ("bytes of text that is nowhere", astray),
             ("logs that go", self.doomed.len()),

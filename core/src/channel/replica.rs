@@ -1,7 +1,7 @@
 //! The channel as the owner of its replica: inputs in, and what the group wants written, sent, committed and said.
 
 use super::{Channel, Channels, Phase};
-use crate::ctx::{Ctx, LoadWaiter, PersistWaiter};
+use crate::ctx::{Ctx, PersistWaiter};
 use crate::error::{Refusal, StoreFault};
 use crate::ids::ChannelKey;
 use crate::limits;
@@ -11,11 +11,11 @@ use crate::output::PersistClass;
 use crate::raft::config::Replica;
 use crate::raft::group::{Input, Op, Ops, Output, Role};
 use crate::raft::journal::Token;
-use crate::raft::message::{Body, Entry, Message};
+use crate::raft::message::Message;
 use crate::raft::succession::Order;
 use crate::slot::Slots;
 use crate::slot::control::FenceAnswer;
-use crate::store::{Family, Found, Query, Record, keys};
+use crate::store::{Family, Query, keys};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -187,7 +187,7 @@ impl Channels {
             Output::Persist { token, ops } => self.persist(ctx, index, token, ops),
             Output::ReadLog { request, from, to, max_bytes } => {
                 let page = channel.log_range(from, to, ctx.config.pages.append, max_bytes);
-                ctx.load(LoadWaiter::ChannelEntries(index, channel.replica, request), [page]);
+                self.log_reads.begin(ctx, (index, channel.replica, request), page);
             }
             Output::Committed { .. } => self.commit(ctx, index),
             Output::ReadReady { ctx: number, index: at } => self.on_confirmed(ctx, index, number, at.is_ok()),
@@ -249,31 +249,6 @@ impl Channels {
         if self.slab.contains(index as usize) {
             self.wake_readers(ctx, slots, index);
         }
-    }
-
-    /// Entries for a follower were read; `None` = the store could not.
-    pub fn on_entries(
-        &mut self,
-        ctx: &mut Ctx,
-        slots: &mut Slots,
-        index: u32,
-        replica: u64,
-        request: u64,
-        found: Option<Vec<Found>>,
-    ) {
-        if self.get_replica(index, replica).is_none() {
-            return;
-        }
-        let entries = Found::page(found).ok().and_then(|(rows, _)| {
-            rows.into_iter()
-                .map(|(key, row)| {
-                    let index = keys::parse_log_seq(&key)?;
-                    let epoch = Record::decode(index, &row).ok()?.epoch;
-                    Some(Entry { index, epoch, body: Body::Data(row) })
-                })
-                .collect()
-        });
-        self.step(ctx, slots, index, Input::LogRead { request, entries });
     }
 
     /// This replica leads.

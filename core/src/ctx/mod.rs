@@ -105,6 +105,8 @@ pub struct Ctx {
     pub halted: bool,
     /// The disk has little space left: nothing new is taken.
     pub space_low: bool,
+    /// The counter of persisted bytes when that began.
+    persisted_before_low: u64,
     /// System accounts beside the built-in one, sorted; none before slot 0 said so.
     pub system_uids: Option<Arc<[Text]>>,
     /// Who told them, in which epoch.
@@ -179,6 +181,7 @@ impl Ctx {
             counters: Counters::default(),
             halted: false,
             space_low: false,
+            persisted_before_low: 0,
             system_uids: None,
             system_from: Route::default(),
             leases: lease::Leases::default(),
@@ -520,6 +523,23 @@ impl Ctx {
     /// More waits for the disk than may: nothing is taken that would add to it.
     pub fn is_disk_behind(&self) -> bool {
         self.writing_bytes + self.batch.bytes() + self.ready_bytes > self.writes_waiting_max()
+    }
+
+    /// Whether a follower has room for entries. Leaders commit without it, so nothing else keeps them from filling its memory or its disk.
+    /// Messages that wait here for a commit do not count: two leaders would wait for each other.
+    pub fn takes_entries(&self, of: &crate::link::Group) -> bool {
+        // What was accepted before space ran low still has to be committed, and slots have to go on.
+        let part = limits::LOW_SPACE_ENTRIES_BYTES / u64::from(self.config.shards);
+        let used_up = self.space_low && self.counters.persisted_bytes - self.persisted_before_low > part;
+        let is_slot = matches!(of, crate::link::Group::Slot(_));
+        self.writing_bytes + self.batch.bytes() <= self.writes_waiting_max() && (is_slot || !used_up)
+    }
+
+    /// Space on the disk has run low, or there is enough again.
+    pub const fn set_space_low(&mut self, low: bool) {
+        if !core::mem::replace(&mut self.space_low, low) {
+            self.persisted_before_low = self.counters.persisted_bytes;
+        }
     }
 
     /// This shard's part.

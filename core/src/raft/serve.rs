@@ -163,11 +163,10 @@ impl GroupCore {
             let peer = self.lead_mut().peers[i].peer;
             return self.send_base(peer);
         }
-        let entries = if pos.index == end.index {
-            Some(Vec::new())
-        } else {
-            self.tail.from(pos.index + 1, self.config.bounds.fetch)
-        };
+        // Who has taken nothing for long is probed with one entry. It may be dead for hours, and its backlog is not read for that.
+        let (timing, waits) = (self.config.timing, self.lead_mut().peers[i].flight_wait);
+        let max_bytes = if waits > timing.retry && waits >= timing.flight_max() { 1 } else { self.config.bounds.fetch };
+        let entries = if pos.index == end.index { Some(Vec::new()) } else { self.tail.from(pos.index + 1, max_bytes) };
         match entries {
             Some(entries) => self.send_items(i, pos, entries),
             None => {
@@ -175,7 +174,6 @@ impl GroupCore {
                 self.next_request += 1;
                 let to = self.tail.first().map_or(end.index, |first| first - 1);
                 self.lead_mut().peers[i].reading = Some(request);
-                let max_bytes = self.config.bounds.fetch;
                 self.out.push_back(Output::ReadLog { request, from: pos.index + 1, to, max_bytes });
             }
         }

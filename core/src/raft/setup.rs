@@ -25,6 +25,14 @@ pub struct Timing {
     pub settle_idle: Duration,
 }
 
+impl Timing {
+    /// The longest wait before entries are sent again: a follower that is reachable again has everything within about `t_min`.
+    #[must_use]
+    pub fn flight_max(&self) -> Duration {
+        self.t_min.min(self.retry_max)
+    }
+}
+
 impl Default for Timing {
     fn default() -> Self {
         Self {

@@ -85,6 +85,9 @@ impl Shard {
     fn on_item(&mut self, item: Item) {
         let Self { ctx, channels, slots, .. } = self;
         match item {
+            Item::Group { ref group, .. } if item.class() == LinkClass::Data && !ctx.takes_entries(group) => {
+                ctx.counters.entries_put_off += 1;
+            }
             Item::Group { group: Group::Slot(slot), envelope } => slots.on_peer(ctx, slot, envelope),
             Item::Group { group: Group::Channel { channel, generation }, envelope } => {
                 channels.on_peer(ctx, slots, &channel, generation, raft::Input::Message(envelope));

@@ -133,39 +133,6 @@ fn what_the_next_leader_never_saw_is_pushed_without_waiting_for_anti_entropy() {
 }
 
 #[test]
-fn a_node_that_returns_is_called_by_a_page_of_channels_at_a_time() {
-    let mut c = Cluster::with(3, 1, |config| config.pages.returned = 4);
-    c.pass(2 * SECOND);
-    c.connected(0, 1, "alice");
-    c.cut(0, 2);
-    (0..10).for_each(|i| assert_eq!(c.send(0, 1, &format!("u{i}"), "missed").0, OK));
-    c.pass(15 * SECOND);
-    c.heal();
-    c.run();
-    for stored in [4, 8, 10] {
-        assert_eq!(c.log(2).len(), stored);
-        c.pass(20 * MS);
-    }
-}
-
-/// `FAILOVER_CHANNELS=25000 cargo test --release --test cluster missed_many`: from 21,000 on, their calls once broke each new link.
-#[test]
-#[allow(clippy::disallowed_methods)]
-fn a_node_that_missed_many_channels_keeps_its_link_and_gets_them_all() {
-    let channels: usize = std::env::var("FAILOVER_CHANNELS").map_or(600, |n| n.parse().expect("a number"));
-    let mut c = three(1, 1, None);
-    c.cut(0, 2);
-    for i in 0..channels as u64 {
-        c.connected(0, i + 1, &format!("u{i}"));
-        assert_eq!(c.send(0, i + 1, "bob", "missed").0, OK);
-    }
-    c.heal();
-    let links = c.links;
-    c.pass(5 * SECOND);
-    assert_eq!((c.log(2).len(), c.links), (channels, links));
-}
-
-#[test]
 fn a_channel_that_is_deleted_before_its_turn_as_a_dirty_one_stays_deleted() {
     let mut c = three(1, 1, None);
     c.connected(1, 1, "alice");

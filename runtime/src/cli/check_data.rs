@@ -1,6 +1,6 @@
 //! `wukongim check-data`: whether what is on disk is whole.
 
-use crate::storage::{Report, check_data};
+use crate::storage::{LOST, Report, check_data};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -74,7 +74,6 @@ fn remedies(report: &Report) -> impl Iterator<Item = String> {
         "{} problems. The server starts with this data, serves what it can read, and never a row that fails its check.",
         report.problem_count
     );
-    let last = "Keep a copy of the folder and check the disk. In a cluster, move the folder away and let the node join anew as an empty \
-                one; alone, restore the last backup, or go on without what is damaged.";
-    [Some(first), damaged, Some(last.to_owned())].into_iter().flatten()
+    let last = format!("Keep a copy of the folder and check the disk. {LOST}, or go on without what is damaged.");
+    [Some(first), damaged, Some(last)].into_iter().flatten()
 }

@@ -208,7 +208,7 @@ fn remedy(fault: StoreFault) -> &'static str {
              the systemd unit, --ulimit nofile= of a container), then start again."
         }
         StoreFault::Corrupt => {
-            "Keep a copy of the data directory and check the disk; restore the last backup if it does not start again."
+            "Keep a copy of the data directory and check the disk. If it does not start again, `wukongim check-data` says what to do."
         }
     }
 }

@@ -280,14 +280,18 @@ impl Cluster {
         timeout(BRIEF, found).await.ok()?
     }
 
+    /// Only a node that is linked with a majority makes others give way: one that was away may have missed a revision of the settings.
+    pub(crate) fn card(&self) -> Card {
+        Card { runs: self.minority().is_none(), ..self.card.clone() }
+    }
+
     /// Shows the charter to a member without a link: it may have missed it, or be a founder that has lost its disk and knows nobody.
     async fn remind(self: Arc<Self>, node: NodeId) {
-        let card = Enquiry::Card(Box::new(self.card.clone()));
         loop {
             sleep(REMIND).await;
             if self.link(node).is_none() {
                 // Its answer changes nothing for a node that runs.
-                let _ = self.ask::<Card>(node, &card).await;
+                let _ = self.ask::<Card>(node, &Enquiry::Card(Box::new(self.card()))).await;
             }
         }
     }

@@ -27,6 +27,14 @@ pub(super) fn reachable(bound: SocketAddr) -> SocketAddr {
     if bound.ip().is_unspecified() { SocketAddr::new(lan_address(), bound.port()) } else { bound }
 }
 
+/// The same for the network by which this machine reaches the founder, which need not be that of its default route.
+pub(super) async fn reachable_beside(founder: &str, bound: SocketAddr) -> SocketAddr {
+    let found = tokio::net::lookup_host(founder).await.into_iter().flatten();
+    // A founder on this machine tells nothing about the way of the others.
+    let source = found.filter_map(source_towards).find(|ip| !ip.is_loopback() && bound.ip().is_unspecified());
+    source.map_or_else(|| reachable(bound), |ip| SocketAddr::new(ip, bound.port()))
+}
+
 /// The SDKs split it at its last colon: no scheme, an address of IPv6 in brackets, and always a port.
 fn host_and_port(text: &str, port: u16) -> String {
     let bare = bracketed(text.split_once("://").map_or(text, |(_, rest)| rest));
@@ -50,15 +58,17 @@ fn bracketed(text: &str) -> String {
     text.parse::<Ipv6Addr>().map_or_else(|_| text.to_owned(), |ip| format!("[{ip}]"))
 }
 
-/// The address from which packets to the outside would leave. Nothing is sent.
+/// The address from which packets to the outside would leave.
 fn lan_address() -> IpAddr {
-    let probe = || {
-        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-        // A documentation address: any that is not local does.
-        socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9))?;
-        socket.local_addr()
-    };
-    probe().map_or(IpAddr::V4(Ipv4Addr::LOCALHOST), |addr: SocketAddr| addr.ip())
+    // A documentation address: any that is not local does.
+    source_towards((Ipv4Addr::new(192, 0, 2, 1), 9).into()).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+}
+
+/// The address from which packets would leave for there. Nothing is sent.
+fn source_towards(there: SocketAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    socket.connect(there).ok()?;
+    socket.local_addr().ok().map(|addr| addr.ip())
 }
 
 #[cfg(test)]

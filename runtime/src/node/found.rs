@@ -85,7 +85,11 @@ pub(super) async fn found(
 ) -> Result<Founded, StartError> {
     let failed = |e| StartError::Cluster(format!("cannot listen while the cluster is founded: {e}."));
     let bound = peer_port.local_addr().map_err(failed)?;
-    let addr = options.addr.clone().unwrap_or_else(|| announce::reachable(bound).to_string());
+    let addr = match (&options.addr, options.join.first()) {
+        (Some(given), _) => given.clone(),
+        (None, Some(founder)) => announce::reachable_beside(founder, bound).await.to_string(),
+        (None, None) => announce::reachable(bound).to_string(),
+    };
     let member = Member { node: config.node_id, store: dir.identity().store, addr };
     let settings = shared_settings(config, &options.secret);
     let mut card = Card::new(member, options.plan.clone(), settings.clone(), dir.standing().clone());
@@ -101,7 +105,7 @@ pub(super) async fn found(
         Err(e) = enquiries.clone().serve(peer_port, CONNECTIONS) => return Err(failed(e)),
         Err(e) = http::serve_waiting(api_port, CONNECTIONS, told) => return Err(failed(e)),
     };
-    let card = Card { runs: true, ..driver.machine.card().clone() };
+    let card = driver.machine.card().clone();
     dir.check_cluster(config.cluster)?;
     Ok(Founded { state: ClusterState::new(charter, config.settings_revision, settings), card, enquiries, questions })
 }

@@ -150,6 +150,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let files = files.with_hooks(config.webhooks.files()).with_plugins(config.plugins.files(&config.data_dir));
     let mut dir = DataDir::open(&config.data_dir, config.node_id, config.cluster)?;
     found::check_directory(&dir, config.peers.is_some())?;
+    let index = config.search.then(|| Index::of(&dir));
     if config.peers.is_some() {
         outwait_reserved_ids(&dir).await;
     }
@@ -175,7 +176,6 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let expected = member.as_ref().map(|(_, _, founded)| founded.state.clone());
     let charter = expected.as_ref().map(|state| &state.charter);
     let (identity, incarnation) = (dir.identity(), dir.incarnation());
-    let index = config.search.then(|| Index::of(&dir));
 
     let inboxes: Vec<Arc<Inbox>> = (0..count).map(|_| Arc::default()).collect();
     let sink = {

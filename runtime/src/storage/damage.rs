@@ -1,6 +1,7 @@
 //! Damage that is met while the server runs: which errors of RocksDB mean it, and how an operator is told.
 
 use super::blobs;
+use super::error::LOST;
 use super::queue::lock;
 use super::stats::Counter;
 use crate::told::Told;
@@ -108,11 +109,10 @@ impl Damage {
             Some(file) => write!(
                 text,
                 "If a backup holds {file} with the same size, put that file back: nothing is lost then, because tables never \
-                 change. Else"
+                 change. If none does: {LOST}."
             ),
-            None => write!(text, "Then"),
+            None => write!(text, "{LOST}."),
         };
-        text.push_str(" restore the last backup; in a cluster move the folder away, and the node joins anew.");
         text
     }
 }

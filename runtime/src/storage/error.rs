@@ -6,6 +6,10 @@ use std::io;
 use std::path::PathBuf;
 use wukong_core::ids::NodeId;
 
+/// What to do about a store that cannot be mended. An old copy of a member would vote without what it has acknowledged since.
+pub const LOST: &str = "In a cluster: keep the folder and never put an older copy in its place; the others serve without this node, which \
+                        cannot be replaced yet. A node that is alone: restore the last backup";
+
 /// Why the storage does not start. `Display` gives the cause and the remedy.
 #[derive(Debug)]
 pub enum OpenError {
@@ -103,8 +107,7 @@ impl fmt::Display for OpenError {
             Self::BadFile { path, why } => write!(
                 f,
                 "{} cannot be used: {why}. Restore this file from a copy of the data directory. Without one the store counts as \
-                 lost: move the data directory away and start with an empty one; in a cluster the node then joins anew and \
-                 fetches its data from the others, a node that is alone needs its last backup.",
+                 lost. {LOST}.",
                 path.display()
             ),
             Self::Damaged { path, why, mend, accept } => {
@@ -117,10 +120,7 @@ impl fmt::Display for OpenError {
                 if let Some(how) = mend {
                     write!(f, " Nothing is lost if this can be done: {how}. If it cannot:")?;
                 }
-                f.write_str(
-                    " In a cluster: move the folder away and start with an empty one; the node joins anew and fetches its data \
-                     from the others. A node that is alone: restore the last backup",
-                )?;
+                write!(f, " {LOST}")?;
                 match accept {
                     Some(how) => {
                         write!(f, ", or, if that is older than what would be lost here, accept the loss: {how}.")

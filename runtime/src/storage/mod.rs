@@ -36,7 +36,7 @@ mod tests;
 pub use check::{FileLimit, FreeSpace, SelfCheck, SyncLatency, file_limit, free_space, sync_latency};
 pub(crate) use dir::PLUGINS;
 pub use dir::{ClusterId, DataDir, Identity};
-pub use error::OpenError;
+pub use error::{LOST, OpenError};
 pub use options::{Faults, StorageOptions};
 pub use rocks::RocksGauges;
 pub use shard::ShardStore;

@@ -46,7 +46,7 @@ pub async fn answer_enquiry(api: &Api, cluster: &Cluster, question: &[u8]) -> By
     let answering = async {
         let unknown = || Failed::new("it does not know this question; do the versions differ?");
         Ok(match Enquiry::read(question).ok_or_else(unknown)? {
-            Enquiry::Card(_) => yes(&cluster.card),
+            Enquiry::Card(_) => yes(cluster.card()),
             Enquiry::About => yes(about(api).await),
             Enquiry::Connz(query) => yes(node::connections(api, &params(&query)).await?),
             Enquiry::Varz(query) => yes(node::figures(api, &params(&query)).await),

@@ -57,7 +57,7 @@ fn assert_whole(world: &mut World) {
 }
 
 fn assert_says_what_to_do(text: &str) {
-    for part in ["damaged", "In a cluster: move the folder away", "restore the last backup"] {
+    for part in ["damaged", "In a cluster: keep the folder", "restore the last backup"] {
         assert!(text.contains(part), "{part}: {text}");
     }
 }
