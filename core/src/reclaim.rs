@@ -166,6 +166,12 @@ impl<J: Job> Reclaimer<J> {
         self.go_on(ctx);
     }
 
+    /// The page could not be deleted now: it is read again in a while.
+    pub fn again(&mut self, ctx: &mut Ctx) {
+        self.under_way = None;
+        self.later(ctx);
+    }
+
     /// The store could not read: perhaps it can in a while.
     pub fn later(&mut self, ctx: &mut Ctx) {
         if self.timer_at == Instant::NEVER {

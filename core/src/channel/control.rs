@@ -261,7 +261,7 @@ impl Channels {
             match step {
                 Step::Propose(command) => {
                     let waiter = Waiter::Channel { index, activation: channel.activation };
-                    // If the slot does not take it, its next leader will look after the channel.
+                    // If the slot does not take it, the controller's timer proposes it again.
                     slots.propose(ctx, slot, Command::Assign { channel: key, command }, waiter);
                 }
                 Step::Fence { to, epoch } => {

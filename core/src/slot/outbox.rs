@@ -231,9 +231,9 @@ impl Outbox {
     pub fn on_answer(&mut self, ctx: &mut Ctx, slots: &mut Slots, owed: OwedPart, recorded: bool) {
         let OwedPart { slot, index, part } = owed;
         let Some(entry) = self.entries.get_mut(&(slot, index)) else { return };
-        if let Some(part) = entry.parts.get_mut(part as usize) {
-            part.state = if recorded { State::Recorded } else { State::Due };
-        }
+        // An entry that waits for its turn has no parts: the question was asked when the slot was led here before.
+        let Some(part) = entry.parts.get_mut(part as usize) else { return };
+        part.state = if recorded { State::Recorded } else { State::Due };
         if entry.parts.iter().all(|p| p.state == State::Recorded) {
             // Should it be lost, the rows are found by the next leader, and paid again.
             let paid = ListCommand::Paid { indexes: alloc::vec![index] };

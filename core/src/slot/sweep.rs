@@ -141,10 +141,9 @@ impl Sweep {
         let uids: Vec<Text> = rows.iter().filter_map(|(k, _)| keys::parse_listed(k, &dead.channel)).collect();
         let settled = core::mem::take(&mut self.settled) || !list.had_conversations();
         let settled = ctx.plant(Mutant::FormerMembersRead, settled, settled || dead.list == List::Members);
+        let mut swept = None;
         let (command, waiter) = if settled || uids.is_empty() {
-            if let Some(last) = uids.last() {
-                list.after = last.detached();
-            }
+            swept = uids.last().map(Text::detached);
             let last = !more;
             (ListCommand::Sweep { generation, dead, uids, last }, Waiter::Swept { slot, generation, last })
         } else {
@@ -154,8 +153,10 @@ impl Sweep {
             (ListCommand::Change(replaced(ctx, &record, dead, uids)), Waiter::Replaced { slot, generation })
         };
         if !slots.propose(ctx, slot, Command::Lists(command), waiter) {
-            // It is found by whoever leads next.
-            self.lists.gone(ctx, id, true);
+            // There may be no next leader who would find it, as when a transfer fails.
+            self.lists.again(ctx);
+        } else if let Some(last) = swept {
+            list.after = last;
         }
     }
 

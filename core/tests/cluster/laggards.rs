@@ -1,6 +1,6 @@
 //! A follower that was away, is slow or is short of space brings down neither itself nor its leaders, and gets everything later.
 
-use super::facts::{count, three, until};
+use super::facts::{calls, count, three, until};
 use super::failover::{MS, OK};
 use super::support::SECOND;
 use super::{Cluster, TICK};
@@ -45,6 +45,18 @@ fn logs_are_read_a_few_at_a_time_for_a_node_that_returns() {
     assert_eq!(c.log(2).len(), 14);
 }
 
+fn message(to: &str, bytes: usize) -> ApiRequest {
+    let (from_uid, channel_id, payload) = ("alice".into(), to.into(), vec![b'x'; bytes].into());
+    ApiRequest::Send(Box::new(SendRequest {
+        from_uid,
+        channel_id,
+        channel_type: 1,
+        payload,
+        wait: true,
+        ..Default::default()
+    }))
+}
+
 fn send_long(c: &mut Cluster, to: &str, no: usize, bytes: usize) {
     c.node(0).send(1, to, &no.to_string(), &"x".repeat(bytes));
     assert_eq!(until(c, |c| c.node(0).acks(1).pop()).0, OK);
@@ -86,10 +98,7 @@ fn messages_that_wait_for_a_commit_keep_no_follower_from_taking_entries() {
     let of_slot =
         |slot| (0..).map(|n| format!("u{n}")).filter(move |to| slot_of(compose("alice", to), 17) == SlotId(slot));
     let send = |c: &mut Cluster, at: usize, to: &str, bytes: usize| {
-        let (from_uid, payload) = ("alice".into(), vec![b'x'; bytes].into());
-        let send =
-            SendRequest { from_uid, channel_id: to.into(), channel_type: 1, payload, wait: true, ..Default::default() };
-        c.node(at).input(0, Input::Call { call: CallId(1), request: ApiRequest::Send(Box::new(send)) });
+        c.node(at).input(0, Input::Call { call: CallId(1), request: message(to, bytes) });
         c.pass(TICK);
     };
     let (own, other): (Vec<String>, _) = (of_slot(0).take(8).collect(), of_slot(16).next().unwrap());
@@ -121,10 +130,8 @@ fn a_node_that_missed_many_channels_keeps_its_link_and_gets_them_all() {
     let channels: usize = std::env::var("FAILOVER_CHANNELS").map_or(600, |n| n.parse().expect("a number"));
     let mut c = three(1, 1, None);
     c.cut(0, 2);
-    for i in 0..channels as u64 {
-        c.connected(0, i + 1, &format!("u{i}"));
-        assert_eq!(c.send(0, i + 1, "bob", "missed").0, OK);
-    }
+    let messages: Vec<_> = (0..channels).map(|i| message(&format!("u{i}"), 1)).collect();
+    messages.chunks(200).for_each(|some| drop(calls(&mut c, 0, some.to_vec())));
     c.heal();
     let links = c.links;
     c.pass(5 * SECOND);

@@ -1,12 +1,12 @@
 //! What a slot has begun comes to its end under the same leader, although a step of it was late or refused.
 
-use super::facts::{count, leader, three};
+use super::facts::{calls, count, leader, three};
 use super::failover::{MS, set_token};
 use super::support::SECOND;
 use super::{Cluster, Family, TICK, keys};
 use wukong_core::Input;
 use wukong_core::api::{ApiRequest, ListChange};
-use wukong_core::ids::{CallId, ChannelKey, NodeId, SlotId};
+use wukong_core::ids::{CallId, ChannelKey, NodeId, SlotId, slot_of};
 use wukong_core::limits;
 use wukong_core::store::lists::List;
 
@@ -76,8 +76,8 @@ fn who_restores_a_snapshot_finds_the_entries_after_it_but_not_without_end() {
     assert_eq!(snapshots(&c).0, 2);
 }
 
-fn owes_rows(c: &mut Cluster) -> bool {
-    c.node(0).disk.0.keys().any(|(family, key)| *family == Family::Meta && key.get(2) == Some(&keys::table::OWED))
+fn has_rows(c: &mut Cluster, table: u8) -> bool {
+    c.node(0).disk.0.keys().any(|(family, key)| *family == Family::Meta && key.get(2) == Some(&table))
 }
 
 #[test]
@@ -90,15 +90,80 @@ fn what_is_paid_during_a_transfer_that_fails_is_owed_no_more() {
     // One commit after the other, until only Ann's row waits for its own.
     for _ in 0..10 {
         c.pass(TICK);
-        if !owes_rows(&mut c) {
+        if !has_rows(&mut c, keys::table::OWED) {
             (1..3).for_each(|n| c.node(n).release());
             (c.node(1).hold, c.node(2).hold) = (true, true);
         }
     }
     call(&mut c, 2, ApiRequest::TransferSlot { slot: SlotId(0), to: NodeId(3) });
     c.pass(1_600 * MS);
-    assert_eq!((owes_rows(&mut c), &c.node(0).answers[..]), (true, &[][..]));
+    assert_eq!((has_rows(&mut c, keys::table::OWED), &c.node(0).answers[..]), (true, &[][..]));
     c.node(1).release();
     c.pass(15 * SECOND);
-    assert_eq!((leader(&c, SlotId(0)), owes_rows(&mut c)), (Some(0), false));
+    assert_eq!((leader(&c, SlotId(0)), has_rows(&mut c, keys::table::OWED)), (Some(0), false));
+}
+
+#[test]
+fn an_answer_from_an_earlier_office_pays_nothing_that_waits_for_its_turn() {
+    let mut c = Cluster::with(3, 1, |config| (config.slots, config.pages.owed_open) = (4, 1));
+    c.pass(7 * SECOND);
+    let of_slot = |slot| (0..).map(|n| format!("k{n}")).find(|key| slot_of(key, 4) == SlotId(slot)).unwrap();
+    let call = |c: &mut Cluster, at: usize, request| {
+        c.node(at).input(0, Input::Call { call: CallId(1), request });
+        c.pass(1_500 * MS);
+    };
+    // The member's slot stops at every node, so questions to it wait until their time is over. Node 0 leads the slots 0 and 3.
+    let row = keys::record(SlotId(1), &ChannelKey { id: of_slot(1).into(), kind: 1 });
+    (0..3).for_each(|n| drop(c.node(n).disk.0.insert((Family::Meta, row.to_vec()), b"damaged".to_vec())));
+    for _ in 0..2 {
+        c.node(0).input(0, set_token(&of_slot(1)));
+        c.pass(12 * SECOND);
+    }
+    assert_eq!(leader(&c, SlotId(1)), None);
+    for slot in [0, 3] {
+        let channel = ChannelKey { id: of_slot(slot).into(), kind: 2 };
+        let change = ListChange::Add(vec![of_slot(1).into()]);
+        call(&mut c, 0, ApiRequest::ChangeList { channel, list: List::Members, change });
+    }
+    for (from, to) in [(0, 2), (2, 0)] {
+        call(&mut c, from, ApiRequest::TransferSlot { slot: SlotId(0), to: NodeId(to as u16 + 1) });
+        assert_eq!(leader(&c, SlotId(0)), Some(to));
+    }
+    c.pass(9_500 * MS);
+    assert_eq!(count(&c, |of| of.outbox_paid), 0);
+}
+
+#[test]
+fn a_list_goes_on_going_after_a_transfer_that_fails() {
+    for page_after in (1..10).map(|n| n * 400 * MS) {
+        assert_eq!(sweep_beside_a_transfer(page_after), (Some(0), false), "page after {page_after} ns");
+    }
+}
+
+/// Who leads in the end, and whether the list is still there.
+fn sweep_beside_a_transfer(page_after: u64) -> (Option<usize>, bool) {
+    let mut c = Cluster::with(3, 1, |config| config.pages.sweep = 1);
+    c.pass(2 * SECOND);
+    let channel = ChannelKey { id: "team".into(), kind: 2 };
+    let change = |change| ApiRequest::ChangeList { channel: channel.clone(), list: List::Allowed, change };
+    calls(&mut c, 0, vec![change(ListChange::Add((0..30).map(|n| format!("u{n}").into()).collect()))]);
+    let call = |c: &mut Cluster, n, request| c.node(0).input(0, Input::Call { call: CallId(n), request });
+    c.delayed.insert((0, 2));
+    c.node(1).hold = true;
+    call(&mut c, 1, change(ListChange::Set(Vec::new())));
+    // One commit after the other, until the old list has begun to go. Its next page is read while the transfer begins.
+    while !has_rows(&mut c, keys::table::DEAD) {
+        c.pass(TICK);
+        c.node(1).release();
+        c.node(1).hold = true;
+        c.run();
+    }
+    c.node(0).hold_loads = true;
+    c.node(1).release();
+    c.pass(TICK);
+    call(&mut c, 2, ApiRequest::TransferSlot { slot: SlotId(0), to: NodeId(3) });
+    c.pass(page_after);
+    c.node(0).hold_loads = false;
+    c.pass(5 * SECOND);
+    (leader(&c, SlotId(0)), has_rows(&mut c, keys::table::DEAD))
 }
