@@ -71,6 +71,8 @@ pub enum Mutant {
     HerdFirst,
     /// A slot's new leader takes up only the channels that are dirty on its own disk.
     DirtyOfLeaderOnly,
+    /// The key of an entry that a resend found in the log is remembered although the entry is not committed.
+    UncommittedKeyKept,
     /// A channel's leader that does not lead the slot pushes to the members that its own replica of the slot has.
     StandInPushes,
     /// A question whose leader is gone is neither asked again nor refused.

@@ -230,8 +230,8 @@ impl ListTask {
             self.at += 1;
         }
         let taken = m.propose(call, self.slot(m), Command::Lists(ListCommand::Change(edit)));
-        // The slot went elsewhere half way: Busy would say that nothing was done.
-        taken.map_err(|why| if why == Refusal::Busy && from > 0 { Refusal::Timeout } else { why })?;
+        // Half way, any other refusal would say that nothing was done.
+        taken.map_err(|why| if from > 0 { Refusal::Timeout } else { why })?;
         Ok(Next::Wait(Task::List(self)))
     }
 

@@ -190,7 +190,14 @@ impl Channels {
         match (lookup, a.key) {
             (Lookup::Fresh, _) if a.event.deadline > ctx.now.mono => self.ask_and_take(ctx, index, a),
             (Lookup::InLog(stored), Some(key)) => {
-                self.remember(key, stored);
+                // What is not committed may yet be cut off the log, and memory would not hear of that.
+                let committed = stored.seq <= self.slab[index as usize].hw();
+                let committed = ctx.plant(Mutant::UncommittedKeyKept, committed, true);
+                if committed {
+                    self.remember(key, stored);
+                } else {
+                    self.dedup.abandon(key);
+                }
                 // Repetitions attached to this one meanwhile.
                 let same: Vec<_> = self.slab[index as usize].admission.take_attached(key).collect();
                 let hash = a.payload_hash;

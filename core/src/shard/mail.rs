@@ -15,6 +15,7 @@ use crate::route::Route;
 use crate::slot::outbox::{self};
 use crate::slot::{Slots, Waiter};
 use crate::system::{self};
+use crate::tables::events::EventCommand;
 use crate::tables::user::UserCommand;
 use crate::tables::{Command, Outcome};
 use crate::time::Instant;
@@ -106,7 +107,9 @@ impl Shard {
             Question::Token { back, check } => self.checks.on_token(ctx, back, check),
             Question::Call { back, request } => self.with_calls(|calls, m| calls.begin(m, back, *request)),
             Question::Propose { back, slot, command } => {
-                if ctx.is_disk_behind() || !slots.propose(ctx, slot, *command, Waiter::FarCall(back)) {
+                // Without the row of a message that is stored already, its events would reach people who are not its audience.
+                let is_owed = matches!(*command, Command::Events(EventCommand::Register { .. }));
+                if (ctx.is_disk_behind() && !is_owed) || !slots.propose(ctx, slot, *command, Waiter::FarCall(back)) {
                     ctx.answer(back.shard, Answer::Proposed { call: back.who, outcome: Outcome::Stale.into() });
                 }
             }

@@ -161,11 +161,11 @@ impl Slots {
         let at_boot = slot.group.is_none();
         ctx.note(Note::SlotRestored { slot: SlotId(id), applied: restored.base, at_boot });
         ctx.counters.snapshots_restored += 1;
+        self.replaced.push(SlotId(id));
         if at_boot {
             return slot.begin_boot(ctx);
         }
         slot.applied = restored.base;
-        self.replaced.push(SlotId(id));
         self.step(ctx, id, Input::Restored);
         self.read_on(ctx, id);
     }

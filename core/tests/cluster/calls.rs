@@ -19,7 +19,7 @@ fn add(uids: Vec<Text>) -> ApiRequest {
     ApiRequest::ChangeList { channel: team(), list: List::Members, change: ListChange::Add(uids) }
 }
 
-fn send(no: &str, payload: &str) -> ApiRequest {
+pub fn send(no: &str, payload: &str) -> ApiRequest {
     ApiRequest::Send(Box::new(SendRequest {
         from_uid: Text::from("alice"),
         channel_id: Text::from("bob"),

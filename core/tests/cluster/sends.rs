@@ -1,8 +1,11 @@
 //! SENDs at a node that does not lead: one forward, and repeats in their order when the leader is gone.
 
+use super::facts::{count, three};
 use super::support::{SECOND, send_frame};
-use super::{Cluster, Family, Record, plant};
+use super::{Cluster, Family, Record, TICK, plant};
+use wukong_core::Input;
 use wukong_core::config::UserLimits;
+use wukong_core::ids::CallId;
 use wukong_core::mutants::Mutant;
 use wukong_proto::{Frame, ReasonCode};
 
@@ -156,4 +159,51 @@ fn a_connection_beyond_its_limits_pauses_before_a_far_authority_has_answered() {
     say(&mut c, owner, &[(too_long.as_str(), "x"); 2_000]);
     let answered = acks(&mut c, owner).len();
     assert!((5..=wukong_core::limits::OWED_ACKS_MAX).contains(&answered), "{answered}");
+}
+
+/// The payloads that have the seq and the id with which a resend of "x" is acknowledged. Its first leader had stored it alone, found it in
+/// its log in a later epoch, and lost it to another message after all.
+fn acknowledged_after_two_cuts(mutant: Option<Mutant>) -> Vec<String> {
+    let mut c = three(1, 1, mutant);
+    let isolate = |c: &mut Cluster| (1..3).for_each(|n| c.cut(0, n));
+    let send_x =
+        |c: &mut Cluster| c.node(0).feed(0, Input::Call { call: CallId(1), request: super::calls::send("x", "x") });
+    c.connected(0, 1, "alice");
+    assert_eq!(c.send(0, 1, "bob", "before").1, 1);
+    (1..3).for_each(|n| c.freeze(n));
+    send_x(&mut c);
+    c.run();
+    c.nodes.iter_mut().zip(&mut c.disks).for_each(|(node, disk)| *disk = node.take().expect("it runs").disk);
+    c.cut.clear();
+    (0..3).for_each(|n| c.start(n));
+    send_x(&mut c);
+    while count(&c, |of| of.dedup_hits) == 0 {
+        if !(0..3).any(|n| c.carry(n)) {
+            // It is refused until the node is ready.
+            if c.node(0).answers.pop().is_some() {
+                send_x(&mut c);
+            }
+            c.time += TICK;
+            c.nodes.iter_mut().flatten().for_each(|node| node.pass(TICK));
+        }
+        assert!(c.time < 20 * SECOND, "the resend finds nothing");
+    }
+    c.node(0).frames.clear();
+    isolate(&mut c);
+    c.pass(15 * SECOND);
+    c.connected(1, 2, "alice");
+    assert_eq!(c.send(1, 2, "bob", "y").1, 2);
+    c.heal();
+    c.pass(15 * SECOND);
+    c.connected(0, 3, "alice");
+    let (_, seq, id) = c.send(0, 3, "bob", "x");
+    c.log(0).into_iter().filter(|stored| (stored.0, stored.1) == (seq, id)).map(|stored| stored.2).collect()
+}
+
+#[test]
+fn a_resend_is_not_answered_by_an_entry_that_was_cut_off() {
+    assert_eq!(acknowledged_after_two_cuts(None), ["x"]);
+    if cfg!(feature = "mutants") {
+        assert_eq!(acknowledged_after_two_cuts(Some(Mutant::UncommittedKeyKept)), [""; 0]);
+    }
 }

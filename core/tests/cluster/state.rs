@@ -100,6 +100,34 @@ fn a_majority_revises_the_settings_and_a_snapshot_tells_the_rest() {
 }
 
 #[test]
+fn a_snapshot_that_is_put_in_place_at_boot_tells_of_a_revision_too() {
+    let mut c = Cluster::with(3, 1, |config| (config.slot_log_suffix, config.slot_log_max) = (1, 1));
+    c.pass(SECOND * 3);
+    (2..=6).for_each(|revision| restart(&mut c, 2, revised(revision)));
+    (0..2).for_each(|n| c.cut(n, 2));
+    c.start(2);
+    c.node(2).hold = true;
+    c.heal();
+    // One write after the other, until the log is based on the snapshot, whose rows still lie aside.
+    let row = |c: &mut Cluster, table| {
+        c.node(2).disk.0.get(&(Family::Raft, keys::single(SlotId(1), table).to_vec())).cloned()
+    };
+    let base = |c: &mut Cluster| row(c, keys::table::HINT).map(|hint| Hint::decode(&hint.into()).unwrap().base);
+    let before = base(&mut c);
+    while base(&mut c) == before {
+        if c.node(2).held.is_empty() {
+            c.pass(TICK);
+        } else {
+            c.node(2).sync_one();
+        }
+    }
+    c.crash(2);
+    c.start(2);
+    c.pass(SECOND * 3);
+    assert_eq!((c.node(2).ready(), report(&mut c, 2).stored), (true, Some(revised(6))));
+}
+
+#[test]
 fn a_damaged_state_does_not_cost_the_node() {
     let mut c = Cluster::new(3, 1);
     c.pass(SECOND * 3);
