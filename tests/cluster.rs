@@ -254,7 +254,8 @@ async fn people_at_different_nodes_chat_while_a_node_dies_and_returns() {
     assert_ne!(cluster.status(0)["nodes"][0]["slots_led"], 0, "its death would prove nothing");
     cluster.nodes[0].kill9();
     round(&mut pairs, &apis[1], 2).await;
-    metrics_tell_of_a_death(&cluster.nodes[1]);
+    // Its client blocks, which the thread of a runtime may not.
+    thread::scope(|s| s.spawn(|| metrics_tell_of_a_death(&cluster.nodes[1])).join()).expect("the metrics");
     cluster.launch();
     round(&mut pairs, &apis[0], 3).await;
 

@@ -213,6 +213,8 @@ pub const DIRTY_PAGE: u32 = 256;
 pub const DIRTY_AT_ONCE: usize = 40;
 /// Time before each such batch: 2,000 channels a second.
 pub const DIRTY_PACE: Duration = Duration::from_millis(20);
+/// Bytes of entries, or one entry, that are offered to a follower that has taken nothing for long.
+pub const PROBE_BYTES: usize = 4 * KIB;
 /// Logs of channels that a shard reads at once for followers that lag, up to a MiB of each.
 pub const LOG_READS_MAX: u32 = 16;
 /// Channels that a shard leads, and that hear at once that a node is back.

@@ -1,9 +1,8 @@
-//! A process is linked anew, and the channels that are led here call it if it lacks something (cluster-and-raft 4.19). They take turns: all
+//! A process is linked anew, or has restored a snapshot, and the channels that are led here call it if it lacks something (cluster-and-raft 4.19). They take turns: all
 //! at once they would stand before the beats of slots on the link, and have the process load more channels than it can in a beat's time.
 
 use super::Channels;
 use crate::ctx::{Ctx, Timer};
-use crate::ids::PeerProcess;
 use crate::limits;
 use crate::map::BTreeMap;
 use crate::raft::config::Replica;
@@ -30,9 +29,8 @@ impl Returned {
 }
 
 impl Channels {
-    /// A process is there: the first page of channels hears of it now.
-    pub fn on_peer_up(&mut self, ctx: &mut Ctx, slots: &mut Slots, peer: PeerProcess) {
-        let back = Replica { node: peer.node, store: peer.store };
+    /// The first page of channels hears of it now.
+    pub fn on_returned(&mut self, ctx: &mut Ctx, slots: &mut Slots, back: Replica) {
         self.returned.next.remove(&back);
         self.tell_of_return(ctx, slots, back, 0);
     }

@@ -5,6 +5,7 @@ use super::group::{Alarm, GroupCore, Mode, Output, Role};
 use super::lead::Progress;
 use super::message::{Entry, Fetch, Item, Message, RefuseKind};
 use crate::ids::{Incarnation, Position};
+use crate::limits::PROBE_BYTES;
 use crate::mutants::RaftMutant;
 use crate::time::Instant;
 use alloc::vec::Vec;
@@ -163,9 +164,10 @@ impl GroupCore {
             let peer = self.lead_mut().peers[i].peer;
             return self.send_base(peer);
         }
-        // Who has taken nothing for long is probed with one entry. It may be dead for hours, and its backlog is not read for that.
+        // Who has taken nothing for long is probed with a little. It may be dead for hours, and its backlog is not read for that.
         let (timing, waits) = (self.config.timing, self.lead_mut().peers[i].flight_wait);
-        let max_bytes = if waits > timing.retry && waits >= timing.flight_max() { 1 } else { self.config.bounds.fetch };
+        let is_silent = waits > timing.retry && waits >= timing.flight_max();
+        let max_bytes = self.config.bounds.fetch.min(if is_silent { PROBE_BYTES } else { usize::MAX });
         let entries = if pos.index == end.index { Some(Vec::new()) } else { self.tail.from(pos.index + 1, max_bytes) };
         match entries {
             Some(entries) => self.send_items(i, pos, entries),

@@ -31,9 +31,14 @@ impl Shard {
         let Self { ctx, channels, slots, .. } = self;
         slots.on_peer_up(ctx, peer);
         channels.elect_for_lost(ctx, slots);
-        channels.on_peer_up(ctx, slots, peer);
-        self.audits.on_peer_up(&mut self.ctx);
+        self.on_returned(Replica { node: peer.node, store: peer.store });
         self.drain_slots();
+    }
+
+    /// A replica takes part again: channels in memory call it if it lacks something, and anti-entropy soon looks at the others.
+    pub(super) fn on_returned(&mut self, back: Replica) {
+        self.channels.on_returned(&mut self.ctx, &mut self.slots, back);
+        self.audits.on_peer_up(&mut self.ctx);
     }
 
     pub(super) fn on_peer_down(&mut self, node: NodeId, incarnation: Incarnation, end: LinkEnd) {

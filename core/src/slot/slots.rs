@@ -131,6 +131,8 @@ pub(super) struct Slot {
     pub(super) asks: VecDeque<Ask>,
     /// A snapshot being sent.
     pub(super) outgoing: Option<Outgoing>,
+    /// Followers for which a snapshot was begun, and its base, until they have the log from there on.
+    pub(super) takers: Vec<(Replica, u64)>,
     /// A snapshot being put in place.
     pub(super) restoring: Option<Restoring>,
     /// First entry of the page being read at boot, and last key of the dirty page before.
@@ -162,6 +164,8 @@ pub struct Slots {
     pub won: Vec<SlotId>,
     /// Slots whose rows were replaced by a snapshot's.
     pub replaced: Vec<SlotId>,
+    /// Followers that have restored a snapshot of a slot that is led here. Meanwhile they took nothing of its channels.
+    pub restored: Vec<Replica>,
     pub(super) waiting_boot: usize,
     /// Some slot has a round of confirmation to begin.
     pub(super) rounds_due: bool,
@@ -202,6 +206,7 @@ impl Slots {
                     timer_at: Instant::NEVER,
                     asks: VecDeque::new(),
                     outgoing: None,
+                    takers: Vec::new(),
                     restoring: None,
                     entries_from: 0,
                     cut: false,
@@ -218,6 +223,7 @@ impl Slots {
             lost: Vec::new(),
             won: Vec::new(),
             replaced: Vec::new(),
+            restored: Vec::new(),
             waiting_boot,
             rounds_due: false,
         }
@@ -370,6 +376,7 @@ impl Slots {
         self.answer_asks(ctx, id);
         let Some(slot) = self.slots.get_mut(&id) else { return };
         slot.try_restore(ctx);
+        slot.note_restored(&mut self.restored);
         match slot.judge(ctx.now.mono) {
             Some(true) if !slot.has_keys => self.won.push(slot.id),
             Some(true) => {

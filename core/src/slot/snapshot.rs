@@ -229,8 +229,18 @@ impl Slot {
             weight: 0,
             until: ctx.now.mono + limits::SNAPSHOT_IDLE,
         });
+        self.takers.retain(|(taker, _)| *taker != to);
+        self.takers.push((to, base.index));
         ctx.counters.snapshots_begun += 1;
         self.step(ctx, told, Input::Snapshot { snapshot, keep: u64::MAX });
+    }
+
+    /// A follower fetches again only when the rows of its snapshot are in place.
+    pub(super) fn note_restored(&mut self, restored: &mut Vec<Replica>) {
+        let Some(group) = self.group.as_ref().filter(|_| !self.takers.is_empty()) else { return };
+        let is_back =
+            |(taker, base): &mut (Replica, u64)| group.peer_durable(*taker).is_some_and(|at| at.index >= *base);
+        restored.extend(self.takers.extract_if(.., is_back).map(|(taker, _)| taker));
     }
 
     fn read_chunk(&mut self, ctx: &mut Ctx) {

@@ -111,7 +111,7 @@ fn messages_that_wait_for_a_commit_keep_no_follower_from_taking_entries() {
 }
 
 #[test]
-fn a_follower_that_takes_nothing_is_offered_one_entry_at_a_time() {
+fn a_follower_that_takes_nothing_is_offered_little_at_a_time() {
     let mut c = three(1, 1, None);
     c.connected(0, 1, "alice");
     send_long(&mut c, "bob", 0, 1);

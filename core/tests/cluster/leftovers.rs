@@ -76,6 +76,19 @@ fn who_restores_a_snapshot_finds_the_entries_after_it_but_not_without_end() {
     assert_eq!(snapshots(&c).0, 2);
 }
 
+#[test]
+fn who_has_restored_a_snapshot_gets_what_settled_meanwhile() {
+    let (mut c, leader, follower) = snapshot_wanted();
+    (c.node(leader).hold_loads, c.node(follower).hold_loads) = (false, true);
+    c.pass(7 * SECOND);
+    c.connected(leader, 1, "alice");
+    assert_eq!(c.send(leader, 1, "bob", "missed").1, 1);
+    c.pass(40 * SECOND);
+    c.node(follower).hold_loads = false;
+    c.pass(SECOND);
+    assert_eq!((snapshots(&c).1, c.log(follower).len()), (1, 1));
+}
+
 fn has_rows(c: &mut Cluster, table: u8) -> bool {
     c.node(0).disk.0.keys().any(|(family, key)| *family == Family::Meta && key.get(2) == Some(&table))
 }
