@@ -352,9 +352,9 @@ fn judge(server: &mut Server, whole: &Path, books: &Books, (name, damage, wanted
     if *wanted == Well {
         assert_eq!((refused, taken), (0, PAIRS), "{name}: {answers:?}");
     } else {
-        // In so small a store one block holds rows of most channels.
+        // In so small a store one block holds rows of most slots, and a message needs three: of a dozen strangers none may find them.
         let stranger = |n: usize| Connection::connect(&server.tcp(), &Login::new(&format!("ann{n}"))).ok();
-        let others = (PAIRS..2 * PAIRS).any(|n| stranger(n).is_some_and(|mut client| sends(&mut client, &pair(n).1)));
+        let others = (PAIRS..10 * PAIRS).any(|n| stranger(n).is_some_and(|mut client| sends(&mut client, &pair(n).1)));
         assert!(others, "{name}: the others do not go on");
         let files = [".sst", ".blob"];
         assert!(files.iter().any(|end| told.contains(end)), "{name}: the check names no file: {told}");
