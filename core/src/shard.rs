@@ -402,7 +402,7 @@ impl Shard {
     fn drain_slots(&mut self) {
         // Asked several times for each message, and nearly always there is nothing.
         let s = &self.slots;
-        let offices = s.lost.len() + s.replaced.len() + s.restored.len() + s.won.len();
+        let offices = s.lost.len() + s.replaced.len() + s.restored_followers.len() + s.won.len();
         if offices + s.done.len() + self.outbox.answered.len() > 0 {
             self.tell_of_slots();
         }
@@ -424,7 +424,7 @@ impl Shard {
                 None => self.channels.on_replaced(slot),
             }
         }
-        for follower in core::mem::take(&mut self.slots.restored) {
+        for follower in core::mem::take(&mut self.slots.restored_followers) {
             self.on_returned(follower);
         }
         for slot in core::mem::take(&mut self.slots.won) {

@@ -163,6 +163,26 @@ fn text_that_went_with_a_crash_is_asked_for() {
 }
 
 #[test]
+fn text_that_goes_on_from_a_snapshot_counts_once_and_can_end() {
+    let kib = |n: usize| "x".repeat(n * 1024);
+    let snapshot = |id, n| event("stream.snapshot", id, &format!(r#"{{"kind":"text","text":"{}"}}"#, kib(n)));
+    let of_lane = |lane: &str, e| EventRequest { event_key: lane.into(), ..e };
+    let mut n = Node::new(config(1));
+    n.begin();
+    n.add(of_lane("thinking", snapshot("1", 200))).unwrap();
+    n.add(snapshot("2", 160)).unwrap();
+    assert_eq!(n.add(delta("3", &kib(20))), Ok((2, Status::Open)));
+    assert_eq!(n.add(snapshot("4", 190)), Ok((3, Status::Open)), "it takes the place of the text");
+    assert_eq!(n.add(delta("5", &kib(100))), Ok((3, Status::Open)));
+    // 490 of 512 KiB are taken, of which the slot knows 390.
+    assert_eq!(n.add(delta("6", &kib(23))), Err(Refusal::StreamFull));
+    assert_eq!(n.add(of_lane("notes", snapshot("7", 23))), Err(Refusal::StreamFull));
+    assert_eq!(n.add(event("stream.finish", "8", "")).map(|(_, status)| status), Ok(Status::Closed));
+    let main = n.synced().lanes.into_iter().find(|lane| lane.key == "main").unwrap();
+    assert_eq!(text(&main).map(|text| text.len()), Some(290 * 1024));
+}
+
+#[test]
 fn the_first_delta_is_answered_when_its_lane_is_known_for_good() {
     let mut n = Node::new(config(1));
     n.begin();

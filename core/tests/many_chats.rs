@@ -6,11 +6,12 @@ mod support;
 
 use std::collections::BTreeSet;
 use support::{Node, SECOND, WALL, config};
-use wukong_core::ShardConfig;
 use wukong_core::api::{ApiAnswer, ApiRequest, Conversation, ConversationSync, CursorMove, ListChange, SendRequest};
-use wukong_core::ids::ChannelKey;
+use wukong_core::error::Refusal;
+use wukong_core::ids::{CallId, ChannelKey};
 use wukong_core::pages::Pages;
 use wukong_core::store::lists::List;
+use wukong_core::{Input, ShardConfig, limits};
 use wukong_proto::{Flags, ReasonCode};
 
 const GROUP: u8 = 2;
@@ -203,6 +204,42 @@ fn commands_of_all_channels_are_handed_out_the_oldest_first() {
         }
         assert_eq!(commands(&mut n, 0), []);
     }
+}
+
+fn seqs(n: &mut Node, limit: u32) -> Vec<u64> {
+    commands(n, limit).into_iter().map(|(_, seq)| seq).collect()
+}
+
+/// Three commands wait for Bob. A sync for the first of them overtakes this call, which is refused.
+fn overtaken(request: ApiRequest) -> Node {
+    let mut n = Node::new(config(1));
+    join(&mut n, "team");
+    (0..3).for_each(|_| send(&mut n, "team", SendRequest { flags: Flags::SYNC_ONCE, ..SendRequest::default() }));
+    n.hold_loads = true;
+    n.input(0, Input::Call { call: CallId(7), request });
+    let slow = std::mem::take(&mut n.loads);
+    n.hold_loads = false;
+    assert_eq!(seqs(&mut n, 1), [1]);
+
+    // Past the deadlines of the earlier calls, when what is not needed any more is forgotten.
+    n.pass(limits::CALL.as_nanos() as u64 - SECOND / 200);
+    n.loads = slow;
+    n.run();
+    assert_eq!(n.answers.pop(), Some(ApiAnswer::Refused(Refusal::Busy)));
+    n
+}
+
+#[test]
+fn a_sync_that_was_overtaken_hands_out_nothing() {
+    let mut n = overtaken(ApiRequest::CommandSync { uid: "bob".into(), limit: 0 });
+    assert_eq!(n.call(ApiRequest::CommandAck { uid: "bob".into() }), ApiAnswer::Done);
+    assert_eq!(seqs(&mut n, 0), [2, 3]);
+}
+
+#[test]
+fn an_acknowledgement_does_not_count_for_a_later_sync() {
+    let mut n = overtaken(ApiRequest::CommandAck { uid: "bob".into() });
+    assert_eq!(seqs(&mut n, 0), [1, 2, 3]);
 }
 
 #[test]

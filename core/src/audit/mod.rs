@@ -118,8 +118,8 @@ impl Audits {
         self.arm(ctx);
     }
 
-    /// A process is there that was not, or could not be reached.
-    pub fn on_peer_up(&mut self, ctx: &mut Ctx) {
+    /// A process is there that was not, or could not be reached, or took nothing while it restored a snapshot.
+    pub fn on_returned(&mut self, ctx: &mut Ctx) {
         let at = ctx.now.mono + jittered(ctx, ctx.config.audit_soon);
         self.due.values_mut().for_each(|due| *due = (*due).min(at));
         self.arm(ctx);

@@ -38,6 +38,23 @@ pub(super) struct CommandSync {
     events: Events,
 }
 
+/// By uid, the newest sync that has handed out. A call that began before it was most likely given up by its caller. If such a sync
+/// took its place, or such an acknowledgement counted for it, commands would be passed that nobody got.
+#[derive(Clone, Debug, Default)]
+pub(super) struct NewestSyncs(BTreeMap<Text, u64>);
+
+impl NewestSyncs {
+    /// Forgets those that have overtaken none of the calls that still wait.
+    pub fn prune(&mut self, oldest_waiting: Option<u64>) {
+        self.0.retain(|_, call| oldest_waiting.is_some_and(|oldest| oldest < *call));
+    }
+
+    /// Refuses a call that a later sync has overtaken.
+    fn check(&self, uid: &Text, call: u64) -> Result<(), Refusal> {
+        if self.0.get(uid).is_some_and(|newest| *newest > call) { Err(Refusal::Busy) } else { Ok(()) }
+    }
+}
+
 pub(super) fn sync(m: &mut Machines<'_>, call: u64, uid: Text, limit: u32) -> Step {
     channel::check_uid(&uid).map_err(Refusal::invalid)?;
     let limit = if limit == 0 { limits::COMMANDS_DEFAULT } else { limit.min(limits::COMMANDS_MAX) } as usize;
@@ -66,7 +83,13 @@ impl CommandSync {
         Ok(Next::Wait(Task::Commands(self)))
     }
 
-    pub fn on_rows(mut self: Box<Self>, m: &mut Machines<'_>, call: u64, found: Option<Vec<Found>>) -> Step {
+    pub fn on_rows(
+        mut self: Box<Self>,
+        m: &mut Machines<'_>,
+        newest: &mut NewestSyncs,
+        call: u64,
+        found: Option<Vec<Found>>,
+    ) -> Step {
         let mut found = found.ok_or(Refusal::Store(StoreFault::Io))?;
         if self.behind.is_none() {
             self.handed = points(Some(found.pop().into_iter().collect()))?.pop().flatten().is_some();
@@ -97,11 +120,11 @@ impl CommandSync {
         candidates.extend(taken.into_iter().filter(|(c, _)| own(c)));
         self.channels = candidates.into_iter().collect();
         self.reads = Several::default();
-        self.go_on(m, call)
+        self.go_on(m, newest, call)
     }
 
     /// Reads what is left of this page, then the next one.
-    fn go_on(mut self: Box<Self>, m: &mut Machines<'_>, call: u64) -> Step {
+    fn go_on(mut self: Box<Self>, m: &mut Machines<'_>, newest: &mut NewestSyncs, call: u64) -> Step {
         while let Some(at) = self.reads.next(&m.ctx.config.pages, self.channels.len()) {
             let (channel, taken) = &self.channels[at];
             let command = ChannelKey { id: channel::command(&channel.id), kind: channel.kind };
@@ -115,18 +138,27 @@ impl CommandSync {
         if self.behind.is_some() {
             return self.load(m, call);
         }
+        newest.check(&self.uid, call)?;
+        newest.0.insert(self.uid.detached(), call);
         let upto = core::mem::take(&mut self.oldest).hand_out(&mut self.answer, &mut self.events);
         self.hand_out(m, call, HandOut { upto })
     }
 
-    pub fn on_read(mut self: Box<Self>, m: &mut Machines<'_>, call: u64, part: u32, answer: ReadAnswer) -> Step {
+    pub fn on_read(
+        mut self: Box<Self>,
+        m: &mut Machines<'_>,
+        newest: &mut NewestSyncs,
+        call: u64,
+        part: u32,
+        answer: ReadAnswer,
+    ) -> Step {
         // A part that cannot be read would look like a channel without commands.
         answer.result.clone()?;
         self.reads.answered(answer.bytes());
         if let Some((channel, _)) = self.channels.get(part as usize) {
             self.oldest.add(channel, answer);
         }
-        self.go_on(m, call)
+        self.go_on(m, newest, call)
     }
 
     /// What is handed out is recorded before it is, so that its acknowledgement means something after a crash, too.
@@ -241,7 +273,14 @@ pub(super) fn ack(m: &mut Machines<'_>, call: u64, uid: Text) -> Step {
 }
 
 /// What was handed out was read: it is taken.
-pub(super) fn on_handed(m: &mut Machines<'_>, call: u64, uid: Text, found: Option<Vec<Found>>) -> Step {
+pub(super) fn on_handed(
+    m: &mut Machines<'_>,
+    newest: &NewestSyncs,
+    call: u64,
+    uid: Text,
+    found: Option<Vec<Found>>,
+) -> Step {
+    newest.check(&uid, call)?;
     let row = points(found)?.pop().flatten();
     let Some(handed) = row.map(|r| HandOut::decode(&r)).transpose().map_err(|_| DAMAGED)? else {
         return Ok(Next::Answer(ApiAnswer::Done));

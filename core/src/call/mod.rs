@@ -104,14 +104,15 @@ pub struct Calls {
     pending: BTreeMap<u64, Pending>,
     deadlines: VecDeque<(Instant, u64)>,
     for_some: events::ForSome,
+    newest_syncs: commands::NewestSyncs,
     timer_at: Instant,
     next: u64,
 }
 
 impl Default for Calls {
     fn default() -> Self {
-        let for_some = events::ForSome::default();
-        Self { pending: BTreeMap::new(), deadlines: VecDeque::new(), for_some, timer_at: Instant::NEVER, next: 1 }
+        let (pending, deadlines, for_some, newest_syncs) = Default::default();
+        Self { pending, deadlines, for_some, newest_syncs, timer_at: Instant::NEVER, next: 1 }
     }
 }
 
@@ -304,6 +305,7 @@ impl Calls {
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
         self.timer_at = Instant::NEVER;
         self.for_some.retain(|call| self.pending.contains_key(&call));
+        self.newest_syncs.prune(self.pending.keys().next().copied());
         while let Some((deadline, call)) = self.deadlines.front().copied() {
             if ctx.mutant(Mutant::CallTimerNotRearmed) && deadline > ctx.now.mono {
                 return;
@@ -359,16 +361,16 @@ impl Calls {
 
     /// Rows of a call were read; `None` = the store could not.
     pub fn on_rows(&mut self, m: &mut Machines<'_>, call: u64, found: Option<Vec<Found>>) {
-        self.go_on(m, call, |_, m, task| match task {
+        self.go_on(m, call, |calls, m, task| match task {
             Task::List(list) => list.on_record(m, call, found),
             Task::ReadList(r) => r.on_rows(m, call, found),
             Task::Hooks(waiting) => waiting.on_rows(m, call, found),
             Task::Check(request) => send::on_sender(m, call, *request, found),
             Task::ReadChannel => lists::on_channel(found),
             Task::Conversations(sync) => sync.on_rows(m, call, found),
-            Task::Commands(sync) => sync.on_rows(m, call, found),
+            Task::Commands(sync) => sync.on_rows(m, &mut calls.newest_syncs, call, found),
             Task::Readable(task) => task.on_rows(m, call, found),
-            Task::CommandAck(uid) => commands::on_handed(m, call, uid, found),
+            Task::CommandAck(uid) => commands::on_handed(m, &calls.newest_syncs, call, uid, found),
             Task::Event(event, early) => events::on_session(m, call, *event, early, found),
             Task::EventSync(query) => events::on_lanes(&query, found),
             other => Ok(Next::Wait(other)),
@@ -377,13 +379,13 @@ impl Calls {
 
     /// One read of a call is done.
     pub fn on_read(&mut self, m: &mut Machines<'_>, call: u64, part: u32, answer: Box<ReadAnswer>) {
-        self.go_on(m, call, |_, m, task| match task {
+        self.go_on(m, call, |calls, m, task| match task {
             Task::Messages(task) => task.on_read(*answer),
             Task::Conversations(sync) => sync.on_read(m, call, part, answer),
             Task::Hooks(waiting) => waiting.on_read(m, call, *answer),
             Task::Cursor(cursor) => cursor.on_read(m, call, &answer),
             Task::List(list) => list.on_read(m, call, part, &answer),
-            Task::Commands(sync) => sync.on_read(m, call, part, *answer),
+            Task::Commands(sync) => sync.on_read(m, &mut calls.newest_syncs, call, part, *answer),
             other => Ok(Next::Wait(other)),
         });
     }

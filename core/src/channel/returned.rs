@@ -1,5 +1,6 @@
-//! A process is linked anew, or has restored a snapshot, and the channels that are led here call it if it lacks something (cluster-and-raft 4.19). They take turns: all
-//! at once they would stand before the beats of slots on the link, and have the process load more channels than it can in a beat's time.
+//! A process is linked anew, or has restored a snapshot, and the channels that are led here call it if it lacks something
+//! (cluster-and-raft 4.19). They take turns: all at once they would stand before the beats of slots on the link, and have the process
+//! load more channels than it can in a beat's time.
 
 use super::Channels;
 use crate::ctx::{Ctx, Timer};

@@ -32,6 +32,8 @@ use wukong_proto::{Event, Flags, Text};
 struct Live {
     /// None: all of it is stored.
     text: Option<Growing>,
+    /// Bytes of its stored snapshot, which `text` began with and will replace.
+    stored: usize,
     /// Seq of the lane's last stored event.
     seq: u64,
     /// Hashes of the ids of its last deltas.
@@ -148,6 +150,11 @@ impl Live {
     fn bytes(&self) -> usize {
         self.text.as_ref().map_or(0, Growing::len)
     }
+
+    /// What it takes of `limits::EVENT_SNAPSHOTS_MAX`.
+    fn size(&self) -> usize {
+        self.bytes().max(self.stored)
+    }
 }
 
 impl Stream {
@@ -155,8 +162,17 @@ impl Stream {
         self.live.values().map(Live::bytes).sum()
     }
 
-    fn has(&self, lane: &Text, snapshot: &Bytes) -> bool {
-        self.live.get(lane).is_some_and(|l| l.bytes() == snapshot.len())
+    /// What all lanes take of `limits::EVENT_SNAPSHOTS_MAX`.
+    fn size(&self) -> usize {
+        self.stored + self.live.values().map(|live| live.size() - live.stored).sum::<usize>()
+    }
+
+    /// Whether these snapshots leave the other lanes their room. What is in memory has its own already.
+    fn has_room_for(&self, snapshots: &[(Text, Bytes)]) -> bool {
+        let growth = |(lane, new): &(Text, Bytes)| new.len().saturating_sub(self.live.get(lane).map_or(0, Live::size));
+        let fits_an_entry = snapshots.iter().map(|(_, new)| new.len()).sum::<usize>() <= limits::EVENT_SNAPSHOTS_MAX;
+        let room = limits::EVENT_SNAPSHOTS_MAX.saturating_sub(self.size());
+        fits_an_entry && snapshots.iter().map(growth).sum::<usize>() <= room
     }
 
     /// The delta was added before: seq of its lane.
@@ -216,10 +232,9 @@ impl Stream {
 
     /// A delta of a lane that is in memory.
     fn add(&mut self, room: usize, job: &EventJob) -> Result<(), Refusal> {
-        let others = self.stored + self.bytes();
+        let all = self.size();
         let live = self.live.get_mut(&job.lane()).ok_or(Refusal::StreamLost)?;
-        let own = live.bytes();
-        let most = limits::EVENT_SNAPSHOTS_MAX.saturating_sub(others - own).min(own + room);
+        let most = limits::EVENT_SNAPSHOTS_MAX.saturating_sub(all - live.size()).min(live.bytes() + room);
         if !live.text.as_mut().is_some_and(|text| text.add(&job.event.payload, most)) {
             return Err(Refusal::StreamFull);
         }
@@ -238,10 +253,11 @@ impl Stream {
             Kind::Delta => {
                 let live = self.live.entry(lane).or_default();
                 (live.text, live.seq) = (Some(Growing::from_snapshot(&outcome.lane.snapshot)), outcome.lane.seq);
+                live.stored = outcome.lane.snapshot.len();
             }
             Kind::Other | Kind::Snapshot => {
                 if let Some(live) = self.live.get_mut(&lane) {
-                    live.seq = outcome.lane.seq;
+                    (live.seq, live.stored) = (outcome.lane.seq, outcome.lane.snapshot.len());
                     // The ids of its deltas are still known.
                     live.text.take_if(|_| job.kind() == Kind::Snapshot);
                 }
@@ -305,9 +321,7 @@ impl Channels {
                 self.add_delta(ctx, slots, message, &job);
                 continue;
             };
-            // What is in memory has its room already.
-            let new = command.snapshots.iter().filter(|(lane, s)| !stream.has(lane, s)).map(|(_, s)| s.len());
-            if stream.stored + stream.bytes() + new.sum::<usize>() > limits::EVENT_SNAPSHOTS_MAX {
+            if !stream.has_room_for(&command.snapshots) {
                 job.answer(ctx, Err(Refusal::StreamFull));
                 continue;
             }

@@ -38,7 +38,7 @@ impl Shard {
     /// A replica takes part again: channels in memory call it if it lacks something, and anti-entropy soon looks at the others.
     pub(super) fn on_returned(&mut self, back: Replica) {
         self.channels.on_returned(&mut self.ctx, &mut self.slots, back);
-        self.audits.on_peer_up(&mut self.ctx);
+        self.audits.on_returned(&mut self.ctx);
     }
 
     pub(super) fn on_peer_down(&mut self, node: NodeId, incarnation: Incarnation, end: LinkEnd) {

@@ -165,7 +165,7 @@ pub struct Slots {
     /// Slots whose rows were replaced by a snapshot's.
     pub replaced: Vec<SlotId>,
     /// Followers that have restored a snapshot of a slot that is led here. Meanwhile they took nothing of its channels.
-    pub restored: Vec<Replica>,
+    pub restored_followers: Vec<Replica>,
     pub(super) waiting_boot: usize,
     /// Some slot has a round of confirmation to begin.
     pub(super) rounds_due: bool,
@@ -223,7 +223,7 @@ impl Slots {
             lost: Vec::new(),
             won: Vec::new(),
             replaced: Vec::new(),
-            restored: Vec::new(),
+            restored_followers: Vec::new(),
             waiting_boot,
             rounds_due: false,
         }
@@ -376,7 +376,7 @@ impl Slots {
         self.answer_asks(ctx, id);
         let Some(slot) = self.slots.get_mut(&id) else { return };
         slot.try_restore(ctx);
-        slot.note_restored(&mut self.restored);
+        slot.collect_restored(&mut self.restored_followers);
         match slot.judge(ctx.now.mono) {
             Some(true) if !slot.has_keys => self.won.push(slot.id),
             Some(true) => {

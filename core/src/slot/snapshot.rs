@@ -236,7 +236,7 @@ impl Slot {
     }
 
     /// A follower fetches again only when the rows of its snapshot are in place.
-    pub(super) fn note_restored(&mut self, restored: &mut Vec<Replica>) {
+    pub(super) fn collect_restored(&mut self, restored: &mut Vec<Replica>) {
         let Some(group) = self.group.as_ref().filter(|_| !self.takers.is_empty()) else { return };
         let is_back =
             |(taker, base): &mut (Replica, u64)| group.peer_durable(*taker).is_some_and(|at| at.index >= *base);
