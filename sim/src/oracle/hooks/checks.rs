@@ -137,10 +137,13 @@ fn may_be_open(troubles: &Troubles, calls: &[&Exchange]) -> Vec<(Receiver, u64, 
     let mut by_end = calls.to_vec();
     by_end.sort_by_key(|x| x.over());
     let (mut spans, mut failures) = (Vec::<(Receiver, u64, u64)>::new(), 0);
-    for x in by_end {
+    for (n, x) in by_end.iter().enumerate() {
         failures += usize::from(!x.succeeded());
         if failures >= usize::from(BREAKER_FAILURES) {
             spans.push((x.call.to, x.at, troubles.due(x.over(), NOTICED).saturating_add(PAUSE + NOTICED)));
+            // Another sender's verdict can end the row of failures before the trial of the one who is kept away has ended.
+            let trials = by_end[n + 1..].iter().filter(|trial| x.succeeded() && trial.at < x.over());
+            spans.extend(trials.map(|trial| (x.call.to, trial.at, x.over())));
         }
         if x.succeeded() && std::mem::take(&mut failures) > 0 {
             spans.iter_mut().for_each(|span| span.2 = span.2.min(x.over()));
