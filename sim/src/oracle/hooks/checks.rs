@@ -141,8 +141,11 @@ fn may_be_open(troubles: &Troubles, calls: &[&Exchange]) -> Vec<(Receiver, u64, 
         failures += usize::from(!x.succeeded());
         if failures >= usize::from(BREAKER_FAILURES) {
             spans.push((x.call.to, x.at, troubles.due(x.over(), NOTICED).saturating_add(PAUSE + NOTICED)));
+        }
+        if x.succeeded() && failures >= usize::from(BREAKER_FAILURES) {
             // Another sender's verdict can end the row of failures before the trial of the one who is kept away has ended.
-            let trials = by_end[n + 1..].iter().filter(|trial| x.succeeded() && trial.at < x.over());
+            let opened = by_end[n - failures + usize::from(BREAKER_FAILURES) - 1].over();
+            let trials = by_end[n + 1..].iter().filter(|trial| (opened..x.over()).contains(&trial.at));
             spans.extend(trials.map(|trial| (x.call.to, trial.at, x.over())));
         }
         if x.succeeded() && std::mem::take(&mut failures) > 0 {
