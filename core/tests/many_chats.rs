@@ -210,7 +210,7 @@ fn seqs(n: &mut Node, limit: u32) -> Vec<u64> {
     commands(n, limit).into_iter().map(|(_, seq)| seq).collect()
 }
 
-/// Three commands wait for Bob. A sync for the first of them overtakes this call, which is refused.
+/// Three commands wait for Bob. A sync for the first of them overtakes this call.
 fn overtaken(request: ApiRequest) -> Node {
     let mut n = Node::new(config(1));
     join(&mut n, "team");
@@ -225,13 +225,13 @@ fn overtaken(request: ApiRequest) -> Node {
     n.pass(limits::CALL.as_nanos() as u64 - SECOND / 200);
     n.loads = slow;
     n.run();
-    assert_eq!(n.answers.pop(), Some(ApiAnswer::Refused(Refusal::Busy)));
     n
 }
 
 #[test]
-fn a_sync_that_was_overtaken_hands_out_nothing() {
+fn a_sync_that_was_overtaken_is_answered_and_records_nothing() {
     let mut n = overtaken(ApiRequest::CommandSync { uid: "bob".into(), limit: 0 });
+    assert!(matches!(n.answers.pop(), Some(ApiAnswer::Commands(all, _)) if all.len() == 3));
     assert_eq!(n.call(ApiRequest::CommandAck { uid: "bob".into() }), ApiAnswer::Done);
     assert_eq!(seqs(&mut n, 0), [2, 3]);
 }
@@ -239,6 +239,7 @@ fn a_sync_that_was_overtaken_hands_out_nothing() {
 #[test]
 fn an_acknowledgement_does_not_count_for_a_later_sync() {
     let mut n = overtaken(ApiRequest::CommandAck { uid: "bob".into() });
+    assert_eq!(n.answers.pop(), Some(ApiAnswer::Refused(Refusal::Busy)));
     assert_eq!(seqs(&mut n, 0), [1, 2, 3]);
 }
 

@@ -49,9 +49,8 @@ impl NewestSyncs {
         self.0.retain(|_, call| oldest_waiting.is_some_and(|oldest| oldest < *call));
     }
 
-    /// Refuses a call that a later sync has overtaken.
-    fn check(&self, uid: &Text, call: u64) -> Result<(), Refusal> {
-        if self.0.get(uid).is_some_and(|newest| *newest > call) { Err(Refusal::Busy) } else { Ok(()) }
+    fn overtook(&self, uid: &Text, call: u64) -> bool {
+        self.0.get(uid).is_some_and(|newest| *newest > call)
     }
 }
 
@@ -138,10 +137,15 @@ impl CommandSync {
         if self.behind.is_some() {
             return self.load(m, call);
         }
-        newest.check(&self.uid, call)?;
-        newest.0.insert(self.uid.detached(), call);
         let upto = core::mem::take(&mut self.oldest).hand_out(&mut self.answer, &mut self.events);
-        self.hand_out(m, call, HandOut { upto })
+        if newest.overtook(&self.uid, call) {
+            // As if it had been first, and the later one had replaced what it recorded.
+            return Ok(self.recorded());
+        }
+        let uid = self.uid.detached();
+        let next = self.hand_out(m, call, HandOut { upto })?;
+        newest.0.insert(uid, call);
+        Ok(next)
     }
 
     pub fn on_read(
@@ -280,7 +284,9 @@ pub(super) fn on_handed(
     uid: Text,
     found: Option<Vec<Found>>,
 ) -> Step {
-    newest.check(&uid, call)?;
+    if newest.overtook(&uid, call) {
+        return Err(Refusal::Busy);
+    }
     let row = points(found)?.pop().flatten();
     let Some(handed) = row.map(|r| HandOut::decode(&r)).transpose().map_err(|_| DAMAGED)? else {
         return Ok(Next::Answer(ApiAnswer::Done));
