@@ -2,7 +2,7 @@
 //! read of one of them.
 
 use crate::history::{Call, ChannelIx, Event, History};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use wukong_core::api::{ApiAnswer, ApiRequest};
 use wukong_core::store::Record;
 
@@ -44,6 +44,22 @@ pub fn split(h: &mut History, logs: &mut Vec<Vec<Record>>, ended: Vec<Ended>) {
     }
 }
 
+/// Intents that were stored, deleted with their channel, and stored anew by a repetition: a deletion forgets their numbers.
+#[must_use]
+pub fn stored_anew(h: &History) -> BTreeSet<u32> {
+    let (mut deleted, mut anew) = (BTreeMap::new(), BTreeSet::new());
+    for (_, event) in h.events.iter().take_while(|_| !h.deleted.is_empty()) {
+        let Event::Stored { intent, id, .. } = *event else { continue };
+        let generation = h.generation_of.get(&id);
+        if deleted.get(&intent).is_some_and(|first| Some(*first) != generation) {
+            anew.insert(intent);
+        } else if let Some(generation) = generation {
+            deleted.insert(intent, generation);
+        }
+    }
+    anew
+}
+
 /// When the first call began that may have led to a proposal at this time. One that was refused may still take effect.
 fn asked(h: &History, channel: ChannelIx, proposed: u64) -> u64 {
     let id = &h.channels[channel as usize].key.id;
@@ -73,7 +89,8 @@ fn acks(h: &History) -> BTreeMap<ChannelIx, Vec<Ack>> {
     all
 }
 
-/// [`Call::bounds`] of a channel that was deleted. What a read returns names its generation; else that of the last acknowledgement is meant.
+/// [`Call::bounds`] of a channel that was deleted. What a read returns names its generation; else that of the last acknowledgement is meant,
+/// or the first one that outlasts the call.
 fn met(
     h: &History,
     logs: &[Vec<Record>],
@@ -95,16 +112,15 @@ fn met(
     };
     let shown = shown.map(|r| h.generation(channel, r.message_id));
     let acked = before.iter().rfind(|ack| lasts(ack.generation)).or(before.last()).map(|ack| ack.generation);
-    let generation = shown.or(acked).unwrap_or(channel);
+    let ended = || h.generation_ends.keys().copied().filter(|e| h.channel_of_generation(*e) == channel);
+    let first_lasting = || ended().filter(|e| lasts(*e)).min_by_key(|e| h.generation_ends[e]);
+    let generation = shown.or(acked).or_else(first_lasting).unwrap_or(channel);
     // A call that meets a deletion may find nothing.
     let owed = before.iter().filter(|ack| ack.generation == generation && (shown.is_some() || lasts(generation)));
     let low = owed.map(|ack| ack.seq).max().unwrap_or(0);
     // The disks may have lost, by the time of the answer, what it saw.
-    let gone = h
-        .generation_ends
-        .keys()
-        .filter(|e| h.channel_of_generation(**e) == channel && !lasts(**e) && (**e == generation || !is_read));
-    let high = gone.map(|e| logs[*e as usize].len() as u64).fold(high, u64::max);
+    let gone = ended().filter(|e| !lasts(*e) && (*e == generation || !is_read));
+    let high = gone.map(|e| logs[e as usize].len() as u64).fold(high, u64::max);
     (if is_read { generation } else { channel }, low, high)
 }
 

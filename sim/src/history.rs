@@ -409,6 +409,8 @@ pub struct History {
     pub pause_max: u64,
     /// The longest time in which the disk may have made nothing durable: no row that is owed is paid meanwhile.
     pub stall_max: u64,
+    /// The longest time that mail takes from one shard to another without a fault.
+    pub mail_max: u64,
     /// Bytes waiting for a client from which on it may lag, and beyond which it may be closed.
     pub outbound: (u64, u64),
     /// How much the shards did at once.

@@ -65,6 +65,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let mut owed = Owed::default();
     let mut attempts: BTreeMap<u32, u32> = BTreeMap::new();
     let mut last: BTreeMap<(u32, u32), u64> = BTreeMap::new();
+    let anew = crate::generations::stored_anew(h);
     let mut judged = 0;
     for (at, event) in &h.events {
         match *event {
@@ -89,7 +90,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 }
                 let i = &h.intents[intent as usize];
                 let channel = i.channel.filter(|_| !i.flags.no_persist()).map(|c| h.generation(c, id));
-                if let (1, Some(channel), 1) = (reason, channel, attempts.get(&intent).copied().unwrap_or_default()) {
+                let once = attempts.get(&intent) == Some(&1) && !anew.contains(&intent);
+                if let (1, Some(channel), true) = (reason, channel, once) {
                     let before = last.entry((link, channel)).or_default();
                     if seq <= *before {
                         let name = h.show_channel(channel);

@@ -4,14 +4,16 @@
 use super::troubles::{Troubles, stood_still};
 use super::{Logs, broken};
 use crate::clock::SEC;
-use crate::history::{Event, History, Violation};
-use wukong_core::api::ApiAnswer;
+use crate::history::{Call, Event, History, Violation};
+use wukong_core::api::{ApiAnswer, ApiRequest};
 use wukong_core::error::Refusal;
 
 /// The deadline of a call, and what a clock may run slow by.
 const WITHIN: u64 = wukong_core::limits::CALL.as_nanos() as u64 + SEC;
 /// More than any call needs.
 const CALM: u64 = 6 * SEC;
+/// What the slowest disk takes to read and write one event.
+const EVENT: u64 = SEC / 10;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let end = h.events.last().map_or(0, |(at, _)| *at);
@@ -35,20 +37,26 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             return broken("CALL", due, format!("not answered in time, by {late} ms at least: {:?}", call.request));
         }
         let timed_out = matches!(call.answer, Some(ApiAnswer::Refused(Refusal::Timeout)));
-        if timed_out && troubles.due(taken, CALM) < over {
+        if timed_out && troubles.due(taken, CALM) + EVENT * queued(h, &troubles, call, taken) < over {
             return broken("CALL", over, format!("its time was over, and nothing had held it up: {:?}", call.request));
         }
     }
     Ok(judged)
 }
 
+/// Events of one message are stored one after the other: how many were unanswered when this one came in a time of trouble.
+fn queued(h: &History, troubles: &Troubles, call: &Call, taken: u64) -> u64 {
+    let ApiRequest::AppendEvent(own) = &call.request else { return 0 };
+    let same = |c: &&Call| matches!(&c.request, ApiRequest::AppendEvent(e) if e.client_msg_no == own.client_msg_no);
+    let ahead = h.calls.iter().filter(same).filter(|c| c.began < call.began && c.ended > Some(taken));
+    if troubles.due(taken, 0) > taken { ahead.count() as u64 } else { 0 }
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::synthetic::*;
     use super::*;
-    use crate::history::Call;
     use crate::scenario::fault::Kind;
-    use wukong_core::api::ApiRequest;
 
     fn asked(ended: Option<u64>, events: &[(u64, Event)]) -> History {
         let mut h = history(events);
@@ -74,5 +82,21 @@ mod tests {
         broken_by(check, &over, &[], "CALL");
         over.faults.push((Kind::Stall, 3 * SEC, 11 * SEC));
         fine(check, &over, &[]);
+    }
+
+    #[test]
+    fn an_event_waits_for_those_that_a_stall_has_piled_up() {
+        let behind = |others: usize, message: &str| {
+            let mut h = asked(Some(12), &[(60, Event::Quiet)]);
+            let event = |no: &str| wukong_core::api::EventRequest { client_msg_no: no.into(), ..Default::default() };
+            let earlier =
+                Call { began: 0, request: ApiRequest::AppendEvent(Box::new(event(message))), ..h.calls[0].clone() };
+            h.calls[0].request = ApiRequest::AppendEvent(Box::new(event("m")));
+            h.calls[0].answer = Some(ApiAnswer::Refused(Refusal::Timeout));
+            h.calls.extend(vec![earlier; others]);
+            h.faults.push((Kind::Stall, 0, 5 * SEC));
+            check(&h, &[]).is_ok()
+        };
+        assert!(behind(10, "m") && !behind(9, "m") && !behind(10, "another"));
     }
 }

@@ -24,13 +24,14 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         }
     }
     let mut last: BTreeMap<(u32, u32), (u64, u32)> = BTreeMap::new();
+    let anew = crate::generations::stored_anew(h);
     let mut judged = 0;
     for (at, event) in &h.events {
         let Event::SendIn { link, intent } = *event else { continue };
         let (Some(channel), Some((seq, id))) = (h.intents[intent as usize].channel, stored.get(&intent)) else {
             continue;
         };
-        if times.get(&intent) != Some(&1) {
+        if times.get(&intent) != Some(&1) || anew.contains(&intent) {
             continue;
         }
         judged += 1;
@@ -62,5 +63,16 @@ mod tests {
         // A repetition has no place of its own.
         let twice = [(1, send(0)), (1, send(1)), (2, stored(1, 1)), (3, send(0)), (4, stored(0, 2))];
         good(check, &twice, 2);
+    }
+
+    #[test]
+    fn what_was_deleted_before_its_answer_is_new_to_the_channel() {
+        let first = Event::Stored { channel: 0, seq: 1, intent: 0, id: 7, node: 0 };
+        let mut h = history(&[(1, send(0)), (1, send(1)), (2, first), (3, stored(1, 1)), (4, stored(0, 2))]);
+        let logs = [log(2).remove(0), vec![wukong_core::store::Record { message_id: 7, ..record(0) }]];
+        h.deleted.insert(0);
+        broken_by(check, &h, &logs.to_vec(), "INV-42");
+        h.generation_of.insert(7, 1);
+        fine(check, &h, &logs.to_vec());
     }
 }

@@ -7,7 +7,7 @@ use crate::clock::{MS, SEC};
 use crate::history::{Event, History, LinkInfo, LinkIx, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_core::error::CloseReason;
-use wukong_core::limits::OUTBOUND_BYTES_MAX;
+use wukong_core::limits::{CATCH_UP_PAGE, OUTBOUND_BYTES_MAX};
 use wukong_core::pages::Pages;
 
 /// A client that reads again has this long to catch up with what it had missed.
@@ -15,6 +15,16 @@ const CATCHES_UP: u64 = 5 * SEC;
 
 /// So long a write takes to leave for a client that reads.
 const LEAVES: u64 = MS;
+
+/// Where mail takes so long, a connection catches up by less than a busy group is sent: one page for each way there and back.
+const SLOW_MAIL: u64 = 10 * MS;
+
+/// Whether the nodes are that slow, and the connection was given page after page to the end.
+fn outrun(h: &History, link: LinkIx, closed: u64) -> bool {
+    let last_second = h.events.iter().filter(|(at, _)| (closed.saturating_sub(SEC)..=closed).contains(at));
+    let given = last_second.filter(|(_, e)| matches!(*e, Event::RecvOut { link: l, seq: 1.., .. } if l == link));
+    h.is_cluster() && h.mail_max >= SLOW_MAIL && given.count() >= 4 * CATCH_UP_PAGE
+}
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let troubles = Troubles::of(h);
@@ -65,7 +75,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         let LinkInfo { waits_since, most_waiting, pushed, .. } = h.links[link as usize];
         let at_once = *at <= waits_since + LEAVES && 4 * pushed <= h.outbound.1;
         let answered = small && needed == h.outbound.1 && at_once;
-        if !answered && idle.get(&link).is_none_or(|until| *until < *at) {
+        let outrun = || needed == h.outbound.0 && outrun(h, link, *at);
+        if !answered && idle.get(&link).is_none_or(|until| *until < *at) && !outrun() {
             let since = idle.get(&link).map_or_else(String::new, |until| {
                 let again = until.saturating_sub(CATCHES_UP + h.pause_max);
                 format!(", again since {} ms", at.saturating_sub(again) / MS)
@@ -115,5 +126,18 @@ mod tests {
         fine(check, &with(81, &[frozen(1, true), frozen(2, false), slow]), &log(0));
         let late = close(9, CloseReason::SlowReader);
         broken_by(check, &with(81, &[frozen(1, true), frozen(2, false), late]), &log(0), "INV-14");
+    }
+
+    #[test]
+    fn only_slow_mail_excuses_that_a_reader_is_outrun() {
+        let closed = |nodes, mail_max, given| {
+            let mut events = vec![(3, recv(0, 1)); given];
+            events.push((3, Event::CloseOut { link: 1, reason: CloseReason::Lagging }));
+            let mut h = history(&events);
+            (h.outbound, h.links[1].most_waiting, h.nodes, h.mail_max) = ((10, 80), 11, nodes, mail_max);
+            check(&h, &log(0)).is_ok()
+        };
+        assert!(closed(3, SLOW_MAIL, 256));
+        assert!(!closed(1, SLOW_MAIL, 256) && !closed(3, MS, 256) && !closed(3, SLOW_MAIL, 255));
     }
 }

@@ -9,7 +9,15 @@ use wukong_core::store::Record;
 /// First and last seq that a sync must return when the log ends at `last`; none for an empty answer.
 #[must_use]
 pub fn window(q: &MessageSync, last: u64) -> Option<(u64, u64)> {
-    let n = limit(q);
+    window_of(q, last, limit(q))
+}
+
+/// What a sync would return if an answer could hold any number of messages.
+fn whole(q: &MessageSync, last: u64) -> Option<(u64, u64)> {
+    window_of(q, last, u64::MAX)
+}
+
+fn window_of(q: &MessageSync, last: u64, n: u64) -> Option<(u64, u64)> {
     let (s, e) = (q.start, q.end);
     let (from, to) = if last == 0 {
         return None;
@@ -31,8 +39,7 @@ pub fn window(q: &MessageSync, last: u64) -> Option<(u64, u64)> {
 
 /// Whether the window holds more than what one answer may carry: then the answer must say so.
 fn beyond(q: &MessageSync, last: u64, answered: Option<(u64, u64)>) -> bool {
-    let whole = window(&MessageSync { limit: 10_000, ..q.clone() }, last);
-    answered.is_some_and(|(a, b)| b - a + 1 >= limit(q)) && whole != answered
+    answered.is_some_and(|(a, b)| b - a + 1 >= limit(q)) && whole(q, last) != answered
 }
 
 const fn limit(q: &MessageSync) -> u64 {
@@ -51,7 +58,7 @@ fn fits(q: &MessageSync, log: &[Record], seqs: &[u64], more: bool, last: u64, wa
     let record = |s: u64| (s as usize).checked_sub(1).and_then(|i| log.get(i));
     // Whatever has a lifetime may be hidden, and then a page goes on behind what is.
     if log.iter().take(last as usize).any(|r| r.expire > 0) {
-        let whole = window(&MessageSync { limit: 10_000, ..q.clone() }, last);
+        let whole = whole(q, last);
         let ascending = seqs.windows(2).all(|w| w[0] < w[1]);
         let inside = whole.map_or(seqs.is_empty(), |(a, b)| seqs.iter().all(|s| (a..=b).contains(s)));
         let due = |s: &u64| {
@@ -73,7 +80,7 @@ fn fits(q: &MessageSync, log: &[Record], seqs: &[u64], more: bool, last: u64, wa
 
 /// Messages for others take no place on a page.
 fn fits_without_hidden(q: &MessageSync, log: &[Record], seqs: &[u64], more: bool, last: u64) -> bool {
-    let whole = window(&MessageSync { limit: 10_000, ..q.clone() }, last);
+    let whole = whole(q, last);
     let inside = log.iter().filter(|r| whole.is_some_and(|(a, b)| (a..=b).contains(&r.seq)));
     let all: Vec<u64> = inside.filter(|r| sees(&q.login_uid, r)).map(|r| r.seq).collect();
     let n = all.len().min(limit(q) as usize);
@@ -169,6 +176,13 @@ mod tests {
         assert_eq!(told(&[1, 2], true, 9_000).unwrap_err().invariant, "INV-35");
         assert_eq!(told(&[2, 1], true, 1_500).unwrap_err().invariant, "INV-35");
         assert_eq!(told(&[], false, 9_000).unwrap_err().invariant, "INV-35");
+    }
+
+    #[test]
+    fn the_largest_page_is_not_the_whole_log() {
+        let q = MessageSync { limit: 10_000, ..MessageSync::default() };
+        assert_eq!((window(&q, 10_001), whole(&q, 10_001)), (Some((2, 10_001)), Some((1, 10_001))));
+        assert!(beyond(&q, 10_001, window(&q, 10_001)) && !beyond(&q, 10_000, window(&q, 10_000)));
     }
 
     #[test]

@@ -91,6 +91,7 @@ impl<M: Machine> World<M> {
         self.history.calm = self.sc.faults.iter().all(|f| f.kind == Kind::Hook) && self.sc.node.late.0 == 0;
         // Each process stands still in this way once.
         self.history.pause_max = self.sc.node.late.0;
+        self.history.mail_max = self.sc.time.mail.1;
         let config = self.shard_config(0, 0);
         self.history.outbound = (config.outbound_lagging as u64, config.outbound_max as u64);
         let few = config.conversations_max < wukong_core::limits::CONVERSATIONS_MAX;

@@ -295,12 +295,16 @@ impl<M: Machine> World<M> {
             let page = (1 + last / 2).min(SYNC_MESSAGES_MAX as u64);
             let w = |start, limit, up| MessageSync { start, limit, up, ..MessageSync::default() };
             self.messages(a, channel, w(0, SYNC_MESSAGES_MAX, false), true);
-            let mut start = 1;
-            while start + page <= last {
-                self.messages(b, channel, w(start, page as i64, true), false);
-                start += page;
+            // Each of them sees messages that are hidden from the other, so both must have read all.
+            let unfinished = Some(a).filter(|_| last > SYNC_MESSAGES_MAX as u64);
+            for reader in unfinished.into_iter().chain([b]) {
+                let mut start = 1;
+                while start + page <= last {
+                    self.messages(reader, channel, w(start, page as i64, true), false);
+                    start += page;
+                }
+                self.messages(reader, channel, w(start, SYNC_MESSAGES_MAX, true), false);
             }
-            self.messages(b, channel, w(start, SYNC_MESSAGES_MAX, true), false);
         }
     }
 
