@@ -44,12 +44,18 @@ pub fn split(h: &mut History, logs: &mut Vec<Vec<Record>>, ended: Vec<Ended>) {
     }
 }
 
-/// Intents that were stored, deleted with their channel, and stored anew by a repetition: a deletion forgets their numbers.
+/// Intents that were deleted with their channel before they were acknowledged, and that a repetition stored anew.
 #[must_use]
 pub fn stored_anew(h: &History) -> BTreeSet<u32> {
-    let (mut deleted, mut anew) = (BTreeMap::new(), BTreeSet::new());
+    let (mut deleted, mut acked, mut anew) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
     for (_, event) in h.events.iter().take_while(|_| !h.deleted.is_empty()) {
+        if let Event::AckOut { intent, reason: 1, .. } = *event {
+            acked.insert(intent);
+        }
         let Event::Stored { intent, id, .. } = *event else { continue };
+        if acked.contains(&intent) {
+            continue;
+        }
         let generation = h.generation_of.get(&id);
         if deleted.get(&intent).is_some_and(|first| Some(*first) != generation) {
             anew.insert(intent);

@@ -47,7 +47,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
 /// Events of one message are stored one after the other: how many were unanswered when this one came in a time of trouble.
 fn queued(h: &History, troubles: &Troubles, call: &Call, taken: u64) -> u64 {
     let ApiRequest::AppendEvent(own) = &call.request else { return 0 };
-    let same = |c: &&Call| matches!(&c.request, ApiRequest::AppendEvent(e) if e.client_msg_no == own.client_msg_no);
+    let same = |c: &&Call| matches!(&c.request, ApiRequest::AppendEvent(e) if e.client_msg_no == own.client_msg_no && e.channel_id == own.channel_id);
     let ahead = h.calls.iter().filter(same).filter(|c| c.began < call.began && c.ended > Some(taken));
     if troubles.due(taken, 0) > taken { ahead.count() as u64 } else { 0 }
 }

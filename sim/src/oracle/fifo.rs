@@ -71,8 +71,11 @@ mod tests {
         let mut h = history(&[(1, send(0)), (1, send(1)), (2, first), (3, stored(1, 1)), (4, stored(0, 2))]);
         let logs = [log(2).remove(0), vec![wukong_core::store::Record { message_id: 7, ..record(0) }]];
         h.deleted.insert(0);
-        broken_by(check, &h, &logs.to_vec(), "INV-42");
+        broken_by(check, &h, &logs, "INV-42");
         h.generation_of.insert(7, 1);
-        fine(check, &h, &logs.to_vec());
+        fine(check, &h, &logs);
+        // What was acknowledged has no reason to come again.
+        h.events.insert(3, (h.events[2].0, ack(0, 1)));
+        broken_by(check, &h, &logs, "INV-42");
     }
 }

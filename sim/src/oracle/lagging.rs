@@ -19,11 +19,24 @@ const LEAVES: u64 = MS;
 /// Where mail takes so long, a connection catches up by less than a busy group is sent: one page for each way there and back.
 const SLOW_MAIL: u64 = 10 * MS;
 
+/// A message that is written so long after it was stored comes from a page, not from a push.
+const FROM_A_PAGE: u64 = 300 * MS;
+
 /// Whether the nodes are that slow, and the connection was given page after page to the end.
 fn outrun(h: &History, link: LinkIx, closed: u64) -> bool {
-    let last_second = h.events.iter().filter(|(at, _)| (closed.saturating_sub(SEC)..=closed).contains(at));
-    let given = last_second.filter(|(_, e)| matches!(*e, Event::RecvOut { link: l, seq: 1.., .. } if l == link));
-    h.is_cluster() && h.mail_max >= SLOW_MAIL && given.count() >= 4 * CATCH_UP_PAGE
+    let (mut stored, mut given) = (BTreeMap::new(), 0);
+    for (at, event) in h.events.iter().take_while(|(at, _)| *at <= closed) {
+        match *event {
+            Event::Stored { id, .. } => {
+                stored.entry(id).or_insert(*at);
+            }
+            Event::RecvOut { link: to, id, .. } if to == link && closed <= at + SEC => {
+                given += usize::from(stored.get(&id).is_some_and(|since| since + FROM_A_PAGE <= *at));
+            }
+            _ => {}
+        }
+    }
+    h.is_cluster() && h.mail_max >= SLOW_MAIL && given >= 4 * CATCH_UP_PAGE
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
@@ -130,14 +143,16 @@ mod tests {
 
     #[test]
     fn only_slow_mail_excuses_that_a_reader_is_outrun() {
-        let closed = |nodes, mail_max, given| {
-            let mut events = vec![(3, recv(0, 1)); given];
+        let closed = |nodes, mail_max, stored_at, given| {
+            let mut events = vec![(stored_at, stored(0, 1))];
+            events.extend(vec![(3, recv(0, 1)); given]);
             events.push((3, Event::CloseOut { link: 1, reason: CloseReason::Lagging }));
             let mut h = history(&events);
             (h.outbound, h.links[1].most_waiting, h.nodes, h.mail_max) = ((10, 80), 11, nodes, mail_max);
             check(&h, &log(0)).is_ok()
         };
-        assert!(closed(3, SLOW_MAIL, 256));
-        assert!(!closed(1, SLOW_MAIL, 256) && !closed(3, MS, 256) && !closed(3, SLOW_MAIL, 255));
+        assert!(closed(3, SLOW_MAIL, 2, 256));
+        assert!(!closed(1, SLOW_MAIL, 2, 256) && !closed(3, MS, 2, 256));
+        assert!(!closed(3, SLOW_MAIL, 3, 256) && !closed(3, SLOW_MAIL, 2, 255));
     }
 }

@@ -3,7 +3,7 @@
 
 use super::troubles::Troubles;
 use super::{Logs, broken, judgements};
-use crate::history::{Event, History, Violation};
+use crate::history::{Call, Event, History, Violation};
 use crate::scenario::fault::Kind;
 use wukong_core::api::{ApiAnswer, ApiRequest};
 use wukong_core::error::{CloseReason, Refusal};
@@ -29,7 +29,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         // A node alone says so, too, when two of these meet.
         let races = matches!(call.request, ApiRequest::ChangeList { .. } | ApiRequest::AppendEvent(_));
         let at = call.ended.unwrap_or(call.began);
-        if !races && !troubles.shaken(call.began, at) {
+        if !races && !overtaken(h, call) && !troubles.shaken(call.began, at) {
             return broken(NAME, at, format!("n{} is busy, and nothing is wrong: {:?}", call.node, call.request));
         }
     }
@@ -41,6 +41,13 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
         }
     }
     Ok(judged)
+}
+
+/// An acknowledgement of commands, and a sync of the same user at the same time (semantics 6.5.2).
+fn overtaken(h: &History, ack: &Call) -> bool {
+    let ApiRequest::CommandAck { uid } = &ack.request else { return false };
+    let syncs = h.calls.iter().filter(|c| matches!(&c.request, ApiRequest::CommandSync { uid: of, .. } if of == uid));
+    syncs.filter(|c| Some(c.began) <= ack.ended).any(|c| c.ended.is_none_or(|at| ack.began <= at))
 }
 
 /// Of messages that can be repeated, at nodes that were not told to stop.
@@ -90,5 +97,16 @@ mod tests {
             fine(check, &answered(1), &[]);
             broken_by(check, &answered(ReasonCode::RATE_LIMIT.0), &[], NAME);
         }
+    }
+
+    #[test]
+    fn an_acknowledgement_is_refused_only_for_a_sync_at_the_same_time() {
+        let holds = |uid: &str, began| {
+            let mut h = History { nodes: 3, calm: true, ..history(&[]) };
+            call(&mut h, 3, 5, ApiRequest::CommandAck { uid: "b".into() }, ApiAnswer::Refused(Refusal::Busy));
+            call(&mut h, began, began + 1, ApiRequest::CommandSync { uid: uid.into(), limit: 1 }, ApiAnswer::Done);
+            check(&h, &[]).is_ok()
+        };
+        assert!(holds("b", 4) && !holds("a", 4) && !holds("b", 1) && !holds("b", 6));
     }
 }
