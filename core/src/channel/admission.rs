@@ -3,13 +3,14 @@
 
 use super::ask::Asking;
 use super::dedup::{Dedup, Fingerprint, Stored};
-use crate::ctx::{Ctx, answer_unstored};
+use crate::ctx::{Ctx, RunKey, answer_unstored};
 use crate::error::StoreFault;
 use crate::limits;
 use crate::mail::{SendEvent, SendOutcome};
 use crate::mutants::Mutant;
 use crate::store::Found;
 use crate::store::rows::DedupRow;
+use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -72,6 +73,10 @@ pub(super) struct Admission {
     followed: bool,
     /// Its log began in this process: two planted bugs ask.
     created_here: bool,
+    /// So many at the front of the queue wait for the system accounts, or behind one of their sender that does.
+    aside: u32,
+    /// When they are judged again: by then their verdict may not depend on the system accounts any more.
+    review_at: Instant,
     parked_loads: usize,
     parked: VecDeque<Parked>,
     pub asking: Asking,
@@ -94,17 +99,39 @@ impl Admission {
 
     /// The next one to judge.
     pub fn pop(&mut self) -> Option<Box<SendEvent>> {
-        self.queue.pop_front()
+        self.queue.remove(self.aside as usize)
     }
 
     /// It cannot be judged yet.
     pub fn put_back(&mut self, event: Box<SendEvent>) {
-        self.queue.push_front(event);
+        self.queue.insert(self.aside as usize, event);
     }
 
-    /// Those that have not passed the chain.
+    /// It cannot be judged yet, and SENDs of other senders pass it.
+    pub fn set_aside(&mut self, ctx: &Ctx, event: Box<SendEvent>) {
+        if self.aside == 0 {
+            self.review_at = ctx.now.mono + limits::LEASE_RENEW;
+        }
+        self.put_back(event);
+        self.aside += 1;
+    }
+
+    pub fn has_aside(&self, sender: &Text) -> bool {
+        self.queue.range(..self.aside as usize).any(|event| event.from_uid == *sender)
+    }
+
+    /// What was set aside is judged again when the system accounts are known, and else from time to time.
+    pub fn review_aside(&mut self, ctx: &mut Ctx, index: u32) {
+        if self.aside == 0 || self.review_at <= ctx.now.mono || ctx.system_holds() {
+            self.aside = 0;
+        } else {
+            ctx.wait_lease(RunKey::Channel(index));
+        }
+    }
+
+    /// Those that are judged next.
     pub fn queued(&self) -> impl Iterator<Item = &SendEvent> {
-        self.queue.iter().map(|e| &**e)
+        self.queue.range(self.aside as usize..).map(|e| &**e)
     }
 
     pub fn has_queued(&self) -> bool {
@@ -208,6 +235,7 @@ impl Admission {
 
     /// Nobody can say whether they may.
     pub fn refuse_queued(&mut self, ctx: &mut Ctx) {
+        self.aside = 0;
         for event in self.queue.drain(..) {
             answer_unstored(ctx, &event, ReasonCode::SYSTEM_ERROR);
         }
@@ -223,6 +251,7 @@ impl Admission {
             }
             ctx.end_send(&a.event, outcome);
         }
+        self.aside = 0;
         for event in self.queue.drain(..).chain(self.attached.drain(..).map(|(_, e)| e)) {
             ctx.end_send(&event, outcome);
         }

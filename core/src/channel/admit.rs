@@ -1,11 +1,12 @@
 //! From the queue to the append: the chain, then dedup, which may have to look on disk (semantics 4.8).
 //!
-//! A parked event holds back later events of its own sender; others pass. So per sender the order of the log is the
-//! order of arrival (INV-42).
+//! An event that is parked, or set aside until the system accounts are known, holds back later events of its own sender; others pass.
+//! So per sender the order of the log is the order of arrival (INV-42).
 
 use super::admission::{Admitted, Lookup, Parked};
 use super::append::Promise;
 use super::dedup::{Fingerprint, Known, Stored};
+use super::policy::Ruling;
 use super::{Channel, Channels};
 use crate::ctx::{Ctx, LoadWaiter, answer_unstored};
 use crate::mail::{Delivery, SendEvent, SendOutcome};
@@ -33,6 +34,7 @@ impl Channels {
     pub(super) fn admit_queue(&mut self, ctx: &mut Ctx, index: u32) -> usize {
         let mut handled = 0;
         let mut queries = Vec::new();
+        self.slab[index as usize].admission.review_aside(ctx, index);
         loop {
             let channel = &mut self.slab[index as usize];
             if channel.admission.waits_for_loads(ctx) {
@@ -51,15 +53,23 @@ impl Channels {
                 answer_unstored(ctx, &event, ReasonCode::SYSTEM_ERROR);
                 continue;
             }
+            if channel.admission.has_aside(&event.from_uid) {
+                channel.admission.set_aside(ctx, event);
+                continue;
+            }
             let (at, queued) = (channel.at(index), channel.admission.queued());
             match channel.policy.judge(ctx, (channel.slot, &channel.key), at, &event, queued) {
-                Ok(()) => {}
-                Err(Some(reason)) => {
+                Ruling::Pass => {}
+                Ruling::Refuse(reason) => {
                     answer_unstored(ctx, &event, reason);
                     continue;
                 }
+                Ruling::WaitForAccounts => {
+                    channel.admission.set_aside(ctx, event);
+                    continue;
+                }
                 // What was asked for is on its way; nothing overtakes the event that waits for it.
-                Err(None) => {
+                Ruling::Wait => {
                     self.slab[index as usize].admission.put_back(event);
                     break;
                 }

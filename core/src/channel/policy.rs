@@ -23,6 +23,17 @@ pub struct SenderFacts {
     pub allowed: bool,
 }
 
+/// What becomes of a SEND, as far as the channel's rules go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ruling {
+    Pass,
+    Refuse(ReasonCode),
+    /// Something has to be read or renewed first, which was asked for.
+    Wait,
+    /// Only the lease of the system accounts is missing, which other senders may not need.
+    WaitForAccounts,
+}
+
 /// See the module.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Policy {
@@ -93,7 +104,7 @@ impl Policy {
         self.pair[party]
     }
 
-    /// Judges a SEND with what is known. `Err`: something has to be read or renewed first, which was asked for.
+    /// Judges a SEND with what is known.
     pub fn judge<'a>(
         &mut self,
         ctx: &mut Ctx,
@@ -101,7 +112,7 @@ impl Policy {
         at: ChannelRef,
         event: &SendEvent,
         queued: impl Iterator<Item = &'a SendEvent>,
-    ) -> Result<(), Option<ReasonCode>> {
+    ) -> Ruling {
         let judged = chain::Judged {
             key,
             from_uid: &event.from_uid,
@@ -112,18 +123,18 @@ impl Policy {
         };
         let flow = chain::judge(&judged);
         // Also before a question, so that both share a round trip.
-        let leased = ctx.config.alone() || is_leased(ctx, (slot, key), event, flow);
-        match flow {
-            Flow::Ask => {
+        let unleased = if ctx.config.alone() { None } else { wait_for_leases(ctx, (slot, key), event, flow) };
+        match (flow, unleased) {
+            (Flow::Ask, _) => {
                 self.ask(ctx, (slot, key), at, &event.from_uid, queued);
-                Err(None)
+                Ruling::Wait
             }
-            _ if !leased => {
+            (_, Some(wait)) => {
                 ctx.wait_lease(RunKey::Channel(at.index));
-                Err(None)
+                wait
             }
-            Flow::Pass | Flow::Continue => Ok(()),
-            Flow::Stop(reason) => Err(Some(reason)),
+            (Flow::Pass | Flow::Continue, None) => Ruling::Pass,
+            (Flow::Stop(reason), None) => Ruling::Refuse(reason),
         }
     }
 
@@ -208,12 +219,12 @@ impl Policy {
     }
 }
 
-/// Whether all that a verdict rests on still holds. Every lease that it needs is renewed, also when an earlier one is cold.
-fn is_leased(ctx: &mut Ctx, (slot, key): (SlotId, &ChannelKey), event: &SendEvent, flow: Flow) -> bool {
+/// `None`: all that a verdict rests on still holds. Every lease that it needs is renewed, also when an earlier one is cold.
+fn wait_for_leases(ctx: &mut Ctx, (slot, key): (SlotId, &ChannelKey), event: &SendEvent, flow: Flow) -> Option<Ruling> {
     // The channel's own record and lists are old, too, once its slot has another leader.
     let mut holds = ctx.lease_holds(ctx.config.node) && ctx.home_of(slot).shard == ctx.me();
     if event.system {
-        return holds;
+        return (!holds).then_some(Ruling::Wait);
     }
     let is_person = kind::of(key.kind).rule == kind::Rule::Person;
     let person = is_person.then(|| channel::peer(channel::origin(&key.id), &event.from_uid)).flatten();
@@ -222,10 +233,8 @@ fn is_leased(ctx: &mut Ctx, (slot, key): (SlotId, &ChannelKey), event: &SendEven
         holds &= ctx.lease_holds(ctx.home(person).shard.node());
     }
     // What passes anyway does not depend on who is a system account, so the leader of slot 0 does not hold up everybody.
-    if exempt || matches!(flow, Flow::Stop(_)) || is_asked(ctx, event) {
-        holds &= ctx.system_holds();
-    }
-    holds
+    let lacks_accounts = (exempt || matches!(flow, Flow::Stop(_)) || is_asked(ctx, event)) && !ctx.system_holds();
+    if holds { lacks_accounts.then_some(Ruling::WaitForAccounts) } else { Some(Ruling::Wait) }
 }
 
 /// The channel whose record and lists count: a command channel has none of its own (4.6.1).

@@ -1,6 +1,6 @@
 //! A change that was answered governs what is sent afterwards, also at a node that could not be told (semantics 4.6.9).
 
-use super::support::{SECOND, transient_send};
+use super::support::{SECOND, group_send, transient_send};
 use super::{Cluster, TICK, replica};
 use bytes::Bytes;
 use wukong_core::Input;
@@ -220,6 +220,70 @@ fn system_accounts_that_changed_during_a_stall_are_not_gone_by() {
         chat.make_system(add);
         assert_eq!(chat.said_in_stall(), verdict);
     }
+}
+
+/// A group of the holder. Carol is its member, and writes on connection 2 there.
+struct Group {
+    chat: Chat,
+    id: String,
+}
+
+impl Group {
+    fn new() -> Self {
+        let chat = Chat::new(8, 2, None);
+        let here = |name: &str| {
+            let mut names = (0..1_000).map(|i| format!("{name}{i}"));
+            names.find(|key| leader(&chat.c, slot_of(key, 8)) == Some(chat.holder)).expect("a key of that node")
+        };
+        let (id, carol) = (here("group"), here("carol"));
+        let mut group = Self { chat, id };
+        group.add(&carol);
+        group.chat.c.connected(group.chat.holder, 2, &carol);
+        assert_eq!(group.say(2, "before"), [(ReasonCode::SUCCESS, 1)]);
+        group
+    }
+
+    fn add(&mut self, uid: &str) {
+        let (channel, uids) = (ChannelKey { id: self.id.as_str().into(), kind: 2 }, vec![uid.into()]);
+        let request = ApiRequest::ChangeList { channel, list: List::Members, change: ListChange::Add(uids) };
+        change(&mut self.chat.c, self.chat.holder, request);
+    }
+
+    /// The reasons and seqs that the connection gets within a tenth of a second.
+    fn say(&mut self, conn: u64, no: &str) -> Vec<(ReasonCode, u64)> {
+        let (c, holder) = (&mut self.chat.c, self.chat.holder);
+        c.node(holder).bytes(conn, &group_send(&self.id, no));
+        c.pass(SECOND / 10);
+        c.node(holder).acks(conn).into_iter().map(|(reason, seq, _)| (reason, seq)).collect()
+    }
+
+    /// Alice sends twice when the lease of the system accounts is out.
+    fn alice_waits(&mut self) {
+        self.chat.stall();
+        self.chat.c.pass(SECOND);
+        assert_eq!([self.say(1, "first"), self.say(1, "second")], [[], []]);
+    }
+}
+
+#[test]
+fn who_waits_for_the_system_accounts_holds_up_nobody_else_in_a_group() {
+    let mut group = Group::new();
+    group.chat.make_system(true);
+    group.alice_waits();
+    assert_eq!(group.say(2, "beside"), [(ReasonCode::SUCCESS, 2)]);
+    group.chat.c.cut(group.chat.holder, group.chat.source);
+    group.chat.c.heal();
+    group.chat.c.pass(3 * SECOND);
+    assert_eq!(group.say(1, "third"), [3, 4, 5].map(|seq| (ReasonCode::SUCCESS, seq)));
+}
+
+#[test]
+fn who_becomes_a_member_waits_for_the_system_accounts_no_longer() {
+    let mut group = Group::new();
+    group.alice_waits();
+    group.add(&group.chat.alice.clone());
+    group.chat.c.pass(SECOND / 2);
+    assert_eq!(group.say(1, "third"), [2, 3, 4].map(|seq| (ReasonCode::SUCCESS, seq)));
 }
 
 #[test]
