@@ -140,6 +140,16 @@ fn by_channel<'a>(h: &History, list: impl Iterator<Item = (&'a Text, u64)>) -> B
     out
 }
 
+/// Commands that were stored while a sync was under way, in channels that were not known as its user's when it began.
+fn of_new_channels<'a>(h: &'a History, sync: &'a Call, until: u64) -> impl Iterator<Item = (ChannelIx, u64)> {
+    let (first, until) = (h.events.partition_point(|(at, _)| *at < sync.began), over(h, sync).min(until));
+    let is_new = |c: ChannelIx| h.channels[c as usize].origin.is_some() && sync.bounds.iter().all(|b| b.0 != c);
+    h.events[first..].iter().take_while(move |(at, _)| *at <= until).filter_map(move |(_, event)| match *event {
+        Event::Stored { channel, seq, .. } if is_new(channel) => Some((channel, seq)),
+        _ => None,
+    })
+}
+
 /// What may have been acknowledged: all that was handed out before an acknowledgement ended, and RECVACKs of masters.
 fn acknowledged(h: &History, syncs: &[Vec<&Call>]) -> Taken {
     let mut taken = Taken::new();
@@ -163,6 +173,9 @@ fn acknowledged(h: &History, syncs: &[Vec<&Call>]) -> Taken {
                 _ => {
                     for (channel, ..) in &sync.bounds {
                         taken.entry((user, *channel)).or_default().push((ack.began, u64::MAX - 1));
+                    }
+                    for (channel, seq) in of_new_channels(h, sync, until) {
+                        taken.entry((user, channel)).or_default().push((ack.began, seq));
                     }
                 }
             }
@@ -255,6 +268,13 @@ mod tests {
             1,
             Call::answered(ApiRequest::CommandAck { uid: "b".into() }, 12_000_000_000, 13_000_000_000, ApiAnswer::Done),
         );
+        fine(check, &h, &[]);
+        // Of a channel that it did not begin with: only what was stored meanwhile.
+        let (channel, ..) = h.calls[0].bounds.remove(0);
+        broken_by(check, &h, &[], "INV-37");
+        h.events.push((10_500_000_000, Event::Stored { channel, seq: 1, intent: 0, id: 1, node: 0 }));
+        broken_by(check, &h, &[], "INV-37");
+        h.events.push((10_600_000_000, Event::Stored { channel, seq: 2, intent: 1, id: 2, node: 0 }));
         fine(check, &h, &[]);
     }
 }

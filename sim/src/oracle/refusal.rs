@@ -3,7 +3,7 @@
 
 use super::hooks::checks::Checks;
 use super::{Judged, Logs, broken, judgements};
-use crate::history::{History, Violation};
+use crate::history::{Event, History, Violation};
 use crate::world::truth::tag;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_proto::ReasonCode;
@@ -52,11 +52,22 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
         if refused && !transient && stored.contains(&j.intent) {
             return broken("INV-13", j.to, format!("{}: refused with {:?}, and stored", show(h, j), j.reason));
         }
-        if stored.contains(&j.intent) && allowed.get(&j.intent) == Some(&false) {
+        if stored.contains(&j.intent) && allowed.get(&j.intent) == Some(&false) && !allowed_after_its_answer(h, j) {
             return broken("INV-6", j.to, format!("{}: stored, and never allowed", show(h, j)));
         }
     }
     Ok(judged)
+}
+
+/// A SystemError for a link that ended leaves the outcome open (semantics 4.10.5): the SEND may be judged until it is first written.
+fn allowed_after_its_answer(h: &History, j: &Judged) -> bool {
+    let written = || h.events.iter().find(|(_, e)| matches!(e, Event::Stored { intent, .. } if *intent == j.intent));
+    let early = h.is_cluster() && j.to - j.from < super::progress::DEADLINE;
+    early
+        && j.reason == Some(ReasonCode::SYSTEM_ERROR.0)
+        && written().is_some_and(|(at, _)| {
+            *at > j.to && h.model().verdict(h, j.intent, j.from, *at).allows(ReasonCode::SUCCESS)
+        })
 }
 
 fn show(h: &History, j: &Judged) -> String {
@@ -78,7 +89,7 @@ fn show(h: &History, j: &Judged) -> String {
 mod tests {
     use super::super::synthetic::*;
     use super::*;
-    use crate::history::{Event, Wrong, Wrongs};
+    use crate::history::{Wrong, Wrongs};
     use wukong_core::api::ListChange;
 
     fn refused(reason: u8) -> Event {
@@ -117,5 +128,21 @@ mod tests {
         // Unanswered, and stored all the same.
         let h = leaves(2, 3, Event::Quiet);
         broken_by(check, &h, &logs, "INV-6");
+    }
+
+    #[test]
+    fn a_send_of_unknown_outcome_is_judged_until_it_is_written() {
+        let joins = |at| {
+            let written = Event::Stored { channel: 1, seq: 1, intent: 0, id: 1, node: 0 };
+            let mut h = history(&[(5, send(0)), (6, refused(15)), (9, written)]);
+            h.nodes = 3;
+            group(&mut h);
+            members(&mut h, 2, 3, ListChange::Remove(vec!["a".into()]));
+            members(&mut h, at, at + 1, ListChange::Add(vec!["a".into()]));
+            h
+        };
+        let logs = vec![Vec::new(), log(1).remove(0)];
+        fine(check, &joins(7), &logs);
+        broken_by(check, &joins(10), &logs, "INV-6");
     }
 }

@@ -282,7 +282,13 @@ impl<M: Machine> World<M> {
             Size::Large => {}
         }
         match node.chats {
-            Size::Zero => (config.pages.rows, config.conversations_max) = (2, 3),
+            Size::Zero => {
+                (config.pages.rows, config.conversations_max) = (2, 3);
+                // In the end all pages of all users are asked for at once, and each reads all rows of its user.
+                if node.nodes > 1 {
+                    config.pages.loads = wukong_core::pages::Pages::default().loads;
+                }
+            }
             Size::Small => config.pages.rows = 3,
             Size::Large => {}
         }
@@ -347,7 +353,12 @@ impl<M: Machine> World<M> {
             Note::PeerBroken { node, error } => {
                 self.violation("LINK", format!("n{n} cannot read what n{} sent: {error:?}", node_of(*node)));
             }
-            Note::SlotRestored { at_boot: true, .. } => self.seen.hit("snapshot put in place at boot"),
+            Note::SlotRestored { slot, at_boot, .. } => {
+                self.replicas.restored.insert((*slot, n), self.now);
+                if *at_boot {
+                    self.seen.hit("snapshot put in place at boot");
+                }
+            }
             Note::SlotStopped { slot, why } => {
                 self.violation("SLOT", format!("n{n} stopped slot {}: {why}", slot.0));
             }

@@ -45,6 +45,8 @@ pub struct Replicas {
     logs: Vec<BTreeMap<(SlotId, ChannelNo), Generation>>,
     /// What a slot's rows are once so much is applied.
     applied: BTreeMap<(u16, u64), u32>,
+    /// By slot and node: when a snapshot was last put in place. Until then the node takes no part in the slot's channels.
+    pub(super) restored: BTreeMap<(SlotId, usize), u64>,
 }
 
 impl Replicas {
@@ -329,17 +331,28 @@ impl<M: Machine> World<M> {
             return (0..self.history.channels.len() as ChannelIx).collect();
         }
         let events = self.history.events.iter().rev().take_while(|(_, event)| *event != Happened::Quiet);
-        let stored =
-            |event: &Happened| if let Happened::Stored { channel, .. } = event { Some(*channel) } else { None };
-        events.filter_map(|(_, event)| stored(event)).collect()
+        let stored = events.filter_map(|(at, event)| match *event {
+            Happened::Stored { channel, .. } => Some((*at, channel)),
+            _ => None,
+        });
+        let all_there = |at, channel| !(0..self.nodes.len()).any(|n| self.restored_after(n, channel, at));
+        stored.filter(|(at, channel)| all_there(*at, *channel)).map(|(_, channel)| channel).collect()
     }
 
-    /// Another node has crashed since this message was stored. A leader calls who lacks it only as long as it remembers that.
+    fn restored_after(&self, n: usize, channel: ChannelIx, at: u64) -> bool {
+        let slot = slot_of(&self.history.channels[channel as usize].key.id, self.sc.node.slots);
+        self.replicas.restored.get(&(slot, n)).is_some_and(|restored| *restored > at)
+    }
+
+    /// Another node has crashed since this message was stored, or this one was still busy with a snapshot when the faults were over. A leader
+    /// calls who lacks it only as long as it remembers that.
     pub(super) fn may_be_forgotten(&self, n: usize, of: ChannelIx, lacks: u64) -> bool {
         let is_it =
             |event: &Happened| matches!(*event, Happened::Stored { channel, seq, .. } if channel == of && seq == lacks);
-        let mut since = self.history.events.iter().skip_while(|(_, event)| !is_it(event));
-        since.any(|(_, event)| matches!(*event, Happened::Crash { node, .. } if usize::from(node) != n))
+        let mut since = self.history.events.iter().skip_while(|(_, event)| !is_it(event)).peekable();
+        let quiet = self.history.events.iter().rfind(|(_, event)| *event == Happened::Quiet).map_or(0, |(at, _)| *at);
+        since.peek().is_some_and(|(at, _)| self.restored_after(n, of, quiet.max(*at)))
+            || since.any(|(_, event)| matches!(*event, Happened::Crash { node, .. } if usize::from(node) != n))
     }
 
     /// Something that the nodes do not have in common yet.

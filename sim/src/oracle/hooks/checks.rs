@@ -92,12 +92,7 @@ impl<'a> Checks<'a> {
     /// A cluster checks a SEND each time that it is repeated (semantics 4.4.7): one of these rounds has to explain the message.
     fn passes(&self, id: i64, p: &Passed, from: u64, asked: Maybe) -> Result<(), String> {
         let calls = self.by_message.get(&id).map_or(&[][..], Vec::as_slice);
-        let explains = |first: usize| {
-            let own: Vec<&Exchange> =
-                calls[first..].iter().copied().filter(|x| x.process == calls[first].process).collect();
-            (0..=own.len()).any(|n| self.follows(&own[..n], p, from, asked).is_ok())
-        };
-        if self.h.is_cluster() && (0..calls.len()).any(explains) {
+        if self.h.is_cluster() && rounds(calls).iter().any(|round| self.follows(round, p, from, asked).is_ok()) {
             return Ok(());
         }
         self.follows(calls, p, from, asked)
@@ -130,6 +125,17 @@ impl<'a> Checks<'a> {
         }
         payloads.contains(&p.payload).then_some(()).ok_or_else(|| format!("its verdicts allow {payloads:?}"))
     }
+}
+
+/// What may have been one round of the checks of a message: calls of one process, in their order, at most one to a checker. Rounds overlap
+/// when a SEND is repeated while a checker has not answered.
+fn rounds<'a>(calls: &[&'a Exchange]) -> Vec<Vec<&'a Exchange>> {
+    let mut rounds = vec![Vec::<&Exchange>::new()];
+    for x in calls {
+        let open = rounds.iter().filter(|r| r.iter().all(|y| y.process == x.process && y.call.to != x.call.to));
+        rounds.extend(open.map(|round| [round, &[*x][..]].concat()).collect::<Vec<_>>());
+    }
+    rounds
 }
 
 /// After enough failures in a row: for a pause behind each further one, and while a trial is under way; never behind a verdict.
