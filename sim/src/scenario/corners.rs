@@ -3,7 +3,7 @@
 
 use super::fault::{Fault, Fields, Keep, Kind, Rows};
 use super::line::{PageSize, Span};
-use super::{Scenario, Size};
+use super::{Groups, Scenario, Size};
 use crate::clock::{MS, SEC, US};
 use crate::rng::Rng;
 use wukong_core::limits::OWED_ACKS_MAX;
@@ -60,6 +60,13 @@ fn late_readers(rng: &mut Rng, s: &mut Scenario) {
     for p in &mut s.populations {
         (p.expire, p.freeze) = (*rng.pick(&[100, 400]), p.freeze.max(6));
     }
+}
+
+/// All talk in one group and nobody leaves. Only so does one who stops to read often miss too many messages before anything else closes them.
+pub fn one_room(s: &mut Scenario) {
+    s.groups = vec![Groups { share: 1_000, ..Groups::default() }];
+    let p = &mut s.populations[0];
+    (p.users, p.group, p.idle, p.cut, p.bye, p.garbage) = (6, 1_000, 0, 0, 0, 0);
 }
 
 /// Back ends write to some of a group only, send by the rights of users, and close people to strangers; and much is read.

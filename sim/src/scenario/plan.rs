@@ -61,7 +61,7 @@ pub fn generate(seed: u64, events: u64) -> Scenario {
         p.strangers =
             if strangers.chance(if s.node.tokens { 700 } else { 100 }) { *strangers.pick(&[1, 3, 9]) } else { 0 };
     }
-    if s.node.outbound == Size::Zero && Rng::fork(seed, "deaf", 0).chance(400) {
+    if is_deaf(&s) {
         deafen(&mut s);
     }
     s.faults = faults(&mut Rng::fork(seed, "faults", 0), s.run.length.0, s.node.shards);
@@ -84,6 +84,9 @@ pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
 fn on_nodes(nodes: u8, seed: u64, events: u64) -> Scenario {
     let mut s = generate(seed, events);
     if nodes == 1 {
+        if is_deaf(&s) && Rng::fork(seed, "one room", 0).chance(500) {
+            corners::one_room(&mut s);
+        }
         let mut rng = Rng::fork(seed, "deletions", 0);
         if rng.chance(40) {
             let length = s.run.length.0;
@@ -273,6 +276,10 @@ fn disturbance(rng: &mut Rng, nodes: u64, family: u64, at: u64) -> Fault {
         _ => {}
     }
     Fault { kind, fields: f }
+}
+
+fn is_deaf(s: &Scenario) -> bool {
+    s.node.outbound == Size::Zero && Rng::fork(s.seed, "deaf", 0).chance(400)
 }
 
 /// Leaves the first population alone, as one whose clients often stop to read and go on talking, in a world that lets them: they miss more
