@@ -67,7 +67,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 let timed_out = reason == 15 && (DEADLINE..DEADLINE + 50 * MS).contains(&(at - began));
                 let forgotten = timed_out && h.pace == UserLimits::default() && troubles.due(began, ENOUGH) < *at;
                 // What clients have heaped up during faults can keep a channel full for long.
-                if timed_out && !h.calm && crowded.held_up(series, began, *at) {
+                if reason == 15 && at - began >= DEADLINE && !h.calm && crowded.held_up(series, began, *at) {
                     continue;
                 }
                 if !(late || forgotten || h.calm && started && !troubles.shaken(first, *at)) {
