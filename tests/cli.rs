@@ -4,7 +4,6 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeSet;
 use std::fs::Permissions;
 use std::io::{BufRead, BufReader, Write};
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Output, Stdio};
@@ -14,6 +13,7 @@ use wukong_client::RecvError;
 use wukong_client::blocking::Connection;
 use wukong_client::{Event, Login};
 use wukong_tests::server_binary;
+use wukong_tests::support::ports::Listener;
 use wukong_tests::support::{Options, Ports, Server, TempDir, server, wait_for};
 
 const REFUSAL_MAX: Duration = Duration::from_secs(10);
@@ -232,7 +232,7 @@ fn a_port_that_is_taken_is_named() {
     let ports = Ports::claim();
     for port in [&ports.tcp, &ports.ws, &ports.http] {
         let dir = TempDir::new();
-        let taken = TcpListener::bind(("127.0.0.1", port.number())).expect("nobody has it");
+        let taken = Listener::bind(port.number()).expect("nobody has it");
         let text = refusal(dir.path(), &ports, &[]);
         assert_says(&text, &["cannot listen on", &port.number().to_string(), "choose another"]);
         drop(taken);

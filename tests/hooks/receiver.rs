@@ -15,6 +15,7 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio_rustls::TlsAcceptor;
+use wukong_tests::support::ports::Listener;
 
 #[derive(Clone, Debug)]
 pub enum Reply {
@@ -71,21 +72,27 @@ pub fn books(rule: impl FnMut(&Call) -> Reply + Send + 'static) -> Shared {
 }
 
 /// Its port and all its connections close when it is dropped.
-pub struct Receiver(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
+pub struct Receiver {
+    serving: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+    _port: Listener,
+}
 
 impl Receiver {
     pub fn start(port: u16, books: Shared, tls: Option<TlsAcceptor>) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let listener = runtime.block_on(TcpListener::bind(("127.0.0.1", port))).unwrap();
-        runtime.spawn(accept(listener, books, tls));
+        let port = Listener::bind(port).unwrap();
+        let handle = port.handle().unwrap();
+        handle.set_nonblocking(true).unwrap();
+        runtime.spawn(async { accept(TcpListener::from_std(handle).unwrap(), books, tls).await });
         let (stop, stopped) = oneshot::channel();
-        Self(Some((stop, std::thread::spawn(move || runtime.block_on(stopped).unwrap()))))
+        let thread = std::thread::spawn(move || runtime.block_on(stopped).unwrap());
+        Self { serving: Some((stop, thread)), _port: port }
     }
 }
 
 impl Drop for Receiver {
     fn drop(&mut self) {
-        let (stop, thread) = self.0.take().unwrap();
+        let (stop, thread) = self.serving.take().unwrap();
         stop.send(()).unwrap();
         thread.join().unwrap();
     }

@@ -5,7 +5,9 @@
 //! the ports of outgoing connections.
 
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, TcpListener};
+use std::io;
+use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
+use std::os::fd::OwnedFd;
 
 const FIRST: u16 = 20_000;
 const LAST: u16 = 31_999;
@@ -34,7 +36,7 @@ impl Port {
             let Ok(claim) = File::options().create(true).append(true).open(&path) else {
                 continue;
             };
-            if claim.try_lock().is_ok() && TcpListener::bind((Ipv4Addr::LOCALHOST, number)).is_ok() {
+            if claim.try_lock().is_ok() && Listener::bind(number).is_ok() {
                 return Port { number, _claim: claim };
             }
         }
@@ -44,6 +46,35 @@ impl Port {
     #[must_use]
     pub fn number(&self) -> u16 {
         self.number
+    }
+}
+
+/// Listens at a port of 127.0.0.1, which can be bound again as soon as this is dropped.
+///
+/// Closing would not do. While another thread starts a process, that process holds a copy of every socket, and the copy goes on listening.
+#[derive(Debug)]
+pub struct Listener(TcpStream);
+
+impl Listener {
+    /// # Errors
+    /// The port is taken.
+    pub fn bind(port: u16) -> io::Result<Listener> {
+        // Only a stream has `shutdown`.
+        Ok(Listener(OwnedFd::from(TcpListener::bind((Ipv4Addr::LOCALHOST, port))?).into()))
+    }
+
+    /// A handle to accept with.
+    ///
+    /// # Errors
+    /// Too many files are open.
+    pub fn handle(&self) -> io::Result<TcpListener> {
+        Ok(OwnedFd::from(self.0.try_clone()?).into())
+    }
+}
+
+impl Drop for Listener {
+    fn drop(&mut self) {
+        let _ = self.0.shutdown(Shutdown::Both);
     }
 }
 
@@ -59,5 +90,20 @@ impl Ports {
     #[must_use]
     pub fn claim() -> Ports {
         Ports { tcp: Port::claim(), ws: Port::claim(), http: Port::claim() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_is_free_again_although_a_copy_of_its_socket_is_open() {
+        let port = Port::claim();
+        let listener = Listener::bind(port.number()).unwrap();
+        let _copy = listener.handle().unwrap();
+        assert!(Listener::bind(port.number()).is_err());
+        drop(listener);
+        Listener::bind(port.number()).unwrap();
     }
 }
