@@ -99,6 +99,8 @@ pub enum Mutant {
     RepeatsOutOfOrder,
     /// A SEND is taken although its owner may still repeat one before it that was not.
     TakenBehindGap,
+    /// What waits behind a SEND that got RateLimit is sent again, round after round.
+    RoundsBehindFullChannel,
     /// What was committed before a leader led, and not handed on, is not.
     ArrearsForgotten,
     /// An owner takes deliveries from a former leader of the user's slot.

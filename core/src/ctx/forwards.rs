@@ -2,6 +2,7 @@
 //!
 //! Those of one sender to one channel are a series, which goes out in rounds, each by one route. A round ends when the route changes or a
 //! SEND is not taken. The next one begins with the oldest SEND, and not before all of the last are answered or given up for lost.
+//! What is kept when a SEND gets RateLimit shares that answer instead of being sent again: each round would wait its turn in the full queue.
 
 use super::orphans::Orphans;
 use super::{Ctx, RunKey, Timer};
@@ -29,6 +30,8 @@ enum State {
 #[derive(Clone, Debug)]
 struct Kept {
     event: Box<SendEvent>,
+    /// Ascends over all series.
+    number: u64,
     state: State,
     was_sent: bool,
     /// Nobody knows what became of an earlier attempt.
@@ -53,6 +56,8 @@ struct Series {
     again_at: Option<Instant>,
     /// The slot has another leader: until when the former one may still answer.
     grace: Instant,
+    /// The number of the last SEND that was kept when one got RateLimit.
+    limited_up_to: u64,
 }
 
 /// See the module.
@@ -92,8 +97,8 @@ impl Forwards {
         let number = *self.by_key.entry(key.clone()).or_insert(self.next);
         let series = self.series.entry(number).or_insert_with(|| Box::new(Series::new(key, slot)));
         series.waiting += 1;
-        let message_id = Some(event.message_id);
-        series.kept.push_back(Kept { event, message_id, state: State::Waits, was_sent: false, in_doubt: false });
+        let (message_id, state) = (Some(event.message_id), State::Waits);
+        series.kept.push_back(Kept { event, number: self.next, message_id, state, was_sent: false, in_doubt: false });
         number
     }
 }
@@ -101,7 +106,8 @@ impl Forwards {
 impl Series {
     fn new(key: (Text, Option<ChannelKey>), slot: SlotId) -> Self {
         let (kept, route, grace) = (VecDeque::new(), Route::default(), Instant::NEVER);
-        Self { key, slot, kept, waiting: 0, sent: 0, round: 0, route, next_place: 0, again_at: None, grace }
+        let (again_at, limited_up_to) = (None, 0);
+        Self { key, slot, kept, waiting: 0, sent: 0, round: 0, route, next_place: 0, again_at, grace, limited_up_to }
     }
 
     fn set(&mut self, at: usize, state: State) {
@@ -133,6 +139,34 @@ impl Series {
         }
     }
 
+    /// Whether it shares the RateLimit of another one: see the module. A refusal would say of one in doubt that it is not stored, and a call
+    /// may have been answered already, so these are repeated all the same.
+    fn is_limited(&self, at: usize) -> bool {
+        let kept = &self.kept[at];
+        kept.number <= self.limited_up_to && !kept.in_doubt && kept.event.conn.who.call().is_none()
+    }
+
+    fn refuse_limited(&mut self, ctx: &mut Ctx, at: usize) {
+        ctx.counters.queue_refusals += 1;
+        self.finish(ctx, at, SendOutcome::Refused(ReasonCode::RATE_LIMIT));
+    }
+
+    /// One of the series got RateLimit.
+    fn limit(&mut self, ctx: &mut Ctx) {
+        if ctx.mutant(Mutant::RoundsBehindFullChannel) {
+            return;
+        }
+        self.limited_up_to = ctx.forwards.next;
+        let mut at = 0;
+        while self.waiting > 0 && at < self.kept.len() {
+            if self.kept[at].state == State::Waits && self.is_limited(at) {
+                self.refuse_limited(ctx, at);
+            } else {
+                at += 1;
+            }
+        }
+    }
+
     fn on_outcome(&mut self, ctx: &mut Ctx, at: usize, outcome: SendOutcome) {
         let now = ctx.now.mono;
         self.again_at = self.again_at.max(match outcome {
@@ -155,6 +189,7 @@ impl Series {
                 self.kept[at].message_id = None;
                 self.set(at, State::Waits);
             }
+            SendOutcome::Moved | SendOutcome::Behind if self.is_limited(at) => self.refuse_limited(ctx, at),
             SendOutcome::Moved | SendOutcome::Behind => self.set(at, State::Waits),
             SendOutcome::Taken { .. } | SendOutcome::Refused(_) | SendOutcome::Unknown => self.finish(ctx, at, outcome),
         }
@@ -298,6 +333,9 @@ impl Ctx {
                 && let Some(at) = series.kept.iter().position(|kept| kept.state == State::Sent(place))
             {
                 series.on_outcome(ctx, at, outcome);
+                if outcome == SendOutcome::Refused(ReasonCode::RATE_LIMIT) {
+                    series.limit(ctx);
+                }
             }
         });
     }

@@ -4,10 +4,12 @@ use super::facts::{count, three};
 use super::support::{SECOND, send_frame};
 use super::{Cluster, Family, Record, TICK, plant};
 use wukong_core::Input;
+use wukong_core::api::ApiRequest;
 use wukong_core::config::UserLimits;
 use wukong_core::ids::CallId;
+use wukong_core::limits::CHANNEL_QUEUE_MAX;
 use wukong_core::mutants::Mutant;
-use wukong_proto::{Frame, ReasonCode};
+use wukong_proto::{Flags, Frame, ReasonCode};
 
 const ALICE: u64 = 1;
 const OK: ReasonCode = ReasonCode::SUCCESS;
@@ -121,10 +123,64 @@ fn a_leader_without_space_refuses_a_burst_in_one_round() {
     assert_eq!(attempts(&mut c, owner), (41, 0));
 }
 
+#[test]
+fn what_is_behind_a_rate_limit_gets_one_too_and_no_other_round() {
+    burst_behind_a_full_channel(None);
+}
+
+fn burst_behind_a_full_channel(mutant: Option<Mutant>) {
+    const CREDIT: usize = wukong_core::limits::CONNS_PER_UID;
+    let mut c = Cluster::with(3, 1, |config| {
+        config.mail_credit = CREDIT;
+        config.user_limits.messages = 0;
+        plant(config, mutant);
+    });
+    let leader = c.gateway();
+    let owner = (leader + 1) % 3;
+    c.connected(owner, ALICE, "alice");
+    for conn in 2..8 {
+        c.node(leader).connect(0, conn, "bob", &format!("dev{conn}"));
+    }
+    c.pass(SECOND);
+    assert_eq!(c.send(owner, ALICE, "bob", "first").0, OK);
+    // Bob fills the channel while no disk answers.
+    (0..3).for_each(|n| c.node(n).hold = true);
+    let flood = send_frame("alice", "", "x").repeat(CHANNEL_QUEUE_MAX / 2);
+    for conn in 2..8 {
+        c.node(leader).bytes(conn, &flood);
+        c.pass(SECOND / 100);
+    }
+    c.delayed.insert((leader, owner));
+    say(&mut c, owner, &[("", "refused")]);
+    // It has room again when the next ones come. The last of these wait for credit.
+    (0..3).for_each(|n| c.node(n).release());
+    c.pass(SECOND / 20);
+    say(&mut c, owner, &[("", "behind"); 2 * CREDIT]);
+    let before = attempts(&mut c, owner);
+    assert!((3..2 * CREDIT as u64).contains(&before.0), "{before:?}");
+    // The message of a call is of the same series, and is not refused with the others.
+    let (from_uid, subscribers) = ("alice".into(), vec!["bob".into()]);
+    let request = ApiRequest::SendBatch { from_uid, subscribers, flags: Flags::default(), payload: "call".into() };
+    c.node(owner).feed(0, Input::Call { call: CallId(1), request });
+    c.pass(SECOND / 20);
+    c.delayed.clear();
+    c.pass(SECOND);
+    let reasons = c.node(owner).take(ALICE).into_iter().filter_map(|frame| match frame {
+        Frame::SendAck(ack) => Some(ack.reason),
+        _ => None,
+    });
+    assert_eq!(reasons.collect::<Vec<_>>(), [ReasonCode::RATE_LIMIT; 2 * CREDIT + 1]);
+    assert_eq!(attempts(&mut c, owner), (before.0 + 1, 0));
+    assert_eq!(stored(&c, leader).last().unwrap(), "call");
+    assert_eq!(c.send(owner, ALICE, "bob", "later").0, OK);
+    assert!(stored(&c, leader).iter().all(|text| text != "refused" && text != "behind"));
+}
+
 #[cfg(feature = "mutants")]
 #[test]
 fn planted_bugs_are_caught() {
     use super::catches;
+    catches(burst_behind_a_full_channel, &[Mutant::RoundsBehindFullChannel]);
     catches(sends_behind_a_refusal, &[Mutant::TakenBehindGap]);
 }
 

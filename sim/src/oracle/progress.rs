@@ -5,7 +5,7 @@ use super::hooks::checks::Checks;
 use super::troubles::Troubles;
 use super::{Logs, broken};
 use crate::clock::{MS, SEC};
-use crate::history::{ChannelIx, Event, History, LinkIx, Violation};
+use crate::history::{Event, History, Violation};
 use std::collections::{BTreeMap, VecDeque};
 use wukong_core::config::UserLimits;
 
@@ -22,27 +22,13 @@ fn overloaded(h: &History, from: u64, to: u64) -> bool {
     to - from >= DEADLINE && h.behind_within(from, to) > (to - from) / 2
 }
 
-/// The connection and the channel of SENDs.
-type Series = (LinkIx, Option<ChannelIx>);
-
-/// The SENDs of a cluster that got RateLimit: when each came, and when it was refused.
-#[derive(Default)]
-struct Crowded(BTreeMap<Series, Vec<(u64, u64)>>);
-
-impl Crowded {
-    /// A SEND that came no later was refused shortly before `to`, so this one had to wait for another round of their series (semantics 4.4.7).
-    fn held_up(&self, series: Series, from: u64, to: u64) -> bool {
-        self.0.get(&series).into_iter().flatten().any(|(came, refused)| *came <= from && refused + ENOUGH > to)
-    }
-}
-
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     // Whether the process has started, where nothing ever goes wrong; else from when on nothing does.
     let (mut started, mut calm) = (false, None);
     let mut sent: BTreeMap<_, (u64, bool, VecDeque<u64>)> = BTreeMap::new();
     let troubles = Troubles::of(h);
     let checks = Checks::of(h);
-    let (mut judged, mut crowded) = (0, Crowded::default());
+    let mut judged = 0;
     for (at, event) in &h.events {
         match *event {
             Event::Ready => started = true,
@@ -58,18 +44,10 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 let (began, started) = (*began, *started);
                 // Of several on one connection the first one runs into its deadline first.
                 let first = open.pop_front().unwrap_or(*at);
-                let series = (link, h.intents[intent as usize].channel);
-                if reason == 22 && h.is_cluster() {
-                    crowded.0.entry(series).or_default().push((first, *at));
-                }
                 let late = calm.is_some_and(|c| began >= c);
                 // The deadline counts from the decoding, which for a connection that is held back is later than the reading.
                 let timed_out = reason == 15 && (DEADLINE..DEADLINE + 50 * MS).contains(&(at - began));
                 let forgotten = timed_out && h.pace == UserLimits::default() && troubles.due(began, ENOUGH) < *at;
-                // What clients have heaped up during faults can keep a channel full for long.
-                if reason == 15 && at - began >= DEADLINE && !h.calm && crowded.held_up(series, began, *at) {
-                    continue;
-                }
                 if !(late || forgotten || h.calm && started && !troubles.shaken(first, *at)) {
                     continue;
                 }
@@ -120,17 +98,5 @@ mod tests {
         let mut early = history(&[(1, send(0)), (2, Event::Ready), (3, told(15))]);
         early.calm = true;
         assert_eq!(check(&early, &[]), Ok(0));
-    }
-
-    #[test]
-    fn a_full_channel_of_a_cluster_excuses_a_deadline_while_it_refuses() {
-        let told = |intent, reason| Event::AckOut { link: 0, intent, id: 1, seq: 0, reason, wrong: Wrongs::default() };
-        let refused = |at, nodes| History {
-            nodes,
-            ..history(&[(20, send(0)), (20, send(1)), (at, told(0, 22)), (30, told(1, 15))])
-        };
-        assert_eq!(check(&refused(28, 3), &[]), Ok(0));
-        broken_by(check, &refused(21, 3), &[], "INV-50");
-        broken_by(check, &refused(28, 1), &[], "INV-50");
     }
 }
