@@ -103,6 +103,10 @@ impl Conns {
         let Some(conn) = self.map.get_mut(&conn_ref.who).filter(|c| listens(c.state)) else { return };
         ctx.counters.connections_paused += u64::from(conn.pause.is_none());
         let until = conn.pause.as_ref().map_or(until, |p| p.until.max(until));
+        // It is over, and its timer is due. Only that lets the connection go on with what it has read.
+        if until <= ctx.now.mono && conn.pause.as_ref().is_some_and(|p| p.holds()) {
+            return;
+        }
         self.pause(ctx, conn_ref.who, until);
     }
 
