@@ -207,6 +207,8 @@ pub enum Mutant {
     PaceIgnored,
     /// A pause that has lasted as long as it may at once never ends.
     PauseEndless,
+    /// Word to slow down that comes when a pause has run out ends it, and its connection is not run again.
+    PauseDropped,
     /// No connection is closed because of what waits for all of them.
     BacklogUnbounded,
     /// An event that is repeated is another one.
@@ -390,7 +392,7 @@ impl Mutant {
     ];
 
     /// Those that one node is enough for.
-    pub const ALL: [Self; 116] = [
+    pub const ALL: [Self; 117] = [
         Self::AckOnPersistStart,
         Self::TokenCompletesEarlier,
         Self::DedupTailNotRebuilt,
@@ -442,6 +444,7 @@ impl Mutant {
         Self::FormerMembersRead,
         Self::PaceIgnored,
         Self::PauseEndless,
+        Self::PauseDropped,
         Self::BacklogUnbounded,
         Self::EventAppliedTwice,
         Self::DeltaAddedTwice,

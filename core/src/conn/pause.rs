@@ -103,10 +103,6 @@ impl Conns {
         let Some(conn) = self.map.get_mut(&conn_ref.who).filter(|c| listens(c.state)) else { return };
         ctx.counters.connections_paused += u64::from(conn.pause.is_none());
         let until = conn.pause.as_ref().map_or(until, |p| p.until.max(until));
-        // It is over, and its timer is due. Only that lets the connection go on with what it has read.
-        if until <= ctx.now.mono && conn.pause.as_ref().is_some_and(|p| p.holds()) {
-            return;
-        }
         self.pause(ctx, conn_ref.who, until);
     }
 
@@ -120,6 +116,12 @@ impl Conns {
     fn pause(&mut self, ctx: &mut Ctx, id: ConnId, until: Instant) {
         let now = ctx.now.mono;
         let Some(conn) = self.map.get_mut(&id) else { return };
+        // It is over, and its timer is due. Only that lets the connection go on with what it has read.
+        let ends_by_timer = until <= now && conn.pause.as_ref().is_some_and(|p| p.holds());
+        let ends_by_timer = ctx.plant(Mutant::PauseDropped, ends_by_timer, false);
+        if ends_by_timer {
+            return;
+        }
         let next = until.min(now + limits::PACE_PAUSE_MAX);
         conn.pause = (until > now).then(|| Box::new(Pause { until, next }));
         if conn.pause.is_some() {

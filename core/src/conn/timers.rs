@@ -40,6 +40,10 @@ impl Conns {
             return;
         };
         conn.timer_at = Instant::NEVER;
+        debug_assert!(
+            conn.decoded || conn.blocked() || self.stopping || ctx.run.contains(RunKey::Conn(id)),
+            "frames of a connection wait for nothing, and nobody runs it"
+        );
         if conn.deadline <= now {
             let reason = match conn.state {
                 State::AwaitConnect => CloseReason::FirstFrameTimeout,

@@ -139,6 +139,11 @@ impl RunQueue {
         key
     }
 
+    /// Looks at every entry: for assertions.
+    pub fn contains(&self, key: RunKey) -> bool {
+        self.machines.contains(&key) || self.queues.contains(&key)
+    }
+
     pub fn len(&self) -> usize {
         self.machines.len() + self.queues.len()
     }

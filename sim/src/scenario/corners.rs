@@ -11,7 +11,7 @@ use wukong_core::limits::OWED_ACKS_MAX;
 type Corner = fn(&mut Rng, &mut Scenario);
 
 /// Per mille of the worlds that are led there.
-const ALL: [(&str, u32, Corner); 9] = [
+const ALL: [(&str, u32, Corner); 10] = [
     ("flood", 80, flood),
     ("late readers", 200, late_readers),
     ("hang up", 300, hang_up),
@@ -21,6 +21,7 @@ const ALL: [(&str, u32, Corner); 9] = [
     ("stands still", 150, stands_still),
     ("rights", 120, rights),
     ("stories", 50, stories),
+    ("one room", 500, one_room),
 ];
 
 /// Draws which corners a world visits.
@@ -63,7 +64,10 @@ fn late_readers(rng: &mut Rng, s: &mut Scenario) {
 }
 
 /// All talk in one group and nobody leaves. Only so does one who stops to read often miss too many messages before anything else closes them.
-pub fn one_room(s: &mut Scenario) {
+fn one_room(_: &mut Rng, s: &mut Scenario) {
+    if !super::plan::is_deaf(s) {
+        return;
+    }
     s.groups = vec![Groups { share: 1_000, ..Groups::default() }];
     let p = &mut s.populations[0];
     (p.users, p.group, p.idle, p.cut, p.bye, p.garbage) = (6, 1_000, 0, 0, 0, 0);

@@ -84,9 +84,6 @@ pub fn generate_on(nodes: u8, seed: u64, events: u64) -> Scenario {
 fn on_nodes(nodes: u8, seed: u64, events: u64) -> Scenario {
     let mut s = generate(seed, events);
     if nodes == 1 {
-        if is_deaf(&s) && Rng::fork(seed, "one room", 0).chance(500) {
-            corners::one_room(&mut s);
-        }
         let mut rng = Rng::fork(seed, "deletions", 0);
         if rng.chance(40) {
             let length = s.run.length.0;
@@ -278,7 +275,7 @@ fn disturbance(rng: &mut Rng, nodes: u64, family: u64, at: u64) -> Fault {
     Fault { kind, fields: f }
 }
 
-fn is_deaf(s: &Scenario) -> bool {
+pub(super) fn is_deaf(s: &Scenario) -> bool {
     s.node.outbound == Size::Zero && Rng::fork(s.seed, "deaf", 0).chance(400)
 }
 
