@@ -22,21 +22,25 @@ const SLOW_MAIL: u64 = 10 * MS;
 /// A message that is written so long after it was stored comes from a page, not from a push.
 const FROM_A_PAGE: u64 = 300 * MS;
 
-/// Whether the nodes are that slow, and the connection was given page after page to the end.
+/// Whether the nodes are that slow, and the connection was given page after page to the end: four a second.
 fn outrun(h: &History, link: LinkIx, closed: u64) -> bool {
-    let (mut stored, mut given) = (BTreeMap::new(), 0);
+    let (mut stored, mut given, mut oldest) = (BTreeMap::new(), 0, closed);
     for (at, event) in h.events.iter().take_while(|(at, _)| *at <= closed) {
         match *event {
             Event::Stored { id, .. } => {
                 stored.entry(id).or_insert(*at);
             }
             Event::RecvOut { link: to, id, .. } if to == link && closed <= at + SEC => {
-                given += usize::from(stored.get(&id).is_some_and(|since| since + FROM_A_PAGE <= *at));
+                if let Some(&since) = stored.get(&id).filter(|since| *since + FROM_A_PAGE <= *at) {
+                    (given, oldest) = (given + 1, oldest.min(since));
+                }
             }
             _ => {}
         }
     }
-    h.is_cluster() && h.mail_max >= SLOW_MAIL && given >= 4 * CATCH_UP_PAGE
+    // Of a connection that was outrun within about a second, the first pages cannot be told from pushes.
+    let seen = closed.saturating_sub(oldest + FROM_A_PAGE).clamp(SEC / 2, SEC);
+    h.is_cluster() && h.mail_max >= SLOW_MAIL && given * SEC >= 4 * CATCH_UP_PAGE as u64 * seen
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
@@ -153,6 +157,9 @@ mod tests {
         };
         assert!(closed(3, SLOW_MAIL, 2, 256));
         assert!(!closed(1, SLOW_MAIL, 2, 256) && !closed(3, MS, 2, 256));
-        assert!(!closed(3, SLOW_MAIL, 3, 256) && !closed(3, SLOW_MAIL, 2, 255));
+        assert!(!closed(3, SLOW_MAIL, 3, 256));
+        // A second's pages of one that has been behind for long, and those of 0.7 s of one that has been for a second.
+        assert!(closed(3, SLOW_MAIL, 1, 256) && !closed(3, SLOW_MAIL, 1, 255));
+        assert!(closed(3, SLOW_MAIL, 2, 180) && !closed(3, SLOW_MAIL, 2, 179));
     }
 }
