@@ -5,9 +5,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use wukong_core::ids::{Epoch, Incarnation, NodeId, Position, StoreId};
+use wukong_core::raft::Log;
 use wukong_core::raft::config::{Change, Config, Replica};
 use wukong_core::raft::group::{Bounds, GroupConfig, GroupCore, Input, Mode, Outcome, Output, Role, Stored, Timing};
-use wukong_core::raft::{Log, message::Envelope};
+use wukong_core::raft::message::{Body, Entry, Envelope};
 use wukong_core::time::Instant;
 
 fn replica(n: u16) -> Replica {
@@ -23,6 +24,10 @@ struct Trio {
 
 impl Trio {
     fn new(all: u16, voters: u16) -> Self {
+        Self::within(all, voters, Bounds::default())
+    }
+
+    fn within(all: u16, voters: u16, bounds: Bounds) -> Self {
         let config = Arc::new(Config::of((1..=voters).map(replica).collect()));
         let groups = (1..=all)
             .map(|n| {
@@ -42,7 +47,7 @@ impl Trio {
                     incarnation: Incarnation(1),
                     mode: Mode::Elected,
                     timing: Timing::default(),
-                    bounds: Bounds::default(),
+                    bounds,
                     lease: false,
                     preferred: false,
                     seed: u64::from(n),
@@ -173,4 +178,28 @@ fn leadership_is_transferred() {
     let target = if old == 1 { 2 } else { 1 };
     t.step(old, Input::Transfer { ctx: 1, target: replica(target) });
     assert_eq!(t.leader(), target);
+}
+
+#[test]
+fn entries_that_were_dropped_while_they_were_read_are_not_sent() {
+    let mut t = Trio::within(3, 3, Bounds { tail: 0, ..Bounds::default() });
+    t.run(3_000);
+    let old = t.leader();
+    let (new, away) = (old % 3 + 1, (old + 1) % 3 + 1);
+    t.cut = vec![away];
+    t.step(old, Input::Transfer { ctx: 5, target: replica(new) });
+    let Some(Outcome::Committed { epoch, .. }) = t.propose(new, 1) else { panic!("{:?}", t.seen) };
+    t.run(200);
+    t.cut.clear();
+    t.run(2_000);
+    let read = t.seen.iter().find_map(|(n, output)| match output {
+        Output::ReadLog { request, from: 1, .. } if *n == new => Some(*request),
+        _ => None,
+    });
+    // The mark of the new epoch goes with its entry.
+    t.step(new, Input::Compact { upto: 1, keep: 0 });
+    t.seen.clear();
+    let entries = Some(vec![Entry { index: 1, epoch, body: Body::Data("m1".into()) }]);
+    t.step(new, Input::LogRead { request: read.expect("the leader reads for the one that was away"), entries });
+    assert!(matches!(t.seen[..], [(_, Output::SnapshotWanted { to }), ..] if to == replica(away)), "{:?}", t.seen);
 }

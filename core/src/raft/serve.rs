@@ -191,6 +191,8 @@ impl GroupCore {
         }
         p.reading = None;
         match (entries, p.pos) {
+            // The log was cut meanwhile, with the marks that belong between these entries: it is served anew, from the base.
+            (Some(_), Some(pos)) if self.log.is_below_base(pos) => {}
             (Some(entries), Some(pos)) if entries.first().is_some_and(|e| e.index == pos.index + 1) => {
                 self.send_items(i, pos, entries);
             }
@@ -207,6 +209,7 @@ impl GroupCore {
 
     /// `entries` follow `pos`; the marks that lie between them are put in their places.
     fn send_items(&mut self, i: usize, pos: Position, entries: Vec<Entry>) {
+        debug_assert!(!self.log.is_below_base(pos), "marks before the base are forgotten");
         let last = entries.last().map_or(pos.index, |e| e.index);
         let mut items = Vec::with_capacity(entries.len() + 1);
         let mut marks = self.log.marks_after(pos.epoch).filter(|(_, at)| *at <= last).peekable();
