@@ -111,12 +111,17 @@ impl Cluster {
     }
 
     fn start(&mut self, n: usize) {
+        self.start_with(n, |_| {});
+    }
+
+    fn start_with(&mut self, n: usize, change: impl FnOnce(&mut Node)) {
         self.incarnations[n] += 1;
         let config = ShardConfig { node: replica(n).node, ..self.config.clone() };
         let disk = std::mem::take(&mut self.disks[n]);
         let mut node = Node::cold(disk, self.incarnations[n], config, WALL);
         node.store = replica(n).store;
         node.now.mono.0 = self.time;
+        change(&mut node);
         node.boot_all();
         self.nodes[n] = Some(node);
         for other in 0..self.nodes.len() {

@@ -105,7 +105,8 @@ impl Slot {
         Ok(())
     }
 
-    pub(super) fn load_entries(&mut self, ctx: &mut Ctx, from: u64) {
+    fn load_entries(&mut self, ctx: &mut Ctx, from: u64) {
+        debug_assert_eq!(from, self.queued() + 1, "entries are queued in order");
         self.entries_from = from;
         self.cut = false;
         ctx.load(

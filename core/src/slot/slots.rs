@@ -446,19 +446,24 @@ impl Slots {
     pub fn on_timer(&mut self, ctx: &mut Ctx, id: u16) {
         let slot = self.slot(SlotId(id));
         slot.timer_at = Instant::NEVER;
+        let mut reads_on = false;
         if slot.again_at <= ctx.now.mono {
             slot.again_at = Instant::NEVER;
             for again in core::mem::take(&mut slot.again) {
                 match again {
                     Again::Boot => slot.begin_boot(ctx),
-                    Again::Entries => slot.load_entries(ctx, slot.entries_from),
+                    // The log may have been cut or replaced since: where to go on is decided anew.
+                    Again::Entries => reads_on = slot.phase == Phase::Loading && slot.restoring.is_none(),
                     Again::Dirty => slot.begin_dirty_scan(ctx, slot.dirty_after.clone()),
                     Again::Rows(keys) => slot.load_rows(ctx, keys),
                     Again::Aside => slot.load_aside(ctx),
                 }
             }
         }
-        if slot.deadline() <= ctx.now.mono {
+        if reads_on {
+            self.read_on(ctx, id);
+        }
+        if self.slot(SlotId(id)).deadline() <= ctx.now.mono {
             self.step(ctx, id, Input::Time);
         }
         self.slot(SlotId(id)).arm(ctx);

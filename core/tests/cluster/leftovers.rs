@@ -180,3 +180,30 @@ fn sweep_beside_a_transfer(page_after: u64) -> (Option<usize>, bool) {
     c.pass(5 * SECOND);
     (leader(&c, SlotId(0)), has_rows(&mut c, keys::table::DEAD))
 }
+
+#[test]
+fn a_log_that_is_cut_while_a_read_of_it_waits_for_its_repeat_is_not_damaged() {
+    // Whichever read of the start fails, but for the first, without which a shard halts.
+    for answered in 1..12 {
+        let mut c = Cluster::with(3, 1, |config| config.pages.slot_log = 2);
+        let old = c.gateway();
+        c.freeze(old);
+        write(&mut c, old, 6);
+        c.crash(old);
+        let new = c.gateway();
+        c.node(new).input(0, set_token("later"));
+        c.pass(SECOND);
+        c.start_with(old, |node| node.hold_loads = true);
+        for _ in 0..answered {
+            c.node(old).load_one();
+            c.run();
+        }
+        c.node(old).fail_loads();
+        c.node(old).hold_loads = false;
+        c.heal();
+        c.pass(5 * SECOND);
+        let applied =
+            |(family, key): &(Family, Vec<u8>)| *family == Family::Meta && key.windows(5).any(|w| w == b"later");
+        assert!(c.node(old).disk.0.keys().any(applied), "after {answered} reads");
+    }
+}
