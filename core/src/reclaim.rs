@@ -8,6 +8,7 @@ use crate::ctx::{Ctx, Timer};
 use crate::error::StoreFault;
 use crate::ids::SlotId;
 use crate::limits;
+use crate::map::BTreeMap;
 use crate::mutants::Mutant;
 use crate::store::{Found, Page, keys};
 use crate::time::Instant;
@@ -44,6 +45,11 @@ pub fn listed<J: Job>(slot: SlotId, found: Option<Vec<Found>>) -> Result<(Vec<J>
     let last = rows.last().and_then(|(key, _)| keys::parse_owed(key)).filter(|_| more);
     let jobs = rows.iter().filter_map(|(key, row)| J::listed((slot, keys::parse_owed(key)?), row));
     Ok((jobs.collect(), last.map(|number| number + 1)))
+}
+
+/// Notes from where on a slot's table is still to be read. A page that an earlier office asked for may come at any time, so the least counts.
+pub fn note_unread(unread: &mut BTreeMap<SlotId, u64>, slot: SlotId, from: u64) {
+    unread.entry(slot).and_modify(|least| *least = from.min(*least)).or_insert(from);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -377,8 +377,8 @@ impl Shard {
             LoadWaiter::SlotLog(id, request) => slots.on_log(ctx, id, request, found),
             LoadWaiter::SlotSnapshot(id, snapshot, offset) => slots.on_snapshot_page(ctx, id, snapshot, offset, found),
             LoadWaiter::SlotAside(id) => slots.on_aside(ctx, id, found),
-            LoadWaiter::SlotDirty(id) => {
-                let dirty = slots.on_dirty(ctx, id, found);
+            LoadWaiter::SlotDirty(id, after) => {
+                let dirty = slots.on_dirty(ctx, id, after, found);
                 channels.on_dirty(ctx, slots, dirty);
                 self.audits.on_led(ctx, SlotId(id));
             }

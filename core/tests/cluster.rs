@@ -20,6 +20,8 @@ mod presence;
 mod push;
 #[path = "cluster/quiet.rs"]
 mod quiet;
+#[path = "cluster/rereads.rs"]
+mod rereads;
 #[path = "cluster/sends.rs"]
 mod sends;
 #[path = "cluster/state.rs"]

@@ -4,6 +4,7 @@ use crate::config::TimerKind;
 use crate::ids::{ConnId, ConnRef, Feed, ShardAddr, SlotId};
 use crate::raft::journal::Token;
 use alloc::collections::VecDeque;
+use bytes::Bytes;
 
 /// Who is told when a batch is durable. A machine's batches complete in the order in which it asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +30,8 @@ pub enum LoadWaiter {
     SlotBoot(u16),
     /// Entries that are not applied, from this index on.
     SlotEntries(u16, u64),
-    SlotDirty(u16),
+    /// A page of dirty channels, after this key.
+    SlotDirty(u16, Option<Bytes>),
     /// The same for the slot's leader, which is that shard of another node.
     DirtyFor(ShardAddr, SlotId),
     /// What the slot owes to users.

@@ -145,10 +145,9 @@ impl Slot {
     }
 
     /// Channels that may owe distribution.
-    pub(super) fn begin_dirty_scan(&mut self, ctx: &mut Ctx, after: Option<Bytes>) {
+    pub(super) fn begin_dirty_scan(&self, ctx: &mut Ctx, after: Option<Bytes>) {
         let page = dirty_page(ctx, self.id, after.as_ref());
-        self.dirty_after = after;
-        ctx.load(LoadWaiter::SlotDirty(self.id.0), [page]);
+        ctx.load(LoadWaiter::SlotDirty(self.id.0, after), [page]);
     }
 }
 
@@ -168,7 +167,8 @@ pub fn dirty_page(ctx: &Ctx, slot: SlotId, after: Option<&Bytes>) -> Query {
 impl Slots {
     /// Everything is read: the replica takes part. A sole voter has nobody to wait for, and stands at once.
     fn run(&mut self, ctx: &mut Ctx, id: u16) {
-        if let Some(slot) = self.slots.get_mut(&id) {
+        // One that stopped while a snapshot was put in place has missed what its replica was told since.
+        if let Some(slot) = self.slots.get_mut(&id).filter(|slot| slot.phase != Phase::Stopped) {
             slot.phase = Phase::Running;
             slot.apply(ctx, &mut self.done);
             if slot.deadline() <= ctx.now.mono {
@@ -230,10 +230,16 @@ impl Slots {
     }
 
     /// A page of dirty channels to activate.
-    pub fn on_dirty(&mut self, ctx: &mut Ctx, id: u16, found: Option<Vec<Found>>) -> Vec<ChannelKey> {
+    pub fn on_dirty(
+        &mut self,
+        ctx: &mut Ctx,
+        id: u16,
+        after: Option<Bytes>,
+        found: Option<Vec<Found>>,
+    ) -> Vec<ChannelKey> {
         let Some(found) = readable(found) else {
             if let Some(slot) = self.slots.get_mut(&id) {
-                slot.try_again(ctx, Again::Dirty);
+                slot.try_again(ctx, Again::Dirty(after));
             }
             return Vec::new();
         };

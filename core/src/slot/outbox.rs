@@ -10,6 +10,7 @@ use crate::limits;
 use crate::mail::{Answer, MembershipsDue, OwedPart, Question};
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
+use crate::reclaim::note_unread;
 use crate::store::lists::{Join, Owed};
 use crate::store::rows::Format;
 use crate::store::{Family, Found, Query, keys};
@@ -155,7 +156,7 @@ impl Outbox {
             return self.work(ctx);
         };
         if more && let Some(last) = rows.last().and_then(|(key, _)| keys::parse_owed(key)) {
-            self.unread.insert(slot, last + 1);
+            note_unread(&mut self.unread, slot, last + 1);
         }
         if ctx.mutant(Mutant::OwedSecondPage) {
             self.unread.remove(&slot);

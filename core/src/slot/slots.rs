@@ -135,11 +135,10 @@ pub(super) struct Slot {
     pub(super) takers: Vec<(Replica, u64)>,
     /// A snapshot being put in place.
     pub(super) restoring: Option<Restoring>,
-    /// First entry of the page being read at boot, and last key of the dirty page before.
+    /// First entry of the page being read at boot.
     pub entries_from: u64,
     /// Entries were cut since that page was asked for.
     pub cut: bool,
-    pub dirty_after: Option<Bytes>,
 }
 
 /// A read to repeat.
@@ -147,7 +146,8 @@ pub(super) struct Slot {
 pub(super) enum Again {
     Boot,
     Entries,
-    Dirty,
+    /// The page after this key.
+    Dirty(Option<Bytes>),
     Rows(Vec<Bytes>),
     /// Rows of a snapshot.
     Aside,
@@ -210,7 +210,6 @@ impl Slots {
                     restoring: None,
                     entries_from: 0,
                     cut: false,
-                    dirty_after: None,
                 };
                 slot.begin_boot(ctx);
                 slots.insert(id.0, slot);
@@ -430,6 +429,8 @@ impl Slots {
             match found.as_mut().and_then(Iterator::next).map(Found::into_row) {
                 Some(Ok(value)) => slot.overlay.loaded(&key, value),
                 None | Some(Err(StoreFault::Io | StoreFault::Full | StoreFault::Limit)) => again.push(key.clone()),
+                // A snapshot takes the place of the row, and of the entry that read it.
+                Some(_) if slot.restoring.is_some() => {}
                 // An entry that cannot be applied blocks all later ones: the slot stops, the others go on.
                 Some(_) => slot.phase = Phase::Stopped,
             }
@@ -454,7 +455,7 @@ impl Slots {
                     Again::Boot => slot.begin_boot(ctx),
                     // The log may have been cut or replaced since: where to go on is decided anew.
                     Again::Entries => reads_on = slot.phase == Phase::Loading && slot.restoring.is_none(),
-                    Again::Dirty => slot.begin_dirty_scan(ctx, slot.dirty_after.clone()),
+                    Again::Dirty(after) => slot.begin_dirty_scan(ctx, after),
                     Again::Rows(keys) => slot.load_rows(ctx, keys),
                     Again::Aside => slot.load_aside(ctx),
                 }

@@ -111,7 +111,7 @@ impl Sweep {
     pub fn on_dead(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, found: Option<Vec<Found>>) {
         let (lists, next) = reclaim::listed(slot, found).unwrap_or((Vec::new(), Some(0)));
         if let Some(from) = next {
-            self.unread.insert(slot, from);
+            reclaim::note_unread(&mut self.unread, slot, from);
             self.lists.later(ctx);
         }
         for list in lists {

@@ -36,7 +36,7 @@ fn late_requests_for_a_snapshot_that_was_given_up_begin_one_other() {
     assert_eq!(snapshots(&c), (2, 1));
 }
 
-fn write(c: &mut Cluster, leader: usize, entries: u64) {
+pub fn write(c: &mut Cluster, leader: usize, entries: u64) {
     for n in 0..entries {
         c.node(leader).input(0, set_token(&format!("u{n}")));
         c.pass(TICK);
@@ -89,7 +89,7 @@ fn who_has_restored_a_snapshot_gets_what_settled_meanwhile() {
     assert_eq!((snapshots(&c).1, c.log(follower).len()), (1, 1));
 }
 
-fn has_rows(c: &mut Cluster, table: u8) -> bool {
+pub fn has_rows(c: &mut Cluster, table: u8) -> bool {
     c.node(0).disk.0.keys().any(|(family, key)| *family == Family::Meta && key.get(2) == Some(&table))
 }
 
@@ -179,31 +179,4 @@ fn sweep_beside_a_transfer(page_after: u64) -> (Option<usize>, bool) {
     c.node(0).hold_loads = false;
     c.pass(5 * SECOND);
     (leader(&c, SlotId(0)), has_rows(&mut c, keys::table::DEAD))
-}
-
-#[test]
-fn a_log_that_is_cut_while_a_read_of_it_waits_for_its_repeat_is_not_damaged() {
-    // Whichever read of the start fails, but for the first, without which a shard halts.
-    for answered in 1..12 {
-        let mut c = Cluster::with(3, 1, |config| config.pages.slot_log = 2);
-        let old = c.gateway();
-        c.freeze(old);
-        write(&mut c, old, 6);
-        c.crash(old);
-        let new = c.gateway();
-        c.node(new).input(0, set_token("later"));
-        c.pass(SECOND);
-        c.start_with(old, |node| node.hold_loads = true);
-        for _ in 0..answered {
-            c.node(old).load_one();
-            c.run();
-        }
-        c.node(old).fail_loads();
-        c.node(old).hold_loads = false;
-        c.heal();
-        c.pass(5 * SECOND);
-        let applied =
-            |(family, key): &(Family, Vec<u8>)| *family == Family::Meta && key.windows(5).any(|w| w == b"later");
-        assert!(c.node(old).disk.0.keys().any(applied), "after {answered} reads");
-    }
 }
