@@ -219,7 +219,7 @@ impl Slots {
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
-        if slot.phase == Phase::Stopped || slot.restoring.is_some() || from != slot.entries_from {
+        if slot.phase != Phase::Loading || slot.restoring.is_some() || from != slot.entries_from {
             return;
         }
         let Some(found) = readable(found) else { return slot.try_again(ctx, Again::Entries) };
