@@ -254,6 +254,11 @@ pub enum Event {
         dup: bool,
         wrong: Wrongs,
     },
+    /// So many of the RECVs of the turn that ends come from pages: their connections had missed them.
+    CaughtUp {
+        shard: u8,
+        messages: u64,
+    },
     /// An EVENT was written; `call` is the first one that said it.
     EventOut {
         link: LinkIx,

@@ -19,28 +19,22 @@ const LEAVES: u64 = MS;
 /// Where mail takes so long, a connection catches up by less than a busy group is sent: one page for each way there and back.
 const SLOW_MAIL: u64 = 10 * MS;
 
-/// A message that is written so long after it was stored comes from a page, not from a push.
-const FROM_A_PAGE: u64 = 300 * MS;
-
-/// Whether the nodes are that slow, and the connection was given page after page to the end: four a second.
+/// Whether the nodes are that slow, and the connection was given page after page to the end: four in its last second.
 fn outrun(h: &History, link: LinkIx, closed: u64) -> bool {
-    let (mut stored, mut given, mut oldest) = (BTreeMap::new(), 0, closed);
-    for (at, event) in h.events.iter().take_while(|(at, _)| *at <= closed) {
+    // The RECVs that it was written at one instant: those of a turn.
+    let (mut turn, mut written, mut given) = (0, 0, 0);
+    for (at, event) in h.events.iter().filter(|(at, _)| *at <= closed && closed <= at + SEC) {
         match *event {
-            Event::Stored { id, .. } => {
-                stored.entry(id).or_insert(*at);
+            Event::RecvOut { link: to, .. } if to == link => {
+                (turn, written) = (*at, if turn == *at { written + 1 } else { 1 });
             }
-            Event::RecvOut { link: to, id, .. } if to == link && closed <= at + SEC => {
-                if let Some(&since) = stored.get(&id).filter(|since| *since + FROM_A_PAGE <= *at) {
-                    (given, oldest) = (given + 1, oldest.min(since));
-                }
+            Event::CaughtUp { shard, messages } if shard == h.links[link as usize].shard && turn == *at => {
+                given += messages.min(std::mem::take(&mut written));
             }
             _ => {}
         }
     }
-    // Of a connection that was outrun within about a second, the first pages cannot be told from pushes.
-    let seen = closed.saturating_sub(oldest + FROM_A_PAGE).clamp(SEC / 2, SEC);
-    h.is_cluster() && h.mail_max >= SLOW_MAIL && given * SEC >= 4 * CATCH_UP_PAGE as u64 * seen
+    h.is_cluster() && h.mail_max >= SLOW_MAIL && given >= 4 * CATCH_UP_PAGE as u64
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
@@ -147,19 +141,22 @@ mod tests {
 
     #[test]
     fn only_slow_mail_excuses_that_a_reader_is_outrun() {
-        let closed = |nodes, mail_max, stored_at, given| {
-            let mut events = vec![(stored_at, stored(0, 1))];
-            events.extend(vec![(3, recv(0, 1)); given]);
-            events.push((3, Event::CloseOut { link: 1, reason: CloseReason::Lagging }));
-            let mut h = history(&events);
+        let closed = |nodes, mail_max, before: &[(u64, Event)]| {
+            let mut h = history(&[before, &[(3, Event::CloseOut { link: 1, reason: CloseReason::Lagging })]].concat());
             (h.outbound, h.links[1].most_waiting, h.nodes, h.mail_max) = ((10, 80), 11, nodes, mail_max);
             check(&h, &log(0)).is_ok()
         };
-        assert!(closed(3, SLOW_MAIL, 2, 256));
-        assert!(!closed(1, SLOW_MAIL, 2, 256) && !closed(3, MS, 2, 256));
-        assert!(!closed(3, SLOW_MAIL, 3, 256));
-        // A second's pages of one that has been behind for long, and those of 0.7 s of one that has been for a second.
-        assert!(closed(3, SLOW_MAIL, 1, 256) && !closed(3, SLOW_MAIL, 1, 255));
-        assert!(closed(3, SLOW_MAIL, 2, 180) && !closed(3, SLOW_MAIL, 2, 179));
+        // So many RECVs for the connection, and a shard that has taken so many messages from pages.
+        let turn = |at, written, shard, messages| {
+            [vec![(at, recv(0, 1)); written], vec![(at, Event::CaughtUp { shard, messages })]].concat()
+        };
+        let pages = turn(3, 256, 0, 256);
+        assert!(closed(3, SLOW_MAIL, &pages));
+        assert!(!closed(1, SLOW_MAIL, &pages) && !closed(3, MS, &pages));
+        // Pushes, pages for others, pages at another shard, and pages of long ago.
+        for few in [turn(3, 256, 0, 255), turn(3, 255, 0, 256), turn(3, 256, 1, 256), turn(1, 256, 0, 256)] {
+            assert!(!closed(3, SLOW_MAIL, &few));
+        }
+        assert!(!closed(3, SLOW_MAIL, &[turn(2, 256, 0, 1), turn(3, 0, 0, 256)].concat()));
     }
 }

@@ -53,6 +53,8 @@ pub struct Seat<M> {
     pub low: bool,
     /// It said so after its last turn.
     pub ready: bool,
+    /// So many messages it had taken from pages by then, for connections that lag.
+    pub caught_up: u64,
     /// The nodes with which it was told that it is linked, each with its process.
     pub linked: Vec<(usize, u64)>,
 }
@@ -70,6 +72,7 @@ impl<M> Seat<M> {
             halted: false,
             low: false,
             ready: false,
+            caught_up: 0,
             linked: Vec::new(),
         }
     }
@@ -519,6 +522,11 @@ impl<M: Machine> World<M> {
         // Sizes are compared in steps, of which each connection may keep one.
         if look.backlog > backlog_max + look.connections * (backlog_max >> 16).max(1) && !look.halted {
             self.violation("BACKLOG", format!("{} bytes wait for the clients of shard {shard}", look.backlog));
+        }
+        let seat = &mut self.nodes[n].process.seats[ix];
+        let caught_up = seat.machine.counters().recvs_caught_up;
+        if let messages @ 1.. = caught_up.saturating_sub(std::mem::replace(&mut seat.caught_up, caught_up)) {
+            self.happened(Happened::CaughtUp { shard: seat_number(n, shard), messages });
         }
         let seat = &mut self.nodes[n].process.seats[ix];
         if look.halted && !seat.halted {
