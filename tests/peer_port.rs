@@ -111,6 +111,7 @@ impl Stranger {
 
 #[test]
 fn linked_nodes_go_on_and_find_each_other_among_hundreds_of_strangers() {
+    let began = Instant::now();
     let mut pair = Pair::start();
     let files = open_files(&pair.two);
     let manners = [Manner::Silent, Manner::Slow, Manner::Talkative, Manner::Boastful];
@@ -152,8 +153,11 @@ fn linked_nodes_go_on_and_find_each_other_among_hundreds_of_strangers() {
 
     // They all come from one address, which is named once a minute.
     let log = pair.two.log();
-    let lines = log.lines().filter(|line| line.contains("peers' port") || line.contains("h2")).count();
-    assert!((1..=3).contains(&lines), "{lines} lines: {}", pair.two.log_tail());
+    // The founding and the link with node 1 have their own troubles to tell.
+    let founded = log.lines().skip_while(|line| !line.contains("the database is open"));
+    let others = founded.filter(|line| !line.contains("peers::hub"));
+    let lines = others.filter(|line| line.contains("peers' port") || line.contains("h2")).count() as u64;
+    assert!((1..=1 + began.elapsed().as_secs() / 60).contains(&lines), "{lines} lines: {}", pair.two.log_tail());
     assert_eq!(pair.two.sigterm().code(), Some(0), "{}", pair.two.log_tail());
 }
 

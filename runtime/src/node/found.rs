@@ -21,7 +21,7 @@ use wukong_core::store::cluster::ClusterState;
 const AGAIN: Duration = Duration::from_millis(200);
 /// For its answer. A start is so much later when a member stands still.
 const ANSWER: Duration = Duration::from_secs(2);
-/// Connections at each of the two ports that are served meanwhile.
+/// Connections to the HTTP API that are served meanwhile.
 const CONNECTIONS: usize = 32;
 
 /// What the rest of the start needs.
@@ -76,11 +76,14 @@ fn shared_settings(config: &NodeConfig, secret: &str) -> SharedSettings {
 }
 
 /// Returns when this node is a member. It may be dropped at any time.
+///
+/// `strangers` are the places at the peers' port, as many as later: members that are done dial all streams of their links meanwhile.
 pub(super) async fn found(
     config: &NodeConfig,
     options: &PeerOptions,
     dir: &mut DataDir,
     [peer_port, api_port]: [&TcpListener; 2],
+    strangers: usize,
     seed: [u8; 32],
 ) -> Result<Founded, StartError> {
     let failed = |e| StartError::Cluster(format!("cannot listen while the cluster is founded: {e}."));
@@ -102,7 +105,7 @@ pub(super) async fn found(
     let (peer_port, api_port) = (peer_port.try_clone().map_err(failed)?, api_port.try_clone().map_err(failed)?);
     let charter = tokio::select! {
         charter = driver.run(&enquiries, &mut questions) => charter?,
-        Err(e) = enquiries.clone().serve(peer_port, CONNECTIONS) => return Err(failed(e)),
+        Err(e) = enquiries.clone().serve(peer_port, strangers) => return Err(failed(e)),
         Err(e) = http::serve_waiting(api_port, CONNECTIONS, told) => return Err(failed(e)),
     };
     let card = driver.machine.card().clone();

@@ -170,7 +170,8 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
 
     let mut member = None;
     if let (Some(options), Some((mut listeners, _))) = (&config.peers, peer_socket) {
-        let founded = found::found(&config, options, &mut dir, [&listeners[0], &http_list[0]], random()?).await?;
+        let ports = [&listeners[0], &http_list[0]];
+        let founded = found::found(&config, options, &mut dir, ports, files.strangers, random()?).await?;
         member = Some((options, listeners.remove(0), founded));
     }
     let expected = member.as_ref().map(|(_, _, founded)| founded.state.clone());

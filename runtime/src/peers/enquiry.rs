@@ -4,7 +4,7 @@
 //! plugins and the indexes of search exchange.
 
 use super::handshake::{Failed, refusal, unexpected};
-use super::queue::OutQueue;
+use super::queue::{Cut, OutQueue};
 use super::strangers::{Ending, Strangers, Visit};
 use super::wire::{self, Listener, Wire};
 use super::{FORMING, FRAME_MAX, LINGER, expire_strangers};
@@ -48,15 +48,6 @@ pub struct Enquiries {
     secret: Vec<u8>,
     nonces: Mutex<Stream>,
     questions: mpsc::Sender<(Bytes, oneshot::Sender<Bytes>)>,
-}
-
-/// Ends a stream however its enquiry ends, also when nobody waits for it any more.
-struct Cut(Arc<OutQueue>);
-
-impl Drop for Cut {
-    fn drop(&mut self) {
-        self.0.cut();
-    }
 }
 
 impl Enquiries {

@@ -21,6 +21,16 @@ struct State {
     reader: Option<Waker>,
 }
 
+/// Ends a dialled stream however its use ends, also when nobody waits for it any more: the transport holds the queue, and keeps the
+/// connection for as long as that is open.
+pub(super) struct Cut(pub Arc<OutQueue>);
+
+impl Drop for Cut {
+    fn drop(&mut self) {
+        self.0.cut();
+    }
+}
+
 /// What became of pushed messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Pushed {

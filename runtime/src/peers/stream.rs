@@ -2,7 +2,7 @@
 
 use super::handshake::{self, Failed};
 use super::hub::{Hub, Phase, Seat};
-use super::queue::OutQueue;
+use super::queue::{Cut, OutQueue};
 use super::strangers::Visit;
 use super::wire::{self, Incoming, Wire};
 use super::{CONNECT, FORMING, LINGER, PING, SILENCE, limit_of_handshakes};
@@ -39,6 +39,7 @@ impl Ended {
 /// Opens one stream of a link and serves it to its end.
 pub(super) async fn dial(hub: &Arc<Hub>, node: NodeId, addr: &str, class: LinkClass, link: u64) -> Ended {
     let out = OutQueue::new(limit_of_handshakes());
+    let _cut = Cut(out.clone());
     let incoming = match timeout(CONNECT, wire::dial(addr, class, out.clone())).await {
         Ok(Ok(incoming)) => incoming,
         Ok(Err(why)) => return Ended::early(format!("cannot reach {addr}: {why}")),

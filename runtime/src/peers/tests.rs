@@ -235,6 +235,32 @@ fn strangers_are_refused_with_the_reason() {
 }
 
 #[test]
+fn an_attempt_that_is_refused_on_one_stream_leaves_none_of_the_others_open() {
+    let (two, two_at) = listener();
+    let _one = Process::start(config(1, &[(2, two_at)]), listener().0);
+    let (streams, mut opened) = tokio::sync::mpsc::unbounded_channel();
+    let accepted: wire::Accepted = Arc::new(move |wire, _| drop(streams.send(wire)));
+    let refuse_one = async {
+        let mut wires = Vec::new();
+        while wires.len() < LinkClass::ALL.len() {
+            wires.extend(opened.recv().await);
+        }
+        wires[0].say(&Handshake::Refused(handshake::refusal(RefusalCode::Busy, "not now")));
+        for wire in &mut wires {
+            while let Ok(Some(_)) = wire.incoming.next().await {}
+        }
+    };
+    let (_never, stop) = watch::channel(false);
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        tokio::select! {
+            // Nobody expires these strangers, so only the dialling side can end a stream.
+            served = wire::serve(two, Strangers::new(1_024, Arc::default()), accepted, stop) => panic!("{served:?}"),
+            ended = tokio::time::timeout(WAIT, refuse_one) => ended.expect("all four streams end"),
+        }
+    });
+}
+
+#[test]
 fn a_stranger_hears_nothing_that_depends_on_the_secret() {
     let hello = Hello {
         cluster: 7,
