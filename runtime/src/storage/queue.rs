@@ -88,10 +88,11 @@ impl Queue {
         Ok(())
     }
 
-    /// Gives the load back when the storage has ended.
-    pub fn load(&self, load: Waiting) -> Result<(), Waiting> {
+    /// Gives the load back when the storage has ended, or when it is `ready` by now. That is asked under the lock: a load that
+    /// came just after the storage thread took those of its round would otherwise wait for that round's sync.
+    pub fn load(&self, load: Waiting, ready: impl Fn(&Waiting) -> bool) -> Result<(), Waiting> {
         let mut inner = lock(&self.inner);
-        if inner.ended {
+        if inner.ended || ready(&load) {
             return Err(load);
         }
         inner.loads.push(load);

@@ -5,7 +5,6 @@ use super::readers::Job;
 use super::thread::Shared;
 use super::view::read_inline;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use wukong_core::error::StoreFault;
 use wukong_core::ids::{OpId, ShardId};
 use wukong_core::store::{Load, WriteBatch};
@@ -38,24 +37,36 @@ impl ShardStore {
     #[must_use = "an inline answer does not come through the sink"]
     pub fn load(&mut self, op: OpId, load: Load) -> Option<Completion> {
         let shared = &*self.shared;
-        // Acquire: pairs with the storage thread, which counts after it has written.
-        let all_written = shared.written[usize::from(self.shard.0)].load(Ordering::Acquire) == self.started
-            || load.needs_only_durable();
+        let all_written = shared.has_written(self.shard, self.started) || load.needs_only_durable();
         if all_written && let Some(found) = read_inline(&shared.rocks, &shared.damage, &load) {
             shared.stats.loads_inline.add(1);
             return Some(Completion::Loaded(found));
         }
         shared.stats.loads_queued.add(1);
-        let taken = if all_written {
-            // Nothing to wait for, so not behind a sync that may be going on.
-            shared.jobs.push(Job { shard: self.shard, op, load }).is_ok()
+        if all_written {
+            self.read(op, load);
         } else {
-            shared.queue.load(Waiting { shard: self.shard, op, load, after: self.started }).is_ok()
-        };
-        if !taken {
-            self.complete(op, Completion::Loaded(Err(StoreFault::Io)));
+            self.read_when_written(op, load);
         }
         None
+    }
+
+    /// For a load whose writes were not done a moment ago.
+    pub(super) fn read_when_written(&self, op: OpId, load: Load) {
+        let waiting = Waiting { shard: self.shard, op, load, after: self.started };
+        let ready = |w: &Waiting| self.shared.has_written(w.shard, w.after);
+        match self.shared.queue.load(waiting, ready) {
+            Ok(()) => {}
+            Err(back) if ready(&back) => self.read(op, back.load),
+            Err(_) => self.complete(op, Completion::Loaded(Err(StoreFault::Io))),
+        }
+    }
+
+    /// Nothing to wait for, so not behind a sync that may be going on.
+    fn read(&self, op: OpId, load: Load) {
+        if self.shared.jobs.push(Job { shard: self.shard, op, load }).is_err() {
+            self.complete(op, Completion::Loaded(Err(StoreFault::Io)));
+        }
     }
 
     /// The storage has ended: what is started now fails at once.

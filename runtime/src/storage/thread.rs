@@ -44,6 +44,14 @@ pub(super) struct Shared {
     pub written: Box<[AtomicU64]>,
 }
 
+impl Shared {
+    /// Whether the first `count` persists of the shard are in the database.
+    pub fn has_written(&self, shard: ShardId, count: u64) -> bool {
+        // Acquire: pairs with the storage thread, which counts after it has written.
+        self.written[usize::from(shard.0)].load(Ordering::Acquire) >= count
+    }
+}
+
 /// The running storage of a node.
 pub struct Storage {
     shared: Arc<Shared>,
@@ -343,7 +351,7 @@ impl Writer {
     /// Hands loads whose writes are done to the readers; those whose writes failed fail.
     fn release_loads(&self) {
         let shared = &*self.shared;
-        let ready = |w: &Waiting| shared.written[usize::from(w.shard.0)].load(Ordering::Relaxed) >= w.after;
+        let ready = |w: &Waiting| shared.has_written(w.shard, w.after);
         for Waiting { shard, op, load, .. } in shared.queue.take_loads(ready) {
             // The readers end after this thread.
             let _ = shared.jobs.push(Job { shard, op, load });

@@ -37,6 +37,22 @@ fn a_load_waits_for_the_write_but_not_for_the_sync() {
     assert_eq!(world.persisted(0, op), Ok(()));
 }
 
+/// The shard looks, the storage thread writes and goes on to its sync, and only then is the load queued.
+#[test]
+fn a_load_that_is_overtaken_by_its_write_does_not_wait_for_the_sync() {
+    let scratch = Scratch::new();
+    let stall = scratch.join("stall");
+    let faults = Faults { stall: Some(stall.clone()), ..Faults::default() };
+    let mut world = World::open(&scratch.join("data"), StorageOptions { faults, ..long_hold() }).unwrap();
+    fs::write(&stall, "").unwrap();
+    let _stalled = Stalled(stall);
+    let op = world.begin(0, put("k", b"v"), PersistClass::Sync);
+    assert!(world.value("k").is_some() && world.seen.is_open(ShardId(0), op));
+    world.shards[0].read_when_written(OpId(100), get("k"));
+    let found = vec![Found::Point(Some(Bytes::from_static(b"v")))];
+    assert!(matches!(world.seen.get(ShardId(0), OpId(100)), Completion::Loaded(Ok(rows)) if rows == found));
+}
+
 /// Ends the stall also when the test fails: closing the storage waits for it.
 struct Stalled(PathBuf);
 
