@@ -393,6 +393,10 @@ impl Terminal {
         terminal
     }
 
+    fn signal(&self, which: Signal) {
+        kill_process(Pid::from_child(&self.child), which).expect("a child of ours");
+    }
+
     fn type_line(&mut self, line: &str) {
         writeln!(self.keys.as_mut().expect("open"), "{line}").expect("it reads");
     }
@@ -434,13 +438,22 @@ fn two_people_chat_in_two_terminals() {
     assert!(bob.see("hello ann").contains("seq 2 ✓"), "{:?}", bob.seen);
     ann.see("bob (seq 2): hello ann");
 
-    // A crash of the server: what is typed meanwhile goes out when it is back.
+    // A crash of the server: what is typed meanwhile goes out when it is back. Bob comes back only after that.
+    bob.signal(Signal::STOP);
     server.kill9();
     ann.see("the server is gone");
     ann.type_line("are you still there?");
     server.launch();
     assert!(ann.see("✓): are you still there?").contains("seq 3"), "{:?}", ann.seen);
+    bob.signal(Signal::CONT);
     bob.see("connected again");
+    bob.see("ann (seq 3): are you still there?");
+    ann.type_line("good");
+    bob.see("ann (seq 4): good");
+    ann.see("✓): good");
+    for screen in [&ann.seen, &bob.seen] {
+        assert_eq!(screen.iter().filter(|line| line.contains("(seq ")).count(), 4, "each once: {screen:?}");
+    }
     assert_eq!((ann.leave(), bob.leave()), (Some(0), Some(0)));
 
     let mut late = Terminal::open(&server, "bob", "ann");

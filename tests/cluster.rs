@@ -84,6 +84,7 @@ fn a_list_founds_one_cluster_when_all_are_there() {
     assert_eq!(cluster.nodes[0].api().get("/health").status, 500);
     let (code, said) = command(&cluster.nodes[0], "status");
     assert_eq!((code, said.matches("unreachable").count()), (Some(3), 2), "{said}");
+    says(&cluster.nodes[0], "no link: cannot reach");
 
     // No other node runs, so it is the stored state that refuses. A setting changes only with a new revision.
     assert_eq!(cluster.nodes[0].sigterm().code(), Some(0));
@@ -98,13 +99,32 @@ fn a_list_founds_one_cluster_when_all_are_there() {
     let (_, said) = command(&cluster.nodes[1], "status");
     assert!(said.contains("3 members, settings of revision 1, features of level 1. The nodes [1,2,3] vote"), "{said}");
 
+    let known = cluster.nodes[1].log().len();
     assert_eq!(cluster.nodes[0].sigterm().code(), Some(0));
+    until("the others to name the stop", || cluster.nodes[1].log()[known..].contains("that node was asked to stop"));
+    refused(&mut cluster.nodes[0], before.clone().arg("--token-auth"), "and --settings-revision 1");
     cluster.nodes[1..].iter_mut().for_each(Server::kill9);
     refused(&mut cluster.nodes[0], before, "have been revised");
     let checked =
         Command::new(server_binary()).arg("check-data").arg(cluster.nodes[0].data_dir()).output().expect("it starts");
     let said = String::from_utf8_lossy(&checked.stdout);
     assert!(checked.status.success() && said.contains(" 1 state of the cluster"), "{said}");
+}
+
+#[test]
+fn a_node_with_a_wrong_id_or_the_directory_of_another_cluster_says_so() {
+    let mut other = Cluster::start(&Options::default());
+    other.nodes.iter_mut().for_each(Server::kill9);
+    let mut cluster = Cluster::by_list(3, &Options::default());
+    let own = cluster.nodes[2].options.clone();
+    refused(&mut cluster.nodes[2], own.clone().arg("--node-id=9"), "Start it with --node-id 3");
+    fs::remove_dir_all(cluster.nodes[2].data_dir()).expect("its own folder");
+    cluster.launch();
+    let third = &mut cluster.nodes[2];
+    third.kill9();
+    fs::remove_dir_all(third.data_dir()).expect("its own folder");
+    fs::rename(other.nodes[2].data_dir(), third.data_dir()).expect("one file system");
+    refused(third, own, "belongs to another cluster");
 }
 
 #[test]
@@ -162,6 +182,7 @@ fn any_node_tells_of_the_others() {
     assert_eq!(api.get("/route?node_id=3").json()["tcp_addr"], far.tcp());
     assert_eq!(api.get("/varz?node_id=3").json()["server_id"], "3");
     assert_eq!(api.get("/varz?node_id=4").status, 400);
+    assert!(command(far, "transfer 17 --to 4").1.contains("of the nodes [1, 2, 3]"));
     assert!(api.get("/metrics").body.contains("wukongim_cluster_nodes 3\n"));
 
     // The slots are the CRC-32 of the uids, modulo 64. Leaders may still move for balance.
@@ -184,6 +205,15 @@ fn any_node_tells_of_the_others() {
         until("a transfer", || command(far, &format!("transfer 17 --to {to}")) == said);
         until("its new leader", || cluster.status(2)["slots"][17]["leader_id"] == to);
     }
+
+    // Slot 3 is that of "a".
+    let a = Connection::connect(&far.tcp(), &Login::new("a")).expect("a login");
+    until("a far leader in /connz", || {
+        command(far, "transfer 3 --to 1");
+        far.api().get("/connz").json()["connections"][0]["leader_id"] == 1
+    });
+    drop(a);
+    until("the connection to end", || far.api().get("/connz").json()["connections"] == json!([]));
 
     for path in ["/conn/remove", "/conn/kick"] {
         let _ann = Connection::connect(&far.tcp(), &Login::new("ann")).expect("a login");

@@ -42,6 +42,8 @@ pub const TRANSPORT: u8 = 0xFF;
 pub const RESET_ASKED: &[u8] = &[TRANSPORT, 0x10, 1];
 /// The answer; whoever gets it closes the link.
 pub const RESET_AGREED: &[u8] = &[TRANSPORT, 0x10, 2];
+/// On the control stream: this process was asked to stop. It changes only what the other end says when the link ends.
+pub const STOPPING: &[u8] = &[TRANSPORT, 0x10, 3];
 
 const NODE_MAX: u32 = 1023;
 const REASON_MAX: usize = 300;

@@ -1,18 +1,45 @@
-//! The last messages of a conversation, asked from the HTTP API.
+//! Earlier messages of a conversation, asked from the HTTP API.
 
 use serde_json::Value;
-use wukong_client::{Api, ApiError, Channel, History, Message};
+use std::collections::BTreeSet;
+use wukong_client::{Api, ApiError, Channel, History, Page};
 
 use super::Args;
 
-/// The last messages, oldest first.
+/// Messages, oldest first.
 ///
 /// # Errors
 /// The API is not there or does not answer as specified.
-pub async fn last(args: &Args, channel: &Channel) -> Result<Vec<Message>, ApiError> {
+pub async fn page(args: &Args, channel: &Channel, which: History, limit: u32) -> Result<Page, ApiError> {
     let api = Api::new(&args.http).with_manager_token(&args.manager_token);
-    let page = api.history(&args.uid, channel, History::Newest, args.history).await?;
-    Ok(page.messages)
+    api.history(&args.uid, channel, which, limit).await
+}
+
+/// Which messages of the conversation have been dealt with, by their seq.
+#[derive(Debug, Default)]
+pub struct Seen {
+    /// All up to this one.
+    pub through: u64,
+    /// And these behind a gap.
+    beyond: BTreeSet<u64>,
+}
+
+impl Seen {
+    /// False if it was seen before. A message that is not stored has the seq 0, and is always new.
+    pub fn note(&mut self, seq: u64) -> bool {
+        let is_new = seq == 0 || (seq > self.through && self.beyond.insert(seq));
+        self.close(self.through);
+        is_new
+    }
+
+    /// Nothing more is expected up to `seq`.
+    pub fn close(&mut self, seq: u64) {
+        self.through = self.through.max(seq);
+        while let Some(first) = self.beyond.first().copied().filter(|first| *first <= self.through + 1) {
+            self.beyond.remove(&first);
+            self.through = self.through.max(first);
+        }
+    }
 }
 
 /// The text of a payload; whatever else it is, as far as it can be shown.
@@ -45,6 +72,15 @@ pub fn clock(at: i64) -> String {
 mod tests {
     use super::*;
     use wukong_client::text_payload;
+
+    #[test]
+    fn a_gap_is_asked_for_and_what_lies_behind_it_is_shown_once() {
+        let mut seen = Seen::default();
+        seen.close(4);
+        assert_eq!([3, 5, 7, 7, 0, 0].map(|seq| seen.note(seq)), [false, true, true, false, true, true]);
+        assert_eq!(seen.through, 5);
+        assert_eq!(([6, 7].map(|seq| seen.note(seq)), seen.through), ([true, false], 7));
+    }
 
     #[test]
     fn texts() {

@@ -17,7 +17,8 @@ use tokio::sync::mpsc;
 ///
 /// Each line typed is a message. "(seq 5 ✓)" says that the server stored it as the fifth of this conversation: it will
 /// be neither lost nor doubled. When the connection breaks, the chat connects again and sends what was not confirmed
-/// once more; the server recognises it. /quit, or the end of input (Ctrl-D), ends the chat.
+/// once more; the server recognises it. What was written meanwhile is shown then.
+/// /quit, or the end of input (Ctrl-D), ends the chat.
 #[derive(Clone, Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {
@@ -37,7 +38,7 @@ pub struct Args {
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:5100")]
     pub addr: String,
 
-    /// Its HTTP API, for the last messages at the start
+    /// Its HTTP API, for the last messages at the start and those that were missed
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:5001")]
     pub http: String,
 

@@ -9,14 +9,16 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use wukong_client::fresh::random;
 use wukong_client::{
-    Channel, Client, ConnectError, Draft, Ended, Inbox, Login, Message, Notice, ReasonCode, Receipt, SendError,
+    Channel, Client, ConnectError, Draft, Ended, History, Inbox, Login, Message, Notice, ReasonCode, Receipt, SendError,
 };
 
 use super::Args;
-use super::history::{self, clock, printable, text_of};
+use super::history::{self, Seen, clock, printable, text_of};
 
 /// After the end of input, confirmations are waited for this long.
 const CONFIRM_MAX: Duration = Duration::from_secs(30);
+/// Messages that are asked for at once after a gap.
+const PAGE: u32 = 100;
 
 /// What the person at the terminal did.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,8 +35,10 @@ pub struct Room<'a, W> {
     client: Client,
     inbox: Inbox,
     connected: bool,
-    /// What was typed and is not confirmed, by number.
-    open: BTreeMap<u64, String>,
+    /// What was typed and is not confirmed, by number: its `client_msg_no`, and its text.
+    open: BTreeMap<u64, (String, String)>,
+    /// None: the API did not tell where the conversation stood at the start.
+    seen: Option<Seen>,
     results: JoinSet<(u64, Result<Receipt, SendError>)>,
     typed: u64,
 }
@@ -59,6 +63,7 @@ impl<'a, W: Write> Room<'a, W> {
             inbox,
             connected: true,
             open: BTreeMap::new(),
+            seen: None,
             results: JoinSet::new(),
             typed: 0,
         };
@@ -72,10 +77,12 @@ impl<'a, W: Write> Room<'a, W> {
         self.say(&format!(
             "-- you are {uid}, talking to {to} through {addr} ({secret}); /quit or Ctrl-D ends; times are UTC"
         ));
-        if self.args.history == 0 {
-            return;
+        let last = history::page(self.args, &self.to, History::Newest, self.args.history.max(1)).await;
+        if let Ok(page) = &last {
+            self.seen.insert(Seen::default()).close(page.messages.last().map_or(0, |said| said.message_seq));
         }
-        match history::last(self.args, &self.to).await {
+        match last.map(|page| page.messages) {
+            _ if self.args.history == 0 => {}
             Ok(messages) if messages.is_empty() => self.say("-- no messages yet"),
             Ok(messages) => {
                 for said in messages {
@@ -113,14 +120,14 @@ impl<'a, W: Write> Room<'a, W> {
                     Some(Line::End) | None => left = Some(Instant::now()),
                 },
                 Some(Ok((no, result))) = self.results.join_next() => self.on_result(no, result),
-                notice = self.inbox.next() => self.on_notice(notice)?,
+                notice = self.inbox.next() => self.on_notice(notice).await?,
                 () = sleep_until(end.unwrap_or_else(Instant::now)), if end.is_some() => {}
             }
         }
     }
 
     fn unconfirmed(&self) -> String {
-        let list: Vec<&str> = self.open.values().map(String::as_str).collect();
+        let list: Vec<&str> = self.open.values().map(|(_, text)| text.as_str()).collect();
         format!(
             "{} messages were not confirmed, so it is unknown whether they arrived: {}",
             list.len(),
@@ -134,7 +141,7 @@ impl<'a, W: Write> Room<'a, W> {
         }
         self.typed += 1;
         let (no, client, draft) = (self.typed, self.client.clone(), Draft::text(&self.to, &text));
-        self.open.insert(no, text);
+        self.open.insert(no, (draft.client_msg_no.clone(), text));
         self.results.spawn(async move { (no, client.send(draft).await) });
     }
 
@@ -143,15 +150,18 @@ impl<'a, W: Write> Room<'a, W> {
         if matches!(result, Err(SendError::Ended(_))) {
             return;
         }
-        let Some(text) = self.open.remove(&no) else { return };
+        let Some((_, text)) = self.open.remove(&no) else { return };
         match result {
-            Ok(receipt) => self.say(&format!("you (seq {} ✓): {text}", receipt.message_seq)),
+            Ok(receipt) => {
+                self.is_new(receipt.message_seq);
+                self.say(&format!("you (seq {} ✓): {text}", receipt.message_seq));
+            }
             Err(SendError::Refused(reason)) => self.say(&format!("-- refused ({reason}): {text}")),
             Err(error) => self.say(&format!("-- {error}: {text}")),
         }
     }
 
-    fn on_notice(&mut self, notice: Option<Notice>) -> Result<(), String> {
+    async fn on_notice(&mut self, notice: Option<Notice>) -> Result<(), String> {
         match notice {
             Some(Notice::Message(message)) => self.on_message(&message),
             Some(Notice::Streamed(stream)) => {
@@ -168,8 +178,9 @@ impl<'a, W: Write> Room<'a, W> {
                     open => format!("; sending {open} unconfirmed messages again"),
                 };
                 self.say(&format!("-- connected again{again}"));
+                self.catch_up().await;
             }
-            Some(Notice::Missed) => self.say("-- more came than could be shown"),
+            Some(Notice::Missed) => self.catch_up().await,
             Some(Notice::Ended(Ended::Refused(error))) => return Err(no_entry(self.args, &error)),
             Some(Notice::Ended(ended)) => return Err(ended.to_string()),
             None => return Err(Ended::Stopped.to_string()),
@@ -177,9 +188,38 @@ impl<'a, W: Write> Room<'a, W> {
         Ok(())
     }
 
+    /// Shows what was written and did not come: the server pushes only to those who are there.
+    async fn catch_up(&mut self) {
+        let unknown = "-- what was written meanwhile cannot be shown";
+        while let Some(from) = self.seen.as_ref().map(|seen| seen.through + 1) {
+            let page = match history::page(self.args, &self.to, History::From(from), PAGE).await {
+                Ok(page) => page,
+                Err(error) => return self.say(&format!("{unknown}: {}: {error}", self.args.http)),
+            };
+            for said in &page.messages {
+                // One's own is shown with its confirmation.
+                if !self.open.values().any(|(no, _)| *no == said.client_msg_no) {
+                    self.on_message(said);
+                }
+            }
+            match (&mut self.seen, page.messages.last()) {
+                (Some(seen), Some(last)) if page.more => seen.close(last.message_seq),
+                _ => return,
+            }
+        }
+        self.say(&format!("{unknown} without the HTTP API (--http, --manager-token)"));
+    }
+
+    fn is_new(&mut self, seq: u64) -> bool {
+        self.seen.as_mut().is_none_or(|seen| seen.note(seq))
+    }
+
     fn on_message(&mut self, message: &Message) {
         let from = if message.from.is_empty() { "system" } else { &message.from };
-        let here = message.channel.id == self.to.id;
+        let here = message.channel == self.to;
+        if here && !self.is_new(message.message_seq) {
+            return;
+        }
         let whence = match (here, from == self.args.uid) {
             (true, true) => "you, elsewhere".to_owned(),
             (true, false) => from.to_owned(),
@@ -208,6 +248,11 @@ fn no_entry(args: &Args, error: &ConnectError) -> String {
             )
         }
         ConnectError::Protocol(_) => "\nIs this the TCP port of a WuKongIM server (5100 by default)?".to_owned(),
+        ConnectError::ClosedSilently | ConnectError::Silent => format!(
+            "\nIs it ready? It says why not: curl http://{}/readyz\nA node that reaches no majority of its cluster lets nobody in; \
+             try another one with --addr.",
+            args.http
+        ),
         _ => String::new(),
     };
     format!("{}: {error}{hint}", args.addr)

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use wukong_core::founding::{Card, Charter, Founding, Member, Plan, SharedSettings, Standing};
+use wukong_core::founding::{Card, Charter, Founding, Member, Plan, SharedSettings, Standing, Unfit};
 use wukong_core::store::cluster::ClusterState;
 
 /// Between two cards for one node.
@@ -23,6 +23,8 @@ const AGAIN: Duration = Duration::from_millis(200);
 const ANSWER: Duration = Duration::from_secs(2);
 /// Connections to the HTTP API that are served meanwhile.
 const CONNECTIONS: usize = 32;
+/// The revision among the settings of a card.
+const REVISION: &str = "cluster.settingsRevision";
 
 /// What the rest of the start needs.
 pub(super) struct Founded {
@@ -97,7 +99,7 @@ pub(super) async fn found(
     let settings = shared_settings(config, &options.secret);
     let mut card = Card::new(member, options.plan.clone(), settings.clone(), dir.standing().clone());
     // So nodes are linked only within one revision, and whichever of them leads stores it.
-    card.settings.insert("cluster.settingsRevision".to_owned(), config.settings_revision.to_string());
+    card.settings.insert(REVISION.to_owned(), config.settings_revision.to_string());
     let machine = Founding::new(card, dir.identity().cluster.0)?;
     let (enquiries, mut questions) = Enquiries::new(options.secret.as_bytes(), &seed);
     let (waiting, told) = watch::channel("the node is starting".to_owned());
@@ -156,14 +158,33 @@ impl Driver<'_> {
             }
             match self.machine.charter() {
                 _ if self.heard.len() < contacts.len() => {}
-                Some(charter) => return Ok(charter.clone()),
+                Some(charter) => return self.check_company(charter).map(|()| charter.clone()),
                 None => self.tell(),
             }
         }
     }
 
+    /// One node of another cluster may be the one that is wrong. Where all that answer agree, and are several, it is this one.
+    fn check_company(&self, own: &Charter) -> Result<(), StartError> {
+        let founded = self.heard.values().flatten().filter_map(|card| match &card.standing {
+            Standing::Founded(charter) => Some((card.member.node.0, charter.cluster)),
+            _ => None,
+        });
+        let (nodes, clusters): (BTreeSet<u16>, BTreeSet<u128>) = founded.unzip();
+        match Vec::from_iter(clusters)[..] {
+            [theirs] if theirs != own.cluster && nodes.len() > 1 => Err(StartError::Cluster(format!(
+                "the data directory {} belongs to another cluster ({:032x}) than the nodes {:?} do ({theirs:032x}). Start this node \
+                 with the directory that it has in theirs, or correct the addresses of the other nodes.",
+                self.dir.path().display(),
+                own.cluster,
+                Vec::from_iter(nodes)
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     fn hear(&mut self, card: &Card) -> Result<(), StartError> {
-        if let Some(standing) = self.machine.hear(self.clock.now().mono, card)? {
+        if let Some(standing) = self.machine.hear(self.clock.now().mono, card).map_err(name_revision)? {
             self.dir.set_standing(standing.clone())?;
         }
         Ok(())
@@ -172,7 +193,15 @@ impl Driver<'_> {
     fn on_answer(&mut self, addr: &str, answer: Result<Card, Unanswered>) -> Result<(), StartError> {
         let first = self.options.nodes.iter().min().map(|(_, addr)| addr);
         let is_founder = !self.machine.card().founds() && self.options.join.iter().chain(first).any(|at| at == addr);
+        let listed = self.options.nodes.iter().find(|(_, at)| at == addr);
         match &answer {
+            Ok(card) if card.member == self.machine.card().member && listed.is_some() => {
+                let (own, listed) = (card.member.node, listed.map_or(0, |(id, _)| id.0));
+                return Err(StartError::Cluster(format!(
+                    "this is node {own}, but the list has its address {addr} under the id {listed}. Start it with --node-id {listed}, \
+                     or correct the list."
+                )));
+            }
             Ok(card) => self.hear(card)?,
             // The founder's secret is the cluster's. Otherwise it is open which of the two is wrong.
             Err(why @ Unanswered::OtherSecret) if is_founder && self.machine.charter().is_none() => {
@@ -187,21 +216,40 @@ impl Driver<'_> {
     /// Says for whom it waits, when that has changed.
     fn tell(&self) {
         let mut cards = [self.machine.card()].into_iter().chain(self.heard.values().flatten());
-        let whom = match (cards.find(|card| card.founds()), &self.options.plan) {
+        let founder = cards.find(|card| card.founds());
+        let whom = match (founder, &self.options.plan) {
             (Some(founder), _) => missing(founder),
             (None, Plan::List(nodes)) => format!("node {}, the founder", nodes[0]),
             (None, _) => "the founder (--join has to name the node that has --nodes)".to_owned(),
         };
         let now = format!("the cluster is not founded yet: waiting for {whom}");
-        let silent = self
-            .heard
-            .iter()
-            .filter_map(|(addr, answer)| Some(format!("\n            {addr}: {}", answer.as_ref().err()?)));
+        // Who has reached the founder since is not missed.
+        let is_missed = |addr: &str| !founder.is_some_and(|card| card.gathered.iter().any(|m| m.addr == addr));
+        let silent = self.heard.iter().filter_map(|(addr, answer)| {
+            let why = answer.as_ref().err().filter(|why| **why == Unanswered::OtherSecret || is_missed(addr))?;
+            Some(format!("\n            {addr}: {why}{}", remedy(why)))
+        });
         let now = silent.fold(now, |all, line| all + &line);
         if *self.waiting.borrow() != now {
             say(&format!("cluster     {now}"));
             self.waiting.send_replace(now);
         }
+    }
+}
+
+/// A revision that is behind is no setting to correct like the others.
+fn name_revision(unfit: Unfit) -> Unfit {
+    let Unfit::Setting { key, here, there, .. } = &unfit else { return unfit };
+    match (here.parse::<u64>(), there.parse()) {
+        (Ok(here), Ok(there)) if key == REVISION && here < there => Unfit::OldRevision(there),
+        _ => unfit,
+    }
+}
+
+fn remedy(why: &Unanswered) -> &'static str {
+    match why {
+        Unanswered::OtherSecret => "",
+        Unanswered::Failed(_) => " (does that node run, and is this its port for other nodes, 11110 by default?)",
     }
 }
 

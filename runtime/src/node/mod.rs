@@ -212,6 +212,9 @@ impl Node {
     /// The store failed: what was not acknowledged may be lost.
     pub async fn stop(self) -> Result<Stopped, StoreFault> {
         self.http_stop.send_replace(true);
+        if let Some(links) = &self.links {
+            links.peers.announce_stop();
+        }
         for inbox in &self.inboxes {
             inbox.control(Control::Stop);
         }

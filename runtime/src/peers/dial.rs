@@ -23,7 +23,8 @@ pub(super) async fn keep_linked(hub: Arc<Hub>, node: NodeId, addr: String, mut j
             pause = PAUSE_MIN;
         } else {
             add(&hub.stats.peer_dials_failed, 1);
-            hub.trouble(node, &why);
+            // The first attempts fail in every start, while the other node is still starting. They take some 2 s.
+            hub.trouble(node, &why, pause == PAUSE_MAX);
         }
         sleep(spread(pause, &mut jitter)).await;
         pause = (pause * 2).min(PAUSE_MAX);

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use wukong_core::ids::{Incarnation, LinkClass, LinkEnd, NodeId, PeerProcess, StoreId};
 use wukong_core::rng::Stream;
-use wukong_proto::hello::{Handshake, RESET_AGREED, RESET_ASKED, Refusal, RefusalCode, encode_ping};
+use wukong_proto::hello::{Handshake, RESET_AGREED, RESET_ASKED, Refusal, RefusalCode, STOPPING, encode_ping};
 
 /// How far a link has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +38,8 @@ pub(super) struct Link {
     pub reset_asked: OnceLock<(Instant, String)>,
     /// The other end asked for one, or agreed.
     reset_heard: AtomicBool,
+    /// The other end said that it stops.
+    stop_heard: AtomicBool,
 }
 
 impl Link {
@@ -91,6 +93,8 @@ pub(super) struct Peer {
 struct PeerState {
     current: Option<Current>,
     trouble: Option<String>,
+    /// The trouble that was last warned of, since the link was last up.
+    warned: Option<String>,
 }
 
 struct Current {
@@ -132,9 +136,11 @@ impl Seat {
         self.hub.ask_reset(self.link.process.node, |link| Arc::ptr_eq(link, &self.link), why);
     }
 
-    /// A message of the control stream, which may be about a reset.
+    /// A message of the control stream, which may be about a reset or a stop.
     pub fn hear(&self, message: &[u8]) {
-        if message == RESET_ASKED {
+        if message == STOPPING {
+            self.link.stop_heard.store(true, Ordering::SeqCst);
+        } else if message == RESET_ASKED {
             self.link.reset_heard.store(true, Ordering::SeqCst);
             self.out.push([Bytes::from_static(RESET_AGREED)]);
         } else if let Some((_, why)) = self.link.reset_asked.get().filter(|_| message == RESET_AGREED) {
@@ -216,6 +222,7 @@ impl Hub {
                 changed: Notify::new(),
                 reset_asked: OnceLock::new(),
                 reset_heard: AtomicBool::new(false),
+                stop_heard: AtomicBool::new(false),
             }),
             streams: Default::default(),
         });
@@ -322,7 +329,9 @@ impl Hub {
             queue.cut();
         }
         let PeerProcess { node, incarnation, .. } = link.process;
+        let why = if link.stop_heard.load(Ordering::SeqCst) { "that node was asked to stop" } else { why };
         if link.set_phase(Phase::Down) == Phase::Up {
+            state.warned = None;
             add(&self.stats.peer_links_down, 1);
             let end = if link.reset_heard.load(Ordering::SeqCst) { LinkEnd::Reset } else { LinkEnd::Lost };
             tracing::info!(node = node.0, incarnation = incarnation.0, ?end, "link down: {why}");
@@ -342,6 +351,17 @@ impl Hub {
         let Some(peer) = self.peers.get(&node) else { return };
         if let Some(current) = lock(&peer.state).current.as_ref().filter(|c| c.is_up() && meant(&c.link)) {
             current.ask_reset(why);
+        }
+    }
+
+    /// Tells all linked nodes that the end of this one is wanted.
+    pub fn announce_stop(&self) {
+        for peer in self.peers.values() {
+            let state = lock(&peer.state);
+            let linked = state.current.as_ref().filter(|c| c.is_up());
+            if let Some(control) = linked.and_then(|c| c.streams[LinkClass::Control as usize].as_ref()) {
+                control.push([Bytes::from_static(STOPPING)]);
+            }
         }
     }
 
@@ -428,14 +448,15 @@ impl Hub {
         }
     }
 
-    /// Keeps the reason why a peer is not linked; says it when it is a new one.
-    pub fn trouble(&self, node: NodeId, why: &str) {
+    /// Keeps the reason why a peer is not linked; warns of it when it `lasts` and is a new one.
+    pub fn trouble(&self, node: NodeId, why: &str, lasts: bool) {
         let Some(peer) = self.peers.get(&node) else { return };
         let mut state = lock(&peer.state);
-        if state.trouble.as_deref() != Some(why) {
+        if lasts && state.warned.as_deref() != Some(why) {
             tracing::warn!(node = node.0, "no link: {why}");
-            state.trouble = Some(why.to_owned());
+            state.warned = Some(why.to_owned());
         }
+        state.trouble = Some(why.to_owned());
     }
 
     pub fn status(&self) -> Vec<PeerStatus> {

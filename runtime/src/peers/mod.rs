@@ -190,6 +190,11 @@ impl Peers {
         self.hub.status()
     }
 
+    /// Tells the other nodes that this one was asked to stop, so that they do not report a crash.
+    pub fn announce_stop(&self) {
+        self.hub.announce_stop();
+    }
+
     #[must_use]
     pub fn sample(&self) -> PeerSample {
         self.hub.stats.sample()

@@ -69,6 +69,12 @@ pub(super) async fn accept(hub: &Arc<Hub>, mut wire: Wire, visit: Arc<Visit>) {
         (Ok(Ok(first)), _) => {
             timeout(FORMING.saturating_sub(begun.elapsed()), handshake::accept(hub, &mut wire, first)).await
         }
+        // A node does that too, with an enquiry that it no longer needs.
+        (Ok(Err(Failed::Broke(why))), _) => {
+            tracing::debug!("a stream to the peers' port ended before its greeting: {why}");
+            wire.out.cut();
+            return visit.end();
+        }
         (Ok(Err(failed)), _) => Ok(Err(failed)),
         (Err(late), _) => Err(late),
     };
@@ -84,7 +90,7 @@ pub(super) async fn accept(hub: &Arc<Hub>, mut wire: Wire, visit: Arc<Visit>) {
                 }
                 Err(refusal) => {
                     let ended = refuse(hub, wire, Failed::Refuse(refusal)).await;
-                    hub.trouble(greeted.process.node, &ended.why);
+                    hub.trouble(greeted.process.node, &ended.why, true);
                 }
             }
         }

@@ -37,7 +37,11 @@ pub(super) fn other(api: &Api, id: u64) -> Result<Option<(&Cluster, NodeId)>, Fa
         return Ok(None);
     }
     let found = api.cluster.as_deref().and_then(|cluster| Some((cluster, cluster.other(id)?)));
-    found.map(Some).ok_or_else(|| Failed::new(format!("no such node as {id}; this is node {}", api.node_id)))
+    found.map(Some).ok_or_else(|| {
+        let ids = api.cluster.as_ref().map(|cluster| Vec::from_iter(cluster.nodes().iter().map(|node| node.0)));
+        let members = ids.map_or_else(String::new, |ids| format!(" of the nodes {ids:?}"));
+        Failed::new(format!("no such node as {id}; this is node {}{members}", api.node_id))
+    })
 }
 
 /// What another node gets for its enquiry.
@@ -71,7 +75,7 @@ fn yes(answer: impl serde::Serialize) -> Bytes {
 }
 
 /// The node that leads each slot, or 0.
-async fn leaders(api: &Api) -> Option<Vec<u64>> {
+pub(super) async fn leaders(api: &Api) -> Option<Vec<u64>> {
     let Some(cluster) = &api.cluster else { return Some(vec![api.node_id; usize::from(SLOTS)]) };
     Some(cluster.routes().await?.iter().map(|route| route.leader.node().0.into()).collect())
 }

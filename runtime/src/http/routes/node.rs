@@ -3,8 +3,9 @@
 use super::super::clock_text::{elapsed, rfc3339};
 use super::super::cluster::Enquiry;
 use super::super::metrics::{self, Process};
-use super::cluster::other;
+use super::cluster::{leaders, other};
 use super::{Answer, Api, Failed, Members, Params, Table, answer, done};
+use crate::node::SLOTS;
 use crate::reactor::inbox::{ConnSample, ShardSample};
 use crate::reactor::rank_of;
 use axum::extract::State;
@@ -18,7 +19,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use wukong_core::api::ApiRequest;
-use wukong_core::ids::{ConnId, ConnRef, ShardAddr};
+use wukong_core::ids::{ConnId, ConnRef, ShardAddr, slot_of};
 
 /// A shard that does not tell its figures within this is left out.
 const SAMPLE: Duration = Duration::from_secs(1);
@@ -184,7 +185,8 @@ fn now_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn conn(row: &Row, node_id: u64, now_ms: u64) -> Value {
+/// `leaders` are those of the slots.
+fn conn(row: &Row, node_id: u64, leaders: &[u64], now_ms: u64) -> Value {
     let ConnSample { peer, uptime, idle, figures, .. } = &row.sample;
     let t = figures.traffic;
     let idle_ms = u64::try_from(idle.as_millis()).unwrap_or(u64::MAX);
@@ -209,7 +211,7 @@ fn conn(row: &Row, node_id: u64, now_ms: u64) -> Value {
         "device_id": figures.device_id.as_str(),
         "version": figures.version,
         "proxy_type_format": "",
-        "leader_id": node_id,
+        "leader_id": leaders.get(usize::from(slot_of(figures.uid.as_str(), SLOTS).0)).unwrap_or(&0),
         "node_id": node_id,
     })
 }
@@ -248,7 +250,8 @@ pub(super) async fn connections(api: &Api, p: &Params) -> Result<Connections, Fa
     let total = Totals::of(api).await.get("sockets");
     let now = now_ms();
     let rows = rows(api, p.text("uid"), p.text("sort"), most).await;
-    let shown = rows.iter().skip(offset).map(|row| answer::element(&conn(row, api.node_id, now)));
+    let leaders = leaders(api).await.unwrap_or_default();
+    let shown = rows.iter().skip(offset).map(|row| answer::element(&conn(row, api.node_id, &leaders, now)));
     let connections = shown.collect::<Result<_, _>>()?;
     Ok(Connections { connections, now: rfc3339(now), total, offset, limit })
 }
@@ -354,7 +357,8 @@ pub(super) async fn figures(api: &Api, p: &Params) -> Value {
             n => n.min(ROWS_MAX),
         };
         let (rows, now) = (rows(api, "", p.text("sort"), most).await, now_ms());
-        all["conns"] = rows.iter().map(|row| conn(row, api.node_id, now)).collect();
+        let leaders = leaders(api).await.unwrap_or_default();
+        all["conns"] = rows.iter().map(|row| conn(row, api.node_id, &leaders, now)).collect();
     }
     all
 }
