@@ -3,7 +3,7 @@ SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help setup compilers server run cluster dist-server dist image test test-cluster check fmt fmt-check clippy tidy gate deny
-.PHONY: sim sim-runtime doctor small mutants fuzz fuzz-decoders chaos bench clean
+.PHONY: sim sim-runtime doctor small mutants fuzz fuzz-decoders chaos bench web clean
 
 ENV := source scripts/env.sh &&
 # In CI the lock file decides; elsewhere cargo may extend it.
@@ -75,6 +75,10 @@ test-cluster: ## the tests of compatibility and of the SDKs against three nodes,
 check: ## fast, changes nothing: format, lints, rules of the tree, purity gate, licences
 	@scripts/setup.sh packages
 	@$(MAKE) --no-print-directory fmt-check clippy tidy gate deny
+
+web: ## build the pages in web/ anew, after a change to them (wants Node): make web ARGS=chat
+	@scripts/clients.sh --web
+	node web/build.mjs $(ARGS)
 
 fmt: ## format everything
 	$(ENV) cargo fmt --all && rustfmt --edition 2024 core/gate/src/lib.rs

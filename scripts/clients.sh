@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Installs the published client SDKs that tests/sdk.rs drives, in the versions that tests/sdk pins.
+# Installs the published client SDKs that tests/sdk.rs drives, in the versions that tests/sdk pins, and the packages of web/.
 #
 #     scripts/clients.sh                  install what is missing; says what it does
+#     scripts/clients.sh --web            only what builds and tests the pages
 #     scripts/clients.sh --print-python   print the Python that has the Python SDK, or will have it; does nothing
 #     scripts/clients.sh --print-go       print where the driver of the Go SDK is, unless it was skipped; does nothing
 #
@@ -29,7 +30,7 @@ if [ "${1:-}" = --print-go ]; then
     echo "$go_driver"
     exit 0
 fi
-[ $# -eq 0 ] || die "unknown argument '$1' (known: --print-python, --print-go)"
+[ $# -eq 0 ] || [ "$*" = --web ] || die "unknown argument '$1' (known: --web, --print-python, --print-go)"
 
 # The last lines of what a command printed, when it fails.
 quietly() {
@@ -53,11 +54,15 @@ have node || die "node not found. The end-to-end tests drive the published SDKs:
 have npm || die "npm not found. It comes with Node.js; on Debian: apt-get install npm"
 major=$(node --version | sed 's/^v\([0-9]*\).*/\1/')
 [ "$major" -ge 18 ] || die "node $(node --version) is too old for the SDKs: 18 or newer is needed."
-if ! cmp -s "$sdk/package-lock.json" "$sdk/node_modules/.installed"; then
-    say "npm ci in tests/sdk (once)"
-    (cd "$sdk" && quietly npm ci --ignore-scripts --no-audit --no-fund --loglevel=error) || die "npm ci failed (above)"
-    cp "$sdk/package-lock.json" "$sdk/node_modules/.installed"
-fi
+npm_ci() {
+    cmp -s "$root/$1/package-lock.json" "$root/$1/node_modules/.installed" && return
+    say "npm ci in $1 (once)"
+    (cd "$root/$1" && quietly npm ci --ignore-scripts --no-audit --no-fund --loglevel=error) || die "npm ci failed (above)"
+    cp "$root/$1/package-lock.json" "$root/$1/node_modules/.installed"
+}
+npm_ci web
+[ "$*" != --web ] || exit 0
+npm_ci tests/sdk
 
 # --- Python -----------------------------------------------------------------------------------------------------------
 have python3 || die "python3 not found. The end-to-end tests drive the published SDKs: install Python 3.11 or newer."

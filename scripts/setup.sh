@@ -2,7 +2,7 @@
 # Brings a machine to the point where this tree builds. Says what it does; does only what is missing; safe to repeat.
 #
 #     scripts/setup.sh           everything a build needs: Rust, Debian packages, the RocksDB library
-#     scripts/setup.sh test      the same, and what the end-to-end tests need: strace, and the published SDKs of clients
+#     scripts/setup.sh test      the same, and what the end-to-end tests need: strace, Chromium, and the published SDKs of clients
 #     scripts/setup.sh packages  Rust and Debian packages only (enough to check, not to link)
 #     scripts/setup.sh compilers Rust and a C++ compiler only: for the simulator and the fuzz targets of decoders
 #     scripts/setup.sh image     what makes a container image of a finished server
@@ -85,6 +85,9 @@ have flock || need util-linux "flock"
 if [ "$goal" = test ]; then
     have openssl || need openssl "tests make a certificate for a back end behind TLS"
     have strace || need strace "tests look at the system calls of a running node"
+    have chromium || need chromium "tests drive the pages in a browser"
+    compgen -G '/usr/share/fonts/*/wqy*' >/dev/null || compgen -G '/usr/share/fonts/wqy*' >/dev/null \
+        || need fonts-wqy-microhei "the pages show Chinese"
     python3 -c 'import ensurepip' 2>/dev/null || need python3-venv "the published Python SDK has an environment of its own"
 fi
 if [ "$goal" = image ]; then

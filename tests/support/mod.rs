@@ -1,6 +1,7 @@
 //! A server of one's own for each test, what to say to it, and the books that tell whether it kept its promises.
 
 pub mod api;
+pub mod browser;
 pub mod cluster;
 pub mod json;
 pub mod ledger;

@@ -1,0 +1,21 @@
+//! Tests in a real browser. They are scripts in `web/tests`, which drive Chromium through `harness.mjs` there.
+
+use serde_json::Value;
+use std::process::Command;
+
+/// Runs `web/tests/SCRIPT`, which knows `given` by that name, and returns what it printed.
+///
+/// # Panics
+/// The script fails; then with what it said, and what its windows showed.
+pub fn run(script: &str, given: &Value) -> String {
+    let web = crate::workspace_root().join("web");
+    assert!(web.join("node_modules").is_dir(), "web/node_modules is missing: `scripts/setup.sh test` installs it");
+    let ended = Command::new("node")
+        .arg(web.join("tests").join(script))
+        .env("GIVEN", given.to_string())
+        .output()
+        .expect("node runs: install Node.js 18 or newer");
+    let printed = String::from_utf8_lossy(&ended.stdout).into_owned();
+    assert!(ended.status.success(), "{script} failed:\n{printed}{}", String::from_utf8_lossy(&ended.stderr));
+    printed
+}

@@ -1,0 +1,86 @@
+// Formats, checks and builds pages: `node build.mjs chat`, or all without a name. `make web` calls this.
+//
+// A page is a folder with an index.html. Its dist/ always has the same files, so that runtime/src/web.rs can name them,
+// and a list of what they were built from, by which tests/tidy/pages.rs tells without Node that they are stale.
+
+import { execFileSync } from "node:child_process";
+import { createHash } from "node:crypto";
+import { existsSync, mkdirSync, readFileSync, readdirSync, writeFileSync } from "node:fs";
+import { fileURLToPath } from "node:url";
+import { gzipSync } from "node:zlib";
+import { build } from "vite";
+
+const BUNDLE = ["index.html", "page.css", "page.js"];
+const SHARED_SOURCES = ["build.mjs", "tsconfig.json"];
+
+const tool = (name, ...args) => execFileSync(`node_modules/.bin/${name}`, args, { stdio: "inherit" });
+const manifest = (folder) => JSON.parse(readFileSync(`${folder}/package.json`, "utf8"));
+
+function filesBelow(folder) {
+  return readdirSync(folder, { withFileTypes: true })
+    .filter(({ name }) => !name.startsWith(".") && name !== "node_modules")
+    .flatMap((entry) => (entry.isDirectory() ? filesBelow(`${folder}/${entry.name}`) : `${folder}/${entry.name}`));
+}
+
+async function bundle(page) {
+  const { output } = await build({
+    root: page,
+    base: "./",
+    logLevel: "warn",
+    build: {
+      write: false,
+      target: "es2022",
+      modulePreload: false,
+      cssCodeSplit: false,
+      assetsInlineLimit: () => true,
+      rollupOptions: {
+        output: { inlineDynamicImports: true, entryFileNames: "page.js", assetFileNames: "page.[ext]" },
+      },
+    },
+  });
+  const names = output.map((file) => file.fileName).sort();
+  if (names.join() !== BUNDLE.join()) throw new Error(`${page} must become ${BUNDLE}, and became ${names}`);
+  return output;
+}
+
+/** The folders of the packages of which something is in the bundle. */
+function packagesIn(output) {
+  const modules = output.flatMap((file) => file.moduleIds ?? []);
+  const folders = modules.flatMap((id) => id.match(/(node_modules\/(@[^/]+\/)?[^/]+\/)+/)?.[0].slice(0, -1) ?? []);
+  return [...new Set(folders)].sort();
+}
+
+function licence(folder) {
+  const { name, version, license } = manifest(folder);
+  const files = readdirSync(folder).filter((file) => /^(licen[cs]e|notice)(\.|$)/i.test(file));
+  return [`${name} ${version} (${license})\n`, ...files.map((file) => readFileSync(`${folder}/${file}`))].join("\n");
+}
+
+function writeBuiltFrom(page, packages) {
+  const list = `${page}/dist/built-from.txt`;
+  const files = [...SHARED_SOURCES, ...filesBelow(page)].filter((file) => file !== list).sort();
+  const lines = [
+    ...files.map((file) => `${file} ${createHash("sha256").update(readFileSync(file)).digest("hex")}\n`),
+    ...[...packages, "node_modules/vite"].map((folder) => `${folder} ${manifest(folder).version}\n`),
+  ];
+  writeFileSync(list, lines.join(""));
+}
+
+process.chdir(fileURLToPath(new URL(".", import.meta.url)));
+const pages = readdirSync(".").filter((folder) => existsSync(`${folder}/index.html`));
+for (const page of process.argv.length > 2 ? process.argv.slice(2) : pages) {
+  if (!pages.includes(page)) throw new Error(`there is no page "${page}"; there are: ${pages.join(", ")}`);
+  tool("prettier", "--log-level=warn", "--write", page, "tests");
+  tool("tsc", "--project", page);
+  const output = await bundle(page);
+  const packages = packagesIn(output);
+  const licences = { fileName: "licenses.txt", source: packages.map(licence).join("\n\n") };
+  mkdirSync(`${page}/dist`, { recursive: true });
+  for (const { fileName, code, source } of [...output, licences]) {
+    const plain = Buffer.from(code ?? source);
+    const packed = gzipSync(plain, { level: 9 });
+    writeFileSync(`${page}/dist/${fileName}.gz`, packed);
+    console.log(`${page}/${fileName}: ${plain.length} bytes, ${packed.length} as delivered`);
+  }
+  writeBuiltFrom(page, packages);
+}
