@@ -81,6 +81,8 @@ pub struct Message {
     pub message_id: i64,
     /// Its place in the conversation, from 1 on without gaps; 0 if it was not stored.
     pub message_seq: u64,
+    /// It is meant for the app, and is not in the history. Stored commands count seqs of their own.
+    pub is_command: bool,
     /// The sender's name for the message.
     pub client_msg_no: String,
     /// When it was stored, in seconds since 1970.
@@ -105,6 +107,7 @@ impl From<&Recv> for Message {
             from: recv.from_uid.as_str().to_owned(),
             message_id: recv.message_id,
             message_seq: recv.message_seq,
+            is_command: recv.flags.sync_once(),
             client_msg_no: recv.client_msg_no.as_str().to_owned(),
             timestamp: i64::from(recv.timestamp),
             payload: recv.payload.clone(),

@@ -103,6 +103,7 @@ impl MessageRow {
             from: self.from_uid,
             message_id: self.message_id,
             message_seq: self.message_seq,
+            is_command: false,
             client_msg_no: self.client_msg_no,
             timestamp: self.timestamp,
             payload: self.payload.into(),

@@ -217,7 +217,12 @@ impl<'a, W: Write> Room<'a, W> {
     fn on_message(&mut self, message: &Message) {
         let from = if message.from.is_empty() { "system" } else { &message.from };
         let here = message.channel == self.to;
-        if here && !self.is_new(message.message_seq) {
+        let is_shown = match message.is_command {
+            // Their seqs are not the conversation's, and the client drops repeats by their id. Unstored ones say "typing" and the like.
+            true => message.message_seq > 0,
+            false => !here || self.is_new(message.message_seq),
+        };
+        if !is_shown {
             return;
         }
         let whence = match (here, from == self.args.uid) {
@@ -226,7 +231,8 @@ impl<'a, W: Write> Room<'a, W> {
             (false, _) => format!("{from}, in another chat ({})", message.channel.id),
         };
         let (at, text) = (clock(message.timestamp), text_of(&message.payload));
-        self.say(&format!("{at} {whence} (seq {}): {text}", message.message_seq));
+        let place = if message.is_command { "command".to_owned() } else { format!("seq {}", message.message_seq) };
+        self.say(&format!("{at} {whence} ({place}): {text}"));
     }
 }
 
