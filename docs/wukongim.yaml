@@ -52,8 +52,15 @@ external:
   #tcpAddr: im.example.com:5100
   #wsAddr: ws://im.example.com:5200
   #wssAddr: wss://im.example.com:443
+  # Where the chat page finds the HTTP API. Default: at the page's own host, and the port of httpAddr.
+  #apiUrl: https://im.example.com/api
 intranet:
   #tcpAddr: 10.0.0.1:5100
+
+# The chat page (chat-page.md). If its default address is taken, the server starts without it.
+demo:
+  #on: true
+  #addr: 127.0.0.1:5172
 
 # Where your back end is told of messages, of who missed them and of who is online (hooks.md). Times are like 500ms, 10s, 2h45m, 1d.
 webhook:

@@ -37,6 +37,8 @@ cluster:
   addr: $(at 11110 $n)
   initNodes: ["1001@$(at 11110 1)", "1002@$(at 11110 2)", "1003@$(at 11110 3)"]
   secret: "$(cat "$dir/secret")"
+demo:
+  addr: $(at 5172 $n)
 END
     rm -f "$dir/node$n.ready"
     # In a process group of its own: ctrl-C would be a first signal and ours a second, which ends a node at once.
@@ -63,7 +65,12 @@ row NODE PID TCP WEBSOCKET "HTTP API"
 for n in 1 2 3; do row "100$n" "${pids[n]}" "$(at 5100 $n)" "$(at 5200 $n)" "$(at 5001 $n)"; done
 cat <<END
 
-What to try, in other terminals:
+What to try, in two windows of a browser:
+
+    http://$(at 5172 1)/?uid=alice&to=bob
+    http://$(at 5172 2)/?uid=bob&to=alice
+
+and in other terminals:
 
     $server chat --uid alice --to bob --addr $(at 5100 1) --http $(at 5001 1)
     $server chat --uid bob --to alice --addr $(at 5100 2) --http $(at 5001 2)

@@ -114,13 +114,13 @@ fn a_file_configures_and_is_judged_alike_by_check_and_run() {
     };
     let path = file.to_str().expect("text");
 
-    write("httpAddr: 127.0.0.1:7\nmanagerToken: very secret\ncluster:\n  nodeId: 5\ndemo:\n  on: true\n");
+    write("httpAddr: 127.0.0.1:7\nmanagerToken: very secret\ncluster:\n  nodeId: 5\nlogger:\n  dir: logs\n");
     let shown = config(&["config", "--config", path, "--shards", "3"], &[("WK_CLUSTER_NODEID", "6")]);
     assert!(shown.status.success(), "{}", said(&shown));
     let text = said(&shown);
     assert_says(&text, &["shards: 3 # flag", "nodeId: 6 # env WK_CLUSTER_NODEID", "tokenAuthOn: false # default"]);
     assert_says(&text, &[&format!("httpAddr: \"127.0.0.1:7\" # file {path}:1"), "managerToken: \"***\""]);
-    assert_says(&text, &["demo.on", "has no effect", "wk.yaml:6"]);
+    assert_says(&text, &["logger.dir", "has no effect", "wk.yaml:6"]);
     assert!(!text.contains("very secret"), "{text}");
     // What it prints is a configuration, too.
     let again = dir.path().join("again.yaml");
@@ -437,6 +437,17 @@ fn two_people_chat_in_two_terminals() {
     bob.type_line("hello ann");
     assert!(bob.see("hello ann").contains("seq 2 ✓"), "{:?}", bob.seen);
     ann.see("bob (seq 2): hello ann");
+
+    // Stored commands count their own seqs: they are not taken for the messages 1 and 2, nor is the next message for the third of them.
+    for payload in ["Y21kIDE=", "Y21kIDI=", "Y21kIDM="] {
+        let command = serde_json::json!({
+            "header": {"sync_once": 1}, "from_uid": "ann", "channel_id": "bob", "channel_type": 1, "payload": payload,
+        });
+        assert_eq!(server.api().post("/message/send", &command).status, 200);
+    }
+    for n in 1..=3 {
+        bob.see(&format!("ann (command): cmd {n}"));
+    }
 
     // A crash of the server: what is typed meanwhile goes out when it is back. Bob comes back only after that.
     bob.signal(Signal::STOP);

@@ -10,6 +10,8 @@ mod floors;
 mod graph;
 #[path = "tidy/licence.rs"]
 mod licence;
+#[path = "tidy/pages.rs"]
+mod pages;
 #[path = "tidy/planted.rs"]
 mod planted;
 #[path = "tidy/source.rs"]
@@ -120,6 +122,15 @@ fn what_is_cited_exists() {
         "A comment cites a section of the contract that does not exist.",
         "look the rule up in docs/spec and name its section; write it down there if it is new.",
         &tree::text_files().iter().flat_map(|f| cited::unknown(f, &sections)).collect::<Vec<_>>(),
+    );
+}
+
+#[test]
+fn built_pages_are_fresh() {
+    assert_clean(
+        "Something that a page is built from has changed since it was built.",
+        "run `make web`, and commit what it writes into the page's dist/.",
+        &pages::stale(),
     );
 }
 

@@ -6,6 +6,7 @@
 //! - [`access`]: who may come in, as the operator chose;
 //! - [`hooks`]: webhooks, plugins and search, which the core tells and asks;
 //! - [`http`]: the API for back ends; [`node`] puts these together, [`cli`] is what a person types;
+//! - [`web`]: the pages that the binary carries; [`demo`] serves the chat page;
 //! - [`chat`], [`load`]: the other side of the wire, with the client of `client/`.
 
 // In simulated worlds `tokio` is the one that knows their time and their network.
@@ -20,6 +21,8 @@ pub mod cli;
 pub mod clock;
 #[cfg(not(madsim))]
 mod console;
+#[cfg(not(madsim))]
+pub mod demo;
 #[cfg(test)]
 mod garbage;
 #[cfg(not(madsim))]
@@ -37,3 +40,5 @@ pub mod recorder;
 #[cfg(not(madsim))]
 pub mod storage;
 mod told;
+#[cfg(not(madsim))]
+pub mod web;

@@ -391,6 +391,7 @@ pub fn configure(command: &mut Command, dir: &Path, ports: &Ports) {
         .env("WK_ADDR", format!("tcp://{}", address(&ports.tcp)))
         .env("WK_WSADDR", format!("ws://{}", address(&ports.ws)))
         .env("WK_HTTPADDR", address(&ports.http))
+        .env("WK_DEMO_ON", "false")
         .env("WK_EXTERNAL_IP", "127.0.0.1");
 }
 

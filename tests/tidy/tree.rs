@@ -49,7 +49,7 @@ fn try_read(path: &str) -> Option<File> {
 }
 
 /// Asks git; in a tree without git (an unpacked archive) walks it.
-fn listed() -> Vec<String> {
+pub fn listed() -> Vec<String> {
     let git = Command::new("git")
         .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
         .current_dir(root())

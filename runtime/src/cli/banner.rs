@@ -54,6 +54,13 @@ pub fn started(config: &NodeConfig, node: &Node) {
     let told = &node.addresses;
     let wss = if told.wss_addr.is_empty() { String::new() } else { format!(", {}", told.wss_addr) };
     let _ = writeln!(text, "Clients     are told by GET /route: {}, {}{wss}", told.tcp_addr, told.ws_addr);
+    if let Some(page) = at.demo {
+        let _ = writeln!(text, "Chat page   {page}");
+    } else if config.demo.is_some() {
+        let taken = crate::demo::DEFAULT_ADDR;
+        let _ =
+            writeln!(text, "Note        there is no chat page, because {taken} is taken: --demo-addr chooses another");
+    }
     if let Some(listen) = at.peers {
         let nodes: Vec<String> = node.peers().iter().map(|peer| format!("{} at {}", peer.node, peer.addr)).collect();
         let _ = writeln!(text, "Peers       {listen} (cluster {}; {})", id.cluster, nodes.join(", "));
@@ -150,8 +157,9 @@ pub fn ready(node: &Node, took: std::time::Duration, token_auth: bool) {
     if token_auth {
         more += " --token TOKEN";
     }
+    let page = at.demo.map(|at| format!("in a browser:\n\n    http://{}/\n\nor ", local(at))).unwrap_or_default();
     say(&format!(
-        "\nReady after {:.2} s. What to try next, in two more terminals:\n\n    \
+        "\nReady after {:.2} s. What to try next, {page}in two more terminals:\n\n    \
          {program} chat --uid alice --to bob{more}\n    \
          {program} chat --uid bob --to alice{more}\n\n    \
          curl http://{}/health\n",

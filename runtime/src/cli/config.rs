@@ -212,6 +212,9 @@ pub struct RunArgs {
     #[command(flatten)]
     plugins: PluginArgs,
 
+    #[command(flatten)]
+    demo: super::demo::DemoArgs,
+
     /// Serve the routes below /bench/v1, which load generators use to make users and channels
     #[arg(long, env = "WK_BENCH_APIENABLE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_value = "false", default_missing_value = "true", hide_default_value = true,
@@ -336,6 +339,7 @@ impl RunArgs {
             },
             unwritten_max: self.unwritten,
             plugins: self.plugins.options(self.root_dir.as_deref())?,
+            demo: self.demo.options(),
             http_settings: Settings {
                 manager_uid: self.manager_uid.clone(),
                 command_sync: !self.disable_cmd_message_sync,
@@ -365,7 +369,7 @@ fn shards_for(processors: usize) -> u8 {
 }
 
 /// `host:port`, `:port`, or with the scheme that the reference's configuration has in front.
-fn address(text: &str) -> Result<SocketAddr, String> {
+pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
     let bare = ["tcp://", "ws://", "http://"].iter().find_map(|scheme| text.strip_prefix(scheme)).unwrap_or(text);
     if let Some(port) = bare.strip_prefix(':').and_then(|p| p.parse().ok()) {
         return Ok(SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), port));

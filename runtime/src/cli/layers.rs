@@ -295,7 +295,7 @@ mod tests {
 
     #[test]
     fn what_has_no_effect_is_said_once_with_the_reason() {
-        let file = File::new("warn", "wssConfig:\n  certFile: a\n  keyFile: b\ndemo:\n  on: false\nmode: \"\"\n");
+        let file = File::new("warn", "wssConfig:\n  certFile: a\n  keyFile: b\npprofOn: false\nmode: \"\"\n");
         let (_, layers) = resolve(&file, &[], &variables(&[("WK_MODE", "release")])).unwrap();
         assert_eq!(layers.warnings.len(), 3, "{:#?}", layers.warnings);
         let tls = layers.warnings.iter().find(|w| w.contains("TLS")).unwrap();

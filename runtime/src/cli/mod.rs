@@ -4,6 +4,7 @@ mod banner;
 mod check_data;
 mod cluster;
 mod config;
+mod demo;
 mod duration;
 mod file;
 mod hooks;

@@ -220,6 +220,7 @@ fn write_ready_file(path: &Path, at: Listening) -> io::Result<()> {
         "ws": at.websocket.to_string(),
         "http": at.http.to_string(),
         "peers": at.peers.map(|at| at.to_string()),
+        "demo": at.demo.map(|at| at.to_string()),
         "pid": std::process::id(),
     });
     let mut part = path.as_os_str().to_owned();

@@ -77,7 +77,7 @@ mod tests {
 
     fn listening(tcp: &str, websocket: &str) -> Listening {
         let at = |text: &str| text.parse().unwrap();
-        Listening { tcp: at(tcp), websocket: at(websocket), http: at("127.0.0.1:5001"), peers: None }
+        Listening { tcp: at(tcp), websocket: at(websocket), http: at("127.0.0.1:5001"), peers: None, demo: None }
     }
 
     #[test]

@@ -68,6 +68,8 @@ pub struct NodeConfig {
     /// Bytes waiting to be written to all clients.
     pub unwritten_max: u64,
     pub plugins: PluginOptions,
+    /// None: there is no chat page.
+    pub demo: Option<crate::demo::Options>,
     pub http_settings: Settings,
     /// Where the flight recorder writes.
     pub record: Option<PathBuf>,
@@ -131,6 +133,8 @@ pub struct Listening {
     pub http: SocketAddr,
     /// None: this node has no peers.
     pub peers: Option<SocketAddr>,
+    /// The chat page, if there is one.
+    pub demo: Option<SocketAddr>,
 }
 
 /// A running node.

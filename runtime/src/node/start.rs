@@ -7,6 +7,7 @@ use super::{
 };
 use crate::access::{Host, Origins, Pages, TrustedProxies};
 use crate::clock::Clock;
+use crate::demo::Demo;
 use crate::hooks::Hub;
 use crate::hooks::plugins::{Home, Plugins};
 use crate::hooks::search::{self, Index, Search};
@@ -162,11 +163,14 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let (tcp_list, tcp) = listen("clients (TCP)", "--tcp-addr", config.tcp, count)?;
     let (web_list, websocket) = listen("clients (WebSocket)", "--ws-addr", config.websocket, count)?;
     let (mut http_list, http) = listen("the HTTP API", "--http-addr", config.http, 1)?;
+    let chat_page = Demo::listen(&config, files.api)?;
+    let demo = chat_page.as_ref().map(|page| page.addr);
+    let files = FileBudget { api: files.api - chat_page.as_ref().map_or(0, |page| page.connections), ..files };
     let peer_socket = match &config.peers {
         Some(peers) => Some(listen("the other nodes", "--peer-listen", peers.listen, 1)?),
         None => None,
     };
-    let listening = Listening { tcp, websocket, http, peers: peer_socket.as_ref().map(|(_, at)| *at) };
+    let listening = Listening { tcp, websocket, http, demo, peers: peer_socket.as_ref().map(|(_, at)| *at) };
 
     let mut member = None;
     if let (Some(options), Some((mut listeners, _))) = (&config.peers, peer_socket) {
@@ -306,6 +310,9 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let http =
         serve_http(listener, Arc::new(api), cluster.zip(questions), files.api, stop).map_err(StartError::Threads)?;
     plugins.start();
+    if let Some(page) = chat_page {
+        page.spawn(&config, listening, &addresses, http_stop.subscribe());
+    }
     Ok(Node {
         listening,
         addresses,

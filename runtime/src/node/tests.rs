@@ -60,6 +60,7 @@ fn config(folder: &Path, shards: u8) -> NodeConfig {
         user_limits: UserLimits::default(),
         unwritten_max: 256 << 20,
         plugins: crate::hooks::plugins::PluginOptions::default(),
+        demo: None,
         http_settings: Settings::default(),
         record: Some(folder.join("flight")),
         storage: StorageOptions::default(),

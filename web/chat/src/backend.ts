@@ -1,0 +1,127 @@
+// What an app asks of its own back end. This page has none, so it calls the server's HTTP API itself.
+//
+// Do not ship this file to your users: the API trusts its caller with everybody's messages. Move these calls into your
+// back end, which knows who is logged in and what they may see, and keep the manager token there.
+
+import { type Channel, type Message, SYSTEM, newId } from "./conversation";
+import { CALL_MS, CONVERSATIONS_MAX, MEMBERS_MAX, PAGE, WORD_MS } from "./limits";
+import { decode, decodeText, encode, text } from "./payload";
+
+/** The bit of `setting` that a streamed message has. */
+const STREAM = 2;
+
+interface StoredMessage {
+  from_uid: string;
+  client_msg_no: string;
+  message_idstr: string;
+  message_seq: number;
+  timestamp: number;
+  setting: number;
+  payload: string;
+  stream_data?: string;
+  end?: number;
+}
+
+interface StoredConversation {
+  channel_id: string;
+  channel_type: number;
+  unread: number;
+  readed_to_msg_seq: number;
+  recents: StoredMessage[];
+}
+
+const at = ({ id, type }: Channel) => ({ channel_id: id, channel_type: type });
+
+const toMessage = (stored: StoredMessage): Message => ({
+  from: stored.from_uid || SYSTEM,
+  clientMsgNo: stored.client_msg_no || stored.message_idstr,
+  seq: stored.message_seq,
+  timestamp: stored.timestamp,
+  payload: stored.stream_data ? text(decodeText(stored.stream_data)) : decode(stored.payload),
+  stream: stored.setting & STREAM ? (stored.end ? "ended" : "open") : undefined,
+});
+
+export class Backend {
+  constructor(
+    private url: string,
+    private managerToken: string,
+    private uid: string,
+  ) {}
+
+  /** Our conversations, each with its last message. */
+  async conversations() {
+    const body = { uid: this.uid, msg_count: 1, page: 1, page_size: CONVERSATIONS_MAX };
+    return (await this.call<StoredConversation[]>("/conversation/sync", body)).map((stored) => ({
+      channel: { id: stored.channel_id, type: stored.channel_type },
+      unread: stored.unread,
+      messages: stored.recents.map(toMessage),
+    }));
+  }
+
+  /** The page of messages that ends with the seq `last`; without one, the newest. */
+  async history(channel: Channel, last = 0) {
+    const body = { ...at(channel), login_uid: this.uid, start_message_seq: last, limit: PAGE };
+    const page = await this.call<{ messages: StoredMessage[]; more: number }>("/channel/messagesync", body);
+    return { messages: page.messages.map(toMessage), hasOlder: page.more === 1 };
+  }
+
+  async markRead(channel: Channel) {
+    await this.call("/conversations/clearUnread", { ...at(channel), uid: this.uid });
+  }
+
+  /** Up to which seq somebody else has read a channel, which is named as they name it. */
+  async readTo(uid: string, channel: Channel) {
+    const body = { uid, channels: [at(channel)], msg_count: 1 };
+    const [theirs] = await this.call<StoredConversation[]>("/conversation/syncByChannels", body);
+    return theirs.readed_to_msg_seq;
+  }
+
+  /** Makes the group, too, if there is none. */
+  async addMember(group: Channel, uid: string) {
+    await this.call("/channel/subscriber_add", { ...at(group), subscribers: [uid] });
+  }
+
+  async members({ id, type }: Channel) {
+    const query = `channel_id=${encodeURIComponent(id)}&channel_type=${type}&limit=${MEMBERS_MAX}`;
+    const { items } = await this.call<{ items: { uid: string }[] }>(`/channel/subscribers?${query}`);
+    return items.map(({ uid }) => uid);
+  }
+
+  /** Writes as a bot does: an empty message, then an event for each word, then one that has the whole text stored. */
+  async stream(channel: Channel, content: string) {
+    const message = { ...at(channel), from_uid: this.uid, client_msg_no: newId() };
+    const event = (event_type: string, payload: object) =>
+      this.call("/message/event", { ...message, event_id: newId(), event_type, payload });
+
+    // With `check`, bans and lists hold as they do for a client.
+    const empty = { ...message, is_stream: 1, check: true, header: { red_dot: 1 }, payload: encode(text("")) };
+    const { data } = await this.call<{ data: { reason: number } }>("/message/send", empty);
+    if (data.reason !== 1) throw new Error(`The server refused the stream with reason ${data.reason}.`);
+    try {
+      for (const delta of content.match(/\s*\S{1,8}/gu) ?? []) {
+        await event("stream.delta", { kind: "text", delta });
+        await new Promise((resolve) => setTimeout(resolve, WORD_MS));
+      }
+    } finally {
+      // Deltas live in the memory of one node. With the snapshot, the text is whole even if that node has died.
+      await event("stream.close", { snapshot: { kind: "text", text: content } });
+    }
+  }
+
+  private async call<Answer>(path: string, body?: object): Promise<Answer> {
+    const response = await fetch(this.url + path, {
+      method: body ? "POST" : "GET",
+      headers: this.managerToken ? { token: this.managerToken } : {},
+      body: JSON.stringify(body),
+      signal: AbortSignal.timeout(CALL_MS),
+    }).catch(() => {
+      throw new Error(
+        `The HTTP API at ${this.url} does not answer this page, so history, new groups and streams are missing. ` +
+          "If it is elsewhere, name it in external.apiUrl.",
+      );
+    });
+    if (response.status === 401) throw new Error("History, new groups and streams need the right manager token.");
+    if (!response.ok) throw new Error(`${path} failed: ${await response.text()}`);
+    return response.json();
+  }
+}

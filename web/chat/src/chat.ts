@@ -1,0 +1,226 @@
+// One person's chat, and all that it does with the SDK. Begin to read here. It knows nothing of the screen.
+
+import { type EventNotification, ReasonCode, type RecvMessage, WKIM, WKIMEvent } from "easyjssdk";
+import type { Backend } from "./backend";
+import { type Channel, Conversation, type Message, SYSTEM, newId } from "./conversation";
+import { TYPING_EVERY_MS, TYPING_SHOWN_MS } from "./limits";
+import { COMMAND, type Payload, TEXT, checked, text } from "./payload";
+
+export class Chat {
+  readonly conversations = new Map<string, Conversation>();
+  /** The one that is on the screen. */
+  current?: Conversation;
+  connection: "online" | "connecting" | "offline" = "connecting";
+  /** What went wrong last, in words for the person. */
+  problem = "";
+  /** Called whenever there is something else to show. */
+  onChange = () => {};
+
+  private readonly im: WKIM;
+  private typedAt = 0;
+
+  constructor(
+    url: string,
+    readonly uid: string,
+    token: string,
+    private readonly backend: Backend,
+  ) {
+    this.im = WKIM.init(url, { uid, token });
+    const on = <T>(event: WKIMEvent, handle: (what: T) => unknown) =>
+      this.im.on(event, (what: T) => this.run(() => handle(what)));
+    on(WKIMEvent.Connect, () => this.catchUp());
+    on(WKIMEvent.Message, (message: RecvMessage) => this.onMessage(message));
+    on(WKIMEvent.CustomEvent, (event: EventNotification) => this.onStreamEvent(event));
+    // The SDK tries five times to get a lost connection back.
+    on(WKIMEvent.Disconnect, () => (this.connection = "offline"));
+    on(WKIMEvent.Reconnecting, () => (this.connection = "connecting"));
+  }
+
+  /** Fails with the server's reason as `code`, if the server gave one. */
+  connect() {
+    return this.im.connect();
+  }
+
+  /** Does something, and has what comes of it shown: at once, and again when it has ended or failed. */
+  async run(work: () => unknown) {
+    try {
+      const done = work();
+      this.onChange();
+      await done;
+    } catch (error) {
+      this.problem = (error as Error).message;
+    }
+    this.onChange();
+  }
+
+  // Writing
+
+  send(to: Conversation, payload: Payload) {
+    const message = { from: this.uid, clientMsgNo: newId(), timestamp: Date.now() / 1000, payload };
+    to.add(message);
+    this.typedAt = 0;
+    return this.deliver(to, message);
+  }
+
+  /** A message without an answer may have arrived or not. It is safe to call this again: the number stays the same. */
+  async deliver(to: Conversation, message: Message) {
+    message.failure = undefined;
+    try {
+      const ack = await this.im.send(to.id, to.type, message.payload, { clientMsgNo: message.clientMsgNo });
+      to.add({ ...message, seq: ack.messageSeq });
+    } catch (error) {
+      // Without a connection it waits for `catchUp`.
+      if (this.im.isConnected) message.failure = ReasonCode[Object(error).code] ?? "no answer";
+    }
+  }
+
+  stream(to: Conversation, content: string) {
+    this.typedAt = 0;
+    return this.backend.stream(to, content);
+  }
+
+  typing(to: Conversation) {
+    if (Date.now() - this.typedAt < TYPING_EVERY_MS) return;
+    this.typedAt = Date.now();
+    this.command(to, "typing", {});
+  }
+
+  /** Tells those who are online now. It is not stored and takes no seq, and little is lost if it fails. */
+  private command(to: Channel, cmd: string, param: object) {
+    const header = { noPersist: true, syncOnce: true };
+    this.im.send(to.id, to.type, { type: COMMAND, cmd, param }, { header }).catch(() => {});
+  }
+
+  // Receiving
+
+  private async onMessage(received: RecvMessage) {
+    const conversation = this.conversation({ id: received.channelId || SYSTEM, type: received.channelType });
+    const from = received.fromUid || SYSTEM;
+    // Stored commands have seqs of their own, which are no places in the conversation.
+    if (received.header.syncOnce || !received.messageSeq) return this.onCommand(conversation, from, received.payload);
+
+    const isNew = conversation.add({
+      from,
+      clientMsgNo: received.clientMsgNo || received.messageId,
+      seq: received.messageSeq,
+      timestamp: received.timestamp,
+      payload: checked(received.payload),
+      stream: received.setting?.stream ? "open" : undefined,
+    });
+    if (!isNew || from === this.uid) return;
+    this.endTyping(conversation, from);
+    conversation.unread += 1;
+    await this.markRead();
+  }
+
+  private async onCommand(conversation: Conversation, from: string, payload: unknown) {
+    const { cmd, param } = Object(payload);
+    if (from === this.uid) return;
+    if (cmd === "read") conversation.noteRead(from, Number(param?.seq));
+    if (cmd === "members" && conversation === this.current) await this.loadMembers(conversation);
+    if (cmd === "typing") {
+      this.endTyping(conversation, from);
+      const end = () => this.run(() => this.endTyping(conversation, from));
+      conversation.typing.set(from, window.setTimeout(end, TYPING_SHOWN_MS));
+    }
+  }
+
+  private endTyping(conversation: Conversation, uid: string) {
+    clearTimeout(conversation.typing.get(uid));
+    conversation.typing.delete(uid);
+  }
+
+  private onStreamEvent({ type, data }: EventNotification) {
+    // An event names the channel as its sender does, so between two people it may name us.
+    const toUs = data.channel_type === WKIM.ChannelType.Person && data.channel_id === this.uid;
+    const conversation = this.conversation({ id: toUs ? data.from_uid : data.channel_id, type: data.channel_type });
+    const message = conversation.find(data.from_uid, data.client_msg_no);
+    if (message?.stream !== "open" || message.payload.type !== TEXT) return;
+
+    if (data.event_key === "main") {
+      // Events are never repeated, but the last one brings the whole text.
+      const whole = type === "stream.snapshot" ? data.payload?.text : data.payload?.snapshot?.text;
+      message.payload = text(String(whole ?? message.payload.content + (data.payload?.delta ?? "")));
+      if (data.stream_status !== "open") message.stream = "ended";
+    }
+    if (type === "stream.finish") message.stream = "ended";
+  }
+
+  // Reading
+
+  /** The server pushes only to those who are there. After each login, ask for what came meanwhile. */
+  private async catchUp() {
+    this.connection = "online";
+    this.problem = "";
+    for (const conversation of this.conversations.values()) {
+      const waiting = conversation.messages.filter((message) => !message.seq && !message.failure);
+      waiting.forEach((message) => this.run(() => this.deliver(conversation, message)));
+    }
+    for (const { channel, unread, messages } of await this.backend.conversations()) {
+      const conversation = this.conversation(channel);
+      messages.forEach((message) => conversation.add(message));
+      conversation.unread = Math.max(conversation.unread, unread);
+    }
+    if (this.current) await this.open(this.current);
+  }
+
+  /** Opens a conversation that may be new. A group is joined for that. */
+  async begin(channel: Channel) {
+    const conversation = (this.current = this.conversation(channel));
+    if (conversation.isGroup) await this.addMember(conversation, this.uid);
+    if (conversation === this.current) await this.open(conversation);
+  }
+
+  async open(conversation: Conversation) {
+    this.current = conversation;
+    await Promise.all([this.loadNewest(conversation).finally(() => this.markRead()), this.loadMembers(conversation)]);
+  }
+
+  private async loadNewest(conversation: Conversation) {
+    const { messages, hasOlder } = await this.backend.history(conversation);
+    // Between what we had and this page there may be a gap.
+    conversation.forgetBefore(messages[0]?.seq ?? 0);
+    messages.forEach((message) => conversation.add(message));
+    conversation.hasOlder = hasOlder;
+    this.onChange();
+  }
+
+  async loadOlder(conversation: Conversation) {
+    const { messages, hasOlder } = await this.backend.history(conversation, (conversation.messages[0]?.seq ?? 1) - 1);
+    messages.forEach((message) => conversation.add(message));
+    conversation.hasOlder = hasOlder;
+  }
+
+  /** What is on the screen is read. The server keeps that for those who ask later; a command tells the others now. */
+  async markRead() {
+    const conversation = this.current;
+    if (!conversation?.unread || document.hidden) return;
+    const seq = conversation.lastSeq;
+    conversation.unread = 0;
+    await this.backend.markRead(conversation).finally(() => this.command(conversation, "read", { seq }));
+  }
+
+  // Members
+
+  async addMember(group: Conversation, uid: string) {
+    await this.backend.addMember(group, uid);
+    this.command(group, "members", {});
+    group.members = await this.backend.members(group);
+  }
+
+  /** Who takes part, and how far each has read. */
+  private async loadMembers(conversation: Conversation) {
+    const { id, type, isGroup } = conversation;
+    conversation.members = isGroup ? await this.backend.members(conversation) : [id];
+    for (const uid of conversation.members.filter((uid) => uid !== this.uid)) {
+      conversation.noteRead(uid, await this.backend.readTo(uid, { id: isGroup ? id : this.uid, type }));
+    }
+  }
+
+  private conversation({ id, type }: Channel): Conversation {
+    const key = `${type}/${id}`;
+    const conversation = this.conversations.get(key) ?? new Conversation(id, type);
+    this.conversations.set(key, conversation);
+    return conversation;
+  }
+}

@@ -1,0 +1,92 @@
+// What one window knows of one conversation. Nothing here touches the network.
+
+import { WKIMChannelType } from "easyjssdk";
+import type { Payload } from "./payload";
+
+/** Who sent a message that names no sender. */
+export const SYSTEM = "____system";
+
+/** Between two people, `id` is the uid of the other one. */
+export interface Channel {
+  id: string;
+  type: number;
+}
+
+export interface Message {
+  from: string;
+  /** The sender's name for it. Sent twice under this name, it is stored once. */
+  clientMsgNo: string;
+  /** Its place in the conversation, which it has once it is on the server's disk. */
+  seq?: number;
+  /** In seconds since 1970. */
+  timestamp: number;
+  payload: Payload;
+  /** Of a message that is written while it is read. */
+  stream?: "open" | "ended";
+  /** Why our own message was not confirmed. */
+  failure?: string;
+}
+
+/** `crypto.randomUUID` would do, but exists only on pages with TLS. */
+export const newId = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
+
+/** "#team" is a group and "bob" a person: no uid has a "#". */
+export function channelNamed(name: string): Channel {
+  if (name.startsWith("#")) return { id: name.slice(1), type: WKIMChannelType.Group };
+  return { id: name, type: WKIMChannelType.Person };
+}
+
+export class Conversation implements Channel {
+  /** In the server's order; behind them our own that wait for their seq. */
+  messages: Message[] = [];
+  hasOlder = false;
+  unread = 0;
+  members: string[] = [];
+  /** Up to which seq each of the others has read. */
+  readonly readTo = new Map<string, number>();
+  /** Who is typing, with the timer that ends it. */
+  readonly typing = new Map<string, number>();
+
+  constructor(
+    readonly id: string,
+    readonly type: number,
+  ) {}
+
+  get isGroup() {
+    return this.type !== WKIMChannelType.Person;
+  }
+
+  get name() {
+    return this.isGroup ? `#${this.id}` : this.id;
+  }
+
+  get lastSeq() {
+    return this.messages.findLast((message) => message.seq)?.seq ?? 0;
+  }
+
+  find(from: string, clientMsgNo: string) {
+    return this.messages.find((message) => message.from === from && message.clientMsgNo === clientMsgNo);
+  }
+
+  /** A message may come several times: pushed, pushed again, and in the history. Says whether it was new. */
+  add(message: Message): boolean {
+    const known = this.find(message.from, message.clientMsgNo);
+    if (!known) this.messages.push(message);
+    else if (known.stream !== "ended") Object.assign(known, message, { failure: undefined });
+    const place = ({ seq }: Message) => seq ?? Number.MAX_SAFE_INTEGER;
+    this.messages.sort((a, b) => place(a) - place(b));
+    return !known;
+  }
+
+  forgetBefore(first: number) {
+    this.messages = this.messages.filter(({ seq }) => !seq || seq >= first);
+  }
+
+  noteRead(uid: string, seq: number) {
+    if (seq > (this.readTo.get(uid) ?? 0)) this.readTo.set(uid, seq);
+  }
+
+  readersOf(seq: number): string[] {
+    return [...this.readTo].flatMap(([uid, readTo]) => (readTo >= seq ? [uid] : [])).sort();
+  }
+}

@@ -1,0 +1,54 @@
+// What is inside a message. The server does not look at it; the numbers are those that WuKongIM's SDKs agree on.
+
+import { IMAGE_SIDE_MAX, IMAGE_URL_MAX } from "./limits";
+
+export const TEXT = 1;
+export const IMAGE = 2;
+export const COMMAND = 99;
+
+export type Payload =
+  { type: typeof TEXT; content: string } | { type: typeof IMAGE; url: string; width?: number; height?: number };
+
+export const text = (content: string): Payload => ({ type: TEXT, content });
+
+/** Anybody can send anything, so nothing is taken on trust. What we do not know is shown as it came. */
+export function checked(payload: unknown): Payload {
+  const { type, content, url } = Object(payload);
+  if (type === IMAGE && typeof url === "string") return { type, url };
+  if (typeof content === "string") return text(content);
+  return text(typeof payload === "string" ? payload : (JSON.stringify(payload) ?? ""));
+}
+
+/** Makes the picture so small that it fits into the message. Your app would upload it, and send its address. */
+export async function image(file: File): Promise<Payload> {
+  const bitmap = await createImageBitmap(file).catch(() => {
+    throw new Error(`${file.name} is no image that this browser can read. Try a PNG or a JPEG.`);
+  });
+  const canvas = document.createElement("canvas");
+  for (let scale = Math.min(1, IMAGE_SIDE_MAX / Math.max(bitmap.width, bitmap.height)); ; scale *= 0.6) {
+    const width = (canvas.width = Math.ceil(bitmap.width * scale));
+    const height = (canvas.height = Math.ceil(bitmap.height * scale));
+    canvas.getContext("2d")?.drawImage(bitmap, 0, 0, width, height);
+    const url = canvas.toDataURL("image/webp", 0.85);
+    if (url.length <= IMAGE_URL_MAX) return { type: IMAGE, url, width, height };
+  }
+}
+
+/** Over HTTP a payload is in base64. */
+export function encode(payload: Payload): string {
+  const bytes = new TextEncoder().encode(JSON.stringify(payload));
+  return btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
+}
+
+export function decodeText(base64: string): string {
+  return new TextDecoder().decode(Uint8Array.from(atob(base64), (character) => character.charCodeAt(0)));
+}
+
+export function decode(base64: string): Payload {
+  const plain = decodeText(base64);
+  try {
+    return checked(JSON.parse(plain));
+  } catch {
+    return text(plain);
+  }
+}

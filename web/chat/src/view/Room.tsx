@@ -1,0 +1,182 @@
+import { useLayoutEffect, useRef } from "preact/hooks";
+import type { Chat } from "../chat";
+import type { Conversation, Message } from "../conversation";
+import { TEXT_MAX } from "../limits";
+import { TEXT, image, text } from "../payload";
+import { Avatar, IconButton, NameForm, UID } from "./parts";
+
+const SAMPLE =
+  "This message writes itself, word by word, as the answer of a bot does. Whoever comes later finds it whole.";
+const CLOCK = new Intl.DateTimeFormat(undefined, { timeStyle: "short" });
+const CALENDAR = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
+
+interface Props {
+  chat: Chat;
+  conversation: Conversation;
+}
+
+export function Room(props: Props) {
+  const { chat, conversation } = props;
+  const { messages, hasOlder } = conversation;
+  const typing = [...conversation.typing.keys()];
+  const log = useRef<HTMLDivElement>(null);
+  return (
+    <section class="room" aria-label={conversation.name}>
+      <Head {...props} />
+      <Problems {...props} />
+      <div class="log" role="log" aria-label="Messages" tabIndex={0} ref={log}>
+        <div>
+          {hasOlder && <button onClick={() => chat.run(() => chat.loadOlder(conversation))}>Earlier messages</button>}
+          {messages.length === 0 && <p class="empty">Say hello. One ✓ means that it is on the server's disk.</p>}
+          {messages.map((message) => (
+            <Bubble key={message} {...props} message={message} />
+          ))}
+        </div>
+      </div>
+      <small class="typing" role="status">
+        {typing.length > 0 && `${typing.join(", ")} ${typing.length > 1 ? "are" : "is"} typing…`}
+      </small>
+      <Composer {...props} onSend={() => log.current?.scrollTo(0, 0)} />
+    </section>
+  );
+}
+
+function Head({ chat, conversation }: Props) {
+  const { name, isGroup, members } = conversation;
+  // In a window and not a tab, so that both people are in sight.
+  const openOther = () =>
+    open(`?${new URLSearchParams({ uid: name, to: chat.uid })}`, "", "noopener,width=480,height=720");
+  return (
+    <header>
+      <IconButton icon="back" label="All conversations" onClick={() => chat.run(() => (chat.current = undefined))} />
+      <Avatar name={name} />
+      <div class="lines">
+        <h1>{name}</h1>
+        <small>{isGroup ? members.join(", ") : `You are ${chat.uid}`}</small>
+      </div>
+      {isGroup ? (
+        <NameForm
+          label="Add a member"
+          action="Add"
+          rule={UID}
+          onName={(uid) => chat.run(() => chat.addMember(conversation, uid))}
+        />
+      ) : (
+        <button class="other" onClick={openOther}>
+          Open {name}'s window
+        </button>
+      )}
+    </header>
+  );
+}
+
+function Problems({ chat }: Props) {
+  if (chat.connection !== "online") {
+    return (
+      <p class="problem" role="alert">
+        The connection is lost. What you write is sent when it is back.
+        {chat.connection === "offline" && <button onClick={() => chat.run(() => chat.connect())}>Connect</button>}
+      </p>
+    );
+  }
+  if (!chat.problem) return null;
+  return (
+    <p class="problem" role="alert">
+      {chat.problem}
+      <IconButton icon="close" label="Dismiss" onClick={() => chat.run(() => (chat.problem = ""))} />
+    </p>
+  );
+}
+
+function Bubble(props: Props & { message: Message }) {
+  const { from, timestamp, stream } = props.message;
+  const isOwn = from === props.chat.uid;
+  const time = new Date(timestamp * 1000);
+  const isToday = time.toDateString() === new Date().toDateString();
+  return (
+    <article class={isOwn ? "own" : ""} aria-label={`From ${from}`} aria-busy={stream === "open"}>
+      {props.conversation.isGroup && !isOwn && <small>{from}</small>}
+      <Content {...props.message} />
+      <small>
+        {(isToday ? CLOCK : CALENDAR).format(time)} {isOwn && <Mark {...props} />}
+      </small>
+    </article>
+  );
+}
+
+function Content({ payload, from }: Message) {
+  if (payload.type === TEXT) return <p dir="auto">{payload.content}</p>;
+  if (payload.url.startsWith("data:image/")) return <img src={payload.url} alt={`Sent by ${from}`} />;
+  // To load it would tell its sender where we are.
+  return <p>An image at {payload.url}</p>;
+}
+
+function Mark({ chat, conversation, message }: Props & { message: Message }) {
+  if (message.seq) {
+    const readers = conversation.readersOf(message.seq);
+    if (readers.length === 0) return <span>✓ Stored</span>;
+    return <span class="read">✓✓ Read{conversation.isGroup && ` by ${readers.join(", ")}`}</span>;
+  }
+  if (!message.failure) return <span>Sending…</span>;
+  return (
+    <span>
+      Not confirmed: {message.failure}{" "}
+      <button onClick={() => chat.run(() => chat.deliver(conversation, message))}>Send again</button>
+    </span>
+  );
+}
+
+function Composer({ chat, conversation, onSend }: Props & { onSend: () => void }) {
+  const field = useRef<HTMLInputElement>(null);
+  const picker = useRef<HTMLInputElement>(null);
+  useLayoutEffect(() => field.current!.focus(), []);
+
+  function takeText() {
+    const content = field.current!.value.trim();
+    field.current!.value = "";
+    onSend();
+    return content;
+  }
+  function sendText(event: SubmitEvent) {
+    event.preventDefault();
+    const content = takeText();
+    if (content) chat.run(() => chat.send(conversation, text(content)));
+  }
+  async function sendImage(file?: File) {
+    if (!file) return;
+    picker.current!.value = "";
+    const payload = await image(file);
+    onSend();
+    chat.run(() => chat.send(conversation, payload));
+  }
+
+  return (
+    <form class="composer" onSubmit={sendText}>
+      <input
+        ref={picker}
+        type="file"
+        accept="image/*"
+        hidden
+        onChange={() => chat.run(() => sendImage(picker.current!.files?.[0]))}
+      />
+      <IconButton icon="image" label="Send an image" onClick={() => picker.current!.click()} />
+      <input
+        ref={field}
+        aria-label="Message"
+        placeholder="Message"
+        autocomplete="off"
+        maxLength={TEXT_MAX}
+        onInput={() => chat.typing(conversation)}
+        onPaste={(event) => chat.run(() => sendImage(event.clipboardData?.files[0]))}
+      />
+      <button
+        type="button"
+        title="Send it word by word, as a bot would"
+        onClick={() => chat.run(() => chat.stream(conversation, takeText() || SAMPLE))}
+      >
+        Stream
+      </button>
+      <IconButton icon="send" label="Send" />
+    </form>
+  );
+}

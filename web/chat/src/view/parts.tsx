@@ -1,0 +1,63 @@
+// Small things that several views use.
+
+/** What a uid may be, and what names a person or a group. */
+export const UID = { pattern: "[^@#& ]+", title: "A name without spaces, @, # or &", maxLength: 64 };
+export const CHANNEL = { ...UID, pattern: `#?${UID.pattern}`, title: `${UID.title}; with # in front for a group` };
+
+const ICONS = {
+  back: "M15 5l-7 7 7 7",
+  close: "M6 6l12 12M18 6L6 18",
+  image: "M4 5h16v14H4zM4 16l5-5 6 8M13 16l3-3 4 4M15.5 9h.01",
+  plus: "M12 5v14M5 12h14",
+  send: "M12 19V5M6 11l6-6 6 6",
+};
+
+export function IconButton(props: { icon: keyof typeof ICONS; label: string; onClick?: () => void }) {
+  const { icon, label, onClick } = props;
+  return (
+    <button
+      type={onClick ? "button" : "submit"}
+      class={`icon ${icon}`}
+      aria-label={label}
+      title={label}
+      onClick={onClick}
+    >
+      <svg viewBox="0 0 24 24" aria-hidden="true">
+        <path d={ICONS[icon]} />
+      </svg>
+    </button>
+  );
+}
+
+export function Avatar({ name }: { name: string }) {
+  const hue = [...name].reduce((sum, letter) => (sum * 37 + letter.charCodeAt(0)) % 360, 0);
+  return (
+    <span class="avatar" style={{ "--hue": String(hue) }} aria-hidden="true">
+      {[...name][0]?.toUpperCase()}
+    </span>
+  );
+}
+
+/** One field for a name, and its button. */
+export function NameForm(props: { label: string; action: string; rule: typeof UID; onName: (name: string) => void }) {
+  function submit(event: SubmitEvent) {
+    event.preventDefault();
+    const form = event.target as HTMLFormElement;
+    props.onName(String(new FormData(form).get("who")));
+    form.reset();
+  }
+  return (
+    <form class="name-form" onSubmit={submit}>
+      <input
+        name="who"
+        aria-label={props.label}
+        placeholder={props.label}
+        autocomplete="off"
+        autocapitalize="none"
+        required
+        {...props.rule}
+      />
+      <IconButton icon="plus" label={props.action} />
+    </form>
+  );
+}
