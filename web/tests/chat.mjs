@@ -108,15 +108,13 @@ async function allIsThereAfterAReload(alice) {
 }
 
 async function typing(alice, bob) {
-  // The notice ends by a timer, which has to stand still while we look.
-  await alice.clock.install();
-  await alice.clock.pauseAt(Date.now() + 120_000);
-  await field(bob, "Message").fill("See you");
+  // The notice lasts a few seconds, so Bob types until it has been seen.
+  const keepTyping = (input) => setInterval(() => input.dispatchEvent(new InputEvent("input")), 200);
+  const timer = await field(bob, "Message").evaluate(keepTyping);
   await sees(alice, "bob is typing…");
   if (isAlone) await picture(alice, "chat-page");
-  await alice.clock.runFor(5000);
+  await bob.evaluate((timer) => clearInterval(timer), timer);
   await alice.getByText("is typing").waitFor({ state: "hidden" });
-  await alice.clock.resume();
 }
 
 async function historyInPages(alice) {
@@ -141,13 +139,16 @@ async function whatOthersSendIsOnlyText(alice) {
   assert.deepEqual((await texts(alice)).slice(35), shown);
 }
 
-/** Bob's message arrives, but he hears neither its answer nor Alice's next one, and then his connection breaks. */
+/** First nothing reaches Bob, then nothing of his reaches the server, and then his connection breaks. */
 async function aLostConnection(alice, bob) {
   let first;
   let isDeaf = false;
+  let isMute = false;
   await bob.routeWebSocket(/./, (socket) => {
     first ??= socket;
-    socket.connectToServer().onMessage((message) => (isDeaf && socket === first) || socket.send(message));
+    const server = socket.connectToServer();
+    socket.onMessage((message) => (isMute && socket === first) || server.send(message));
+    server.onMessage((message) => (isDeaf && socket === first) || socket.send(message));
   });
   await bob.reload();
   await logIn(bob);
@@ -157,10 +158,12 @@ async function aLostConnection(alice, bob) {
   await enter(bob, "Message", "In a tunnel");
   await bubble(alice, "In a tunnel").waitFor();
   await say(alice, "Still there?");
+  isMute = true;
+  await enter(bob, "Message", "Back");
   await first.close();
   await sees(bubble(bob, "In a tunnel"), "✓");
   await bubble(bob, "Still there?").waitFor();
-  await say(bob, "Back");
+  await sees(bubble(bob, "Back"), "✓");
   assert.deepEqual((await texts(bob)).slice(3), ["In a tunnel", "Still there?", "Back"]);
   const { messages } = await api("/channel/messagesync", { login_uid: "bob", channel_id: "alice", channel_type: 1 });
   assert.equal(messages.length, 7, "nothing is stored twice, and neither typing nor read marks are stored");

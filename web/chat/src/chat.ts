@@ -107,9 +107,9 @@ export class Chat {
       payload: checked(received.payload),
       stream: received.setting?.stream ? "open" : undefined,
     });
-    if (!isNew || from === this.uid) return;
+    if (from === this.uid) return;
     this.endTyping(conversation, from);
-    conversation.unread += 1;
+    if (isNew) conversation.unread += 1;
     await this.markRead();
   }
 
@@ -194,10 +194,14 @@ export class Chat {
   /** What is on the screen is read. The server keeps that for those who ask later; a command tells the others now. */
   async markRead() {
     const conversation = this.current;
-    if (!conversation?.unread || document.hidden) return;
-    const seq = conversation.lastSeq;
+    if (!conversation || document.hidden) return;
     conversation.unread = 0;
-    await this.backend.markRead(conversation).finally(() => this.command(conversation, "read", { seq }));
+    const seq = conversation.lastSeq;
+    if (seq <= conversation.markedTo) return;
+    conversation.markedTo = seq;
+    // No reason to trouble the reader: the next mark makes up for it.
+    await this.backend.markRead(conversation).catch(() => (conversation.markedTo = 0));
+    this.command(conversation, "read", { seq });
   }
 
   // Members

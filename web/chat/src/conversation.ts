@@ -41,6 +41,8 @@ export class Conversation implements Channel {
   messages: Message[] = [];
   hasOlder = false;
   unread = 0;
+  /** Up to which seq we have said that we have read. */
+  markedTo = 0;
   members: string[] = [];
   /** Up to which seq each of the others has read. */
   readonly readTo = new Map<string, number>();
