@@ -123,6 +123,7 @@ case "$goal" in compilers | image) exit 0 ;; esac
 
 # --- The published SDKs, for the end-to-end tests --------------------------------------------------------------------------
 if [ "$goal" = test ]; then "$root/scripts/clients.sh"; fi
+if [ "$goal" = test ]; then "$root/scripts/moto.sh" >/dev/null; fi
 
 # --- RocksDB ----------------------------------------------------------------------------------------------------------
 if [ "$own_rocksdb" = yes ]; then

@@ -15,6 +15,8 @@ extern crate madsim_tokio as tokio;
 
 pub mod access;
 #[cfg(not(madsim))]
+mod backup;
+#[cfg(not(madsim))]
 pub mod chat;
 #[cfg(not(madsim))]
 pub mod cli;

@@ -1,5 +1,6 @@
 //! The command line: `wukongim run`, `config`, `check-data`, `cluster`, `hooks`, `chat`, `bench`.
 
+mod backup;
 mod banner;
 mod check_data;
 mod cluster;
@@ -47,6 +48,9 @@ enum Command {
     Config(Box<show::Args>),
     Cluster(cluster::Args),
     Hooks(hooks::Args),
+    Backup(backup::BackupArgs),
+    Restore(backup::RestoreArgs),
+    Verify(backup::VerifyArgs),
     CheckData(check_data::Args),
     Chat(chat::Args),
     Search(search::Args),
@@ -72,6 +76,9 @@ pub fn main() -> ExitCode {
             Command::Config(args) => show::run(&args, &layers, &given),
             Command::Cluster(args) => cluster::run(&args),
             Command::Hooks(args) => hooks::run(&args),
+            Command::Backup(args) => backup::exit(backup::backup(&args)),
+            Command::Restore(args) => backup::exit(backup::restore(&args)),
+            Command::Verify(args) => backup::exit(backup::verify(&args)),
             Command::CheckData(args) => check_data::run(&args),
             Command::Chat(args) => chat::run(&args),
             Command::Search(args) => search::run(&args),

@@ -54,6 +54,8 @@ pub enum Enquiry {
         conn_id: i64,
         kick: bool,
     },
+    /// Answer: what was read, `Packed`.
+    Backup(crate::backup::Request),
     /// Answer: how its receivers do.
     Hooks,
     /// Messages for its index of search.
@@ -73,7 +75,7 @@ pub enum Enquiry {
 }
 
 /// Bytes in an enquiry or its answer.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Packed(String);
 
 impl Packed {
@@ -89,11 +91,11 @@ impl Packed {
 }
 
 impl Enquiry {
-    /// Neither a slow index nor a slow plugin keeps an operator waiting.
+    /// No slow index, plugin or backup keeps an operator waiting.
     const fn class(&self) -> usize {
         match self {
             Self::Index(_) => 1,
-            Self::PluginRoute(_) => 2,
+            Self::PluginRoute(_) | Self::Backup(crate::backup::Request::Read(_)) => 2,
             _ => 0,
         }
     }

@@ -22,6 +22,7 @@ mod tests;
 
 pub use self::core::{Core, Shards};
 pub(crate) use answer::refusal_text;
+pub(crate) use clock_text::rfc3339;
 pub use cluster::{Cluster, ENQUIRIES_MAX, Enquiry, Packed, serve_waiting};
 pub use edge::router;
 pub use guests::CONNECTIONS_MAX;
@@ -30,6 +31,7 @@ pub use routes::{Addresses, Hooks, connection_id, numbered};
 pub use serve::serve;
 
 use crate::access::Pages;
+use crate::backup::Views;
 use crate::hooks::plugins::Plugins;
 use crate::hooks::search::Search;
 use crate::told::Told;
@@ -70,6 +72,8 @@ pub struct Api {
     pages: Pages,
     /// `None` where routes are tested without a node.
     plugins: Option<Arc<Plugins>>,
+    /// For backups; `None` likewise.
+    views: Option<Views>,
     bodies: Bodies,
     answers: Answers,
 }
@@ -144,6 +148,7 @@ impl Api {
             unauthorized: Mutex::default(),
             pages,
             plugins: None,
+            views: None,
             bodies,
             answers: Answers::default(),
         }
@@ -172,6 +177,11 @@ impl Api {
     #[must_use]
     pub fn with_plugins(self, plugins: Arc<Plugins>) -> Self {
         Self { plugins: Some(plugins), ..self }
+    }
+
+    #[must_use]
+    pub(crate) fn with_views(self, views: Views) -> Self {
+        Self { views: Some(views), ..self }
     }
 
     #[must_use]

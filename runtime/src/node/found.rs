@@ -1,6 +1,7 @@
 //! Drives [`Founding`] at every start of a node that has peers: until there is a charter, and once around to compare settings.
 
 use super::{NodeConfig, PeerOptions, SLOTS, StartError, announce};
+use crate::backup::restored_from;
 use crate::clock::Clock;
 use crate::console::say;
 use crate::http::{self, Enquiry};
@@ -25,6 +26,8 @@ const ANSWER: Duration = Duration::from_secs(2);
 const CONNECTIONS: usize = 32;
 /// The revision among the settings of a card.
 const REVISION: &str = "cluster.settingsRevision";
+/// Among them until the founding: the backup that the node begins with.
+const BACKUP: &str = "backup";
 
 /// What the rest of the start needs.
 pub(super) struct Founded {
@@ -38,8 +41,9 @@ pub(super) struct Founded {
 /// What was written alone is in no other replica, and what a member wrote alone would contradict the others.
 pub(super) fn check_directory(dir: &DataDir, has_peers: bool) -> Result<(), StartError> {
     let path = dir.path().display();
+    let has_served = dir.has_database() && restored_from(dir.path()).map_err(StartError::Restored)?.is_none();
     match dir.standing() {
-        Standing::Free if has_peers && dir.has_database() => Err(StartError::Cluster(format!(
+        Standing::Free if has_peers && has_served => Err(StartError::Cluster(format!(
             "the data directory {path} has served alone and may hold messages, and a node cannot grow into a cluster yet. Give this node an \
              empty data directory, or start it without --peer, --nodes and --join."
         ))),
@@ -100,6 +104,10 @@ pub(super) async fn found(
     let mut card = Card::new(member, options.plan.clone(), settings.clone(), dir.standing().clone());
     // So nodes are linked only within one revision, and whichever of them leads stores it.
     card.settings.insert(REVISION.to_owned(), config.settings_revision.to_string());
+    if !matches!(dir.standing(), Standing::Founded(_)) {
+        let backup = restored_from(dir.path()).map_err(StartError::Restored)?;
+        card.settings.insert(BACKUP.to_owned(), backup.map_or("no data".to_owned(), |name| format!("backup {name}")));
+    }
     let machine = Founding::new(card, dir.identity().cluster.0)?;
     let (enquiries, mut questions) = Enquiries::new(options.secret.as_bytes(), &seed);
     let (waiting, told) = watch::channel("the node is starting".to_owned());
@@ -110,7 +118,8 @@ pub(super) async fn found(
         Err(e) = enquiries.clone().serve(peer_port, strangers) => return Err(failed(e)),
         Err(e) = http::serve_waiting(api_port, CONNECTIONS, told) => return Err(failed(e)),
     };
-    let card = driver.machine.card().clone();
+    let mut card = driver.machine.card().clone();
+    card.settings.remove(BACKUP);
     dir.check_cluster(config.cluster)?;
     Ok(Founded { state: ClusterState::new(charter, config.settings_revision, settings), card, enquiries, questions })
 }
@@ -184,7 +193,7 @@ impl Driver<'_> {
     }
 
     fn hear(&mut self, card: &Card) -> Result<(), StartError> {
-        if let Some(standing) = self.machine.hear(self.clock.now().mono, card).map_err(name_revision)? {
+        if let Some(standing) = self.machine.hear(self.clock.now().mono, card).map_err(explain)? {
             self.dir.set_standing(standing.clone())?;
         }
         Ok(())
@@ -234,6 +243,16 @@ impl Driver<'_> {
             say(&format!("cluster     {now}"));
             self.waiting.send_replace(now);
         }
+    }
+}
+
+fn explain(unfit: Unfit) -> StartError {
+    match unfit {
+        Unfit::Setting { node, key, here, there } if key == BACKUP => StartError::Restored(format!(
+            "this node begins with {here}, and node {node} with {there}. Restore the same backup into an empty data directory for \
+             every node of the new cluster."
+        )),
+        other => name_revision(other).into(),
     }
 }
 

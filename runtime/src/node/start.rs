@@ -6,6 +6,7 @@ use super::{
     External, Links, Listening, Node, NodeConfig, OnHalt, PeerOptions, SLOTS, announce, of_cluster_slot, stats,
 };
 use crate::access::{Host, Origins, Pages, TrustedProxies};
+use crate::backup::{self, Views};
 use crate::clock::Clock;
 use crate::demo::Demo;
 use crate::hooks::Hub;
@@ -50,6 +51,7 @@ pub enum StartError {
     Listen { what: &'static str, option: &'static str, addr: SocketAddr, error: io::Error },
     Boot(BootError),
     Plugins(String),
+    Restored(String),
     Recorder(io::Error),
     Threads(io::Error),
     Entropy(getrandom::Error),
@@ -80,7 +82,7 @@ impl fmt::Display for StartError {
                     _ => write!(f, "Choose another address with {option}."),
                 }
             }
-            Self::Plugins(why) => f.write_str(why),
+            Self::Plugins(why) | Self::Restored(why) => f.write_str(why),
             Self::Boot(e) => write!(f, "{e}."),
             Self::Recorder(e) => write!(
                 f,
@@ -180,6 +182,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     }
     let expected = member.as_ref().map(|(_, _, founded)| founded.state.clone());
     let charter = expected.as_ref().map(|state| &state.charter);
+    backup::adopt(&dir, charter).map_err(StartError::Restored)?;
     let (identity, incarnation) = (dir.identity(), dir.incarnation());
 
     let inboxes: Vec<Arc<Inbox>> = (0..count).map(|_| Arc::default()).collect();
@@ -301,6 +304,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         .with_settings(config.http_settings.clone())
         .with_cluster(cluster.clone())
         .with_search(search)
+        .with_views(Views::new(storage.clone()))
         .with_hooks(hook_routes(hub.clone(), &config))
         .with_plugins(plugins.clone())
         .with_pages(pages(&config))

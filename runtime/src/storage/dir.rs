@@ -6,6 +6,7 @@
 //! INCARNATION   count of opens, raised durably before anything else happens (cluster-and-raft P8)
 //! floor         what is known to be synced (floor.rs)
 //! PLUGINS       configuration and bindings of plugins, once there are any
+//! RESTORING     names the backup that is being restored; RESTORED from then until the first start (docs/backup.md)
 //! db/           RocksDB
 //! search/       the search index, if search is on (docs/search.md)
 //! ```
@@ -31,9 +32,11 @@ const IDENTITY: &str = "IDENTITY";
 const IDENTITY_COPY: &str = "IDENTITY.copy";
 const INCARNATION: &str = "INCARNATION";
 pub const PLUGINS: &str = "PLUGINS";
-const DB: &str = "db";
+pub const RESTORING: &str = "RESTORING";
+pub const RESTORED: &str = "RESTORED";
+pub(super) const DB: &str = "db";
 const SEARCH: &str = "search";
-const FLOOR: &str = "floor";
+pub(super) const FLOOR: &str = "floor";
 /// Databases of WuKongIM v2, the original server, below its data directory.
 const FOREIGN: [&str; 2] = ["db/wukongimdb", "cluster/logdb"];
 /// All that is ours in a data directory, beside the database.
@@ -186,6 +189,9 @@ struct Found {
 impl Found {
     /// `None`: nobody's yet.
     fn read(dir: &Path) -> Result<Option<Self>, OpenError> {
+        if dir.join(RESTORING).exists() {
+            return Err(OpenError::HalfRestored { path: dir.to_path_buf() });
+        }
         let (first, second) = (read_identity(dir, IDENTITY), read_identity(dir, IDENTITY_COPY));
         let mut mended = Vec::new();
         let copies = [&first, &second].into_iter().filter(|copy| matches!(copy, Ok(Some(_)))).count();
@@ -199,7 +205,7 @@ impl Found {
                 mended.push(format!("{} could not be used ({why}): its copy is, and nothing is lost", file.display()));
                 identity
             }
-            (Ok(None), _) if !dir.join(DB).exists() => return Ok(None),
+            (Ok(None), _) if !dir.join(DB).exists() || dir.join(RESTORED).exists() => return Ok(None),
             (Ok(None), _) => {
                 let why = "it is missing, but there is a database beside it".to_owned();
                 return Err(OpenError::BadFile { path: dir.join(IDENTITY), why });
@@ -253,6 +259,9 @@ impl Held {
             Err(e) if e.kind() == io::ErrorKind::NotFound => None,
             Err(e) => return Err(OpenError::io(format!("open {}", path.join("LOCK").display()))(e)),
         };
+        if path.join(RESTORED).exists() {
+            return Err(OpenError::JustRestored { path: path.to_path_buf() });
+        }
         let none = || OpenError::NoData { path: path.to_path_buf() };
         let found = Found::read(path)?.ok_or_else(none)?;
         Ok(Self { path: path.to_path_buf(), found, _lock: lock })
@@ -283,7 +292,7 @@ fn check_cluster(path: &Path, identity: Identity, asked: Option<ClusterId>) -> R
     })
 }
 
-fn make(path: &Path) -> Result<(), OpenError> {
+pub(super) fn make(path: &Path) -> Result<(), OpenError> {
     if path.is_dir() {
         return Ok(());
     }
@@ -309,7 +318,7 @@ fn refuse_foreign(path: &Path) -> Result<(), OpenError> {
 
 /// The file `LOCK`, held.
 #[derive(Debug)]
-struct Lock(File);
+pub struct Lock(File);
 
 impl Drop for Lock {
     /// Closing is not enough: a child that another thread has just forked shares the lock until it runs its program.
@@ -318,7 +327,7 @@ impl Drop for Lock {
     }
 }
 
-fn lock(dir: &Path) -> Result<Lock, OpenError> {
+pub(super) fn lock(dir: &Path) -> Result<Lock, OpenError> {
     let path = dir.join("LOCK");
     let doing = || format!("lock {}", path.display());
     let mut options = File::options();

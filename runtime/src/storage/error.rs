@@ -27,6 +27,10 @@ pub enum OpenError {
     OtherFormat { path: PathBuf, stored: String, known: u32 },
     /// There is none: the folder is missing, or a server never wrote there.
     NoData { path: PathBuf },
+    /// A restore into it has not ended.
+    HalfRestored { path: PathBuf },
+    /// It is restored and has not served, so it is no node's yet.
+    JustRestored { path: PathBuf },
     /// A small file that says whose the data is cannot be understood.
     BadFile { path: PathBuf, why: String },
     /// Acknowledged data is missing or altered. `mend` is what makes it whole again, and `accept` what accepts the loss, where there is
@@ -104,6 +108,16 @@ impl fmt::Display for OpenError {
                 "{} holds no data of a server. Name the folder that the server uses (dataDir, WK_DATADIR, --data-dir).",
                 path.display()
             ),
+            Self::HalfRestored { path } => write!(
+                f,
+                "{} holds only a part of a backup. Run the same `wukongim restore` again: it goes on where it ended.",
+                path.display()
+            ),
+            Self::JustRestored { path } => write!(
+                f,
+                "{} was restored and has not served yet. Until then `wukongim verify --data-dir` checks it.",
+                path.display()
+            ),
             Self::BadFile { path, why } => write!(
                 f,
                 "{} cannot be used: {why}. Restore this file from a copy of the data directory. Without one the store counts as \
@@ -132,6 +146,12 @@ impl fmt::Display for OpenError {
                 write!(f, "the database in {} does not open: {why}. {remedy}", path.display())
             }
         }
+    }
+}
+
+impl From<OpenError> for String {
+    fn from(error: OpenError) -> Self {
+        error.to_string()
     }
 }
 

@@ -7,6 +7,7 @@
 //! Not built under madsim: there the simulator's disk takes its place.
 
 mod blobs;
+mod bulk;
 mod check;
 mod damage;
 mod dir;
@@ -33,9 +34,10 @@ mod wal;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use bulk::{Bulk, Frozen};
 pub use check::{FileLimit, FreeSpace, SelfCheck, SyncLatency, file_limit, free_space, sync_latency};
-pub(crate) use dir::PLUGINS;
 pub use dir::{ClusterId, DataDir, Identity};
+pub(crate) use dir::{PLUGINS, RESTORED, RESTORING};
 pub use error::{LOST, OpenError};
 pub use options::{Faults, StorageOptions};
 pub use rocks::RocksGauges;

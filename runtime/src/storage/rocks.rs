@@ -266,7 +266,7 @@ fn with_insert_hints(family: Family) -> Options {
     Options::default().get_options_from_string(hints).expect("the pinned RocksDB knows this option")
 }
 
-fn family_options(family: Family, cache: &Cache) -> Options {
+pub(super) fn family_options(family: Family, cache: &Cache) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     table.set_cache_index_and_filter_blocks(true);

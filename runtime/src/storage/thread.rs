@@ -5,6 +5,7 @@
 //! leaves a prefix of whole batches: only the last one can be missing or torn. The check at the next start rests on it
 //! ([`super::wal`]). This is also why lazy persists wait in memory for others, not in the WAL.
 
+use super::bulk::Frozen;
 use super::damage::{Damage, fault_in, fault_of};
 use super::dir::DataDir;
 use super::error::OpenError;
@@ -18,9 +19,10 @@ use super::rocks::{Rocks, RocksGauges};
 use super::shard::ShardStore;
 use super::space::{SpaceWatch, TellSpace};
 use super::stats::{Stats, StorageSample};
+use crate::reactor::ready::lock;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use wukong_core::Completion;
@@ -40,6 +42,8 @@ pub(super) struct Shared {
     pub queue: Queue,
     pub jobs: Arc<Jobs>,
     pub damage: Damage,
+    /// Held for each write, and by whoever holds writes back.
+    writing: Mutex<()>,
     /// Persists of each shard that are in the database.
     pub written: Box<[AtomicU64]>,
 }
@@ -81,6 +85,7 @@ impl Storage {
             stats: Stats::default(),
             queue: Queue::new(options.queue_ops_max, options.queue_bytes_max),
             jobs,
+            writing: Mutex::default(),
             written: (0..shards).map(|_| AtomicU64::new(0)).collect(),
             options,
         });
@@ -142,6 +147,12 @@ impl Storage {
             notices.push(("damaged", text.to_owned()));
         }
         notices
+    }
+
+    /// The database as it is now. Nothing more is written while the guard lives.
+    pub(crate) fn freeze(&self) -> (Frozen<'_>, MutexGuard<'_, ()>) {
+        let hold = lock(&self.shared.writing);
+        (Frozen::of(&self.shared.rocks), hold)
     }
 
     /// Reads and compactions that met damage.
@@ -275,7 +286,10 @@ impl Writer {
     /// False when there was no row to write.
     fn write(&mut self, round: &[Persist]) -> Result<bool, StoreFault> {
         let start = Instant::now();
-        let written = match self.shared.rocks.write(round.iter().map(|p| &p.batch)) {
+        let writing = lock(&self.shared.writing);
+        let written = self.shared.rocks.write(round.iter().map(|p| &p.batch));
+        drop(writing);
+        let written = match written {
             Ok(written) => written,
             Err(e) => return Err(self.fail("write to the database", e.as_ref(), fault_of(&e))),
         };

@@ -94,6 +94,24 @@ impl Records {
         file::replace(dir, PLUGINS, file::seal(&text).as_bytes()).map_err(|e| e.to_string())
     }
 
+    /// Those of a backup may come from a node alone and serve a cluster, or the other way round. All nodes get the same result.
+    pub fn adopt(dir: &Path, alone: bool) -> Result<(), String> {
+        let found = Self::read(dir)?;
+        let mut records = found.clone();
+        if alone {
+            records.shared = Shared::default();
+        } else if found.shared.is_unused() {
+            let mut made =
+                Vec::from_iter(found.installed.iter().map(|(no, p)| (p.updated_ms, Key::Config { no: no.clone() })));
+            for (no, bots) in &found.bindings {
+                made.extend(bots.iter().map(|(uid, at)| (*at, Key::Binding { no: no.clone(), uid: uid.clone() })));
+            }
+            made.sort_by_key(|(at, _)| *at);
+            made.into_iter().for_each(|(at, key)| records.shared.set(0, at, key.clone(), found.values(&key)));
+        }
+        if records == found { Ok(()) } else { records.write(dir) }
+    }
+
     /// A plugin has started, for the first time or again.
     pub fn install(&mut self, info: PluginInfo, file: Option<String>, alone: bool) -> Result<(), String> {
         let now = now_ms();

@@ -2,7 +2,7 @@
 
 use super::super::body::text_list;
 use super::super::clock_text::elapsed;
-use super::super::cluster::{About, Cluster, Enquiry};
+use super::super::cluster::{About, Cluster, Enquiry, Packed};
 use super::super::metrics::Metric;
 use super::{Addresses, Answer, Api, Failed, Members, Params, Table, answer, done, hooks, node, plugins, search};
 use crate::node::SLOTS;
@@ -55,6 +55,9 @@ pub async fn answer_enquiry(api: &Api, cluster: &Cluster, question: &[u8]) -> By
             Enquiry::Connz(query) => yes(node::connections(api, &params(&query)).await?),
             Enquiry::Varz(query) => yes(node::figures(api, &params(&query)).await),
             Enquiry::End { uid, conn_id, kick } => node::end_here(api, &uid, conn_id, kick).await.map(yes)?,
+            Enquiry::Backup(request) => {
+                yes(Packed::of(&super::backup::views(api)?.answer(request).await.map_err(Failed::new)?))
+            }
             Enquiry::Hooks => yes(hooks::States::here(api).await?),
             Enquiry::Index(sent) => search::search(api)?.add_sent(sent).await.map(yes)?,
             Enquiry::Owed(to) => yes(search::search(api)?.owed_here(to).await?),

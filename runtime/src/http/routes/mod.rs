@@ -1,5 +1,6 @@
 //! One handler per route, and the table of them (http-api 3).
 
+mod backup;
 mod bench;
 mod channels;
 mod cluster;
@@ -97,6 +98,7 @@ pub(super) fn table(api: &Api) -> Table {
         channels::routes,
         lookups::routes,
         describe::routes,
+        backup::routes,
         hooks::routes,
         conversations::routes,
         plugins::routes,

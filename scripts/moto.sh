@@ -1,0 +1,21 @@
+#!/usr/bin/env bash
+# Installs moto, the stand-in for S3 of tests/backup.rs, into a virtual environment in WUKONG_CACHE, and prints the Python that has it.
+# Safe to interrupt, and to start twice.
+set -euo pipefail
+
+pins="$(dirname "${BASH_SOURCE[0]}")/../tests/backup/requirements.txt"
+cache="${WUKONG_CACHE:-${HOME:?set HOME or WUKONG_CACHE}/.cache/wukongim}"
+environment="$cache/moto-$(cksum <"$pins" | cut -d' ' -f1)"
+die() { printf 'moto: error: %s\n' "$*" >&2; exit 2; }
+
+mkdir -p "$cache"
+exec 9>"$cache/moto.lock"
+flock 9
+if [ ! -e "$environment/.installed" ] || [ ! -x "$environment/bin/python" ]; then
+    echo "moto: a virtual environment in $environment (once)" >&2
+    python3 -m venv --clear "$environment" >&2 || die "python3 -m venv failed (above). On Debian: apt-get install python3-venv"
+    "$environment/bin/python" -m pip install --quiet --disable-pip-version-check --only-binary :all: --no-deps --no-compile \
+        -r "$pins" >&2 || die "pip install failed (above)"
+    touch "$environment/.installed"
+fi
+echo "$environment/bin/python"
