@@ -256,7 +256,7 @@ fn damage_of_any_file_is_found_and_a_full_backup_mends_it() {
 
 #[test]
 fn a_backup_is_for_this_machine_or_for_the_manager() {
-    let open = Server::start(options().env("WK_ALLOWEDORIGINS", "*"));
+    let open = Server::start(options().env("WK_ALLOWEDORIGINS", "http://localhost"));
     for path in ["/backup/begin", "/backup/read", "/backup/end"] {
         for header in [("X-Forwarded-For", "203.0.113.7"), ("Origin", "http://localhost")] {
             let answer = open.api().raw("POST", path, &[header], "{}");

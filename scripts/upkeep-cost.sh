@@ -1,0 +1,79 @@
+#!/usr/bin/env bash
+# What upkeep costs a full server: how long backup, restore and verify take, and the latencies of `pairs` (W1) meanwhile.
+# RATE (5000), PAIRS (1000) and QUIET (20 seconds) change the load. The data lies below DIR (.), which needs room for it four times.
+set -euo pipefail
+export LC_ALL=C
+binary=${1:?usage: scripts/upkeep-cost.sh BINARY [MESSAGES]}
+messages=${2:-10000000} rate=${RATE:-5000} pairs=${PAIRS:-1000} quiet=${QUIET:-20}
+work=$(mktemp -d "${DIR:-.}/upkeep-cost.XXXXXX")
+data=$work/store/data
+trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$work"' EXIT
+
+row() { printf '%-28s %s\n' "$1" "$2"; }
+size() { du -sm "$1" | awk '{print $1 " MiB"}'; }
+die() { cat "$1" >&2; exit 1; }
+
+# timed NAME COMMAND...: leaves its whole seconds in `took`.
+timed() {
+    local begun=$EPOCHREALTIME seconds
+    "${@:2}" >"$work/out" 2>"$work/errors" || { cat "$work/out" >&2; die "$work/errors"; }
+    seconds=$(awk -v from="$begun" -v to="$EPOCHREALTIME" 'BEGIN {printf "%.1f", to - from}')
+    took=$((${seconds%.*} + 1))
+    row "$1" "$seconds s  $(tail -n 1 "$work/out")"
+}
+
+# start DIR: sets `server` and `http`.
+start() {
+    rm -f "$work/ready"
+    WK_EXTERNAL_IP=127.0.0.1 "$binary" run --data-dir "$1" --ready-file "$work/ready" \
+        --tcp-addr 127.0.0.1:0 --ws-addr 127.0.0.1:0 --http-addr 127.0.0.1:0 >"$work/server.log" 2>&1 &
+    server=$!
+    for _ in {1..6000}; do
+        [[ ! -s $work/ready ]] && kill -0 "$server" 2>/dev/null || break
+        sleep 0.05
+    done
+    http=$(grep -oP '"http": ?"\K[^"]+' "$work/ready") || die "$work/server.log"
+}
+stop() { kill "$server"; wait "$server"; }
+
+# under_load NAME SECONDS [COMMAND...]: measures W1 for so long, and begins the command with the measured window.
+under_load() {
+    local load warmup=3
+    : >"$work/w1"
+    "$binary" bench --workload pairs --http "$http" --no-pin --pairs "$pairs" --rate "$rate" --warmup $warmup --seconds "$2" >"$work/w1" 2>&1 &
+    load=$!
+    if (($# > 2)); then
+        # The load generator prints a line each second.
+        until (($(grep -c 'P99 so far' "$work/w1") >= warmup)) || ! kill -0 "$load" 2>/dev/null; do sleep 0.1; done
+        timed "$1" "${@:3}"
+    fi
+    wait "$load" || die "$work/w1"
+    row "W1, $1" "$(awk '/^(SENDACK|RECV) / {printf "%s P50 %s, P99 %s ms; ", $1, $3, $5}' "$work/w1")$2 s at $rate/s"
+}
+
+timed fill "$binary" bench --workload restart --self-host --no-pin --store "$work/store" --repeat 1 \
+    --messages "$messages" --channels $((messages < 100000 ? messages / 100 + 1 : 1000))
+row data "$messages messages, $(size "$data")"
+start "$data"
+
+# Load only slows a backup down, so a window as long as it takes alone lies within it, but for the rounding to seconds.
+backup=("$binary" backup "$work/backups" --http "$http")
+timed "backup, alone" "${backup[@]}"
+full=$took
+timed "incremental, alone" "${backup[@]}"
+incremental=$took
+rm -r "$work/backups"
+under_load quiet "$quiet"
+under_load backup "$full" "${backup[@]}"
+under_load incremental "$incremental" "${backup[@]}"
+row "server's memory at most" "$(awk '/^VmHWM/ {print int($2 / 1024) " MiB"}' "/proc/$server/status")"
+stop
+
+timed restore "$binary" restore "$work/backups" --data-dir "$work/restored"
+timed verify "$binary" verify "$work/backups"
+timed "verify, with the directory" "$binary" verify "$work/backups" --data-dir "$work/restored"
+timed "first start" start "$work/restored"
+under_load restored "$quiet"
+stop
+row sizes "repository $(size "$work/backups"), restored $(size "$work/restored")"
+rm -r "$work/backups" "$work/restored"
