@@ -104,6 +104,8 @@ sim: compilers ## simulated worlds: make sim SEEDS=10000
 	$(ENV) $(SIM) -- sweep --seeds $(SEEDS) --jobs 2 $(SIM_ARGS)
 	$(ENV) $(SIM) -- raft sweep --seeds $(SEEDS) --jobs 2 $(SIM_ARGS)
 	$(ENV) $(SIM) -- sweep --nodes 3 --seeds $(CLUSTER_SEEDS) --jobs 2 $(SIM_ARGS)
+	$(ENV) $(SIM) -- sweep --retention --seeds $(CLUSTER_SEEDS) --jobs 2 $(SIM_ARGS)
+	$(ENV) $(SIM) -- sweep --retention --nodes 3 --seeds $(CLUSTER_SEEDS) --jobs 2 $(SIM_ARGS)
 	$(ENV) $(SIM) -- sweep --nodes 2 --seeds $(FEW_SEEDS) --jobs 2 $(SIM_ARGS)
 	$(ENV) $(SIM) -- sweep --nodes 4 --seeds $(FEW_SEEDS) --jobs 2 $(SIM_ARGS)
 

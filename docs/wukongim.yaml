@@ -143,6 +143,11 @@ search:
 storage:
   #reserve: 512MiB
 
+# The rules are set over HTTP (retention.md). How often they are enforced, and how long a deleted message stays on the disk, unread.
+retention:
+  #interval: 1h
+  #pruneDelay: 5m
+
 # Routes for load generators. Not for production.
 bench:
   #apiEnable: false

@@ -3,6 +3,7 @@
 mod admit;
 mod forward;
 pub mod hooks;
+pub mod retention;
 
 pub(crate) use admit::check_batch;
 pub(crate) use forward::Repeat;
@@ -18,6 +19,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use hooks::{HookReport, HookRequest};
+use retention::{RetentionAnswer, RetentionRequest};
 use serde::{Deserialize, Serialize};
 use wukong_proto::{Flags, ReasonCode, Setting, Text};
 
@@ -87,6 +89,8 @@ pub enum ApiRequest {
     ReadableChannels { uid: Text, only: Option<ChannelKey> },
     /// That node is to lead the slot. Done: it does, and the balance leaves the slot there for as long as it does.
     TransferSlot { slot: SlotId, to: NodeId },
+    /// Rules of retention, and what deletes messages and users.
+    Retention(Box<RetentionRequest>),
 }
 
 /// A message that a back end sends (http-api 4.1). Without `check` the sender acts as the system device: lists are not asked, flags are.
@@ -239,6 +243,7 @@ pub enum ApiAnswer {
     /// Lanes by the seq of their last event, and whether there are more.
     Events(Vec<Lane>, bool),
     Hooks(Box<HookReport>),
+    Retention(Box<RetentionAnswer>),
 }
 
 /// Events of messages that have any, or may have, by message id (http-api 5.4). Text that is in memory stands over what is stored.
@@ -304,6 +309,8 @@ pub struct MessagePage {
     pub start: u64,
     pub end: u64,
     pub more: bool,
+    /// All messages up to this seq are deleted. 0 also if the page lies above all deleted ones.
+    pub deleted_to: u64,
     /// The channel's stored id, which the message objects of the answer are made from (http-api 2.7).
     pub channel_id: Text,
     pub channel_type: u8,
@@ -349,6 +356,8 @@ impl ApiRequest {
             | Self::EventSync(_)
             | Self::EndConn { .. } => false,
             Self::Hooks(request) => matches!(request, HookRequest::Replay { .. }),
+            // It is the way to more space.
+            Self::Retention(_) => false,
             Self::Send(send) => !send.flags.no_persist(),
             Self::SendBatch { flags, .. } => !flags.no_persist(),
             Self::SetToken { .. }
@@ -436,6 +445,7 @@ impl ApiRequest {
             Self::EventSync(q) => stored(&q.from_uid, &q.channel_id, q.channel_type),
             Self::MessageSync(q) => stored(&q.login_uid, &q.channel_id, q.channel_type),
             Self::TransferSlot { slot, .. } => *slot,
+            Self::Retention(request) => request.slot(slots),
             Self::DeleteChannel { channel_id, .. } => of(channel_id),
             Self::Hooks(HookRequest::State { .. }) => SlotId(0),
             Self::Hooks(HookRequest::Letters { slot, .. } | HookRequest::Channels { slot, .. }) => *slot,

@@ -70,6 +70,8 @@ pub struct ShardConfig {
     pub audit_every: Duration,
     /// The same after something is new (`limits::AUDIT_SOON`).
     pub audit_soon: Duration,
+    /// For so long at least the rows of a deleted message stay, so that a resend finds it. None: they stay for good.
+    pub prune_delay: Option<Duration>,
     /// Bytes waiting to be written from which on a connection is lagging, and beyond which it is closed (`limits::OUTBOUND_LAGGING`,
     /// `limits::OUTBOUND_BYTES_MAX`).
     pub outbound_lagging: usize,
@@ -121,6 +123,7 @@ impl Default for ShardConfig {
             link_pause: limits::LINK_DATA_PAUSE,
             audit_every: limits::AUDIT_EVERY,
             audit_soon: limits::AUDIT_SOON,
+            prune_delay: None,
             outbound_lagging: limits::OUTBOUND_LAGGING,
             outbound_max: limits::OUTBOUND_BYTES_MAX,
             missed_max: limits::MISSED_MAX,

@@ -114,6 +114,9 @@ counters! {
     reads_unproven,
     /// Logs of deleted generations that were here.
     generations_ended,
+    /// Deleted messages whose rows went; tombstones that followers were given in the place of such messages.
+    messages_pruned,
+    tombstones_sent,
     slot_entries,
     /// Rounds in which the leader of a slot had a majority confirm it, for all reads of a drain.
     slot_confirmations,

@@ -273,6 +273,10 @@ pub const AUDIT_ANSWER: Duration = Duration::from_secs(60);
 pub const AUDIT_WAKE: Duration = Duration::from_millis(2);
 /// Rows of a deleted log that go at once: between two such steps others read and write.
 pub const PURGE_ROWS: u32 = 256;
+/// Messages that one step of a deletion looks at, and rows that it reads at once.
+pub const DELETE_PAGE: usize = 1_024;
+/// Runs of deleted messages in one log, beside that at its beginning: beyond it a deletion is refused. They are one row, of some 300 KiB then.
+pub const HOLES_MAX: usize = 100_000;
 /// What waits for a replica that is being loaded: more is lost, and repeated by its sender.
 pub const EARLY_INPUTS_MAX: usize = 16;
 /// Entries between two head rows of a channel: bounds what activation reads.
@@ -694,6 +698,7 @@ const _: () = {
     assert!(IDLE.as_secs() >= 150, "clients ping every 120 s at the slowest");
     assert!(CALL.as_secs() >= OWED_ACK.as_secs());
     assert!(LOAD_POINTS_MAX >= READ_SET_MAX);
+    assert!(3 * DELETE_PAGE <= READ_SET_MAX);
     // Each of two clocks may be off by two in a hundred.
     assert!(LEASE_OUT.as_millis() * 98 >= LEASE.as_millis() * 102);
     assert!(LEASE_OUT_AFTER_ELECTION.as_millis() * 98 >= (LEASE_DOUBT.as_millis() + LEASE.as_millis()) * 102);

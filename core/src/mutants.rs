@@ -359,9 +359,64 @@ pub enum Mutant {
     DeadLetterNotAwaited,
     /// Bots are told of messages before the shard knows which senders are system accounts.
     BotsBeforeSystemAccounts,
+    /// A channel in memory does not hear that some of it is deleted.
+    WarmChannelShowsDeleted,
+    /// A quiet read does not ask what is deleted.
+    QuietReadShowsDeleted,
+    /// Whoever names a deleted message is given it.
+    DeletedFound,
+    /// Deleted messages between two others are returned with them.
+    DeletedReadAlong,
+    /// Deleted messages count towards the limit of a page.
+    HolesFillPages,
+    /// A rule counts deleted messages among those that it keeps.
+    HolesCountAsKept,
+    /// The rule for all holds also where a channel has its own.
+    OwnRuleIgnored,
+    /// A clock that jumps ahead makes messages old.
+    AgeByCalendarAlone,
+    /// A message that has not expired when it is looked at is never looked at again.
+    ExpiringForgotten,
+    /// The events of a deleted message stay.
+    EventsOutliveMessage,
+    /// Rows go without their delay.
+    PrunedAtOnce,
+    /// A replica prunes, or notes as pruned, what it has not handed on or does not have yet.
+    PrunedAheadOfReplica,
+    /// Rows between two deleted messages go with them.
+    PrunedBetweenHoles,
+    /// A dedup row goes although it names a newer message by now.
+    PruneTakesNewerKey,
+    /// A process does not look for what the one before left unpruned.
+    PruningEndsWithProcess,
+    /// Deletions that come in a snapshot are not pruned.
+    SnapshotNotPruned,
+    /// A follower that lacks pruned messages is given nothing.
+    HolesNotFilled,
 }
 
 impl Mutant {
+    /// Those that worlds of three nodes notice in which messages are deleted.
+    pub const RETENTION: [Self; 17] = [
+        Self::WarmChannelShowsDeleted,
+        Self::QuietReadShowsDeleted,
+        Self::DeletedFound,
+        Self::DeletedReadAlong,
+        Self::HolesFillPages,
+        Self::HolesCountAsKept,
+        Self::OwnRuleIgnored,
+        Self::AgeByCalendarAlone,
+        Self::ExpiringForgotten,
+        Self::EventsOutliveMessage,
+        Self::PrunedAtOnce,
+        Self::PrunedAheadOfReplica,
+        Self::PrunedBetweenHoles,
+        Self::PruneTakesNewerKey,
+        Self::PruningEndsWithProcess,
+        Self::SnapshotNotPruned,
+        Self::HolesNotFilled,
+    ];
+
     /// Those that several nodes are needed to notice, except those that tests in `core/tests/` catch.
     pub const CLUSTER: [Self; 25] = [
         Self::TruncateKeepsDedupRows,

@@ -77,6 +77,8 @@ pages! {
     sweep = limits::SWEEP_ROWS,
     /// Rows of a deleted log that go at once.
     purge = limits::PURGE_ROWS,
+    /// Messages or rows that one step of a deletion looks at.
+    delete = limits::DELETE_PAGE,
     /// Channels that a stop brings to rest in one write.
     seal = limits::SEAL_BATCH,
     /// Head rows that are read at once to compare settled channels, and rows of one answer about them.

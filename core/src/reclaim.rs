@@ -134,6 +134,11 @@ impl<J: Job> Reclaimer<J> {
         self.go_on(ctx);
     }
 
+    /// The job whose turn it is.
+    pub fn first_mut(&mut self) -> Option<&mut J> {
+        self.jobs.front_mut()
+    }
+
     /// Whether it is the turn of this job.
     pub fn is_first(&self, id: JobId) -> bool {
         self.jobs.front().is_some_and(|j| j.id() == id)

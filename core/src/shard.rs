@@ -349,6 +349,8 @@ impl Shard {
             }
             LoadWaiter::Doomed => channels.on_doomed(ctx, found),
             LoadWaiter::DoomedRows(id, no) => channels.on_doomed_rows(ctx, SlotId(id), ChannelNo(no), found),
+            LoadWaiter::Prune => channels.on_prune_list(ctx, found),
+            LoadWaiter::PruneRows(slot, generation) => channels.on_prune_rows(ctx, (slot, generation), found),
             LoadWaiter::Heads(load) => channels.on_head_rows(ctx, load, found),
             LoadWaiter::Read(ticket) => channels.on_read_rows(ctx, slots, ticket, found),
             LoadWaiter::Call(call) => self.with_calls(|calls, m| calls.on_rows(m, call, found)),
@@ -421,7 +423,7 @@ impl Shard {
         for slot in core::mem::take(&mut self.slots.replaced) {
             match self.cluster.as_mut().filter(|cluster| cluster.id() == slot) {
                 Some(cluster) => cluster.read(&mut self.ctx),
-                None => self.channels.on_replaced(slot),
+                None => self.channels.on_replaced(&mut self.ctx, slot),
             }
         }
         for follower in core::mem::take(&mut self.slots.restored_followers) {
@@ -483,8 +485,12 @@ impl Shard {
 
     /// Calls, with the machines that they use.
     fn with_calls<R>(&mut self, run: impl FnOnce(&mut Calls, &mut Machines<'_>) -> R) -> R {
+        let unpruned = self.channels.unpruned();
         let Self { ctx, conns, users, slots, outbox, system, grants, calls, feeds, checks, .. } = self;
-        run(calls, &mut Machines { ctx, slots, ids: &mut conns.ids, outbox, users, system, grants, feeds, checks })
+        run(
+            calls,
+            &mut Machines { ctx, slots, ids: &mut conns.ids, outbox, users, system, grants, feeds, checks, unpruned },
+        )
     }
 
     /// A slot command changed what others keep in memory. They forget it before the change is answered.
@@ -509,6 +515,7 @@ impl Shard {
                     self.sweep.add(ctx, slots, slot, generation, dead);
                 }
             }
+            Touched::Deletions { channel, generation } => channels.on_deletions(ctx, &channel, (slot, generation)),
             Touched::Debts(changed) => self.feeds.on_debts(ctx, slot, changed),
             Touched::System if tells => self.system.read(ctx),
             Touched::System => {}
@@ -543,6 +550,8 @@ impl Shard {
                 Timer::Audit => self.audits.on_timer(&mut Around { ctx, slots, channels }),
                 Timer::Heads => channels.on_heads_timer(ctx, slots),
                 Timer::Doomed => channels.on_doomed_timer(ctx),
+                Timer::Prune => channels.on_prune_timer(ctx),
+                Timer::PruneDelay => channels.on_prune_delay(ctx),
                 Timer::Debts => channels.on_debts_timer(),
                 Timer::Pushes => channels.on_pushes_timer(ctx),
                 Timer::Acceptance => self.cluster_pusher.on_timer(ctx, slots),

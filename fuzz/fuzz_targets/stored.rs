@@ -188,6 +188,7 @@ fn assignment(f: &mut Feed<'_>) -> Assignment {
         voters_out: replicas(f),
         learners: replicas(f),
         retention_floor: f.number(),
+        has_deletions: false,
         deleted: f.flag(),
         last_seq: f.number(),
     }

@@ -40,6 +40,8 @@ pub mod reactor;
 #[cfg(not(madsim))]
 pub mod recorder;
 #[cfg(not(madsim))]
+pub mod retention;
+#[cfg(not(madsim))]
 pub mod storage;
 mod told;
 #[cfg(not(madsim))]

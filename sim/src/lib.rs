@@ -23,6 +23,7 @@ pub mod model;
 pub mod oracle;
 pub mod raft;
 pub mod report;
+pub mod retention;
 pub mod rng;
 pub mod run;
 #[cfg(madsim)]

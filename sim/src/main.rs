@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 use wukong_sim::cli::doctor::{What, doctor, trace};
 use wukong_sim::cli::seeds::{Sweep, number};
-use wukong_sim::cli::sweep::sweep;
+use wukong_sim::cli::sweep::{With, sweep};
 use wukong_sim::cli::{load, mutants, raft, replay, show, shrink, speed};
 use wukong_sim::scenario::line::Value;
 use wukong_sim::scenario::plan;
@@ -35,9 +35,8 @@ enum Command {
         /// Of so many nodes
         #[arg(long, default_value_t = 1)]
         nodes: u8,
-        /// With receivers and checkers, as in `sweep --hooks`
-        #[arg(long)]
-        hooks: bool,
+        #[command(flatten)]
+        with: With,
         /// Tell what happens within a span such as 3s..4500ms: faults, links, leaders, far mail, calls, and what clients say and hear
         #[arg(long, value_parser = <(u64, u64) as Value>::parse)]
         story: Option<(u64, u64)>,
@@ -57,9 +56,8 @@ enum Command {
         /// Of so many nodes each
         #[arg(long, default_value_t = 1)]
         nodes: u8,
-        /// Every world has receivers and checkers, not a third of them
-        #[arg(long)]
-        hooks: bool,
+        #[command(flatten)]
+        with: With,
         #[command(flatten)]
         how: Sweep,
     },
@@ -139,10 +137,10 @@ enum Command {
 
 fn main() -> ExitCode {
     let good = match Args::parse().command {
-        Command::Run { file, seed, events, nodes, hooks, story, text, all } => {
-            run(file, (nodes, seed, events, hooks), Mode { story, ..Mode::default() }, text, all)
+        Command::Run { file, seed, events, nodes, with, story, text, all } => {
+            run(file, (nodes, seed, events, with), Mode { story, ..Mode::default() }, text, all)
         }
-        Command::Sweep { seeds, events, nodes, hooks, how } => sweep(seeds, events, nodes, hooks, how),
+        Command::Sweep { seeds, events, nodes, with, how } => sweep(seeds, events, nodes, with, how),
         Command::Replay { file, all, print_from, print_to } => {
             replay(&file, Mode { print: print_from.map(|f| (f, print_to)), ..Mode::default() }, all)
         }
@@ -173,15 +171,14 @@ fn said(result: Result<(), String>) -> bool {
 
 fn run(
     file: Option<PathBuf>,
-    (nodes, seed, events, hooks): (u8, u64, u64, bool),
+    (nodes, seed, events, with): (u8, u64, u64, With),
     mode: Mode,
     text: bool,
     all: bool,
 ) -> bool {
     let scenario = match &file {
         Some(path) => load(path),
-        None if hooks => Ok(plan::generate_on(nodes, seed, events).with_hooks()),
-        None => Ok(plan::generate_on(nodes, seed, events)),
+        None => Ok(with.added(plan::generate_on(nodes, seed, events))),
     };
     match scenario {
         Ok(scenario) if text => {

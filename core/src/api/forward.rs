@@ -1,6 +1,7 @@
 //! Where in a cluster a call is served, and what may be done when its answer is lost (cluster-and-raft 4.24).
 
 use super::hooks::HookRequest;
+use super::retention::RetentionRequest;
 use super::{ApiAnswer, ApiRequest};
 use crate::error::Refusal;
 use crate::ids::SlotId;
@@ -22,6 +23,7 @@ impl ApiRequest {
     pub fn served_by(&self, slots: u16) -> Option<SlotId> {
         match self {
             Self::EndConn { .. } | Self::Hooks(HookRequest::State { .. }) => None,
+            Self::Retention(request) if matches!(**request, RetentionRequest::Local { .. }) => None,
             // Each part goes to a leader of its own, and would be forwarded twice.
             Self::OnlineStatus { .. } | Self::SendBatch { .. } => None,
             _ => Some(self.slot(slots)).filter(|slot| slot.0 < slots),
@@ -37,6 +39,11 @@ impl ApiRequest {
             Self::SendBatch { .. }
             | Self::CommandSync { .. }
             | Self::Hooks(HookRequest::Retry(_) | HookRequest::Drop(_)) => Repeat::Never,
+            Self::Retention(request)
+                if matches!(**request, RetentionRequest::SetRule { .. } | RetentionRequest::Forget { .. }) =>
+            {
+                Repeat::Never
+            }
             _ if self.writes() => Repeat::Never,
             _ => Repeat::Freely,
         }
@@ -59,6 +66,7 @@ impl ApiRequest {
             | Self::AppendEvent(_)
             | Self::EventSync(_)
             | Self::TransferSlot { .. }
+            | Self::Retention(_)
             | Self::Hooks(_) => true,
             Self::SetToken { .. }
             | Self::QuitDevices { .. }

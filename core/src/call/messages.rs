@@ -71,8 +71,16 @@ impl Messages {
             Shape::Last => (0, answer.last, false),
         };
         let (channel_id, channel_type) = (self.channel.id, self.channel.kind);
-        let page =
-            MessagePage { start, end, more, channel_id, channel_type, messages: answer.records, events: answer.events };
+        let page = MessagePage {
+            start,
+            end,
+            more,
+            deleted_to: answer.deleted_to,
+            channel_id,
+            channel_type,
+            messages: answer.records,
+            events: answer.events,
+        };
         Ok(Next::Answer(ApiAnswer::Messages(page)))
     }
 }
@@ -82,6 +90,6 @@ fn more(query: &MessageSync, answer: &ReadAnswer) -> bool {
     let bound = if query.up { last + 1 } else { first.saturating_sub(1) };
     // The window ended at the bound that the caller gave: there is nothing more inside it.
     let at_bound = query.end != 0 && bound == query.end;
-    let at_first = !query.up && bound == 0;
+    let at_first = !query.up && bound <= answer.deleted_to;
     answer.full && !at_bound && !at_first
 }

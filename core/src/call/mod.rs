@@ -3,17 +3,20 @@
 mod commands;
 mod conversations;
 mod cursor;
+mod deletion;
 mod devices;
 mod events;
 mod hooks;
 mod lists;
 mod messages;
 mod readable;
+mod retention;
 mod send;
 mod several;
 
 pub use send::Ack;
 
+use crate::api::retention::Stage;
 use crate::api::{ApiAnswer, ApiRequest, EventAnswer, EventRequest, EventSync, SendRequest, Sent};
 use crate::conn::ids::Ids;
 use crate::ctx::{Ctx, LoadWaiter, Timer};
@@ -77,6 +80,8 @@ enum Task {
     /// A message that is stored, while its session is.
     Registered(Sent),
     Hooks(Box<hooks::Waiting>),
+    Retention(retention::Waiting),
+    Deleting(Box<deletion::Deleting>),
 }
 
 #[derive(Clone, Debug)]
@@ -96,6 +101,8 @@ pub struct Machines<'a> {
     pub grants: &'a mut Grants,
     pub feeds: &'a Feeds,
     pub checks: &'a Checks,
+    /// Logs that have rows of deleted messages.
+    pub unpruned: usize,
 }
 
 /// Calls in flight at this shard.
@@ -294,6 +301,7 @@ impl Calls {
             }
             ApiRequest::EventSync(query) => events::sync(m, call, query),
             ApiRequest::TransferSlot { slot, to } => stay(m, slot, to),
+            ApiRequest::Retention(request) => retention::begin(m, call, *request),
             ApiRequest::Hooks(request) => hooks::begin(m, call, request),
             ApiRequest::DeleteChannel { channel_id, channel_type } => {
                 delete_channel(m, call, ChannelKey { id: channel_id, kind: channel_type })
@@ -349,6 +357,8 @@ impl Calls {
             // The message is stored: Busy would say that nothing was done.
             Task::Registered(_) if *outcome == Outcome::Stale => Err(Refusal::Timeout),
             Task::Registered(sent) => settled(outcome).map(|()| Next::Answer(ApiAnswer::Sent(sent))),
+            Task::Retention(waiting) => waiting.applied(outcome),
+            Task::Deleting(step) => step.applied(outcome),
             Task::Hooks(_) => hooks::applied(outcome),
             Task::List(list) => list.applied(m, call, outcome),
             Task::System => settled(outcome).map(|()| {
@@ -365,6 +375,8 @@ impl Calls {
             Task::List(list) => list.on_record(m, call, found),
             Task::ReadList(r) => r.on_rows(m, call, found),
             Task::Hooks(waiting) => waiting.on_rows(m, call, found),
+            Task::Retention(waiting) => waiting.on_rows(m, call, found),
+            Task::Deleting(step) => step.on_rows(m, call, found),
             Task::Check(request) => send::on_sender(m, call, *request, found),
             Task::ReadChannel => lists::on_channel(found),
             Task::Conversations(sync) => sync.on_rows(m, call, found),
@@ -383,6 +395,7 @@ impl Calls {
             Task::Messages(task) => task.on_read(*answer),
             Task::Conversations(sync) => sync.on_read(m, call, part, answer),
             Task::Hooks(waiting) => waiting.on_read(m, call, *answer),
+            Task::Deleting(step) => step.on_read(m, call, &answer),
             Task::Cursor(cursor) => cursor.on_read(m, call, &answer),
             Task::List(list) => list.on_read(m, call, part, &answer),
             Task::Commands(sync) => sync.on_read(m, &mut calls.newest_syncs, call, part, *answer),
@@ -402,6 +415,7 @@ impl Calls {
     /// Nobody goes by what a call made void any more.
     pub fn on_forgotten(&mut self, m: &mut Machines<'_>, call: u64) {
         self.go_on(m, call, |_, _, task| match task {
+            Task::Deleting(step) => step.go_to(Stage::Done),
             Task::Forget => Ok(Next::Answer(ApiAnswer::Done)),
             other => Ok(Next::Wait(other)),
         });

@@ -1,10 +1,10 @@
 //! From cold to taking part: the head row, the shape of the log and its tail; and where the slot's leader is, what the slot's
 //! tables say (cluster-and-raft 4.18, 4.19).
 
-use super::policy::original;
 use super::{Channel, Channels, Phase};
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::error::{Refusal, StoreFault};
+use crate::ids::channel::original;
 use crate::ids::{ChannelKey, ChannelNo, Epoch, Position, slot_of};
 use crate::limits;
 use crate::mutants::Mutant;
@@ -282,7 +282,9 @@ impl Channel {
         if ready {
             self.directory.learn_ready();
         }
-        self.control.learn(assignment.as_ref().map(Assignment::decode).transpose()?);
+        let assignment = assignment.as_ref().map(Assignment::decode).transpose()?;
+        self.head.note_deletions(assignment.as_ref().is_some_and(|a| a.has_deletions));
+        self.control.learn(assignment);
         Ok(())
     }
 
@@ -338,6 +340,7 @@ impl Channel {
                     self.appended.note_time(&record);
                     // The head row, and with it the senders' last seqs, may be older than this entry.
                     self.head.sent(&record.from_uid, last, self.head.row().hw);
+                    self.head.note_lifetime(last, record.expire);
                     self.loading.tail.entries.push(Entry { index: last, epoch: record.epoch, body: Body::Data(row) });
                 }
             }

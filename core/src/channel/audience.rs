@@ -1,4 +1,5 @@
 //! Reads of a log in which some messages have an audience (semantics 4.11.7): its viewer reads it as if those for others were not there.
+//! So does everybody with messages that are deleted (6.9).
 //!
 //! The index says which seqs are hidden, so that a page is full however many lie between its messages, and no message is read to be
 //! counted. A read that stays above the last such message, which the head row knows, does not come here.
@@ -10,6 +11,7 @@ use crate::ids::{ChannelNo, SlotId};
 use crate::limits;
 use crate::mail::{ReadAnswer, ReadJob, Want};
 use crate::mutants::Mutant;
+use crate::store::retention::SeqSet;
 use crate::store::rows::{ChannelHead, Counter};
 use crate::store::{Family, Found, Page, Query, Record, keys};
 use alloc::collections::VecDeque;
@@ -60,6 +62,7 @@ enum Phase {
 pub(super) struct View {
     slot: SlotId,
     no: ChannelNo,
+    deleted: SeqSet,
     phase: Phase,
     /// What the index was not asked about yet, and how many messages are still wanted of it.
     rest: Seqs,
@@ -77,8 +80,9 @@ pub(super) struct View {
 
 impl View {
     /// Of a log that is committed up to `last`. `None`: nothing that the read looks at can be hidden.
-    pub fn of(job: &ReadJob, slot: SlotId, head: &ChannelHead, last: u64) -> Option<Self> {
-        if head.audience_to == 0 || job.viewer.is_empty() {
+    pub fn of(job: &ReadJob, slot: SlotId, head: &ChannelHead, last: u64, deleted: &SeqSet) -> Option<Self> {
+        let hidden_to = deleted.last().max(if job.viewer.is_empty() { 0 } else { head.audience_to });
+        if hidden_to == 0 {
             return None;
         }
         let (wanted, bytes, from, read_to) = match job.want {
@@ -86,19 +90,22 @@ impl View {
             Want::Newest { from, count, bytes, read_to } => (count, bytes, from, read_to),
             Want::Latest { from, count } => (count, 0, from, last),
             Want::Unread { count } => (count, 0, 0, last),
-            _ => return None,
+            Want::Log { .. } => (limits::DELETE_PAGE as u64, limits::HOOK_READ_BYTES, 0, last),
+            Want::Find { .. } => return None,
         };
         let span = |count| match job.want {
             Want::Window { start, end, up, .. } => window(start, end, count, up, last),
+            Want::Log { from, to, .. } => Some((from.max(1), to.min(last), false)).filter(|(lo, hi, _)| lo <= hi),
             _ => newest(from, count, last),
         };
-        if head.audience_to <= read_to.min(span(wanted)?.0 - 1) {
+        if hidden_to <= read_to.min(span(wanted)?.0 - 1) {
             return None;
         }
         let (lo, hi, reverse) = span(u64::MAX)?;
         Some(Self {
             slot,
             no: head.channel_no,
+            deleted: deleted.clone(),
             phase: if matches!(job.want, Want::Unread { .. }) { Phase::Counting } else { Phase::Choosing },
             rest: Seqs { lo, hi, reverse },
             wanted,
@@ -106,7 +113,7 @@ impl View {
             bytes: bytes as usize,
             lacks_own: matches!(job.want, Want::Newest { .. }),
             own_seen: 0,
-            read: ReadAnswer { last, ..empty(Ok(())) },
+            read: ReadAnswer { last, deleted_to: deleted.floor(), ..empty(Ok(())) },
         })
     }
 
@@ -200,8 +207,24 @@ impl View {
         Some(())
     }
 
+    /// The next `count` seqs are for the viewer, as far as they are not deleted.
+    fn choose(&mut self, ctx: &Ctx, mut count: u64) {
+        while count > 0 && !self.is_through() {
+            let Seqs { lo, hi, reverse } = self.rest;
+            let (deleted, run) = self.deleted.around(if reverse { hi } else { lo });
+            let alike = count.min(if reverse { hi + 1 - run.start } else { run.end - lo });
+            let deleted = ctx.plant(Mutant::HolesFillPages, deleted, false);
+            if deleted {
+                self.read.hidden += self.rest.take(alike).len();
+            } else {
+                self.choose_run(ctx, alike);
+            }
+            count -= alike;
+        }
+    }
+
     /// The viewer sees the next `count` messages.
-    fn choose(&mut self, ctx: &Ctx, count: u64) {
+    fn choose_run(&mut self, ctx: &Ctx, count: u64) {
         let next = self.rest.take(count.min(self.wanted));
         self.wanted -= next.len();
         if self.phase != Phase::Choosing || next.len() == 0 {
@@ -222,7 +245,9 @@ impl View {
         for (key, row) in rows {
             let record = Record::decode(keys::parse_log_seq(&key)?, &row).ok()?;
             seqs.take(seqs.before(record.seq) + 1);
-            if job.shows(&record) && !self.keep(ctx, job, record) {
+            let deleted = self.deleted.contains(record.seq);
+            let deleted = ctx.plant(Mutant::DeletedReadAlong, deleted, false);
+            if !deleted && job.shows(&record) && !self.keep(ctx, job, record) {
                 self.read.full = true;
                 self.chosen.clear();
                 return Some(());
@@ -244,7 +269,7 @@ impl View {
         if record.from_uid == job.viewer {
             self.own_seen = self.own_seen.max(seq);
         }
-        if record.expired(ctx.now.wall.0) {
+        if record.expired(ctx.now.wall.0) && !matches!(job.want, Want::Log { .. }) {
             return true;
         }
         self.bytes = self.bytes.saturating_sub(record.size());

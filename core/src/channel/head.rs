@@ -26,6 +26,8 @@ pub(super) struct Head {
     due: bool,
     /// The dirty row is on disk or in a batch.
     dirty: bool,
+    /// Some of the log may be deleted: readers have to ask what, and rows may be missing.
+    has_deletions: bool,
     /// End of the log when it was last written.
     written_at: u64,
     /// Who wrote since then: of each the last own seq that is committed, and those above it, which may still be cut. Only a committed
@@ -45,6 +47,7 @@ impl Default for Head {
             exists: false,
             due: false,
             dirty: false,
+            has_deletions: false,
             written_at: 0,
             senders: BTreeMap::new(),
             hint_at: Instant::NEVER,
@@ -83,8 +86,9 @@ impl Head {
         dirty: &Option<Bytes>,
         record: Option<&Bytes>,
     ) -> Result<(), Damaged> {
-        let void = record.map(Assignment::decode).transpose()?.map_or(0, |a| a.void());
-        self.void = self.void.max(void);
+        let record = record.map(Assignment::decode).transpose()?.unwrap_or_default();
+        self.void(record.void());
+        self.note_deletions(record.has_deletions);
         self.dirty = dirty.is_some();
         match head {
             Some(row) => {
@@ -159,6 +163,21 @@ impl Head {
             return;
         }
         self.due = true;
+    }
+
+    /// The message of this seq has a lifetime of so many seconds, or none.
+    pub fn note_lifetime(&mut self, seq: u64, expire: u32) {
+        if expire > 0 {
+            self.row.expiring_to = self.row.expiring_to.max(seq);
+        }
+    }
+
+    pub const fn has_deletions(&self) -> bool {
+        self.has_deletions
+    }
+
+    pub const fn note_deletions(&mut self, some: bool) {
+        self.has_deletions |= some;
     }
 
     /// Nothing is behind the row any more.

@@ -31,6 +31,7 @@ mod owe;
 pub mod pair;
 mod pending;
 mod policy;
+mod prune;
 mod purge;
 mod quiet;
 pub mod read;
@@ -154,6 +155,7 @@ pub struct Channels {
     pub reads: read::Reads,
     streams: stream::Streams,
     doomed: Reclaimer<purge::Doomed>,
+    pruner: prune::Pruner,
     /// For keys that are made per entry.
     scratch: bytes::BytesMut,
     /// Led here, and stepped while a link was full.
@@ -188,6 +190,7 @@ impl Channels {
             reads: read::Reads::default(),
             streams: stream::Streams::default(),
             doomed: Reclaimer::default(),
+            pruner: prune::Pruner::default(),
             scratch: bytes::BytesMut::new(),
             paused: BTreeSet::new(),
             openings: opening::Openings::default(),
@@ -214,7 +217,7 @@ impl Channels {
     }
 
     /// What channels have under way, or wait for.
-    pub fn under_way(&self) -> [(&'static str, usize); 10] {
+    pub fn under_way(&self) -> [(&'static str, usize); 11] {
         let (events, astray) = self.streams.under_way();
         let (read, unread) = self.log_reads.under_way();
         [
@@ -228,6 +231,7 @@ impl Channels {
             ("events of messages", events),
             ("bytes of text that is nowhere", astray),
             ("logs that go", self.doomed.len()),
+            ("logs that are pruned", self.pruner.len()),
         ]
     }
 
@@ -319,13 +323,17 @@ impl Channels {
     }
 
     /// The rows of a slot were replaced by those of a snapshot: nothing that was read of them holds.
-    pub fn on_replaced(&mut self, slot: SlotId) {
+    pub fn on_replaced(&mut self, ctx: &mut Ctx, slot: SlotId) {
         for (_, channel) in &mut self.slab {
             if channel.slot == slot {
                 channel.policy.forget();
                 channel.members.forget();
             }
         }
+        if ctx.mutant(Mutant::SnapshotNotPruned) {
+            return;
+        }
+        self.pruner.look(ctx, &[slot]);
     }
 
     /// What judging SENDs needs was read; `None` = the store could not.

@@ -4,6 +4,7 @@
 use super::chain::{self, Flow};
 use crate::ctx::{Ctx, LoadWaiter, RunKey};
 use crate::hook::check::is_asked;
+use crate::ids::channel::original;
 use crate::ids::{ChannelKey, SlotId, channel, kind};
 use crate::mail::{AskPair, ChannelRef, PairFacts, Question, SendEvent};
 use crate::map::BTreeMap;
@@ -235,11 +236,4 @@ fn wait_for_leases(ctx: &mut Ctx, (slot, key): (SlotId, &ChannelKey), event: &Se
     // What passes anyway does not depend on who is a system account, so the leader of slot 0 does not hold up everybody.
     let lacks_accounts = (exempt || matches!(flow, Flow::Stop(_)) || is_asked(ctx, event)) && !ctx.system_holds();
     if holds { lacks_accounts.then_some(Ruling::WaitForAccounts) } else { Some(Ruling::Wait) }
-}
-
-/// The channel whose record and lists count: a command channel has none of its own (4.6.1).
-pub(super) fn original(key: &ChannelKey) -> ChannelKey {
-    let own = channel::origin(&key.id);
-    let id = if own.len() == key.id.len() { key.id.clone() } else { Text::from(own) };
-    ChannelKey { id, kind: key.kind }
 }

@@ -5,6 +5,7 @@ use super::Channels;
 use crate::ctx::{Ctx, LoadWaiter, PersistWaiter, Timer};
 use crate::ids::{ChannelNo, Epoch, SlotId};
 use crate::limits;
+use crate::mutants::Mutant;
 use crate::output::PersistClass;
 use crate::reclaim::{Job, JobId};
 use crate::store::{Family, Found, Query, Record, keys};
@@ -83,6 +84,10 @@ impl Channels {
         let mine = (0..ctx.config.slots).map(SlotId).filter(|s| ctx.config.hosts(*s));
         let mine: Vec<SlotId> = mine.collect();
         self.doomed.look(ctx, &mine);
+        if ctx.mutant(Mutant::PruningEndsWithProcess) {
+            return;
+        }
+        self.pruner.look(ctx, &mine);
     }
 
     /// The list of a slot was read; `None` = the store could not.

@@ -30,6 +30,7 @@ use bytes::Bytes;
 struct Comparison {
     job: Box<ReadJob>,
     head: ChannelHead,
+    has_deletions: bool,
     members: Config,
     /// Settled at the same end; this replica is the first.
     equal: Vec<Replica>,
@@ -61,6 +62,10 @@ impl Default for Quiet {
 impl Quiet {
     pub fn len(&self) -> usize {
         self.confirming.len() + self.comparing.len() + self.gathered.len() + self.serving.len()
+    }
+
+    pub fn note_deletions(&mut self, key: &ChannelKey) {
+        self.comparing.values_mut().for_each(|c| c.has_deletions |= c.job.channel == *key);
     }
 
     const fn ticket(&mut self) -> u64 {
@@ -144,7 +149,7 @@ impl Channels {
             record.leader = record.leader.map(|(replica, _)| (replica, ctx.incarnation));
         }
         if head::is_led_here(ctx, &head, &record) {
-            return self.read_quietly(ctx, &head, job);
+            return self.read_quietly(ctx, &head, record.has_deletions, job);
         }
         self.compare_heads(ctx, slots, job, head, record);
     }
@@ -167,7 +172,12 @@ impl Channels {
         }
         let members = Config { voters: of.voters, voters_out: of.voters_out, ..Config::default() };
         let (equal, until) = (alloc::vec![ctx.replica()], ctx.now.mono + limits::HEADS_WAIT);
-        self.conclude(ctx, slots, ticket, Comparison { job, head, members, equal, missing, until });
+        self.conclude(
+            ctx,
+            slots,
+            ticket,
+            Comparison { job, head, has_deletions: of.has_deletions, members, equal, missing, until },
+        );
     }
 
     /// Serves the read, leaves it to the group, or lets it wait for more answers.
@@ -176,7 +186,7 @@ impl Channels {
         let proven = ctx.plant(Mutant::QuietReadOfMinority, proven, true);
         let may_be_equal = |voter| c.equal.contains(&voter) || c.missing.iter().any(|(_, asked)| *asked == voter);
         if proven {
-            self.read_quietly(ctx, &c.head, c.job);
+            self.read_quietly(ctx, &c.head, c.has_deletions, c.job);
         } else if ctx.now.mono < c.until && c.members.quorum(may_be_equal) {
             self.reads.quiet.comparing.insert(ticket, c);
         } else {
@@ -186,10 +196,10 @@ impl Channels {
         self.reads.quiet.arm(ctx);
     }
 
-    fn read_quietly(&mut self, ctx: &mut Ctx, head: &ChannelHead, job: Box<ReadJob>) {
+    fn read_quietly(&mut self, ctx: &mut Ctx, head: &ChannelHead, has_deletions: bool, job: Box<ReadJob>) {
         ctx.counters.reads_quiet += 1;
-        let slot = ctx.home(&job.channel.id).slot;
-        self.read_rows(ctx, slot, head, head.end.index, job);
+        let has_deletions = ctx.plant(Mutant::QuietReadShowsDeleted, has_deletions, false);
+        self.read_log(ctx, head, head.end.index, has_deletions, job);
     }
 
     /// Another voter says where its logs end.

@@ -12,6 +12,7 @@ use crate::mail::{Answer, ReadAnswer, ReadJob, Want};
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
 use crate::slot::Slots;
+use crate::store::retention::{Deletions, SeqSet};
 use crate::store::rows::{Assignment, ChannelHead, Format};
 use crate::store::{Family, Found, Query, Record, keys};
 use alloc::boxed::Box;
@@ -22,6 +23,10 @@ use wukong_proto::Text;
 #[derive(Clone, Debug)]
 enum Step {
     Head,
+    /// Which messages are deleted of this log, which is committed up to this seq.
+    Deletions(Box<ChannelHead>, u64),
+    /// Rows may have gone under the read: it begins again.
+    Outdated,
     /// Some messages may be hidden from the viewer.
     View(Box<View>),
     Rows {
@@ -41,6 +46,7 @@ enum Step {
     },
     /// Where messages are, by id and by number; then the messages.
     Places {
+        deleted: SeqSet,
         no: ChannelNo,
         last: u64,
     },
@@ -70,6 +76,13 @@ pub struct Reads {
 }
 
 impl Reads {
+    /// More of this channel is deleted than its reads may know.
+    pub(super) fn outdate(&mut self, key: &ChannelKey) {
+        self.quiet.note_deletions(key);
+        let begun = self.reading.values_mut().filter(|r| r.job.channel == *key && !matches!(r.step, Step::Head));
+        begun.for_each(|reading| reading.step = Step::Outdated);
+    }
+
     pub(super) fn len(&self) -> usize {
         self.reading.len() + self.summaries.len() + self.quiet.len()
     }
@@ -119,12 +132,37 @@ impl Channels {
         self.reads.reading.insert(ticket, Reading { job, step: Step::Head });
     }
 
-    pub(super) fn read_rows(&mut self, ctx: &mut Ctx, slot: SlotId, head: &ChannelHead, last: u64, job: Box<ReadJob>) {
-        if let Some(mut view) = View::of(&job, slot, head, last) {
+    /// Reads a log that is committed up to `last`.
+    pub(super) fn read_log(
+        &mut self,
+        ctx: &mut Ctx,
+        head: &ChannelHead,
+        last: u64,
+        has_deletions: bool,
+        job: Box<ReadJob>,
+    ) {
+        let slot = slot_of(&job.channel.id, ctx.config.slots);
+        if !has_deletions || job.want == Want::END {
+            return self.read_rows(ctx, slot, head, last, SeqSet::default(), job);
+        }
+        let row = Query::Get { family: Family::Meta, key: keys::deletions(slot, head.generation) };
+        self.begin_step(ctx, job, Step::Deletions(Box::new(head.clone()), last), alloc::vec![row]);
+    }
+
+    fn read_rows(
+        &mut self,
+        ctx: &mut Ctx,
+        slot: SlotId,
+        head: &ChannelHead,
+        last: u64,
+        deleted: SeqSet,
+        job: Box<ReadJob>,
+    ) {
+        let (no, last) = (head.channel_no, job.want.end_of(head.generation, last));
+        if let Some(mut view) = View::of(&job, slot, head, last, &deleted) {
             let queries = view.next_load(ctx, &job, self.own_last(&job));
             return self.begin_step(ctx, job, Step::View(Box::new(view)), queries);
         }
-        let (no, last) = (head.channel_no, job.want.end_of(head.generation, last));
         let span = match &job.want {
             Want::Unread { .. } => None,
             Want::Window { start, end, limit, up, .. } => window(*start, *end, *limit, *up, last),
@@ -138,8 +176,9 @@ impl Channels {
                 None => None,
             },
             Want::Find { ids, client_msg_nos, .. } => {
-                let (ids, numbers) = (ids.clone(), client_msg_nos.clone());
-                return self.find_places(ctx, slot, no, last, job, &ids, &numbers);
+                let queries = Self::find_places(slot, no, &job, ids, client_msg_nos);
+                let deleted = ctx.plant(Mutant::DeletedFound, deleted, SeqSet::default());
+                return self.begin_step(ctx, job, Step::Places { deleted, no, last }, queries);
             }
         };
         match span {
@@ -184,17 +223,7 @@ impl Channels {
         self.by_key.get(&job.channel).and_then(|i| self.slab[*i as usize].head.last_of(&job.viewer)).unwrap_or(0)
     }
 
-    #[allow(clippy::too_many_arguments)]
-    fn find_places(
-        &mut self,
-        ctx: &mut Ctx,
-        slot: SlotId,
-        no: ChannelNo,
-        last: u64,
-        job: Box<ReadJob>,
-        ids: &[i64],
-        numbers: &[Text],
-    ) {
+    fn find_places(slot: SlotId, no: ChannelNo, job: &ReadJob, ids: &[i64], numbers: &[Text]) -> Vec<Query> {
         let by_id = |id: &i64| {
             let key = Bytes::copy_from_slice(&keys::message_id(slot, *id));
             Query::Get { family: Family::Index, key }
@@ -206,17 +235,22 @@ impl Channels {
         };
         // Not of index rows alone: what is committed may be younger than what is durable here.
         let all = Query::Get { family: Family::Raft, key: keys::dirty(slot, &job.channel) };
-        let queries = ids.iter().map(by_id).chain(numbers.iter().map(by_number)).chain(core::iter::once(all));
-        self.begin_step(ctx, job, Step::Places { no, last }, queries.collect());
+        ids.iter().map(by_id).chain(numbers.iter().map(by_number)).chain(core::iter::once(all)).collect()
     }
 
     /// Where the messages are is known: they are read.
-    fn find_rows(&mut self, ctx: &mut Ctx, slot: SlotId, no: ChannelNo, last: u64, job: Box<ReadJob>, found: &[Found]) {
+    fn find_rows(&mut self, ctx: &mut Ctx, slot: SlotId, step: Step, job: Box<ReadJob>, found: &[Found]) {
+        let Step::Places { deleted, no, last } = step else { return };
         let Want::Find { seqs, ids, .. } = &job.want else { return };
         let Some(placed) = places(no, found, ids.len()) else {
             return answer(ctx, &job, empty(Err(Refusal::Store(StoreFault::Corrupt))));
         };
-        let wanted: Vec<u64> = seqs.iter().copied().chain(placed).filter(|seq| (1..=last).contains(seq)).collect();
+        let wanted: Vec<u64> = seqs
+            .iter()
+            .copied()
+            .chain(placed)
+            .filter(|seq| (1..=last).contains(seq) && !deleted.contains(*seq))
+            .collect();
         self.find_some(ctx, job, (slot, no), last, wanted, Vec::new());
     }
 
@@ -298,9 +332,16 @@ impl Channels {
             {
                 answer(ctx, &job, empty(Err(Refusal::Busy)));
             }
+            Step::Outdated => self.on_read(ctx, slots, job),
+            // A snapshot may be taking the place of the row.
+            Step::Deletions(..) if !slots.leads(slot) => answer(ctx, &job, empty(Err(Refusal::Busy))),
+            Step::Deletions(head, last) => match Found::decoded::<Deletions>(found.into_iter().next()) {
+                Ok(row) => self.read_rows(ctx, slot, &head, last, row.map(|d| d.seqs).unwrap_or_default(), job),
+                Err(_) => answer(ctx, &job, empty(Err(Refusal::Store(StoreFault::Corrupt)))),
+            },
             Step::View(view) => self.on_view(ctx, slots, job, view, found),
             Step::Latest { no, last, from } => self.on_latest(ctx, job, (slot, no), (from, last), found),
-            Step::Places { no, last } => self.find_rows(ctx, slot, no, last, job, &found),
+            Step::Places { .. } => self.find_rows(ctx, slot, step, job, &found),
             Step::Found { no, .. } => self.on_found(ctx, job, (slot, no), step, found),
             Step::Rows { no, last, limit, own, first } => {
                 let own = match &job.want {
@@ -403,13 +444,10 @@ impl Channels {
             // Never used: empty, and nothing is created by looking.
             [Found::Point(None), ..] => answer(ctx, &job, empty(Ok(()))),
             [Found::Point(Some(head)), Found::Point(None), _] => {
-                let void = record.map(Assignment::decode).transpose().map(|a| a.map_or(0, |a| a.void()));
-                match (ChannelHead::decode(head), void) {
-                    (Ok(head), Ok(void)) if head.generation <= void => answer(ctx, &job, empty(Ok(()))),
-                    (Ok(head), Ok(_)) => {
-                        let slot = slot_of(&job.channel.id, ctx.config.slots);
-                        self.read_rows(ctx, slot, &head, head.end.index, job);
-                    }
+                let record = record.map(Assignment::decode).transpose().map(Option::unwrap_or_default);
+                match (ChannelHead::decode(head), record) {
+                    (Ok(head), Ok(a)) if head.generation <= a.void() => answer(ctx, &job, empty(Ok(()))),
+                    (Ok(head), Ok(a)) => self.read_log(ctx, &head, head.end.index, a.has_deletions, job),
                     _ => answer(ctx, &job, empty(Err(Refusal::Store(StoreFault::Corrupt)))),
                 }
             }

@@ -89,8 +89,8 @@ impl Channels {
             // The epoch is not committed yet, or nobody else was heard.
             return channel.readers.wait(job);
         }
-        let (slot, head, last) = (channel.slot, channel.head.row().clone(), channel.hw());
-        self.read_rows(ctx, slot, &head, last, Box::new(job));
+        let (head, last, has_deletions) = (channel.head.row().clone(), channel.hw(), channel.head.has_deletions());
+        self.read_log(ctx, &head, last, has_deletions, Box::new(job));
     }
 
     pub(super) fn wake_readers(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {

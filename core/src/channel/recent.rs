@@ -75,7 +75,7 @@ impl Channels {
         let Want::Log { from, to, .. } = job.want else { return None };
         let channel = &self.slab[*self.by_key.get(&job.channel)? as usize];
         let last = job.want.end_of(channel.head.row().generation, channel.hw());
-        let numbers = &channel.outgoing.owing.as_ref().filter(|_| to <= last)?.recent;
+        let numbers = &channel.outgoing.owing.as_ref().filter(|_| to <= last && !channel.head.has_deletions())?.recent;
         let (mut rows, mut bytes) = (Vec::with_capacity(numbers.numbers.len().min((to + 1 - from) as usize)), 0);
         for seq in from..=to {
             let row = self.recent.take(numbers, seq)?;

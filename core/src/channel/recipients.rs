@@ -2,9 +2,10 @@
 //! them. Few members are kept in memory until a change; many are read page by page for every push.
 
 use super::Channels;
-use super::policy::{Policy, original};
+use super::policy::Policy;
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::error::StoreFault;
+use crate::ids::channel::original;
 use crate::ids::{ChannelKey, SlotId, kind};
 use crate::limits;
 use crate::mail::Deliveries;

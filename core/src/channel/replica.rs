@@ -186,8 +186,9 @@ impl Channels {
             Output::Send(m) => ctx.post(channel.slot, Some((&channel.key, channel.head.row().generation)), m),
             Output::Persist { token, ops } => self.persist(ctx, index, token, ops),
             Output::ReadLog { request, from, to, max_bytes } => {
+                let to = to.min(from + u64::from(ctx.config.pages.append) - 1);
                 let page = channel.log_range(from, to, ctx.config.pages.append, max_bytes);
-                self.log_reads.begin(ctx, (index, channel.replica, request), page);
+                self.log_reads.begin(ctx, (index, channel.replica, request), from..=to, page);
             }
             Output::Committed { .. } => self.commit(ctx, index),
             Output::ReadReady { ctx: number, index: at } => self.on_confirmed(ctx, index, number, at.is_ok()),

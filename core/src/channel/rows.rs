@@ -93,10 +93,20 @@ impl Channels {
                 if record.epoch != entry.epoch {
                     return Err(Damaged);
                 }
+                if record.is_tombstone() {
+                    ctx.batch().put(Family::Log, &keys::log(channel.slot, channel.no(), entry.index), row);
+                    // It is committed and handed on, and no restart may think otherwise.
+                    channel.head.set_due();
+                    channel.last_active = ctx.now.mono;
+                    return Ok(());
+                }
                 let keyed = !record.client_msg_no.is_empty();
                 let keyed = ctx.plant(Mutant::FollowerIndexMissing, keyed, false);
                 let hash = keyed.then(|| record.sent_hash());
                 channel.index_rows(ctx, &mut self.scratch, entry.index, row, &record, hash);
+                if keyed {
+                    self.pruner.spare(&self.scratch);
+                }
                 channel.admission.follow();
                 channel.last_active = ctx.now.mono;
             }
@@ -131,6 +141,7 @@ impl Channel {
             self.head.note_audience(ctx, seq);
         }
         self.appended.note_time(record);
+        self.head.note_lifetime(seq, record.expire);
         self.head.sent(&record.from_uid, seq, self.hw());
     }
 

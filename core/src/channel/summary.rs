@@ -2,10 +2,10 @@
 //! looked up, a page of them at once.
 
 use super::Channels;
-use super::policy::original;
 use super::read::{answer, empty};
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::error::{Refusal, StoreFault};
+use crate::ids::channel::original;
 use crate::ids::slot_of;
 use crate::limits;
 use crate::mail::{ReadAnswer, ReadJob, Want};

@@ -71,6 +71,9 @@ pub enum LoadWaiter {
     /// Logs that belong to nobody any more; then rows of one, by its number.
     Doomed,
     DoomedRows(u16, u64),
+    /// Logs with deleted messages; then rows of one, by its generation.
+    Prune,
+    PruneRows(SlotId, u64),
     /// Head rows that are compared: the number of the read.
     Audit(u64),
     Read(u64),
@@ -174,6 +177,9 @@ pub enum Timer {
     Asks,
     /// Rows that belong to nobody any more, and could not be read.
     Doomed,
+    /// The same of deleted messages; the end of their delay.
+    Prune,
+    PruneDelay,
     Audit,
     /// Reads that wait for the head rows of other nodes.
     Heads,
@@ -210,7 +216,7 @@ impl Timer {
         match self {
             Self::Conn(_) | Self::Forwards | Self::CutOff | Self::Offices => TimerKind::Conn,
             Self::Retry => TimerKind::Retry,
-            Self::Pushes | Self::Acceptance | Self::Heads => TimerKind::Channel,
+            Self::Pushes | Self::Acceptance | Self::Heads | Self::Prune | Self::PruneDelay => TimerKind::Channel,
             Self::Channel(_) | Self::Doomed | Self::Audit | Self::Streams | Self::Debts => TimerKind::Channel,
             Self::Slot(_) | Self::Outbox | Self::Sweep | Self::System | Self::Cluster | Self::Leases | Self::Grants => {
                 TimerKind::Slot

@@ -56,6 +56,14 @@ pub fn origin(id: &str) -> &str {
     id.strip_suffix(CMD_SUFFIX).unwrap_or(id)
 }
 
+/// The channel whose record and lists count: a command channel has none of its own (4.6.1).
+#[must_use]
+pub fn original(key: &ChannelKey) -> ChannelKey {
+    let own = origin(&key.id);
+    let id = if own.len() == key.id.len() { key.id.clone() } else { Text::from(own) };
+    ChannelKey { id, kind: key.kind }
+}
+
 /// The command channel of a stored id (4.2.8).
 #[must_use]
 pub fn command(id: &str) -> Text {

@@ -261,6 +261,7 @@ fn assignment(a: p::Assignment) -> Result<Assignment, FrameError> {
         voters_out: replicas(a.voters_out)?,
         learners: replicas(a.learners)?,
         retention_floor: a.retention_floor,
+        has_deletions: false,
         deleted: a.deleted,
         last_seq: a.last_seq,
     })

@@ -170,7 +170,7 @@ pub struct ReadAnswer {
     pub last: u64,
     /// Highest own seq (of `Want::Newest`).
     pub own_last: u64,
-    /// Messages for others among the unread ones (of `Want::Newest` and `Want::Unread`).
+    /// Messages for others, and deleted ones, among the unread ones (of `Want::Newest` and `Want::Unread`).
     pub hidden: u64,
     /// Ascending.
     pub records: Vec<Record>,
@@ -178,6 +178,8 @@ pub struct ReadAnswer {
     pub full: bool,
     /// Seqs looked at, hidden ones included; 0 = none.
     pub scanned: (u64, u64),
+    /// All messages up to this seq are deleted. 0 also if the read stayed above all deleted ones.
+    pub deleted_to: u64,
     pub events: Events,
 }
 
@@ -186,7 +188,7 @@ impl ReadAnswer {
     #[must_use]
     pub fn empty(result: Result<(), Refusal>) -> Self {
         let (records, events) = (Vec::new(), Events::new());
-        Self { result, last: 0, own_last: 0, hidden: 0, records, full: false, scanned: (0, 0), events }
+        Self { result, last: 0, own_last: 0, hidden: 0, records, full: false, scanned: (0, 0), deleted_to: 0, events }
     }
 
     /// Of its messages, with what became of them.

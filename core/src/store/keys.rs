@@ -34,6 +34,9 @@ pub mod table {
     pub const EVENTS: u8 = 0x29;
     /// Who sent a message that events follow, in the slot of the channel as its sender names it.
     pub const STREAM: u8 = 0x2a;
+    /// Which messages of a log are deleted; rules of retention.
+    pub const DELETIONS: u8 = 0x2b;
+    pub const RULE: u8 = 0x2c;
     pub const MEMBERSHIP: u8 = 0x30;
     pub const COMMAND_CURSOR: u8 = 0x31;
     pub const HAND_OUT: u8 = 0x32;
@@ -59,6 +62,8 @@ pub mod table {
     pub const DIRTY: u8 = 0x11;
     /// Numbers whose rows are on their way out.
     pub const DOOMED: u8 = 0x12;
+    /// Which deleted messages of a log have no rows here any more.
+    pub const PRUNED: u8 = 0x13;
     /// `raft`, node slot: reserved message ids of one shard.
     pub const ID_BLOCK: u8 = 0x20;
     /// `raft`, node slot: the steady time of the process.
@@ -266,17 +271,37 @@ pub fn parse_listed(found: &Bytes, key: &ChannelKey) -> Option<Text> {
 /// What the command of entry `index` owes to users.
 #[must_use]
 pub fn owed(slot: SlotId, index: u64) -> Bytes {
-    let mut k = start(slot, table::OWED, 8);
-    k.put_u64(index);
+    numbered(slot, table::OWED, index)
+}
+
+fn numbered(slot: SlotId, table: u8, number: u64) -> Bytes {
+    let mut k = start(slot, table, 8);
+    k.put_u64(number);
     k.freeze()
+}
+
+/// What is deleted of the log of this generation.
+#[must_use]
+pub fn deletions(slot: SlotId, generation: u64) -> Bytes {
+    numbered(slot, table::DELETIONS, generation)
+}
+
+/// What of that has no rows here any more.
+#[must_use]
+pub fn pruned(slot: SlotId, generation: u64) -> Bytes {
+    numbered(slot, table::PRUNED, generation)
+}
+
+/// A rule of retention.
+#[must_use]
+pub fn rule(slot: SlotId, scope: &ChannelKey) -> Bytes {
+    channel(slot, table::RULE, scope)
 }
 
 /// A list, by its generation, whose rows belong to nobody.
 #[must_use]
 pub fn dead(slot: SlotId, generation: u64) -> Bytes {
-    let mut k = start(slot, table::DEAD, 8);
-    k.put_u64(generation);
-    k.freeze()
+    numbered(slot, table::DEAD, generation)
 }
 
 /// The index of an `owed` key, the generation of a `dead` one, or the number of a `doomed` one.
@@ -311,6 +336,15 @@ fn of_message(slot: SlotId, table: u8, key: &ChannelKey, client_msg_no: &str) ->
 #[must_use]
 pub fn events(slot: SlotId, key: &ChannelKey, client_msg_no: &str) -> Bytes {
     of_message(slot, table::EVENTS, key, client_msg_no)
+}
+
+/// The range of the events of all messages of a channel.
+#[must_use]
+pub fn events_range(slot: SlotId, key: &ChannelKey) -> (Bytes, Bytes) {
+    let from = events(slot, key, "");
+    // No number begins with this: it is not UTF-8.
+    let to = [&from[..], &[0xff]].concat();
+    (from, to.into())
 }
 
 /// The session of a message that events follow; `key` names the channel as the sender does.

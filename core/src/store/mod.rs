@@ -9,6 +9,7 @@ pub mod lists;
 mod memory;
 pub mod query;
 pub mod record;
+pub mod retention;
 pub mod roll;
 pub mod rows;
 

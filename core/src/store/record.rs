@@ -98,6 +98,17 @@ pub struct Record {
 }
 
 impl Record {
+    /// What a follower is given in the place of a deleted message whose row has gone. It has no index rows, and nobody reads it.
+    #[must_use]
+    pub fn tombstone(seq: u64, epoch: Epoch) -> Self {
+        Self { seq, epoch, ..Self::default() }
+    }
+
+    #[must_use]
+    pub fn is_tombstone(&self) -> bool {
+        self.message_id == 0 && self.from_uid.is_empty()
+    }
+
     /// Upper bound of the encoded size, for batch limits.
     #[must_use]
     pub fn size(&self) -> usize {

@@ -264,23 +264,42 @@ row! {
     }
 }
 
-row! {
-    /// Replica-local head of a channel's log (docs/storage.md, "Reading a cold channel"). Exact when the channel is settled;
-    /// otherwise a dirty row exists and the log may hold up to `limits::HEAD_EVERY` + one append more.
-    ChannelHead {
-        channel_no: ChannelNo = |r| Ok(ChannelNo(r.u64()?)), |v, o| put_u64(v.0, o);
-        /// Index of the Create command; tells a recreated channel from its predecessor.
-        generation: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
-        /// Promised epoch of this replica (its hard state).
-        epoch: Epoch = |r| Ok(Epoch(r.u64()?)), |v, o| put_u64(v.0, o);
-        /// Last log position known when the row was written.
-        end: Position = |r| Ok(Position { epoch: Epoch(r.u64()?), index: r.u64()? }),
-            |v, o| { put_u64(v.epoch.0, o); put_u64(v.index, o); };
-        hw: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
-        /// Everything up to this seq was accepted by every recipient partition.
-        distributed: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
-        /// No message above this seq has an audience, also in a dirty log.
-        audience_to: u64 = |r| r.optional(Row::u64), |v, o| if *v > 0 { put_u64(*v, o) };
+/// Replica-local head of a channel's log (docs/storage.md, "Reading a cold channel"). Exact when the channel is settled;
+/// otherwise a dirty row exists and the log may hold up to `limits::HEAD_EVERY` + one append more.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ChannelHead {
+    pub channel_no: ChannelNo,
+    /// Index of the Create command; tells a recreated channel from its predecessor.
+    pub generation: u64,
+    /// Promised epoch of this replica (its hard state).
+    pub epoch: Epoch,
+    /// Last log position known when the row was written.
+    pub end: Position,
+    pub hw: u64,
+    /// Everything up to this seq was accepted by every recipient partition.
+    pub distributed: u64,
+    /// No message above this seq has an audience, also in a dirty log.
+    pub audience_to: u64,
+    /// No message above this seq and up to `hw` has a lifetime.
+    pub expiring_to: u64,
+}
+
+impl Format for ChannelHead {
+    const FORMAT: u8 = 1;
+
+    fn body(&self, out: &mut Vec<u8>) {
+        let Self { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to } = *self;
+        let all =
+            [channel_no.0, generation, epoch.0, end.epoch.0, end.index, hw, distributed, audience_to, expiring_to];
+        let left_out = if expiring_to > 0 { 0 } else { 1 + usize::from(audience_to == 0) };
+        all[..all.len() - left_out].iter().for_each(|v| put_u64(*v, out));
+    }
+
+    fn parse(r: &mut Row) -> Result<Self, Damaged> {
+        let (channel_no, generation, epoch) = (ChannelNo(r.u64()?), r.u64()?, Epoch(r.u64()?));
+        let (end, hw, distributed) = (Position { epoch: Epoch(r.u64()?), index: r.u64()? }, r.u64()?, r.u64()?);
+        let (audience_to, expiring_to) = r.optional(|r| Ok((r.u64()?, r.optional(Row::u64)?)))?;
+        Ok(Self { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to })
     }
 }
 
@@ -355,6 +374,8 @@ pub struct Assignment {
     pub deleted: bool,
     /// How far the logs of deleted generations went, at most. A new generation begins at 1 all the same (S80).
     pub last_seq: u64,
+    /// This generation has a row of `Deletions`. Links do not carry this: each node reads it in its own slot.
+    pub has_deletions: bool,
 }
 
 impl Assignment {
@@ -414,6 +435,7 @@ impl Format for Assignment {
         put_u64(self.retention_floor, out);
         out.push(u8::from(self.deleted));
         put_u64(self.last_seq, out);
+        out.extend(self.has_deletions.then_some(1));
     }
 
     fn parse(r: &mut Row) -> Result<Self, Damaged> {
@@ -430,6 +452,7 @@ impl Format for Assignment {
             retention_floor: r.u64()?,
             deleted: r.flag()?,
             last_seq: r.u64()?,
+            has_deletions: r.optional(Row::flag)?,
         })
     }
 }

@@ -7,6 +7,7 @@ use super::assignment::{AssignCommand, reduce};
 use super::events::{EventCommand, EventOutcome};
 use super::hooks::{ChangedDebt, HookCommand};
 use super::lists::ListCommand;
+use super::retention::RetentionCommand;
 use super::user::{UserCommand, reduce_membership};
 use crate::ids::channel::person;
 use crate::ids::{ChannelKey, Epoch, Incarnation, ShardAddr, SlotId};
@@ -54,6 +55,8 @@ pub enum Command {
     Events(EventCommand),
     /// What is owed to receivers.
     Hooks(HookCommand),
+    /// Rules, and messages that are deleted.
+    Retention(RetentionCommand),
 }
 
 /// In mail it is what it is in a log.
@@ -115,6 +118,8 @@ pub enum Touched {
     Cluster,
     /// What is owed to receivers, in the order of the changes.
     Debts(Vec<ChangedDebt>),
+    /// More of this log is deleted.
+    Deletions { channel: ChannelKey, generation: u64 },
 }
 
 /// What applying a command gives.
@@ -165,6 +170,7 @@ impl Command {
             Self::User(c) => c.kind(),
             Self::Hooks(_) => HookCommand::KIND,
             Self::Events(c) => c.kind(),
+            Self::Retention(c) => c.kind(),
         };
         out.extend_from_slice(&kind.to_be_bytes());
         match self {
@@ -201,6 +207,7 @@ impl Command {
             Self::User(c) => c.put(&mut out),
             Self::Hooks(c) => c.put(&mut out),
             Self::Events(c) => c.put(&mut out),
+            Self::Retention(c) => c.put(&mut out),
         }
         seal(&mut out, 0);
         Bytes::from(out)
@@ -238,6 +245,7 @@ impl Command {
             75 => Self::Roll { owners: get_all(r, |r| r.u64().map(ShardAddr))?, next: Stamp::get(r)? },
             76 => Self::Cluster(Box::new(ClusterState::parse(r)?)),
             HookCommand::KIND => Self::Hooks(HookCommand::get(r)?),
+            kind @ 80..=82 => Self::Retention(RetentionCommand::get(kind, r)?),
             kind @ (43 | 68 | 69) => Self::Events(EventCommand::get(kind, r)?),
             kind => match ListCommand::get(kind, r)? {
                 Some(command) => Self::Lists(command),
@@ -272,6 +280,7 @@ impl Command {
             Self::User(c) => c.reads(slot),
             Self::Hooks(c) => c.reads(slot),
             Self::Events(c) => c.reads(slot),
+            Self::Retention(c) => c.reads(slot),
         }
     }
 
@@ -356,6 +365,7 @@ impl Command {
             Self::User(c) => c.apply(slot, rows)?,
             Self::Hooks(c) => c.apply(slot, index, rows)?,
             Self::Events(c) => c.apply(slot, index, rows)?,
+            Self::Retention(c) => c.apply(slot, rows)?,
         })
     }
 }

@@ -6,6 +6,7 @@ pub mod events;
 pub mod hooks;
 pub mod lists;
 pub mod registry;
+pub mod retention;
 pub mod user;
 
 pub use command::{Command, Outcome, Touched};

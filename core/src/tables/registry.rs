@@ -7,6 +7,7 @@ use crate::store::events::{MessageEvents, StreamSession};
 use crate::store::hooks::{DeadLetter, Debt, FeedCursor, Reported};
 use crate::store::keys::{NODE_SLOT, parse_log_seq, table};
 use crate::store::lists::{ChannelRecord, CommandCursor, Dead, HandOut, Listed, Owed};
+use crate::store::retention::{Deletions, Rule, SeqSet};
 use crate::store::roll::Roll;
 use crate::store::rows::{
     Applied, Assignment, ChannelHead, ChannelMeta, Counter, DedupRow, Device, Format, HardState, Hint, Mark,
@@ -129,6 +130,15 @@ pub const TABLES: &[Table] = &[
         "StreamSession; `channel` is named as the message's sender does, in the slot of that name",
         row::<StreamSession>,
     ),
+    of(Meta, table::DELETIONS, "logs with deleted messages", "u64 generation", "Deletions", row::<Deletions>),
+    of(
+        Meta,
+        table::RULE,
+        "rules of retention",
+        "channel",
+        "Rule; with an empty id that of a type, or of all (type 0)",
+        row::<Rule>,
+    ),
     of(Meta, table::MEMBERSHIP, "memberships", "text16(uid) channel", "Membership", row::<Membership>),
     of(
         Meta,
@@ -195,6 +205,14 @@ pub const TABLES: &[Table] = &[
         "u64 channel_no",
         "empty: the log of this number is *doomed*, its rows are on their way out",
         empty,
+    ),
+    of(
+        Raft,
+        table::PRUNED,
+        "pruned logs",
+        "u64 generation",
+        "SeqSet: deleted messages whose rows are gone here",
+        row::<SeqSet>,
     ),
     of(
         Raft,

@@ -81,6 +81,7 @@ fn assignment() -> impl Strategy<Value = Assignment> {
                 voters_out,
                 learners,
                 retention_floor: floor,
+                has_deletions: false,
                 deleted,
                 last_seq,
             }

@@ -361,6 +361,7 @@ fn assignment(world: &World, words: &Words) -> Arc<Assignment> {
         voters_out: list("out"),
         learners: list("learners"),
         retention_floor: 0,
+        has_deletions: false,
         deleted: false,
         last_seq: 0,
     })

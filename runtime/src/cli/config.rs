@@ -7,6 +7,7 @@ use super::webhook::WebhookArgs;
 use crate::access::{Access, Host, Origin, Origins, Subnet, TrustedProxies};
 use crate::http::{BenchApi, Settings};
 use crate::node::{External, NodeConfig, SHARDS_MAX};
+use crate::retention::RetentionOptions;
 use crate::storage::{ClusterId, Faults, StorageOptions};
 use clap::Args as _;
 use clap::builder::BoolishValueParser;
@@ -209,6 +210,14 @@ pub struct RunArgs {
     #[arg(long, env = "WK_STORAGE_RESERVE", value_name = "BYTES", default_value = "512MiB", value_parser = bytes)]
     storage_reserve: u64,
 
+    /// Time between two passes that enforce the rules of retention and delete expired messages
+    #[arg(long, env = "WK_RETENTION_INTERVAL", value_name = "TIME", default_value = "1h", value_parser = super::duration::duration)]
+    retention_interval: Duration,
+
+    /// How long a deleted message stays on the disk, unread, so that a client that sends it again does not store it anew
+    #[arg(long, env = "WK_RETENTION_PRUNEDELAY", value_name = "TIME", default_value = "5m", value_parser = super::duration::duration)]
+    retention_prune_delay: Duration,
+
     #[command(flatten)]
     plugins: PluginArgs,
 
@@ -319,6 +328,7 @@ impl RunArgs {
             token_auth: self.token_auth || self.webhooks.checks_tokens(),
             person_whitelist: !self.person_whitelist_off,
             search: self.search,
+            retention: RetentionOptions { interval: self.retention_interval, prune_delay: self.retention_prune_delay },
             manager_uid: self.manager_uid.clone(),
             manager_token,
             access: Access {

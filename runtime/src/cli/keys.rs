@@ -132,6 +132,8 @@ const SERVED: &[Key] = &[
     option("limits.unwritten", "unwritten", ""),
     option("search.on", "search", ""),
     option("storage.reserve", "storage_reserve", ""),
+    option("retention.interval", "retention_interval", ""),
+    option("retention.pruneDelay", "retention_prune_delay", ""),
     option("bench.apiEnable", "bench_api_enable", ""),
     secret("bench.apiToken", "bench_api_token"),
     option("demo.on", "demo_on", ""),

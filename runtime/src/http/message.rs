@@ -161,6 +161,8 @@ pub struct Page<'a> {
     start_message_seq: u64,
     end_message_seq: u64,
     more: u8,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted_to_seq: Option<u64>,
     messages: Vec<Message<'a>>,
 }
 
@@ -182,6 +184,7 @@ impl<'a> Page<'a> {
             start_message_seq: page.start,
             end_message_seq: page.end,
             more: u8::from(page.more),
+            deleted_to_seq: Some(page.deleted_to).filter(|seq| *seq > 0),
             messages: page.messages.iter().map(|r| Message::with(r, id, kind, &page.events, full)).collect(),
         }
     }
@@ -300,6 +303,7 @@ mod tests {
     #[test]
     fn a_page_echoes_its_window() {
         let page = MessagePage {
+            deleted_to: 0,
             start: 7,
             end: u64::MAX,
             more: true,

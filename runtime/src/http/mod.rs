@@ -34,6 +34,7 @@ use crate::access::Pages;
 use crate::backup::Views;
 use crate::hooks::plugins::Plugins;
 use crate::hooks::search::Search;
+use crate::retention::Retention;
 use crate::told::Told;
 use bodies::Bodies;
 use long::Answers;
@@ -61,6 +62,7 @@ pub struct Api {
     cluster: Option<Arc<Cluster>>,
     /// `None`: search is off.
     search: Option<Arc<Search>>,
+    retention: Arc<Retention>,
     started: Instant,
     /// When the processor time was last looked at, and how much it was.
     cpu: Mutex<(Instant, Duration)>,
@@ -132,6 +134,7 @@ impl Api {
         let (settings, started) = (Settings::default(), Instant::now());
         let cpu = Mutex::new((started, Duration::ZERO));
         Self {
+            retention: Retention::new(core.clone(), 0, 0, std::sync::Weak::new(), None),
             core,
             manager_token,
             node_id,
@@ -167,6 +170,11 @@ impl Api {
     #[must_use]
     pub fn with_search(self, search: Option<Arc<Search>>) -> Self {
         Self { search, ..self }
+    }
+
+    #[must_use]
+    pub fn with_retention(self, retention: Arc<Retention>) -> Self {
+        Self { retention, ..self }
     }
 
     #[must_use]

@@ -18,6 +18,7 @@ use crate::http::{Addresses, Cluster, Settings};
 use crate::peers::{PeerStatus, Peers};
 use crate::reactor::inbox::{Control, Inbox};
 use crate::reactor::machine::MachineState;
+use crate::retention::RetentionOptions;
 use crate::storage::{ClusterId, Identity, Storage, StorageOptions};
 use std::fmt;
 use std::io;
@@ -59,6 +60,7 @@ pub struct NodeConfig {
     pub person_whitelist: bool,
     /// Messages are indexed, and can be searched.
     pub search: bool,
+    pub retention: RetentionOptions,
     pub manager_uid: String,
     pub manager_token: Option<String>,
     pub access: Access,

@@ -22,6 +22,7 @@ use crate::reactor::refusals::Refusals;
 use crate::reactor::silence::SILENCE_MAX;
 use crate::reactor::{Parts, thread};
 use crate::recorder::{Recorded, Recorder};
+use crate::retention::Retention;
 use crate::storage::{DataDir, OpenError, ShardStore, Storage, StorageOptions, file_limit};
 use std::fmt;
 use std::io;
@@ -216,6 +217,8 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let (hub, hooks) = Hub::start(inboxes.clone()).map_err(StartError::Threads)?;
     let search = index.map(|index| Search::start(index, &hub, core.clone(), &storage, cluster.clone()));
     let search = search.transpose().map_err(StartError::Threads)?;
+    let retention = Retention::new(core.clone(), SLOTS, config.shards, Arc::downgrade(&storage), search.clone());
+    hub.runtime().spawn(retention.clone().keep_up(config.retention.interval));
     webhook::start(&hub, &config.webhooks, files.hooks, config.shards).map_err(StartError::Webhooks)?;
     let (data_dir, node_id) = (config.data_dir.clone(), u64::from(config.node_id.0));
     let replicas: Vec<_> =
@@ -250,6 +253,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
             user_limits: config.user_limits,
             backlog_max: usize::try_from(config.unwritten_max).unwrap_or(usize::MAX) / usize::from(config.shards),
             hooks: hub.config(),
+            prune_delay: Some(config.retention.prune_delay),
             replicas: replicas.clone(),
             cluster: charter.map_or(0, |charter| charter.cluster),
             state: expected.clone(),
@@ -305,6 +309,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         .with_cluster(cluster.clone())
         .with_search(search)
         .with_views(Views::new(storage.clone()))
+        .with_retention(retention)
         .with_hooks(hook_routes(hub.clone(), &config))
         .with_plugins(plugins.clone())
         .with_pages(pages(&config))

@@ -53,6 +53,10 @@ fn config(folder: &Path, shards: u8) -> NodeConfig {
         token_auth: false,
         person_whitelist: false,
         search: false,
+        retention: crate::retention::RetentionOptions {
+            interval: Duration::from_secs(3_600),
+            prune_delay: Duration::from_secs(300),
+        },
         manager_uid: "____manager".into(),
         manager_token: None,
         access: Access::default(),

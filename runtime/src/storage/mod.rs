@@ -9,6 +9,7 @@
 mod blobs;
 mod bulk;
 mod check;
+mod compact;
 mod damage;
 mod dir;
 mod error;
@@ -36,6 +37,7 @@ mod tests;
 
 pub(crate) use bulk::{Bulk, Frozen};
 pub use check::{FileLimit, FreeSpace, SelfCheck, SyncLatency, file_limit, free_space, sync_latency};
+pub use compact::Compacted;
 pub use dir::{ClusterId, DataDir, Identity};
 pub(crate) use dir::{PLUGINS, RESTORED, RESTORING};
 pub use error::{LOST, OpenError};

@@ -185,7 +185,7 @@ impl Rocks {
         }
     }
 
-    fn property(&self, family: Family, name: &str) -> u64 {
+    pub(super) fn property(&self, family: Family, name: &str) -> u64 {
         self.db.property_int_value_cf(self.family(family), name).ok().flatten().unwrap_or(0)
     }
 

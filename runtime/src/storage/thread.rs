@@ -6,6 +6,7 @@
 //! ([`super::wal`]). This is also why lazy persists wait in memory for others, not in the WAL.
 
 use super::bulk::Frozen;
+use super::compact::{self, Compactor};
 use super::damage::{Damage, fault_in, fault_of};
 use super::dir::DataDir;
 use super::error::OpenError;
@@ -62,6 +63,7 @@ pub struct Storage {
     writer: Option<JoinHandle<Result<(), StoreFault>>>,
     readers: Vec<JoinHandle<()>>,
     space: Option<SpaceWatch>,
+    compactor: Option<Compactor>,
 }
 
 impl Storage {
@@ -90,13 +92,15 @@ impl Storage {
             options,
         });
         let stores = (0..shards).map(|n| ShardStore::new(Arc::clone(&shared), ShardId(n))).collect();
-        let mut storage = Self { shared: Arc::clone(&shared), writer: None, readers: Vec::new(), space: None };
+        let mut storage =
+            Self { shared: Arc::clone(&shared), writer: None, readers: Vec::new(), space: None, compactor: None };
         let spawning = || OpenError::io("start the storage threads");
         for n in 0..shared.options.reader_threads.max(1) {
             let shared = Arc::clone(&shared);
             let reader = thread::Builder::new().name(format!("reader-{n}")).spawn(move || readers::run(&shared));
             storage.readers.push(reader.map_err(spawning())?);
         }
+        storage.compactor = Some(Compactor::start(Arc::clone(&shared)).map_err(spawning())?);
         let mut writer = Writer { shared, floor, failed: None };
         let writer = thread::Builder::new().name("storage".to_owned()).spawn(move || writer.run());
         storage.writer = Some(writer.map_err(spawning())?);
@@ -171,6 +175,16 @@ impl Storage {
         self.shared.rocks.gauges()
     }
 
+    /// Writes all tables anew, without what was deleted. No answer comes if too many ask at once.
+    #[must_use]
+    pub fn compact(&self) -> tokio::sync::oneshot::Receiver<compact::Outcome> {
+        let (caller, done) = tokio::sync::oneshot::channel();
+        if let Some(compactor) = &self.compactor {
+            compactor.ask(caller);
+        }
+        done
+    }
+
     /// Finishes everything that was started, and ends the threads. The database itself is closed, and the directory free,
     /// when the last [`ShardStore`] is gone too.
     ///
@@ -184,6 +198,9 @@ impl Storage {
         self.shared.queue.stop();
         // A panic has aborted the process, so a join that fails cannot happen.
         let outcome = self.writer.take().map_or(Ok(()), |w| w.join().unwrap_or(Err(StoreFault::Io)));
+        if let Some(compactor) = self.compactor.take() {
+            compactor.end(&self.shared.rocks);
+        }
         self.shared.jobs.close();
         for reader in self.readers.drain(..) {
             let _ = reader.join();

@@ -6,7 +6,7 @@
 pub fn mutants(only: Option<&str>, nodes: u8, budget: u64, events: u64) -> bool {
     use wukong_core::mutants::Mutant;
 
-    let all: &[Mutant] = if nodes == 1 { &Mutant::ALL } else { &Mutant::CLUSTER };
+    let all = if nodes == 1 { Mutant::ALL.to_vec() } else { [&Mutant::CLUSTER[..], &Mutant::RETENTION].concat() };
     let named = |m: &Mutant| only.is_none_or(|o| o == format!("{m:?}"));
     let wanted: Vec<Mutant> = all.iter().copied().filter(named).collect();
     if wanted.is_empty() {
@@ -45,7 +45,9 @@ fn hunt_in_worlds(mutant: wukong_core::mutants::Mutant, nodes: u8, budget: u64, 
     // Of several nodes a world lasts longer.
     let budget = if nodes == 1 { budget } else { budget.min(120) };
     // Bugs of hooks have their scenarios, and the others show sooner without.
-    let generated = (0..budget).map(|seed| (plan::generate_on(nodes, seed, events).without_hooks(), false));
+    let deletes = wukong_core::mutants::Mutant::RETENTION.contains(&mutant);
+    let fit = if deletes { Scenario::with_retention } else { Scenario::without_hooks };
+    let generated = (0..budget).map(|seed| (fit(plan::generate_on(nodes, seed, events)), false));
     let mut runs = 0;
     let caught = scenarios.chain(generated).find_map(|(scenario, scripted)| {
         runs += 1;

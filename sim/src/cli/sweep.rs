@@ -3,9 +3,10 @@
 use super::kept;
 use super::seeds::{Sweep, each};
 use crate::report;
+use crate::retention;
 use crate::run::{Outcome, run_caught};
-use crate::scenario::plan;
-use crate::sometimes::{Seen, wanting};
+use crate::scenario::{Scenario, plan};
+use crate::sometimes::{Seen, missing, wanting};
 use crate::world::Mode;
 use std::time::Instant;
 use wukong_core::Shard;
@@ -27,10 +28,41 @@ struct Totals {
 
 /// A sweep of fewer seeds need not reach everything.
 const JUDGED_FROM: u64 = 200;
+const RETENTION_JUDGED_FROM: u64 = 30;
 /// Some things happen in one world of a hundred. A sweep that has not met them yet goes on, up to so many times its seeds.
 const MORE: u64 = 4;
 /// Seeds between two lines that say how far a sweep is.
 const PROGRESS_EVERY: u64 = 250;
+
+/// What every drawn world gets.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct With {
+    /// Receivers and checkers in every world, not only in some
+    #[arg(long)]
+    hooks: bool,
+    /// A back end that deletes messages, in the place of most people
+    #[arg(long, conflicts_with = "hooks")]
+    retention: bool,
+}
+
+impl With {
+    #[must_use]
+    pub fn added(self, to: Scenario) -> Scenario {
+        match self {
+            Self { hooks: true, .. } => to.with_hooks(),
+            Self { retention: true, .. } => to.with_retention(),
+            _ => to,
+        }
+    }
+
+    const fn flag(self) -> &'static str {
+        match self {
+            Self { hooks: true, .. } => " --hooks",
+            Self { retention: true, .. } => " --retention",
+            _ => "",
+        }
+    }
+}
 
 impl Totals {
     fn is_vacuous(&self) -> bool {
@@ -38,7 +70,10 @@ impl Totals {
     }
 
     /// Everything required was seen, and every oracle had something to judge.
-    fn is_complete(&self) -> bool {
+    fn is_complete(&self, with: With) -> bool {
+        if with.retention {
+            return self.runs < RETENTION_JUDGED_FROM || missing(&self.seen, retention::REQUIRED).is_empty();
+        }
         self.runs < JUDGED_FROM || (!self.is_vacuous() && wanting(&self.seen).is_empty())
     }
 
@@ -62,16 +97,13 @@ impl Totals {
 
 /// Runs the seeds, each for so many inputs at least; true when all of them passed and everything required was seen.
 #[must_use]
-pub fn sweep(seeds: u64, events: u64, nodes: u8, hooks: bool, how: Sweep) -> bool {
+pub fn sweep(seeds: u64, events: u64, nodes: u8, with: With, how: Sweep) -> bool {
     let began = Instant::now();
     let mut t = Totals::default();
-    let draw = |seed| {
-        let scenario = plan::generate_on(nodes, seed, events);
-        if hooks { scenario.with_hooks() } else { scenario }
-    };
+    let draw = |seed| with.added(plan::generate_on(nodes, seed, events));
     let run = |seed| run_caught::<Shard>(&draw(seed), Mode::default());
     let mut next = how.from;
-    while next == how.from || (t.failed.is_empty() && !t.is_complete() && next < how.from + MORE * seeds) {
+    while next == how.from || (t.failed.is_empty() && !t.is_complete(with) && next < how.from + MORE * seeds) {
         let batch = if next == how.from { seeds } else { seeds / 4 };
         each(next..next + batch, how.jobs, run, |seed, outcome| {
             let good = outcome.violations.is_empty();
@@ -104,7 +136,11 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, hooks: bool, how: Sweep) -> boo
     );
     let judged: Vec<String> = t.judged.iter().map(|(name, n)| format!("{name} {n}")).collect();
     println!("judged: {}", judged.join(", "));
-    print!("{}", report::coverage(&t.seen, how.all));
+    if with.retention && !how.all {
+        retention::REQUIRED.iter().for_each(|name| println!("{:>8} {name}", t.seen.count(name)));
+    } else {
+        print!("{}", report::coverage(&t.seen, how.all));
+    }
     for (seed, outcome) in t.failed.iter().take(how.shown()) {
         let scenario = draw(*seed);
         match report::keep(&kept(), &scenario, outcome) {
@@ -117,7 +153,7 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, hooks: bool, how: Sweep) -> boo
             Err(e) => eprintln!("cannot keep the scenario: {e}"),
         }
     }
-    if t.runs >= JUDGED_FROM && t.is_vacuous() {
+    if t.runs >= JUDGED_FROM && t.is_vacuous() && !with.retention {
         println!("an oracle had nothing to judge in the whole batch");
     }
     if how.keep_going && !t.failed.is_empty() {
@@ -126,8 +162,8 @@ pub fn sweep(seeds: u64, events: u64, nodes: u8, hooks: bool, how: Sweep) -> boo
             "{} of {} seeds failed; one of them: sim run --nodes {nodes} --events {events}{} --seed N",
             t.failed.len(),
             t.runs,
-            if hooks { " --hooks" } else { "" }
+            with.flag()
         );
     }
-    t.failed.is_empty() && t.is_complete()
+    t.failed.is_empty() && t.is_complete(with)
 }

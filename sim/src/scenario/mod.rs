@@ -7,6 +7,7 @@ pub mod hooks;
 pub mod line;
 pub mod people;
 pub mod plan;
+pub mod retention;
 pub mod script;
 
 use crate::clock::{MS, SEC, US};
@@ -304,6 +305,7 @@ pub struct Scenario {
     pub groups: Vec<Groups>,
     pub backends: Vec<Backend>,
     pub hooks: hooks::Hooks,
+    pub retention: retention::Retention,
     pub feeds: Vec<hooks::Feed>,
     pub checkers: Vec<hooks::Checker>,
     pub devices: Vec<DeviceLine>,
@@ -352,6 +354,7 @@ impl Scenario {
             "groups" => self.groups.push(line::made(rest)?),
             "backend" => self.backends.push(line::made(rest)?),
             "hooks" => self.hooks.read(rest)?,
+            "retention" => self.retention.read(rest)?,
             "feed" => self.feeds.push(line::made(rest)?),
             "checker" => self.checkers.push(line::made(rest)?),
             "fault" => self.faults.push(Fault::parse(rest)?),
@@ -394,7 +397,7 @@ impl Scenario {
     #[must_use]
     pub fn text(&self) -> String {
         let mut out = format!("{MAGIC}\nseed {:#x}\n", self.seed);
-        for line in [self.node.line(), self.time.line(), self.run.line(), self.hooks.line()] {
+        for line in [self.node.line(), self.time.line(), self.run.line(), self.hooks.line(), self.retention.line()] {
             if line.contains(' ') {
                 let _ = writeln!(out, "{line}");
             }

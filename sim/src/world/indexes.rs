@@ -67,15 +67,22 @@ impl<M: Machine> World<M> {
             let (slot, no) = (slot_of(&channel.id, slots), head.channel_no);
             let is_exact = disk.row(Family::Raft, &keys::dirty(slot, channel)).is_none();
             let exact_to = if is_exact { head.end.index } else { head.hw };
-            for (seq, r) in (1..).zip(&log_of_key(disk, slots, channel)?) {
-                if r.seq != seq {
-                    return Err(format!("{}: {} where {seq} is due", channel.id, r.seq));
+            let (deleted, mut seq) = (self.deleted_of(channel), 0);
+            for r in log_of_key(disk, slots, channel)?.iter().filter(|r| !r.is_tombstone()) {
+                let due = deleted.first_outside(seq + 1);
+                seq = r.seq;
+                if seq > due {
+                    return Err(format!("{}: {seq} where {due} is due", channel.id));
                 }
                 let what = |kind| Origin { kind, channel: &channel.id, seq };
                 if !r.client_msg_no.is_empty() {
                     let row = DedupRow { seq, message_id: r.message_id, payload_hash: r.sent_hash() };
                     let key = keys::dedup(slot, no, &r.from_uid, &r.client_msg_no);
-                    expected.insert(key, (row.to_bytes(), what("dedup row")));
+                    // A resend that was cut from the log again has taken the key of a deleted message with it.
+                    let may_lack = deleted.contains(seq) && disk.row(Family::Index, &key).is_none();
+                    if !may_lack {
+                        expected.insert(key, (row.to_bytes(), what("dedup row")));
+                    }
                 }
                 let key = Bytes::copy_from_slice(&keys::message_id(slot, r.message_id));
                 expected.insert(key, (Place { channel_no: no, seq }.to_bytes(), what("id row")));
@@ -92,6 +99,13 @@ impl<M: Machine> World<M> {
                     sent.known = seq;
                 }
                 sent.seqs.push(seq);
+            }
+            if deleted.last() > 0 {
+                // The row of a sender outlives their messages.
+                let (from, to) = keys::index_of(slot, keys::table::SENDER, no);
+                for (key, _) in disk.rows(Family::Index, &from, &to) {
+                    senders.entry(key.clone()).or_default().seqs.extend(deleted.runs().iter().cloned().flatten());
+                }
             }
         }
         let mut found = 0;

@@ -29,8 +29,8 @@ impl<M: Machine> World<M> {
     /// With a shell that runs the shards, if there is one.
     #[must_use]
     pub fn with(sc: Scenario, mode: Mode, shell: Option<Shell>) -> Self {
-        // No receivers are attached to the production shell.
-        let sc = if shell.is_some() { sc.without_hooks() } else { sc };
+        // No receivers are attached to the production shell, and no back end that deletes.
+        let sc = if shell.is_some() { Scenario { retention: <_>::default(), ..sc.without_hooks() } } else { sc };
         let seed = sc.seed;
         let fork = |name| Rng::fork(seed, name, 0);
         let mut key_rng = fork("client keys");
@@ -68,6 +68,7 @@ impl<M: Machine> World<M> {
             assembled: false,
             admins: Vec::new(),
             operator: crate::hooks::Operator::default(),
+            archivist: crate::retention::Archivist::of(&sc),
             history: History { hooks: crate::hooks::Hooked::of(&sc), ..History::default() },
             seen: crate::sometimes::Seen::default(),
             phase: Phase::Active,
@@ -122,6 +123,9 @@ impl<M: Machine> World<M> {
             self.write_scripts(i, p);
         }
         self.appoint();
+        if self.sc.retention.channels > 0 {
+            self.later(self.sc.retention.think.0, Event::Archivist);
+        }
         if self.sc.hooks.operator.0 > 0 {
             self.later(self.sc.hooks.operator.0, Event::Operator);
         }

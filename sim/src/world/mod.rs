@@ -124,6 +124,8 @@ pub enum Event {
     Upset,
     /// The operator looks at dead letters.
     Operator,
+    /// The back end that deletes does something.
+    Archivist,
     /// All connections of a population break.
     Storm {
         population: usize,
@@ -267,6 +269,7 @@ pub struct World<M> {
     pub(crate) assembled: bool,
     pub admins: Vec<crate::client::backend::Admin>,
     pub(crate) operator: crate::hooks::Operator,
+    pub(crate) archivist: crate::retention::Archivist,
     pub history: History,
     pub seen: Seen,
     pub phase: Phase,
@@ -336,6 +339,7 @@ impl<M: Machine> World<M> {
             Event::Due { index } => self.due(index),
             Event::Backend { index } => self.administer(index),
             Event::Operator => self.operate(),
+            Event::Archivist => self.archive(),
             Event::Upset => self.upset(),
             Event::Storm { population } => self.storm(population),
             Event::Again { device, intent } => self.again(device, intent),

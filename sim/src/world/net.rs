@@ -361,7 +361,7 @@ impl<M: Machine> World<M> {
             }
             (Input::ConnOpened { .. }, Some(link)) => self.links[link as usize].heard = self.now,
             // The production shell numbers them itself.
-            (Input::Call { call, .. }, _) if self.shell.is_none() => {
+            (Input::Call { call, .. }, _) if self.shell.is_none() && call.0 < crate::retention::FIRST_CALL => {
                 self.history.calls[call.0 as usize].taken = Some(self.now);
             }
             (Input::ConnDrained { bytes, .. }, Some(link)) => self.links[link as usize].credited += u64::from(*bytes),

@@ -256,6 +256,8 @@ impl<M: Machine> World<M> {
             shards: node.shards,
             slots: node.slots,
             token_auth: node.tokens,
+            prune_delay: (self.sc.retention.channels > 0)
+                .then(|| std::time::Duration::from_nanos(self.sc.retention.delay.0)),
             manager_token: node.manager.then(|| Text::from_static(crate::history::MANAGER_TOKEN)),
             person_whitelist: node.allowing,
             user_limits: node.user_limits(),

@@ -357,6 +357,9 @@ impl<M: Machine> World<M> {
 
     /// Something that the nodes do not have in common yet.
     pub(super) fn unlike(&self) -> Option<String> {
+        if let Some(left) = self.retention_left() {
+            return Some(left);
+        }
         if !self.watches_replicas() {
             return None;
         }

@@ -58,7 +58,7 @@ impl<M: Machine> World<M> {
     }
 
     /// The nodes that have a replica of a slot.
-    pub(super) fn hosts(&self, slot: SlotId) -> Vec<usize> {
+    pub(crate) fn hosts(&self, slot: SlotId) -> Vec<usize> {
         let shard = shard_of(slot, self.sc.node.shards).0;
         (0..self.nodes.len()).filter(|n| self.shard_config(*n, shard).hosts(slot)).collect()
     }

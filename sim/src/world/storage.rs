@@ -104,6 +104,7 @@ impl<M: Machine> World<M> {
         let number = self.nodes[n].storage.disk.write(batch);
         self.note_batch(n, batch, number);
         self.note_applied(n, batch);
+        self.note_retention(n, batch);
         Ok(number)
     }
 

@@ -210,6 +210,9 @@ impl<M: Machine> World<M> {
 
     /// An API call was answered.
     pub fn answered(&mut self, call: CallId, answer: ApiAnswer) {
+        if self.archivist_takes(call, &answer) {
+            return;
+        }
         let now = self.now;
         let Some(c) = self.history.calls.get(call.0 as usize) else {
             self.violation("CALL", format!("an answer to call {call}, which never was made"));

@@ -254,6 +254,9 @@ impl<M: Machine> World<M> {
             self.happened(Happened::Phantom { batch, what: "a log row that does not decode" });
             return;
         };
+        if self.sc.retention.channels > 0 && crate::retention::owns(&record) {
+            return;
+        }
         let place = (SlotId(u16::from_be_bytes([key[0], key[1]])), keys::parse_log_no(key).unwrap_or_default());
         let intent = tag(&record.payload).and_then(|t| self.told_apart(n, t, place));
         let is_known = self.note_payload(record.message_id, &record.payload);

@@ -12,6 +12,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError, RwLock};
+use wukong_core::store::retention::Deletions;
 
 /// Of tables and terms. An index of another format is rebuilt.
 const FORMAT: u32 = 2;
@@ -99,6 +100,8 @@ impl Index {
         // The core forgets what the index has accepted, so a commit has to outlast a power cut.
         db.pragma_update(None, "synchronous", "full")?;
         db.pragma_update(None, "fullfsync", true)?;
+        // Pages that become free keep no words of deleted messages.
+        db.pragma_update(None, "secure_delete", true)?;
         Ok(db)
     }
 
@@ -207,16 +210,50 @@ impl Index {
         self.commit(|db, state| {
             let mut over = db.prepare_cached("SELECT id FROM messages WHERE expires_ms < ? LIMIT ?")?;
             let ids = over.query_map(params![now_ms, limits::SWEEP_ROWS], |row| row.get(0))?;
-            let mut ids = ids.collect::<Result<Vec<i64>, _>>()?;
-            ids.sort_unstable();
-            for id in &ids {
-                db.prepare_cached("DELETE FROM messages WHERE id = ?")?.execute([id])?;
-                db.prepare_cached("DELETE FROM terms WHERE rowid = ?")?.execute([id])?;
-            }
-            state.messages = state.messages.saturating_sub(ids.len() as u64);
-            Ok(ids.len() == limits::SWEEP_ROWS)
+            remove(db, state, ids.collect::<Result<_, _>>()?)
         })
     }
+
+    /// Takes out deleted messages of a channel. True: there may be more.
+    pub(super) fn prune(&self, deleted: &Deletions) -> Result<bool, Error> {
+        self.commit(|db, state| {
+            // Only who deletes pays for it.
+            db.execute("CREATE INDEX IF NOT EXISTS places ON messages (channel, seq)", [])?;
+            let mut within =
+                db.prepare_cached("SELECT id FROM messages WHERE channel = ? AND seq >= ? AND seq < ? LIMIT ?")?;
+            let (channel, mut ids) = (terms::channel_hash(&deleted.channel), Vec::new());
+            for run in deleted.seqs.runs() {
+                for id in within
+                    .query_map(params![channel, run.start, run.end, limits::SWEEP_ROWS - ids.len()], |row| row.get(0))?
+                {
+                    ids.push(id?);
+                }
+            }
+            remove(db, state, ids)
+        })
+    }
+
+    /// The words of messages that were taken out stay in their segments until these are merged, and in the write-ahead log.
+    pub(super) fn rewrite(&self) -> Result<(), Error> {
+        self.commit(|db, _| db.execute("INSERT INTO terms (terms) VALUES ('optimize')", []))?;
+        let _no_readers = self.readers.write().unwrap_or_else(PoisonError::into_inner);
+        Ok(lock(&self.writer).as_ref().ok_or(Error::Closed)?.query_row(
+            "PRAGMA wal_checkpoint(TRUNCATE)",
+            [],
+            |_| Ok(()),
+        )?)
+    }
+}
+
+/// True: they are as many as go at once.
+fn remove(db: &Connection, state: &mut State, mut ids: Vec<i64>) -> rusqlite::Result<bool> {
+    ids.sort_unstable();
+    for id in &ids {
+        db.prepare_cached("DELETE FROM messages WHERE id = ?")?.execute([id])?;
+        db.prepare_cached("DELETE FROM terms WHERE rowid = ?")?.execute([id])?;
+    }
+    state.messages = state.messages.saturating_sub(ids.len() as u64);
+    Ok(ids.len() == limits::SWEEP_ROWS)
 }
 
 fn free_rowid(db: &Connection, moment: i64) -> rusqlite::Result<i64> {

@@ -14,6 +14,7 @@ use std::time::Duration;
 use wukong_core::api::hooks::{HookReport, HookRequest};
 use wukong_core::api::{ApiAnswer, ApiRequest};
 use wukong_core::ids::{ChannelKey, Receiver, ShardId, SlotId};
+use wukong_core::store::retention::Deletions;
 
 /// How the index does: the answer of `GET /search/status`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,6 +124,21 @@ impl Search {
             index.clear("an operator asked for it")
         })
         .await
+    }
+
+    /// Takes deleted messages out of the index.
+    pub(crate) async fn prune(&self, logs: Vec<Deletions>) -> Result<(), Error> {
+        for log in logs.into_iter().map(Arc::new) {
+            let some = |log: Arc<Deletions>| self.on(&self.writer, move |index| index.prune(&log));
+            while some(log.clone()).await? {}
+        }
+        Ok(())
+    }
+
+    /// Takes their words out of its files.
+    pub(crate) async fn rewrite(&self) -> Result<(), Error> {
+        self.check_space()?;
+        self.on(&self.writer, Index::rewrite).await
     }
 
     /// Runs as long as the node does.

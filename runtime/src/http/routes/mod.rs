@@ -13,6 +13,7 @@ mod missing;
 mod node;
 mod plugins;
 mod reads;
+mod retention;
 mod search;
 mod sends;
 mod users;
@@ -103,6 +104,7 @@ pub(super) fn table(api: &Api) -> Table {
         conversations::routes,
         plugins::routes,
         users::routes,
+        retention::routes,
         node::routes,
         cluster::routes,
     ]

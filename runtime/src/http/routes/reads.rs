@@ -46,7 +46,13 @@ async fn held_page_of(api: &Api, request: ApiRequest) -> Result<(MessagePage, He
 /// A page as the answer. `full`: with all that events add up to.
 fn shown((page, held): (MessagePage, Held), full: bool) -> Answer {
     let MessagePage { channel_id: id, channel_type: kind, messages, events, .. } = page;
-    let frame = MessagePage { start: page.start, end: page.end, more: page.more, ..MessagePage::default() };
+    let frame = MessagePage {
+        start: page.start,
+        end: page.end,
+        more: page.more,
+        deleted_to: page.deleted_to,
+        ..MessagePage::default()
+    };
     let mut head = long::element(&Page::new(&frame, full)).map_err(|_| unexpected())?;
     head.truncate(head.len() - Page::END.len());
     let text = move |r: Record| long::element(&Message::with(&r, &id, kind, &events, full));

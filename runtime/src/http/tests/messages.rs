@@ -31,6 +31,7 @@ fn record(seq: u64) -> Record {
 
 fn page_of(seqs: &[u64]) -> ApiAnswer {
     ApiAnswer::Messages(MessagePage {
+        deleted_to: 0,
         start: 5,
         end: 9,
         more: true,

@@ -6,7 +6,7 @@ use wukong_core::ids::{ChannelNo, SlotId};
 use wukong_core::store::Family;
 use wukong_core::store::keys;
 use wukong_core::store::record::Record;
-use wukong_core::store::rows::{Assignment, Format, Place};
+use wukong_core::store::rows::{Format, Place};
 
 /// The log that is being read.
 #[derive(Clone, Copy)]
@@ -26,9 +26,9 @@ impl Check<'_> {
             };
             match &mut current {
                 Some(log) if log.no == no => {
-                    let last = log.last;
-                    check.expect(seq == last + 1, || {
-                        format!("log: {}: messages {} to {} are missing", channels.name(slot, no), last + 1, seq - 1)
+                    let due = channels.due(no, log.last + 1);
+                    check.expect(seq <= due, || {
+                        format!("log: {}: messages {due} to {} are missing", channels.name(slot, no), seq - 1)
                     });
                     log.last = seq;
                 }
@@ -40,7 +40,7 @@ impl Check<'_> {
             check.message(slot, no, seq, value, channels);
         });
         current.into_iter().for_each(|log| self.log_ended(slot, log, channels));
-        let empty = channels.heads.values().filter(|head| !head.met && head.row.end.index > 0);
+        let empty = channels.heads.values().filter(|head| !head.met && head.row.end.index > head.deleted.floor());
         let lost: Vec<String> = empty
             .map(|head| {
                 let (no, end) = (head.row.channel_no.0, head.row.end.index);
@@ -57,6 +57,9 @@ impl Check<'_> {
                 channels.name(slot, no)
             ));
         };
+        if record.is_tombstone() {
+            return;
+        }
         let name = || channels.name(slot, no);
         let place = self.get(Family::Index, &keys::message_id(slot, record.message_id));
         let place = place.map(|row| Place::decode(&row));
@@ -74,7 +77,7 @@ impl Check<'_> {
                 format!("raft: {}: the head does not know that message {seq} has an audience", name())
             });
         }
-        if !record.client_msg_no.is_empty() && !channels.doomed.contains(&no) {
+        if !record.client_msg_no.is_empty() && !channels.doomed.contains(&no) && channels.due(no, seq) == seq {
             let mut key = BytesMut::new();
             keys::dedup_into(&mut key, slot, ChannelNo(no), &record.from_uid, &record.client_msg_no);
             let there = self.get(Family::Index, &key).is_some();
@@ -96,10 +99,9 @@ impl Check<'_> {
         };
         head.met = true;
         let (end, dirty) = (head.row.end.index, head.dirty);
-        let kept = self.get(Family::Meta, &keys::assignment(slot, &head.channel));
-        let floor = kept.and_then(|row| Assignment::decode(&row).ok()).map_or(0, |a| a.retention_floor);
+        let (floor, due) = (head.deleted.floor(), head.deleted.first_outside(last + 1));
         self.expect(first <= floor + 1, || format!("log: {name}: messages {} to {} are missing", floor + 1, first - 1));
-        self.expect(last >= end, || format!("log: {name}: messages {} to {end} are missing", last + 1));
+        self.expect(due > end, || format!("log: {name}: messages {due} to {end} are missing"));
         self.expect(dirty || last <= end, || {
             format!("raft: {name}: the head says that it is settled and ends at {end}, but its last message is {last}")
         });
@@ -107,6 +109,11 @@ impl Check<'_> {
 }
 
 impl Channels {
+    /// The first message of a log from `seq` on that is not deleted.
+    pub(super) fn due(&self, no: u64, seq: u64) -> u64 {
+        self.heads.get(&no).map_or(seq, |head| head.deleted.first_outside(seq))
+    }
+
     /// The log in words.
     fn name(&self, slot: SlotId, no: u64) -> String {
         match self.heads.get(&no) {

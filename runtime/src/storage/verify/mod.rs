@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::Path;
 use wukong_core::ids::{ChannelKey, SlotId};
 use wukong_core::store::Family;
+use wukong_core::store::retention::SeqSet;
 use wukong_core::store::rows::ChannelHead;
 
 /// Problems that are told one by one; the others are counted.
@@ -91,6 +92,8 @@ struct Head {
     channel: ChannelKey,
     row: ChannelHead,
     dirty: bool,
+    /// Its rows may be missing.
+    deleted: SeqSet,
     /// Its log was met.
     met: bool,
 }
@@ -131,6 +134,7 @@ impl Check<'_> {
         self.dirty(slot, &mut channels);
         self.scan(slot, Family::Meta, |check, key, value| check.meta_row(slot, key, value, &mut own));
         self.slot_log(slot, &own);
+        self.deletions(slot, &mut channels, &own);
         self.logs(slot, &mut channels);
         self.scan(slot, Family::Marks, |check, key, value| check.mark_row(slot, key, value, &channels));
         self.scan(slot, Family::Index, |check, key, value| check.index_row(slot, key, value, &channels));

@@ -6,6 +6,7 @@ use wukong_core::ids::{ChannelNo, SlotId};
 use wukong_core::store::Family;
 use wukong_core::store::keys::{self, NODE_SLOT, table};
 use wukong_core::store::record::Record;
+use wukong_core::store::retention::{Deletions, SeqSet};
 use wukong_core::store::rows::{Applied, ChannelHead, Counter, DedupRow, Format, Hint, Mark, Place, Row};
 use wukong_core::tables::Command;
 use wukong_core::tables::registry::Table;
@@ -100,7 +101,8 @@ impl Check<'_> {
             format!("raft: {what}: it ends at {end}, {hw} are committed and {distributed} distributed, which cannot be")
         });
         let no = row.channel_no.0;
-        let taken = channels.heads.insert(no, Head { channel, row, dirty: false, met: false });
+        let taken =
+            channels.heads.insert(no, Head { channel, row, dirty: false, deleted: SeqSet::default(), met: false });
         if let Some(other) = taken {
             self.problem(format!("raft: {what}: its number {no} is that of channel {} too", other.channel.id));
         }
@@ -110,6 +112,16 @@ impl Check<'_> {
     pub(super) fn dirty(&mut self, slot: SlotId, channels: &mut Channels) {
         for head in channels.heads.values_mut() {
             head.dirty = self.get(Family::Raft, &keys::dirty(slot, &head.channel)).is_some();
+        }
+    }
+
+    /// Notes which messages may have been pruned. While a snapshot takes the place of the slot's rows, any may that was handed on.
+    pub(super) fn deletions(&mut self, slot: SlotId, channels: &mut Channels, own: &SlotLog) {
+        for head in channels.heads.values_mut() {
+            let row = self.get(Family::Meta, &keys::deletions(slot, head.row.generation));
+            let known = row.and_then(|row| Deletions::decode(&row).ok()).map(|row| row.seqs).unwrap_or_default();
+            let any = 1..head.row.distributed.saturating_add(1);
+            head.deleted = if own.snapshot_aside { std::iter::once(any).collect() } else { known };
         }
     }
 
@@ -205,7 +217,7 @@ impl Check<'_> {
                 let uid = String::from_utf8_lossy(sender);
                 let what = format!("last message of sender {uid} in the log with number {by_channel}, slot {slot}");
                 let Some(row) = self.decode::<Counter>(&what, FAMILY, key, value) else { return };
-                if !channels.doomed.contains(&by_channel) {
+                if !channels.doomed.contains(&by_channel) && channels.due(by_channel, row.value) == row.value {
                     self.points_at(slot, by_channel, row.value, &what, |record| record.from_uid.as_bytes() == sender);
                 }
             }
