@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# What upkeep costs a full server: how long backup, restore and verify take, and the latencies of `pairs` (W1) meanwhile.
+# What upkeep costs a full server: how long backup, restore, verify and retention take, and the latencies of `pairs` (W1) meanwhile.
 # RATE (5000), PAIRS (1000) and QUIET (20 seconds) change the load. The data lies below DIR (.), which needs room for it four times.
 set -euo pipefail
 export LC_ALL=C
 binary=${1:?usage: scripts/upkeep-cost.sh BINARY [MESSAGES]}
 messages=${2:-10000000} rate=${RATE:-5000} pairs=${PAIRS:-1000} quiet=${QUIET:-20}
+channels=$((messages < 100000 ? messages / 100 + 1 : 1000))
 work=$(mktemp -d "${DIR:-.}/upkeep-cost.XXXXXX")
 data=$work/store/data
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$work"' EXIT
@@ -52,7 +53,7 @@ under_load() {
 }
 
 timed fill "$binary" bench --workload restart --self-host --no-pin --store "$work/store" --repeat 1 \
-    --messages "$messages" --channels $((messages < 100000 ? messages / 100 + 1 : 1000))
+    --messages "$messages" --channels "$channels"
 row data "$messages messages, $(size "$data")"
 start "$data"
 
@@ -77,3 +78,21 @@ under_load restored "$quiet"
 stop
 row sizes "repository $(size "$work/backups"), restored $(size "$work/restored")"
 rm -r "$work/backups" "$work/restored"
+
+post() { curl -sS --fail-with-body "$http$1" -d "$2"; }
+pruned() {
+    for _ in {1..3600}; do
+        [[ $(curl -sS "$http/retention") != *'"unpruned":0'* ]] || return 0
+        sleep 0.5
+    done
+    return 1
+}
+# A rule keeps a tenth. W1 is measured while it is enforced and rows go, and while the store is compacted.
+WK_RETENTION_PRUNEDELAY=1s start "$data"
+row "before retention" "$(size "$data")"
+post /retention "{\"all\": true, \"max_count\": $((messages / channels / 10))}" >/dev/null
+under_load retention "$((2 * quiet))" post /retention/run '{}'
+timed "the rest of pruning" pruned
+under_load compaction "$quiet" post /retention/compact '{}'
+row "after retention" "$(size "$data")"
+stop
