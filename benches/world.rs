@@ -86,6 +86,8 @@ impl World {
         let boot = Boot { store: StoreId(7), incarnation: Incarnation(1) };
         let seed = Seed { keys: [1; 32], jitter: [2; 32] };
         let shard = Shard::new(ShardConfig::default(), boot, seed, now).expect("the default configuration is possible");
+        // Small, so that the gates also count what it costs to write over old steps.
+        let shard = shard.with_trail(2 * wukong_core::limits::TRAIL_BLOCK);
         let mut world = World {
             shard,
             disk: MemoryStore::default(),

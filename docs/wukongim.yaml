@@ -135,6 +135,22 @@ limits:
   # What may wait to be written to all clients together. Beyond it the client to whom most waits is disconnected, and syncs later.
   #unwritten: 256MiB
 
+# Memory for what the node lately did with each message and connection, which GET /trail tells (monitoring.md). 0: nothing is kept.
+trail:
+  #size: 32MiB
+
+# The server's own history has 8,640 points, one for each interval. Changing it begins a new history.
+history:
+  #interval: 10s
+
+# Messages whose steps become spans: those whose client_msg_no begins with one of follow, and one in so many of all (0: none).
+# Spans go to the log, or to a collector of OpenTelemetry, such as http://collector:4318/v1/traces.
+trace:
+  #follow: []
+  #sample: 0
+  #endpoint: ""
+  #serviceName: wukongim
+
 # An index of all messages, so that back ends can search in those of a user (search.md).
 search:
   #on: false

@@ -125,6 +125,9 @@ case "$goal" in compilers | image) exit 0 ;; esac
 if [ "$goal" = test ]; then "$root/scripts/clients.sh"; fi
 if [ "$goal" = test ]; then "$root/scripts/moto.sh" >/dev/null; fi
 
+# --- What loads the alert rules in a test -----------------------------------------------------------------------------
+if [ "$goal" = test ]; then "$root/scripts/promtool.sh" >/dev/null; fi
+
 # --- RocksDB ----------------------------------------------------------------------------------------------------------
 if [ "$own_rocksdb" = yes ]; then
     ROCKSDB_LIB_DIR=$("$root/scripts/rocksdb.sh" --print-dir)

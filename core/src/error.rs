@@ -110,6 +110,18 @@ impl LoginFault {
         }
     }
 
+    /// Its kind, as a label of metrics.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Token | Self::NoneRegistered(_) | Self::OtherFlag { .. } => "wrong_token",
+            Self::NoToken => "no_token",
+            Self::Banned => "banned",
+            Self::Names => "bad_names",
+            Self::NoClientKey | Self::ClientKey => "bad_key",
+        }
+    }
+
     /// Whether somebody who guesses tokens would do the same.
     #[must_use]
     pub const fn is_wrong_token(self) -> bool {

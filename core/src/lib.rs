@@ -77,6 +77,7 @@ pub mod limits;
 pub mod link;
 pub mod mail;
 pub mod map;
+pub mod meters;
 pub mod mutants;
 pub mod note;
 pub mod output;
@@ -93,6 +94,7 @@ pub mod store;
 pub mod system;
 pub mod tables;
 pub mod time;
+pub mod trail;
 pub mod user;
 
 pub use config::{Boot, ShardConfig, TimerKind};

@@ -73,6 +73,12 @@ pub const CLIENT_MSG_NO_MAX: usize = 255;
 pub const TOKEN_MAX: usize = 2_560;
 /// Bytes of a device id: beyond it CONNACK AuthFail.
 pub const DEVICE_ID_MAX: usize = 1_024;
+/// Bytes of the trail that are overwritten at once.
+pub const TRAIL_BLOCK: usize = 64 * 1024;
+/// Bytes of a text in the trail. Of valid ones only a device id can be longer.
+pub const TRAIL_TEXT_MAX: usize = 255;
+/// The trail names who was offline among up to so many recipients; else one message to a large group would fill it.
+pub const TRAIL_NAMED_MAX: usize = 100;
 
 /// Messages a second of one user, all their connections together: beyond it they are read more slowly. Twice what a back end's account
 /// needs that writes to everybody.

@@ -41,6 +41,7 @@ use crate::store::Found;
 use crate::system::{self, SystemAccounts};
 use crate::tables::{Outcome, Touched};
 use crate::time::{Instant, Now};
+use crate::trail::Trail;
 use crate::user::{Users, ban};
 use alloc::vec::Vec;
 
@@ -124,6 +125,13 @@ impl Shard {
             seal: seal::Seal::default(),
             transfers: transfer::Transfers::default(),
         })
+    }
+
+    /// The same shard with a [`Trail`] of so many bytes. No output depends on it, so it is no part of the configuration.
+    #[must_use]
+    pub fn with_trail(mut self, bytes: usize) -> Self {
+        self.ctx.trail = Trail::new(bytes);
+        self
     }
 
     /// Total: never fails, never panics on outside bytes.

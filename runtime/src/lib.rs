@@ -5,6 +5,7 @@
 //! - [`storage`]: one thread writes and syncs for all shards;
 //! - [`access`]: who may come in, as the operator chose;
 //! - [`hooks`]: webhooks, plugins and search, which the core tells and asks;
+//! - [`monitor`]: what operators see: history, health, the trail of a message, traces;
 //! - [`http`]: the API for back ends; [`node`] puts these together, [`cli`] is what a person types;
 //! - [`web`]: the pages that the binary carries; [`demo`] serves the chat page;
 //! - [`chat`], [`load`]: the other side of the wire, with the client of `client/`.
@@ -33,6 +34,8 @@ pub mod hooks;
 pub mod http;
 #[cfg(not(madsim))]
 pub mod load;
+#[cfg(not(madsim))]
+pub mod monitor;
 #[cfg(not(madsim))]
 pub mod node;
 pub mod peers;

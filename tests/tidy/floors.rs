@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// From the ground to the top.
 const FLOORS: &[&[&str]] = &[
-    &["counters", "error", "ids", "limits", "map", "mutants", "pages", "rng", "shared", "time"],
+    &["counters", "error", "ids", "limits", "map", "meters", "mutants", "pages", "rng", "shared", "time", "trail"],
     &["api", "config", "founding", "raft", "route", "store", "tables"],
     &["input", "link", "mail", "note", "output"],
     &["ctx", "reclaim", "system"],

@@ -60,6 +60,7 @@ pub(super) fn send(m: &mut Machines<'_>, call: u64, send: SendRequest) -> Step {
         let mut event = event(m, call, None, &send)?;
         let (message_id, client_msg_no) = (event.message_id, event.client_msg_no.clone());
         let reason = distribute::push_to(m.ctx, &send.subscribers, &mut event);
+        m.ctx.answered(message_id, (message_id, 0), reason, None);
         return Ok(Next::Answer(ApiAnswer::Sent(Sent { message_id, seq: 0, client_msg_no, reason })));
     }
     let channel = ChannelKey { id: channel::of_list(&send.subscribers), kind: channel_type::TEMP };
@@ -99,6 +100,7 @@ pub(super) fn on_sender(m: &mut Machines<'_>, call: u64, send: SendRequest, foun
     let flow = if banned { Flow::Stop(ReasonCode::BAN) } else { run_chain(m.ctx, flags.send_ban, &mut event) };
     let Flow::Stop(reason) = flow else { return hand_on(m, event, &send) };
     let SendEvent { message_id, client_msg_no, .. } = event;
+    m.ctx.answered(message_id, (message_id, 0), reason, None);
     Ok(Next::Answer(ApiAnswer::Sent(Sent { message_id, seq: 0, client_msg_no, reason })))
 }
 
@@ -197,7 +199,7 @@ fn event(
     } else {
         send.client_msg_no.clone()
     };
-    Ok(SendEvent {
+    let event = SendEvent {
         conn: m.ctx.here(ConnId::of_call(call)),
         message_id,
         deadline: m.ctx.now.mono + limits::OWED_ACK,
@@ -217,11 +219,16 @@ fn event(
         extras: Extras { audience: audience(send), by_plugin: send.by_plugin, ..Extras::default() }.if_any(),
         device: None,
         forward: None,
-    })
+    };
+    m.ctx.trail_step(|| event.step());
+    Ok(event)
 }
 
 fn route(m: &mut Machines<'_>, event: SendEvent) -> Result<(), Refusal> {
     let home = event.channel.as_ref().map(|c| m.ctx.home(&c.id)).filter(|home| m.ctx.may_forward(*home));
+    if home.is_none() {
+        m.ctx.answered(event.message_id, (event.message_id, 0), ReasonCode::RATE_LIMIT, None);
+    }
     m.ctx.forward(home.ok_or(Refusal::Busy)?, event.into());
     Ok(())
 }

@@ -282,7 +282,7 @@ impl Channel {
     /// A transient message: acknowledged with seq 0 and handed on at once, never stored (semantics 4.7).
     fn pass_through(&mut self, ctx: &mut Ctx, mut event: Box<SendEvent>) {
         let record = event.take_record(ctx.now.wall, ctx.steady_ms());
-        let delivery = Delivery::message(self.key.clone(), record, Some(event.conn));
+        let delivery = Delivery::of_send(self.key.clone(), record, &event);
         self.outgoing.push(Arc::new(delivery));
         answer_unstored(ctx, &event, ReasonCode::SUCCESS);
     }

@@ -87,7 +87,7 @@ impl Appended {
     /// An entry of this leader is in the log: its promise waits for the commit.
     pub fn hold(&mut self, channel: ChannelKey, epoch: Epoch, seq: u64, staged: Staged) {
         let Staged { record, event, key, payload_hash } = staged;
-        let delivery = Arc::new(Delivery::message(channel, record, Some(event.conn)));
+        let delivery = Arc::new(Delivery::of_send(channel, record, &event));
         self.held.hold(epoch, seq, EntryPromise { event, key, delivery, payload_hash });
     }
 
@@ -153,6 +153,7 @@ impl Channels {
         while let Some((seq, entry)) = self.slab[index as usize].appended.held.release(hw) {
             let EntryPromise { event, key, delivery, payload_hash } = entry;
             let message_id = event.message_id;
+            ctx.trail_stored(&delivery);
             if let Some(key) = key {
                 self.remember(key, Stored { seq, message_id, payload_hash });
             }

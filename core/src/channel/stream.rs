@@ -436,7 +436,7 @@ impl Channels {
         // Without a seq and not stored: nobody acknowledges it.
         let record = Record { flags: Flags::NO_PERSIST, from_uid, extras, ..Record::default() };
         let (channel_key, event) = (channel.key.clone(), Some(Box::new(event)));
-        channel.outgoing.push(Arc::new(Delivery { channel: channel_key, record, origin: None, again: false, event }));
+        channel.outgoing.push(Arc::new(Delivery { event, ..Delivery::message(channel_key, record, None) }));
         channel.last_active = ctx.now.mono;
         channel.schedule(ctx, index);
     }

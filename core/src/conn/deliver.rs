@@ -7,6 +7,8 @@ use crate::error::CloseReason;
 use crate::ids::channel::{SYSTEM_UID, origin, peer};
 use crate::ids::{ConnId, ConnRef, channel_type};
 use crate::mail::Delivery;
+use crate::meters::since_send;
+use crate::trail::{What, Withheld};
 use alloc::sync::Arc;
 use wukong_proto::{Flags, Recv, Text};
 
@@ -22,7 +24,8 @@ impl Conns {
         let Some(conn) = self.map.get_mut(&id) else { return };
         // An expired message is not pushed (semantics 4.7).
         if conn.state != State::Active || delivery.record.expired(ctx.now.wall.0) {
-            return;
+            let why = if conn.state == State::Active { Withheld::Expired } else { Withheld::Closing };
+            return ctx.trail_delivery(delivery, || conn.step(id, What::Withheld(why)));
         }
         let maybe_own = delivery.origin.is_none() && delivery.event.is_none() && delivery.record.from_uid == conn.uid;
         if maybe_own && self.origins.has(delivery.record.message_id, id) {
@@ -34,7 +37,7 @@ impl Conns {
         }
         match conn.lag.as_mut().filter(|_| !missed).map_or(Fate::Written, |lag| lag.judge(ctx, delivery)) {
             Fate::Written => {}
-            Fate::Missed => return,
+            Fate::Missed => return ctx.trail_delivery(delivery, || conn.step(id, What::Withheld(Withheld::Lagging))),
             // Without DISCONNECT: SDKs take any for a kick, and stay away.
             Fate::GivenUp => return self.close(ctx, id, CloseReason::Lagging),
         }
@@ -58,6 +61,10 @@ impl Conns {
         let dialect = conn.dialect();
         ctx.counters.recvs += 1;
         ctx.counters.recv_retries += u64::from(dup);
+        if let Some(deadline) = delivery.deadline.filter(|_| !dup) {
+            ctx.meters.recv.record(since_send(ctx.now.mono, deadline));
+        }
+        ctx.trail_delivery(delivery, || conn.step(id, What::Pushed { seq: delivery.record.seq, again: dup }));
         self.put_recv(ctx, id, &recv, dialect);
     }
 }

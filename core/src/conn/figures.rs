@@ -1,9 +1,12 @@
 //! What an operator sees of a connection (http-api 11.3).
 
 use super::{Conn, Conns, State};
+use crate::ctx::Ctx;
+use crate::error::CloseReason;
 use crate::ids::ConnId;
 use crate::time::Instant;
-use wukong_proto::Text;
+use crate::trail::{Device, Snippet, Step, What};
+use wukong_proto::{Send, Text};
 
 /// Counted since the connection was accepted. In is from the client; bytes of messages are those of their payloads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,7 +36,32 @@ pub struct ConnFigures {
     pub traffic: Traffic,
 }
 
+impl Conn {
+    /// A step of this connection, for the trail.
+    pub(super) fn step<'a>(&'a self, id: ConnId, what: What<'a>) -> Step<'a> {
+        let device = Device { conn: id, id: Snippet::from(&self.device_id), flag: self.device_flag };
+        Step { device: Some(device), ..Step::of(&self.uid, what) }
+    }
+
+    /// The first step of a message.
+    pub(super) fn sent<'a>(&'a self, id: ConnId, message_id: i64, send: &'a Send) -> Step<'a> {
+        let what = What::Sent { channel_id: Snippet::from(&send.channel_id), channel_type: send.channel_type };
+        Step { message_id, client_msg_no: Snippet::from(&send.client_msg_no), ..self.step(id, what) }
+    }
+}
+
 impl Conns {
+    /// The session of a connection is about to end, if it has one.
+    pub(super) fn trail_end(&self, ctx: &mut Ctx, id: ConnId, reason: Option<CloseReason>) {
+        let Some(conn) = self.map.get(&id) else { return };
+        match conn.state {
+            State::Active => ctx.trail_step(|| conn.step(id, What::Disconnected(reason))),
+            // A client that is kicked mostly goes before it is closed.
+            State::Draining(reason) => ctx.trail_step(|| conn.step(id, What::Disconnected(Some(reason)))),
+            _ => {}
+        }
+    }
+
     /// What connections are owed, or wait for.
     #[expect(clippy::disallowed_methods, reason = "sums have no order")]
     pub fn under_way(&self) -> [(&'static str, usize); 10] {

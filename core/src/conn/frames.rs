@@ -103,6 +103,7 @@ impl Conns {
                 }
                 continue;
             }
+            let buffered = conn.wire.buffered();
             let next = if conn.state == State::AwaitConnect { conn.wire.first() } else { conn.wire.next() };
             match next {
                 Next::Nothing => {
@@ -110,6 +111,7 @@ impl Conns {
                     return;
                 }
                 Next::Frame(frame, request) => {
+                    ctx.frame_bytes.received(&frame, buffered.saturating_sub(conn.wire.buffered()) as u64);
                     if matches!(self.on_frame(ctx, id, frame, request), Step::Wait) {
                         return;
                     }
@@ -258,6 +260,7 @@ impl Conns {
             // A JSON-RPC message always has a number, if need be one of the server's (wire-protocol 9.2).
             send.client_msg_no = Text::from(message_id.to_string());
         }
+        ctx.trail_step(|| conn.sent(id, message_id, &send));
         conn.owed.push_back(Owed {
             message_id,
             client_seq: send.client_seq,

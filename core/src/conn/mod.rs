@@ -26,11 +26,13 @@ use crate::input::Transport;
 use crate::limits;
 use crate::mail::ConnectVerdict;
 use crate::map::{BTreeSet, Map, hasher};
+use crate::meters::since_send;
 use crate::mutants::Mutant;
 use crate::note::Note;
 use crate::output::{Frames, Output};
 use crate::rng::Stream;
 use crate::time::Instant;
+use crate::trail::What;
 use address::{Addresses, Network};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -345,6 +347,7 @@ impl Conns {
 
     /// The socket is gone.
     pub fn closed(&mut self, ctx: &mut Ctx, id: ConnId) {
+        self.trail_end(ctx, id, None);
         self.leave(ctx, id);
         self.order.remove(&id);
         if let Some(mut conn) = self.map.remove(&id) {
@@ -401,6 +404,7 @@ impl Conns {
         if ctx.mutant(Mutant::LastWordsLost) {
             self.map.get_mut(&id).into_iter().for_each(|conn| conn.frames.clear());
         }
+        self.trail_end(ctx, id, Some(reason));
         self.flush_one(ctx, id);
         self.leave(ctx, id);
         if let Some(conn) = self.map.get_mut(&id) {
@@ -516,6 +520,7 @@ impl Conns {
         self.no_stranger(id);
         let Some(conn) = self.map.get_mut(&id) else { return };
         ctx.counters.connects_accepted += 1;
+        ctx.trail_step(|| conn.step(id, What::Connected { level }));
         ctx.note(Note::Connected { conn: id, uid: conn.uid.clone() });
         let version = conn.version;
         conn.wire.set_version(version);
@@ -524,8 +529,8 @@ impl Conns {
         self.run(ctx, id);
     }
 
-    /// Encodes one frame into the shared buffer and queues it.
-    fn encode<E>(&mut self, ctx: &mut Ctx, id: ConnId, write: impl FnOnce(&mut BytesMut) -> Result<(), E>) {
+    /// Encodes one frame into the shared buffer and queues it. Returns its length.
+    fn encode<E>(&mut self, ctx: &mut Ctx, id: ConnId, write: impl FnOnce(&mut BytesMut) -> Result<(), E>) -> u64 {
         debug_assert!(self.encoded.is_empty());
         // Frames are cut from chunks, so that most cost no allocation of their own.
         if self.encoded.capacity() < limits::FRAME_CHUNK / 8 {
@@ -533,11 +538,14 @@ impl Conns {
         }
         if write(&mut self.encoded).is_ok() {
             let frame = self.encoded.split().freeze();
+            let length = frame.len() as u64;
             self.write(ctx, id, frame);
+            length
         } else {
             // A frame that cannot be encoded for this version (seq beyond u32) is not delivered (wire-protocol 4.5).
             self.encoded.clear();
             ctx.counters.frames_ignored += 1;
+            0
         }
     }
 
@@ -611,6 +619,7 @@ impl Conns {
             reason: reason.for_version(version),
             client_msg_no: owed.echo.clone(),
         };
+        ctx.answered(owed_id, (message_id, seq), reason, Some(since_send(ctx.now.mono, owed.deadline)));
         let was_full = c.owes_too_much();
         c.owed_count -= 1;
         c.owed_bytes -= owed_bytes;

@@ -1,7 +1,7 @@
 //! Logins that are refused. The answer comes at once, unless its address was wrong too often; the connection ends some seconds later,
 //! for there are clients that are back within half a second of that, again and again.
 
-use super::{Conns, State};
+use super::{Conn, Conns, State};
 use crate::ctx::Ctx;
 use crate::error::{CloseReason, LoginFault};
 use crate::ids::ConnId;
@@ -9,11 +9,20 @@ use crate::limits;
 use crate::map::BTreeSet;
 use crate::note::Note;
 use crate::time::Instant;
+use crate::trail::What;
 use core::time::Duration;
 use wukong_proto::{ConnAck, ReasonCode, Text};
 
 /// Connections that were told that they may not log in, by when they end.
 pub(super) type TurnedAway = BTreeSet<(Instant, ConnId)>;
+
+/// For the log, the metrics and the trail.
+fn report(ctx: &mut Ctx, id: ConnId, conn: &Conn, fault: LoginFault) {
+    ctx.note(Note::ConnectRefused { conn: id, uid: conn.uid.clone(), fault });
+    ctx.counters.connects_refused += 1;
+    *ctx.meters.logins_refused.entry(fault.name()).or_default() += 1;
+    ctx.trail_step(|| conn.step(id, What::LoginRefused(fault)));
+}
 
 impl Conns {
     /// The user authority refused a login. Whoever is wrong often waits for the answer; what else arrives is thrown away.
@@ -31,8 +40,7 @@ impl Conns {
             return self.refuse(ctx, id, fault);
         }
         // Whoever does not wait for the answer was wrong all the same.
-        ctx.note(Note::ConnectRefused { conn: id, uid: conn.uid.clone(), fault });
-        ctx.counters.connects_refused += 1;
+        report(ctx, id, conn, fault);
         ctx.counters.logins_slowed += 1;
         conn.deadline = now + wait;
         self.rearm(ctx, id);
@@ -40,8 +48,7 @@ impl Conns {
 
     pub(super) fn refuse(&mut self, ctx: &mut Ctx, id: ConnId, fault: LoginFault) {
         if let Some(conn) = self.map.get(&id) {
-            ctx.counters.connects_refused += 1;
-            ctx.note(Note::ConnectRefused { conn: id, uid: conn.uid.clone(), fault });
+            report(ctx, id, conn, fault);
             self.tell_refused(ctx, id, fault.reason());
         }
     }

@@ -11,6 +11,7 @@ use crate::mutants::Mutant;
 use crate::tables::Command;
 use crate::tables::user::UserCommand;
 use crate::time::{Instant, Now};
+use crate::trail::{Step, What};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -144,6 +145,10 @@ impl Conns {
         }
         let Some(conn) = self.map.get_mut(&id) else { return };
         let acked = conn.unacked.position(message_id).and_then(|at| conn.unacked.remove(at, &mut self.retries.bytes));
+        match &acked {
+            Some(delivery) => ctx.trail_delivery(delivery, || conn.step(id, What::Acknowledged)),
+            None => ctx.trail_step(|| Step { message_id, ..conn.step(id, What::Acknowledged) }),
+        }
         // A command that the user's main device has is taken (semantics 5.8).
         let Some(delivery) = acked.filter(|delivery| delivery.record.flags.sync_once() && conn.level == 1) else {
             return;

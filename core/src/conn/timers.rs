@@ -89,6 +89,8 @@ impl Conns {
     pub(super) fn refuse_without_id(&mut self, ctx: &mut Ctx, id: ConnId, send: Send, request: Text) {
         let Some(conn) = self.map.get_mut(&id) else { return };
         let dialect = conn.dialect();
+        ctx.trail_step(|| conn.sent(id, 0, &send));
+        ctx.answered(0, (0, 0), ReasonCode::SYSTEM_ERROR, None);
         let ack = SendAck {
             flags: send.flags,
             client_seq: send.client_seq,

@@ -186,16 +186,16 @@ impl Conns {
         self.close(ctx, id, CloseReason::Violation);
     }
 
-    fn put_error(&mut self, ctx: &mut Ctx, id: ConnId, request: &Text, code: i64, message: &dyn Display) {
-        self.put(ctx, id, |out| jsonrpc::put_error(request, code, message, out));
+    fn put_error(&mut self, ctx: &mut Ctx, id: ConnId, request: &Text, code: i64, message: &dyn Display) -> u64 {
+        self.put(ctx, id, |out| jsonrpc::put_error(request, code, message, out))
     }
 
-    /// Writes what can always be written.
-    fn put(&mut self, ctx: &mut Ctx, id: ConnId, write: impl FnOnce(&mut bytes::BytesMut)) {
+    /// Writes what can always be written. Returns its length.
+    fn put(&mut self, ctx: &mut Ctx, id: ConnId, write: impl FnOnce(&mut bytes::BytesMut)) -> u64 {
         self.encode(ctx, id, |out| {
             write(out);
             Ok::<(), ()>(())
-        });
+        })
     }
 
     pub(super) fn put_conn_ack(&mut self, ctx: &mut Ctx, id: ConnId, ack: &ConnAck) {
@@ -204,38 +204,40 @@ impl Conns {
         };
         let version = conn.version;
         let Wire::Json(json) = &mut conn.wire else {
-            return self.encode(ctx, id, |out| wukong_proto::encode_conn_ack(ack, version, out));
+            ctx.frame_bytes.connack_bytes +=
+                self.encode(ctx, id, |out| wukong_proto::encode_conn_ack(ack, version, out));
+            return;
         };
         let request = core::mem::take(&mut json.connect);
-        if ack.reason == ReasonCode::SUCCESS {
-            self.put(ctx, id, |out| jsonrpc::put_connected(&request, ack, out));
+        ctx.frame_bytes.connack_bytes += if ack.reason == ReasonCode::SUCCESS {
+            self.put(ctx, id, |out| jsonrpc::put_connected(&request, ack, out))
         } else {
-            self.put_error(ctx, id, &request, ack.reason.0.into(), &reason_message(ack.reason));
-        }
+            self.put_error(ctx, id, &request, ack.reason.0.into(), &reason_message(ack.reason))
+        };
     }
 
     /// `ack` has what is echoed in place of the client_msg_no: of a JSON-RPC client that is the id of its request.
     pub(super) fn put_send_ack(&mut self, ctx: &mut Ctx, id: ConnId, ack: &SendAck, dialect: Dialect) {
-        match dialect {
+        ctx.frame_bytes.sendack_bytes += match dialect {
             Dialect::Binary(version) => self.encode(ctx, id, |out| wukong_proto::encode_send_ack(ack, version, out)),
             Dialect::Json(_) => self.put(ctx, id, |out| jsonrpc::put_sent(&ack.client_msg_no, ack, out)),
-        }
+        };
     }
 
     pub(super) fn put_pong(&mut self, ctx: &mut Ctx, id: ConnId, request: &Text) {
         // Only a JSON-RPC ping has an id, and without one it is ignored.
-        if request.is_empty() {
-            self.put(ctx, id, wukong_proto::encode_pong);
+        ctx.frame_bytes.pong_bytes += if request.is_empty() {
+            self.put(ctx, id, wukong_proto::encode_pong)
         } else {
-            self.put(ctx, id, |out| jsonrpc::put_pong(request, out));
-        }
+            self.put(ctx, id, |out| jsonrpc::put_pong(request, out))
+        };
     }
 
     pub(super) fn put_recv(&mut self, ctx: &mut Ctx, id: ConnId, recv: &Recv, dialect: Dialect) {
-        match dialect {
+        ctx.frame_bytes.recv_bytes += match dialect {
             Dialect::Binary(version) => self.encode(ctx, id, |out| wukong_proto::encode_recv(recv, version, out)),
             Dialect::Json(payloads) => self.put(ctx, id, |out| jsonrpc::put_recv(recv, payloads, out)),
-        }
+        };
     }
 
     /// Clients of old versions fail on what they do not know (wire-protocol 8.8).
@@ -247,7 +249,7 @@ impl Conns {
             Dialect::Binary(..5) => return,
             Dialect::Binary(_) => self.encode(ctx, id, |out| wukong_proto::encode_event(event, out)),
             Dialect::Json(_) => self.put(ctx, id, |out| jsonrpc::put_event(event, out)),
-        }
+        };
         ctx.counters.events_told += 1;
     }
 
@@ -255,6 +257,6 @@ impl Conns {
         match dialect {
             Dialect::Binary(_) => self.encode(ctx, id, |out| wukong_proto::encode_disconnect(disconnect, out)),
             Dialect::Json(_) => self.put(ctx, id, |out| jsonrpc::put_disconnect(disconnect, out)),
-        }
+        };
     }
 }

@@ -9,6 +9,7 @@ mod lease;
 mod mail;
 mod orphans;
 pub mod pace;
+mod steps;
 mod waiters;
 
 pub(crate) use mail::answer_unstored;
@@ -28,6 +29,7 @@ use crate::link::mail::MailLinks;
 use crate::link::{self, Group, Item, Links};
 use crate::mail::{Absences, Delivery, Mail};
 use crate::map::{BTreeMap, BTreeSet, Map, hasher};
+use crate::meters::{FrameBytes, Meters};
 use crate::mutants::Mutant;
 use crate::note::Note;
 use crate::output::{Effect, Output, PersistClass};
@@ -39,6 +41,7 @@ use crate::route::{Route, Routes};
 use crate::store::rows::Assignment;
 use crate::store::{Found, Load, Query, WriteBatch};
 use crate::time::{Instant, Now, Steady};
+use crate::trail::Trail;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -102,6 +105,9 @@ pub struct Ctx {
     /// None until the store said where it goes on.
     pub steady: Option<Steady>,
     pub counters: Counters,
+    pub frame_bytes: FrameBytes,
+    pub meters: Meters,
+    pub trail: Trail,
     pub halted: bool,
     /// The disk has little space left: nothing new is taken.
     pub space_low: bool,
@@ -179,6 +185,9 @@ impl Ctx {
             desk: desk::Desk::default(),
             steady: None,
             counters: Counters::default(),
+            frame_bytes: FrameBytes::default(),
+            meters: Meters::default(),
+            trail: Trail::default(),
             halted: false,
             space_low: false,
             persisted_before_low: 0,

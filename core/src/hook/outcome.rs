@@ -13,6 +13,7 @@ use crate::mutants::Mutant;
 use crate::note::Note;
 use crate::store::hooks::Cause;
 use crate::tables::hooks::Change;
+use crate::trail::HookOutcome;
 use core::time::Duration;
 use wukong_proto::Text;
 
@@ -26,6 +27,9 @@ impl Courier {
             ctx.debtors.failing.extend((!error.is_empty()).then_some(self.config.feed));
         }
         self.error = error;
+        let outcome = if self.error.is_empty() { HookOutcome::Accepted } else { HookOutcome::Failed };
+        let parts = call.parts.iter().filter_map(|(number, count)| Some(first(self.accounts.all.get(number)?, *count)));
+        ctx.trail_hook(self.config.feed, outcome, &self.error, parts.flatten());
         match answer {
             HookAnswer::Accepted => self.accepted(ctx, ledger, &call),
             HookAnswer::Unavailable(_) => self.failed(ctx, ledger, &call, false),
@@ -102,6 +106,7 @@ impl Courier {
                 (0, Some(_)) => (1, Cause::Rejected),
                 (count, _) => (count, Cause::Horizon),
             };
+        ctx.trail_hook(self.config.feed, HookOutcome::GivenUp, &self.error, first(account, count));
         let (last, done) = (account.items[count - 1].0, account.take(count));
         self.give_up(ctx, ledger, number, last, cause);
         if let Some(account) = self.accounts.all.get_mut(&number) {
@@ -132,6 +137,10 @@ impl Courier {
         self.accounts.counts.dead += items;
         ctx.note(Note::DeadLetter { feed: self.config.feed, cause, items });
     }
+}
+
+fn first(account: &Account, count: usize) -> impl Iterator<Item = &Item> {
+    account.items.iter().take(count).map(|(_, item)| item)
 }
 
 /// How many of an account's first items are beyond their horizon.

@@ -7,6 +7,7 @@ use crate::limits;
 use crate::store::Record;
 use crate::store::record::Extras;
 use crate::time::{Instant, WallTime};
+use crate::trail::{Snippet, Step, What};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use bytes::Bytes;
@@ -115,6 +116,17 @@ impl SendEvent {
         self.payload.len() + self.extras.as_ref().map_or(0, |e| e.size()) + limits::ENTRY_OVERHEAD
     }
 
+    /// The first step of its trail.
+    #[must_use]
+    pub fn step(&self) -> Step<'_> {
+        let what = What::Sent { channel_id: Snippet::from(&self.channel_id), channel_type: self.channel_type };
+        Step {
+            message_id: self.message_id,
+            client_msg_no: Snippet::from(&self.client_msg_no),
+            ..Step::of(&self.from_uid, what)
+        }
+    }
+
     /// The message as it is stored, without a place in a log. Takes the texts along, except the sender, who is still owed an ack.
     #[must_use]
     pub fn take_record(&mut self, now: WallTime, steady_ms: u64) -> Record {
@@ -150,13 +162,21 @@ pub struct Delivery {
     pub again: bool,
     /// It is no message but something that happened to one; the record says only that it is not stored.
     pub event: Option<Box<Event>>,
+    /// That of its SEND, by which its latency is measured; none if it was read from the log.
+    pub deadline: Option<Instant>,
 }
 
 impl Delivery {
     /// A message that is handed on for the first time, to everybody but the connection it came from.
     #[must_use]
     pub const fn message(channel: ChannelKey, record: Record, origin: Option<ConnRef>) -> Self {
-        Self { channel, record, origin, again: false, event: None }
+        Self { channel, record, origin, again: false, event: None, deadline: None }
+    }
+
+    /// The same for the message of a SEND that is still under way.
+    #[must_use]
+    pub const fn of_send(channel: ChannelKey, record: Record, send: &SendEvent) -> Self {
+        Self { channel, record, origin: Some(send.conn), again: false, event: None, deadline: Some(send.deadline) }
     }
 
     /// Bytes that it takes on a connection, about: the payload grows by a third, and JSON names its fields.

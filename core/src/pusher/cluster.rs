@@ -216,6 +216,9 @@ impl ClusterPusher {
                 }
             }
         }
+        let recipients = push.shares.iter().map(|share| share.uids.len()).sum();
+        let offline = push.shares.iter().flat_map(|share| &*share.uids).filter(|uid| !users.is_online(uid));
+        ctx.trail_offline(&push.deliveries, (recipients, online), offline);
         if online >= limits::READERS_PER_MESSAGE {
             tell_senders(ctx, &push.deliveries, online);
         }

@@ -63,6 +63,8 @@ impl Pusher {
             credit = Some(self.queue(ctx, uid, Item { push: push.clone(), at: at as u32, served: 0, credit: false }));
             readers += 1;
         }
+        let offline = push.uids.iter().filter(|uid| !users.is_online(uid));
+        ctx.trail_offline(&push.deliveries, (push.uids.len(), readers), offline);
         if readers >= limits::READERS_PER_MESSAGE {
             tell_senders(ctx, &push.deliveries, readers);
         }

@@ -134,6 +134,7 @@ impl Shard {
             Answer::Forwarded { series, round, place, outcome } => ctx.on_forwarded(series, round, place, outcome),
             Answer::SendAck { conn, owed_id, message_id, seq, reason } => match conn.who.call() {
                 Some(call) => {
+                    ctx.answered(owed_id, (message_id, seq), reason, None);
                     let ack = Ack { owed_id, message_id, seq, reason };
                     self.with_calls(|calls, m| calls.on_send_ack(m, call, ack));
                 }

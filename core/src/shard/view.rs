@@ -6,7 +6,9 @@ use crate::counters::Counters;
 use crate::ids::{ChannelKey, ConnId, ConnRef, SlotId};
 use crate::link::LinkCounters;
 use crate::link::mail::MailCounters;
+use crate::meters::{FrameBytes, Meters};
 use crate::slot::cluster::ClusterReport;
+use crate::trail::Trail;
 
 /// A cheap read-only look at a shard.
 #[derive(Clone, Copy)]
@@ -57,6 +59,24 @@ impl<'a> ShardView<'a> {
     #[must_use]
     pub fn cluster(&self) -> Option<ClusterReport> {
         Some(self.shard.cluster.as_ref()?.report(&self.shard.ctx, &self.shard.slots))
+    }
+
+    /// Latencies and refusals.
+    #[must_use]
+    pub const fn meters(&self) -> &'a Meters {
+        &self.shard.ctx.meters
+    }
+
+    /// Bytes by kind of frame.
+    #[must_use]
+    pub const fn frame_bytes(&self) -> &'a FrameBytes {
+        &self.shard.ctx.frame_bytes
+    }
+
+    /// What it did lately.
+    #[must_use]
+    pub const fn trail(&self) -> &'a Trail {
+        &self.shard.ctx.trail
     }
 
     /// Open sockets.

@@ -1,6 +1,7 @@
 //! The options of `wukongim run`. Each is also an environment variable and a key of the configuration file; those the
 //! reference has keep its names (webhooks-and-config 4), so that an existing deployment goes on with them.
 
+use super::monitor::MonitorArgs;
 use super::peers::{Members, PeerArg, SeedArg, cluster_id, dialled, peer, seed};
 use super::plugins::PluginArgs;
 use super::webhook::WebhookArgs;
@@ -224,6 +225,9 @@ pub struct RunArgs {
     #[command(flatten)]
     demo: super::demo::DemoArgs,
 
+    #[command(flatten)]
+    monitor: MonitorArgs,
+
     /// Serve the routes below /bench/v1, which load generators use to make users and channels
     #[arg(long, env = "WK_BENCH_APIENABLE", value_name = "BOOL", num_args = 0..=1, require_equals = true,
           default_value = "false", default_missing_value = "true", hide_default_value = true,
@@ -350,6 +354,7 @@ impl RunArgs {
             unwritten_max: self.unwritten,
             plugins: self.plugins.options(self.root_dir.as_deref())?,
             demo: self.demo.options(),
+            monitor: self.monitor.settings()?,
             http_settings: Settings {
                 manager_uid: self.manager_uid.clone(),
                 command_sync: !self.disable_cmd_message_sync,
@@ -414,7 +419,7 @@ fn uid(text: &str) -> Result<String, String> {
 }
 
 /// A number of bytes, with a unit if there is one.
-fn bytes(text: &str) -> Result<u64, String> {
+pub(super) fn bytes(text: &str) -> Result<u64, String> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let shift = match text[digits.len()..].to_ascii_lowercase().trim_end_matches("ib").trim_end_matches('b') {
         "" => 0,

@@ -4,6 +4,7 @@
 use super::answer::{self, Failed};
 use super::{Addresses, Api, routes};
 use crate::hooks::plugins::{Shared, Version};
+use crate::monitor::{Range, Wanted};
 use crate::peers::{ENQUIRY, Enquiries, FRAME_MAX, Peers, Questions, Unanswered};
 use crate::reactor::inbox::{Control, Inbox};
 use axum::Router;
@@ -48,6 +49,10 @@ pub enum Enquiry {
     /// With the query of the request. Answer: that of the route.
     Connz(String),
     Varz(String),
+    /// Answers: its part of `/figures`, of `/figures/history` and of `/trail`.
+    Figures,
+    History(Range),
+    Trail(Wanted),
     /// `/conn/kick` or `/conn/remove`.
     End {
         uid: String,

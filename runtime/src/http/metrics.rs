@@ -1,8 +1,11 @@
 //! Figures in the Prometheus text format.
 
+use crate::monitor::reason_name;
 use crate::reactor::inbox::ShardSample;
 use std::fmt::Write;
 use std::time::Duration;
+use wukong_core::meters::{BOUNDS_US, Histogram, Meters};
+use wukong_proto::ReasonCode;
 
 /// One metric with its values by label set.
 #[derive(Clone, Debug, PartialEq)]
@@ -42,6 +45,29 @@ impl Metric {
         let suffix = if labels.is_empty() { String::new() } else { format!("{{{labels}}}") };
         self.values.push((suffix, value));
         self
+    }
+}
+
+/// All that a node measures, at one moment. `/metrics` writes it out; `/varz`, `/figures` and the history pick from it by name.
+#[derive(Clone, Debug, Default)]
+pub struct Figures {
+    pub metrics: Vec<Metric>,
+    /// Of all shards together. `None`: one of them did not answer, and a smaller sum would look like a restart.
+    pub meters: Option<Meters>,
+}
+
+impl Figures {
+    /// The sum over all labels. `None`: it was not measured.
+    #[must_use]
+    pub fn sum(&self, name: &str) -> Option<f64> {
+        let metric = self.metrics.iter().find(|metric| metric.name == name)?;
+        Some(metric.values.iter().map(|(_, value)| value).sum())
+    }
+
+    /// The same of whole numbers.
+    #[must_use]
+    pub fn count(&self, name: &str) -> Option<u64> {
+        self.sum(name).map(|sum| sum as u64)
     }
 }
 
@@ -99,32 +125,68 @@ pub fn of_shards(shards: &[(usize, ShardSample)]) -> Vec<Metric> {
     metrics
 }
 
+/// In units of so many microseconds.
+fn latency(name: &str, help: &'static str, histogram: &Histogram, unit: f64) -> Metric {
+    let below = |at: usize| histogram.buckets[..=at].iter().sum();
+    let buckets: Vec<_> = BOUNDS_US.iter().enumerate().map(|(at, us)| (*us as f64 / unit, below(at))).collect();
+    Metric::histogram(name, help, &buckets, below(BOUNDS_US.len()), histogram.sum_us as f64 / unit)
+}
+
+/// Latencies and refusals of the whole node.
+#[must_use]
+pub fn of_meters(meters: &Meters) -> [Metric; 5] {
+    let with = |metric: Metric, reason: &str, count: u64| metric.with(&format!("reason=\"{reason}\""), count as f64);
+    // Prometheus sees no increase in a series' first value, so those that tell of the server's own trouble are there from the start.
+    let mut refused = meters.sends_refused.clone();
+    for reason in [ReasonCode::SYSTEM_ERROR, ReasonCode::RATE_LIMIT] {
+        refused.entry(reason.0).or_default();
+    }
+    let sends = Metric::counter("wukongim_sends_refused", "Messages of clients and back ends that were refused.");
+    let logins = Metric::counter("wukongim_logins_refused", "Logins that were refused.");
+    [
+        latency("wukongim_sendack_seconds", "From a SEND to its SENDACK.", &meters.sendack, 1e6),
+        latency("wukongim_recv_seconds", "From a SEND to each first RECV.", &meters.recv, 1e6),
+        latency("app_message_latency_milliseconds", "From a SEND to each first RECV.", &meters.recv, 1e3),
+        refused.iter().fold(sends, |metric, (code, count)| with(metric, &reason_name(*code), *count)),
+        meters.logins_refused.iter().fold(logins, |metric, (name, count)| with(metric, name, *count)),
+    ]
+}
+
 /// Names of the reference, with the figures here that add up to each (webhooks-and-config 9.1). It calls current values counters, too.
-const OF_THE_REFERENCE: [(&str, &[&str]); 13] = [
+const OF_THE_REFERENCE: &[(&str, &[&str])] = &[
     ("app_conn_count", &["sockets"]),
     ("app_online_user_count", &["users_online"]),
     ("app_online_device_count", &["connections"]),
-    ("app_send_packet_count", &["sends"]),
-    ("app_sendack_packet_count", &["sendacks_success", "sendacks_refused"]),
-    ("app_recv_packet_count", &["recvs"]),
-    ("app_recvack_packet_count", &["recvacks"]),
-    ("app_conn_packet_count", &["connects_accepted", "connects_refused"]),
-    ("app_connack_packet_count", &["connects_accepted", "connects_refused"]),
-    ("app_ping_count", &["pings"]),
-    ("app_pong_count", &["pings"]),
-    ("system_extranet_incoming_bytes", &["socket_read_bytes"]),
-    ("system_extranet_outgoing_bytes", &["socket_written_bytes"]),
+    ("app_send_packet_count", &["sends_total"]),
+    ("app_send_packet_bytes", &["send_bytes_total"]),
+    ("app_sendack_packet_count", &["sendacks_success_total", "sendacks_refused_total"]),
+    ("app_sendack_packet_bytes", &["sendack_bytes_total"]),
+    ("app_recv_packet_count", &["recvs_total"]),
+    ("app_recv_packet_bytes", &["recv_bytes_total"]),
+    ("app_recvack_packet_count", &["recvacks_total"]),
+    ("app_recvack_packet_bytes", &["recvack_bytes_total"]),
+    ("app_conn_packet_count", &["connects_accepted_total", "connects_refused_total"]),
+    ("app_conn_packet_bytes", &["connect_bytes_total"]),
+    ("app_connack_packet_count", &["connects_accepted_total", "connects_refused_total"]),
+    ("app_connack_packet_bytes", &["connack_bytes_total"]),
+    ("app_ping_count", &["pings_total"]),
+    ("app_ping_bytes", &["ping_bytes_total"]),
+    ("app_pong_count", &["pings_total"]),
+    ("app_pong_bytes", &["pong_bytes_total"]),
+    ("system_extranet_incoming_bytes", &["socket_read_bytes_total"]),
+    ("system_extranet_outgoing_bytes", &["socket_written_bytes_total"]),
+    ("system_intranet_incoming_bytes", &["peer_bytes_in_total"]),
+    ("system_intranet_outgoing_bytes", &["peer_bytes_out_total"]),
 ];
 
 /// Figures of all shards together, under the names that dashboards for the reference use.
-pub fn of_the_reference(shards: &[(usize, ShardSample)]) -> impl Iterator<Item = Metric> {
-    OF_THE_REFERENCE.into_iter().map(|(name, parts)| {
-        let all = shards
-            .iter()
-            .flat_map(|(_, s)| s.machine.counters.iter().chain(&s.machine.gauges).copied().chain(s.reactor.iter()));
-        let sum: u64 = all.filter(|(figure, _)| parts.contains(figure)).map(|(_, value)| value).sum();
-        Metric::counter(name, "Of the whole node, as WuKongIM v2 names it.").with("", sum as f64)
-    })
+#[must_use]
+pub fn of_the_reference(figures: &Figures) -> Vec<Metric> {
+    let renamed = |(name, parts): &(&str, &[&str])| {
+        let sum: Option<f64> = parts.iter().map(|part| figures.sum(&format!("wukongim_{part}"))).sum();
+        Some(Metric::counter(name, "Of the whole node, as WuKongIM v2 names it.").with("", sum?))
+    };
+    OF_THE_REFERENCE.iter().filter_map(renamed).collect()
 }
 
 /// The process as the kernel sees it, where it says so.
@@ -170,12 +232,19 @@ pub fn of_process() -> Vec<Metric> {
     if let Some(cpu) = process.cpu {
         metrics.push(Metric::counter("process_cpu_seconds", "Processor time.").with("", cpu.as_secs_f64()));
     }
-    if let Ok(files) = std::fs::read_dir("/proc/self/fd") {
-        metrics.push(Metric::gauge("process_open_fds", "Open files and sockets.").with("", files.count() as f64));
+    if let Some(most) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
+        metrics.push(Metric::gauge("process_max_fds", "Files and sockets that may be open.").with("", most as f64));
     }
     let build = Metric::gauge("wukongim_build_info", "Always 1.");
     metrics.push(build.with(&format!("version=\"{}\"", env!("CARGO_PKG_VERSION")), 1.0));
     metrics
+}
+
+/// Counting them takes as long as there are connections, so only `/metrics` does.
+#[must_use]
+pub fn of_open_files() -> Option<Metric> {
+    let files = std::fs::read_dir("/proc/self/fd").ok()?;
+    Some(Metric::gauge("process_open_fds", "Open files and sockets.").with("", files.count() as f64))
 }
 
 #[cfg(test)]
@@ -186,7 +255,8 @@ mod tests {
     #[test]
     fn shards_share_a_metric() {
         let sample = |n| {
-            let machine = Sample { counters: vec![("sends", n)], gauges: vec![("channels", 2 * n)], links: Vec::new() };
+            let machine =
+                Sample { counters: vec![("sends", n)], gauges: vec![("channels", 2 * n)], ..Sample::default() };
             ShardSample { machine, ..ShardSample::default() }
         };
         let page = exposition(&of_shards(&[(0, sample(1)), (1, sample(5))]));

@@ -27,13 +27,14 @@ pub use cluster::{Cluster, ENQUIRIES_MAX, Enquiry, Packed, serve_waiting};
 pub use edge::router;
 pub use guests::CONNECTIONS_MAX;
 pub use message::Message;
-pub use routes::{Addresses, Hooks, connection_id, numbered};
+pub use routes::{Addresses, Hooks, connection_id, numbered, watch};
 pub use serve::serve;
 
 use crate::access::Pages;
 use crate::backup::Views;
 use crate::hooks::plugins::Plugins;
 use crate::hooks::search::Search;
+use crate::monitor::Monitor;
 use crate::retention::Retention;
 use crate::told::Told;
 use bodies::Bodies;
@@ -76,6 +77,8 @@ pub struct Api {
     plugins: Option<Arc<Plugins>>,
     /// For backups; `None` likewise.
     views: Option<Views>,
+    /// The same.
+    monitor: Option<Arc<Monitor>>,
     bodies: Bodies,
     answers: Answers,
 }
@@ -152,6 +155,7 @@ impl Api {
             pages,
             plugins: None,
             views: None,
+            monitor: None,
             bodies,
             answers: Answers::default(),
         }
@@ -190,6 +194,11 @@ impl Api {
     #[must_use]
     pub(crate) fn with_views(self, views: Views) -> Self {
         Self { views: Some(views), ..self }
+    }
+
+    #[must_use]
+    pub fn with_monitor(self, monitor: Monitor) -> Self {
+        Self { monitor: Some(Arc::new(monitor)), ..self }
     }
 
     #[must_use]

@@ -72,6 +72,7 @@ pub struct NodeConfig {
     pub plugins: PluginOptions,
     /// None: there is no chat page.
     pub demo: Option<crate::demo::Options>,
+    pub monitor: crate::monitor::Settings,
     pub http_settings: Settings,
     /// Where the flight recorder writes.
     pub record: Option<PathBuf>,

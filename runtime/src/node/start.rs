@@ -14,6 +14,7 @@ use crate::hooks::plugins::{Home, Plugins};
 use crate::hooks::search::{self, Index, Search};
 use crate::hooks::webhook;
 use crate::http::{self, Api, Cluster, Shards};
+use crate::monitor::Monitor;
 use crate::peers::{Admission, Local, PeerLimits, Peers, PeersConfig, Questions, thread as links_thread};
 use crate::reactor::inbox::{Control, HookOutlet, Inbox};
 use crate::reactor::listen::{Acceptor, bind};
@@ -53,6 +54,7 @@ pub enum StartError {
     Boot(BootError),
     Plugins(String),
     Restored(String),
+    Monitor(String),
     Recorder(io::Error),
     Threads(io::Error),
     Entropy(getrandom::Error),
@@ -83,7 +85,7 @@ impl fmt::Display for StartError {
                     _ => write!(f, "Choose another address with {option}."),
                 }
             }
-            Self::Plugins(why) | Self::Restored(why) => f.write_str(why),
+            Self::Plugins(why) | Self::Restored(why) | Self::Monitor(why) => f.write_str(why),
             Self::Boot(e) => write!(f, "{e}."),
             Self::Recorder(e) => write!(
                 f,
@@ -229,6 +231,8 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let plugins = Plugins::open(config.plugins.clone(), home).map_err(StartError::Plugins)?;
 
     let clock = Clock::start();
+    let monitor = Monitor::new(&config, inboxes.clone(), clock, hub.clone()).map_err(StartError::Monitor)?;
+    let trail = config.monitor.trail_bytes.div_ceil(count);
     let boot = Boot { store: identity.store, incarnation };
     let recorder = match &config.record {
         Some(folder) => Some(Recorder::create(folder, incarnation).map_err(StartError::Recorder)?),
@@ -262,7 +266,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         let seed = Seed { keys: random()?, jitter: random()? };
         let header = Header { config: shard_config, boot, seed, started: clock.now() };
         let Header { config, boot, seed, started } = header.clone();
-        let machine = Shard::new(config, boot, seed, started).map_err(StartError::Boot)?;
+        let machine = Shard::new(config, boot, seed, started).map_err(StartError::Boot)?.with_trail(trail);
         let inboxes = inboxes.clone();
         let berth = Berth {
             sockets_max,
@@ -310,6 +314,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         .with_search(search)
         .with_views(Views::new(storage.clone()))
         .with_retention(retention)
+        .with_monitor(monitor)
         .with_hooks(hook_routes(hub.clone(), &config))
         .with_plugins(plugins.clone())
         .with_pages(pages(&config))
@@ -429,6 +434,7 @@ fn serve_http(
     std::thread::Builder::new().name("http".to_owned()).spawn(move || {
         runtime.block_on(async {
             let listener = tokio::net::TcpListener::from_std(listener)?;
+            tokio::spawn(http::watch(api.clone()));
             if let Some((cluster, questions)) = cluster {
                 tokio::spawn(cluster.attend(api.clone(), questions));
             }

@@ -65,6 +65,7 @@ fn config(folder: &Path, shards: u8) -> NodeConfig {
         unwritten_max: 256 << 20,
         plugins: crate::hooks::plugins::PluginOptions::default(),
         demo: None,
+        monitor: crate::monitor::Settings::default(),
         http_settings: Settings::default(),
         record: Some(folder.join("flight")),
         storage: StorageOptions::default(),

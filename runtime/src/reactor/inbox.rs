@@ -22,6 +22,7 @@ use wukong_core::mail::Mail;
 use wukong_core::note::Note;
 use wukong_core::route::Route;
 use wukong_core::slot::cluster::ClusterReport;
+use wukong_core::trail::Excerpt;
 use wukong_core::{Completion, Input};
 
 /// API calls waiting to be handed to one shard: beyond it the caller is told that the shard is busy.
@@ -60,6 +61,8 @@ pub enum Control {
     /// Hand `Input::HookAnswered` to the machine.
     HookAnswered(HookId, HookAnswer),
     Sample(oneshot::Sender<ShardSample>),
+    /// The trail from this position on.
+    Trail(u64, oneshot::Sender<Option<Excerpt>>),
     /// Who leads each slot.
     Routes(oneshot::Sender<Vec<Route>>),
     /// How the cluster's slot stands.

@@ -2,10 +2,12 @@
 
 use wukong_core::conn::figures::ConnFigures;
 use wukong_core::ids::{ConnId, OpId};
+use wukong_core::meters::Meters;
 use wukong_core::route::Route;
 use wukong_core::slot::cluster::ClusterReport;
 use wukong_core::store::{Load, WriteBatch};
 use wukong_core::time::{Instant, Now};
+use wukong_core::trail::Excerpt;
 use wukong_core::{Completion, Input, Output, PersistClass, Shard};
 
 /// A pure machine: the face of a shard as far as the reactor uses it.
@@ -28,6 +30,10 @@ pub trait Machine: Send + 'static {
     }
     fn state(&self) -> MachineState;
     fn sample(&self) -> Sample;
+    /// Its trail from this position on, if it keeps one.
+    fn trail(&self, _from: u64) -> Option<Excerpt> {
+        None
+    }
     /// The leaders that it knows, by slot.
     fn routes(&self) -> Vec<Route> {
         Vec::new()
@@ -59,6 +65,7 @@ pub struct Sample {
     pub gauges: Vec<(&'static str, u64)>,
     /// Counters of its circuits to other nodes; none before the first frame.
     pub links: Vec<(&'static str, u64)>,
+    pub meters: Meters,
 }
 
 impl Machine for Shard {
@@ -94,8 +101,10 @@ impl Machine for Shard {
     fn sample(&self) -> Sample {
         let view = self.view();
         let linked = view.link_counters().frames_out > 0;
+        let counters = view.counters().iter().chain(view.frame_bytes().iter());
         Sample {
-            counters: view.counters().iter().chain(view.mail_counters().iter().filter(|_| linked)).collect(),
+            meters: view.meters().clone(),
+            counters: counters.chain(view.mail_counters().iter().filter(|_| linked)).collect(),
             links: view.link_counters().iter().filter(|_| linked).collect(),
             gauges: vec![
                 ("connections", view.connections() as u64),
@@ -105,6 +114,10 @@ impl Machine for Shard {
                 ("channels", view.channels() as u64),
             ],
         }
+    }
+
+    fn trail(&self, from: u64) -> Option<Excerpt> {
+        self.view().trail().excerpt(from)
     }
 
     fn routes(&self) -> Vec<Route> {

@@ -320,6 +320,7 @@ impl<M: Machine, S: Store> Reactor<M, S> {
                     // Whoever asked may have gone.
                     let _ = to.send(self.sample());
                 }
+                Control::Trail(from, to) => drop(to.send(self.machine.trail(from))),
                 Control::Routes(to) => drop(to.send(self.machine.routes())),
                 Control::Cluster(to) => drop(to.send(self.machine.cluster())),
                 Control::Connections(from, to) => {

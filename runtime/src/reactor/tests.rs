@@ -166,7 +166,7 @@ impl Machine for Echo {
         Sample {
             counters: self.closed.iter().map(|(k, v)| (*k, *v)).collect(),
             gauges: vec![("owed", owed)],
-            links: Vec::new(),
+            ..Sample::default()
         }
     }
 }

@@ -22,6 +22,7 @@ use wukong_core::ids::{ConnId, Incarnation};
 use wukong_core::route::Route;
 use wukong_core::slot::cluster::ClusterReport;
 use wukong_core::time::{Instant, Now};
+use wukong_core::trail::Excerpt;
 use wukong_core::{Input, Output};
 
 pub const KEY_FILE: &str = "recorder.key";
@@ -163,6 +164,10 @@ impl<M: Machine> Machine for Recorded<M> {
 
     fn routes(&self) -> Vec<Route> {
         self.machine.routes()
+    }
+
+    fn trail(&self, from: u64) -> Option<Excerpt> {
+        self.machine.trail(from)
     }
 
     fn sample(&self) -> Sample {

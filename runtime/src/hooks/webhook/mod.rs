@@ -8,11 +8,13 @@ mod datasource;
 mod endpoint;
 mod grpc;
 pub mod limits;
+mod poster;
 mod questions;
 mod settings;
 
 pub use address::{Address, masked};
 pub use bodies::Style;
+pub use poster::Poster;
 pub use settings::{Role, Secret, Settings};
 
 use super::{Hub, Part};

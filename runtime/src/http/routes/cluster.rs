@@ -4,7 +4,9 @@ use super::super::body::text_list;
 use super::super::clock_text::elapsed;
 use super::super::cluster::{About, Cluster, Enquiry, Packed};
 use super::super::metrics::Metric;
-use super::{Addresses, Answer, Api, Failed, Members, Params, Table, answer, done, hooks, node, plugins, search};
+use super::{
+    Addresses, Answer, Api, Failed, Members, Params, Table, answer, done, figures, hooks, node, plugins, search, trail,
+};
 use crate::node::SLOTS;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
@@ -54,6 +56,9 @@ pub async fn answer_enquiry(api: &Api, cluster: &Cluster, question: &[u8]) -> By
             Enquiry::About => yes(about(api).await),
             Enquiry::Connz(query) => yes(node::connections(api, &params(&query)).await?),
             Enquiry::Varz(query) => yes(node::figures(api, &params(&query)).await),
+            Enquiry::Figures => yes(figures::report(api).await?),
+            Enquiry::History(range) => yes(figures::points(api, range).await?),
+            Enquiry::Trail(wanted) => yes(trail::find_here(api, wanted).await?),
             Enquiry::End { uid, conn_id, kick } => node::end_here(api, &uid, conn_id, kick).await.map(yes)?,
             Enquiry::Backup(request) => {
                 yes(Packed::of(&super::backup::views(api)?.answer(request).await.map_err(Failed::new)?))
@@ -135,7 +140,7 @@ async fn route_batch(State(api): State<Arc<Api>>, uri: Uri, body: Bytes) -> Answ
 
 /// Why the node does not serve; or else what its cluster lacks. Some slots without a leader are no reason to send clients elsewhere: they
 /// have none there either.
-async fn readiness(api: &Api) -> Result<Vec<(&'static str, String)>, String> {
+pub(super) async fn readiness(api: &Api) -> Result<Vec<(&'static str, String)>, String> {
     if let Some(why) = api.cluster.as_ref().and_then(|cluster| cluster.minority()).or_else(|| api.core.not_ready()) {
         return Err(why);
     }

@@ -7,6 +7,7 @@ mod cluster;
 mod conversations;
 mod describe;
 mod events;
+mod figures;
 mod hooks;
 mod lookups;
 mod missing;
@@ -16,9 +17,11 @@ mod reads;
 mod retention;
 mod search;
 mod sends;
+mod trail;
 mod users;
 
 pub(super) use cluster::{answer_enquiry, unhealthy, unready};
+pub use figures::watch;
 pub use hooks::Hooks;
 pub(super) use hooks::compare_receivers;
 pub use node::connection_id;
@@ -106,6 +109,8 @@ pub(super) fn table(api: &Api) -> Table {
         users::routes,
         retention::routes,
         node::routes,
+        figures::routes,
+        trail::routes,
         cluster::routes,
     ]
     .into_iter()

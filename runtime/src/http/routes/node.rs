@@ -2,15 +2,15 @@
 
 use super::super::clock_text::{elapsed, rfc3339};
 use super::super::cluster::Enquiry;
-use super::super::metrics::{self, Process};
 use super::cluster::{leaders, other};
+use super::figures::{SAMPLE, measure, samples};
 use super::{Answer, Api, Failed, Members, Params, Table, answer, done};
 use crate::node::SLOTS;
-use crate::reactor::inbox::{ConnSample, ShardSample};
+use crate::reactor::inbox::ConnSample;
 use crate::reactor::rank_of;
 use axum::extract::State;
-use axum::http::{StatusCode, Uri};
-use axum::response::{IntoResponse, Response};
+use axum::http::Uri;
+use axum::response::Response;
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -21,8 +21,6 @@ use std::time::{Duration, Instant, SystemTime};
 use wukong_core::api::ApiRequest;
 use wukong_core::ids::{ConnId, ConnRef, ShardAddr, slot_of};
 
-/// A shard that does not tell its figures within this is left out.
-const SAMPLE: Duration = Duration::from_secs(1);
 /// Rows of one answer when the caller gives no limit.
 const ROWS_DEFAULT: usize = 20;
 /// Rows that may be asked for, those that are skipped included.
@@ -30,22 +28,11 @@ const ROWS_MAX: usize = 100_000;
 
 pub(super) fn routes(table: Table) -> Table {
     table
-        .any("/metrics", metrics_page)
         .get("/connz", connz)
         .get("/varz", varz)
         .get("/varz/setting", settings)
         .post("/conn/kick", kick)
         .post("/conn/remove", remove)
-}
-
-async fn samples(api: &Api) -> Vec<(usize, ShardSample)> {
-    let mut shards = Vec::new();
-    for (shard, sample) in api.core.samples().into_iter().enumerate() {
-        if let Ok(Ok(sample)) = tokio::time::timeout(SAMPLE, sample).await {
-            shards.push((shard, sample));
-        }
-    }
-    shards
 }
 
 /// Figures of all shards, added up.
@@ -54,7 +41,7 @@ pub(super) struct Totals(Map<String, Value>);
 impl Totals {
     pub(super) async fn of(api: &Api) -> Self {
         let mut sums = Map::new();
-        for (_, sample) in samples(api).await {
+        for (_, sample) in samples(api).await.0 {
             let all =
                 sample.machine.counters.iter().chain(&sample.machine.gauges).copied().chain(sample.reactor.iter());
             for (name, value) in all {
@@ -72,19 +59,6 @@ impl Totals {
     pub(super) fn into_value(self) -> Value {
         Value::Object(self.0)
     }
-}
-
-/// ANY /metrics
-pub async fn metrics_page(State(api): State<Arc<Api>>) -> Response {
-    let samples = samples(&api).await;
-    let mut all = metrics::of_shards(&samples);
-    all.extend(metrics::of_the_reference(&samples));
-    all.extend(tokio::time::timeout(SAMPLE, super::hooks::metrics(&api)).await.unwrap_or_default());
-    all.extend(super::cluster::metrics(&api).await);
-    all.extend(metrics::of_process());
-    all.extend(super::super::edge::metrics(&api));
-    all.extend((api.more_metrics)());
-    answer::text(StatusCode::OK, metrics::exposition(&all)).into_response()
 }
 
 /// A number of a connection by which rows may be sorted.
@@ -297,8 +271,8 @@ pub async fn remove(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
 }
 
 /// Percent of one processor since this was last asked, or since the start.
-fn cpu_percent(api: &Api, process: &Process) -> f64 {
-    let Some(used) = process.cpu else { return 0.0 };
+fn cpu_percent(api: &Api, seconds: Option<f64>) -> f64 {
+    let Some(used) = seconds.map(Duration::from_secs_f64) else { return 0.0 };
     let now = Instant::now();
     let mut last = api.cpu.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     let (since, before) = std::mem::replace(&mut *last, (now, used));
@@ -318,25 +292,25 @@ pub async fn varz(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
 
 /// Those of this node.
 pub(super) async fn figures(api: &Api, p: &Params) -> Value {
-    let process = Process::now();
-    let cpu = cpu_percent(api, &process);
-    let sums = Totals::of(api).await;
+    let figures = measure(api).await;
+    let cpu = cpu_percent(api, figures.sum("process_cpu_seconds_total"));
+    let count = |name| figures.count(name).unwrap_or(0);
     let mut all = json!({
         "server_id": api.node_id.to_string(),
         "server_name": "WuKongIM",
         "version": env!("CARGO_PKG_VERSION"),
-        "connections": sums.get("connections"),
-        "user_handler_count": sums.get("users_online"),
-        "user_handler_conn_count": sums.get("connections"),
+        "connections": count("wukongim_connections"),
+        "user_handler_count": count("wukongim_users_online"),
+        "user_handler_conn_count": count("wukongim_connections"),
         "uptime": elapsed(api.started.elapsed()),
-        "goroutine": process.threads.unwrap_or(0),
-        "mem": process.resident_bytes.unwrap_or(0),
+        "goroutine": count("process_threads"),
+        "mem": count("process_resident_memory_bytes"),
         "cpu": cpu,
-        "in_msgs": sums.get("sends"),
-        "out_msgs": sums.get("recvs"),
-        "in_bytes": sums.get("socket_read_bytes"),
-        "out_bytes": sums.get("socket_written_bytes"),
-        "slow_clients": 0,
+        "in_msgs": count("wukongim_sends_total"),
+        "out_msgs": count("wukongim_recvs_total"),
+        "in_bytes": count("wukongim_socket_read_bytes_total"),
+        "out_bytes": count("wukongim_socket_written_bytes_total"),
+        "slow_clients": count("wukongim_connections_lagging"),
         "retry_queue": 0,
         "tcp_addr": api.addresses.tcp_addr,
         "ws_addr": api.addresses.ws_addr,

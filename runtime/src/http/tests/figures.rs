@@ -45,9 +45,9 @@ fn sample(n: u64, uid: &str) -> ConnSample {
 
 fn busy() -> Site {
     let machine = Sample {
-        links: Vec::new(),
         counters: vec![("sends", 5), ("recvs", 6)],
         gauges: vec![("connections", 3), ("users_online", 2), ("sockets", 4)],
+        ..Sample::default()
     };
     let fake = Fake {
         answer: ApiAnswer::Done,
