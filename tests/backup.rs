@@ -126,6 +126,36 @@ fn only_what_is_new_is_written_and_pruning_removes_what_is_gone() {
 }
 
 #[test]
+fn deleted_messages_leave_the_backups() {
+    let (repository, mut books, mut server) = begin();
+    for payload in [SECRET, "stays", SECRET, "stays", SECRET] {
+        books.send(&server.api(), 0, payload.as_bytes());
+    }
+    repository.back_up(&server);
+    assert_eq!(repository.holding(SECRET).len(), 1);
+    post(
+        &server.api(),
+        "/message/delete",
+        &json!({"channel_id": "g0", "channel_type": 2, "message_seqs": [1, 2, 4, 6]}),
+    );
+    post(&server.api(), "/message/delete", &json!({"channel_id": "g1", "channel_type": 2, "to_seq": 1}));
+    // The disk then says that all is handed on. The rows are still there.
+    server.sigterm();
+    server.launch();
+    repository.does(&(backup(&server) + " --keep 1"), None);
+    assert_eq!(repository.holding(SECRET).len(), 0);
+
+    // A restored server lacks the rows too.
+    let with_holes = repository.restored();
+    repository.does(&(backup(&with_holes) + " --full"), None);
+    let mut restored = repository.restored();
+    let mut api = restored.api();
+    assert_eq!(api.log("bob", "g0", 2, 1), [2, 4].map(|at| books.groups[0][at].clone()));
+    assert_eq!([0, 1].map(|group| send(&api, group, "new", b"x").seq), [7, 2]);
+    check_data(&mut restored);
+}
+
+#[test]
 fn ids_go_on_above_those_of_a_server_whose_clock_was_ahead() {
     let (repository, books, server) = begin();
     repository.back_up(&server);

@@ -61,6 +61,9 @@ pub fn expand(repository: &Repository, manifest: &Manifest, slot: SlotId, sink: 
 
 /// What `core/src/channel/rows.rs` writes beside a message.
 fn index_rows(slot: SlotId, channel_no: ChannelNo, record: &Record, sink: Sink<'_>) -> Result<()> {
+    if record.is_tombstone() {
+        return Ok(());
+    }
     let &Record { seq, message_id, .. } = record;
     sink(Family::Index, &keys::message_id(slot, message_id), &Place { channel_no, seq }.to_bytes())?;
     if !record.client_msg_no.is_empty() {

@@ -10,6 +10,7 @@ use std::ops::RangeInclusive;
 use wukong_core::ids::{ChannelKey, Epoch, NodeId, Position, SlotId};
 use wukong_core::store::Family;
 use wukong_core::store::keys::{self, table};
+use wukong_core::store::retention::{Deletions, SeqSet};
 use wukong_core::store::rows::{Applied, ChannelHead, Format, Hint};
 use wukong_core::tables::{Command, Outcome};
 
@@ -147,6 +148,12 @@ impl Channel {
             channel.last = tails.last()?.map_or(Ok(channel.last), |row| row.number())?;
         }
         Ok(channels)
+    }
+
+    /// Whether or not their rows are still there. Only what is handed on may be missing in a log.
+    pub fn leave_out(&mut self, deleted: &Deletions) {
+        let gone = deleted.seqs.without(&SeqSet::default(), self.head.distributed.min(self.last));
+        self.holes = gone.runs().iter().map(|run| run.start..=run.end - 1).collect();
     }
 
     /// How many of its messages the backup holds.

@@ -13,6 +13,8 @@ use wukong_core::store::keys::{self, NODE_SLOT, table};
 use wukong_core::store::rows::{Assignment, ChannelHead, Counter, Format, Mark};
 use wukong_core::tables::registry::Table;
 
+const _: () = assert!(table::ASSIGNMENT < table::DELETIONS, "a channel is known when its deletions are read");
+
 /// Takes a backup, and says how many bytes it wrote. `full`: nothing that the repository holds is relied on.
 pub fn take(server: &Server<'_>, repository: &Repository, full: bool) -> Result<(Manifest, u64)> {
     give_way();
@@ -53,12 +55,17 @@ fn catalog(source: &Source<'_>, writer: &Writer<'_>, slot: SlotId) -> Result<Cat
     let (mut tables, mut channels) = (Tables { writer, rows: Vec::new(), objects: Vec::new() }, Channels::new());
     replica.tables(source, |mut row| {
         let known = Table::of(row.family, &row.key).filter(|table| (table.again)(&row.key, &row.value).is_some());
-        if known.ok_or_else(|| row.damaged())?.byte == Some(table::ASSIGNMENT) {
+        let byte = known.ok_or_else(|| row.damaged())?.byte;
+        if byte == Some(table::ASSIGNMENT) {
             let assignment: Assignment = row.decode()?;
             // A log that no assignment names is deleted, and only waits to be removed.
             channels.extend(found.remove_entry(&assignment.generation).filter(|_| !assignment.deleted));
             let (voters, voters_out, learners) = Default::default();
             row.value = Assignment { leader: None, voters, voters_out, learners, ..assignment }.to_bytes();
+        } else if byte == Some(table::DELETIONS)
+            && let Some(channel) = channels.get_mut(&row.number()?)
+        {
+            channel.leave_out(&row.decode()?);
         }
         if is_for_search(&row) { Ok(()) } else { tables.add(row.family, &row.key, &row.value) }
     })?;

@@ -126,6 +126,9 @@ fn serve(storage: &Storage, opened: oneshot::Sender<()>, jobs: &Receiver<Job>) {
 /// As much of the ranges as one answer takes.
 fn page(frozen: &Frozen<'_>, ranges: &[Range]) -> Result<Vec<u8>> {
     let (mut out, mut digested) = (Vec::new(), 0);
+    if let Some(first) = ranges.first().filter(|range| range.family == Family::Log as u8) {
+        frozen.warm(&first.from);
+    }
     for Range { family, from, to, wanted } in ranges {
         let family = *Family::ALL.get(usize::from(*family)).ok_or("there is no such family")?;
         if let Wanted::Digest = wanted {

@@ -26,6 +26,13 @@ impl<'a> Frozen<'a> {
         Self { rocks, snapshot: rocks.db().snapshot() }
     }
 
+    /// Brings the indexes of the tables around a message into the cache. A scan of the log does not, so each would read them anew.
+    pub fn warm(&self, key: &[u8]) {
+        let mut options = ReadOptions::default();
+        options.set_iterate_upper_bound([key, &[0]].concat());
+        self.rocks.db().raw_iterator_cf_opt(self.rocks.family(Family::Log), options).seek(key);
+    }
+
     /// Visits the rows of `[from, to)` until `visit` returns false, and says whether it came to their end.
     pub fn scan(
         &self,
