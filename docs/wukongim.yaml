@@ -6,7 +6,7 @@
 #
 # A flag wins over an environment variable, a variable over this file. The variable of a key is WK_ and the key in capitals, with
 # _ for the dot: external.tcpAddr is WK_EXTERNAL_TCPADDR. Capitals do not matter in keys. Lines that begin with "#" and no space
-# are settings at their defaults or examples.
+# are settings at their defaults or examples. SIGHUP reads log, logger.level and limits again; all else needs a restart.
 
 # Where all data is kept. rootDir is the reference's way to say it: data goes to rootDir/data.
 dataDir: ./wukongim-data
@@ -18,6 +18,16 @@ wsAddr: ws://0.0.0.0:5200
 # Where the HTTP API for your back end listens. Default: this machine only, or all addresses when there is a managerToken. Without one
 # it is open to whoever reaches it: then give it to other machines only behind a firewall.
 #httpAddr: 127.0.0.1:5001
+
+# TLS (tls.md): where clients connect with WebSocket over it, and the certificate. Files that change are reloaded.
+#wssAddr: wss://0.0.0.0:5210
+wssConfig:
+  #certFile: /etc/wukongim/fullchain.pem
+  #keyFile: /etc/wukongim/privkey.pem
+# With the same certificate: a port for clients over TCP, and which of the API, the console and the chat page want HTTPS.
+tls:
+  #tcpAddr: 0.0.0.0:5110
+  #https: [api, manager, demo]
 
 # Admit only devices whose token was registered with POST /user/token.
 tokenAuthOn: false
@@ -194,6 +204,10 @@ cluster:
   # Where the others reach this node, if no list says so.
   #serverAddr: 10.0.0.1:11110
   #secret: at-least-sixteen-characters
+  # TLS between nodes (tls.md), at all of them or at none.
+  #certFile: /etc/wukongim/node.pem
+  #keyFile: /etc/wukongim/node.key
+  #caFile: /etc/wukongim/ca.pem
   # Raise it at all nodes to change settings that the cluster has stored (cluster.md).
   settingsRevision: 0
 

@@ -217,6 +217,17 @@ pub enum TimerKind {
     Stop,
 }
 
+/// What the operator may change while a shard runs. [`ShardConfig`] has the first values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardLimits {
+    /// See [`ShardConfig::address_limits`].
+    pub address: AddressLimits,
+    /// See [`ShardConfig::user_limits`].
+    pub user: UserLimits,
+    /// See [`ShardConfig::backlog_max`].
+    pub backlog_max: usize,
+}
+
 /// Limits for one IPv4 address, or one /64 of IPv6, at one shard. 0: no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddressLimits {

@@ -2,7 +2,7 @@
 
 use crate::api::ApiRequest;
 use crate::api::hooks::HookAnswer;
-use crate::config::HookConfig;
+use crate::config::{HookConfig, ShardLimits};
 use crate::error::StoreFault;
 use crate::ids::{CallId, ConnId, HookId, Incarnation, LinkEnd, NodeId, OpId, PeerProcess, ShardId};
 use crate::mail::Mail;
@@ -93,6 +93,8 @@ pub enum Input {
     },
     /// Who is told and asked from now on.
     Hooks(Box<HookConfig>),
+    /// The limits from now on. Where rates change, what was owed at the old ones is forgiven: one that was far too low ends at once.
+    Limits(ShardLimits),
     /// Not written to recordings: the sender's replay gives it again. Last, because the numbers of variants
     /// behind a skipped one differ between what serde writes and what it reads.
     #[serde(skip)]

@@ -166,6 +166,13 @@ impl Shard {
                 self.ctx.config.hooks = *config;
                 self.feeds.on_config(&mut self.ctx, &self.users);
             }
+            Input::Limits(limits) => {
+                self.conns.set_limits(&mut self.ctx, limits);
+                if core::mem::replace(&mut self.ctx.config.user_limits, limits.user) != limits.user {
+                    self.users.set_limits(limits.user);
+                    self.conns.end_pauses(now.mono);
+                }
+            }
             Input::Deadline => self.on_deadline(),
             Input::Stop => self.begin_stop(),
         }

@@ -6,7 +6,7 @@ mod support;
 
 use support::*;
 use wukong_core::api::{ApiAnswer, ApiRequest, ListChange};
-use wukong_core::config::UserLimits;
+use wukong_core::config::{AddressLimits, ShardLimits, UserLimits};
 use wukong_core::ids::{ChannelKey, ConnId};
 use wukong_core::store::lists::List;
 use wukong_core::{CloseReason, ShardConfig, limits};
@@ -276,4 +276,36 @@ fn who_reads_is_never_closed_for_others() {
         n.read(c);
     }
     assert_eq!(n.shards[0].as_ref().unwrap().view().backlog(), 0);
+}
+
+fn set_limits(n: &mut Node, user: UserLimits, backlog_max: usize) {
+    let limits = ShardLimits { address: AddressLimits::default(), user, backlog_max };
+    (0..n.shards.len()).for_each(|shard| n.input(shard, wukong_core::Input::Limits(limits)));
+}
+
+#[test]
+fn a_new_rate_holds_at_once_and_forgives_what_the_old_one_charged() {
+    for shards in [1, 4] {
+        let mut n = node(shards, NONE);
+        let low = UserLimits { bytes: 1, ..NONE };
+        set_limits(&mut n, low, 1 << 20);
+        n.send(ALICE, "bob", "dear", &"x".repeat(900));
+        assert_eq!((acks(&mut n, ALICE), wanted(&n, 0, ALICE)), (1, false));
+        send_many(&mut n, ALICE, &|_| "bob".into(), 0..50, "hello");
+        set_limits(&mut n, low, 1 << 20);
+        assert_eq!(seconds(&mut n, ALICE, 2), [1, 1], "the same rate forgives nothing");
+        set_limits(&mut n, UserLimits { bytes: 1_000, ..NONE }, 1 << 20);
+        assert_eq!(seconds(&mut n, ALICE, 2), [48, 0]);
+        assert!(wanted(&n, 0, ALICE));
+    }
+}
+
+#[test]
+fn a_lower_sum_of_what_may_wait_closes_the_largest_at_once() {
+    let mut n = node(1, NONE);
+    // Less than a step of the first limit.
+    n.send(ALICE, "bob", "1", &"x".repeat(900));
+    n.read(ALICE);
+    set_limits(&mut n, NONE, 500);
+    assert_eq!(n.closed.into_iter().collect::<Vec<_>>(), [(BOB, CloseReason::Backlog)]);
 }

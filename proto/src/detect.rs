@@ -61,7 +61,7 @@ impl Spoken {
     #[must_use]
     pub fn says(self) -> &'static str {
         match self {
-            Spoken::Tls => "TLS, which this port does not speak: let a proxy before it do that",
+            Spoken::Tls => "TLS, which this port does not speak: wssAddr and tls.tcpAddr do",
             Spoken::Http => "HTTP, which this port does not speak: the API has a port of its own",
             Spoken::Unknown => "neither CONNECT nor JSON-RPC, with which a session begins",
         }

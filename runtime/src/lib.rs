@@ -4,6 +4,7 @@
 //! - [`peers`]: links to the other nodes of the cluster;
 //! - [`storage`]: one thread writes and syncs for all shards;
 //! - [`access`]: who may come in, as the operator chose;
+//! - [`tls`]: encryption at the ports, and their certificates;
 //! - [`hooks`]: webhooks, plugins and search, which the core tells and asks;
 //! - [`monitor`]: what operators see: history, health, the trail of a message, traces;
 //! - [`http`]: the API for back ends; [`node`] puts these together, [`cli`] is what a person types;
@@ -46,6 +47,7 @@ pub mod recorder;
 pub mod retention;
 #[cfg(not(madsim))]
 pub mod storage;
+pub mod tls;
 mod told;
 #[cfg(not(madsim))]
 pub mod web;

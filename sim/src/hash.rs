@@ -74,6 +74,7 @@ impl Trace {
                 self.bytes(format!("{answer:?}").as_bytes());
             }
             Input::Hooks(config) => self.bytes(format!("{config:?}").as_bytes()),
+            Input::Limits(limits) => self.bytes(format!("{limits:?}").as_bytes()),
             Input::Space { low } => self.two(23, u64::from(*low)),
             Input::PeerUp { peer } => {
                 self.two(10, u64::from(peer.node.0));

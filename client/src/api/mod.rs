@@ -12,9 +12,11 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Method, Request, Response, Uri};
+use hyper_rustls::{ConfigBuilderExt, HttpsConnector};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
+use rustls::{ClientConfig, RootCertStore};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -67,19 +69,27 @@ impl std::error::Error for ApiError {}
 /// ```
 #[derive(Clone, Debug)]
 pub struct Api {
-    http: Client<HttpConnector, Full<Bytes>>,
+    /// Or why there can be no connections.
+    http: Result<Client<HttpsConnector<HttpConnector>, Full<Bytes>>, String>,
+    /// With its scheme.
     addr: String,
     token: String,
 }
 
 impl Api {
     /// The API at `addr`, which is `host:port`, with or without `http://`. Connects with the first call.
+    ///
+    /// With `https://` it speaks TLS, and believes the authorities of the system, or those in the file that `SSL_CERT_FILE` names.
     #[must_use]
     pub fn new(addr: &str) -> Api {
-        let addr = addr.strip_prefix("http://").unwrap_or(addr).trim_end_matches('/').to_owned();
-        let mut connector = HttpConnector::new();
-        connector.set_nodelay(true);
-        Api { http: Client::builder(TokioExecutor::new()).build(connector), addr, token: String::new() }
+        let scheme = if addr.contains("://") { "" } else { "http://" };
+        let addr = format!("{scheme}{}", addr.trim_end_matches('/'));
+        let mut tcp = HttpConnector::new();
+        tcp.set_nodelay(true);
+        tcp.enforce_http(false);
+        let http =
+            trust(&addr).map(|tls| Client::builder(TokioExecutor::new()).build(HttpsConnector::from((tcp, tls))));
+        Api { http, addr, token: String::new() }
     }
 
     /// Shows `token` as the manager token with each call, where the server wants one.
@@ -122,9 +132,9 @@ impl Api {
     }
 
     async fn call(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, ApiError> {
-        let uri: Uri = format!("http://{}{path}", self.addr)
+        let uri: Uri = format!("{}{path}", self.addr)
             .parse()
-            .map_err(|_| ApiError::Request(format!("http://{}{path} is no address", self.addr)))?;
+            .map_err(|_| ApiError::Request(format!("{}{path} is no address", self.addr)))?;
         let mut request = Request::new(Full::new(body));
         (*request.method_mut(), *request.uri_mut()) = (method, uri);
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -134,7 +144,8 @@ impl Api {
                 token.map_err(|_| ApiError::Request("the manager token cannot stand in a header".to_owned()))?;
             request.headers_mut().insert("token", token);
         }
-        let answer = in_time(self.http.request(request)).await?.map_err(|e| ApiError::Unreachable(causes(&e)))?;
+        let http = self.http.as_ref().map_err(|why| ApiError::Request(why.clone()))?;
+        let answer = in_time(http.request(request)).await?.map_err(|e| ApiError::Unreachable(causes(&e)))?;
         let (status, body) = (answer.status(), whole(answer).await?);
         if status.as_u16() == 200 {
             return Ok(body);
@@ -142,6 +153,19 @@ impl Api {
         let text = String::from_utf8_lossy(&body[..body.len().min(300)]).into_owned();
         Err(ApiError::Status(status.as_u16(), text))
     }
+}
+
+/// Whose certificates are believed. Those of the system are read only for an address that needs them.
+fn trust(addr: &str) -> Result<ClientConfig, String> {
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange; what has one takes too long to build")]
+    let builder = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+    let builder = builder.with_safe_default_protocol_versions().map_err(|e| e.to_string())?;
+    let builder = if addr.starts_with("https://") {
+        builder.with_native_roots().map_err(|e| format!("{e}: install ca-certificates, or set SSL_CERT_FILE"))?
+    } else {
+        builder.with_root_certificates(RootCertStore::empty())
+    };
+    Ok(builder.with_no_client_auth())
 }
 
 async fn in_time<F: Future>(future: F) -> Result<F::Output, ApiError> {
@@ -172,5 +196,14 @@ fn causes(error: &dyn std::error::Error) -> String {
     while let Some(source) = innermost.source() {
         innermost = source;
     }
-    innermost.to_string()
+    let cause = innermost.to_string();
+    let remedies = [
+        ("UnknownIssuer", " (SSL_CERT_FILE names an authority of your own)"),
+        (
+            "CaUsedAsEndEntity",
+            " (the server shows an authority's own certificate; docs/tls.md shows how to make one for it)",
+        ),
+    ];
+    let remedy = remedies.iter().find(|(name, _)| cause.contains(name)).map_or("", |(_, remedy)| remedy);
+    cause + remedy
 }

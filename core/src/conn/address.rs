@@ -67,6 +67,15 @@ impl Addresses {
         Self { limits, wrong_every, known: Map::with_hasher(hasher(hash_seed)), rounds: VecDeque::new() }
     }
 
+    /// If these are other limits, every address begins with a whole burst.
+    pub fn set_limits(&mut self, now: Instant, limits: AddressLimits) {
+        if core::mem::replace(&mut self.limits, limits) != limits {
+            for network in &self.rounds {
+                self.known.entry(*network).and_modify(|known| known.paid_until = now);
+            }
+        }
+    }
+
     /// Whether one more connection of it that has not logged in is one too many.
     pub fn is_full(&self, network: Network) -> bool {
         let max = self.limits.unauthenticated;

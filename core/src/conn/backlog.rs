@@ -2,6 +2,7 @@
 //! clients that read nothing takes the memory of the others.
 
 use super::Conns;
+use crate::config::ShardLimits;
 use crate::ctx::Ctx;
 use crate::error::CloseReason;
 use crate::ids::ConnId;
@@ -60,6 +61,21 @@ impl Conns {
     #[must_use]
     pub const fn backlog(&self) -> usize {
         self.backlog.bytes()
+    }
+
+    /// Takes the limits of addresses and of the backlog. Who is beyond the latter is closed now.
+    pub fn set_limits(&mut self, ctx: &mut Ctx, limits: ShardLimits) {
+        ctx.config.address_limits = limits.address;
+        self.addresses.set_limits(ctx.now.mono, limits.address);
+        if core::mem::replace(&mut ctx.config.backlog_max, limits.backlog_max) == limits.backlog_max {
+            return;
+        }
+        // The steps depend on the limit.
+        self.backlog = Backlog::new(limits.backlog_max);
+        for id in &self.order {
+            self.backlog.changed(*id, 0, self.map.get(id).map_or(0, |conn| conn.unwritten));
+        }
+        self.relieve(ctx);
     }
 
     /// More waits to be written than before: closes connections until it is within the limit.

@@ -106,6 +106,17 @@ impl Conns {
         self.pause(ctx, conn_ref.who, until);
     }
 
+    /// Nobody owes anything: each pause ends when it is looked at next.
+    pub fn end_pauses(&mut self, now: Instant) {
+        for id in &self.order {
+            let Some(conn) = self.map.get_mut(id) else { continue };
+            conn.used = Used::default();
+            if let Some(pause) = &mut conn.pause {
+                pause.until = now;
+            }
+        }
+    }
+
     /// A SEND has passed. During a pause it was the only one that may, so the next waits again.
     pub(super) fn renew_pause(&mut self, ctx: &mut Ctx, id: ConnId) {
         if let Some(until) = self.map.get(&id).and_then(|c| c.pause.as_ref()).map(|p| p.until) {

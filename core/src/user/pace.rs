@@ -54,6 +54,12 @@ impl Paces {
 }
 
 impl Users {
+    /// Other rates, at which nobody owes anything yet.
+    pub fn set_limits(&mut self, limits: UserLimits) {
+        self.paces = Paces::new(limits);
+        self.slab.iter_mut().for_each(|(_, user)| user.pace = Pace::default());
+    }
+
     /// A connection says what it has sent. What the server's own back end sends for a user costs them nothing.
     pub fn on_used(&mut self, ctx: &mut Ctx, uid: &Text, conn: ConnRef, messages: u32, bytes: u32) {
         self.charge(ctx, uid, conn, |pace, now, prices| pace.add_messages(now, prices, messages, bytes));

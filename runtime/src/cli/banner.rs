@@ -44,13 +44,17 @@ pub fn started(config: &NodeConfig, node: &Node) {
     let _ = writeln!(text, "shards      {}", config.shards);
     let _ = writeln!(text, "TCP         {}", at.tcp);
     let _ = writeln!(text, "WebSocket   {}", at.websocket);
+    for (name, at) in [("TCP, TLS", at.tls_tcp), ("WSS", at.wss)] {
+        text.extend(at.map(|at| format!("{name:12}{at}\n")));
+    }
+    let https = if config.tls.https.contains(&crate::tls::Site::Api) { "https://" } else { "" };
     let note = match (at.http.ip().is_loopback(), &config.manager_token) {
         (true, None) => " (this machine only; with --manager-token it is open to others, who need the token)",
         (true, Some(_)) => " (this machine only, with the manager token)",
         (false, Some(_)) => " (with the manager token)",
         (false, None) => "",
     };
-    let _ = writeln!(text, "HTTP API    {}{note}", at.http);
+    let _ = writeln!(text, "HTTP API    {https}{}{note}", at.http);
     let told = &node.addresses;
     let wss = if told.wss_addr.is_empty() { String::new() } else { format!(", {}", told.wss_addr) };
     let _ = writeln!(text, "Clients     are told by GET /route: {}, {}{wss}", told.tcp_addr, told.ws_addr);
@@ -63,7 +67,8 @@ pub fn started(config: &NodeConfig, node: &Node) {
     }
     if let Some(listen) = at.peers {
         let nodes: Vec<String> = node.peers().iter().map(|peer| format!("{} at {}", peer.node, peer.addr)).collect();
-        let _ = writeln!(text, "Peers       {listen} (cluster {}; {})", id.cluster, nodes.join(", "));
+        let tls = if config.tls.nodes.is_some() { " with TLS" } else { "" };
+        let _ = writeln!(text, "Peers       {listen}{tls} (cluster {}; {})", id.cluster, nodes.join(", "));
     }
     for line in config.webhooks.summary() {
         let _ = writeln!(text, "Back end    {line}");

@@ -4,6 +4,7 @@
 use super::monitor::MonitorArgs;
 use super::peers::{Members, PeerArg, SeedArg, cluster_id, dialled, peer, seed};
 use super::plugins::PluginArgs;
+use super::tls::TlsArgs;
 use super::webhook::WebhookArgs;
 use crate::access::{Access, Host, Origin, Origins, Subnet, TrustedProxies};
 use crate::http::{BenchApi, Settings};
@@ -15,7 +16,7 @@ use clap::builder::BoolishValueParser;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
-use tracing_subscriber::filter::{ParseError, Targets};
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use wukong_core::config::{AddressLimits, UserLimits};
 use wukong_core::ids::NodeId;
 use wukong_core::ids::channel::{MANAGER_UID, check_uid};
@@ -32,7 +33,7 @@ pub const HTTP_PORT: u16 = 5001;
 /// Every option can also be given as the environment variable shown with it, or in a YAML file: the option wins over the
 /// variable, the variable over the file. `wukongim config` shows what results and where it comes from.
 /// Ctrl-C or SIGTERM stops the server: what was accepted is finished and stored first. A second one ends it at once. SIGHUP does
-/// the same when the terminal goes that the server was started in, and else nothing.
+/// the same when the terminal goes that the server was started in. Else it reloads certificates, the log level and limits.
 /// Exit codes: 0 stopped, 1 could not start, 2 wrong options, 70 the disk failed.
 #[derive(Clone, Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
@@ -85,7 +86,7 @@ pub struct RunArgs {
     #[arg(long, env = "WK_EXTERNAL_WSADDR", value_name = "ws://HOST:PORT")]
     external_ws_addr: Option<String>,
 
-    /// What GET /route gives for WebSocket over TLS (a proxy in front of this server)
+    /// What GET /route gives for WebSocket over TLS, if not external-ip and the port of --wss-addr
     #[arg(long, env = "WK_EXTERNAL_WSSADDR", value_name = "wss://HOST:PORT")]
     external_wss_addr: Option<String>,
 
@@ -162,7 +163,7 @@ pub struct RunArgs {
     #[arg(long, env = "WK_CLUSTER_SERVERADDR", value_name = "HOST:PORT", value_parser = dialled)]
     peer_addr: Option<String>,
 
-    /// Where the other nodes connect. Keep it inside a private network: what nodes say to each other is not encrypted
+    /// Where the other nodes connect. Keep it inside a private network: without --cluster-cert-file what nodes say to each other is not encrypted
     #[arg(long, env = "WK_CLUSTER_ADDR", value_name = "HOST:PORT", default_value = "0.0.0.0:11110", value_parser = address)]
     peer_listen: SocketAddr,
 
@@ -277,6 +278,9 @@ pub struct RunArgs {
     test_free_space_file: Option<PathBuf>,
 
     #[command(flatten)]
+    pub tls: TlsArgs,
+
+    #[command(flatten)]
     pub webhooks: WebhookArgs,
 }
 
@@ -340,6 +344,7 @@ impl RunArgs {
                 allowed_origins: Origins(self.allowed_origins.clone()),
                 allowed_hosts: self.allowed_hosts.clone(),
             },
+            tls: self.tls.settings()?,
             address_limits: AddressLimits {
                 connects_per_second: self.connects_per_address,
                 connect_burst: self.connect_burst_per_address,
@@ -405,10 +410,14 @@ fn filter(text: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// It is no filter.
-pub fn log_filter(text: &str) -> Result<Targets, ParseError> {
+pub fn log_filter(text: &str) -> Result<Targets, String> {
+    // The library would take a misspelt level for a module, and log nothing else.
+    if let Some(word) = text.split(',').find(|part| !part.contains('=') && part.parse::<LevelFilter>().is_err()) {
+        return Err(format!("{word:?} is none of error, warn, info, debug, trace and off, nor MODULE=LEVEL"));
+    }
     // The HTTP/2 library warns of each odd frame, and whoever reaches the port between nodes may send thousands. A filter that names
     // `h2` still decides.
-    format!("h2=error,{text}").parse()
+    format!("h2=error,{}=info,{text}", super::reload::TARGET).parse::<Targets>().map_err(|e| e.to_string())
 }
 
 /// A uid that clients may have.

@@ -75,6 +75,7 @@ const SERVED: &[Key] = &[
     option("dataDir", "data_dir", "./wukongim-data, or data in rootDir"),
     option("addr", "tcp_addr", ""),
     option("wsAddr", "ws_addr", ""),
+    option("wssAddr", "wss_addr", "no such port"),
     option("httpAddr", "http_addr", "127.0.0.1:5001, or 0.0.0.0:5001 with a managerToken"),
     option("tokenAuthOn", "token_auth", ""),
     option("whitelistOffOfPerson", "person_whitelist_off", ""),
@@ -89,10 +90,14 @@ const SERVED: &[Key] = &[
     option("log", "log", "by logger.level"),
     option("record", "record", "nothing is recorded"),
     option("logger.level", "log_level", ""),
+    option("wssConfig.certFile", "cert_file", "none"),
+    option("wssConfig.keyFile", "key_file", "none"),
+    option("tls.tcpAddr", "tls_tcp_addr", "no such port"),
+    list("tls.https", "https", "none"),
     option("external.ip", "external_ip", "the address of the LAN"),
     option("external.tcpAddr", "external_tcp_addr", "external.ip and the port of addr"),
     option("external.wsAddr", "external_ws_addr", "external.ip and the port of wsAddr"),
-    option("external.wssAddr", "external_wss_addr", "none"),
+    option("external.wssAddr", "external_wss_addr", "external.ip and the port of wssAddr, if that is set"),
     option("external.apiUrl", "external_api_url", "the host of the chat page and the port of httpAddr"),
     option("intranet.tcpAddr", "intranet_tcp_addr", "none"),
     url("webhook.httpAddr", "webhook_http_addr"),
@@ -158,14 +163,13 @@ const SERVED: &[Key] = &[
     option("cluster.nodes", "nodes", "as many as cluster.initNodes has"),
     list("cluster.seed", "seeds", "none"),
     secret("cluster.secret", "cluster_secret"),
+    option("cluster.certFile", "cluster_cert_file", "no TLS between nodes"),
+    option("cluster.keyFile", "cluster_key_file", "none"),
+    option("cluster.caFile", "cluster_ca_file", "none"),
 ];
 
 /// Keys of the reference that do nothing here, by the reason.
 const WITHOUT_EFFECT: &[(&str, &[&str])] = &[
-    (
-        "TLS is not served by this process yet: put a proxy in front of it, and name that with external.wssAddr",
-        &["wssAddr", "wssConfig.certFile", "wssConfig.keyFile"],
-    ),
     (
         "there is no manager console",
         &[

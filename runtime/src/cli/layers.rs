@@ -295,11 +295,11 @@ mod tests {
 
     #[test]
     fn what_has_no_effect_is_said_once_with_the_reason() {
-        let file = File::new("warn", "wssConfig:\n  certFile: a\n  keyFile: b\npprofOn: false\nmode: \"\"\n");
+        let file = File::new("warn", "db:\n  shardNum: 1\n  memTableSize: 2\npprofOn: false\nmode: \"\"\n");
         let (_, layers) = resolve(&file, &[], &variables(&[("WK_MODE", "release")])).unwrap();
         assert_eq!(layers.warnings.len(), 3, "{:#?}", layers.warnings);
-        let tls = layers.warnings.iter().find(|w| w.contains("TLS")).unwrap();
-        assert!(tls.contains("wssConfig.certFile") && tls.contains("wssConfig.keyFile") && tls.contains(".yaml:2"));
+        let db = layers.warnings.iter().find(|w| w.contains("no such part")).unwrap();
+        assert!(db.contains("db.shardNum") && db.contains("db.memTableSize") && db.contains(".yaml:2"));
         assert!(layers.warnings.iter().any(|w| w.starts_with("WK_MODE has no effect: ")));
     }
 

@@ -14,9 +14,11 @@ mod layers;
 mod monitor;
 mod peers;
 mod plugins;
+mod reload;
 mod run;
 mod search;
 mod show;
+mod tls;
 mod webhook;
 
 use crate::{chat, load};

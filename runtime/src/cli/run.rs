@@ -3,6 +3,7 @@
 use super::banner;
 use super::config::{RunArgs, log_filter};
 use super::layers::Layers;
+use super::reload::{self, LogFilter};
 use super::show::WRONG;
 use crate::console;
 use crate::node::{Listening, Node, OnHalt, Stopped};
@@ -12,9 +13,10 @@ use std::io::{self, IsTerminal, Write};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Instant;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tracing_subscriber::filter::ParseError;
+use tracing_subscriber::Layer as _;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use wukong_core::error::StoreFault;
@@ -24,15 +26,16 @@ use wukong_core::founding::Unfit;
 const HALTED: u8 = 70;
 
 pub fn run(args: RunArgs, layers: &Layers) -> ExitCode {
-    if let Err(e) = log_to_stderr(args.log()) {
-        return failed(&format!("--log {}: {e}. Try --log info.", args.log()));
-    }
+    let log = match log_to_stderr(args.log()) {
+        Ok(log) => log,
+        Err(e) => return failed(&format!("--log {}: {e}. Try --log info.", args.log())),
+    };
     abort_on_panic();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(e) => return failed(&format!("cannot start: {e}")),
     };
-    runtime.block_on(serve(&args, layers))
+    runtime.block_on(serve(&args, layers, log))
 }
 
 fn failed(why: &str) -> ExitCode {
@@ -41,9 +44,10 @@ fn failed(why: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
-async fn serve(args: &RunArgs, layers: &Layers) -> ExitCode {
+async fn serve(args: &RunArgs, layers: &Layers, log: LogFilter) -> ExitCode {
     let begin = Instant::now();
-    let mut signals = match Signals::new() {
+    let (reload, hangups) = sync_channel(1);
+    let mut signals = match Signals::new(reload) {
         Ok(signals) => signals,
         Err(e) => return failed(&format!("cannot listen for signals: {e}")),
     };
@@ -60,6 +64,7 @@ async fn serve(args: &RunArgs, layers: &Layers) -> ExitCode {
         banner::say(&format!("config      {}", path.display()));
     }
     layers.warnings.iter().chain(&args.webhooks.ineffective()).for_each(|warning| banner::warn(warning));
+    args.tls.ineffective().iter().for_each(|warning| banner::warn(warning));
     layers.unknown.iter().for_each(|unknown| tracing::warn!("{unknown}"));
     if args.unsafe_no_sync() {
         banner::warn("writes are not synced (a test switch): a power failure loses acknowledged messages.");
@@ -76,6 +81,9 @@ async fn serve(args: &RunArgs, layers: &Layers) -> ExitCode {
         Ok(node) => node,
         Err(e) => return failed(&e.to_string()),
     };
+    if let Err(e) = reload::spawn(hangups, layers, node.reloadable(), log) {
+        banner::warn(&format!("SIGHUP will reload nothing: {e}"));
+    }
     banner::started(&config, &node);
     banner::self_check(&config, files, node.files);
 
@@ -132,22 +140,24 @@ async fn refused(node: Node, why: &Unfit) -> ExitCode {
     failed(&why.to_string())
 }
 
-/// What asks the server to stop.
+/// What asks the server to stop, or to reload.
 struct Signals {
     term: Signal,
     int: Signal,
     hangup: Signal,
+    reload: SyncSender<()>,
     /// It was started in a terminal, which has not gone yet.
     in_terminal: bool,
 }
 
 impl Signals {
-    fn new() -> io::Result<Self> {
+    fn new(reload: SyncSender<()>) -> io::Result<Self> {
         let in_terminal = io::stdin().is_terminal() || io::stdout().is_terminal() || io::stderr().is_terminal();
         Ok(Self {
             term: signal(SignalKind::terminate())?,
             int: signal(SignalKind::interrupt())?,
             hangup: signal(SignalKind::hangup())?,
+            reload,
             in_terminal,
         })
     }
@@ -163,21 +173,23 @@ impl Signals {
                     if std::mem::take(&mut self.in_terminal) {
                         return;
                     }
-                    tracing::info!("SIGHUP changes nothing: settings are read at the start, and the log goes to the standard error output");
+                    // One that waits already will read the same files.
+                    let _ = self.reload.try_send(());
                 }
             }
         }
     }
 }
 
-fn log_to_stderr(filter: &str) -> Result<(), ParseError> {
+fn log_to_stderr(filter: &str) -> Result<LogFilter, String> {
+    let (filter, handle) = tracing_subscriber::reload::Layer::new(log_filter(filter)?);
     let lines = tracing_subscriber::fmt::layer()
         .with_ansi(io::stderr().is_terminal())
         .with_writer(|| console::Log)
         // They would be printed in a way that panics when nobody can read them.
         .log_internal_errors(false);
-    tracing_subscriber::registry().with(lines).with(log_filter(filter)?).init();
-    Ok(())
+    tracing_subscriber::registry().with(lines.with_filter(filter)).init();
+    Ok(handle)
 }
 
 /// No half-dead node: a panic anywhere ends the process, in builds that unwind too.
@@ -217,6 +229,8 @@ fn remedy(fault: StoreFault) -> &'static str {
 fn write_ready_file(path: &Path, at: Listening) -> io::Result<()> {
     let text = json!({
         "tcp": at.tcp.to_string(),
+        "tls_tcp": at.tls_tcp.map(|at| at.to_string()),
+        "wss": at.wss.map(|at| at.to_string()),
         "ws": at.websocket.to_string(),
         "http": at.http.to_string(),
         "peers": at.peers.map(|at| at.to_string()),

@@ -40,10 +40,20 @@ pub fn complain(mistakes: &[String]) -> ExitCode {
 }
 
 pub fn run(args: &Args, layers: &Layers, given: &ArgMatches) -> ExitCode {
-    for warning in layers.warnings.iter().chain(&args.run.webhooks.ineffective()).chain(&layers.unknown) {
+    for warning in layers
+        .warnings
+        .iter()
+        .chain(&args.run.webhooks.ineffective())
+        .chain(&args.run.tls.ineffective())
+        .chain(&layers.unknown)
+    {
         let _ = writeln!(std::io::stderr(), "warning: {warning}");
     }
-    let node = match args.run.node().and_then(|node| node.webhooks.check_trust().map(|()| node)) {
+    let node = match args
+        .run
+        .node()
+        .and_then(|node| node.webhooks.check_trust().and_then(|()| node.tls.check()).map(|()| node))
+    {
         Ok(node) => node,
         Err(why) => return complain(&[why]),
     };

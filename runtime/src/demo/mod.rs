@@ -9,6 +9,7 @@ use crate::access::Host;
 use crate::http::{self, Addresses};
 use crate::node::{Listening, NodeConfig, StartError};
 use crate::reactor::listen::bind;
+use crate::tls::{Site, Tls};
 use crate::web::{Page, page};
 use axum::response::Redirect;
 use axum::routing::get;
@@ -65,8 +66,14 @@ impl Demo {
     }
 
     /// Serves until `stop`, on the caller's runtime: visitors take no time from the HTTP API. `told` is what `GET /route` answers.
-    pub fn spawn(self, config: &NodeConfig, at: Listening, told: &Addresses, stop: watch::Receiver<bool>) {
-        tokio::spawn(http::serve(self.listener, router(config, at, told), self.connections, stop));
+    pub fn spawn(self, config: &NodeConfig, tls: &Tls, at: Listening, told: &Addresses, stop: watch::Receiver<bool>) {
+        tokio::spawn(http::serve_secured(
+            self.listener,
+            tls.https(Site::Demo),
+            router(config, at, told),
+            self.connections,
+            stop,
+        ));
     }
 }
 

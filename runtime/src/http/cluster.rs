@@ -326,6 +326,7 @@ impl Cluster {
 /// The listener cannot be used.
 pub async fn serve_waiting(
     listener: std::net::TcpListener,
+    tls: Option<Arc<crate::tls::Credentials>>,
     connections: usize,
     why: watch::Receiver<String>,
 ) -> io::Result<()> {
@@ -343,6 +344,13 @@ pub async fn serve_waiting(
         std::future::ready(response)
     };
     let (_never, stop) = watch::channel(false);
-    super::serve(tokio::net::TcpListener::from_std(listener)?, Router::new().fallback(refuse), connections, stop).await;
+    super::serve_secured(
+        tokio::net::TcpListener::from_std(listener)?,
+        tls,
+        Router::new().fallback(refuse),
+        connections,
+        stop,
+    )
+    .await;
     Ok(())
 }

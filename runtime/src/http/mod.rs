@@ -15,6 +15,7 @@ mod long;
 mod message;
 pub mod metrics;
 mod routes;
+mod secure;
 mod serve;
 mod stream;
 #[cfg(test)]
@@ -28,7 +29,7 @@ pub use edge::router;
 pub use guests::CONNECTIONS_MAX;
 pub use message::Message;
 pub use routes::{Addresses, Hooks, connection_id, numbered, watch};
-pub use serve::serve;
+pub use serve::{serve, serve_secured};
 
 use crate::access::Pages;
 use crate::backup::Views;

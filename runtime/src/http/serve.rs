@@ -2,6 +2,8 @@
 
 use super::guests::{Guests, Seat};
 use super::long::Taker;
+use super::secure;
+use crate::tls::{Credentials, Encrypted, Socket};
 use axum::Router;
 use hyper::Request;
 use hyper::body::Incoming;
@@ -41,11 +43,23 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves until `stop` becomes true, then lets requests in flight finish, for a while. At most so many connections are open.
 pub async fn serve(listener: TcpListener, router: Router, connections_max: usize, stop: watch::Receiver<bool>) {
-    serve_with(listener, router, connections_max, stop, TIMES).await;
+    serve_secured(listener, None, router, connections_max, stop).await;
+}
+
+/// The same, and with credentials the port speaks HTTPS.
+pub async fn serve_secured(
+    listener: TcpListener,
+    tls: Option<Arc<Credentials>>,
+    router: Router,
+    connections_max: usize,
+    stop: watch::Receiver<bool>,
+) {
+    serve_with(listener, tls, router, connections_max, stop, TIMES).await;
 }
 
 async fn serve_with(
     listener: TcpListener,
+    tls: Option<Arc<Credentials>>,
     router: Router,
     connections_max: usize,
     stop: watch::Receiver<bool>,
@@ -56,7 +70,7 @@ async fn serve_with(
     tokio::select! {
         biased;
         () = stopped(stop.clone()) => {}
-        () = accept(&listener, &router, &guests, &stop, times) => {}
+        () = accept(&listener, tls, &router, &guests, &stop, times) => {}
     }
     drop(listener);
     if tokio::time::timeout(STOP, guests.gone()).await.is_err() {
@@ -66,6 +80,7 @@ async fn serve_with(
 
 async fn accept(
     listener: &TcpListener,
+    tls: Option<Arc<Credentials>>,
     router: &Router,
     guests: &Arc<Guests>,
     stop: &watch::Receiver<bool>,
@@ -75,7 +90,7 @@ async fn accept(
         match listener.accept().await {
             Ok((stream, peer)) => {
                 let seat = Arc::new(guests.admit(peer.ip()).await);
-                tokio::spawn(connection(stream, seat, router.clone(), stop.clone(), times));
+                tokio::spawn(connection(stream, tls.clone(), seat, router.clone(), stop.clone(), times));
             }
             Err(e) => {
                 tracing::debug!("HTTP accept: {e}");
@@ -85,8 +100,31 @@ async fn accept(
     }
 }
 
-async fn connection(stream: TcpStream, seat: Arc<Seat>, router: Router, stop: watch::Receiver<bool>, times: Times) {
+async fn connection(
+    stream: TcpStream,
+    tls: Option<Arc<Credentials>>,
+    seat: Arc<Seat>,
+    router: Router,
+    stop: watch::Receiver<bool>,
+    times: Times,
+) {
     let _ = stream.set_nodelay(true);
+    let (socket, router) = match tls {
+        None => (Socket::new(stream, seat.peer, None), router),
+        Some(tls) => tokio::select! {
+            received = tokio::time::timeout(times.head, secure::receive(stream, tls, router)) => {
+                let Ok(Ok(received)) = received else { return };
+                received
+            }
+            () = seat.told_to_leave() => return,
+            () = stopped(stop.clone()) => return,
+        },
+    };
+    requests(socket, seat, router, stop, times).await;
+}
+
+async fn requests(stream: Socket, seat: Arc<Seat>, router: Router, stop: watch::Receiver<bool>, times: Times) {
+    let encrypted = stream.has_tls();
     let busy = Arc::new(AtomicBool::new(false));
     let io = TokioIo::new(Guarded::new(stream, busy.clone(), times));
     let router = TowerToHyperService::new(router);
@@ -94,6 +132,9 @@ async fn connection(stream: TcpStream, seat: Arc<Seat>, router: Router, stop: wa
     let service = service_fn(move |mut request: Request<Incoming>| {
         busy.store(true, Ordering::Relaxed);
         request.extensions_mut().insert(sits.clone());
+        if encrypted {
+            request.extensions_mut().insert(Encrypted);
+        }
         let (answer, busy, seat) = (router.call(request), busy.clone(), sits.clone());
         async move {
             let answer = answer.await;
@@ -126,7 +167,7 @@ async fn connection(stream: TcpStream, seat: Arc<Seat>, router: Router, stop: wa
         }
     };
     if let Err(e) = ended {
-        tracing::debug!("an HTTP connection ended early: {e}");
+        tracing::debug!("an HTTP connection ended early: {e:?}");
     }
 }
 
@@ -138,7 +179,7 @@ async fn stopped(mut stop: watch::Receiver<bool>) {
 /// A stream whose reads fail when a request's head takes too long, and whose writes fail when the client takes nothing. The server
 /// library has one time-out for both the head and the wait for the next request, and idle connections may wait longer.
 struct Guarded {
-    stream: TcpStream,
+    stream: Socket,
     /// A request is being answered.
     busy: Arc<AtomicBool>,
     times: Times,
@@ -147,7 +188,7 @@ struct Guarded {
 }
 
 impl Guarded {
-    fn new(stream: TcpStream, busy: Arc<AtomicBool>, times: Times) -> Self {
+    fn new(stream: Socket, busy: Arc<AtomicBool>, times: Times) -> Self {
         let head = Some(Box::pin(tokio::time::sleep(times.head)));
         Self { stream, busy, times, head, write: None }
     }
@@ -189,11 +230,17 @@ impl AsyncWrite for Guarded {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        if !self.stream.has_output() {
+            // That is no progress of a write that waits.
+            return Poll::Ready(Ok(()));
+        }
+        let flushed = Pin::new(&mut self.stream).poll_flush(cx);
+        self.guard(cx, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        let closed = Pin::new(&mut self.stream).poll_shutdown(cx);
+        self.guard(cx, closed)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -234,7 +281,7 @@ mod tests {
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
-                serve_with(TcpListener::from_std(listener).unwrap(), router, 8, stopped, times).await;
+                serve_with(TcpListener::from_std(listener).unwrap(), None, router, 8, stopped, times).await;
             });
         });
         (at, stop)

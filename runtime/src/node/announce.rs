@@ -14,10 +14,11 @@ pub(super) fn addresses(external: &External, listening: Listening) -> Addresses 
     let (tcp, web) = (listening.tcp, listening.websocket);
     let given_tcp = |text: &String| host_and_port(text, tcp.port());
     let derived_web = || format!("ws://{}:{}", host(web), web.port());
+    let derived_wss = || listening.wss.map(|at| format!("wss://{}:{}", host(at), at.port()));
     Addresses {
         tcp_addr: external.tcp_addr.as_ref().map_or_else(|| format!("{}:{}", host(tcp), tcp.port()), given_tcp),
         ws_addr: external.ws_addr.as_ref().map_or_else(derived_web, |text| url("ws", text)),
-        wss_addr: external.wss_addr.as_ref().map(|text| url("wss", text)).unwrap_or_default(),
+        wss_addr: external.wss_addr.as_ref().map(|text| url("wss", text)).or_else(derived_wss).unwrap_or_default(),
         intranet_tcp_addr: external.intranet_tcp_addr.as_ref().map(given_tcp).unwrap_or_default(),
     }
 }
@@ -77,7 +78,15 @@ mod tests {
 
     fn listening(tcp: &str, websocket: &str) -> Listening {
         let at = |text: &str| text.parse().unwrap();
-        Listening { tcp: at(tcp), websocket: at(websocket), http: at("127.0.0.1:5001"), peers: None, demo: None }
+        Listening {
+            tcp: at(tcp),
+            websocket: at(websocket),
+            http: at("127.0.0.1:5001"),
+            peers: None,
+            demo: None,
+            wss: None,
+            tls_tcp: None,
+        }
     }
 
     #[test]

@@ -88,6 +88,12 @@ impl FileBudget {
         })
     }
 
+    /// Leaves so many more listeners their files, each with the connection that it is about to close.
+    #[must_use]
+    pub fn with_listeners(self, count: usize) -> Self {
+        Self { clients: self.clients - (2 * count).min(self.clients / 2), ..self }
+    }
+
     /// Leaves plugins what they can use, as far as a quarter of the clients' part allows.
     #[must_use]
     pub fn with_plugins(self, wanted: usize) -> Self {

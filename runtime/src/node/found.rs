@@ -7,6 +7,7 @@ use crate::console::say;
 use crate::http::{self, Enquiry};
 use crate::peers::{Enquiries, Questions, Unanswered};
 use crate::storage::DataDir;
+use crate::tls::{Site, Tls, explain};
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,6 +90,7 @@ pub(super) async fn found(
     options: &PeerOptions,
     dir: &mut DataDir,
     [peer_port, api_port]: [&TcpListener; 2],
+    tls: &Tls,
     strangers: usize,
     seed: [u8; 32],
 ) -> Result<Founded, StartError> {
@@ -109,14 +111,14 @@ pub(super) async fn found(
         card.settings.insert(BACKUP.to_owned(), backup.map_or("no data".to_owned(), |name| format!("backup {name}")));
     }
     let machine = Founding::new(card, dir.identity().cluster.0)?;
-    let (enquiries, mut questions) = Enquiries::new(options.secret.as_bytes(), &seed);
+    let (enquiries, mut questions) = Enquiries::new(options.secret.as_bytes(), &seed, tls.nodes.clone());
     let (waiting, told) = watch::channel("the node is starting".to_owned());
     let mut driver = Driver { machine, options, dir, clock: Clock::start(), heard: BTreeMap::new(), waiting };
     let (peer_port, api_port) = (peer_port.try_clone().map_err(failed)?, api_port.try_clone().map_err(failed)?);
     let charter = tokio::select! {
         charter = driver.run(&enquiries, &mut questions) => charter?,
         Err(e) = enquiries.clone().serve(peer_port, strangers) => return Err(failed(e)),
-        Err(e) = http::serve_waiting(api_port, CONNECTIONS, told) => return Err(failed(e)),
+        Err(e) = http::serve_waiting(api_port, tls.https(Site::Api), CONNECTIONS, told) => return Err(failed(e)),
     };
     let mut card = driver.machine.card().clone();
     card.settings.remove(BACKUP);
@@ -268,6 +270,7 @@ fn name_revision(unfit: Unfit) -> Unfit {
 fn remedy(why: &Unanswered) -> &'static str {
     match why {
         Unanswered::OtherSecret => "",
+        Unanswered::Failed(why) if why.starts_with(explain::PREFIX) => "",
         Unanswered::Failed(_) => " (does that node run, and is this its port for other nodes, 11110 by default?)",
     }
 }

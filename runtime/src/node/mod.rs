@@ -3,12 +3,15 @@
 mod announce;
 mod files;
 mod found;
+mod reload;
+mod secure;
 mod start;
 mod stats;
 #[cfg(test)]
 mod tests;
 
 pub use files::{FileBudget, TooFewFiles};
+pub use reload::Reloadable;
 pub use start::StartError;
 
 use crate::access::Access;
@@ -64,6 +67,7 @@ pub struct NodeConfig {
     pub manager_uid: String,
     pub manager_token: Option<String>,
     pub access: Access,
+    pub tls: crate::tls::Settings,
     /// Of the whole node.
     pub address_limits: AddressLimits,
     pub user_limits: UserLimits,
@@ -132,6 +136,10 @@ pub struct External {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listening {
     pub tcp: SocketAddr,
+    /// TCP with TLS, if there is such a port.
+    pub tls_tcp: Option<SocketAddr>,
+    /// The same for WebSocket.
+    pub wss: Option<SocketAddr>,
     pub websocket: SocketAddr,
     pub http: SocketAddr,
     /// None: this node has no peers.
@@ -150,6 +158,7 @@ pub struct Node {
     pub identity: Identity,
     pub incarnation: Incarnation,
     storage: Arc<Storage>,
+    tls: crate::tls::Tls,
     inboxes: Vec<Arc<Inbox>>,
     states: Vec<watch::Receiver<MachineState>>,
     shards: Vec<JoinHandle<io::Result<()>>>,

@@ -2,6 +2,7 @@
 
 use super::files::{FileBudget, TooFewFiles};
 use super::found::{self, Founded};
+use super::secure::SecurePorts;
 use super::{
     External, Links, Listening, Node, NodeConfig, OnHalt, PeerOptions, SLOTS, announce, of_cluster_slot, stats,
 };
@@ -17,7 +18,7 @@ use crate::http::{self, Api, Cluster, Shards};
 use crate::monitor::Monitor;
 use crate::peers::{Admission, Local, PeerLimits, Peers, PeersConfig, Questions, thread as links_thread};
 use crate::reactor::inbox::{Control, HookOutlet, Inbox};
-use crate::reactor::listen::{Acceptor, bind};
+use crate::reactor::listen::{Acceptor, Port, bind};
 use crate::reactor::machine::{Machine, MachineState, Store};
 use crate::reactor::refusals::Refusals;
 use crate::reactor::silence::SILENCE_MAX;
@@ -25,6 +26,7 @@ use crate::reactor::{Parts, thread};
 use crate::recorder::{Recorded, Recorder};
 use crate::retention::Retention;
 use crate::storage::{DataDir, OpenError, ShardStore, Storage, StorageOptions, file_limit};
+use crate::tls::{Credentials, Site, Tls};
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -48,6 +50,7 @@ use wukong_proto::Text;
 pub enum StartError {
     Files(TooFewFiles),
     Webhooks(String),
+    Tls(String),
     Storage(OpenError),
     Cluster(String),
     Listen { what: &'static str, option: &'static str, addr: SocketAddr, error: io::Error },
@@ -64,7 +67,7 @@ impl fmt::Display for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Files(e) => e.fmt(f),
-            Self::Webhooks(why) | Self::Cluster(why) => f.write_str(why),
+            Self::Webhooks(why) | Self::Tls(why) | Self::Cluster(why) => f.write_str(why),
             Self::Storage(e) => e.fmt(f),
             Self::Listen { what, option, addr, error } => {
                 write!(f, "cannot listen on {addr} for {what}: {error}. ")?;
@@ -131,6 +134,7 @@ struct Berth {
     inboxes: Vec<Arc<Inbox>>,
     tcp: std::net::TcpListener,
     websocket: std::net::TcpListener,
+    secure: Vec<Port<std::net::TcpListener>>,
     sockets_max: usize,
     origins: Arc<Origins>,
     proxies: Arc<TrustedProxies>,
@@ -154,6 +158,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let limit = file_limit().soft.saturating_sub(if config.search { search::limits::FILES } else { 0 });
     let files = FileBudget::new(limit, config.shards, nodes).map_err(StartError::Files)?;
     let files = files.with_hooks(config.webhooks.files()).with_plugins(config.plugins.files(&config.data_dir));
+    let tls = Tls::start(&config.tls).map_err(StartError::Tls)?;
     let mut dir = DataDir::open(&config.data_dir, config.node_id, config.cluster)?;
     found::check_directory(&dir, config.peers.is_some())?;
     let index = config.search.then(|| Index::of(&dir));
@@ -167,6 +172,8 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     };
     let (tcp_list, tcp) = listen("clients (TCP)", "--tcp-addr", config.tcp, count)?;
     let (web_list, websocket) = listen("clients (WebSocket)", "--ws-addr", config.websocket, count)?;
+    let mut secure = SecurePorts::bind(&config.tls, &tls, count)?;
+    let files = files.with_listeners(secure.by_shard.iter().flatten().count());
     let (mut http_list, http) = listen("the HTTP API", "--http-addr", config.http, 1)?;
     let chat_page = Demo::listen(&config, files.api)?;
     let demo = chat_page.as_ref().map(|page| page.addr);
@@ -175,12 +182,20 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         Some(peers) => Some(listen("the other nodes", "--peer-listen", peers.listen, 1)?),
         None => None,
     };
-    let listening = Listening { tcp, websocket, http, demo, peers: peer_socket.as_ref().map(|(_, at)| *at) };
+    let listening = Listening {
+        tcp,
+        tls_tcp: secure.tcp,
+        wss: secure.wss,
+        websocket,
+        http,
+        demo,
+        peers: peer_socket.as_ref().map(|(_, at)| *at),
+    };
 
     let mut member = None;
     if let (Some(options), Some((mut listeners, _))) = (&config.peers, peer_socket) {
         let ports = [&listeners[0], &http_list[0]];
-        let founded = found::found(&config, options, &mut dir, ports, files.strangers, random()?).await?;
+        let founded = found::found(&config, options, &mut dir, ports, &tls, files.strangers, random()?).await?;
         member = Some((options, listeners.remove(0), founded));
     }
     let expected = member.as_ref().map(|(_, _, founded)| founded.state.clone());
@@ -227,7 +242,17 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         charter.iter().flat_map(|c| &c.members).map(|m| Replica { node: m.node, store: m.store }).collect();
     let placement = ShardConfig { node: config.node_id, replicas: replicas.clone(), ..ShardConfig::default() };
     let voters = (0..SLOTS).map(|slot| placement.voters(SlotId(slot), identity.store)).collect();
-    let home = Home { data_dir, node_id, voters, cluster: cluster.clone(), http, core: core.clone(), hub: hub.clone() };
+    let scheme = config.tls.scheme(Site::Api);
+    let home = Home {
+        scheme,
+        data_dir,
+        node_id,
+        voters,
+        cluster: cluster.clone(),
+        http,
+        core: core.clone(),
+        hub: hub.clone(),
+    };
     let plugins = Plugins::open(config.plugins.clone(), home).map_err(StartError::Plugins)?;
 
     let clock = Clock::start();
@@ -242,6 +267,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let origins = Arc::new(config.access.allowed_origins.clone());
     let (proxies, refusals) = (Arc::new(config.access.proxies.clone()), Arc::<Refusals>::default());
     let mut shards = Vec::new();
+    let limits = config.limits_of_one(config.shards);
     let sockets = tcp_list.into_iter().zip(web_list).zip(told);
     for ((shard, store), ((tcp, websocket), state)) in (0..).map(ShardId).zip(stores).zip(sockets) {
         let shard_config = ShardConfig {
@@ -253,9 +279,9 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
             person_whitelist: config.person_whitelist,
             manager_uid: Text::from(config.manager_uid.as_str()),
             manager_token: config.manager_token.as_deref().map(Text::from),
-            address_limits: config.address_limits.share(config.shards),
-            user_limits: config.user_limits,
-            backlog_max: usize::try_from(config.unwritten_max).unwrap_or(usize::MAX) / usize::from(config.shards),
+            address_limits: limits.address,
+            user_limits: limits.user,
+            backlog_max: limits.backlog_max,
             hooks: hub.config(),
             prune_delay: Some(config.retention.prune_delay),
             replicas: replicas.clone(),
@@ -269,6 +295,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         let machine = Shard::new(config, boot, seed, started).map_err(StartError::Boot)?.with_trail(trail);
         let inboxes = inboxes.clone();
         let berth = Berth {
+            secure: secure.by_shard.remove(0),
             sockets_max,
             origins: origins.clone(),
             proxies: proxies.clone(),
@@ -321,11 +348,11 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         .with_notices(notices);
     let (http_stop, stop) = watch::channel(false);
     let listener = http_list.remove(0);
-    let http =
-        serve_http(listener, Arc::new(api), cluster.zip(questions), files.api, stop).map_err(StartError::Threads)?;
+    let http = serve_http(listener, tls.https(Site::Api), Arc::new(api), cluster.zip(questions), files.api, stop)
+        .map_err(StartError::Threads)?;
     plugins.start();
     if let Some(page) = chat_page {
-        page.spawn(&config, listening, &addresses, http_stop.subscribe());
+        page.spawn(&config, &tls, listening, &addresses, http_stop.subscribe());
     }
     Ok(Node {
         listening,
@@ -334,6 +361,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         identity,
         incarnation,
         storage,
+        tls,
         inboxes,
         states,
         shards,
@@ -367,6 +395,7 @@ fn link(
             stores: charter.members.iter().map(|m| (m.node, m.store)).collect(),
             settings: found::fingerprint(&options.secret, &serde_json::json!(card.settings).to_string()),
             enquiries: Some(enquiries.clone()),
+            tls: enquiries.tls(),
         },
     };
     let peers = Peers::new(config, inboxes.to_vec());
@@ -399,6 +428,7 @@ fn spawn<M: Machine>(berth: Berth, machine: M) -> io::Result<JoinHandle<io::Resu
             inboxes: berth.inboxes,
             tcp: Acceptor::new(berth.tcp)?,
             websocket: Acceptor::new(berth.websocket)?,
+            secure: berth.secure.into_iter().map(Port::register).collect::<io::Result<_>>()?,
             sockets_max: berth.sockets_max,
             origins: berth.origins,
             proxies: berth.proxies,
@@ -424,6 +454,7 @@ fn hook_routes(hub: Arc<Hub>, config: &NodeConfig) -> http::Hooks {
 
 fn serve_http(
     listener: std::net::TcpListener,
+    tls: Option<Arc<Credentials>>,
     api: Arc<Api>,
     cluster: Option<(Arc<Cluster>, Questions)>,
     connections: usize,
@@ -438,7 +469,7 @@ fn serve_http(
             if let Some((cluster, questions)) = cluster {
                 tokio::spawn(cluster.attend(api.clone(), questions));
             }
-            http::serve(listener, http::router(api), connections, stop).await;
+            http::serve_secured(listener, tls, http::router(api), connections, stop).await;
             Ok(())
         })
     })

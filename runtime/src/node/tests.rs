@@ -60,6 +60,7 @@ fn config(folder: &Path, shards: u8) -> NodeConfig {
         manager_uid: "____manager".into(),
         manager_token: None,
         access: Access::default(),
+        tls: Default::default(),
         address_limits: AddressLimits::default(),
         user_limits: UserLimits::default(),
         unwritten_max: 256 << 20,

@@ -9,6 +9,7 @@ use super::strangers::{Ending, Strangers, Visit};
 use super::wire::{self, Listener, Wire};
 use super::{FORMING, FRAME_MAX, LINGER, expire_strangers};
 use crate::reactor::ready::lock;
+use crate::tls::Credentials;
 use bytes::Bytes;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -46,6 +47,7 @@ impl fmt::Display for Unanswered {
 /// This process's end of all enquiries.
 pub struct Enquiries {
     secret: Vec<u8>,
+    tls: Option<Arc<Credentials>>,
     nonces: Mutex<Stream>,
     questions: mpsc::Sender<(Bytes, oneshot::Sender<Bytes>)>,
 }
@@ -53,10 +55,16 @@ pub struct Enquiries {
 impl Enquiries {
     /// `seed` is the root of the nonces.
     #[must_use]
-    pub fn new(secret: &[u8], seed: &[u8; 32]) -> (Arc<Self>, Questions) {
+    pub fn new(secret: &[u8], seed: &[u8; 32], tls: Option<Arc<Credentials>>) -> (Arc<Self>, Questions) {
         let (questions, asked) = mpsc::channel(WAITING_MAX);
         let nonces = Mutex::new(Stream::fork(seed, "enquiry nonces"));
-        (Arc::new(Self { secret: secret.to_vec(), nonces, questions }), asked)
+        (Arc::new(Self { secret: secret.to_vec(), tls, nonces, questions }), asked)
+    }
+
+    /// What it shows to other nodes. Links come to the same port, and need the same.
+    #[must_use]
+    pub fn tls(&self) -> Option<Arc<Credentials>> {
+        self.tls.clone()
     }
 
     fn nonce(&self) -> [u8; 32] {
@@ -82,7 +90,8 @@ impl Enquiries {
 
     async fn dial(&self, addr: &str, question: Bytes) -> Result<Bytes, Failed> {
         let out = Cut(OutQueue::new(FRAME_MAX));
-        let incoming = wire::dial(addr, LinkClass::Bulk, out.0.clone()).await.map_err(Failed::Broke)?;
+        let incoming =
+            wire::dial(addr, self.tls.as_ref(), LinkClass::Bulk, out.0.clone()).await.map_err(Failed::Broke)?;
         let (mut wire, mine) = (Wire { out: out.0.clone(), incoming }, self.nonce());
         wire.say(&Handshake::Enquiry { nonce: mine });
         let Handshake::Enquiry { nonce } = wire.hear().await? else {
@@ -128,6 +137,7 @@ impl Enquiries {
     /// The listener cannot be used.
     pub async fn serve(self: Arc<Self>, listener: Listener, places: usize) -> io::Result<()> {
         let strangers = Strangers::new(places, Arc::default());
+        let tls = self.tls.clone();
         let accepted: wire::Accepted = Arc::new(move |mut wire, visit| {
             let enquiries = self.clone();
             tokio::spawn(async move {
@@ -142,7 +152,7 @@ impl Enquiries {
         let _all = Ending(&strangers);
         tokio::select! {
             biased;
-            served = wire::serve(listener, strangers.clone(), accepted, stop) => served,
+            served = wire::serve(listener, tls, strangers.clone(), accepted, stop) => served,
             () = expire_strangers(strangers.clone()) => Ok(()),
         }
     }

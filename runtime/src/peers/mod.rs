@@ -12,7 +12,7 @@
 //!   close. The shards of both then hear of a reset, not of a loss, and start no election.
 //! - Whoever reaches the port may connect. Until a connection has proved that it knows the secret it is one of the [`strangers`],
 //!   who get little of everything and take nothing from the nodes.
-//! - Nothing is encrypted, and only the greeting is authenticated (HMAC-SHA256 of both hellos with the cluster's secret): the peer
+//! - Without TLS nothing is encrypted, and only the greeting is authenticated (HMAC-SHA256 of both hellos with the cluster's secret): then the peer
 //!   port belongs into a network that only the nodes reach.
 
 mod dial;
@@ -34,6 +34,7 @@ pub use stats::PeerSample;
 pub use wire::Listener;
 
 use crate::reactor::inbox::Inbox;
+use crate::tls::Credentials;
 use bytes::Bytes;
 use hub::Hub;
 use std::collections::BTreeMap;
@@ -125,6 +126,8 @@ pub struct Admission {
     pub settings: u64,
     /// Without it enquiries are refused.
     pub enquiries: Option<Arc<Enquiries>>,
+    /// With them every connection has TLS, and both of its ends show a certificate.
+    pub tls: Option<Arc<Credentials>>,
 }
 
 /// What is known of a peer.
@@ -229,7 +232,7 @@ pub async fn run(peers: Peers, listener: Listener, mut stop: watch::Receiver<boo
             tokio::spawn(async move { stream::accept(&hub, wire, visit).await });
         })
     };
-    let serving = wire::serve(listener, strangers, accepted, stop.clone());
+    let serving = wire::serve(listener, hub.admission.tls.clone(), strangers, accepted, stop.clone());
     let served = tokio::select! {
         biased;
         () = stream::stopped(&mut stop) => Ok(()),

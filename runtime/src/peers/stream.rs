@@ -40,7 +40,7 @@ impl Ended {
 pub(super) async fn dial(hub: &Arc<Hub>, node: NodeId, addr: &str, class: LinkClass, link: u64) -> Ended {
     let out = OutQueue::new(limit_of_handshakes());
     let _cut = Cut(out.clone());
-    let incoming = match timeout(CONNECT, wire::dial(addr, class, out.clone())).await {
+    let incoming = match timeout(CONNECT, wire::dial(addr, hub.admission.tls.as_ref(), class, out.clone())).await {
         Ok(Ok(incoming)) => incoming,
         Ok(Err(why)) => return Ended::early(format!("cannot reach {addr}: {why}")),
         Err(_) => return Ended::early(format!("cannot reach {addr}: no answer")),

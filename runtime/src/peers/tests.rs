@@ -254,7 +254,7 @@ fn an_attempt_that_is_refused_on_one_stream_leaves_none_of_the_others_open() {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         tokio::select! {
             // Nobody expires these strangers, so only the dialling side can end a stream.
-            served = wire::serve(two, Strangers::new(1_024, Arc::default()), accepted, stop) => panic!("{served:?}"),
+            served = wire::serve(two, None, Strangers::new(1_024, Arc::default()), accepted, stop) => panic!("{served:?}"),
             ended = tokio::time::timeout(WAIT, refuse_one) => ended.expect("all four streams end"),
         }
     });
@@ -280,11 +280,11 @@ fn a_stranger_hears_nothing_that_depends_on_the_secret() {
         let (port, at) = listener();
         let mut config = PeersConfig { secret: vec![secret], ..config(2, &[]) };
         config.admission.settings = secret.into();
-        config.admission.enquiries = Some(Enquiries::new(&config.secret, &config.seed).0);
+        config.admission.enquiries = Some(Enquiries::new(&config.secret, &config.seed, None).0);
         let _node = Process::start(config, port);
         runtime.block_on(async {
             let out = queue::OutQueue::new(FRAME_MAX);
-            let incoming = wire::dial(&at.to_string(), LinkClass::Control, out.clone()).await.unwrap();
+            let incoming = wire::dial(&at.to_string(), None, LinkClass::Control, out.clone()).await.unwrap();
             let mut wire = wire::Wire { out, incoming };
             wire.say(first);
             let answer = wire.incoming.next().await.unwrap().unwrap();

@@ -3,6 +3,7 @@
 use super::proxy_header::Beginning;
 use super::ready::KeyWaker;
 use super::ws;
+use crate::tls::Socket;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -11,7 +12,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 use wukong_core::ids::ConnId;
 use wukong_core::time::Instant;
 
@@ -67,7 +67,7 @@ pub(super) struct Conn {
     pub dirty: bool,
     /// On the reactor's list of connections that wait until the machine takes input again.
     pub paused: bool,
-    stream: TcpStream,
+    stream: Socket,
     wake: Arc<KeyWaker>,
     waker: Waker,
     /// When something was last written.
@@ -89,14 +89,7 @@ pub(super) struct Flushed {
 }
 
 impl Conn {
-    pub fn new(
-        id: ConnId,
-        peer: SocketAddr,
-        layer: Layer,
-        stream: TcpStream,
-        wake: Arc<KeyWaker>,
-        now: Instant,
-    ) -> Self {
+    pub fn new(id: ConnId, peer: SocketAddr, layer: Layer, stream: Socket, wake: Arc<KeyWaker>, now: Instant) -> Self {
         let waker = Waker::from(wake.clone());
         Self {
             id,
@@ -132,7 +125,12 @@ impl Conn {
     }
 
     pub fn has_output(&self) -> bool {
-        !self.out.is_empty()
+        !self.out.is_empty() || self.stream.has_output()
+    }
+
+    /// Takes what came behind the header of a proxy, or in its place. Gives it back unless it is for TLS.
+    pub fn begin(&mut self, first: Vec<u8>) -> Vec<u8> {
+        self.stream.begin(self.peer.ip(), first)
     }
 
     /// A frame of the machine.
@@ -165,7 +163,7 @@ impl Conn {
         self.out.truncate(usize::from(self.written > 0));
         self.out.shrink_to_fit();
         #[cfg(not(madsim))]
-        let _ = self.stream.set_zero_linger();
+        let _ = self.stream.tcp().set_zero_linger();
     }
 
     /// Ends the stream of frames with a close frame, if there is such a thing on this connection.
@@ -179,7 +177,14 @@ impl Conn {
     pub fn poll_read(&mut self, buf: &mut [u8]) -> Poll<io::Result<usize>> {
         let mut buf = ReadBuf::new(buf);
         let mut cx = Context::from_waker(&self.waker);
-        match Pin::new(&mut self.stream).poll_read(&mut cx, &mut buf) {
+        // The header of a proxy comes before TLS, and what is thrown away need not be decrypted.
+        let read =
+            if self.stream.has_tls() && (matches!(self.layer, Layer::Beginning(_)) || self.phase == Phase::Lingering) {
+                Pin::new(self.stream.tcp()).poll_read(&mut cx, &mut buf)
+            } else {
+                Pin::new(&mut self.stream).poll_read(&mut cx, &mut buf)
+            };
+        match read {
             Poll::Ready(Ok(())) => Poll::Ready(Ok(buf.filled().len())),
             Poll::Ready(Err(e)) => Poll::Ready(Err(e)),
             Poll::Pending => Poll::Pending,
@@ -211,10 +216,8 @@ impl Conn {
             }
         }
         self.pong_waits = false;
-        if flushed.calls > 0
-            && let Err(e) = self.push_out()
-        {
-            flushed.outcome = Err(e);
+        if flushed.calls > 0 || self.stream.has_output() {
+            flushed.outcome = self.push_out();
         }
         if self.out.capacity() > QUEUE_KEPT {
             self.out = VecDeque::new();
@@ -222,12 +225,12 @@ impl Conn {
         flushed
     }
 
-    /// A real socket has nothing to flush; the simulated one delivers nothing before it is.
-    fn push_out(&mut self) -> io::Result<()> {
+    /// TLS and the simulated socket deliver nothing before a flush. False: the kernel has not taken all.
+    fn push_out(&mut self) -> io::Result<bool> {
         let mut cx = Context::from_waker(&self.waker);
         match Pin::new(&mut self.stream).poll_flush(&mut cx) {
-            Poll::Ready(flushed) => flushed,
-            Poll::Pending => Ok(()),
+            Poll::Ready(flushed) => flushed.map(|()| true),
+            Poll::Pending => Ok(false),
         }
     }
 

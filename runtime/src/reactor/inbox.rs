@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use wukong_core::api::hooks::{HookAnswer, HookCall};
 use wukong_core::api::{ApiAnswer, ApiRequest};
-use wukong_core::config::HookConfig;
+use wukong_core::config::{HookConfig, ShardLimits};
 use wukong_core::conn::figures::ConnFigures;
 use wukong_core::error::Refusal;
 use wukong_core::ids::{ConnId, HookId, Incarnation, LinkEnd, NodeId, OpId, PeerProcess, ShardId};
@@ -58,6 +58,8 @@ pub enum Control {
     },
     /// Hand `Input::Hooks` to the machine.
     Hooks(Box<HookConfig>),
+    /// Hand `Input::Limits` to the machine.
+    Limits(ShardLimits),
     /// Hand `Input::HookAnswered` to the machine.
     HookAnswered(HookId, HookAnswer),
     Sample(oneshot::Sender<ShardSample>),

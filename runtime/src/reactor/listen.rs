@@ -1,9 +1,28 @@
 //! Accepting connections, in the two worlds the shell runs in.
 
+use crate::tls::Credentials;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::net::{TcpListener, TcpStream};
+use wukong_core::Transport;
+
+/// A listening socket, and what clients speak there.
+pub struct Port<L = Acceptor> {
+    pub listener: L,
+    pub transport: Transport,
+    pub tls: Option<Arc<Credentials>>,
+}
+
+#[cfg(not(madsim))]
+impl Port<std::net::TcpListener> {
+    /// # Errors
+    /// See [`Acceptor::new`].
+    pub fn register(self) -> io::Result<Port> {
+        Ok(Port { listener: Acceptor::new(self.listener)?, transport: self.transport, tls: self.tls })
+    }
+}
 
 /// A listening socket of one reactor.
 pub struct Acceptor {
@@ -33,7 +52,7 @@ impl Acceptor {
 impl Acceptor {
     #[must_use]
     pub fn new(listener: TcpListener) -> Self {
-        Self { accept: sim::accept(std::sync::Arc::new(listener)) }
+        Self { accept: sim::accept(Arc::new(listener)) }
     }
 
     pub(super) fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<(TcpStream, SocketAddr)>> {

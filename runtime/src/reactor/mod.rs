@@ -31,7 +31,7 @@ use crate::told::Told;
 use conn::Conn;
 use gather::{Gather, Rest};
 use inbox::{Arrived, CONNS_PER_PAGE, ConnPage, ConnSample, Control, HookOutlet, Inbox, ShardSample};
-use listen::Acceptor;
+use listen::{Acceptor, Port};
 use machine::{Machine, MachineState, Store};
 use ready::{KeyWaker, ReadyList};
 use refusals::{Cause, Refusals, quoted};
@@ -52,7 +52,7 @@ use wukong_core::ids::{CallId, ChannelKey, ConnId, OpId, ShardId};
 use wukong_core::mail::Mail;
 use wukong_core::note::Note;
 use wukong_core::time::{Instant, Now};
-use wukong_core::{Completion, Effect, Input, Output};
+use wukong_core::{Completion, Effect, Input, Output, Transport};
 
 /// Sockets looked at in one turn; the others follow in the next.
 const READY_PER_TURN: usize = 512;
@@ -62,9 +62,8 @@ const CALLS_PER_TURN: usize = 256;
 const PASSES: usize = 4;
 /// One buffer per reactor; what was read is copied to its exact size.
 const READ_BUFFER: usize = 64 * 1024;
-/// Keys of the listeners on the ready list.
-const TCP_LISTENER: u32 = u32::MAX;
-const WEB_LISTENER: u32 = u32::MAX - 1;
+/// Keys of the listeners on the ready list begin here, above those of all connections.
+const LISTENERS: u32 = 1 << 31;
 /// When the rest of many stalled connections is asked about.
 const STALLED_AGAIN: Duration = Duration::from_millis(5);
 /// The loop looks at its clock at least this often: the runtime's timers stand still while the machine sleeps.
@@ -82,6 +81,8 @@ pub struct Parts<S> {
     pub inboxes: Vec<Arc<Inbox>>,
     pub tcp: Acceptor,
     pub websocket: Acceptor,
+    /// The ports with TLS.
+    pub secure: Vec<Port>,
     /// Sockets at one time; beyond it those go that have not logged in, else new ones are closed at once.
     pub sockets_max: usize,
     /// The web pages that may open a WebSocket; none listed: all.
@@ -101,7 +102,7 @@ pub struct Parts<S> {
 }
 
 struct Listener {
-    acceptor: Acceptor,
+    port: Port,
     wake: Arc<KeyWaker>,
     waker: Waker,
 }
@@ -127,8 +128,7 @@ pub struct Reactor<M, S> {
     /// Only where the loop has a thread to itself.
     gather: Option<Gather>,
 
-    tcp: Option<Listener>,
-    websocket: Option<Listener>,
+    listeners: Vec<Listener>,
     /// No accept before this: file descriptors ran out.
     accept_again: Option<Instant>,
     /// When that was last said.
@@ -172,15 +172,16 @@ impl<M: Machine, S: Store> Reactor<M, S> {
     #[must_use]
     pub fn new(machine: M, parts: Parts<S>) -> Self {
         let ready = Arc::new(ReadyList::default());
-        let listener = |key, acceptor| {
+        let listener = |(key, port)| {
             let wake = KeyWaker::new(key, &ready);
             // Looked at in the first turn.
             wake.fire();
-            Some(Listener { acceptor, waker: Waker::from(wake.clone()), wake })
+            Listener { port, waker: Waker::from(wake.clone()), wake }
         };
+        let plain = [(parts.tcp, Transport::Tcp), (parts.websocket, Transport::WebSocket)];
+        let plain = plain.into_iter().map(|(listener, transport)| Port { listener, transport, tls: None });
         Self {
-            tcp: listener(TCP_LISTENER, parts.tcp),
-            websocket: listener(WEB_LISTENER, parts.websocket),
+            listeners: (LISTENERS..).zip(plain.chain(parts.secure)).map(listener).collect(),
             shard: parts.shard,
             machine,
             store: parts.store,
@@ -315,6 +316,7 @@ impl<M: Machine, S: Store> Reactor<M, S> {
                 Control::Space { low } => self.handle(Input::Space { low }),
                 Control::Hooks(config) => self.handle(Input::Hooks(config)),
                 Control::HookAnswered(id, answer) => self.handle(Input::HookAnswered { id, answer }),
+                Control::Limits(limits) => self.handle(Input::Limits(limits)),
                 Control::Exit => self.exit = true,
                 Control::Sample(to) => {
                     // Whoever asked may have gone.
@@ -334,8 +336,7 @@ impl<M: Machine, S: Store> Reactor<M, S> {
     fn stop(&mut self) {
         if !self.stopping {
             self.stopping = true;
-            self.tcp = None;
-            self.websocket = None;
+            self.listeners.clear();
             self.drop_handshakes();
             self.handle(Input::Stop);
         }

@@ -19,6 +19,7 @@ impl<M: Machine, S: Store> Reactor<M, S> {
                 Begun::Is(client, rest) => {
                     let transport = beginning.transport;
                     self.begin(slot, transport, client);
+                    let rest = self.conns[slot as usize].begin(rest);
                     if !rest.is_empty() {
                         self.received(slot, &rest, stranger);
                     }

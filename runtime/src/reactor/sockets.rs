@@ -3,16 +3,17 @@
 use super::conn::{Conn, Layer, Phase};
 use super::proxy_header::Beginning;
 use super::ready::KeyWaker;
+use super::refusals::Cause;
 use super::ws::{CloseCode, PING};
-use super::{Listener, Machine, READY_PER_TURN, Reactor, Store, TCP_LISTENER, WEB_LISTENER};
+use super::{LISTENERS, Listener, Machine, READY_PER_TURN, Reactor, Store};
 use crate::peers::Peers;
+use crate::tls::{self, Socket};
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::net::TcpStream;
 use wukong_core::error::CloseReason;
 use wukong_core::ids::ConnId;
 use wukong_core::time::Instant;
@@ -28,7 +29,7 @@ pub(super) const STALLED_PER_TURN: usize = 256;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// A shortage that goes on is told again after this.
 const TOLD_AGAIN: Duration = Duration::from_secs(60);
-/// A header of the PROXY protocol and an upgrade request must be complete within this.
+/// A header of the PROXY protocol, and the TLS handshake and the upgrade request of a WebSocket, must be complete within this.
 const HANDSHAKE: Duration = Duration::from_secs(5);
 /// A closing connection is gone after this, whatever waits to be written.
 const CLOSE: Duration = Duration::from_secs(2);
@@ -76,8 +77,7 @@ impl<M: Machine, S: Store> Reactor<M, S> {
         for _ in 0..READY_PER_TURN {
             let Some(key) = self.queue.pop_front() else { return };
             match key {
-                TCP_LISTENER => self.accept(Transport::Tcp),
-                WEB_LISTENER => self.accept(Transport::WebSocket),
+                LISTENERS.. => self.accept(key),
                 slot => self.look_at(slot),
             }
         }
@@ -110,8 +110,7 @@ impl<M: Machine, S: Store> Reactor<M, S> {
         }
     }
 
-    fn accept(&mut self, transport: Transport) {
-        let key = if transport == Transport::Tcp { TCP_LISTENER } else { WEB_LISTENER };
+    fn accept(&mut self, key: u32) {
         if self.accept_again.is_some() {
             // The listener is looked at again when the pause ends.
             return;
@@ -122,14 +121,16 @@ impl<M: Machine, S: Store> Reactor<M, S> {
         }
         let mut made_room = false;
         for _ in 0..ACCEPTS_PER_TURN {
-            let listener = if transport == Transport::Tcp { &mut self.tcp } else { &mut self.websocket };
-            let Some(Listener { acceptor, wake, waker }) = listener else { return };
+            let Some(Listener { port, wake, waker }) = self.listeners.get_mut((key - LISTENERS) as usize) else {
+                return;
+            };
             wake.rearm();
-            match acceptor.poll_accept(&mut Context::from_waker(waker)) {
+            match port.listener.poll_accept(&mut Context::from_waker(waker)) {
                 Poll::Pending => return,
                 Poll::Ready(Ok((stream, peer))) => {
                     made_room = false;
-                    self.accepted(transport, stream, peer);
+                    let (transport, socket) = (port.transport, Socket::new(stream, peer.ip(), port.tls.clone()));
+                    self.accepted(transport, socket, peer);
                 }
                 Poll::Ready(Err(e)) if of_the_connection(&e) => self.stats.accept_errors += 1,
                 Poll::Ready(Err(e)) => {
@@ -152,7 +153,7 @@ impl<M: Machine, S: Store> Reactor<M, S> {
         self.queue.push_back(key);
     }
 
-    fn accepted(&mut self, transport: Transport, stream: TcpStream, peer: SocketAddr) {
+    fn accepted(&mut self, transport: Transport, mut stream: Socket, peer: SocketAddr) {
         if self.conns.len() >= self.sockets_max && !self.make_room() {
             if self.stats.refused_too_many == 0 {
                 tracing::warn!(
@@ -166,7 +167,8 @@ impl<M: Machine, S: Store> Reactor<M, S> {
             return;
         }
         // Frames are small and answers are waited for. A socket that refuses the option serves all the same.
-        let _ = stream.set_nodelay(true);
+        let _ = stream.tcp().set_nodelay(true);
+        self.stats.accepted_tls += u64::from(stream.has_tls());
         let entry = self.conns.vacant_entry();
         let slot = entry.key() as u32;
         self.serial += 1;
@@ -268,6 +270,13 @@ impl<M: Machine, S: Store> Reactor<M, S> {
                     self.stats.socket_read_bytes += n as u64;
                     self.received(slot, &buffer[..n], room < usize::MAX);
                 }
+                Poll::Ready(Err(e)) if tls::is_fault(&e) => {
+                    let id = conn.id;
+                    self.stats.tls_failures += 1;
+                    self.turned_away(id, Cause::Protocol, e.to_string());
+                    self.forget(slot, CloseCause::Transport);
+                    break;
+                }
                 Poll::Ready(_) => {
                     self.forget(slot, CloseCause::Peer);
                     break;
@@ -355,8 +364,11 @@ impl<M: Machine, S: Store> Reactor<M, S> {
         if conn.phase != Phase::Flushing {
             return;
         }
-        if let Poll::Ready(Err(_)) = conn.poll_shutdown() {
-            return self.forget(slot, CloseCause::Asked);
+        match conn.poll_shutdown() {
+            // The last words of TLS wait for room, as output does.
+            Poll::Pending => return,
+            Poll::Ready(Err(_)) => return self.forget(slot, CloseCause::Asked),
+            Poll::Ready(Ok(())) => {}
         }
         conn.phase = Phase::Lingering;
         self.tell_closed(slot, CloseCause::Asked);
@@ -387,7 +399,7 @@ impl<M: Machine, S: Store> Reactor<M, S> {
         self.refusals.tick(now);
         if self.accept_again.is_some_and(|at| at <= now) {
             self.accept_again = None;
-            for listener in [&self.tcp, &self.websocket].into_iter().flatten() {
+            for listener in &self.listeners {
                 listener.wake.fire();
             }
         }

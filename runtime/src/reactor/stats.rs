@@ -20,6 +20,10 @@ stats! {
     reactor_turns,
     accepted_tcp,
     accepted_websocket,
+    /// Those of both that came to a port with TLS.
+    accepted_tls,
+    /// Connections that ended because their TLS was wrong, or because the client refused ours.
+    tls_failures,
     /// Failed accepts, most often for want of file descriptors.
     accept_errors,
     /// Connections closed at once because the process may not have more files open.

@@ -132,6 +132,7 @@ impl Machine for Echo {
             }
             Input::Stop => self.stopped = true,
             Input::Hooks(_)
+            | Input::Limits(_)
             | Input::HookAnswered { .. }
             | Input::Space { .. }
             | Input::PeerUp { .. }
@@ -213,6 +214,7 @@ impl Server {
             let machine = Echo { shard: ShardId(shard), ..Echo::default() };
             let parts = move || {
                 Ok(Parts {
+                    secure: Vec::new(),
                     shard: ShardId(shard),
                     store: NoStore(inboxes[usize::from(shard)].clone()),
                     clock: Clock::start(),

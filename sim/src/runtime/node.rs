@@ -114,6 +114,7 @@ pub async fn run(world: Arc<World>, index: usize) {
             inboxes: inboxes.clone(),
             tcp,
             websocket,
+            secure: Vec::new(),
             sockets_max: SOCKETS_MAX,
             origins: Arc::default(),
             // Clients connect without one.

@@ -186,7 +186,7 @@ impl Host {
         let (home, mut nodes) = (&self.plugins.home, Vec::new());
         if let Some(cluster) = &home.cluster {
             for node in cluster.nodes() {
-                let addr = cluster.api_addr(node).await.map(|addr| format!("http://{addr}"));
+                let addr = cluster.api_addr(node).await.map(|addr| format!("{}://{addr}", home.scheme));
                 nodes.push(Node {
                     id: node.0.into(),
                     online: addr.is_some(),

@@ -83,6 +83,8 @@ pub struct Home {
     pub cluster: Option<Arc<Cluster>>,
     /// Where its HTTP API listens.
     pub http: SocketAddr,
+    /// With which the API is called from other machines: `http` or `https`.
+    pub scheme: &'static str,
     pub core: Arc<dyn Core>,
     pub hub: Arc<Hub>,
 }

@@ -4,6 +4,8 @@
 //! their length in front over the simulated TCP, and everything above this module is the same source.
 
 mod framing;
+#[cfg(not(madsim))]
+mod secure;
 #[cfg(madsim)]
 mod tcp;
 #[cfg(not(madsim))]

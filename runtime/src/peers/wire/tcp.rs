@@ -5,6 +5,7 @@ use super::{Accepted, Listener, Wire};
 use crate::peers::limit_of_handshakes;
 use crate::peers::queue::OutQueue;
 use crate::peers::strangers::{Strangers, Visit};
+use crate::tls::Credentials;
 use bytes::{Bytes, BytesMut};
 use std::future::poll_fn;
 use std::io;
@@ -57,7 +58,12 @@ impl Incoming {
 ///
 /// # Errors
 /// No connection; says why.
-pub(in crate::peers) async fn dial(addr: &str, _: LinkClass, out: Arc<OutQueue>) -> Result<Incoming, String> {
+pub(in crate::peers) async fn dial(
+    addr: &str,
+    _: Option<&Arc<Credentials>>,
+    _: LinkClass,
+    out: Arc<OutQueue>,
+) -> Result<Incoming, String> {
     let stream = TcpStream::connect(addr).await.map_err(|e| e.to_string())?;
     Ok(wired(stream, out, None))
 }
@@ -68,6 +74,7 @@ pub(in crate::peers) async fn dial(addr: &str, _: LinkClass, out: Arc<OutQueue>)
 /// The listener cannot be used.
 pub(in crate::peers) async fn serve(
     listener: Listener,
+    _: Option<Arc<Credentials>>,
     strangers: Arc<Strangers>,
     accepted: Accepted,
     _: watch::Receiver<bool>,

@@ -5,10 +5,12 @@
 //! a stranger's may be much smaller than those of a node.
 
 use super::framing::{Arrived, frame};
+use super::secure::{Connector, wants_tls};
 use super::{Accepted, Listener, Wire};
 use crate::peers::queue::OutQueue;
 use crate::peers::strangers::{Strangers, Visit};
 use crate::peers::{CONNECT, SILENCE, WINDOW, limit_of_handshakes};
+use crate::tls::{self, Credentials, explain};
 use bytes::{Bytes, BytesMut};
 use hyper::body::Frame;
 use std::convert::Infallible;
@@ -19,7 +21,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -29,6 +31,7 @@ use tonic::codegen::{Body as _, Service, http};
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Server};
 use wukong_core::ids::LinkClass;
+use wukong_proto::Spoken;
 
 const METHOD: &str = "/wukong.peer.Peer/Link";
 /// Streams of one connection: each class has a connection of its own.
@@ -73,7 +76,12 @@ impl Incoming {
 ///
 /// # Errors
 /// No connection; says why.
-pub(in crate::peers) async fn dial(addr: &str, _: LinkClass, out: Arc<OutQueue>) -> Result<Incoming, String> {
+pub(in crate::peers) async fn dial(
+    addr: &str,
+    tls: Option<&Arc<Credentials>>,
+    _: LinkClass,
+    out: Arc<OutQueue>,
+) -> Result<Incoming, String> {
     let endpoint = Endpoint::from_shared(format!("http://{addr}")).map_err(|e| format!("{addr} is no address: {e}"))?;
     let endpoint = endpoint
         .connect_timeout(CONNECT)
@@ -84,7 +92,18 @@ pub(in crate::peers) async fn dial(addr: &str, _: LinkClass, out: Arc<OutQueue>)
         .http2_keep_alive_interval(SILENCE / 3)
         .keep_alive_timeout(SILENCE)
         .keep_alive_while_idle(true);
-    let mut channel = endpoint.connect().await.map_err(|e| cause(&e))?;
+    let channel = match tls {
+        Some(tls) => endpoint.connect_with_connector(Connector { tls: tls.clone(), addr: addr.to_owned() }).await,
+        None => endpoint.connect().await,
+    };
+    let opened = open(channel.map_err(|e| cause(&e))?, out).await;
+    if opened.is_err() && tls.is_none() && wants_tls(addr).await {
+        return Err(explain::ONLY_THERE.to_owned());
+    }
+    opened
+}
+
+async fn open(mut channel: Channel, out: Arc<OutQueue>) -> Result<Incoming, String> {
     poll_fn(|cx| channel.poll_ready(cx)).await.map_err(|e| cause(&e))?;
     let request = http::Request::post(METHOD)
         .header(http::header::TE, "trailers")
@@ -105,6 +124,7 @@ pub(in crate::peers) async fn dial(addr: &str, _: LinkClass, out: Arc<OutQueue>)
 /// The listener cannot be used.
 pub(in crate::peers) async fn serve(
     listener: Listener,
+    tls: Option<Arc<Credentials>>,
     strangers: Arc<Strangers>,
     accepted: Accepted,
     mut stop: watch::Receiver<bool>,
@@ -125,20 +145,26 @@ pub(in crate::peers) async fn serve(
         .serve_with_incoming_shutdown(PeerServer { accepted }, ReceiverStream::new(incoming), stopped);
     tokio::select! {
         served = serving => served.map_err(io::Error::other),
-        () = accept(&listener, &strangers, &sockets) => Ok(()),
+        () = accept(&listener, tls, &strangers, &sockets) => Ok(()),
     }
 }
 
 /// Accepts connections for as long as somebody takes them. The library's own loop would try again at once when files ran out,
 /// and again.
-async fn accept(listener: &TcpListener, strangers: &Arc<Strangers>, sockets: &mpsc::Sender<io::Result<Socket>>) {
+async fn accept(
+    listener: &TcpListener,
+    tls: Option<Arc<Credentials>>,
+    strangers: &Arc<Strangers>,
+    sockets: &mpsc::Sender<io::Result<Socket>>,
+) {
     let mut told: Option<Instant> = None;
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
                 // Frames are small and answers are waited for. A socket that refuses the option serves all the same.
                 let _ = stream.set_nodelay(true);
-                let socket = Socket { stream, visit: strangers.enter(peer.ip(), Instant::now()) };
+                let stream = tls::Socket::new(stream, peer.ip(), tls.clone());
+                let socket = Socket { stream, heard: false, visit: strangers.enter(peer.ip(), Instant::now()) };
                 if sockets.send(Ok(socket)).await.is_err() {
                     return;
                 }
@@ -158,11 +184,23 @@ async fn accept(listener: &TcpListener, strangers: &Arc<Strangers>, sockets: &mp
 
 /// An accepted connection, which ends when its visit does.
 struct Socket {
-    stream: TcpStream,
+    stream: tls::Socket,
+    /// Something has been read.
+    heard: bool,
     visit: Arc<Visit>,
 }
 
 impl Socket {
+    /// Logs a failure of TLS, which the library would keep to itself.
+    fn told<T>(&self, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if let Poll::Ready(Err(e)) = &polled
+            && tls::is_fault(e)
+        {
+            self.visit.tell(&e.to_string());
+        }
+        polled
+    }
+
     fn check(&self, cx: &Context<'_>) -> io::Result<()> {
         if self.visit.poll_ended(cx).is_ready() { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
     }
@@ -186,7 +224,11 @@ impl AsyncRead for Socket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.check(cx)?;
         let before = buf.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
+        ready!(self.told(read))?;
+        if !std::mem::replace(&mut self.heard, true) && Spoken::of(&buf.filled()[before..]) == Spoken::Tls {
+            self.visit.tell(explain::ONLY_THERE);
+        }
         let fine = self.visit.took(buf.filled().len() - before);
         Poll::Ready(if fine { Ok(()) } else { Err(io::ErrorKind::ConnectionAborted.into()) })
     }
@@ -195,15 +237,23 @@ impl AsyncRead for Socket {
 impl AsyncWrite for Socket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.check(cx)?;
-        Pin::new(&mut self.stream).poll_write(cx, buf)
+        let written = Pin::new(&mut self.stream).poll_write(cx, buf);
+        self.told(written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.stream.has_output() {
+            self.check(cx)?;
+        }
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        let closed = Pin::new(&mut self.stream).poll_shutdown(cx);
+        if closed.is_pending() {
+            self.check(cx)?;
+        }
+        closed
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -216,7 +266,8 @@ impl AsyncWrite for Socket {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.check(cx)?;
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
+        self.told(written)
     }
 }
 
