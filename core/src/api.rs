@@ -44,6 +44,8 @@ pub enum ApiRequest {
     Send(Box<SendRequest>),
     /// POST /message/sendbatch (4.2): one person message to each. Answer: `SentBatch`.
     SendBatch { from_uid: Text, subscribers: Vec<Text>, flags: Flags, payload: Bytes },
+    /// POST /message/import (21.6): the next messages of a channel, as another server stored them. Id 0: it gets a new one.
+    Import { channel: ChannelKey, messages: Vec<Record> },
     /// POST /channel (6.1) and /channel/info (6.2): writes the whole record. Members are changed by `ChangeList`.
     SetChannel { channel: ChannelKey, flags: ChannelFlags },
     /// POST /channel/delete (6.3). A channel without a record stays without.
@@ -363,6 +365,7 @@ impl ApiRequest {
             Self::SetToken { .. }
             | Self::QuitDevices { .. }
             | Self::ChangeSystemUids { .. }
+            | Self::Import { .. }
             | Self::SetChannel { .. }
             | Self::Disband { .. }
             | Self::ChangeList { .. }
@@ -433,6 +436,7 @@ impl ApiRequest {
             Self::Send(s) => of(&crate::ids::channel::of_list(&s.subscribers)),
             Self::SendBatch { from_uid, .. } => of(from_uid),
             Self::SetChannel { channel, .. }
+            | Self::Import { channel, .. }
             | Self::Disband { channel }
             | Self::ChangeList { channel, .. }
             | Self::ReadList { channel, .. }

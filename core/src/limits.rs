@@ -505,6 +505,12 @@ pub const AUDIENCE_PAGE_BYTES: u32 = AUDIENCE_PAGE * (UID_MAX as u32 + 32);
 pub const HIDDEN_READ_MAX: u32 = 16;
 /// Users of one batch of messages.
 pub const SEND_BATCH_MAX: usize = 1_000;
+/// Messages that one call imports: half of what a channel queues.
+pub const IMPORT_MESSAGES_MAX: usize = 500;
+/// Their payloads together.
+pub const IMPORT_BYTES_MAX: usize = 4 * MIB;
+/// How far the clock of the server that they come from may be ahead.
+pub const IMPORT_AHEAD_MS: u64 = 5_000;
 /// Messages per channel of /conversation/syncByChannels when the caller gives none.
 pub const BY_CHANNELS_MESSAGES: i64 = 15;
 /// Commands of one /message/sync when the caller gives no limit, and at most.

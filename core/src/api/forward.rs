@@ -74,6 +74,7 @@ impl ApiRequest {
             | Self::OnlineStatus { .. }
             | Self::ChangeSystemUids { .. }
             | Self::SendBatch { .. }
+            | Self::Import { .. }
             | Self::SetChannel { .. }
             | Self::Disband { .. }
             | Self::ChangeList { .. }

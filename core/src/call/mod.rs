@@ -7,6 +7,7 @@ mod deletion;
 mod devices;
 mod events;
 mod hooks;
+mod import;
 mod lists;
 mod messages;
 mod readable;
@@ -68,6 +69,9 @@ enum Task {
     Check(Box<SendRequest>),
     Send(send::Sending),
     Batch(send::Batch),
+    Import {
+        unanswered: usize,
+    },
     Messages(messages::Messages),
     Conversations(Box<conversations::Sync>),
     Cursor(cursor::Cursor),
@@ -276,6 +280,7 @@ impl Calls {
             ApiRequest::SendBatch { from_uid, subscribers, flags, payload } => {
                 send::batch(m, call, &from_uid, &subscribers, flags, &payload)
             }
+            ApiRequest::Import { channel, messages } => import::begin(m, call, &channel, messages),
             ApiRequest::MessageSync(query) => messages::sync(m, call, query),
             ApiRequest::FindMessages { at, seqs, ids, client_msg_nos } => {
                 messages::find(m, call, &at, Want::Find { seqs, ids, client_msg_nos })
@@ -407,6 +412,7 @@ impl Calls {
     pub fn on_send_ack(&mut self, m: &mut Machines<'_>, call: u64, ack: send::Ack) {
         self.go_on(m, call, |_, m, task| match task {
             Task::Send(sending) => Ok(sending.acked(m, call, ack)),
+            Task::Import { unanswered } => import::acked(unanswered, ack),
             Task::Batch(batch) => Ok(batch.acked(ack)),
             other => Ok(Next::Wait(other)),
         });

@@ -187,7 +187,7 @@ fn audience(send: &SendRequest) -> Vec<Text> {
 }
 
 /// The message as its channel's authority takes it.
-fn event(
+pub(super) fn event(
     m: &mut Machines<'_>,
     call: u64,
     channel: Option<ChannelKey>,

@@ -138,6 +138,10 @@ impl Admission {
         !self.queue.is_empty()
     }
 
+    pub fn ready_len(&self) -> usize {
+        self.ready.len()
+    }
+
     pub fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }

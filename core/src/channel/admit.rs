@@ -53,6 +53,10 @@ impl Channels {
                 answer_unstored(ctx, &event, ReasonCode::SYSTEM_ERROR);
                 continue;
             }
+            if event.original().is_some() {
+                self.admit_imported(ctx, index, event);
+                continue;
+            }
             if channel.admission.has_aside(&event.from_uid) {
                 channel.admission.set_aside(ctx, event);
                 continue;
@@ -85,7 +89,7 @@ impl Channels {
         handled
     }
 
-    fn prepare(&self, index: u32, event: Box<SendEvent>) -> Admitted {
+    pub(super) fn prepare(&self, index: u32, event: Box<SendEvent>) -> Admitted {
         let channel = &self.slab[index as usize];
         let id = (channel.slot.0, channel.no().0);
         let key = (!event.client_msg_no.is_empty())

@@ -135,7 +135,10 @@ impl Channels {
         let time = channel.appended.time(ctx);
         let mut batch = Batch::new();
         for (seq, Admitted { mut event, key, payload_hash }) in (first..).zip(ready) {
-            let record = Record { seq, epoch, ..event.take_record(time, ctx.steady_ms()) };
+            let mut record = Record { seq, epoch, ..event.take_record(time, ctx.steady_ms()) };
+            if record.is_imported() {
+                super::import::restore(&mut record);
+            }
             batch.push(self.rows.encode(&record));
             self.staged.push_back(Staged { record, event, key, payload_hash });
         }
@@ -152,7 +155,7 @@ impl Channels {
         let hw = self.slab[index as usize].hw();
         while let Some((seq, entry)) = self.slab[index as usize].appended.held.release(hw) {
             let EntryPromise { event, key, delivery, payload_hash } = entry;
-            let message_id = event.message_id;
+            let message_id = delivery.record.message_id;
             ctx.trail_stored(&delivery);
             if let Some(key) = key {
                 self.remember(key, Stored { seq, message_id, payload_hash });

@@ -25,6 +25,7 @@ mod dispatch;
 pub mod distribute;
 pub mod filter;
 mod head;
+mod import;
 mod log_reads;
 mod opening;
 mod owe;

@@ -108,6 +108,9 @@ impl FeedConfig {
     /// Whether this message of such a channel is.
     #[must_use]
     pub fn takes(&self, record: &Record) -> bool {
+        if record.is_imported() && self.feed.to != Receiver::SEARCH {
+            return false;
+        }
         let Some(names) = self.commands.as_ref().filter(|_| record.flags.sync_once()) else { return true };
         wukong_proto::events::command_name(&record.payload).is_some_and(|name| names.contains(&name))
     }

@@ -22,6 +22,9 @@ impl Conns {
     pub(super) fn give(&mut self, ctx: &mut Ctx, id: ConnId, delivery: &Arc<Delivery>, missed: bool) {
         let sessions = self.map.len().saturating_sub(self.strangers.len() + self.turned_away.len());
         let Some(conn) = self.map.get_mut(&id) else { return };
+        if delivery.record.is_imported() {
+            return;
+        }
         // An expired message is not pushed (semantics 4.7).
         if conn.state != State::Active || delivery.record.expired(ctx.now.wall.0) {
             let why = if conn.state == State::Active { Withheld::Expired } else { Withheld::Closing };

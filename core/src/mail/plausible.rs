@@ -107,6 +107,7 @@ impl SendEvent {
             && self.payload.len() <= limits::PAYLOAD_MAX
             && self.channel.as_ref().is_none_or(is_channel)
             && are_names([&self.from_uid, &self.client_msg_no, &self.stream_no, &self.topic])
+            && are_names(self.original().map(|original| &original.from_uid))
             && self.extras.as_ref().is_none_or(|extras| is_audience(&extras.audience))
     }
 }

@@ -5,7 +5,7 @@ use crate::api::hooks::SendingDevice;
 use crate::ids::{Address, ChannelKey, ConnRef, Epoch, SlotId};
 use crate::limits;
 use crate::store::Record;
-use crate::store::record::Extras;
+use crate::store::record::{Extras, Original};
 use crate::time::{Instant, WallTime};
 use crate::trail::{Snippet, Step, What};
 use alloc::boxed::Box;
@@ -110,6 +110,12 @@ pub struct SendEvent {
 }
 
 impl SendEvent {
+    /// What it was at another server, if it is imported.
+    #[must_use]
+    pub fn original(&self) -> Option<&Original> {
+        self.extras.as_ref()?.original.as_deref()
+    }
+
     /// About what it takes while it waits, and as an entry.
     #[must_use]
     pub fn size(&self) -> usize {

@@ -4,10 +4,11 @@
 //! [u32 expire] | [i64 drift_ms] | text16 from_uid | text16 client_msg_no | [text16 topic] | [text16 stream_no] |
 //! [u64 sent_hash] | [u16 count, text16 uid ...] | payload | u32 crc32`.
 //! Channel and seq are the row's key. `parts`: bit 0 expire, bit 1 topic, bit 2 stream_no, bit 3 drift_ms, bit 4 sent_hash,
-//! bit 5 audience, bit 6 sent by a plugin.
+//! bit 5 audience, bit 6 sent by a plugin, bit 7 imported.
 
 use super::rows::{self, Damaged};
 use crate::ids::{Epoch, ID_EPOCH_MS};
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -22,6 +23,16 @@ const DRIFT: u8 = 8;
 const SENT_HASH: u8 = 16;
 const AUDIENCE: u8 = 32;
 const BY_PLUGIN: u8 = 64;
+const IMPORTED: u8 = 128;
+
+/// What a message that is being imported keeps of its life at another server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Original {
+    pub seq: u64,
+    pub message_id: i64,
+    pub timestamp_ms: u64,
+    pub from_uid: Text,
+}
 
 /// What few messages have.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +42,10 @@ pub struct Extras {
     /// Who may see it beside its sender, sorted. Empty: everybody in the channel.
     pub audience: Vec<Text>,
     pub by_plugin: bool,
+    /// See [`Record::is_imported`].
+    pub imported: bool,
+    /// Only on the way to the log, where these become fields of the record.
+    pub original: Option<Box<Original>>,
 }
 
 impl Extras {
@@ -48,7 +63,8 @@ impl Extras {
 
     fn parts(&self) -> u8 {
         let audience = if self.audience.is_empty() { 0 } else { AUDIENCE };
-        audience | self.sent_hash.map_or(0, |_| SENT_HASH) | if self.by_plugin { BY_PLUGIN } else { 0 }
+        let imported = if self.imported { IMPORTED } else { 0 };
+        audience | imported | self.sent_hash.map_or(0, |_| SENT_HASH) | if self.by_plugin { BY_PLUGIN } else { 0 }
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
@@ -66,7 +82,13 @@ impl Extras {
         let sent_hash = if parts & SENT_HASH != 0 { Some(r.u64()?) } else { None };
         let count = if parts & AUDIENCE != 0 { r.u16()? } else { 0 };
         let audience = (0..count).map(|_| r.text()).collect::<Result<_, _>>()?;
-        Ok(Self { sent_hash, audience, by_plugin: parts & BY_PLUGIN != 0 })
+        Ok(Self {
+            sent_hash,
+            audience,
+            by_plugin: parts & BY_PLUGIN != 0,
+            imported: parts & IMPORTED != 0,
+            original: None,
+        })
     }
 }
 
@@ -124,6 +146,12 @@ impl Record {
     #[must_use]
     pub fn audience(&self) -> &[Text] {
         self.extras.as_ref().map_or(&[], |e| &e.audience)
+    }
+
+    /// Another server has delivered it and told of it: it is pushed to nobody, and no receiver but search hears of it.
+    #[must_use]
+    pub fn is_imported(&self) -> bool {
+        self.extras.as_ref().is_some_and(|e| e.imported)
     }
 
     /// Its audience and its sender, each once; nobody if it is for everybody.
@@ -285,7 +313,13 @@ mod tests {
     fn a_record_survives_the_disk() {
         let plain =
             || Record { expire: 0, drift_ms: 0, topic: Text::default(), stream_no: Text::default(), ..sample() };
-        let extras = Extras { sent_hash: Some(0), audience: alloc::vec!["a".into(), "b".into()], by_plugin: true };
+        let extras = Extras {
+            sent_hash: Some(0),
+            audience: alloc::vec!["a".into(), "b".into()],
+            by_plugin: true,
+            imported: true,
+            original: None,
+        };
         for r in [sample(), plain(), Record { extras: extras.if_any(), ..sample() }] {
             let mut row = Vec::new();
             r.encode(&mut row);
@@ -296,8 +330,8 @@ mod tests {
 
     #[test]
     fn a_record_has_one_form() {
-        // A part that is there and says nothing, and one that is not known.
-        for (parts, part) in [(EXPIRE, &[0; 4][..]), (DRIFT, &[0; 8]), (128, &[])] {
+        // A part that is there and says nothing.
+        for (parts, part) in [(EXPIRE, &[0; 4][..]), (DRIFT, &[0; 8])] {
             let mut row = Vec::new();
             Record { expire: 0, drift_ms: 0, topic: Text::default(), stream_no: Text::default(), ..sample() }
                 .encode(&mut row);

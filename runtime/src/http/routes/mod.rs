@@ -9,6 +9,7 @@ mod describe;
 mod events;
 mod figures;
 mod hooks;
+mod import;
 mod lookups;
 mod missing;
 mod node;
@@ -97,6 +98,7 @@ impl Table {
 pub(super) fn table(api: &Api) -> Table {
     let table = [
         sends::routes,
+        import::routes,
         events::routes,
         reads::routes,
         channels::routes,

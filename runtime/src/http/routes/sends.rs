@@ -32,7 +32,7 @@ pub(super) fn routes(table: Table) -> Table {
 }
 
 /// The flags of the member `header`, and of the members beside it that newer callers use instead.
-fn flags(m: &Members) -> Result<Flags, Failed> {
+pub(super) fn flags(m: &Members) -> Result<Flags, Failed> {
     let header = m.child("header")?;
     let mut flags = Flags::default();
     for (name, flag) in

@@ -77,7 +77,9 @@ impl Check<'_> {
                 format!("raft: {}: the head does not know that message {seq} has an audience", name())
             });
         }
-        if !record.client_msg_no.is_empty() && !channels.doomed.contains(&no) && channels.due(no, seq) == seq {
+        // Imported messages may share a number, and so a row, which may have gone with another of them.
+        let has_row = !record.client_msg_no.is_empty() && !record.is_imported();
+        if has_row && !channels.doomed.contains(&no) && channels.due(no, seq) == seq {
             let mut key = BytesMut::new();
             keys::dedup_into(&mut key, slot, ChannelNo(no), &record.from_uid, &record.client_msg_no);
             let there = self.get(Family::Index, &key).is_some();
