@@ -9,6 +9,7 @@
 //! - [`monitor`]: what operators see: history, health, the trail of a message, traces;
 //! - [`http`]: the API for back ends; [`node`] puts these together, [`cli`] is what a person types;
 //! - [`web`]: the pages that the binary carries; [`demo`] serves the chat page;
+//! - [`import`]: takes over what a WuKongIM v2 has;
 //! - [`chat`], [`load`]: the other side of the wire, with the client of `client/`.
 
 // In simulated worlds `tokio` is the one that knows their time and their network.
@@ -33,6 +34,8 @@ mod garbage;
 pub mod hooks;
 #[cfg(not(madsim))]
 pub mod http;
+#[cfg(not(madsim))]
+pub mod import;
 #[cfg(not(madsim))]
 pub mod load;
 #[cfg(not(madsim))]

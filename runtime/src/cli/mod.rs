@@ -56,6 +56,7 @@ enum Command {
     Verify(backup::VerifyArgs),
     CheckData(check_data::Args),
     Chat(chat::Args),
+    Import(crate::import::Args),
     Search(search::Args),
     Bench(Box<load::Args>),
 }
@@ -84,6 +85,7 @@ pub fn main() -> ExitCode {
             Command::Verify(args) => backup::exit(backup::verify(&args)),
             Command::CheckData(args) => check_data::run(&args),
             Command::Chat(args) => chat::run(&args),
+            Command::Import(args) => crate::import::run(&args),
             Command::Search(args) => search::run(&args),
             Command::Bench(args) => load::run(&args),
         },
