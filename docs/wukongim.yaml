@@ -154,11 +154,11 @@ history:
   #interval: 10s
 
 # Messages whose steps become spans: those whose client_msg_no begins with one of follow, and one in so many of all (0: none).
-# Spans go to the log, or to a collector of OpenTelemetry, such as http://collector:4318/v1/traces.
+# By default there are none. Spans go to the log, unless endpoint names a collector of OpenTelemetry.
 trace:
-  #follow: []
+  #follow: [debug-]
   #sample: 0
-  #endpoint: ""
+  #endpoint: http://collector:4318/v1/traces
   #serviceName: wukongim
 
 # An index of all messages, so that back ends can search in those of a user (search.md).
