@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 use std::net::TcpStream;
+use std::process::Command;
 use wukong_tests::support::ports::{Listener, Port};
-use wukong_tests::support::{Api, Cluster, Options, Server, browser};
+use wukong_tests::support::{Api, Cluster, Options, Server, TempDir, browser};
 
 /// What a first visit may cost, in bytes on the wire.
 const DELIVERED_MAX: usize = 25_000;
@@ -43,13 +44,22 @@ fn people_chat_across_three_nodes() {
 }
 
 #[test]
-fn the_page_gets_past_no_token() {
-    let secret = "of the manager";
-    let server = Server::start(with_page().arg("--token-auth").env("WK_MANAGERTOKEN", secret));
-    browser::run(
-        "chat-tokens.mjs",
-        &json!({"pages": [page_url(&server)], "api": server.http(), "managerToken": secret}),
-    );
+fn the_page_works_over_tls_and_gets_past_no_token() {
+    let (secret, dir) = ("of the manager", TempDir::new());
+    let certify =
+        "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost -keyout key -out cert";
+    let made = Command::new("openssl").args(certify.split(' ')).current_dir(dir.path()).output().expect("openssl runs");
+    assert!(made.status.success(), "{made:?}");
+    let options = with_page()
+        .arg("--token-auth")
+        .env("WK_MANAGERTOKEN", secret)
+        .env("WK_WSSADDR", "127.0.0.1:0")
+        .env("WK_TLS_HTTPS", "api,demo")
+        .env("WK_WSSCONFIG_CERTFILE", dir.path().join("cert"))
+        .env("WK_WSSCONFIG_KEYFILE", dir.path().join("key"));
+    let server = Server::start(options);
+    let page = page_url(&server).replace("http://127.0.0.1", "https://localhost");
+    browser::run("chat-tokens.mjs", &json!({"pages": [page], "api": server.http(), "managerToken": secret}));
 }
 
 #[test]
@@ -60,7 +70,7 @@ fn the_port_serves_a_small_page_and_nothing_of_the_api() {
     let ws = server.ports().ws.number();
     let settings = json!({
         "ws_url": format!("ws://{{host}}:{ws}"), "wss_url": "", "api_url": "https://im.example.com/api",
-        "wants_token": false, "wants_manager_token": true,
+        "https_api_url": "", "wants_token": false, "wants_manager_token": true,
     });
     assert_eq!(port.get("/settings.json").json(), settings);
     for (method, path) in [("GET", "/varz"), ("GET", "/route"), ("POST", "/user/token"), ("GET", "/../Cargo.toml")] {

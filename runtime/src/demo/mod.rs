@@ -81,24 +81,30 @@ impl Demo {
 #[derive(Clone, Serialize)]
 struct Settings {
     ws_url: String,
-    /// Empty if there is none.
-    wss_url: String,
     api_url: String,
+    /// What a page that came over TLS takes in their place. Empty if there is nothing else.
+    wss_url: String,
+    https_api_url: String,
     wants_token: bool,
     wants_manager_token: bool,
 }
 
 fn router(config: &NodeConfig, at: Listening, told: &Addresses) -> Router {
     let api_url = config.demo.as_ref().and_then(|options| options.api_url.clone());
+    let wss = at.wss.filter(|_| config.external.wss_addr.is_none());
+    let https_api = (api_url.is_none() && config.tls.https.contains(&Site::Api)).then_some(at.http);
+    // All ports have one certificate, and the page's host is a name in it.
+    let secure = |scheme, bound: SocketAddr| format!("{scheme}://{PAGE_HOST}:{}", bound.port());
     let settings = Settings {
         // What `/route` only guesses is wrong behind a tunnel or in a container, where the page's own host is right.
         ws_url: if config.external.ws_addr.is_some() { told.ws_addr.clone() } else { url("ws", at.websocket) },
-        wss_url: told.wss_addr.clone(),
+        wss_url: wss.map_or_else(|| told.wss_addr.clone(), |bound| secure("wss", bound)),
+        https_api_url: https_api.map(|bound| secure("https", bound)).unwrap_or_default(),
         api_url: api_url.unwrap_or_else(|| url("http", at.http)),
         wants_token: config.token_auth,
         wants_manager_token: config.manager_token.is_some(),
     };
-    let urls = [&settings.ws_url, &settings.wss_url, &settings.api_url];
+    let urls = [&settings.ws_url, &settings.wss_url, &settings.api_url, &settings.https_api_url];
     let sources: Vec<String> = urls.into_iter().filter_map(|url| policy_source(url)).collect();
     PAGE.router(&format!("'self' {}", sources.join(" ")))
         .route("/settings.json", get(move || async move { Json(settings) }))

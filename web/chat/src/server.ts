@@ -12,10 +12,11 @@ export interface Server {
 /** No address is ever taken from the page's own URL: a link could then have tokens sent to a stranger. */
 export async function findServer(): Promise<Server> {
   const told = await (await fetch("settings.json")).json();
-  const resolve = (url: string) => url.replace("{host}", location.hostname);
+  const resolve = (plain: string, secure: string) =>
+    ((location.protocol === "https:" && secure) || plain).replace("{host}", location.hostname);
   return {
-    wsUrl: resolve((location.protocol === "https:" && told.wss_url) || told.ws_url),
-    apiUrl: resolve(told.api_url),
+    wsUrl: resolve(told.ws_url, told.wss_url),
+    apiUrl: resolve(told.api_url, told.https_api_url),
     wantsToken: told.wants_token,
     wantsManagerToken: told.wants_manager_token,
   };
