@@ -165,6 +165,19 @@ trace:
 search:
   #on: false
 
+# The console (console.md). Without an account or a managerToken it is open to this machine, and closed to all others.
+manager:
+  #on: true
+  #addr: 127.0.0.1:5300
+auth:
+  # The first may do everything, the second only looks.
+  #users: ["ann:change-me:*", "bob:change-me-too:[*:r]"]
+jwt:
+  # One is made at the first start. Give all nodes the same if their consoles stand behind one address.
+  #secret: change-me
+  #expire: 12h
+  #issuer: wukongim
+
 # With less free space than this on the disk of dataDir, messages and changes are refused until there is more; reading goes on.
 storage:
   #reserve: 512MiB

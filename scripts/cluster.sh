@@ -32,6 +32,8 @@ dataDir: "$dir/node$n"
 addr: $(at 5100 $n)
 wsAddr: $(at 5200 $n)
 httpAddr: $(at 5001 $n)
+manager:
+  addr: $(at 5300 $n)
 cluster:
   nodeId: 100$n
   addr: $(at 11110 $n)

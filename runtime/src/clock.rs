@@ -17,12 +17,15 @@ impl Clock {
 
     #[must_use]
     pub fn now(&self) -> Now {
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Now {
-            mono: Instant(Tick::read().nanos_since(self.start)),
-            wall: WallTime(u64::try_from(wall.as_millis()).unwrap_or(u64::MAX)),
-        }
+        Now { mono: Instant(Tick::read().nanos_since(self.start)), wall: WallTime(wall_ms()) }
     }
+}
+
+/// Milliseconds since 1970.
+#[must_use]
+pub fn wall_ms() -> u64 {
+    let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(wall.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// `CLOCK_BOOTTIME`: unlike the monotonic clock it runs on while the machine sleeps, so that deadlines pass then too.

@@ -10,6 +10,7 @@
 //! - [`http`]: the API for back ends; [`node`] puts these together, [`cli`] is what a person types;
 //! - [`web`]: the pages that the binary carries; [`demo`] serves the chat page;
 //! - [`import`]: takes over what a WuKongIM v2 has;
+//! - [`manager`]: the console, a guest of that API; [`inspect`] reads the store for the routes that it needs;
 //! - [`chat`], [`load`]: the other side of the wire, with the client of `client/`.
 
 // In simulated worlds `tokio` is the one that knows their time and their network.
@@ -37,7 +38,11 @@ pub mod http;
 #[cfg(not(madsim))]
 pub mod import;
 #[cfg(not(madsim))]
+pub mod inspect;
+#[cfg(not(madsim))]
 pub mod load;
+#[cfg(not(madsim))]
+pub mod manager;
 #[cfg(not(madsim))]
 pub mod monitor;
 #[cfg(not(madsim))]

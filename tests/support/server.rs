@@ -387,6 +387,7 @@ pub fn configure(command: &mut Command, dir: &Path, ports: &Ports) {
     }
     command
         .env("WK_ROOTDIR", dir)
+        .env("WK_MANAGER_ON", "false")
         .env("WK_DATADIR", data_dir(dir))
         .env("WK_ADDR", format!("tcp://{}", address(&ports.tcp)))
         .env("WK_WSADDR", format!("ws://{}", address(&ports.ws)))

@@ -119,7 +119,8 @@ fn unfinished_handshakes_make_room_and_shut_nobody_out() {
 #[test]
 fn each_page_has_tls_if_it_is_listed() {
     let pages = Options::default().env("WK_DEMO_ON", "true").env("WK_DEMO_ADDR", "127.0.0.2:0");
-    for page in ["demo"] {
+    let pages = pages.env("WK_MANAGER_ON", "true").env("WK_MANAGER_ADDR", "127.0.0.2:0");
+    for page in ["demo", "manager"] {
         let (server, authority) = start(pages.clone().arg(format!("--https={page}")));
         let at = port(&server, page);
         let answer = get(authority.connect(&at), "/");

@@ -87,6 +87,11 @@ impl Transfers {
         self.open.get(&ask.slot).is_some_and(|t| ask.question.is_call() || t.step >= Step::Questions)
     }
 
+    /// To whom a slot is being handed.
+    pub fn target(&self, slot: SlotId) -> Option<NodeId> {
+        self.open.get(&slot).map(|transfer| transfer.to.node)
+    }
+
     pub fn on_lost(&mut self, slot: SlotId) {
         self.pinned.remove(&slot);
         self.due.remove(&slot);

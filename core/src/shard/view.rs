@@ -7,6 +7,7 @@ use crate::ids::{ChannelKey, ConnId, ConnRef, SlotId};
 use crate::link::LinkCounters;
 use crate::link::mail::MailCounters;
 use crate::meters::{FrameBytes, Meters};
+use crate::slot::SlotReport;
 use crate::slot::cluster::ClusterReport;
 use crate::trail::Trail;
 
@@ -77,6 +78,12 @@ impl<'a> ShardView<'a> {
     #[must_use]
     pub const fn trail(&self) -> &'a Trail {
         &self.shard.ctx.trail
+    }
+
+    /// The slots that this shard leads.
+    pub fn slots_led(&self) -> impl Iterator<Item = SlotReport> {
+        let s = self.shard;
+        (0..s.ctx.config.slots).map(SlotId).filter_map(|slot| s.slots.report(&s.ctx, slot, s.transfers.target(slot)))
     }
 
     /// Open sockets.

@@ -9,9 +9,11 @@ mod group;
 mod install;
 pub mod outbox;
 pub mod overlay;
+mod report;
 mod slots;
 mod snapshot;
 mod succession;
 pub mod sweep;
 
+pub use report::SlotReport;
 pub use slots::{Slots, Waiter};

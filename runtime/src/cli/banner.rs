@@ -55,6 +55,7 @@ pub fn started(config: &NodeConfig, node: &Node) {
         (false, None) => "",
     };
     let _ = writeln!(text, "HTTP API    {https}{}{note}", at.http);
+    text += &console(config, at.manager);
     let told = &node.addresses;
     let wss = if told.wss_addr.is_empty() { String::new() } else { format!(", {}", told.wss_addr) };
     let _ = writeln!(text, "Clients     are told by GET /route: {}, {}{wss}", told.tcp_addr, told.ws_addr);
@@ -90,6 +91,23 @@ pub fn started(config: &NodeConfig, node: &Node) {
             "the HTTP API is open to the network, and whoever reaches it may do everything: set --manager-token, or keep it behind a firewall.",
         );
     }
+}
+
+/// Where the console is, and who gets in.
+fn console(config: &NodeConfig, at: Option<SocketAddr>) -> String {
+    let Some(options) = &config.manager else { return String::new() };
+    let Some(at) = at else {
+        return format!(
+            "warning     there is no console: {} is taken. Choose another with --manager-addr.\n",
+            crate::manager::DEFAULT_ADDR
+        );
+    };
+    let who = match (options.accounts.is_empty(), &config.manager_token) {
+        (false, _) => "sign in with an account of auth.users".to_owned(),
+        (true, Some(_)) => format!("sign in as {} with the manager token", config.manager_uid),
+        (true, None) => "open to this machine only; others need an account in auth.users".to_owned(),
+    };
+    format!("Console     {}://{} ({who})\n", config.tls.scheme(crate::tls::Site::Manager), local(at))
 }
 
 /// What samples have where an address belongs: `${EXTERNAL_IP}`, `your-server-ip`, `xx.xx.xx.xx`, `im.example.com`, `0.0.0.0`.

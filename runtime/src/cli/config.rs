@@ -1,6 +1,7 @@
 //! The options of `wukongim run`. Each is also an environment variable and a key of the configuration file; those the
 //! reference has keep its names (webhooks-and-config 4), so that an existing deployment goes on with them.
 
+use super::manager::ManagerArgs;
 use super::monitor::MonitorArgs;
 use super::peers::{Members, PeerArg, SeedArg, cluster_id, dialled, peer, seed};
 use super::plugins::PluginArgs;
@@ -126,6 +127,9 @@ pub struct RunArgs {
     /// when it connects
     #[arg(long, env = "WK_MANAGERTOKEN", value_name = "SECRET", hide_env_values = true)]
     manager_token: Option<String>,
+
+    #[command(flatten)]
+    manager: ManagerArgs,
 
     /// Web pages that may use the HTTP API while there is no manager token, like https://chat.example.com; once for each. When there
     /// is any, no other page may open a WebSocket
@@ -339,6 +343,7 @@ impl RunArgs {
             retention: RetentionOptions { interval: self.retention_interval, prune_delay: self.retention_prune_delay },
             manager_uid: self.manager_uid.clone(),
             manager_token,
+            manager: self.manager.options()?,
             access: Access {
                 proxies: TrustedProxies((!self.trusted_proxies.is_empty()).then(|| self.trusted_proxies.clone())),
                 allowed_origins: Origins(self.allowed_origins.clone()),

@@ -12,6 +12,8 @@ pub enum Act {
     List { id: &'static str, unset: &'static str },
     /// An option whose value is not to be shown.
     Secret { id: &'static str },
+    /// The same for one that may be given several times. A value may hold commas.
+    Secrets { id: &'static str },
     /// An option that is a URL, whose password and query are not to be shown.
     Url { id: &'static str },
     /// The reference has it; here it has no effect, because of this.
@@ -28,20 +30,24 @@ impl Key {
     /// The option that it sets.
     pub fn option(&self) -> Option<&'static str> {
         match self.act {
-            Act::Option { id, .. } | Act::List { id, .. } | Act::Secret { id } | Act::Url { id } => Some(id),
+            Act::Option { id, .. }
+            | Act::List { id, .. }
+            | Act::Secret { id }
+            | Act::Secrets { id }
+            | Act::Url { id } => Some(id),
             Act::Nothing(_) => None,
         }
     }
 
     /// It may have several values.
     pub fn is_list(&self) -> bool {
-        matches!(self.act, Act::List { .. })
+        matches!(self.act, Act::List { .. } | Act::Secrets { .. })
     }
 
     /// A value of it without what is secret.
     pub fn shown(&self, value: &str) -> String {
         match self.act {
-            Act::Secret { .. } => "***".to_owned(),
+            Act::Secret { .. } | Act::Secrets { .. } => "***".to_owned(),
             Act::Url { .. } => masked(value),
             _ => value.to_owned(),
         }
@@ -141,6 +147,12 @@ const SERVED: &[Key] = &[
     option("trace.sample", "trace_sample", ""),
     url("trace.endpoint", "trace_endpoint"),
     option("trace.serviceName", "trace_service_name", ""),
+    option("manager.on", "manager_on", ""),
+    option("manager.addr", "manager_addr", "127.0.0.1:5300, if that is free"),
+    Key { name: "auth.users", act: Act::Secrets { id: "auth_users" } },
+    secret("jwt.secret", "jwt_secret"),
+    option("jwt.expire", "jwt_expire", ""),
+    option("jwt.issuer", "jwt_issuer", ""),
     option("search.on", "search", ""),
     option("storage.reserve", "storage_reserve", ""),
     option("retention.interval", "retention_interval", ""),
@@ -171,18 +183,12 @@ const SERVED: &[Key] = &[
 /// Keys of the reference that do nothing here, by the reason.
 const WITHOUT_EFFECT: &[(&str, &[&str])] = &[
     (
-        "there is no manager console",
+        "the console needs no other service, and auth.users alone says who signs in",
         &[
-            "manager.on",
-            "manager.addr",
             "external.managerAddr",
             "auth.on",
             "auth.kind",
             "auth.superToken",
-            "auth.users",
-            "jwt.secret",
-            "jwt.expire",
-            "jwt.issuer",
             "trace.prometheusApiUrl",
             "logger.loki.url",
             "logger.loki.username",

@@ -113,7 +113,8 @@ impl Layers {
                     (_, None) => mistakes.push(format!("{name}: its value is not UTF-8")),
                     (_, Some(text)) => {
                         let values = if key.is_list() {
-                            let parts = text.split(|c: char| c == ',' || c.is_whitespace());
+                            let commas = matches!(key.act, Act::List { .. });
+                            let parts = text.split(|c: char| (commas && c == ',') || c.is_whitespace());
                             parts.filter(|part| !part.is_empty()).map(str::to_owned).collect()
                         } else {
                             vec![text.to_owned()]

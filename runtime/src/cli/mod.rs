@@ -11,6 +11,7 @@ mod file;
 mod hooks;
 mod keys;
 mod layers;
+mod manager;
 mod monitor;
 mod peers;
 mod plugins;

@@ -233,6 +233,7 @@ fn write_ready_file(path: &Path, at: Listening) -> io::Result<()> {
         "wss": at.wss.map(|at| at.to_string()),
         "ws": at.websocket.to_string(),
         "http": at.http.to_string(),
+        "manager": at.manager.map(|at| at.to_string()),
         "peers": at.peers.map(|at| at.to_string()),
         "demo": at.demo.map(|at| at.to_string()),
         "pid": std::process::id(),

@@ -2,7 +2,8 @@
 //! for what is told afterwards. That one yields the processor, so its bodies and system calls take the time that messages leave over.
 
 use super::log::Log;
-use super::webhook::limits::NICE;
+use super::past::{Begun, Past, PastCall};
+use super::webhook::limits::{NICE, TEST_TIMEOUT};
 use crate::reactor::inbox::{Control, Inbox, Outlet};
 use crate::reactor::ready::lock;
 use std::collections::BTreeMap;
@@ -17,6 +18,9 @@ use wukong_core::config::HookConfig;
 use wukong_core::ids::{HookId, Receiver, ShardId};
 use wukong_core::note::Note;
 
+/// The event with which an operator tries a webhook.
+const TEST_EVENT: &str = "webhook.test";
+
 /// The end of a call. It is dropped when the call's time is over.
 pub type Answering = Pin<Box<dyn Future<Output = HookAnswer> + Send>>;
 
@@ -24,6 +28,11 @@ pub type Answering = Pin<Box<dyn Future<Output = HookAnswer> + Send>>;
 pub trait Caller: Send + Sync {
     /// Runs on a thread of the hub, and must not block it.
     fn call(self: Arc<Self>, call: HookCall) -> Answering;
+
+    /// Sends an event that tells of nothing. `None`: this kind of receiver takes no such event.
+    fn test(self: Arc<Self>, _event: &'static str) -> Option<Answering> {
+        None
+    }
 }
 
 /// Who has a say in what the shards tell and ask. Checkers are asked in this order.
@@ -48,6 +57,7 @@ pub struct Hub {
     yielding: Handle,
     stop: watch::Sender<bool>,
     log: Arc<Log>,
+    past: Past,
     callers: Mutex<BTreeMap<Receiver, Named>>,
     parts: Mutex<BTreeMap<Part, HookConfig>>,
 }
@@ -60,7 +70,7 @@ impl Hub {
         let (runtime, hooks) = event_loop("hooks", 0, stop.subscribe())?;
         let (yielding, webhooks) = event_loop("webhooks", NICE, stop.subscribe())?;
         let (callers, parts) = (Mutex::default(), Mutex::default());
-        let hub = Self { inboxes, runtime, yielding, stop, log: Arc::default(), callers, parts };
+        let hub = Self { inboxes, runtime, yielding, stop, log: Arc::default(), past: Past::default(), callers, parts };
         Ok((Arc::new(hub), [("hooks", hooks), ("webhooks", webhooks)]))
     }
 
@@ -97,6 +107,28 @@ impl Hub {
         }
     }
 
+    /// The last calls to each receiver.
+    #[must_use]
+    pub fn last_calls(&self) -> Vec<PastCall> {
+        self.past.all()
+    }
+
+    /// Sends each webhook a test event, once.
+    pub async fn test(&self) -> Vec<PastCall> {
+        let mut calls = Vec::new();
+        for to in [Receiver::WEBHOOK, Receiver::AGENT_WEBHOOK] {
+            let call = lock(&self.callers).get(&to).and_then(|(_, caller)| caller.clone().test(TEST_EVENT));
+            let Some(call) = call else { continue };
+            let begun = Begun::new(to, TEST_EVENT, 0);
+            // On the thread that the connection will stay with.
+            let answer = self.yielding.spawn(async { tokio::time::timeout(TEST_TIMEOUT, call).await.ok() }).await;
+            let ended = begun.end(answer.ok().flatten().as_ref());
+            self.past.keep(ended.clone());
+            calls.push(ended);
+        }
+        calls
+    }
+
     /// What all parts want.
     #[must_use]
     pub fn config(&self) -> HookConfig {
@@ -105,10 +137,12 @@ impl Hub {
 
     async fn carry_out(self: Arc<Self>, shard: ShardId, id: HookId, call: Box<HookCall>) {
         let caller = lock(&self.callers).get(&call.to).map(|(_, caller)| caller.clone());
+        let begun = Begun::of(&call);
         let answer = match caller {
             Some(caller) => tokio::time::timeout(call.within, caller.call(*call)).await,
             None => Ok(HookAnswer::Unavailable("it has not started yet".into())),
         };
+        self.past.keep(begun.end(answer.as_ref().ok()));
         // That the time is over the core knows by itself.
         if let Ok(answer) = answer {
             self.inboxes[usize::from(shard.0)].control(Control::HookAnswered(id, answer));

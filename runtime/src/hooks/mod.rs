@@ -2,8 +2,10 @@
 
 mod hub;
 mod log;
+mod past;
 pub mod plugins;
 pub mod search;
 pub mod webhook;
 
 pub use hub::{Answering, Caller, Hub, Part, Threads};
+pub use past::PastCall;

@@ -4,6 +4,7 @@
 use super::answer::{self, Failed};
 use super::{Addresses, Api, routes};
 use crate::hooks::plugins::{Shared, Version};
+use crate::inspect::Inspection;
 use crate::monitor::{Range, Wanted};
 use crate::peers::{ENQUIRY, Enquiries, FRAME_MAX, Peers, Questions, Unanswered};
 use crate::reactor::inbox::{Control, Inbox};
@@ -23,7 +24,7 @@ use tokio::sync::{Mutex, Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use wukong_core::founding::Card;
-use wukong_core::ids::{Incarnation, NodeId, PeerProcess, Receiver, ShardAddr};
+use wukong_core::ids::{Incarnation, NodeId, PeerProcess, Receiver, ShardAddr, SlotId};
 use wukong_core::limits::FOUNDING_NODES_MAX;
 use wukong_core::route::Route;
 use wukong_core::slot::cluster::ClusterReport;
@@ -63,6 +64,14 @@ pub enum Enquiry {
     Backup(crate::backup::Request),
     /// Answer: how its receivers do.
     Hooks,
+    /// Answer: its last calls to them.
+    HookCalls,
+    /// About these slots, which it leads.
+    Inspect(Vec<SlotId>, Inspection),
+    /// Answer: how the slots do that it leads.
+    Slots,
+    /// Answer: that of `/plugin/files`.
+    PluginFiles,
     /// Messages for its index of search.
     Index(Packed),
     /// Answer: what it owes this index.
@@ -96,11 +105,13 @@ impl Packed {
 }
 
 impl Enquiry {
-    /// No slow index, plugin or backup keeps an operator waiting.
+    /// No slow index, plugin, search or backup keeps an operator waiting.
     const fn class(&self) -> usize {
         match self {
             Self::Index(_) => 1,
-            Self::PluginRoute(_) | Self::Backup(crate::backup::Request::Read(_)) => 2,
+            Self::PluginRoute(_)
+            | Self::Backup(crate::backup::Request::Read(_))
+            | Self::Inspect(_, Inspection::Message(_)) => 2,
             _ => 0,
         }
     }

@@ -22,11 +22,12 @@ mod stream;
 mod tests;
 
 pub use self::core::{Core, Shards};
-pub(crate) use answer::refusal_text;
+pub(crate) use answer::{Failed, refusal_text};
 pub(crate) use clock_text::rfc3339;
 pub use cluster::{Cluster, ENQUIRIES_MAX, Enquiry, Packed, serve_waiting};
 pub use edge::router;
 pub use guests::CONNECTIONS_MAX;
+pub(crate) use guests::Seat;
 pub use message::Message;
 pub use routes::{Addresses, Hooks, connection_id, numbered, watch};
 pub use serve::{serve, serve_secured};
@@ -35,6 +36,7 @@ use crate::access::Pages;
 use crate::backup::Views;
 use crate::hooks::plugins::Plugins;
 use crate::hooks::search::Search;
+use crate::inspect::Inspector;
 use crate::monitor::Monitor;
 use crate::retention::Retention;
 use crate::told::Told;
@@ -42,7 +44,7 @@ use bodies::Bodies;
 use long::Answers;
 use metrics::Metric;
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -80,6 +82,10 @@ pub struct Api {
     views: Option<Views>,
     /// The same.
     monitor: Option<Arc<Monitor>>,
+    /// The same.
+    inspector: Option<Inspector>,
+    /// Where the console listens.
+    manager_addr: Option<SocketAddr>,
     bodies: Bodies,
     answers: Answers,
 }
@@ -157,6 +163,8 @@ impl Api {
             plugins: None,
             views: None,
             monitor: None,
+            inspector: None,
+            manager_addr: None,
             bodies,
             answers: Answers::default(),
         }
@@ -200,6 +208,16 @@ impl Api {
     #[must_use]
     pub fn with_monitor(self, monitor: Monitor) -> Self {
         Self { monitor: Some(Arc::new(monitor)), ..self }
+    }
+
+    #[must_use]
+    pub fn with_inspector(self, inspector: Inspector) -> Self {
+        Self { inspector: Some(inspector), ..self }
+    }
+
+    #[must_use]
+    pub fn with_manager_addr(self, manager_addr: Option<SocketAddr>) -> Self {
+        Self { manager_addr, ..self }
     }
 
     #[must_use]

@@ -101,6 +101,7 @@ impl SelfHost {
             .env("WK_DATADIR", dir.join("data"))
             .env("WK_ADDR", format!("tcp://{tcp}"))
             .env("WK_DEMO_ON", "false")
+            .env("WK_MANAGER_ON", "false")
             .env("WK_WSADDR", format!("ws://{ws}"))
             .env("WK_HTTPADDR", http.to_string())
             .env("WK_TOKENAUTHON", start.token_auth.to_string())

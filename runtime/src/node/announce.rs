@@ -83,6 +83,7 @@ mod tests {
             websocket: at(websocket),
             http: at("127.0.0.1:5001"),
             peers: None,
+            manager: None,
             demo: None,
             wss: None,
             tls_tcp: None,

@@ -1,6 +1,7 @@
 //! A whole node in one process: storage, shards, listeners and the HTTP API, started and stopped together.
 
 mod announce;
+mod console;
 mod files;
 mod found;
 mod reload;
@@ -66,6 +67,8 @@ pub struct NodeConfig {
     pub retention: RetentionOptions,
     pub manager_uid: String,
     pub manager_token: Option<String>,
+    /// `None`: there is no console.
+    pub manager: Option<crate::manager::ManagerOptions>,
     pub access: Access,
     pub tls: crate::tls::Settings,
     /// Of the whole node.
@@ -142,6 +145,8 @@ pub struct Listening {
     pub wss: Option<SocketAddr>,
     pub websocket: SocketAddr,
     pub http: SocketAddr,
+    /// The console, if there is one.
+    pub manager: Option<SocketAddr>,
     /// None: this node has no peers.
     pub peers: Option<SocketAddr>,
     /// The chat page, if there is one.

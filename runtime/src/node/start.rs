@@ -1,5 +1,6 @@
 //! Starting a node, in the order that makes failures cheap: the directory's lock, the ports, the cluster, the database, the shards.
 
+use super::console::Console;
 use super::files::{FileBudget, TooFewFiles};
 use super::found::{self, Founded};
 use super::secure::SecurePorts;
@@ -15,6 +16,7 @@ use crate::hooks::plugins::{Home, Plugins};
 use crate::hooks::search::{self, Index, Search};
 use crate::hooks::webhook;
 use crate::http::{self, Api, Cluster, Shards};
+use crate::inspect::Inspector;
 use crate::monitor::Monitor;
 use crate::peers::{Admission, Local, PeerLimits, Peers, PeersConfig, Questions, thread as links_thread};
 use crate::reactor::inbox::{Control, HookOutlet, Inbox};
@@ -58,6 +60,7 @@ pub enum StartError {
     Plugins(String),
     Restored(String),
     Monitor(String),
+    Console(String),
     Recorder(io::Error),
     Threads(io::Error),
     Entropy(getrandom::Error),
@@ -88,7 +91,7 @@ impl fmt::Display for StartError {
                     _ => write!(f, "Choose another address with {option}."),
                 }
             }
-            Self::Plugins(why) | Self::Restored(why) | Self::Monitor(why) => f.write_str(why),
+            Self::Plugins(why) | Self::Restored(why) | Self::Monitor(why) | Self::Console(why) => f.write_str(why),
             Self::Boot(e) => write!(f, "{e}."),
             Self::Recorder(e) => write!(
                 f,
@@ -182,6 +185,8 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         Some(peers) => Some(listen("the other nodes", "--peer-listen", peers.listen, 1)?),
         None => None,
     };
+    let console = Console::open(&config, &tls)?;
+    let manager = console.as_ref().map(|console| console.addr);
     let listening = Listening {
         tcp,
         tls_tcp: secure.tcp,
@@ -189,6 +194,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         websocket,
         http,
         demo,
+        manager,
         peers: peer_socket.as_ref().map(|(_, at)| *at),
     };
 
@@ -344,12 +350,15 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         .with_monitor(monitor)
         .with_hooks(hook_routes(hub.clone(), &config))
         .with_plugins(plugins.clone())
+        .with_inspector(Inspector::new(storage.clone(), inboxes.clone()))
+        .with_manager_addr(manager)
         .with_pages(pages(&config))
         .with_notices(notices);
     let (http_stop, stop) = watch::channel(false);
     let listener = http_list.remove(0);
-    let http = serve_http(listener, tls.https(Site::Api), Arc::new(api), cluster.zip(questions), files.api, stop)
-        .map_err(StartError::Threads)?;
+    let http =
+        serve_http(listener, tls.https(Site::Api), console, Arc::new(api), cluster.zip(questions), files.api, stop)
+            .map_err(StartError::Threads)?;
     plugins.start();
     if let Some(page) = chat_page {
         page.spawn(&config, &tls, listening, &addresses, http_stop.subscribe());
@@ -447,6 +456,7 @@ fn hook_routes(hub: Arc<Hub>, config: &NodeConfig) -> http::Hooks {
     http::Hooks {
         shards: config.shards,
         slots: SLOTS,
+        hub: Some(hub.clone()),
         name: Box::new(move |receiver| hub.name(receiver)),
         body: Box::new(move |item| style.body(std::slice::from_ref(item))),
     }
@@ -455,6 +465,7 @@ fn hook_routes(hub: Arc<Hub>, config: &NodeConfig) -> http::Hooks {
 fn serve_http(
     listener: std::net::TcpListener,
     tls: Option<Arc<Credentials>>,
+    console: Option<Console>,
     api: Arc<Api>,
     cluster: Option<(Arc<Cluster>, Questions)>,
     connections: usize,
@@ -469,7 +480,15 @@ fn serve_http(
             if let Some((cluster, questions)) = cluster {
                 tokio::spawn(cluster.attend(api.clone(), questions));
             }
-            http::serve_secured(listener, tls, http::router(api), connections, stop).await;
+            let (router, mut connections) = (http::router(api), connections);
+            if let Some(Console { listener, tls, manager, .. }) = console {
+                listener.set_nonblocking(true)?;
+                let listener = tokio::net::TcpListener::from_std(listener)?;
+                let share = (connections / 4).min(crate::manager::limits::CONNECTIONS_MAX);
+                connections -= share;
+                tokio::spawn(http::serve_secured(listener, tls, manager.router(router.clone()), share, stop.clone()));
+            }
+            http::serve_secured(listener, tls, router, connections, stop).await;
             Ok(())
         })
     })

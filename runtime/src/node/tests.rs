@@ -59,6 +59,7 @@ fn config(folder: &Path, shards: u8) -> NodeConfig {
         },
         manager_uid: "____manager".into(),
         manager_token: None,
+        manager: None,
         access: Access::default(),
         tls: Default::default(),
         address_limits: AddressLimits::default(),

@@ -21,6 +21,7 @@ use wukong_core::ids::{ConnId, HookId, Incarnation, LinkEnd, NodeId, OpId, PeerP
 use wukong_core::mail::Mail;
 use wukong_core::note::Note;
 use wukong_core::route::Route;
+use wukong_core::slot::SlotReport;
 use wukong_core::slot::cluster::ClusterReport;
 use wukong_core::trail::Excerpt;
 use wukong_core::{Completion, Input};
@@ -65,6 +66,8 @@ pub enum Control {
     Sample(oneshot::Sender<ShardSample>),
     /// The trail from this position on.
     Trail(u64, oneshot::Sender<Option<Excerpt>>),
+    /// How the slots do that it leads.
+    Slots(oneshot::Sender<Vec<SlotReport>>),
     /// Who leads each slot.
     Routes(oneshot::Sender<Vec<Route>>),
     /// How the cluster's slot stands.

@@ -4,6 +4,7 @@ use wukong_core::conn::figures::ConnFigures;
 use wukong_core::ids::{ConnId, OpId};
 use wukong_core::meters::Meters;
 use wukong_core::route::Route;
+use wukong_core::slot::SlotReport;
 use wukong_core::slot::cluster::ClusterReport;
 use wukong_core::store::{Load, WriteBatch};
 use wukong_core::time::{Instant, Now};
@@ -36,6 +37,10 @@ pub trait Machine: Send + 'static {
     }
     /// The leaders that it knows, by slot.
     fn routes(&self) -> Vec<Route> {
+        Vec::new()
+    }
+    /// How the slots do that it leads.
+    fn slots_led(&self) -> Vec<SlotReport> {
         Vec::new()
     }
     /// The cluster's slot, if it has that.
@@ -122,6 +127,10 @@ impl Machine for Shard {
 
     fn routes(&self) -> Vec<Route> {
         self.view().routes().iter().map(|(_, route)| route).collect()
+    }
+
+    fn slots_led(&self) -> Vec<SlotReport> {
+        self.view().slots_led().collect()
     }
 
     fn cluster(&self) -> Option<ClusterReport> {

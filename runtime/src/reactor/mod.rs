@@ -323,6 +323,7 @@ impl<M: Machine, S: Store> Reactor<M, S> {
                     let _ = to.send(self.sample());
                 }
                 Control::Trail(from, to) => drop(to.send(self.machine.trail(from))),
+                Control::Slots(to) => drop(to.send(self.machine.slots_led())),
                 Control::Routes(to) => drop(to.send(self.machine.routes())),
                 Control::Cluster(to) => drop(to.send(self.machine.cluster())),
                 Control::Connections(from, to) => {

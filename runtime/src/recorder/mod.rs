@@ -20,6 +20,7 @@ use wukong_core::conn::figures::ConnFigures;
 use wukong_core::flight::{Encoder, Header, OutputHash, SealKey};
 use wukong_core::ids::{ConnId, Incarnation};
 use wukong_core::route::Route;
+use wukong_core::slot::SlotReport;
 use wukong_core::slot::cluster::ClusterReport;
 use wukong_core::time::{Instant, Now};
 use wukong_core::trail::Excerpt;
@@ -160,6 +161,10 @@ impl<M: Machine> Machine for Recorded<M> {
 
     fn cluster(&self) -> Option<ClusterReport> {
         self.machine.cluster()
+    }
+
+    fn slots_led(&self) -> Vec<SlotReport> {
+        self.machine.slots_led()
     }
 
     fn routes(&self) -> Vec<Route> {

@@ -159,6 +159,11 @@ impl Storage {
         (Frozen::of(&self.shared.rocks), hold)
     }
 
+    /// Reads what is written, on the caller's thread and beside the shards. Lazy writes may still be missing.
+    pub fn inspect<T>(&self, read: impl FnOnce(&dyn wukong_core::store::Snapshot) -> T) -> T {
+        read(&super::view::latest(&self.shared.rocks, &self.shared.damage))
+    }
+
     /// Reads and compactions that met damage.
     #[must_use]
     pub fn damage_met(&self) -> u64 {

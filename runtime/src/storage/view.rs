@@ -104,6 +104,11 @@ pub fn read(rocks: &Rocks, damage: &Damage, load: &Load) -> Result<Vec<Found>, S
     answer(&view(rocks, damage, load, false), load)
 }
 
+/// Each read sees the rows as they are at that moment.
+pub fn latest<'a>(rocks: &'a Rocks, damage: &'a Damage) -> impl Snapshot {
+    view(rocks, damage, &Load::default(), false)
+}
+
 /// Answers from memory only; `None` when that is not enough, or would take long.
 pub fn read_inline(rocks: &Rocks, damage: &Damage, load: &Load) -> Option<Result<Vec<Found>, StoreFault>> {
     if !is_small(load) {

@@ -94,3 +94,5 @@ pub const STREAM_IDLE: Duration = Duration::from_secs(600);
 
 const _: () = assert!(SEND_MAX.as_millis() < wukong_core::limits::CHECKS_TIMEOUT.as_millis());
 const _: () = assert!(wukong_core::limits::PAYLOAD_MAX < REQUEST_MAX);
+/// Lines of the output of each file that operators can look back at.
+pub const LINES_KEPT: usize = 100;

@@ -1,12 +1,14 @@
 //! What the HTTP API does with plugins (http-api 13).
 
 use super::link::{CallError, End};
+use super::output::Journal;
 use super::proto::{HttpRequest, HttpResponse};
 use super::records::{Config, Installed, unknown};
 use super::shared::Key;
 use super::{Plugins, limits};
 use crate::reactor::ready::lock;
 use prost::Message as _;
+use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -18,6 +20,16 @@ pub struct Listed {
     pub running: bool,
     /// Why its process last ended, or did not start; empty if nothing went wrong.
     pub last_error: String,
+}
+
+/// A file in the plugins' directory as the API shows it, also one that never came as far as to say its number.
+#[derive(Serialize, Deserialize)]
+pub struct PluginFile {
+    name: String,
+    running: bool,
+    last_error: String,
+    #[serde(flatten)]
+    journal: Journal,
 }
 
 /// A user whose messages go to a plugin's Receive.
@@ -43,6 +55,26 @@ impl Plugins {
             last_error: plugin.file.as_ref().and_then(|file| state.errors.get(file)).cloned().unwrap_or_default(),
         };
         state.records.installed.values().map(listed).collect()
+    }
+
+    /// All that the server tried to start, by name.
+    #[must_use]
+    pub fn files(&self) -> Vec<PluginFile> {
+        let (state, mut files) = (lock(&self.state), Vec::new());
+        for (name, journal) in &state.journals {
+            let mut journal = lock(journal).clone();
+            for plugin in state.records.installed.values().filter(|plugin| plugin.file.as_ref() == Some(name)) {
+                journal.output.iter_mut().for_each(|line| plugin.mask(&mut line.text));
+            }
+            let last_error = state.errors.get(name).cloned().unwrap_or_default();
+            files.push(PluginFile {
+                name: name.clone(),
+                running: state.processes.contains_key(name),
+                last_error,
+                journal,
+            });
+        }
+        files
     }
 
     /// Newest first.

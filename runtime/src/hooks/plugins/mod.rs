@@ -24,7 +24,7 @@ mod supervisor;
 mod wanted;
 
 pub use link::CallError;
-pub use manage::{Binding, Listed};
+pub use manage::{Binding, Listed, PluginFile};
 pub use proto::{HttpRequest, HttpResponse};
 pub(crate) use records::Records;
 pub use records::check_number;
@@ -120,6 +120,8 @@ struct State {
     processes: BTreeMap<String, Arc<Process>>,
     /// Why the process of each file last ended, or did not start.
     errors: BTreeMap<String, String>,
+    /// Of each file that is to run.
+    journals: BTreeMap<String, Arc<Mutex<output::Journal>>>,
     /// When each plugin last had a file or a connection. Those that are not here are owed nothing new.
     seen: BTreeMap<String, Instant>,
     /// Plugins that have not come yet since the server started, and that messages wait for.

@@ -138,7 +138,9 @@ pub async fn keep(plugins: Arc<Plugins>, file: String, mut wanted: watch::Receiv
             }
         }
     }
-    lock(&plugins.state).errors.remove(&file);
+    let mut state = lock(&plugins.state);
+    state.errors.remove(&file);
+    state.journals.remove(&file);
 }
 
 /// Whether a connection or another file has this number.
@@ -185,6 +187,7 @@ async fn run(
 }
 
 fn spawn(plugins: &Plugins, file: &str, socket: &Path) -> io::Result<(Child, Pid)> {
+    let journal = lock(&plugins.state).journals.entry(file.to_owned()).or_default().clone();
     let (printed, prints) = io::pipe()?;
     let printed = pipe::Receiver::from_owned_fd(printed.into())?;
     let mut command = Command::new(plugins.dir.join(file));
@@ -198,7 +201,8 @@ fn spawn(plugins: &Plugins, file: &str, socket: &Path) -> io::Result<(Child, Pid
     end_with_this_thread(&mut command);
     let child = command.spawn()?;
     let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).ok_or(ErrorKind::Other)?;
-    tokio::spawn(output::log(file.to_owned(), printed));
+    lock(&journal).starts += 1;
+    tokio::spawn(output::log(file.to_owned(), printed, journal));
     Ok((child, group))
 }
 

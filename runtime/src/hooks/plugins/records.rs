@@ -270,6 +270,15 @@ impl Installed {
         self.fitting().map(|config| Value::Object(config).to_string().into_bytes()).unwrap_or_default()
     }
 
+    /// Takes the secrets of its configuration out of something that it printed.
+    pub(super) fn mask(&self, text: &mut String) {
+        let secrets = self.config.iter().flatten().filter(|(name, _)| self.is_secret(name));
+        for secret in secrets.filter_map(|(_, value)| value.as_str()).filter(|secret| !secret.is_empty()) {
+            *text = text.replace(secret, MASK);
+            text.truncate(text.floor_char_boundary(limits::LINE_MAX));
+        }
+    }
+
     /// Its configuration without the secrets.
     #[must_use]
     pub fn shown_config(&self) -> Config {

@@ -31,9 +31,18 @@ impl BackEnd {
     }
 
     /// No question is asked twice, so each has an id of its own.
-    pub async fn ask(&self, event: Option<&'static str>, question: Value) -> Result<Bytes, Failure> {
+    fn new_id(&self) -> String {
         let number = self.questions.fetch_add(1, Ordering::Relaxed);
-        let id = call_id(Sha256::new_with_prefix(self.salt).chain_update(number.to_be_bytes()));
+        call_id(Sha256::new_with_prefix(self.salt).chain_update(number.to_be_bytes()))
+    }
+
+    fn failed(&self, failure: &Failure) -> HookAnswer {
+        let text = self.endpoint.explain(failure).into();
+        if failure.unavailable { HookAnswer::Unavailable(text) } else { HookAnswer::Failed(text) }
+    }
+
+    pub async fn ask(&self, event: Option<&'static str>, question: Value) -> Result<Bytes, Failure> {
+        let id = self.new_id();
         self.endpoint.call(Call { event, id, body: question.to_string().into_bytes(), wants_answer: true }).await
     }
 
@@ -83,10 +92,14 @@ impl Caller for BackEnd {
                     answer.and_then(questions::token_answer).map_err(|f| Failure { said: Bytes::new(), ..f })
                 }
             };
-            ended.unwrap_or_else(|failure| {
-                let text = self.endpoint.explain(&failure).into();
-                if failure.unavailable { HookAnswer::Unavailable(text) } else { HookAnswer::Failed(text) }
-            })
+            ended.unwrap_or_else(|failure| self.failed(&failure))
         })
+    }
+
+    fn test(self: Arc<Self>, event: &'static str) -> Option<Answering> {
+        let call = Call { event: Some(event), id: self.new_id(), body: b"[]".to_vec(), wants_answer: false };
+        Some(Box::pin(async move {
+            self.endpoint.call(call).await.map_or_else(|failure| self.failed(&failure), |_| HookAnswer::Accepted)
+        }))
     }
 }

@@ -32,3 +32,7 @@ pub const NICE: i32 = 10;
 pub const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after its first failure; each further one doubles it, up to `datasource.interval`.
 pub const SOURCE_PAUSE: Duration = Duration::from_millis(250);
+/// Calls to each receiver that operators can look back at.
+pub const CALLS_KEPT: usize = 20;
+/// For the answer to a test event.
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -15,6 +15,7 @@ mod settings;
 pub use address::{Address, masked};
 pub use bodies::Style;
 pub use poster::Poster;
+pub(super) use questions::{BEFORE_SEND, CHECK_TOKEN};
 pub use settings::{Role, Secret, Settings};
 
 use super::{Hub, Part};

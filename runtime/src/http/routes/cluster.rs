@@ -5,7 +5,8 @@ use super::super::clock_text::elapsed;
 use super::super::cluster::{About, Cluster, Enquiry, Packed};
 use super::super::metrics::Metric;
 use super::{
-    Addresses, Answer, Api, Failed, Members, Params, Table, answer, done, figures, hooks, node, plugins, search, trail,
+    Addresses, Answer, Api, Failed, Members, Params, Table, answer, calls, done, figures, hooks, inspect, node,
+    plugins, search, trail,
 };
 use crate::node::SLOTS;
 use axum::extract::State;
@@ -64,6 +65,10 @@ pub async fn answer_enquiry(api: &Api, cluster: &Cluster, question: &[u8]) -> By
                 yes(Packed::of(&super::backup::views(api)?.answer(request).await.map_err(Failed::new)?))
             }
             Enquiry::Hooks => yes(hooks::States::here(api).await?),
+            Enquiry::HookCalls => yes(calls::here(api)),
+            Enquiry::Inspect(slots, inspection) => yes(inspect::inspector(api)?.answer(slots, inspection).await?),
+            Enquiry::Slots => yes(inspect::inspector(api)?.slots().await?),
+            Enquiry::PluginFiles => yes(plugins::plugins(api)?.files()),
             Enquiry::Index(sent) => search::search(api)?.add_sent(sent).await.map(yes)?,
             Enquiry::Owed(to) => yes(search::search(api)?.owed_here(to).await?),
             Enquiry::Plugins(kind) => yes(plugins::rows(api, &kind)),

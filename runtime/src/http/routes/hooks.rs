@@ -4,6 +4,7 @@ use super::super::Enquiry;
 use super::super::clock_text::rfc3339;
 use super::super::metrics::Metric;
 use super::{Answer, Api, Failed, Members, Params, Table, answer, ask, unexpected};
+use crate::hooks::Hub;
 use axum::extract::State;
 use axum::http::Uri;
 use bytes::Bytes;
@@ -38,12 +39,13 @@ pub struct Hooks {
     /// What operators call a receiver.
     pub name: Box<dyn Fn(Receiver) -> String + Send + Sync>,
     pub body: Writer,
+    pub hub: Option<Arc<Hub>>,
 }
 
 impl Default for Hooks {
     /// There is nobody to ask.
     fn default() -> Self {
-        Self { shards: 0, slots: 0, name: Box::new(|_| String::new()), body: Box::new(|_| Ok(Vec::new())) }
+        Self { shards: 0, slots: 0, name: Box::new(|_| String::new()), body: Box::new(|_| Ok(Vec::new())), hub: None }
     }
 }
 

@@ -21,7 +21,7 @@ use wukong_proto::Text;
 /// Elements of a page when the caller gives no limit.
 const PAGE_DEFAULT: u32 = 100;
 /// Between type and id of a channel that pages go on behind.
-const TYPE_END: char = '-';
+pub(super) const TYPE_END: char = '-';
 
 pub(super) fn routes(table: Table) -> Table {
     table
@@ -32,7 +32,7 @@ pub(super) fn routes(table: Table) -> Table {
 }
 
 /// The channel of a query. The lists and flags of a person stand under their uid.
-fn named(p: &Params) -> Result<ChannelKey, Failed> {
+pub(super) fn named(p: &Params) -> Result<ChannelKey, Failed> {
     let (id, kind) = (p.needed("channel_id")?, p.needed("channel_type")?);
     match kind.parse() {
         Ok(kind) if kind > 0 => Ok(ChannelKey { id: Text::from(id), kind }),

@@ -2,6 +2,7 @@
 
 mod backup;
 mod bench;
+mod calls;
 mod channels;
 mod cluster;
 mod conversations;
@@ -10,6 +11,7 @@ mod events;
 mod figures;
 mod hooks;
 mod import;
+mod inspect;
 mod lookups;
 mod missing;
 mod node;
@@ -106,6 +108,8 @@ pub(super) fn table(api: &Api) -> Table {
         describe::routes,
         backup::routes,
         hooks::routes,
+        calls::routes,
+        inspect::routes,
         conversations::routes,
         plugins::routes,
         users::routes,

@@ -118,8 +118,8 @@ fn order(sort: &str) -> impl Fn(&Row, &Row) -> Ordering {
     }
 }
 
-/// The first rows in an order, of the users whose uid holds `uid`. Pages of the shards, so that none is kept from its messages.
-async fn rows(api: &Api, uid: &str, sort: &str, most: usize) -> Vec<Row> {
+/// The first rows in an order, of the users whose uid is `wanted`. Pages of the shards, so that none is kept from its messages.
+async fn rows(api: &Api, wanted: impl Fn(&str) -> bool, sort: &str, most: usize) -> Vec<Row> {
     let order = order(sort);
     let mut rows: Vec<Row> = Vec::new();
     for shard in 0.. {
@@ -131,9 +131,7 @@ async fn rows(api: &Api, uid: &str, sort: &str, most: usize) -> Vec<Row> {
                 return rows;
             };
             let Ok(Ok(page)) = tokio::time::timeout(SAMPLE, page).await else { break };
-            rows.extend(
-                page.rows.into_iter().filter(|s| s.figures.uid.contains(uid)).map(|sample| Row { shard, sample }),
-            );
+            rows.extend(page.rows.into_iter().filter(|s| wanted(&s.figures.uid)).map(|sample| Row { shard, sample }));
             if rows.len() > 2 * most {
                 rows.sort_unstable_by(&order);
                 rows.truncate(most);
@@ -223,7 +221,8 @@ pub(super) async fn connections(api: &Api, p: &Params) -> Result<Connections, Fa
     }
     let total = Totals::of(api).await.get("sockets");
     let now = now_ms();
-    let rows = rows(api, p.text("uid"), p.text("sort"), most).await;
+    let (uid, exact) = (p.text("uid"), p.text("exact") == "1");
+    let rows = rows(api, |has| if exact { has == uid } else { has.contains(uid) }, p.text("sort"), most).await;
     let leaders = leaders(api).await.unwrap_or_default();
     let shown = rows.iter().skip(offset).map(|row| answer::element(&conn(row, api.node_id, &leaders, now)));
     let connections = shown.collect::<Result<_, _>>()?;
@@ -252,8 +251,8 @@ async fn end(api: &Api, body: &[u8], kick: bool) -> Answer {
 
 /// The same of a connection of this node.
 pub(super) async fn end_here(api: &Api, uid: &str, id: i64, kick: bool) -> Result<(), Failed> {
-    let rows = rows(api, uid, "id", ROWS_MAX).await;
-    let found = rows.iter().find(|row| i64::try_from(row.id()) == Ok(id) && row.sample.figures.uid.as_str() == uid);
+    let rows = rows(api, |has| has == uid, "id", ROWS_MAX).await;
+    let found = rows.iter().find(|row| i64::try_from(row.id()) == Ok(id));
     if let Some(row) = found {
         done(api, ApiRequest::EndConn { conn: row.conn(), kick }).await?;
     }
@@ -315,8 +314,8 @@ pub(super) async fn figures(api: &Api, p: &Params) -> Value {
         "tcp_addr": api.addresses.tcp_addr,
         "ws_addr": api.addresses.ws_addr,
         "wss_addr": api.addresses.wss_addr,
-        "manager_addr": "",
-        "manager_on": 0,
+        "manager_addr": api.manager_addr.map(|addr| addr.to_string()).unwrap_or_default(),
+        "manager_on": u8::from(api.manager_addr.is_some()),
         "manager_uid": api.settings.manager_uid,
         "manager_token_on": u8::from(api.manager_token.is_some()),
         "api_url": "",
@@ -330,7 +329,7 @@ pub(super) async fn figures(api: &Api, p: &Params) -> Value {
             0 => ROWS_DEFAULT,
             n => n.min(ROWS_MAX),
         };
-        let (rows, now) = (rows(api, "", p.text("sort"), most).await, now_ms());
+        let (rows, now) = (rows(api, |_| true, p.text("sort"), most).await, now_ms());
         let leaders = leaders(api).await.unwrap_or_default();
         all["conns"] = rows.iter().map(|row| conn(row, api.node_id, &leaders, now)).collect();
     }

@@ -26,6 +26,7 @@ pub(super) fn routes(table: Table) -> Table {
         .get("/plugins", list)
         .any("/plugins/{*path}", route)
         .post("/pluginconfig/{plugin}", configure)
+        .get("/plugin/files", files)
         .get("/plugin/bind", bindings)
         .post("/plugin/bind", bind)
         .post("/plugin/unbind", unbind)
@@ -47,6 +48,14 @@ async fn list(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
     Ok(answer::raw(&match other(&api, p.number("node_id"))? {
         Some((cluster, node)) => cluster.ask(node, &Enquiry::Plugins(p.text("type").to_owned())).await?,
         None => rows(&api, p.text("type")),
+    }))
+}
+
+/// GET /plugin/files
+async fn files(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
+    Ok(answer::raw(&match other(&api, Params::of(&uri).number("node_id"))? {
+        Some((cluster, node)) => cluster.ask(node, &Enquiry::PluginFiles).await?,
+        None => api.plugins.as_ref().map(|plugins| plugins.files()).unwrap_or_default(),
     }))
 }
 

@@ -1,0 +1,36 @@
+//! What is stored about one person, as the API shows it.
+
+use super::{Read, decode, row, rows};
+use serde_json::{Value, json};
+use wukong_core::ids::{ChannelKey, SlotId};
+use wukong_core::store::lists::{ChannelRecord, List};
+use wukong_core::store::rows::{Device, Membership};
+use wukong_core::store::{Family, Snapshot, keys};
+
+/// No part of a token leaves this function.
+pub fn devices(store: &dyn Snapshot, slot: SlotId, uid: &str) -> Read<Value> {
+    let all = rows(store, Family::Meta, keys::devices_range(slot, uid), 1 << u8::BITS)?;
+    let shown = all.iter().map(|(key, value)| {
+        let device: Device = decode(value)?;
+        Ok(json!({"device_flag": key.last(), "device_level": device.level, "has_token": !device.token.is_empty()}))
+    });
+    shown.collect()
+}
+
+/// Null for somebody who was never in the channel.
+pub fn position(store: &dyn Snapshot, slot: SlotId, uid: &str, channel: &ChannelKey) -> Read<Value> {
+    let found = row::<Membership>(store, Family::Meta, &keys::membership(slot, uid, channel))?;
+    Ok(found.map_or(
+        Value::Null,
+        |m| json!({"live": m.live, "join_seq": m.join_seq, "read_seq": m.read_seq, "deleted_to": m.deleted_to}),
+    ))
+}
+
+pub fn lists(store: &dyn Snapshot, slot: SlotId, uid: &str, channel: &ChannelKey) -> Read<Value> {
+    let record = row::<ChannelRecord>(store, Family::Meta, &keys::record(slot, channel))?.unwrap_or_default();
+    let on = |list| {
+        let key = keys::listed(slot, channel, list, record.list(list).generation, uid);
+        store.get(Family::Meta, &key).map(|found| found.is_some())
+    };
+    Ok(json!({"subscriber": on(List::Members)?, "blacklisted": on(List::Denied)?, "whitelisted": on(List::Allowed)?}))
+}

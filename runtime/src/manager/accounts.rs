@@ -1,0 +1,116 @@
+//! Who may sign in, and which routes of the API they reach (http-api 15.2, 15.3).
+
+use axum::http::Method;
+use sha2::{Digest, Sha256};
+use std::fmt;
+use std::str::FromStr;
+use subtle::ConstantTimeEq;
+
+const EVERYTHING: &str = "*:*";
+
+/// The GETs that are passed on. A plugin's own routes are not among them: a page that it serves would run as the console.
+const READS: &[&str] = &[
+    "/channel/blacklist",
+    "/channel/info",
+    "/channel/max_message_seq",
+    "/channel/subscribers",
+    "/channel/whitelist",
+    "/channels",
+    "/cluster/slots",
+    "/cluster/status",
+    "/connz",
+    "/figures",
+    "/figures/history",
+    "/hooks",
+    "/hooks/calls",
+    "/hooks/letter",
+    "/hooks/letters",
+    "/message/locate",
+    "/metrics",
+    "/plugin/files",
+    "/plugins",
+    "/readyz",
+    "/trail",
+    "/user/channels",
+    "/user/devices",
+    "/user/membership",
+    "/users",
+    "/varz",
+    "/varz/setting",
+];
+
+/// What a route of the API asks of an account.
+#[derive(Clone, Copy)]
+pub enum Need {
+    Login,
+    /// The action `w` on this resource.
+    Write(&'static str),
+}
+
+impl Need {
+    /// `None`: the console's port does not serve this route.
+    pub fn of(method: &Method, path: &str) -> Option<Self> {
+        if method != Method::POST {
+            return (method == Method::GET && READS.contains(&path)).then_some(Self::Login);
+        }
+        match path {
+            "/channel/messagesync" | "/messages" | "/user/onlinestatus" => Some(Self::Login),
+            "/cluster/transfer" => Some(Self::Write("slotMigrate")),
+            "/hooks/test" | "/hooks/retry" | "/hooks/drop" => Some(Self::Write("hooks")),
+            _ => path.starts_with("/pluginconfig/").then_some(Self::Write("pluginConfigUpdate")),
+        }
+    }
+}
+
+/// An entry of `auth.users`.
+#[derive(Clone)]
+pub struct Account {
+    pub(super) name: String,
+    /// SHA-256, so that comparing takes the same time for passwords of any length.
+    pub(super) password: [u8; 32],
+    /// `resource:actions`, with commas between them.
+    pub(super) permissions: String,
+}
+
+impl Account {
+    /// One that may do everything.
+    pub(super) fn almighty(name: &str, password: &str) -> Self {
+        Self { name: name.to_owned(), password: Sha256::digest(password).into(), permissions: EVERYTHING.to_owned() }
+    }
+
+    pub(super) fn has_password(&self, password: &[u8]) -> bool {
+        self.password[..].ct_eq(&Sha256::digest(password)).into()
+    }
+
+    pub(super) fn may_write(&self, resource: &str) -> bool {
+        let mut granted = self.permissions.split(',').filter_map(|grant| grant.split_once(':'));
+        granted.any(|(on, actions)| (on == "*" || on == resource) && actions.contains(['w', '*']))
+    }
+}
+
+impl FromStr for Account {
+    /// It never repeats the text, which holds a password.
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const FORM: &str =
+            "write name:password:* for somebody who may do everything, or name:password:[*:r] for a reader";
+        let (login, permissions) = match text.strip_suffix(":*") {
+            Some(login) => (login, EVERYTHING),
+            None => text.strip_suffix(']').and_then(|rest| rest.rsplit_once(":[")).ok_or(FORM)?,
+        };
+        let (name, password) = login.split_once(':').ok_or(FORM)?;
+        let is_grant = |grant: &str| grant.split_once(':').is_some_and(|(_, to)| to.chars().all(|c| "rw*".contains(c)));
+        if name.trim().is_empty() || password.trim().is_empty() || !permissions.split(',').all(is_grant) {
+            return Err(FORM);
+        }
+        Ok(Self { permissions: permissions.replace(' ', ""), ..Self::almighty(name, password) })
+    }
+}
+
+impl fmt::Debug for Account {
+    /// Without the password.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Account").field("name", &self.name).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,39 @@
+//! The console's part in the start of a node.
+
+use super::NodeConfig;
+use super::start::StartError;
+use crate::manager::{DEFAULT_ADDR, Manager};
+use crate::reactor::listen::bind;
+use crate::tls::{Credentials, Site, Tls};
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+
+/// A console that listens, and is not served yet.
+pub(super) struct Console {
+    pub listener: TcpListener,
+    pub addr: SocketAddr,
+    pub tls: Option<Arc<Credentials>>,
+    pub manager: Manager,
+}
+
+impl Console {
+    /// `None`: it is off, or another program has the default port, which keeps no second server on a machine from starting.
+    pub fn open(config: &NodeConfig, tls: &Tls) -> Result<Option<Self>, StartError> {
+        let Some(options) = &config.manager else { return Ok(None) };
+        let addr = options.addr.unwrap_or(DEFAULT_ADDR);
+        let (mut listeners, addr) = match bind::listeners(addr, 1) {
+            Ok(bound) => bound,
+            Err(_) if options.addr.is_none() => return Ok(None),
+            Err(error) => {
+                return Err(StartError::Listen { what: "the console", option: "--manager-addr", addr, error });
+            }
+        };
+        let manager = Manager::open(options, &config.data_dir, &config.manager_uid, config.manager_token.as_deref());
+        Ok(Some(Self {
+            listener: listeners.remove(0),
+            addr,
+            tls: tls.https(Site::Manager),
+            manager: manager.map_err(StartError::Console)?,
+        }))
+    }
+}

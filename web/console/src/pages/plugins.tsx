@@ -1,0 +1,161 @@
+// The plugins of one node: whether each runs or why not, what it printed, and its configuration.
+
+import { useState } from "preact/hooks";
+import { LIVE_MS, get, post, useLoad } from "../api";
+import { number, time } from "../format";
+import { t } from "../i18n";
+import { type Routed, go } from "../route";
+import { Action, Badge, Card, Facts, Heading, Loaded, NodeChoice, Note } from "../ui";
+
+type Config = Record<string, string | number | boolean | null>;
+interface Field {
+  name: string;
+  type: string;
+  label: string;
+}
+interface Plugin {
+  node_id: number;
+  no: string;
+  name?: string;
+  status: number;
+  version?: string;
+  methods?: string[];
+  config?: Config;
+  config_template?: { fields: Field[] };
+}
+interface PluginFile {
+  name: string;
+  running: boolean;
+  last_error: string;
+  starts: number;
+  output: { at_ms: number; text: string }[];
+}
+
+const RUNNING = 1;
+
+/** A secret comes as a mask, and the server keeps the secret when it gets the mask back. */
+function Form({
+  plugin: { no, node_id, config: stored, config_template },
+  reload,
+}: {
+  plugin: Plugin;
+  reload(): void;
+}) {
+  const [edits, setEdits] = useState<Config>({});
+  const fields = config_template?.fields ?? [];
+  const values = { ...stored, ...edits };
+  async function save() {
+    const typed = ({ name, type }: Field) =>
+      type !== "number" ? values[name] : (values[name] ?? "") === "" ? null : Number(values[name]);
+    await post(`/pluginconfig/${encodeURIComponent(no)}`, {
+      node_id,
+      config: Object.fromEntries(fields.map((f) => [f.name, typed(f)])),
+    });
+    reload();
+    return t("Saved");
+  }
+  function input({ name, type }: Field) {
+    if (type === "bool")
+      return (
+        <input
+          type="checkbox"
+          checked={!!values[name]}
+          onChange={(e) => setEdits({ ...edits, [name]: e.currentTarget.checked })}
+        />
+      );
+    const text = {
+      value: String(values[name] ?? ""),
+      onInput: (e: Event) => setEdits({ ...edits, [name]: (e.target as HTMLInputElement).value }),
+    };
+    if (type === "secret") return <input type="password" autocomplete="new-password" {...text} />;
+    return type === "number" ? <input type="number" step="any" {...text} /> : <input {...text} />;
+  }
+  if (!fields.length) return null;
+  return (
+    <>
+      {fields.map((field) => (
+        <label>
+          {field.label || field.name} {input(field)}
+        </label>
+      ))}
+      <Action resource="pluginConfigUpdate" run={save}>
+        {t("Save")}
+      </Action>
+    </>
+  );
+}
+
+/** One that was started by hand has no file, and a file that fails at once never became a plugin. */
+function Entry({ plugin, file, reload }: { plugin?: Plugin; file?: PluginFile; reload(): void }) {
+  const state =
+    plugin?.status === RUNNING ? (
+      <Badge tone="good">{t("running")}</Badge>
+    ) : file?.running ? (
+      <Badge tone="warn">{t("starting")}</Badge>
+    ) : (
+      <Badge tone="bad">{t("not running")}</Badge>
+    );
+  const facts: [string, string | undefined][] = [
+    [t("File"), file?.name],
+    [t("Version"), plugin?.version],
+    [t("Methods"), plugin?.methods?.join(", ")],
+    [t("Starts"), file && number(file.starts)],
+    [t("Last error"), file?.last_error],
+  ];
+  return (
+    <Card title={plugin?.no ?? file!.name} tools={state}>
+      <div class="columns">
+        <div>
+          <Facts of={facts.filter(([, value]) => value)} />
+          {plugin && <Form plugin={plugin} reload={reload} />}
+        </div>
+        {file?.output.length ? (
+          <pre class="output" tabIndex={0}>
+            {file.output.map((line) => `${time(line.at_ms)}  ${line.text}`).join("\n")}
+          </pre>
+        ) : (
+          <Note>{t("No output.")}</Note>
+        )}
+      </div>
+    </Card>
+  );
+}
+
+export function Plugins({ query: { node_id } }: Routed) {
+  const loading = useLoad(
+    () => Promise.all([get<Plugin[]>("/plugins", { node_id }), get<PluginFile[]>("/plugin/files", { node_id })]),
+    [node_id],
+    LIVE_MS,
+  );
+  return (
+    <>
+      <Heading title={t("Plugins")}>
+        <NodeChoice value={node_id} unchosen={t("This node")} onChoose={(node_id) => go("plugins", { node_id })} />
+      </Heading>
+      <Loaded from={loading}>
+        {([plugins, files]) => (
+          <>
+            {plugins.map((plugin) => (
+              <Entry
+                key={plugin.no}
+                plugin={plugin}
+                file={files.find(({ name }) => name === plugin.name)}
+                reload={loading.reload}
+              />
+            ))}
+            {files
+              .filter((file) => !plugins.some(({ name }) => name === file.name))
+              .map((file) => (
+                <Entry key={file.name} file={file} reload={loading.reload} />
+              ))}
+          </>
+        )}
+      </Loaded>
+      <Note>
+        {t(
+          "A plugin is an executable file whose name ends with .wkp, in the directory plugin.dir. It is started by itself.",
+        )}
+      </Note>
+    </>
+  );
+}

@@ -1,0 +1,293 @@
+// The parts that pages are made of. Pico styles the elements; style.css adds the few classes.
+
+import { type ComponentChildren as Children, createContext } from "preact";
+import { useContext, useLayoutEffect, useState } from "preact/hooks";
+import { type Loading, type Query, useGet } from "./api";
+import { channelName, personName } from "./format";
+import { t } from "./i18n";
+import { type Channel, type ClusterStatus, type Flags, type Page, SYSTEM, named } from "./model";
+import { href } from "./route";
+
+export const PAGE_ROWS = 25;
+export type Tone = "good" | "warn" | "bad" | "plain";
+
+/** Those of the session, as `resource:actions,...`. */
+export const Permissions = createContext("");
+
+export function Heading({ title, children }: { title: string; children?: Children }) {
+  useLayoutEffect(() => void (document.title = `${title} · WuKongIM`), [title]);
+  return (
+    <div class="heading">
+      <h1>{title}</h1>
+      {children}
+    </div>
+  );
+}
+
+export function Card({ title, tools, children }: { title: string; tools?: Children; children: Children }) {
+  return (
+    <article aria-label={title}>
+      <div class="heading">
+        <h2>{title}</h2>
+        {tools}
+      </div>
+      {children}
+    </article>
+  );
+}
+
+export const Badge = ({ tone = "plain", children }: { tone?: Tone; children: Children }) => (
+  <span class={`badge ${tone}`}>{children}</span>
+);
+export const Note = ({ children }: { children: Children }) => <p class="note">{children}</p>;
+export const Banner = ({ tone, children }: { tone: Tone; children: Children }) => (
+  <div class={`banner ${tone}`} role="status">
+    {children}
+  </div>
+);
+export const PersonLink = ({ uid }: { uid: string }) =>
+  uid && uid !== SYSTEM ? <a href={href("person", { uid })}>{uid}</a> : <>{personName(uid)}</>;
+export const ChannelLink = ({ channel }: { channel: Channel }) => (
+  <a href={href("channel", named(channel))}>{channelName(channel)}</a>
+);
+export const MessageLink = ({ id, uid }: { id: string; uid?: string }) => (
+  <a href={href("message", { id, uid })}>{id}</a>
+);
+
+export function FlagBadges({ of }: { of: Flags }) {
+  const set = [
+    of.ban && t("banned"),
+    of.disband && t("disbanded"),
+    of.send_ban && t("sending banned"),
+    of.whitelist_only && t("allow list only"),
+  ];
+  return (
+    <>
+      {set.filter(Boolean).map((name) => (
+        <Badge tone="warn">{name}</Badge>
+      ))}
+    </>
+  );
+}
+
+/** Shows what was loaded, or why it was not. */
+export function Loaded<T>({ from, children }: { from: Loading<T>; children: (data: T) => Children }) {
+  if (from.error) {
+    return (
+      <div class="banner bad" role="alert">
+        {from.error.message}{" "}
+        <button class="outline" onClick={from.reload}>
+          {t("Try again")}
+        </button>
+      </div>
+    );
+  }
+  return from.data === undefined ? (
+    <p class="note" aria-busy="true">
+      {t("Loading")}
+    </p>
+  ) : (
+    <>{children(from.data)}</>
+  );
+}
+
+export type Column<T> = [title: string, cell: (row: T) => Children, align?: "right"];
+
+export function Table<T>({
+  rows,
+  columns,
+  empty,
+  rowKey,
+}: {
+  rows: T[];
+  columns: Column<T>[];
+  empty?: string;
+  rowKey?: (row: T) => string | number;
+}) {
+  if (!rows.length) return <Note>{empty ?? t("None.")}</Note>;
+  // It takes the focus so that the arrow keys can scroll it.
+  return (
+    <div class="scroll" tabIndex={0}>
+      <table>
+        <thead>
+          <tr>
+            {columns.map(([title, , align]) => (
+              <th scope="col" class={align}>
+                {title}
+              </th>
+            ))}
+          </tr>
+        </thead>
+        <tbody>
+          {rows.map((row) => (
+            <tr key={rowKey?.(row)}>
+              {columns.map(([, cell, align]) => (
+                <td class={align}>{cell(row)}</td>
+              ))}
+            </tr>
+          ))}
+        </tbody>
+      </table>
+    </div>
+  );
+}
+
+export const Facts = ({ of }: { of: [string, Children][] }) => (
+  <dl>
+    {of.map(([name, value]) => (
+      <div>
+        <dt>{name}</dt>
+        <dd>{value}</dd>
+      </div>
+    ))}
+  </dl>
+);
+
+/** Unlike a disabled button, one without `onClick` keeps the focus. */
+export const Step = ({ onClick, children }: { onClick?: () => void; children: Children }) => (
+  <button class="outline" aria-disabled={!onClick} onClick={onClick}>
+    {children}
+  </button>
+);
+
+interface PagedProps<T> {
+  path: string;
+  query?: Query;
+  everyMs?: number;
+  children: (items: T[], reload: () => void) => Children;
+}
+
+/** A route that answers page by page. Another query begins at the first page. */
+export const Paged = <T,>(props: PagedProps<T>) => <Pages key={JSON.stringify([props.path, props.query])} {...props} />;
+
+function Pages<T>({ path, query, everyMs, children }: PagedProps<T>) {
+  const [cursors, setCursors] = useState<string[]>([]);
+  const page = useGet<Page<T>>(path, { limit: PAGE_ROWS, ...query, after: cursors.at(-1) }, everyMs);
+  const next = page.data?.next;
+  return (
+    <>
+      <Loaded from={page}>{({ items }) => children(items, page.reload)}</Loaded>
+      {(next || cursors.length > 0) && (
+        <div class="pager">
+          <Step onClick={cursors.length ? () => setCursors(cursors.slice(0, -1)) : undefined}>{t("Previous")}</Step>
+          <span aria-live="polite">{t("Page {0}", cursors.length + 1)}</span>
+          <Step onClick={next ? () => setCursors([...cursors, next]) : undefined}>{t("Next")}</Step>
+        </div>
+      )}
+    </>
+  );
+}
+
+/** One field and its button. */
+export function Ask({
+  label,
+  button,
+  value = "",
+  id,
+  onAsk,
+}: {
+  label: string;
+  button: string;
+  value?: string;
+  id?: string;
+  onAsk(text: string): void;
+}) {
+  const [text, setText] = useState(value);
+  useLayoutEffect(() => setText(value), [value]);
+  return (
+    <form
+      class="ask"
+      onSubmit={(event) => {
+        event.preventDefault();
+        onAsk(text.trim());
+      }}
+    >
+      <input
+        id={id}
+        aria-label={label}
+        placeholder={label}
+        value={text}
+        autocapitalize="off"
+        spellcheck={false}
+        onInput={(e) => setText(e.currentTarget.value)}
+      />
+      <button>{button}</button>
+    </form>
+  );
+}
+
+export function Choice({
+  label,
+  value,
+  options,
+  onChoose,
+}: {
+  label: string;
+  value: string;
+  options: [string | number, string][];
+  onChoose(value: string): void;
+}) {
+  return (
+    <select aria-label={label} value={value} onChange={(e) => onChoose(e.currentTarget.value)}>
+      {options.map(([value, text]) => (
+        <option value={value}>{text}</option>
+      ))}
+    </select>
+  );
+}
+
+/** Nothing for a node that is alone. `unchosen` says what is shown while no node is chosen. */
+export function NodeChoice({
+  value = "",
+  unchosen,
+  onChoose,
+}: {
+  value?: string;
+  unchosen: string;
+  onChoose(node: string): void;
+}) {
+  const nodes = useGet<ClusterStatus>("/cluster/status").data?.nodes ?? [];
+  const options = nodes.map(({ id }): [number, string] => [id, t("Node {0}", id)]);
+  return nodes.length > 1 ? (
+    <Choice label={t("Node")} value={value} options={[["", unchosen], ...options]} onChoose={onChoose} />
+  ) : null;
+}
+
+/** A button that changes something, with what came of it. An account that may not write `resource` does not see it. */
+export function Action({
+  resource,
+  confirm,
+  run,
+  children,
+}: {
+  resource: string;
+  confirm?: string;
+  run(): Promise<string | void>;
+  children: Children;
+}) {
+  const [state, setState] = useState<{ busy?: boolean; said?: string | void; failed?: boolean }>({});
+  const grants = useContext(Permissions)
+    .split(",")
+    .map((grant) => grant.split(":"));
+  if (!grants.some(([on, actions]) => [resource, "*"].includes(on) && /[w*]/.test(actions))) return null;
+  async function act() {
+    if (state.busy || (confirm && !window.confirm(confirm))) return;
+    setState({ busy: true });
+    setState(
+      await run().then(
+        (said) => ({ said }),
+        (error) => ({ said: error.message, failed: true }),
+      ),
+    );
+  }
+  return (
+    <span class="action">
+      <button class="outline" aria-busy={state.busy} onClick={act}>
+        {children}
+      </button>
+      <span aria-live="polite">
+        {state.said ? <Badge tone={state.failed ? "bad" : "good"}>{state.said}</Badge> : null}
+      </span>
+    </span>
+  );
+}
