@@ -182,7 +182,7 @@ pub const ROUTES: &[Line] = &[
 ];
 
 pub const ANY_NODE: &str = "any_node::all_nodes_answer_alike_also_when_one_is_dead";
-const NO_MANAGER: &str = "there is no manager port yet";
+const NO_MANAGER: &str = "our console has routes of its own";
 
 /// The other routes, and what version 3 added.
 pub const OTHERS: &[Line] = &[
@@ -237,7 +237,12 @@ pub const OTHERS: &[Line] = &[
     ),
     line("13.6", "POST /plugins/wk.plugin.search/search", Missing("built-in search is always on behalf of a user"), ""),
     line("14", "/stress", Missing("/bench/v1 is there instead"), ""),
-    line("15", "POST /manager/login", Missing(NO_MANAGER), ""),
+    line(
+        "15",
+        "POST /manager/login",
+        Better("16"),
+        "tests/console/access.rs::sessions_have_the_rights_of_their_account_and_end",
+    ),
     line("16", "/cluster", Missing(NO_MANAGER), ""),
     line("17", "Routes of older versions", Missing("not built"), ""),
     line(
@@ -320,7 +325,12 @@ pub const CHECKLIST: &[Line] = &[
         Same,
         "node::what_is_not_served_is_404_in_text node::cors_and_preflight",
     ),
-    line("13", "Manager: login, permissions, console pages", Missing("there is no manager port yet (P1)"), ""),
+    line(
+        "13",
+        "Manager: login, permissions, console pages",
+        Missing("login and permissions are there, but not the routes of the reference's console"),
+        "",
+    ),
     line("14", "/health, /healthz, /readyz, /metrics", Same, "node::probes_and_metrics"),
 ];
 
@@ -404,11 +414,21 @@ pub const DEFECTS: &[Line] = &[
     line(
         "16",
         "The login of the manager protected too little",
-        Missing("there is no manager port yet, and no JWT"),
-        "",
+        Better(""),
+        "tests/console/access.rs::sessions_have_the_rights_of_their_account_and_end",
     ),
-    line("17", "Figures of the server were shown without a login", Missing("there is no manager port yet"), ""),
-    line("18", "Device tokens were shown", Missing("the route does not exist yet"), ""),
+    line(
+        "17",
+        "Figures of the server were shown without a login",
+        Better(""),
+        "tests/console/access.rs::sessions_have_the_rights_of_their_account_and_end",
+    ),
+    line(
+        "18",
+        "Device tokens were shown",
+        Better(""),
+        "tests/console/routes.rs::one_node_lists_and_finds_everything_and_tells_no_token",
+    ),
     line(
         "19",
         "Two people could have two chats instead of one",

@@ -56,6 +56,15 @@ fn fill(api: &Api) -> String {
     post("/channel/blacklist_add", json!({"channel_id": "u2", "channel_type": 1, "uids": ["u3"]}));
     api.set_token("u1", "a secret token", 1);
     api.set_token("loner", "a secret token", 0);
+    // None of these messages may be found. The names stay in the store, and the lists do not hide that.
+    send("g8", 2, "twice");
+    post("/message/delete", json!({"channel_id": "g8", "channel_type": 2, "message_seqs": [1]}));
+    post("/channel", json!({"channel_id": "gone", "channel_type": 2, "subscribers": ["u1", "eve"]}));
+    send("gone", 2, "twice");
+    send("eve", 1, "twice");
+    post("/user/erase", json!({"uid": "eve"}));
+    post("/channel/erase", json!({"channel_id": "gone", "channel_type": 2}));
+
     send("u1", 1, "twice");
     send("g7", 2, "twice");
     post("/conversations/clearUnread", json!({"uid": "u7", "channel_id": "g7", "channel_type": 2}));
@@ -66,7 +75,8 @@ fn check(api: &Api, id: &str) {
     let numbered = |letter| (0..GROUPS).map(|n| format!("{letter}{n}")).collect::<Vec<_>>();
     let (mut channels, mut users) = (numbered('g'), numbered('u'));
     channels.insert(7, "g7".into());
-    channels.push("u1@u1".into());
+    channels.extend(["gone", "u1@u1", "eve@u1"].map(String::from));
+    users.insert(10, "eve".into());
     users.push("loner".into());
     for limit in [4, 100] {
         becomes(&json!(channels), || all(api, &format!("/channels?limit={limit}"), "channel_id"));

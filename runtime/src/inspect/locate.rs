@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use wukong_core::error::StoreFault;
 use wukong_core::ids::{ChannelNo, SlotId};
 use wukong_core::store::keys::{self, table};
+use wukong_core::store::retention::Deletions;
 use wukong_core::store::rows::{ChannelHead, DedupRow, Place};
 use wukong_core::store::{Family, Snapshot};
 
@@ -61,7 +62,13 @@ impl Search<'_> {
                 break;
             }
             self.channels_left -= 1;
-            for (seq, id) in hits(decode::<ChannelHead>(&head)?.channel_no)? {
+            let head: ChannelHead = decode(&head)?;
+            for (seq, id) in hits(head.channel_no)? {
+                // The rows of a deleted message stay until it is pruned.
+                let deleted = row::<Deletions>(self.store, Family::Meta, &keys::deletions(slot, head.generation))?;
+                if deleted.is_some_and(|deleted| deleted.seqs.contains(seq)) {
+                    continue;
+                }
                 if self.found.items.len() == FOUND_MAX {
                     (self.found.complete, self.channels_left) = (false, 0);
                     break;
