@@ -50,6 +50,7 @@ impl Surroundings {
 
     fn options(&self) -> Options {
         with_console()
+            .arg("--token-auth")
             .env("WK_HISTORY_INTERVAL", "1s")
             .env("WK_PLUGIN_DIR", self.plugins.path())
             .env("WK_PLUGIN_FAILOPEN", "wk.plugin.example")

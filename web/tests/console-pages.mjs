@@ -61,7 +61,7 @@ async function delivery(page, { lunch }) {
   await find(lunch);
   await explain("bob", "bob got it: App bob-phone acknowledged it");
   await explain("dave", "App dave-phone has not acknowledged it");
-  await explain("erin", "erin joined after this message");
+  await explain("erin", "erin was put on the list of members after this message");
   await explain("mallory", "mallory is not a member");
   await explain("carol", "carol was offline");
   await sees(card(page, "Recipient"), "webhook accepted it");
@@ -162,7 +162,7 @@ async function cluster(page) {
 
 await browse(async (open) => {
   const cast = await world();
-  const page = await open(url, { viewport: { width: 1280, height: 860 } });
+  const page = await open(url, { viewport: { width: 1280, height: 920 } });
   const [called, answers] = [new Set(), []];
   page.on("response", (response) => {
     if (response.request().resourceType() !== "fetch") return;
@@ -180,5 +180,6 @@ await browse(async (open) => {
     ["/manager/session"],
     "it calls only documented routes",
   );
-  assert.ok(answers.length > 50 && !answers.join().includes(TOKEN), "no secret reaches the browser");
+  assert.ok(answers.length > 50, `only ${answers.length} answers were looked at`);
+  assert.ok(!answers.join().includes(TOKEN), "no secret reaches the browser");
 });

@@ -43,6 +43,7 @@ await browse(async (open) => {
 
   await page.setViewportSize({ width: 375, height: 800 });
   for (const [place, shown, name] of [
+    ["start?seconds=120", "发送者不是成员", "console-phone"],
     ["search", "这个人为什么没收到这条消息？"],
     [`message?id=${lunch}&uid=carol`, "不在线，因此没有推送", "console-phone-delivery"],
     ["cluster", "就绪节点：1 / 1。"],
@@ -53,7 +54,6 @@ await browse(async (open) => {
     ["messages?uid=bob&channel_id=bob@alice&channel_type=1", "不客气"],
     ["hooks", "msg.offline"],
     ["plugins", "运行中"],
-    ["start?seconds=120", "发送者不是成员", "console-phone"],
   ]) {
     await page.goto(`${url}#/${place}`);
     await sees(page, shown);
@@ -64,6 +64,8 @@ await browse(async (open) => {
     if (name) await picture(page, name);
   }
 
+  await page.goto(`${url}#/start`);
+  await page.locator(".tiles").waitFor();
   await page.context().setOffline(true);
   await sees(page, "服务器没有响应。");
   await page.locator(".tiles").waitFor({ state: "detached" });

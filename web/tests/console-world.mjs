@@ -45,7 +45,7 @@ export const row = (within, name) => within.getByRole("row", { name }).first();
 /** A client that speaks JSON-RPC over TCP. No text here holds a brace, so documents end where their braces do. */
 async function client(uid, node, { acknowledges = true } = {}) {
   const [host, port] = given.nodes[node % given.nodes.length].tcp.split(":");
-  const socket = connect(port, host).setEncoding("utf8").setNoDelay().unref();
+  const socket = connect(port, host).setEncoding("utf8").setNoDelay().setMaxListeners(100).unref();
   const write = (document) => socket.write(JSON.stringify({ jsonrpc: "2.0", ...document }));
   let [document, depth, asked] = ["", 0, 0];
   socket.on("data", (chunk) => {
@@ -92,7 +92,7 @@ async function backEnd() {
 export async function world() {
   const told = await backEnd();
   await Promise.all(
-    ["alice", "bob", "carol", "dave"].map((uid) =>
+    ["alice", "bob", "carol", "dave", "mallory"].map((uid) =>
       api("/user/token", { uid, token: TOKEN, device_flag: 0, device_level: 1 }),
     ),
   );
@@ -116,6 +116,7 @@ export async function world() {
   await bob("team", MARKUP);
   await api("/conversations/clearUnread", { ...TEAM, uid: "carol" });
   const lunch = (await alice("team", "Lunch at one, at the noodle place?", "lunch-1")).messageId;
+  const lunchAt = Date.now();
   await api("/message/send", {
     ...TEAM,
     from_uid: "alice",
@@ -124,6 +125,7 @@ export async function world() {
     payload: payload("Who buys Carol's present?"),
   });
   assert.equal((await mallory("team", "Cheap watches", "spam-1")).code, 3);
+  await until("a later millisecond", () => Date.now() > lunchAt);
   await api("/channel/subscriber_add", { ...TEAM, subscribers: ["erin"] });
   await Promise.all(Array.from({ length: 22 }, (_, n) => alice("bob", `Build ${n + 1} has passed.`)));
   for (const [hers, his] of [
@@ -136,7 +138,7 @@ export async function world() {
   }
   await until(
     "the lists",
-    async () => (await api("/users")).items.length === 35 && (await api("/channels")).items.length === 32,
+    async () => (await api("/users")).items.length === 36 && (await api("/channels")).items.length === 32,
   );
   return { told, alice, bob, mallory, lunch };
 }

@@ -3,7 +3,7 @@
 use super::{Read, decode, row, rows};
 use serde_json::{Value, json};
 use wukong_core::ids::{ChannelKey, SlotId};
-use wukong_core::store::lists::{ChannelRecord, List};
+use wukong_core::store::lists::{ChannelRecord, List, Listed};
 use wukong_core::store::rows::{Device, Membership};
 use wukong_core::store::{Family, Snapshot, keys};
 
@@ -20,17 +20,18 @@ pub fn devices(store: &dyn Snapshot, slot: SlotId, uid: &str) -> Read<Value> {
 /// Null for somebody who was never in the channel.
 pub fn position(store: &dyn Snapshot, slot: SlotId, uid: &str, channel: &ChannelKey) -> Read<Value> {
     let found = row::<Membership>(store, Family::Meta, &keys::membership(slot, uid, channel))?;
-    Ok(found.map_or(
-        Value::Null,
-        |m| json!({"live": m.live, "join_seq": m.join_seq, "read_seq": m.read_seq, "deleted_to": m.deleted_to}),
-    ))
+    Ok(found.map_or(Value::Null, |m| json!({"live": m.live, "read_seq": m.read_seq, "deleted_to": m.deleted_to})))
 }
 
 pub fn lists(store: &dyn Snapshot, slot: SlotId, uid: &str, channel: &ChannelKey) -> Read<Value> {
     let record = row::<ChannelRecord>(store, Family::Meta, &keys::record(slot, channel))?.unwrap_or_default();
     let on = |list| {
         let key = keys::listed(slot, channel, list, record.list(list).generation, uid);
-        store.get(Family::Meta, &key).map(|found| found.is_some())
+        row::<Listed>(store, Family::Meta, &key)
     };
-    Ok(json!({"subscriber": on(List::Members)?, "blacklisted": on(List::Denied)?, "whitelisted": on(List::Allowed)?}))
+    let since = on(List::Members)?.map(|member| member.since_ms);
+    Ok(json!({
+        "subscriber": since.is_some(), "subscribed_at_ms": since,
+        "blacklisted": on(List::Denied)?.is_some(), "whitelisted": on(List::Allowed)?.is_some(),
+    }))
 }

@@ -36,9 +36,10 @@ export interface User {
 }
 export interface Membership {
   subscriber: boolean;
+  subscribed_at_ms: number | null;
   blacklisted: boolean;
   whitelisted: boolean;
-  position: { live: boolean; join_seq: number; read_seq: number; deleted_to: number } | null;
+  position: { live: boolean; read_seq: number; deleted_to: number } | null;
 }
 /** `message_id` is left out: it has more digits than a number holds. */
 export interface Message {

@@ -158,8 +158,8 @@ export const zh = {
   Token: "令牌",
   "set, never shown": "已设置，不予显示",
   "signed out": "已退出",
-  "By default, webhooks call somebody offline unless a master device is connected.":
-    "默认情况下，只要没有主设备在线，Webhook 就视该用户为离线。",
+  "By default, webhooks call somebody offline unless a master device is connected. While tokens are not checked (tokenAuthOn), every device logs in as a slave.":
+    "默认情况下，只要没有主设备在线，Webhook 就视该用户为离线。未开启令牌校验（tokenAuthOn）时，所有设备均以从设备身份登录。",
   Address: "地址",
   Uptime: "持续时间",
   Actions: "操作",
@@ -287,7 +287,7 @@ export const zh = {
   "{0} is not a member of this channel.": "{0} 不是该频道的成员。",
   "This message is for some members only, and {0} is not among them.": "这条消息仅对部分成员可见，{0} 不在其中。",
   "{0} is no longer a member of this channel.": "{0} 已不再是该频道的成员。",
-  "{0} joined after this message was sent.": "{0} 在这条消息发出之后才加入。",
+  "{0} was put on the list of members after this message was sent.": "{0} 在这条消息发出之后才被加入成员列表。",
   "It was not pushed to any device of {0}.": "消息未推送到 {0} 的任何设备。",
   "Whether it was pushed to {0} is not known: the trail does not cover this message.":
     "无法得知是否推送给了 {0}：轨迹记录未覆盖这条消息。",

@@ -95,7 +95,11 @@ export function Devices({ uid }: { uid: string }) {
           />
         )}
       </Loaded>
-      <Note>{t("By default, webhooks call somebody offline unless a master device is connected.")}</Note>
+      <Note>
+        {t(
+          "By default, webhooks call somebody offline unless a master device is connected. While tokens are not checked (tokenAuthOn), every device logs in as a slave.",
+        )}
+      </Note>
     </Card>
   );
 }
