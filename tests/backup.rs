@@ -156,6 +156,20 @@ fn deleted_messages_leave_the_backups() {
 }
 
 #[test]
+fn of_imported_messages_with_one_number_the_later_is_found() {
+    let (repository, _, server) = begin();
+    let old = |seq| json!({"message_seq": seq, "timestamp": 1_700_000_000, "from_uid": "ann", "client_msg_no": "n", "payload": "eA=="});
+    post(
+        &server.api(),
+        "/message/import",
+        &json!({"channel_id": "g0", "channel_type": 2, "messages": [old(2), old(3)]}),
+    );
+    repository.back_up(&server);
+    let restored = repository.restored();
+    assert_eq!(send(&restored.api(), 0, "n", b"x").seq, 3);
+}
+
+#[test]
 fn ids_go_on_above_those_of_a_server_whose_clock_was_ahead() {
     let (repository, books, server) = begin();
     repository.back_up(&server);
