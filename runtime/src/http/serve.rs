@@ -3,7 +3,7 @@
 use super::guests::{Guests, Seat};
 use super::long::Taker;
 use super::secure;
-use crate::tls::{Credentials, Encrypted, Socket};
+use crate::tls::{Credentials, Socket};
 use axum::Router;
 use hyper::Request;
 use hyper::body::Incoming;
@@ -124,7 +124,6 @@ async fn connection(
 }
 
 async fn requests(stream: Socket, seat: Arc<Seat>, router: Router, stop: watch::Receiver<bool>, times: Times) {
-    let encrypted = stream.has_tls();
     let busy = Arc::new(AtomicBool::new(false));
     let io = TokioIo::new(Guarded::new(stream, busy.clone(), times));
     let router = TowerToHyperService::new(router);
@@ -132,9 +131,6 @@ async fn requests(stream: Socket, seat: Arc<Seat>, router: Router, stop: watch::
     let service = service_fn(move |mut request: Request<Incoming>| {
         busy.store(true, Ordering::Relaxed);
         request.extensions_mut().insert(sits.clone());
-        if encrypted {
-            request.extensions_mut().insert(Encrypted);
-        }
         let (answer, busy, seat) = (router.call(request), busy.clone(), sits.clone());
         async move {
             let answer = answer.await;

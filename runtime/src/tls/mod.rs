@@ -28,7 +28,7 @@ pub use socket::Socket;
 pub use {
     credentials::Credentials,
     files::Files,
-    ports::{Encrypted, Settings, Site, Tls},
+    ports::{Settings, Site, Tls},
 };
 
 /// There are none in a simulated world.

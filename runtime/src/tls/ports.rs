@@ -16,10 +16,6 @@ pub enum Site {
     Demo,
 }
 
-/// An extension of each HTTP request that came over TLS.
-#[derive(Clone, Copy, Debug)]
-pub struct Encrypted;
-
 /// What the operator chose.
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
