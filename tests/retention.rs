@@ -105,7 +105,12 @@ fn what_is_deleted_is_not_read_and_not_counted() {
     assert_eq!(delete(json!({"to_seq": 3})), 3);
     assert_eq!(delete(json!({"from_seq": 5, "to_seq": 6})), 2);
     assert_eq!(delete(json!({"message_seqs": [8, 99], "message_ids": [id], "client_msg_nos": ["n8", "n10"]})), 3);
-    for wrong in [json!({}), json!({"to_seq": 12, "dryrun": true}), json!({"to_seq": 12, "from_uid": "bob"})] {
+    for wrong in [
+        json!({"from_seq": null, "to_seq": 12}),
+        json!({}),
+        json!({"to_seq": 12, "dryrun": true}),
+        json!({"to_seq": 12, "from_uid": "bob"}),
+    ] {
         assert_eq!(api.post("/message/delete", &of("g", wrong)).status, 400);
     }
     for _ in ["with their rows", "after a crash, and pruned"] {
@@ -153,6 +158,33 @@ fn the_most_special_rule_holds() {
 }
 
 #[test]
+fn a_message_that_expires_takes_neither_the_place_nor_the_text_of_another() {
+    let server = Server::start(options());
+    let api = server.api();
+    let event = |no: &str, kind: &str| {
+        let more = json!({"client_msg_no": no, "event_id": kind, "event_type": kind, "payload": {"kind": "text", "delta": if kind == "stream.delta" { "SECRET" } else { "" }}});
+        api.post("/message/event", &of("g", more));
+    };
+    let has_text = |no: &str| {
+        post(&api, "/message/eventsync", of("g", json!({"client_msg_no": no}))).to_string().contains("SECRET")
+    };
+    for no in ["ended", "open"] {
+        send(&api, "g", "ann", "", json!({"client_msg_no": no, "is_stream": 1}));
+        event(no, "stream.delta");
+    }
+    event("ended", "stream.close");
+    send(&api, "g", "eve", "", json!({"client_msg_no": "ended", "expire": 1}));
+    until("it has expired", || seqs(&api, "g") == [1, 2]);
+    post(&api, "/retention", json!({"all": true, "max_count": 2}));
+    until("it is deleted", || run(&api)["deleted"] != 0);
+    assert_eq!((seqs(&api, "g"), has_text("ended")), (vec![1, 2], true));
+    (0..20).for_each(|n| _ = send(&api, "g", &format!("u{n}"), "", json!({"client_msg_no": "open"})));
+    assert_eq!(post(&api, "/message/delete", of("g", json!({"client_msg_nos": ["ended", "open"]})))["messages"], 22);
+    event("open", "stream.close");
+    assert!(!has_text("ended") && !has_text("open"));
+}
+
+#[test]
 fn a_rule_leaves_what_the_back_end_has_not_heard_of() {
     let nobody = Port::claim();
     let server = Server::start(options().arg(format!("--webhook-http-addr=http://127.0.0.1:{}/", nobody.number())));
@@ -161,6 +193,11 @@ fn a_rule_leaves_what_the_back_end_has_not_heard_of() {
     fill(&api, "g", 1..=3);
     until("the pass says what it holds", || run(&api)["held"] == 1);
     assert_eq!(seqs(&api, "g"), [1, 2, 3]);
+    // A call takes them, also from a feed that has them in memory.
+    post(&api, "/message/delete", of("g", json!({"to_seq": 3})));
+    until("nothing is owed", || {
+        api.get("/hooks").json()["feeds"].as_array().expect("feeds").iter().all(|feed| feed["waiting"] == 0)
+    });
 }
 
 #[test]

@@ -530,7 +530,11 @@ impl Shard {
                     self.sweep.add(ctx, slots, slot, generation, dead);
                 }
             }
-            Touched::Deletions { channel, generation } => channels.on_deletions(ctx, &channel, (slot, generation)),
+            Touched::Deletions { channel, generation, numbers } => {
+                self.feeds.on_deletions(&channel);
+                channels.end_streams(ctx, &channel, numbers);
+                channels.on_deletions(ctx, &channel, (slot, generation));
+            }
             Touched::Debts(changed) => self.feeds.on_debts(ctx, slot, changed),
             Touched::System if tells => self.system.read(ctx),
             Touched::System => {}

@@ -132,9 +132,10 @@ pub(crate) struct Progress {
 pub(crate) enum Stage {
     #[default]
     Begin,
-    /// The messages above this seq have so many bytes.
+    /// The messages above this seq are so many, and have so many bytes.
     Weigh {
         seq: u64,
+        count: u64,
         bytes: u64,
     },
     /// A table of what is owed is gone through, behind this key without its slot and table.

@@ -9,11 +9,12 @@ use crate::error::Refusal;
 use crate::ids::{SlotId, channel};
 use crate::limits;
 use crate::mail::{Forgotten, ReadAnswer, Want};
+use crate::map::BTreeSet;
 use crate::mutants::Mutant;
 use crate::store::hooks::{DeadLetter, Debt, Subject};
 use crate::store::keys::{self, table};
 use crate::store::retention::{Deletions, Rule};
-use crate::store::rows::{Assignment, ChannelHead, Counter, Format};
+use crate::store::rows::{Assignment, ChannelHead, Counter, DedupRow, Format};
 use crate::store::{Family, Found, Page, Query, Record};
 use crate::tables::retention::RetentionCommand;
 use crate::tables::{Command, Outcome};
@@ -38,11 +39,20 @@ pub(super) struct Deleting {
     head: Option<ChannelHead>,
     before: Deletions,
     has_events: bool,
+    /// What goes, and its client_msg_nos, while it is read who else has these.
+    chosen: Option<(Deletions, Vec<Text>)>,
 }
 
 pub(super) fn begin(m: &mut Machines<'_>, call: u64, slot: SlotId, deletion: Deletion) -> Step {
     let (channel, stage) = (deletion.channel.clone(), deletion.progress.stage.clone());
-    let step = Box::new(Deleting { deletion, slot, head: None, before: Deletions::none(&channel), has_events: false });
+    let step = Box::new(Deleting {
+        deletion,
+        slot,
+        head: None,
+        before: Deletions::none(&channel),
+        has_events: false,
+        chosen: None,
+    });
     if stage == Stage::Fence && m.grants.begin(m.ctx, m.slots, call, slot, &Forgotten::FormerLeader) {
         return step.wait();
     }
@@ -107,6 +117,13 @@ impl Deleting {
         if !m.slots.leads(self.slot) {
             return Err(Refusal::Busy);
         }
+        if let Some((more, numbers)) = self.chosen.take() {
+            let mut own = Vec::new();
+            for number in numbers {
+                own.extend(self.takes_events(&more, &paged(found.next())?)?.then_some(number));
+            }
+            return self.propose(m, call, more, own);
+        }
         if let Some(head) = self.head.clone() {
             self.before = decoded(found.next())?.unwrap_or(self.before);
             return self.step(m, call, &head, found.next());
@@ -153,13 +170,19 @@ impl Deleting {
         let want = match (p.stage.clone(), self.deletion.selection.clone()) {
             (Stage::Begin, Selection::Rule(_)) => {
                 p.to = head.distributed;
-                p.cut = if p.rule.count > 0 { self.before.seqs.leaving(p.rule.count, head.hw) } else { 0 };
+                // Expired messages take no place of others, and only reading tells which they are.
+                let counts = p.rule.count > 0 && head.expiring_to > self.before.lasting_to;
+                p.cut = if p.rule.count > 0 && !counts { self.before.seqs.leaving(p.rule.count, head.hw) } else { 0 };
                 if m.ctx.mutant(Mutant::HolesCountAsKept) && p.rule.count > 0 {
                     p.cut = head.hw.saturating_sub(p.rule.count);
                 }
-                p.kept = p.rule.age_ms == 0 && p.rule.bytes == 0 && p.cut <= self.before.seqs.floor();
-                let weighs = p.rule.bytes > 0 && head.hw > 0;
-                return self.go_to(if weighs { Stage::Weigh { seq: head.hw, bytes: 0 } } else { Stage::Scan });
+                let weighs = (counts || p.rule.bytes > 0) && head.hw > 0;
+                p.kept = p.rule.age_ms == 0 && !weighs && p.cut <= self.before.seqs.floor();
+                return self.go_to(if weighs {
+                    Stage::Weigh { seq: head.hw, count: 0, bytes: 0 }
+                } else {
+                    Stage::Scan
+                });
             }
             // Nothing is proposed before the end is fixed: a step that is repeated or comes late must not meet newer messages.
             (Stage::Begin, selection) => {
@@ -225,14 +248,15 @@ impl Deleting {
                 let stage = if p.from > p.to { Stage::Done } else { Stage::Scan };
                 self.go_to(stage)
             }
-            Stage::Weigh { mut bytes, .. } => {
+            Stage::Weigh { mut count, mut bytes, .. } => {
                 let beyond = read.records.iter().rfind(|record| {
                     bytes = bytes.saturating_add(record.payload.len() as u64);
-                    bytes > p.rule.bytes
+                    count = count.saturating_add(1);
+                    (1..count).contains(&p.rule.count) || (1..bytes).contains(&p.rule.bytes)
                 });
                 p.cut = p.cut.max(beyond.map_or(0, |record| record.seq));
                 let seq = read.scanned.0.saturating_sub(1);
-                let stage = if seq > p.cut { Stage::Weigh { seq, bytes } } else { Stage::Scan };
+                let stage = if seq > p.cut { Stage::Weigh { seq, count, bytes } } else { Stage::Scan };
                 self.go_to(stage)
             }
             _ => self.on_messages(m, call, read),
@@ -260,9 +284,35 @@ impl Deleting {
             return self.go_to(Stage::Scan);
         }
         let followed = chosen.iter().filter(|record| self.has_events || record.setting.stream());
-        let numbers = followed.map(|record| record.client_msg_no.clone()).collect();
+        let numbers = Vec::from_iter(followed.map(|record| record.client_msg_no.detached()).collect::<BTreeSet<_>>());
         let numbers = m.ctx.plant(Mutant::EventsOutliveMessage, numbers, Vec::new());
-        let command = RetentionCommand::Delete { generation: before.generation, more, numbers };
+        if numbers.is_empty() {
+            return self.propose(m, call, more, numbers);
+        }
+        let no = self.head.as_ref().map(|head| head.channel_no).unwrap_or_default();
+        let senders = numbers.iter().map(|number| {
+            let ((from, to), rows_max) = (keys::dedup_range(self.slot, no, number), limits::DELETE_PAGE as u32);
+            Query::Range { family: Family::Index, from, to, rows_max, bytes_max: limits::LOOK_BYTES, reverse: false }
+        });
+        m.load(call, senders);
+        self.chosen = Some((more, numbers));
+        self.wait()
+    }
+
+    /// Events go with the first message of their number: any member can send another one under it, and let that expire.
+    fn takes_events(&self, more: &Deletions, (senders, _): &Page) -> Result<bool, Refusal> {
+        let rows: Result<Vec<_>, _> = senders.iter().map(|(_, row)| DedupRow::decode(row)).collect();
+        let first = rows
+            .map_err(|_| DAMAGED)?
+            .into_iter()
+            .map(|row| row.seq)
+            .filter(|seq| !self.before.seqs.contains(*seq))
+            .min();
+        Ok(first.is_none_or(|seq| more.seqs.contains(seq)))
+    }
+
+    fn propose(self: Box<Self>, m: &mut Machines<'_>, call: u64, more: Deletions, numbers: Vec<Text>) -> Step {
+        let command = RetentionCommand::Delete { generation: self.deletion.progress.generation, more, numbers };
         m.propose(call, self.slot, Command::Retention(command))?;
         self.wait()
     }

@@ -208,7 +208,13 @@ impl Channel {
         let owes = behind || !debts.is_empty() || self.stored_feeds(ctx).next().is_some();
         let Some(group) = self.group.as_mut() else { return };
         if !owes {
-            return group.distribute(upto);
+            group.distribute(upto);
+            // Arrears come with no append that would have the head row follow, and a channel that is read all the time never settles.
+            if self.head.hint_at() == Instant::NEVER && self.head.lags(upto) {
+                self.head.follow(ctx.now.mono);
+                self.arm(ctx, index);
+            }
+            return;
         }
         let owing = self.outgoing.owing.get_or_insert_default();
         owing.accepted = owing.accepted.max(upto);

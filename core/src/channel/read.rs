@@ -176,7 +176,9 @@ impl Channels {
                 None => None,
             },
             Want::Find { ids, client_msg_nos, .. } => {
-                let queries = Self::find_places(slot, no, &job, ids, client_msg_nos);
+                // The rows of deleted messages take no place of others.
+                let same = if deleted.last() > 0 { limits::DELETE_PAGE as u32 } else { limits::SAME_NUMBER_MAX };
+                let queries = Self::find_places(slot, no, &job, ids, client_msg_nos, same);
                 let deleted = ctx.plant(Mutant::DeletedFound, deleted, SeqSet::default());
                 return self.begin_step(ctx, job, Step::Places { deleted, no, last }, queries);
             }
@@ -223,14 +225,14 @@ impl Channels {
         self.by_key.get(&job.channel).and_then(|i| self.slab[*i as usize].head.last_of(&job.viewer)).unwrap_or(0)
     }
 
-    fn find_places(slot: SlotId, no: ChannelNo, job: &ReadJob, ids: &[i64], numbers: &[Text]) -> Vec<Query> {
+    fn find_places(slot: SlotId, no: ChannelNo, job: &ReadJob, ids: &[i64], numbers: &[Text], same: u32) -> Vec<Query> {
         let by_id = |id: &i64| {
             let key = Bytes::copy_from_slice(&keys::message_id(slot, *id));
             Query::Get { family: Family::Index, key }
         };
         let by_number = |number: &Text| {
             let (from, to) = keys::dedup_range(slot, no, number);
-            let (rows_max, bytes_max) = (limits::SAME_NUMBER_MAX, limits::SYNC_BYTES_MAX);
+            let (rows_max, bytes_max) = (same, limits::SYNC_BYTES_MAX);
             Query::Range { family: Family::Index, from, to, rows_max, bytes_max, reverse: false }
         };
         // Not of index rows alone: what is committed may be younger than what is durable here.
@@ -242,7 +244,7 @@ impl Channels {
     fn find_rows(&mut self, ctx: &mut Ctx, slot: SlotId, step: Step, job: Box<ReadJob>, found: &[Found]) {
         let Step::Places { deleted, no, last } = step else { return };
         let Want::Find { seqs, ids, .. } = &job.want else { return };
-        let Some(placed) = places(no, found, ids.len()) else {
+        let Some(placed) = places(no, found, ids.len(), &deleted) else {
             return answer(ctx, &job, empty(Err(Refusal::Store(StoreFault::Corrupt))));
         };
         let wanted: Vec<u64> = seqs

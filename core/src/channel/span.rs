@@ -3,6 +3,7 @@
 use super::read::empty;
 use crate::ids::{ChannelNo, SlotId};
 use crate::mail::ReadAnswer;
+use crate::store::retention::SeqSet;
 use crate::store::rows::{Counter, DedupRow, Format, Place};
 use crate::store::{Found, Record, keys};
 use alloc::vec::Vec;
@@ -40,7 +41,7 @@ pub(super) fn newest(from: u64, count: u64, last: u64) -> Option<(u64, u64, bool
 }
 
 /// The seqs that index rows name, those by id first; `None` = a row is damaged.
-pub(super) fn places(no: ChannelNo, found: &[Found], ids: usize) -> Option<Vec<u64>> {
+pub(super) fn places(no: ChannelNo, found: &[Found], ids: usize, deleted: &SeqSet) -> Option<Vec<u64>> {
     let mut seqs = Vec::new();
     for (at, row) in found.iter().enumerate().take(found.len().saturating_sub(1)) {
         match row {
@@ -51,9 +52,11 @@ pub(super) fn places(no: ChannelNo, found: &[Found], ids: usize) -> Option<Vec<u
             }
             Found::Point(None) => {}
             Found::Page { rows, .. } => {
+                let most = seqs.len() + crate::limits::SAME_NUMBER_MAX as usize;
                 for (_, row) in rows {
-                    seqs.push(DedupRow::decode(row).ok()?.seq);
+                    seqs.extend(Some(DedupRow::decode(row).ok()?.seq).filter(|seq| !deleted.contains(*seq)));
                 }
+                seqs.truncate(most);
             }
             _ => return None,
         }

@@ -456,6 +456,12 @@ impl Channels {
         }
     }
 
+    /// These messages are deleted: the end of a lane must not store their text again.
+    pub fn end_streams(&mut self, ctx: &mut Ctx, key: &ChannelKey, numbers: Vec<Text>) {
+        let channel = crate::ids::channel::original(key);
+        numbers.into_iter().for_each(|number| self.forget_stream(ctx, &(channel.clone(), number)));
+    }
+
     /// The slot is led elsewhere now: who leads it knows nothing of what is in memory here.
     pub(super) fn forget_streams(&mut self, ctx: &mut Ctx, slot: SlotId) {
         let of_slot = |(channel, _): &&MessageKey| slot_of(&channel.id, ctx.config.slots) == slot;

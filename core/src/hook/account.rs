@@ -11,7 +11,7 @@ use super::offline;
 use crate::api::hooks::{FeedCounts, Item};
 use crate::config::FeedConfig;
 use crate::ctx::Ctx;
-use crate::ids::{FeedKind, SlotId};
+use crate::ids::{ChannelKey, FeedKind, SlotId};
 use crate::limits;
 use crate::map::{BTreeMap, BTreeSet};
 use crate::store::hooks::{Absent, Debt, Subject};
@@ -81,6 +81,8 @@ pub(super) struct Account {
     /// Reads in a row that found damage.
     pub damaged: u8,
     pub in_call: bool,
+    /// Some of its items may have been deleted since they were read.
+    pub outdated: bool,
     idle: bool,
     /// Its part of `Accounts::weights`.
     weights: [usize; 2],
@@ -197,6 +199,7 @@ impl Accounts {
             failed_at,
             damaged: 0,
             in_call: false,
+            outdated: false,
             idle: true,
             weights: [0; 2],
         };
@@ -255,6 +258,25 @@ impl Accounts {
         let of_slot = |account: &Account| matches!(account.source, Source::Row { slot, .. } if slot == lost);
         let numbers: Vec<u64> = self.all.iter().filter(|(_, account)| of_slot(account)).map(|(n, _)| *n).collect();
         numbers.into_iter().for_each(|number| self.close(number));
+    }
+
+    /// Messages of this channel were deleted.
+    pub fn outdate(&mut self, key: &ChannelKey) {
+        for account in self.all.values_mut() {
+            if let Source::Row { debt: Debt { subject: Subject::Log { channel, .. }, .. }, .. } = &account.source {
+                account.outdated |= channel == key;
+            }
+        }
+    }
+
+    /// Of an account that is nowhere. True: its items are to be read again, and it is filed for that.
+    pub fn drop_outdated(&mut self, number: u64) -> bool {
+        let Some(account) = self.all.get_mut(&number).filter(|a| a.outdated && !a.items.is_empty()) else {
+            return false;
+        };
+        account.items = VecDeque::new();
+        self.file(number);
+        true
     }
 
     /// An account that is nowhere goes where it belongs.

@@ -210,6 +210,9 @@ impl Courier {
                 return self.backoff.trials.until;
             }
             self.accounts.suspects.pop_front();
+            if self.accounts.drop_outdated(number) {
+                continue;
+            }
             match self.accounts.all.get(&number).and_then(|account| account.items.front()) {
                 Some((_, item)) => self.call(ctx, ledger, alloc::vec![(number, 1)], alloc::vec![item.clone()], true),
                 None => drop(self.read(ctx, ledger, number)),
@@ -267,7 +270,8 @@ impl Courier {
 
     /// Gets the next items of an account. Returns how many are on their way from a log.
     fn read(&mut self, ctx: &mut Ctx, ledger: &mut Ledger, number: u64) -> usize {
-        let Some(account) = self.accounts.all.get(&number) else { return 0 };
+        let Some(account) = self.accounts.all.get_mut(&number) else { return 0 };
+        account.outdated = false;
         let (trial, owed) = (account.strikes.is_some(), account.owed());
         let items = match &account.source {
             Source::Row { debt: Debt { subject: Subject::Log { channel, generation, .. }, .. }, .. } => {
@@ -336,6 +340,9 @@ impl Courier {
             && bytes <= limits::HOOK_CALL_BYTES
             && let Some(number) = self.accounts.ready.pop(self.backoff.newest_first)
         {
+            if self.accounts.drop_outdated(number) {
+                continue;
+            }
             let Some(account) = self.accounts.all.get(&number) else { continue };
             let before = items.len();
             for (_, item) in account.items.iter().take(size - before) {

@@ -17,7 +17,7 @@ pub use account::items_of;
 
 use crate::api::hooks::{FeedState, HookAnswer, Item};
 use crate::ctx::{Ctx, RunKey, Timer};
-use crate::ids::{ConnRef, Feed, FeedKind, HookId, SlotId};
+use crate::ids::{ChannelKey, ConnRef, Feed, FeedKind, HookId, SlotId};
 use crate::limits;
 use crate::mail::ReadAnswer;
 use crate::map::BTreeMap;
@@ -90,6 +90,11 @@ impl Feeds {
         for ChangedDebt { feed, key, debt } in changed {
             self.with(ctx, feed, |courier, ctx, _| courier.on_debt(ctx, slot, key, debt));
         }
+    }
+
+    /// Messages of this channel were deleted: no call that begins from now on has them.
+    pub fn on_deletions(&mut self, channel: &ChannelKey) {
+        self.couriers.values_mut().for_each(|courier| courier.accounts.outdate(channel));
     }
 
     /// A command that this room proposed has its outcome.

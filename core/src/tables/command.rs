@@ -118,8 +118,8 @@ pub enum Touched {
     Cluster,
     /// What is owed to receivers, in the order of the changes.
     Debts(Vec<ChangedDebt>),
-    /// More of this log is deleted.
-    Deletions { channel: ChannelKey, generation: u64 },
+    /// More of this log is deleted, and the events of these client_msg_nos.
+    Deletions { channel: ChannelKey, generation: u64, numbers: Vec<Text> },
 }
 
 /// What applying a command gives.

@@ -89,7 +89,7 @@ impl RetentionCommand {
         match self {
             Self::SetRule { rule, .. } => Ok(Applied::done(vec![(keys[0].clone(), rule.map(|r| r.to_bytes()))])),
             Self::Forget { .. } => Ok(Applied::done(removed(0))),
-            Self::Delete { generation, more, .. } => {
+            Self::Delete { generation, more, numbers } => {
                 let assignment = rows[0].as_ref().map(Assignment::decode).transpose()?;
                 let Some(assignment) = assignment.filter(|a| a.generation == *generation && !a.deleted) else {
                     return unchanged(Outcome::Stale);
@@ -107,7 +107,8 @@ impl RetentionCommand {
                 if !assignment.has_deletions {
                     written.push((keys[0].clone(), Some(Assignment { has_deletions: true, ..assignment }.to_bytes())));
                 }
-                let touched = Touched::Deletions { channel: all.channel, generation: *generation };
+                let touched =
+                    Touched::Deletions { channel: all.channel, generation: *generation, numbers: numbers.clone() };
                 Ok(Applied { touched: Some(touched), ..Applied::done(written) })
             }
         }

@@ -167,7 +167,7 @@ impl Book {
     pub fn overdue(&self, timed: bool) -> Option<u64> {
         let (mut count, mut bytes) = (0, 0);
         self.messages().rev().filter(|(seq, ..)| !self.deleted.contains(*seq)).find_map(|(seq, _, m)| {
-            (count, bytes) = (count + 1, bytes + if m.expire == 0 { m.bytes } else { 0 });
+            (count, bytes) = (count + u64::from(m.expire == 0), bytes + if m.expire == 0 { m.bytes } else { 0 });
             let beyond = |limit: u64, is: u64| limit > 0 && is > limit;
             let ages = timed && (m.expire > 0 || self.rule.age_ms > 0);
             (ages || beyond(self.rule.count, count) || beyond(self.rule.bytes, bytes)).then_some(seq)

@@ -1,4 +1,4 @@
-//! Rules of retention, and the routes that delete (docs/retention.md). Nothing that they do can be undone, so a member that is not known
+//! Rules of retention, and the routes that delete (docs/retention.md). Nothing that they do can be undone, so a member that is null or not known
 //! is refused: a misspelt `dry_run` must not delete.
 
 use super::{Answer, Api, Failed, Members, Named, Params, Table, answer, done, ok};
@@ -36,6 +36,9 @@ fn members<'a>(body: &'a [u8], known: &[&[&str]]) -> Result<Members<'a>, Failed>
     if let Some(name) = m.names().find(|name| !known.iter().any(|k| k.eq_ignore_ascii_case(name))) {
         return Err(Failed::new(format!("{name:.64} is not known here; this route takes {}", known.join(", "))));
     }
+    if let Some(name) = m.names().find(|name| !m.has(name)) {
+        return Err(Failed::new(format!("{name} is null: give it a value, or leave it out")));
+    }
     Ok(m)
 }
 
@@ -51,8 +54,8 @@ fn channel_of(m: &Members) -> Result<ChannelKey, Failed> {
 }
 
 fn scope(m: &Members) -> Result<ChannelKey, Failed> {
-    // An id that is null or empty by mistake must not make a rule for a whole type.
-    let names_one = m.names().any(|name| ["channel_id", "login_uid"].iter().any(|n| n.eq_ignore_ascii_case(name)));
+    // An id that is empty by mistake must not make a rule for a whole type.
+    let names_one = m.has("channel_id") || m.has("login_uid");
     match (names_one, m.u8("channel_type")?, m.boolean("all")?) {
         (true, _, false) => Ok(channel::original(&channel_of(m)?)),
         (false, kind @ 1.., false) | (false, kind @ 0, true) => Ok(ChannelKey { id: Text::EMPTY, kind }),
