@@ -7,6 +7,7 @@ use rocksdb::{BottommostLevelCompaction, CompactOptions};
 use serde::Serialize;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -19,6 +20,7 @@ const DELETIONS_MIN: u64 = 1_000;
 const ONE_IN: u64 = 10;
 /// It waits for pruning to pause, for so many looks at most.
 const PATIENCE: u32 = 60;
+const WRITE_POLL: Duration = Duration::from_millis(5);
 const CALLERS_MAX: usize = 16;
 
 /// Bytes of tables and blobs.
@@ -74,6 +76,7 @@ fn run(shared: &Shared, waiting: &Receiver<oneshot::Sender<Outcome>>) {
         if callers.is_empty() && looks < if paused && !failed { 1 } else { PATIENCE } {
             continue;
         }
+        write_lazy(shared);
         let outcome = compact(&shared.rocks);
         match &outcome {
             Ok(c) => {
@@ -83,6 +86,15 @@ fn run(shared: &Shared, waiting: &Receiver<oneshot::Sender<Outcome>>) {
         }
         (looks, failed) = (0, outcome.is_err());
         callers.into_iter().for_each(|caller| _ = caller.send(outcome.clone()));
+    }
+}
+
+/// Pruning is lazy: its last deletions may still wait in memory when the core calls them done.
+fn write_lazy(shared: &Shared) {
+    let came = shared.queue.hurry();
+    let written = || shared.written.iter().map(|count| count.load(Ordering::Acquire)).sum::<u64>();
+    while written() < came && shared.stats.failed.get() == 0 {
+        thread::sleep(WRITE_POLL);
     }
 }
 

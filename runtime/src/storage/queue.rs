@@ -44,6 +44,8 @@ pub struct Queue {
 #[derive(Default)]
 struct Inner {
     persists: VecDeque<Persist>,
+    /// Persists since the start.
+    came: u64,
     bytes: usize,
     /// Persists in the queue that are not lazy.
     urgent: usize,
@@ -75,6 +77,7 @@ impl Queue {
             }
         }
         inner.persists.push_back(persist);
+        inner.came += 1;
         // The core bounds what it starts. Beyond these numbers it does not, and memory would grow until the system kills
         // some process: better this one, now, with a reason.
         assert!(
@@ -98,6 +101,16 @@ impl Queue {
         inner.loads.push(load);
         self.wake(inner);
         Ok(())
+    }
+
+    /// Lazy persists wait no longer. Returns how many persists have come since the start.
+    pub fn hurry(&self) -> u64 {
+        let mut inner = lock(&self.inner);
+        let was = inner.persists.back_mut().map(|last| std::mem::replace(&mut last.class, PersistClass::Sync));
+        inner.urgent += usize::from(was == Some(PersistClass::Lazy));
+        let came = inner.came;
+        self.wake(inner);
+        came
     }
 
     /// What waits is still served, then `take` ends.

@@ -187,6 +187,15 @@ fn a_lazy_write_completes_by_itself() {
 }
 
 #[test]
+fn a_compaction_takes_lazy_writes_along() {
+    let scratch = Scratch::new();
+    let mut world = World::open(&scratch, long_hold()).unwrap();
+    world.begin(0, put("k", b"v"), PersistClass::Lazy);
+    let compacted = world.storage().compact().blocking_recv().unwrap().unwrap();
+    assert!(compacted.bytes_after > 0, "the row is in a table");
+}
+
+#[test]
 fn a_lazy_write_rides_with_the_next_sync_of_anyone() {
     let scratch = Scratch::new();
     let mut world = World::open(&scratch, long_hold()).unwrap();
