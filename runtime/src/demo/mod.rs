@@ -67,7 +67,7 @@ impl Demo {
 
     /// Serves until `stop`, on the caller's runtime: visitors take no time from the HTTP API. `told` is what `GET /route` answers.
     pub fn spawn(self, config: &NodeConfig, tls: &Tls, at: Listening, told: &Addresses, stop: watch::Receiver<bool>) {
-        tokio::spawn(http::serve_secured(
+        tokio::spawn(http::serve(
             self.listener,
             tls.https(Site::Demo),
             router(config, at, told),

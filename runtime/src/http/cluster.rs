@@ -355,13 +355,7 @@ pub async fn serve_waiting(
         std::future::ready(response)
     };
     let (_never, stop) = watch::channel(false);
-    super::serve_secured(
-        tokio::net::TcpListener::from_std(listener)?,
-        tls,
-        Router::new().fallback(refuse),
-        connections,
-        stop,
-    )
-    .await;
+    super::serve(tokio::net::TcpListener::from_std(listener)?, tls, Router::new().fallback(refuse), connections, stop)
+        .await;
     Ok(())
 }

@@ -30,7 +30,7 @@ pub use guests::CONNECTIONS_MAX;
 pub(crate) use guests::Seat;
 pub use message::Message;
 pub use routes::{Addresses, Hooks, connection_id, numbered, watch};
-pub use serve::{serve, serve_secured};
+pub use serve::serve;
 
 use crate::access::Pages;
 use crate::backup::Views;

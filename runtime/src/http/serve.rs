@@ -42,12 +42,8 @@ const STOP: Duration = Duration::from_secs(2);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves until `stop` becomes true, then lets requests in flight finish, for a while. At most so many connections are open.
-pub async fn serve(listener: TcpListener, router: Router, connections_max: usize, stop: watch::Receiver<bool>) {
-    serve_secured(listener, None, router, connections_max, stop).await;
-}
-
-/// The same, and with credentials the port speaks HTTPS.
-pub async fn serve_secured(
+/// With credentials the port speaks HTTPS.
+pub async fn serve(
     listener: TcpListener,
     tls: Option<Arc<Credentials>>,
     router: Router,

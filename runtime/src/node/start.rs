@@ -486,9 +486,9 @@ fn serve_http(
                 let listener = tokio::net::TcpListener::from_std(listener)?;
                 let share = (connections / 4).min(crate::manager::limits::CONNECTIONS_MAX);
                 connections -= share;
-                tokio::spawn(http::serve_secured(listener, tls, manager.router(router.clone()), share, stop.clone()));
+                tokio::spawn(http::serve(listener, tls, manager.router(router.clone()), share, stop.clone()));
             }
-            http::serve_secured(listener, tls, router, connections, stop).await;
+            http::serve(listener, tls, router, connections, stop).await;
             Ok(())
         })
     })
