@@ -291,6 +291,7 @@ fn damage_of_any_file_is_found_and_a_full_backup_mends_it() {
     repository.back_up(&server);
     flip(&pack);
     repository.refuses("restore", Some(&dir), "is damaged");
+    repository.refuses("backup prune --keep 1", None, "the newest backup is not whole");
     repository.does(&(backup(&server) + " --full"), None);
     repository.does("restore --backup 2", Some(&dir));
     repository.does("verify --backup 2", Some(&dir));
@@ -299,10 +300,19 @@ fn damage_of_any_file_is_found_and_a_full_backup_mends_it() {
 }
 
 #[test]
+fn a_server_that_starts_anew_does_not_push_out_the_old_backups() {
+    let ((repository, _, old), (.., new)) = (begin(), begin());
+    repository.back_up(&old);
+    repository.refuses(&(backup(&new) + " --keep 1"), None, "another server");
+    repository.does("verify --backup 1", None);
+    says(&repository.does("backup prune --keep 1 --force", None), "removed 1 of");
+}
+
+#[test]
 fn a_backup_is_for_this_machine_or_for_the_manager() {
     let open = Server::start(options().env("WK_ALLOWEDORIGINS", "http://localhost"));
     for path in ["/backup/begin", "/backup/read", "/backup/end"] {
-        for header in [("X-Forwarded-For", "203.0.113.7"), ("Origin", "http://localhost")] {
+        for header in [("X-Forwarded-For", "203.0.113.7"), ("Via", "1.1 proxy"), ("Origin", "http://localhost")] {
             let answer = open.api().raw("POST", path, &[header], "{}");
             assert_eq!(answer.status, 403);
             says(&answer.body, "holds all tokens");

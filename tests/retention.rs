@@ -163,7 +163,7 @@ fn a_message_that_expires_takes_neither_the_place_nor_the_text_of_another() {
     let api = server.api();
     let event = |no: &str, kind: &str| {
         let more = json!({"client_msg_no": no, "event_id": kind, "event_type": kind, "payload": {"kind": "text", "delta": if kind == "stream.delta" { "SECRET" } else { "" }}});
-        api.post("/message/event", &of("g", more));
+        post(&api, "/message/event", of("g", more));
     };
     let has_text = |no: &str| {
         post(&api, "/message/eventsync", of("g", json!({"client_msg_no": no}))).to_string().contains("SECRET")

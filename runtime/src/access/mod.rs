@@ -11,6 +11,10 @@ pub use origins::{Origin, Origins};
 pub use pages::{Call, Pages, Stranger, UNREADABLE};
 pub use proxies::{Subnet, TrustedProxies};
 
+/// Headers that tell of a proxy. One on this machine speaks for people who are not.
+pub const OF_PROXIES: [&str; 6] =
+    ["forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip", "via"];
+
 /// What the operator chose.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {

@@ -21,6 +21,8 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub struct Cut {
     pub view: String,
     pub version: String,
+    /// The id of the cluster; a single server has one too.
+    pub cluster: String,
     pub taken_ms: u64,
     /// The node that was asked.
     pub node_id: NodeId,
@@ -48,7 +50,8 @@ pub async fn begin(views: &Views, cluster: Option<&Arc<Cluster>>) -> Result<Cut>
         }
     }
     tracing::info!("a backup begins");
-    Ok(Cut { view, version: VERSION.to_owned(), taken_ms: now_ms(), node_id, nodes, replicas, plugins })
+    let cluster = dir.identity().cluster.to_string();
+    Ok(Cut { view, version: VERSION.to_owned(), cluster, taken_ms: now_ms(), node_id, nodes, replicas, plugins })
 }
 
 /// Closes a view, and gives the other nodes that have answered. The rest close it when it is idle.

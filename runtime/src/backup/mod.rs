@@ -30,7 +30,7 @@ pub use repository::{Manifest, Repository};
 pub use restore::restore;
 pub use source::Server;
 pub use take::take;
-pub use verify::verify;
+pub use verify::{replaces, verify};
 pub use views::{Read, Request, Views};
 
 /// An error is for the operator: its cause, and what to do.

@@ -75,6 +75,7 @@ pub struct Manifest {
     pub name: String,
     /// Of the server.
     pub version: String,
+    pub(super) cluster: String,
     pub(super) taken_ms: u64,
     /// Up to when message ids were reserved.
     pub(super) reserved_ms: u64,
@@ -187,7 +188,12 @@ impl Repository {
     }
 
     /// Removes all but the newest backups, and each object that these do not need. Says how many backups and bytes went.
-    pub fn prune(&self, keep: NonZeroUsize) -> Result<(usize, u64)> {
+    /// Before a backup goes, `check` is shown the newest one and the names of those that would.
+    pub fn prune(
+        &self,
+        keep: NonZeroUsize,
+        check: impl FnOnce(&Manifest, &[String]) -> Result<()>,
+    ) -> Result<(usize, u64)> {
         // Without a backup this may be no repository at all.
         self.find(None)?;
         let claim = Claim::take(self)?;
@@ -208,6 +214,9 @@ impl Repository {
             return Err(format!(
                 "nothing was pruned, because a backup that would stay lacks {OBJECTS}/{name}. {REMEDY}"
             ));
+        }
+        if let Some(newest) = kept.last().filter(|_| !old.is_empty()) {
+            check(&self.manifest(newest)?, old).map_err(|why| format!("nothing was pruned, because {why}"))?;
         }
         // Manifests first: whenever this is killed, the backups that are listed are whole.
         for (folder, name) in old.iter().map(|name| (BACKUPS, name)).chain(unused.keys().map(|name| (OBJECTS, name))) {
@@ -319,8 +328,8 @@ impl<'a> Writer<'a> {
         }
         let path = format!("{BACKUPS}/{}", manifest.name);
         files.put(&path, seal(&(serde_json::to_string_pretty(manifest).map_err(|e| e.to_string())? + "\n")).into())?;
-        // One that has begun in between may not have seen the manifest.
-        self.claim.check().or_else(|why| files.delete(&path).and(Err(why)))?;
+        // A prune that has begun in between may have missed the manifest, or may keep no other. So it stays, and is not called whole.
+        self.claim.check().map_err(|why| format!("{why}, and verify backup {}", manifest.name))?;
         Ok(self.written.into_inner())
     }
 }

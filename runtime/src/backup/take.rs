@@ -29,6 +29,7 @@ pub fn take(server: &Server<'_>, repository: &Repository, full: bool) -> Result<
         format: FORMAT,
         name: repository.next_name(source.cut.taken_ms)?,
         version: source.cut.version.clone(),
+        cluster: source.cut.cluster.clone(),
         taken_ms: source.cut.taken_ms,
         reserved_ms: reserved_ms(&source)?,
         messages: catalogs.iter().map(|catalog| catalog.messages).sum(),

@@ -36,6 +36,20 @@ pub fn verify(repository: &Repository, manifest: &Manifest, dir: Option<&Path>) 
     Ok(problems.into_iter().flatten().chain(plugins(repository, manifest, dir).err()).collect())
 }
 
+/// Refuses unless `newest` is whole, and of the same server as the `old` backups. A server that has lost its disk starts empty, and
+/// its nightly backups must not push out those that have the data.
+pub fn replaces(repository: &Repository, newest: &Manifest, old: &[String]) -> Result<()> {
+    let differs = |old: &Manifest| old.cluster != newest.cluster || (newest.messages == 0 && old.messages > 0);
+    if let Some(other) = old.iter().filter_map(|name| repository.manifest(name).ok()).find(differs) {
+        return Err(format!(
+            "backup {} ({} messages) looks like that of another server than {} ({} messages). If the older one is no longer \
+             needed, as after a restore, run `wukongim backup prune` with --force",
+            newest.name, newest.messages, other.name, other.messages
+        ));
+    }
+    verify(repository, newest, None)?.pop().map_or(Ok(()), |why| Err(format!("the newest backup is not whole: {why}")))
+}
+
 fn plugins(repository: &Repository, manifest: &Manifest, dir: Option<&Path>) -> Result<()> {
     let kept = manifest.plugins.as_ref().map(|object| repository.get_value::<String>(object)).transpose()?;
     match dir {

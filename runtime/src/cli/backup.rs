@@ -60,6 +60,9 @@ enum Action {
         /// How many of the newest stay
         #[arg(long, value_name = "N")]
         keep: NonZeroUsize,
+        /// Do not check first that the newest backup is whole, and of the same server as those that go
+        #[arg(long)]
+        force: bool,
     },
 }
 
@@ -134,14 +137,14 @@ pub fn exit(done: Result<(), String>) -> ExitCode {
 pub fn backup(args: &BackupArgs) -> Result<(), String> {
     let repository = match &args.action {
         Some(Action::List { repository }) => return list(&Repository::open(repository)?),
-        Some(Action::Prune { repository, keep }) => return prune(&Repository::open(repository)?, *keep),
+        Some(Action::Prune { repository, keep, force }) => return prune(&Repository::open(repository)?, *keep, *force),
         None => Repository::open(args.repository.as_deref().unwrap_or_default())?,
     };
     let api = Api::new(&args.http).with_manager_token(args.manager_token.as_deref().unwrap_or_default());
     let server = Server { api, explain: &|error| explain(error, &args.http) };
     let (manifest, written) = backup::take(&server, &repository, args.full)?;
     say(&format!("{} is taken; {} had to be written.", described(&manifest), HumanBytes(written)));
-    args.keep.map_or(Ok(()), |keep| prune(&repository, keep))
+    args.keep.map_or(Ok(()), |keep| prune(&repository, keep, false))
 }
 
 fn list(repository: &Repository) -> Result<(), String> {
@@ -156,8 +159,9 @@ fn list(repository: &Repository) -> Result<(), String> {
     Ok(())
 }
 
-fn prune(repository: &Repository, keep: NonZeroUsize) -> Result<(), String> {
-    let (backups, bytes) = repository.prune(keep)?;
+fn prune(repository: &Repository, keep: NonZeroUsize, force: bool) -> Result<(), String> {
+    let (backups, bytes) =
+        repository.prune(keep, |newest, old| if force { Ok(()) } else { backup::replaces(repository, newest, old) })?;
     say(&format!("Pruning removed {backups} of the backups and freed {}.", HumanBytes(bytes)));
     Ok(())
 }

@@ -1,15 +1,11 @@
 //! What is judged before anybody's account: which page asks, from where, and how often it has guessed.
 
 use super::limits::{GUESS_WINDOW, GUESSERS_MAX, GUESSES_MAX};
-use crate::access::{Host, Origin, UNREADABLE};
+use crate::access::{Host, OF_PROXIES, Origin, UNREADABLE};
 use axum::http::HeaderMap;
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Instant;
-
-/// A proxy on this machine speaks for people who are not.
-const OF_PROXIES: [&str; 6] =
-    ["forwarded", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip", "via"];
 
 fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or(UNREADABLE))
@@ -46,7 +42,9 @@ impl Guesses {
         if self.since.is_some_and(|since| since.elapsed() >= GUESS_WINDOW) {
             *self = Self::default();
         }
-        self.wrong.get(&network(peer)).map_or(self.wrong.len() < GUESSERS_MAX, |wrong| *wrong < GUESSES_MAX)
+        // Strangers do not lock out whoever sits at the machine.
+        let has_room = peer == Ipv4Addr::LOCALHOST || peer == Ipv6Addr::LOCALHOST || self.wrong.len() < GUESSERS_MAX;
+        self.wrong.get(&network(peer)).map_or(has_room, |wrong| *wrong < GUESSES_MAX)
     }
 
     /// Counts one, and says whether it is the first of this address.
@@ -61,5 +59,18 @@ fn network(peer: IpAddr) -> IpAddr {
     match peer {
         IpAddr::V4(_) => peer,
         IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_guessers_do_not_lock_out_this_machine() {
+        let (mut guesses, stranger) = (Guesses::default(), |n| Ipv4Addr::from_bits(0x0a00_0000 + n as u32).into());
+        (0..GUESSERS_MAX).for_each(|n| _ = guesses.failed(stranger(n)));
+        assert!(!guesses.may_try(stranger(GUESSERS_MAX)));
+        assert!(guesses.may_try(Ipv4Addr::LOCALHOST.into()));
     }
 }

@@ -11,5 +11,5 @@ pub const LOGIN_READ: Duration = Duration::from_secs(10);
 pub const GUESSES_MAX: u32 = 10;
 pub const GUESSERS_MAX: usize = 256;
 pub const GUESS_WINDOW: Duration = Duration::from_secs(60);
-/// Sessions that are remembered as signed out. When there are so many, all that began before the oldest of them have ended too.
+/// Sessions of an account that are remembered as signed out. When there are so many, all that began before the oldest of them have ended too.
 pub const ENDED_MAX: usize = 1_024;

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use hmac::{Hmac, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
@@ -33,8 +33,8 @@ pub struct Claims {
 #[derive(Clone, Serialize, Deserialize)]
 struct Kept {
     secret: String,
-    /// `iat` and `jti` of sessions that were signed out.
-    ended: BTreeSet<(u64, String)>,
+    /// `iat` and `jti` of sessions that were signed out, by account: none can push out those of another.
+    ended: BTreeMap<String, BTreeSet<(u64, String)>>,
 }
 
 /// See the module.
@@ -66,7 +66,7 @@ impl Sessions {
         let kept = match found {
             Some(kept) => kept,
             None => {
-                let new = Kept { secret: random()?, ended: BTreeSet::new() };
+                let new = Kept { secret: random()?, ended: BTreeMap::new() };
                 write(dir, &new)?;
                 new
             }
@@ -105,17 +105,20 @@ impl Sessions {
         let mut named = accounts.iter().filter(|account| account.name == claims.username);
         let account = named.find(|account| self.mac(account, signed).verify_slice(&signature).is_ok())?;
         let (id, kept) = ((claims.iat, claims.jti.clone()), lock(&self.kept));
-        let forgotten = kept.ended.len() >= ENDED_MAX && Some(&id) < kept.ended.first();
-        (wall_ms() / 1_000 < claims.exp && !forgotten && !kept.ended.contains(&id)).then_some((account, claims))
+        let ended = kept.ended.get(&claims.username);
+        let over =
+            ended.is_some_and(|ended| ended.contains(&id) || (ended.len() >= ENDED_MAX && Some(&id) < ended.first()));
+        (wall_ms() / 1_000 < claims.exp && !over).then_some((account, claims))
     }
 
     /// Ends a session, also for the next process. It waits for the disk.
     pub fn end(&self, claims: Claims) -> Result<(), String> {
         let _writing = lock(&self.writing);
         let mut kept = lock(&self.kept);
-        kept.ended.insert((claims.iat, claims.jti));
-        if kept.ended.len() > ENDED_MAX {
-            kept.ended.pop_first();
+        let ended = kept.ended.entry(claims.username).or_default();
+        ended.insert((claims.iat, claims.jti));
+        if ended.len() > ENDED_MAX {
+            ended.pop_first();
         }
         let copy = kept.clone();
         drop(kept);

@@ -3,6 +3,7 @@
 use super::super::cluster::{Enquiry, Packed};
 use super::super::guests::Seat;
 use super::{Answer, Api, Failed, Table, answer, cluster};
+use crate::access::OF_PROXIES;
 use crate::backup::{self, Read, Request, Views};
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -24,7 +25,7 @@ pub(super) fn views(api: &Api) -> Result<&Views, Failed> {
 fn admit<'a>(api: &'a Api, request: &Parts) -> Result<&'a Views, Failed> {
     let has = |name: &str| request.headers.contains_key(name);
     let is_local = request.extensions.get::<Arc<Seat>>().is_some_and(|seat| seat.peer.to_canonical().is_loopback())
-        && !["forwarded", "x-forwarded-for", "x-real-ip"].into_iter().any(has);
+        && !OF_PROXIES.into_iter().any(has);
     if has("origin") || (api.manager_token.is_none() && !is_local) {
         let why =
             "a backup holds all tokens. No web page gets it, and another machine only if the server has a managerToken";
