@@ -7,7 +7,7 @@ use super::merges::Merges;
 use super::options::StorageOptions;
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompactionStyle, DBCompressionType,
-    DBRecoveryMode, Env, Options, UniversalCompactOptions, WriteOptions,
+    DBRecoveryMode, Env, LruCacheOptions, Options, UniversalCompactOptions, WriteOptions,
 };
 use rustix::process::{Pid, setpriority_process};
 use std::fs;
@@ -57,7 +57,7 @@ pub struct Written {
 
 impl Rocks {
     pub fn open(path: &Path, options: &StorageOptions, on_error: OnCompactionError) -> Result<Self, rocksdb::Error> {
-        let cache = Cache::new_lru_cache(options.block_cache_bytes);
+        let cache = block_cache(options.block_cache_bytes);
         let mut db = db_options(options)?;
         let merges = Arc::<Merges>::default();
         listener::listen(&mut db, on_error, Arc::clone(&merges));
@@ -79,7 +79,7 @@ impl Rocks {
 
     /// Opens a database to be read: its folder is left as it is. `log`: where its log is, if not there.
     pub fn open_to_read(path: &Path, options: &StorageOptions, log: Option<&Path>) -> Result<Self, rocksdb::Error> {
-        let cache = Cache::new_lru_cache(options.block_cache_bytes);
+        let cache = block_cache(options.block_cache_bytes);
         let mut db = db_options(options)?;
         if let Some(log) = log {
             db.set_wal_dir(log);
@@ -264,6 +264,15 @@ fn with_insert_hints(family: Family) -> Options {
     // The crate has no setter for it.
     let hints = format!("memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.{prefix}");
     Options::default().get_options_from_string(hints).expect("the pinned RocksDB knows this option")
+}
+
+/// In 8 parts, not the usual 64. The filter of one table has 2 MiB; one that does not fit into its part beside what is pinned there
+/// is read from the file again for every key.
+fn block_cache(bytes: usize) -> Cache {
+    let mut options = LruCacheOptions::default();
+    options.set_capacity(bytes);
+    options.set_num_shard_bits(3);
+    Cache::new_lru_cache_opts(&options)
 }
 
 pub(super) fn family_options(family: Family, cache: &Cache) -> Options {
