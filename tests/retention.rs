@@ -207,7 +207,9 @@ fn killed_in_a_pass_it_goes_on_and_the_space_returns() {
     // Long enough for blob files, and for many steps.
     let text = noise(0, 200);
     (0..1_200).for_each(|_| _ = send(&api, "g", "ann", &text, json!({})));
-    let before = over_files(&server.data_dir(), &<[u8]>::len);
+    // Without the history of the charts, whose size has nothing to do with messages.
+    let db = server.data_dir().join("db");
+    let before = over_files(&db, &<[u8]>::len);
     post(&api, "/retention", json!({"all": true, "max_count": 10}));
     let floor = |api: &Api| {
         page(api, "g", json!({"start_message_seq": 1, "pull_mode": 1, "limit": 1}))["deleted_to_seq"].as_u64()
@@ -216,7 +218,7 @@ fn killed_in_a_pass_it_goes_on_and_the_space_returns() {
     server.restart();
     until("the rule is met", || floor(&server.api()) == Some(1_190));
     server.restart();
-    until("the space returns by itself", || over_files(&server.data_dir(), &<[u8]>::len) < before / 4);
+    until("the space returns by itself", || over_files(&db, &<[u8]>::len) < before / 4);
     assert_eq!(seqs(&server.api(), "g"), (1_191..=1_200).collect::<Vec<_>>());
     stop_and_check(&mut server);
 }
