@@ -3,7 +3,7 @@
 use super::client::Client;
 use super::groups::{SOON, hears, ok, talk_through_a_crash, texts};
 use super::person::{Person, RECONNECT_MAX};
-use super::proxy::Proxy;
+use super::proxy::{Proxy, without_duplicates};
 use super::{sleep, tokens};
 use serde_json::json;
 use std::time::Duration;
@@ -210,10 +210,16 @@ fn a_crash_loses_nothing(client: Client) {
     assert_no_faults(&[&ann, &bob]);
 }
 
-/// Nobody can take turns through a crash, so both write to a third, and get nothing but their answers.
+/// Nobody can take turns through a crash, so both write to a third, and get nothing but their answers. Who is back before the
+/// arrears are handed on would get their own last messages too (semantics 4.10.5), so a proxy takes these out.
 fn a_crash_loses_nothing_for_who_is_away(client: Client) {
     let mut server = Server::service_to_end(tokens());
-    let [ann, bob] = people(&server, client, ["ann", "bob"]);
+    let proxy = without_duplicates(server.tcp());
+    let [ann, bob] = ["ann", "bob"].map(|uid| {
+        server.api().set_token(uid, "t", client.device_flag());
+        Person::with(client, uid, "t", &server, Some(&proxy))
+    });
+    [&ann, &bob].into_iter().for_each(Person::wait_connected);
     talk_through_a_crash(&mut server, [&ann, &bob], |person, text| person.send("cid", text));
     for person in [&ann, &bob] {
         let stored = server.api().channel(person.uid(), "cid", 1);
