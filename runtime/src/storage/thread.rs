@@ -180,6 +180,11 @@ impl Storage {
         self.shared.rocks.gauges()
     }
 
+    #[cfg(test)]
+    pub(super) fn rocks(&self) -> &Rocks {
+        &self.shared.rocks
+    }
+
     /// Writes all tables anew, without what was deleted. No answer comes if too many ask at once.
     #[must_use]
     pub fn compact(&self) -> tokio::sync::oneshot::Receiver<compact::Outcome> {

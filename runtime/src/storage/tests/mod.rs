@@ -1,5 +1,6 @@
 //! Tests against a real RocksDB in a folder that is removed again.
 
+mod cache;
 mod contract;
 mod damage;
 mod dir;

@@ -10,8 +10,8 @@ use wukong_core::store::{Family, WriteBatch};
 const MIB: u64 = 1 << 20;
 const DISK: u64 = 320 * MIB;
 const RESERVE: u64 = 64 * MIB;
-/// Written in all, in mebibytes. At half of it and at all of it the tables are to be merged into one; for the second time there is no room.
-const MESSAGES: u32 = 190;
+/// Written twice: so many tables of so many mebibytes. Each time all are to be merged into one; for the second time there is no room.
+const TABLES: (u32, u32) = (6, 16);
 
 /// In memory, as small as it says. `None`: this process may not mount.
 struct Disk<'a>(&'a Path);
@@ -26,6 +26,17 @@ impl<'a> Disk<'a> {
 
     fn free(&self) -> u64 {
         free_space(self.0).unwrap().available
+    }
+
+    /// The reserve is free until it is `done`. Merges have the lowest priority, so on a busy machine that takes long.
+    fn watch(&self, what: &str, done: impl Fn() -> bool) {
+        let end = Instant::now() + Duration::from_secs(300);
+        while !done() {
+            let free = self.free();
+            assert!(free >= RESERVE, "{} MiB are left of the reserve while {what}", free / MIB);
+            assert!(Instant::now() < end, "waited in vain until {what}");
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 }
 
@@ -45,6 +56,22 @@ fn messages(rng: &mut Rng) -> WriteBatch {
     batch
 }
 
+/// Merges begin only when all is in tables. What is written beside one may take of the reserve: how that is told is tested in space.rs.
+fn fill(world: &mut World, disk: &Disk<'_>, rng: &mut Rng) {
+    let hold_merges = |world: &World, hold| {
+        let rocks = world.storage().rocks();
+        rocks.db().set_options_cf(rocks.family(Family::Log), &[("disable_auto_compactions", hold)]).unwrap();
+    };
+    hold_merges(world, "true");
+    for _ in 0..TABLES.0 {
+        (0..TABLES.1).for_each(|_| world.persist(0, messages(rng)).unwrap());
+        let rocks = world.storage().rocks();
+        Family::ALL.into_iter().for_each(|family| rocks.db().flush_cf(rocks.family(family)).unwrap());
+        disk.watch("old files go", || disk.free() + rocks.gauges().live_bytes > DISK - 16 * MIB);
+    }
+    hold_merges(world, "false");
+}
+
 #[test]
 fn merging_tables_leaves_the_reserve_of_the_disk() {
     let folder = Scratch::new();
@@ -60,23 +87,16 @@ fn merging_tables_leaves_the_reserve_of_the_disk() {
     };
     let mut world = World::open(&folder.join("data"), options).unwrap();
     world.storage.as_mut().unwrap().watch_space(Box::new(|_| ())).unwrap();
-    let (mut rng, mut least) = (Rng(1), DISK);
-    for _ in 0..MESSAGES {
-        // What is written beside a merge takes room too: how that is told is tested where it is looked at (space.rs).
-        while world.storage.as_ref().unwrap().gauges().merging_bytes > 0 {
-            least = least.min(disk.free());
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        world.persist(0, messages(&mut rng)).unwrap();
-        least = least.min(disk.free());
-    }
+    let mut rng = Rng(1);
+    fill(&mut world, &disk, &mut rng);
+    let rocks = world.storage().rocks();
+    disk.watch("tables are merged", || {
+        rocks.db().live_files().unwrap().iter().any(|table| table.level > 0) && disk.free() > DISK / 2
+    });
+    fill(&mut world, &disk, &mut rng);
     // Merges that have no room are tried every second.
     let end = Instant::now() + Duration::from_secs(3);
-    while Instant::now() < end {
-        least = least.min(disk.free());
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    assert!(least >= RESERVE, "{} MiB were left of a reserve of {}", least / MIB, RESERVE / MIB);
+    disk.watch("merges have no room", || Instant::now() > end);
     world.persist(0, messages(&mut rng)).unwrap();
     world.close().unwrap();
 }
