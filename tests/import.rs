@@ -228,6 +228,48 @@ fn a_second_run_fetches_what_has_changed_and_lifts_no_ban() {
 }
 
 #[test]
+fn a_run_that_goes_on_fetches_what_has_changed_since_it_was_killed() {
+    let (old, dir, server) = (company(10), TempDir::new(), Server::start(options()));
+    old.hold(Some("devices?uid=fay"));
+    let killed = Import::start(&old, &server.http(), &dir, &["--jobs", "1"]);
+    old.await_held();
+    drop(killed);
+    old.hold(None);
+    old.data().write("founded since", 2, "ann", "hello");
+    old.data().devices[2].2 = "";
+    Import::start(&old, &server.http(), &dir, &[]).ends(0, &["Going on", "No differences."]);
+    assert_same_messages(&old, &server.api());
+    assert!(refusal(&server, "bob", 0, "b0").is_some());
+}
+
+#[test]
+fn every_lane_of_a_stream_follows_from_run_to_run() {
+    let (old, dir, server) = (Old::start(Data::default()), TempDir::new(), Server::start(options()));
+    stream(old.data().write("g", 2, "bot", "…"), "open", "never closed");
+    let main = old.data().channel("g", 2).messages[0]["event_meta"]["events"][0].clone();
+    for (status, text, completed) in [("open", "ha", false), ("open", "half", false), ("closed", "whole", true)] {
+        let tool = json!({"event_key": "tool", "status": status, "snapshot": {"kind": "text", "text": text}});
+        old.data().channel("g", 2).messages[0]["event_meta"] = json!({"completed": completed, "events": [main, tool]});
+        Import::start(&old, &server.http(), &dir, &[]).ends(0, &["No differences."]);
+        let asked =
+            json!({"login_uid": "ann", "channel_id": "g", "channel_type": 2, "limit": 1, "event_summary_mode": "full"});
+        let meta = &server.api().post("/channel/messagesync", &asked).json()["messages"][0]["event_meta"];
+        assert_eq!(json!([meta["completed"], meta["events"][1]["snapshot"]["text"]]), json!([completed, text]));
+    }
+}
+
+#[test]
+fn what_would_go_unnoticed_is_named() {
+    let (mut d, dir, server) = (Data::default(), TempDir::new(), Server::start(options()));
+    d.devices = vec![("ann@example.org".to_owned(), 0, "t")];
+    d.write("g", 2, "bob", "unreadable");
+    d.channel("g", 2).withheld = true;
+    assert_eq!(server.api().post("/user/systemuids_add", &json!({"uids": ["boss"]})).status, 200);
+    let named = ["\"ann@example.org\": given up", "gives none behind 0", "\"boss\": a system account", "above: 3."];
+    Import::start(&Old::start(d), &server.http(), &dir, &[]).ends(3, &named);
+}
+
+#[test]
 fn what_cannot_be_taken_is_named_and_holds_up_nothing_else() {
     let (mut d, dir, server) = (Data::default(), TempDir::new(), Server::start(options()));
     d.devices = vec![("a#b".to_owned(), 0, "t"), ("ann".to_owned(), 0, "******")];

@@ -19,6 +19,8 @@ pub struct Channel {
     pub record: Option<(u8, u8)>,
     /// The record was made by adding members, and is in no listing.
     pub unlisted: bool,
+    /// Its messages are counted in the listing, and cannot be read.
+    pub withheld: bool,
     pub lists: BTreeMap<&'static str, Vec<&'static str>>,
     pub messages: Vec<Value>,
 }
@@ -60,7 +62,8 @@ impl Data {
         let (me, id) = (body["login_uid"].as_str().filter(|uid| !uid.is_empty())?, body["channel_id"].as_str()?);
         let kind = body["channel_type"].as_u64().filter(|_| body["pull_mode"] == 1)? as u8;
         let names = if kind == 1 { vec![format!("{me}@{id}"), format!("{id}@{me}")] } else { vec![id.to_owned()] };
-        let all = names.into_iter().find_map(|id| self.channels.get(&(id, kind))).map_or(&[][..], |c| &c.messages);
+        let channel = names.into_iter().find_map(|id| self.channels.get(&(id, kind)));
+        let all = channel.filter(|c| !c.withheld).map_or(&[][..], |c| &c.messages);
         let (start, limit) = (body["start_message_seq"].as_u64()?, body["limit"].as_u64()? as usize);
         let page: Vec<_> = all.iter().filter(|m| seq(m) >= start).take(limit).collect();
         Some(json!({"more": u8::from(page.len() == limit), "messages": page}))

@@ -108,30 +108,38 @@ fn import(args: &Args) -> Result<u64> {
     // To SQLite an empty name is a temporary file.
     let state = State::open(if args.dry_run { "".as_ref() } else { &args.state })?;
     say(NOT_TAKEN);
+    if state.listed()?.is_some() {
+        find(args, &state, &listings)?;
+        step_all(args, &state, "Copying", Step::Copy)?;
+        // The verdict must be about the old server of now, and what is noted may be days old.
+        say("That run is copied. Now for what has changed since it began.");
+        state.clear()?;
+    }
     find(args, &state, &listings)?;
     say(format!("To copy: {}.", totals(&state, Step::Copy)?));
     if args.dry_run {
         return state.problems(say);
     }
     let (source, target) = args.servers(args.patience);
-    records::copy_system_uids(&source, &target)?;
-    for (what, step, people) in [
-        ("Copying channels and messages", Step::Copy, false),
-        ("Copying people", Step::Copy, true),
-        ("Checking channels and messages", Step::Check, false),
-        ("Checking people", Step::Check, true),
-    ] {
-        let (count, messages) = state.count(Due { step, people })?;
-        let progress = Progress::new(what, Some(count + messages));
-        worker::run(args, &state, Due { step, people }, &progress)?;
-        progress.finish();
-    }
+    records::copy_system_uids(&source, &target, &state)?;
+    step_all(args, &state, "Copying", Step::Copy)?;
+    step_all(args, &state, "Checking", Step::Check)?;
     let problems = state.problems(say)?;
     let verdict =
         if problems == 0 { "No differences.".to_owned() } else { format!("Problems, named above: {problems}.") };
     say(format!("Copied and checked: {}. {verdict}", totals(&state, Step::Done)?));
     state.clear()?;
     Ok(problems)
+}
+
+fn step_all(args: &Args, state: &State, doing: &str, step: Step) -> Result<()> {
+    for (what, people) in [("channels and messages", false), ("people", true)] {
+        let (count, messages) = state.count(Due { step, people })?;
+        let progress = Progress::new(&format!("{doing} {what}"), Some(count + messages));
+        worker::run(args, state, Due { step, people }, &progress)?;
+        progress.finish();
+    }
+    Ok(())
 }
 
 /// A wrong address is told at once. Returns the listings of the old server.
@@ -169,7 +177,9 @@ fn find(args: &Args, state: &State, listings: &[String]) -> Result<()> {
             for path in listings {
                 source.list(path, |rows| {
                     progress.add(rows.len() as u64);
-                    state.add(rows.iter().map(|row| (row.subject(), row.last_message_seq)))
+                    state.add_people(rows.iter().filter_map(source::Row::person))?;
+                    let channels = rows.iter().filter(|row| row.person().is_none());
+                    state.add(channels.map(|row| (row.subject(), row.last_message_seq)))
                 })?;
             }
             state.set_listed(&servers)?;

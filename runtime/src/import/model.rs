@@ -3,6 +3,7 @@
 use super::remote::{Remote, Result, escaped};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::fmt;
 use wukong_core::ids::{ChannelKey, channel, channel_type};
 use wukong_core::limits;
@@ -104,8 +105,6 @@ pub struct Message {
     #[serde(default, skip_serializing)]
     stream_data: String,
     #[serde(default, skip_serializing)]
-    end: u8,
-    #[serde(default, skip_serializing)]
     event_meta: Value,
 }
 
@@ -117,6 +116,18 @@ struct Header {
 
 fn text_or_null<'de, D: serde::Deserializer<'de>>(from: D) -> std::result::Result<String, D::Error> {
     Option::deserialize(from).map(Option::unwrap_or_default)
+}
+
+const KEPT_OF_LANE: [&str; 3] = ["snapshot", "end_reason", "error"];
+
+/// The type of the event that has ended a lane.
+fn ending(lane: &Value) -> Option<&'static str> {
+    match lane["status"].as_str()? {
+        "closed" => Some("stream.close"),
+        "error" => Some("stream.error"),
+        "cancelled" => Some("stream.cancel"),
+        _ => None,
+    }
 }
 
 impl Message {
@@ -144,7 +155,18 @@ impl Message {
     /// All that a copy has in common with it.
     pub fn content(&self) -> impl PartialEq {
         let texts = [&self.from_uid, &self.client_msg_no, &self.topic, &self.payload, &self.stream_data];
-        (self.message_seq, self.message_id, self.timestamp, self.expire, self.setting, self.end, &self.header, texts)
+        let completed = self.event_meta["completed"] == true;
+        let lanes = self.lanes().map(|lane| {
+            // Only this server closes the lanes that are open at the finish.
+            let ending = ending(lane).or(completed.then_some("stream.close"));
+            (lane["event_key"].as_str(), (ending, KEPT_OF_LANE.map(|name| &lane[name])))
+        });
+        let stream = (completed, lanes.collect::<BTreeMap<_, _>>());
+        (self.message_seq, self.message_id, self.timestamp, self.expire, self.setting, &self.header, texts, stream)
+    }
+
+    fn lanes(&self) -> impl Iterator<Item = &Value> {
+        self.event_meta["events"].as_array().into_iter().flatten().filter(|lane| lane["event_key"] != "__finish__")
     }
 
     /// Bodies for `/message/event` that bring each lane of a streamed message to where it is (http-api 5.1, 5.4).
@@ -155,24 +177,22 @@ impl Message {
             (_, id) => (self.from_uid.as_str(), id),
         };
         let event = |key: &Value, kind: &str, payload: Value| {
+            // Under the same id, a text that has grown would be taken for a repeat.
+            let event_id = format!("import {kind} {:x}", crc32fast::hash(payload.to_string().as_bytes()));
             json!({
                 "channel_id": id, "channel_type": channel.kind, "from_uid": from_uid, "message_id": self.message_id,
                 "client_msg_no": self.client_msg_no, "occurred_at": self.timestamp.saturating_mul(1000),
-                "event_id": format!("import {kind}"), "event_key": key, "event_type": kind, "payload": payload,
+                "event_id": event_id, "event_key": key, "event_type": kind, "payload": payload,
             })
         };
         let of_lane = |lane: &Value| {
-            let kind = match lane["status"].as_str() {
-                Some("closed") => "stream.close",
-                Some("error") => "stream.error",
-                Some("cancelled") => "stream.cancel",
-                _ => return event(&lane["event_key"], "stream.snapshot", lane["snapshot"].clone()),
+            let Some(kind) = ending(lane) else {
+                return event(&lane["event_key"], "stream.snapshot", lane["snapshot"].clone());
             };
-            let ending = ["snapshot", "end_reason", "error"].into_iter();
-            event(&lane["event_key"], kind, ending.filter_map(|name| Some((name, lane.get(name)?.clone()))).collect())
+            let kept = KEPT_OF_LANE.into_iter().filter_map(|name| Some((name, lane.get(name)?.clone())));
+            event(&lane["event_key"], kind, kept.collect())
         };
-        let lanes = self.event_meta["events"].as_array().into_iter().flatten();
         let finish = (self.event_meta["completed"] == true).then(|| event(&Value::Null, "stream.finish", Value::Null));
-        lanes.filter(|lane| lane["event_key"] != "__finish__").map(of_lane).chain(finish).collect()
+        self.lanes().map(of_lane).chain(finish).collect()
     }
 }

@@ -12,13 +12,13 @@ pub struct Progress {
 
 impl Progress {
     /// Without a total it only counts.
-    pub fn new(what: &'static str, total: Option<u64>) -> Self {
+    pub fn new(what: &str, total: Option<u64>) -> Self {
         let (bar, look) = match total {
             Some(total) => (ProgressBar::new(total), "{msg:31} {wide_bar} {human_pos}/{human_len}, {eta} left"),
             None => (ProgressBar::no_length(), "{msg:31} {human_pos}"),
         };
         let style = ProgressStyle::with_template(look).unwrap_or_else(|_| ProgressStyle::default_bar());
-        let bar = bar.with_style(style).with_message(what).with_finish(ProgressFinish::AndClear);
+        let bar = bar.with_style(style).with_message(what.to_owned()).with_finish(ProgressFinish::AndClear);
         bar.tick();
         Self { bar, lines: AtomicU64::new(0) }
     }

@@ -4,6 +4,7 @@ use super::limits;
 use super::model::Channel;
 use super::remote::{Remote, Result, escaped};
 use super::source::Source;
+use super::state::State;
 use super::worker::Worker;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -32,9 +33,13 @@ impl List {
     }
 }
 
-/// Adds those that the new server lacks.
-pub fn copy_system_uids(source: &Source, target: &Remote) -> Result<()> {
-    let (old, new) = (source.system_uids()?, target.get("/user/systemuids")?);
+/// Adds those that the new server lacks, and names those that it alone has: they may be the operator's own.
+pub fn copy_system_uids(source: &Source, target: &Remote, state: &State) -> Result<()> {
+    let (old, new) = (source.system_uids()?, target.get::<BTreeSet<String>>("/user/systemuids")?);
+    for uid in new.difference(&old) {
+        let remedy = "POST /user/systemuids_remove changes it";
+        state.note(&format!("person {uid:?}: a system account at the new server only; {remedy}"))?;
+    }
     let mut missing = old.difference(&new).filter(|uid| channel::check_uid(uid).is_ok());
     missing.try_for_each(|uid| target.order("/user/systemuids_add", &json!({"uids": [uid]})))
 }

@@ -33,6 +33,11 @@ pub struct Row {
 }
 
 impl Row {
+    /// The uid, if it is about no channel.
+    pub fn person(&self) -> Option<&str> {
+        self.channel_id.is_empty().then_some(&self.uid)
+    }
+
     /// Whom or what it is about.
     pub fn subject(&self) -> Channel {
         if self.channel_id.is_empty() {

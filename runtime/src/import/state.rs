@@ -91,6 +91,26 @@ impl State {
         })
     }
 
+    /// These people exist. A uid with `@` would pass for the chat of two others.
+    pub fn add_people<'a>(&self, uids: impl Iterator<Item = &'a str>) -> Result<()> {
+        let (people, unfit): (Vec<_>, Vec<_>) = uids.map(Channel::person).partition(Channel::is_person);
+        for Channel { id, .. } in unfit {
+            self.note(&format!("person {id:?}: given up: a uid must not have @ in it"))?;
+        }
+        self.add(people.into_iter().map(|person| (person, 0)))
+    }
+
+    /// A problem that belongs to no step.
+    pub fn note(&self, problem: &str) -> Result<()> {
+        self.write(|db| db.execute("INSERT OR IGNORE INTO problems VALUES (?)", [problem]).map(drop))
+    }
+
+    /// The last seq of a channel: by the listings, until it is copied.
+    pub fn last_seq(&self, channel: &Channel) -> Result<u64> {
+        let sql = "SELECT messages FROM subjects WHERE id = ? AND kind = ?";
+        Ok(self.db().query_row(sql, params![channel.id, channel.kind], |row| row.get(0))?)
+    }
+
     /// How many they are, and their messages.
     pub fn count(&self, due: Due) -> Result<(u64, u64)> {
         let sql = "SELECT count(*), ifnull(sum(messages), 0) FROM subjects WHERE step = ? AND person = ?";

@@ -94,12 +94,15 @@ impl Worker<'_> {
         }
         let (key, members) = (subject.key(), self.old_list(subject, &MEMBERS)?);
         let uids = members.iter().map(String::as_str).chain(kind::participants(&key, false)).chain(kind::visitor(&key));
-        self.state.add(uids.map(|uid| (Channel::person(uid), 0)))
+        self.state.add_people(uids)
     }
 
     /// What forbids comes before what permits, so nobody gains a right by a run that ends halfway.
     fn copy_channel(&mut self, channel: &Channel) -> Result<()> {
-        let last = self.copy_messages(channel)?;
+        let (listed, last) = (self.state.last_seq(channel)?, self.copy_messages(channel)?);
+        if last < listed {
+            self.problem(format!("the old server lists {listed} messages, and gives none behind {last}"));
+        }
         self.copy_flags(channel)?;
         let denied = self.copy_list(channel, &DENIED)?;
         self.copy_list(channel, &ALLOWED)?;
