@@ -119,8 +119,19 @@ async function typing(alice, bob) {
 
 async function historyInPages(alice) {
   const all = Array.from({ length: 35 }, (_, n) => `note ${n + 1}.`);
-  for (const content of all) await post("carol", "alice", { type: 1, content });
-  await field(alice, "35 unread").waitFor();
+  // The first two come from a server that stored both under one number.
+  const messages = all.slice(0, 2).map((content, n) => ({
+    message_seq: n + 1,
+    message_id: 0,
+    timestamp: 1_700_000_000,
+    from_uid: "carol",
+    client_msg_no: "same",
+    header: { red_dot: 1 },
+    payload: btoa(JSON.stringify({ type: 1, content })),
+  }));
+  await api("/message/import", { channel_id: "carol@alice", channel_type: 1, messages });
+  for (const content of all.slice(2)) await post("carol", "alice", { type: 1, content });
+  await field(alice, "33 unread").waitFor();
   await choose(alice, "carol");
   await sees(alice, "Earlier messages");
   assert.deepEqual(await texts(alice), all.slice(5));

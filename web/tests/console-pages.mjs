@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { setTimeout as sleep } from "node:timers/promises";
-import { MARKUP, TOKEN, api, card, row, sees, settled, until, url, world } from "./console-world.mjs";
+import { MARKUP, TEAM, TOKEN, api, card, payload, row, sees, settled, until, url, world } from "./console-world.mjs";
 import { accessible, browse, given, picture } from "./harness.mjs";
 
 const press = (within, name) => within.getByRole("button", { name, exact: true }).click();
@@ -67,6 +67,26 @@ async function delivery(page, { lunch }) {
   await sees(card(page, "Recipient"), "webhook accepted it");
   await sees(card(page, "Recipient"), "#1");
   await judge(page, "delivery");
+}
+
+/** When the trail has forgotten a message, nobody is called a stranger who is none. */
+async function withoutTheTrail(page) {
+  await page.route("**/trail?*", (route) => route.fulfill({ json: { complete_since_ms: null, steps: [] } }));
+  async function show(client_msg_no, uid, more) {
+    await api("/message/send", { from_uid: "alice", client_msg_no, payload: payload("brief"), ...more });
+    let found;
+    await until("the message", async () => (found = (await api(`/message/locate?id=${client_msg_no}`)).items[0]));
+    await page.goto(`${url}#/message?id=${found.message_idstr}&uid=${uid}`);
+    return found.message_seq;
+  }
+  const unknown = (uid) => sees(page.getByRole("status"), `Whether it was pushed to ${uid} is not known`);
+  await show("command-1", "dave", { channel_id: "dave", channel_type: 1, header: { sync_once: 1 } });
+  await unknown("dave");
+  const seq = await show("brief-1", "carol", { ...TEAM, subscribers: ["bob"] });
+  await sees(page.getByRole("status"), "for some members only");
+  await api("/message/delete", { ...TEAM, message_seqs: [seq] });
+  await unknown("carol");
+  await page.unrouteAll();
 }
 
 async function channels(page) {
@@ -172,7 +192,8 @@ await browse(async (open) => {
       () => {},
     );
   });
-  for (const visit of [start, delivery, channels, people, messages, hooks, plugins, cluster]) await visit(page, cast);
+  for (const visit of [start, delivery, channels, people, messages, hooks, plugins, withoutTheTrail, cluster])
+    await visit(page, cast);
 
   const { paths } = await api("/openapi.json");
   assert.deepEqual(

@@ -72,7 +72,11 @@ export class Conversation implements Channel {
 
   /** A message may come several times: pushed, pushed again, and in the history. Says whether it was new. */
   add(message: Message): boolean {
-    const known = this.find(message.from, message.clientMsgNo);
+    // An imported history may have two messages under one name.
+    const known = this.messages.find(
+      ({ from, clientMsgNo, seq }) =>
+        from === message.from && clientMsgNo === message.clientMsgNo && (!seq || !message.seq || seq === message.seq),
+    );
     if (!known) this.messages.push(message);
     else if (known.stream !== "ended") Object.assign(known, message, { failure: undefined });
     const place = ({ seq }: Message) => seq ?? Number.MAX_SAFE_INTEGER;

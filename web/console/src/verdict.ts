@@ -15,6 +15,8 @@ export interface Evidence {
   membership?: Membership;
   /** Whether the history shows the message to this person. */
   visible?: boolean;
+  /** One of the two in a chat, which has no list of members. */
+  party?: boolean;
 }
 
 export type Verdict = [Tone, string];
@@ -43,16 +45,16 @@ function observed({ uid, trail }: Evidence): Verdict | undefined {
   if (offline) return ["warn", t("{0} was offline at {1}, so nothing was pushed.", uid, time(offline.at_ms))];
 }
 
-function inferred({ uid, trail, message, membership, visible }: Evidence): Verdict | undefined {
+function inferred({ uid, trail, message, membership, visible, party }: Evidence): Verdict | undefined {
   if (!message) return;
   if (message.from_uid === uid) return ["plain", t("{0} is the sender.", uid)];
-  if (!membership?.subscriber && !membership?.position) return ["bad", t("{0} is not a member of this channel.", uid)];
-  const { subscriber, position } = membership;
+  const { subscriber, position, subscribed_at_ms } = membership ?? {};
+  if (!party && !subscriber && !position) return ["bad", t("{0} is not a member of this channel.", uid)];
   if (!visible) return ["bad", t("This message is for some members only, and {0} is not among them.", uid)];
-  if (!subscriber && !position?.live) return ["warn", t("{0} is no longer a member of this channel.", uid)];
+  if (!party && !subscriber && !position?.live) return ["warn", t("{0} is no longer a member of this channel.", uid)];
   // The message itself knows only its second.
   const storedBy = trail.steps.find((s) => s.step === "stored")?.at_ms ?? (message.timestamp + 1) * 1000;
-  if ((membership.subscribed_at_ms ?? 0) > storedBy)
+  if ((subscribed_at_ms ?? 0) > storedBy)
     return ["warn", t("{0} was put on the list of members after this message was sent.", uid)];
 }
 

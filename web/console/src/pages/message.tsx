@@ -36,7 +36,9 @@ async function gather({ id, place, message }: Stored, uid: string): Promise<Evid
     get<Membership>("/user/membership", { ...channel, uid }),
     read(place, uid),
   ]);
-  return { uid, trail, message, membership, visible: !!seen };
+  // It may have expired or been deleted since the page was opened.
+  const now = seen ?? (await read(place, wholly(place).login_uid));
+  return { uid, trail, message: now, membership, visible: !!seen, party: !!pair(place) };
 }
 
 function Content({ place, message }: Stored) {
