@@ -95,6 +95,20 @@ fn sessions_have_the_rights_of_their_account_and_end() {
 }
 
 #[test]
+fn who_signs_out_without_end_ends_no_session_of_another_account() {
+    let server = Server::start(with_console().env("WK_AUTH_USERS", ACCOUNTS));
+    let (ann, left) = (session(&server, "ann", "a,b:c"), session(&server, "rita", "reads"));
+    assert_eq!(status(&server, &left, "POST", "/manager/logout"), 200);
+    // Sessions are ordered by the second in which they began.
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    // As many as are remembered.
+    for _ in 0..1_024 {
+        assert_eq!(status(&server, &session(&server, "rita", "reads"), "POST", "/manager/logout"), 200);
+    }
+    assert_eq!([&ann, &left].map(|who| status(&server, who, "GET", "/varz")), [200, 401]);
+}
+
+#[test]
 fn a_manager_token_guards_the_console_too_and_cannot_be_guessed_there() {
     let server = Server::start(with_console().arg("--manager-token=the token"));
     let with = |token| console(&server).raw("GET", "/metrics", &[("token", token)], "").status;

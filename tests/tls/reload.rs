@@ -33,6 +33,14 @@ fn a_new_certificate_is_taken_and_a_bad_one_is_not() {
     assert!(ports.iter().all(|addr| new.handshake(addr).is_ok() && old.handshake(addr).is_err()));
     Person::at(&server, &new, "bob").say("ann", "new here");
     ann.hears("new here");
+
+    let own = fs::read(dir.join("cert.pem")).unwrap();
+    fs::write(dir.join("cert.pem"), [&own[..], &fs::read(new.file("ca.pem")).unwrap()].concat()).unwrap();
+    server.signal(Signal::HUP);
+    wait_for("the longer chain", PATIENCE, || (server.log().matches("are reloaded").count() > 1).then_some(()));
+    fs::write(dir.join("cert.pem"), own).unwrap();
+    server.signal(Signal::HUP);
+    until_logged(&server, "is shorter than the one before");
 }
 
 /// A server with this configuration file.
@@ -73,6 +81,9 @@ fn the_level_of_the_log_follows_the_file_unless_that_has_a_mistake() {
     {
         assert!(reload(&mut server, wrong).contains("all settings stay as they were"), "{wrong}");
         assert!(is_logged(&server, &format!("203.0.113.{n}")), "{wrong}");
+    }
+    for slip in ["", "lgo: warn"] {
+        assert!(reload(&mut server, slip).contains("all settings stay as they were"), "{slip}");
     }
     let said = reload(&mut server, "log: error");
     assert!(said.contains("log is error (was info)") && !said.contains("restart"), "{said}");

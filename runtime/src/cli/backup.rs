@@ -125,7 +125,8 @@ fn say(line: &str) {
 }
 
 fn described(manifest: &Manifest) -> String {
-    format!("Backup {} ({} messages, {})", manifest.name, manifest.messages, HumanBytes(manifest.bytes))
+    let s = if manifest.messages == 1 { "" } else { "s" };
+    format!("Backup {} ({} message{s}, {})", manifest.name, manifest.messages, HumanBytes(manifest.bytes))
 }
 
 pub fn exit(done: Result<(), String>) -> ExitCode {

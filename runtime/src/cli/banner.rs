@@ -60,7 +60,7 @@ pub fn started(config: &NodeConfig, node: &Node) {
     let wss = if told.wss_addr.is_empty() { String::new() } else { format!(", {}", told.wss_addr) };
     let _ = writeln!(text, "Clients     are told by GET /route: {}, {}{wss}", told.tcp_addr, told.ws_addr);
     if let Some(page) = at.demo {
-        let _ = writeln!(text, "Chat page   {page}");
+        let _ = writeln!(text, "Chat page   {}://{page}", config.tls.scheme(crate::tls::Site::Demo));
     } else if config.demo.is_some() {
         let taken = crate::demo::DEFAULT_ADDR;
         let _ =
@@ -167,25 +167,29 @@ pub async fn waiting(node: &Node) {
 }
 
 /// It serves now: what to try.
-pub fn ready(node: &Node, took: std::time::Duration, token_auth: bool) {
+pub fn ready(config: &NodeConfig, node: &Node, took: std::time::Duration) {
     let at = node.listening;
     let program = std::env::args().next().unwrap_or_else(|| "wukongim".to_owned());
     let mut more = String::new();
     if at.tcp.port() != TCP_PORT {
         let _ = write!(more, " --addr {}", local(at.tcp));
     }
-    if at.http.port() != HTTP_PORT {
+    let api = config.tls.scheme(crate::tls::Site::Api);
+    if api == "https" {
+        let _ = write!(more, " --http https://{}", local(at.http));
+    } else if at.http.port() != HTTP_PORT {
         let _ = write!(more, " --http {}", local(at.http));
     }
-    if token_auth {
+    if config.token_auth {
         more += " --token TOKEN";
     }
-    let page = at.demo.map(|at| format!("in a browser:\n\n    http://{}/\n\nor ", local(at))).unwrap_or_default();
+    let scheme = config.tls.scheme(crate::tls::Site::Demo);
+    let page = at.demo.map(|at| format!("in a browser:\n\n    {scheme}://{}/\n\nor ", local(at))).unwrap_or_default();
     say(&format!(
         "\nReady after {:.2} s. What to try next, {page}in two more terminals:\n\n    \
          {program} chat --uid alice --to bob{more}\n    \
          {program} chat --uid bob --to alice{more}\n\n    \
-         curl http://{}/health\n",
+         curl {api}://{}/health\n",
         took.as_secs_f64(),
         local(at.http)
     ));

@@ -21,13 +21,15 @@ struct Reloader {
     log: LogFilter,
     started: ArgMatches,
     last: ArgMatches,
+    /// Of `last`.
+    layers: Layers,
 }
 
 /// Reloads at each of the `hangups`, on a thread of its own: a file that hangs must not keep the server from stopping.
 /// `layers` are those of the start.
 pub fn spawn(hangups: Receiver<()>, layers: &Layers, node: Reloadable, log: LogFilter) -> io::Result<()> {
-    let (started, _) = options(Some(layers)).map_err(io::Error::other)?;
-    let mut reloader = Reloader { node, log, last: started.clone(), started };
+    let (started, layers) = options(Some(layers)).map_err(io::Error::other)?;
+    let mut reloader = Reloader { node, log, last: started.clone(), started, layers };
     let follow = move || {
         for () in hangups {
             reloader.node.tls.renew();
@@ -63,9 +65,23 @@ fn value(options: &ArgMatches, key: &Key) -> String {
 }
 
 impl Reloader {
+    /// A file that is being replaced, or a key that is misspelt, would set limits back to their defaults.
+    fn check_slips(&self, now: &Layers) -> Result<(), String> {
+        if let Some(file) = self.layers.file.as_ref().filter(|file| !file.metadata().is_ok_and(|m| m.len() > 0)) {
+            return Err(format!(
+                "{} is gone or empty; one that has only a comment brings the defaults",
+                file.display()
+            ));
+        }
+        // Each begins with the name, and goes on with a line that may have moved.
+        let is_old = |new: &str| self.layers.unknown.iter().any(|old| old.split(' ').next() == new.split(' ').next());
+        now.unknown.iter().find(|unknown| !is_old(unknown)).cloned().map_or(Ok(()), Err)
+    }
+
     /// Takes all that it can or nothing, and says what.
     fn reload(&mut self) -> Result<String, String> {
         let (now, layers) = options(None)?;
+        self.check_slips(&layers)?;
         let args = RunArgs::from_arg_matches(&now).map_err(|e| e.to_string())?;
         let config = args.node()?;
         self.log.reload(log_filter(args.log())?).map_err(|e| e.to_string())?;
@@ -83,8 +99,8 @@ impl Reloader {
             (is_reloaded(key) && old != new).then(|| format!("{} is {new} (was {old})", key.name))
         };
         let changes: Vec<String> = keys::served().filter_map(change).collect();
-        self.last = now;
-        Ok(match layers.file {
+        (self.last, self.layers) = (now, layers);
+        Ok(match &self.layers.file {
             _ if !changes.is_empty() => changes.join(", "),
             Some(file) => {
                 format!("{} changes neither the log nor a limit; flags and variables win over it", file.display())

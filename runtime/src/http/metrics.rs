@@ -99,11 +99,8 @@ pub fn of_shards(shards: &[(usize, ShardSample)]) -> Vec<Metric> {
     for (shard, sample) in shards {
         let labels = format!("shard=\"{shard}\"");
         for (name, value) in sample.machine.counters.iter().copied().chain(sample.reactor.iter()) {
-            add(
-                Metric::counter(format_args!("wukongim_{name}"), "Counted by the shard since it started."),
-                &labels,
-                value,
-            );
+            let help = crate::reactor::ReactorStats::help(name).unwrap_or("Counted by the shard since it started.");
+            add(Metric::counter(format_args!("wukongim_{name}"), help), &labels, value);
         }
         for (name, value) in sample.machine.links.iter().copied() {
             add(

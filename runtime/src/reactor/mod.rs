@@ -37,7 +37,7 @@ use ready::{KeyWaker, ReadyList};
 use refusals::{Cause, Refusals, quoted};
 use silence::Silence;
 use slab::Slab;
-use stats::ReactorStats;
+pub(crate) use stats::ReactorStats;
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -1,15 +1,24 @@
 //! Counts of what a reactor did with the world.
 
 macro_rules! stats {
-    ($($(#[$doc:meta])* $name:ident,)*) => {
+    ($($(#[doc = $doc:literal])? $name:ident,)*) => {
         /// Monotonic counts since the reactor started, each with a stable name.
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
-        pub struct ReactorStats { $($(#[$doc])* pub $name: u64,)* }
+        pub struct ReactorStats { $($(#[doc = $doc])? pub $name: u64,)* }
 
         impl ReactorStats {
             /// Names and values, in declaration order.
             pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
                 [$((stringify!($name), self.$name),)*].into_iter()
+            }
+
+            /// What is counted under this name, where the name does not say it all.
+            #[must_use]
+            pub fn help(name: &str) -> Option<&'static str> {
+                match name {
+                    $($(stringify!($name) => Some($doc.trim_start()),)?)*
+                    _ => None,
+                }
             }
         }
     };
@@ -20,7 +29,7 @@ stats! {
     reactor_turns,
     accepted_tcp,
     accepted_websocket,
-    /// Those of both that came to a port with TLS.
+    /// Connections, by TCP or WebSocket, that came to a port with TLS.
     accepted_tls,
     /// Connections that ended because their TLS was wrong, or because the client refused ours.
     tls_failures,
@@ -28,7 +37,7 @@ stats! {
     accept_errors,
     /// Connections closed at once because the process may not have more files open.
     refused_too_many,
-    /// Connections that had not logged in, and made room for new ones because of that.
+    /// Connections that had not logged in, and made room for new ones when no more files could be open.
     strangers_displaced,
     /// TCP connections from where proxies are that said nothing in time.
     silent_closed,

@@ -52,6 +52,12 @@ impl Credentials {
         self.files.check_dates(&contents)?;
         if lock(&self.loaded).contents != contents {
             let loaded = self.files.load(contents)?;
+            if loaded.contents.chain.len() < lock(&self.loaded).contents.chain.len() {
+                tracing::warn!(
+                    "the new chain of {} is shorter than the one before: if clients refuse it, add the intermediate certificates",
+                    self.files.section
+                );
+            }
             *lock(&self.loaded) = loaded;
             tracing::info!("the certificates of {} are reloaded, and hold for new connections", self.files.section);
         }

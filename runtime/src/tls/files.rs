@@ -32,7 +32,7 @@ pub struct Files {
 #[derive(PartialEq, Eq)]
 pub(super) struct Contents {
     /// Never empty.
-    chain: Vec<CertificateDer<'static>>,
+    pub chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     authorities: Vec<CertificateDer<'static>>,
 }
