@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# What upkeep costs a full server: how long backup, restore, verify and retention take, and the latencies of `pairs` (W1) meanwhile.
+# What upkeep costs a full server: how long backup, restore, verify, erasure and retention take, and the latencies of `pairs` (W1) meanwhile.
 # RATE (5000), PAIRS (1000) and QUIET (20 seconds) change the load. The data lies below DIR (.), which needs room for it four times.
+# STORE names a folder that keeps the filled store for further runs.
 set -euo pipefail
 export LC_ALL=C
 binary=${1:?usage: scripts/upkeep-cost.sh BINARY [MESSAGES]}
@@ -52,8 +53,10 @@ under_load() {
     row "W1, $1" "$(awk '/^(SENDACK|RECV) / {printf "%s P50 %s, P99 %s ms; ", $1, $3, $5}' "$work/w1")$2 s at $rate/s"
 }
 
-timed fill "$binary" bench --workload restart --self-host --no-pin --store "$work/store" --repeat 1 \
+timed fill "$binary" bench --workload restart --self-host --no-pin --store "${STORE:-$work/store}" --repeat 1 \
     --messages "$messages" --channels "$channels"
+[[ -z ${STORE:-} ]] || cp -a "$STORE" "$work/store"
+sync
 row data "$messages messages, $(size "$data")"
 start "$data"
 
@@ -73,11 +76,10 @@ stop
 timed restore "$binary" restore "$work/backups" --data-dir "$work/restored"
 timed verify "$binary" verify "$work/backups"
 timed "verify, with the directory" "$binary" verify "$work/backups" --data-dir "$work/restored"
-timed "first start" start "$work/restored"
+WK_RETENTION_PRUNEDELAY=1s timed "first start" start "$work/restored"
 under_load restored "$quiet"
-stop
 row sizes "repository $(size "$work/backups"), restored $(size "$work/restored")"
-rm -r "$work/backups" "$work/restored"
+rm -r "$work/backups"
 
 post() { curl -sS --fail-with-body "$http$1" -d "$2"; }
 pruned() {
@@ -87,6 +89,29 @@ pruned() {
     done
     return 1
 }
+# The channels of the fill; with millions of messages they are far longer than those of W1.
+erase_all() {
+    python3 - "$http" $((messages / channels)) <<'PYTHON'
+import http.client, json, sys, urllib.parse
+api, page, erased, left = http.client.HTTPConnection(sys.argv[1]), {"next": ""}, 0, 0
+def call(path, body=None):
+    api.request("POST" if body else "GET", path, body and json.dumps(body))
+    return json.load(api.getresponse())
+while page["next"] or "items" not in page:
+    page = call("/channels?limit=500" + (page["next"] and "&after=" + urllib.parse.quote(page["next"])))
+    for channel in (c for c in page["items"] if c["last_seq"] >= int(sys.argv[2]) * 0.9):
+        done = call("/channel/erase", {key: channel[key] for key in ("channel_id", "channel_type")})
+        erased, left = erased + done["erased"]["messages"], left + done["left"]["messages"]
+print(erased, "erased,", left, "left")
+PYTHON
+}
+under_load erasure "$((2 * quiet))" erase_all
+timed "the rest of pruning" pruned
+timed compaction post /retention/compact '{}'
+row "after erasure" "$(size "$work/restored")"
+stop
+rm -r "$work/restored"
+
 # A rule keeps a tenth. W1 is measured while it is enforced and rows go, and while the store is compacted.
 WK_RETENTION_PRUNEDELAY=1s start "$data"
 row "before retention" "$(size "$data")"
