@@ -85,6 +85,7 @@ have flock || need util-linux "flock"
 if [ "$goal" = test ]; then
     have openssl || need openssl "tests make a certificate for a back end behind TLS"
     have strace || need strace "tests look at the system calls of a running node"
+    have ps || need procps "tests look for the processes of plugins"
     have chromium || need chromium "tests drive the pages in a browser"
     compgen -G '/usr/share/fonts/*/wqy*' >/dev/null || compgen -G '/usr/share/fonts/wqy*' >/dev/null \
         || need fonts-wqy-microhei "the pages show Chinese"

@@ -123,7 +123,7 @@ fn each_page_has_tls_if_it_is_listed() {
     for page in ["demo", "manager"] {
         let (server, authority) = start(pages.clone().arg(format!("--https={page}")));
         let at = port(&server, page);
-        assert!(server.log().contains(&format!("https://{at}")), "the banner has an address that works");
+        assert!(server.log().contains(&format!("https://{at}")), "the banner names the scheme");
         let answer = get(authority.connect(&at), "/");
         assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("<html"), "{answer}");
         assert!(get(plain(&at), "/").contains("this port wants TLS"));

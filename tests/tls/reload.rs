@@ -82,7 +82,7 @@ fn the_level_of_the_log_follows_the_file_unless_that_has_a_mistake() {
         assert!(reload(&mut server, wrong).contains("all settings stay as they were"), "{wrong}");
         assert!(is_logged(&server, &format!("203.0.113.{n}")), "{wrong}");
     }
-    for slip in ["", "lgo: warn"] {
+    for slip in ["", "\n", "lgo: warn"] {
         assert!(reload(&mut server, slip).contains("all settings stay as they were"), "{slip}");
     }
     let said = reload(&mut server, "log: error");

@@ -166,30 +166,26 @@ pub async fn waiting(node: &Node) {
     }
 }
 
-/// It serves now: what to try.
-pub fn ready(config: &NodeConfig, node: &Node, took: std::time::Duration) {
+/// It serves now: what to try. Without TLS, which this machine does not need: a certificate seldom names 127.0.0.1.
+pub fn ready(node: &Node, took: std::time::Duration, token_auth: bool) {
     let at = node.listening;
     let program = std::env::args().next().unwrap_or_else(|| "wukongim".to_owned());
     let mut more = String::new();
     if at.tcp.port() != TCP_PORT {
         let _ = write!(more, " --addr {}", local(at.tcp));
     }
-    let api = config.tls.scheme(crate::tls::Site::Api);
-    if api == "https" {
-        let _ = write!(more, " --http https://{}", local(at.http));
-    } else if at.http.port() != HTTP_PORT {
+    if at.http.port() != HTTP_PORT {
         let _ = write!(more, " --http {}", local(at.http));
     }
-    if config.token_auth {
+    if token_auth {
         more += " --token TOKEN";
     }
-    let scheme = config.tls.scheme(crate::tls::Site::Demo);
-    let page = at.demo.map(|at| format!("in a browser:\n\n    {scheme}://{}/\n\nor ", local(at))).unwrap_or_default();
+    let page = at.demo.map(|at| format!("in a browser:\n\n    http://{}/\n\nor ", local(at))).unwrap_or_default();
     say(&format!(
         "\nReady after {:.2} s. What to try next, {page}in two more terminals:\n\n    \
          {program} chat --uid alice --to bob{more}\n    \
          {program} chat --uid bob --to alice{more}\n\n    \
-         curl {api}://{}/health\n",
+         curl http://{}/health\n",
         took.as_secs_f64(),
         local(at.http)
     ));

@@ -67,7 +67,8 @@ fn value(options: &ArgMatches, key: &Key) -> String {
 impl Reloader {
     /// A file that is being replaced, or a key that is misspelt, would set limits back to their defaults.
     fn check_slips(&self, now: &Layers) -> Result<(), String> {
-        if let Some(file) = self.layers.file.as_ref().filter(|file| !file.metadata().is_ok_and(|m| m.len() > 0)) {
+        let has_text = |file| std::fs::read_to_string(file).is_ok_and(|text| !text.trim().is_empty());
+        if let Some(file) = self.layers.file.as_ref().filter(|file| !has_text(*file)) {
             return Err(format!(
                 "{} is gone or empty; one that has only a comment brings the defaults",
                 file.display()

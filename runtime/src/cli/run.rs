@@ -100,7 +100,7 @@ async fn serve(args: &RunArgs, layers: &Layers, log: LogFilter) -> ExitCode {
         {
             return failed(&format!("cannot write the ready file {}: {e}", path.display()));
         }
-        banner::ready(&config, &node, begin.elapsed());
+        banner::ready(&node, begin.elapsed(), config.token_auth);
         // Once more, where it is seen.
         layers.unknown.iter().for_each(|unknown| banner::warn(unknown));
         tokio::select! {
