@@ -76,6 +76,8 @@ pub(super) struct Account {
     pub read_to: u64,
     /// Its first item is a suspect: it failed alone, and so often after the receiver had accepted something else.
     pub strikes: Option<u8>,
+    /// The place that they are of. Later status lines can push a suspect out, also during its call.
+    suspect: u64,
     /// What the receiver accepted before this says nothing about it.
     pub failed_at: Instant,
     /// Reads in a row that found damage.
@@ -102,6 +104,14 @@ impl Account {
     pub fn take(&mut self, count: usize) -> u64 {
         self.items.drain(..count);
         self.items.front().map_or(self.read_to, |(place, _)| place - 1)
+    }
+
+    /// Its first item failed alone; `counts`: after the receiver had accepted something else.
+    pub fn strike(&mut self, counts: bool) {
+        debug_assert!(!self.items.is_empty(), "items stay in memory during their call");
+        let place = self.items.front().map_or(0, |(place, _)| *place);
+        let before = self.strikes.filter(|_| self.suspect == place).unwrap_or(0);
+        (self.suspect, self.strikes) = (place, Some(before + u8::from(counts)));
     }
 
     /// Places up to this one are owed no more.
@@ -196,6 +206,7 @@ impl Accounts {
             items,
             read_to: told,
             strikes: None,
+            suspect: 0,
             failed_at,
             damaged: 0,
             in_call: false,

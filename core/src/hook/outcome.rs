@@ -77,7 +77,7 @@ impl Courier {
             if blamed && items == 1 {
                 let others_pass = call.accepted_at > account.failed_at;
                 let others_pass = ctx.plant(Mutant::OutageMakesDeadLetters, others_pass, true);
-                account.strikes = Some(account.strikes.unwrap_or(0) + u8::from(others_pass));
+                account.strike(others_pass);
                 account.failed_at = now;
             }
             self.after_failure(ctx, ledger, *number);
