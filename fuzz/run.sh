@@ -3,7 +3,7 @@
 # runtime that are named fuzz_: this folder must not know that crate.
 # usage: fuzz/run.sh SECONDS [TARGET...]
 #        fuzz/run.sh SECONDS decoders    all of fuzz_targets, which need no RocksDB
-# New inputs and crashes stay under ${FUZZ_TARGET_DIR:-fuzz/target}; corpus/TARGET holds the committed seeds, TARGET.dict its words.
+# New inputs and crashes stay under target/fuzz, or FUZZ_TARGET_DIR; corpus/TARGET holds the committed seeds, TARGET.dict its words.
 set -eu
 
 here=$(CDPATH='' cd -- "$(dirname -- "$0")" && pwd)
@@ -29,7 +29,7 @@ for target in "$@"; do
         # In the target folder and with the flags of every other test; other seeds each time.
         status=0
         said=$(WUKONG_FUZZ_SECONDS=$share WUKONG_FUZZ_SEED=$(date +%s)000000 cargo test ${CI:+--locked} -q \
-            --manifest-path "$here/../Cargo.toml" --workspace --features wukong-sim/mutants \
+            --manifest-path "$here/../Cargo.toml" --workspace \
             --lib "fuzz_$target" -- --nocapture 2>&1) || status=$?
         [ "$status" -ne 0 ] || said=$(echo "$said" | grep -o 'fuzz [a-z_]*: .*')
         echo "$said"
@@ -37,17 +37,18 @@ for target in "$@"; do
     fi
 done
 
-CARGO_TARGET_DIR=${FUZZ_TARGET_DIR:-$here/target}
+CARGO_TARGET_DIR=${FUZZ_TARGET_DIR:-${CARGO_TARGET_DIR:-$here/../target}/fuzz}
 mkdir -p "$CARGO_TARGET_DIR"
 CARGO_TARGET_DIR=$(CDPATH='' cd -- "$CARGO_TARGET_DIR" && pwd)
 export CARGO_TARGET_DIR
 host=$(rustc -vV | sed -n 's/^host: //p')
 sancov="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
--Cllvm-args=-sanitizer-coverage-trace-compares --cfg fuzzing -Ccodegen-units=1 -Cdebug-assertions"
+-Cllvm-args=-sanitizer-coverage-trace-compares --cfg fuzzing"
 
 # shellcheck disable=SC2086
-[ -z "$bins" ] || RUSTFLAGS=$sancov cargo build --manifest-path "$here/Cargo.toml" --release --target "$host" $bins
+[ -z "$bins" ] || RUSTFLAGS=$sancov cargo build ${CI:+--locked} --manifest-path "$here/Cargo.toml" --features libfuzzer \
+    --target "$host" $bins
 
 for target in $targets; do
     found=$CARGO_TARGET_DIR/corpus/$target
@@ -59,7 +60,7 @@ for target in $targets; do
     [ ! -d "$seeds" ] || set -- "$@" "$seeds"
     [ ! -f "$here/corpus/$target.dict" ] || set -- "$@" "-dict=$here/corpus/$target.dict"
     status=0
-    "$CARGO_TARGET_DIR/$host/release/$target" "$@" -max_len=4096 -timeout=10 -max_total_time="$share" \
+    "$CARGO_TARGET_DIR/$host/debug/$target" "$@" -max_len=4096 -timeout=10 -max_total_time="$share" \
         -print_final_stats=1 -artifact_prefix="$crashes/" >"$log" 2>&1 || status=$?
     executions=$(sed -n 's/^stat::number_of_executed_units: *//p' "$log" | tail -n 1)
     covered=$(sed -n 's/.* cov: \([0-9]*\) .*/\1/p' "$log" | tail -n 1)

@@ -3,18 +3,16 @@
 #
 # With cargo-deny installed (cargo install cargo-deny --locked): deny.toml. Its advisory database comes from a git host;
 # where that is out of reach the advisories are skipped, aloud. Without cargo-deny: the licence, ban and source rules of
-# tests/tidy.rs, which read `cargo metadata` and need nothing.
+# tests/tidy, which read `cargo metadata` and need nothing.
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
-# shellcheck source=scripts/env.sh
-. scripts/env.sh
 
 say() { printf 'deny: %s\n' "$*"; }
 
 if ! command -v cargo-deny >/dev/null 2>&1; then
-    say "cargo-deny is not installed: licences, bans and sources are checked by tests/tidy.rs; advisories are NOT checked"
-    exec cargo test -q -p wukong-tests --no-default-features --test tidy -- third_party
+    say "cargo-deny is not installed: licences, bans and sources are checked by tests/tidy; advisories are NOT checked"
+    exec cargo test -q --workspace --test tidy -- third_party
 fi
 
 cargo deny --all-features check licenses bans sources

@@ -1,19 +1,15 @@
 #!/usr/bin/env bash
-# The purity gate (core/gate/src/lib.rs): core and proto link without std, and the gate would notice if they did not.
+# Checks that core and proto build without std (core/gate/src/lib.rs).
 #
-#     scripts/gate.sh
+#     scripts/gate.sh               the gate must build
+#     scripts/gate.sh --self-test   also: the gate must not build when a dependency uses std or has its std feature on
 #
-# 1. The gate builds: no std anywhere in the graph of core and proto.
-# 2. Planted: the gate plus a tiny crate that uses std must NOT build.
-# 3. Planted: the gate with std switched on in a dependency that core itself uses must NOT build.
-#
-# Everything is built from a copy beside the build artefacts, with the versions of our Cargo.lock; the tree stays as it is.
+# The script builds a copy of the gate in the target directory, with the versions of our Cargo.lock.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cd "$root"
-# shellcheck source=scripts/env.sh
-. scripts/env.sh
+export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$root/target}"
 
 say() { printf 'gate: %s\n' "$*"; }
 die() { printf 'gate: error: %s\n' "$*" >&2; exit 1; }
@@ -39,7 +35,7 @@ copy_gate() {
     if [ -f Cargo.lock ]; then cp Cargo.lock "$to/Cargo.lock"; fi
 }
 
-build() { cargo build --manifest-path "$scratch/$1/Cargo.toml" >"$log" 2>&1 9>&-; }
+build() { cargo check --manifest-path "$scratch/$1/Cargo.toml" >"$log" 2>&1 9>&-; }
 
 # Inserts a line below [dependencies].
 add_dependency() { sed -i "/^\[dependencies\]/a $2" "$scratch/$1/Cargo.toml"; }
@@ -65,7 +61,8 @@ if ! build clean; then
     fi
     die "core or proto does not build on its own (above)"
 fi
-say "core and proto link without std"
+say "core and proto build without std"
+[ "${1:-}" = --self-test ] || exit 0
 
 copy_gate planted-crate
 mkdir -p "$scratch/uses-std/src"

@@ -1,14 +1,12 @@
 #!/usr/bin/env bash
-# Builds the RocksDB static library once and keeps it outside the tree.
+# Builds the RocksDB static library unless it is cached, and prints its directory. Progress goes to standard error.
+# `make setup` and the build script of the storage crate both run this script.
 #
-#     scripts/rocksdb.sh               build it unless it is there; says what it does
-#     scripts/rocksdb.sh --print-dir   print the folder where it is, or will be; does nothing
-#     scripts/rocksdb.sh --check       exit 0 when it is there, 1 when it is not, 3 when nothing needs it
-#     scripts/rocksdb.sh --adopt FILE  put a librocksdb.a that was built elsewhere with the same versions into that folder
+#     scripts/rocksdb.sh               build the library if it is missing
+#     scripts/rocksdb.sh --adopt FILE  cache a librocksdb.a that was built elsewhere with the same versions
 #
-# Cargo would compile RocksDB anew for every profile and every set of RUSTFLAGS. With ROCKSDB_LIB_DIR and ROCKSDB_STATIC
-# set (scripts/env.sh) it links this one instead. The folder's name holds everything that decides its content, so a new
-# crate version or compiler gets a new folder and nothing is ever stale:
+# Cargo would compile RocksDB again for every profile and every value of RUSTFLAGS. The directory name contains
+# everything that determines the library, so a new crate version or compiler gets a new directory:
 #
 #     $WUKONG_CACHE/rocksdb-<librocksdb-sys version>-<features>-<compiler version>-<machine>/librocksdb.a
 #
@@ -23,7 +21,7 @@ root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 cache="${WUKONG_CACHE:-${HOME:?set HOME or WUKONG_CACHE}/.cache/wukongim}"
 features="lz4"
 
-say() { printf 'rocksdb: %s\n' "$*"; }
+say() { printf 'rocksdb: %s\n' "$*" >&2; }
 die() { printf 'rocksdb: error: %s\n' "$*" >&2; exit 2; }
 
 # The version of a package in Cargo.lock, or nothing.
@@ -34,13 +32,7 @@ locked() {
 
 sys_version=$(locked librocksdb-sys)
 crate_version=$(locked rocksdb)
-needed=yes
-if [ -z "$sys_version" ] || [ -z "$crate_version" ]; then
-    # No lock file yet, or nothing in it uses RocksDB: the versions that Cargo.toml asks for at the time of writing.
-    [ -f "$root/Cargo.lock" ] && needed=no
-    sys_version="0.19.0+11.8.1"
-    crate_version="0.25.0"
-fi
+[ -n "$sys_version" ] && [ -n "$crate_version" ] || die "Cargo.lock does not list rocksdb; restore it from git"
 
 compiler_id() {
     local cxx=${CXX:-c++} version kind=gcc
@@ -74,6 +66,8 @@ install_library() {
     rm -rf "$staging"
     mkdir -p "$staging"
     cp "$1" "$staging/librocksdb.a"
+    # Cargo runs a build script again if a file that it watches is newer than the start of the previous run.
+    touch -t 200001010000 "$staging/librocksdb.a"
     cat >"$staging/BUILD-INFO" <<INFO
 librocksdb-sys $sys_version
 rocksdb $crate_version
@@ -99,7 +93,7 @@ lock() {
 
 # Where cargo keeps the sources of a crate of Cargo.lock; it fetches them first.
 sources_of() {
-    (cd "$root" && cargo metadata --locked --format-version 1 2>>"$log") |
+    (cd "$root" && cargo metadata --format-version 1 --filter-platform host-tuple 2>>"$log") |
         grep -o "\"manifest_path\":\"[^\"]*/$1-[0-9][^\"/]*/Cargo.toml\"" | head -n 1 | cut -d'"' -f4 | xargs -r dirname
 }
 
@@ -238,35 +232,19 @@ build() {
     say "done in $(((SECONDS - started) / 60)) min $(((SECONDS - started) % 60)) s: $library"
 }
 
+[ "$compiler" != none ] || die "no C++ compiler found; run scripts/setup.sh"
 case "${1:-}" in
---print-dir) echo "$dir" ;;
---check)
-    if present; then exit 0; fi
-    [ "$needed" = yes ] || exit 3
-    exit 1
-    ;;
 --adopt)
     [ -f "${2:-}" ] || die "--adopt needs the path of a librocksdb.a"
-    [ "$compiler" != none ] || die "no C++ compiler found; run scripts/setup.sh"
     lock
     install_library "$2" "adopted from a finished build"
     present || die "$2 is too small to be RocksDB"
-    say "kept as $library"
     ;;
 "")
-    if present; then
-        say "cached: $library"
-        exit 0
-    fi
-    if [ "$needed" = no ]; then
-        say "no crate in Cargo.lock uses it yet; nothing to build"
-        exit 0
-    fi
-    [ "$compiler" != none ] || die "no C++ compiler found; run scripts/setup.sh"
-    command -v cargo >/dev/null 2>&1 || die "cargo not found; install Rust first (rustup)"
-    lock
-    # The one we waited for may have built it.
-    if present; then say "cached: $library"; else build; fi
+    # The second check is for a concurrent build that finished while this one waited for the lock.
+    if ! present; then lock; fi
+    if ! present; then build; fi
     ;;
-*) die "unknown argument '$1' (known: --print-dir, --check, --adopt FILE)" ;;
+*) die "unknown argument '$1' (known: --adopt FILE)" ;;
 esac
+echo "$dir"

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Brings a machine to the point where this tree builds. Says what it does; does only what is missing; safe to repeat.
+# Installs what is missing to build and test this repository. Safe to repeat.
 #
-#     scripts/setup.sh           everything a build needs: Rust, Debian packages, the RocksDB library
-#     scripts/setup.sh test      the same, and what the end-to-end tests need: strace, Chromium, and the published SDKs of clients
-#     scripts/setup.sh packages  Rust and Debian packages only (enough to check, not to link)
-#     scripts/setup.sh compilers Rust and a C++ compiler only: for the simulator and the fuzz targets of decoders
-#     scripts/setup.sh image     what makes a container image of a finished server
+#     scripts/setup.sh            Debian packages and the RocksDB library: enough for `make run` and `make test`
+#     scripts/setup.sh compilers  only a C++ compiler: enough for the simulator and the decoder fuzz targets
+#     scripts/setup.sh smoke      the default, plus strace, Chromium and the JavaScript SDKs
+#     scripts/setup.sh external   the same as smoke, plus the Python and Go SDKs, moto and promtool
+#     scripts/setup.sh image      the tools that put a finished server into a container image
 #
-# Debian packages are installed with apt-get as root or through sudo. Rust and Node are never installed, nor a newer Python:
-# they are the user's choice, and a clear error says what is missing.
+# The script installs Debian packages with apt-get, as root or through sudo. It never installs Rust, Node, Go or a newer
+# Python; it reports an error if one of them is needed and missing.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
@@ -19,16 +19,11 @@ die() { printf 'setup: error: %s\n' "$*" >&2; exit 2; }
 have() { command -v "$1" >/dev/null 2>&1; }
 
 case "$goal" in
-build | test | packages | compilers | image) ;;
-*) die "unknown goal '$goal' (known: build, test, packages, compilers, image)" ;;
+build | compilers | smoke | external | image) ;;
+*) die "unknown goal '$goal' (known: build, compilers, smoke, external, image)" ;;
 esac
 
 # --- Rust -------------------------------------------------------------------------------------------------------------
-# shellcheck source=scripts/env.sh
-. "$root/scripts/env.sh"
-# Ours is named after the compiler, which may be about to be installed; somebody else's stays as it is.
-own_rocksdb=no
-case "$ROCKSDB_LIB_DIR" in "$WUKONG_CACHE"/rocksdb-*) own_rocksdb=yes ;; esac
 pin=$(sed -n 's/^channel *= *"\(.*\)"/\1/p' "$root/rust-toolchain.toml" 2>/dev/null || true)
 have cargo || die "cargo not found. Install Rust ${pin:-1.95} or newer with rustup (https://rustup.rs), then repeat."
 if ! cargo_version=$(cd "$root" && cargo --version 2>&1); then
@@ -82,13 +77,15 @@ have "${cxx%% *}" || need g++ "C++ compiler for RocksDB"
 have cc || need gcc "linker for Rust"
 have make || need make "the Makefile"
 have flock || need util-linux "flock"
-if [ "$goal" = test ]; then
+if [ "$goal" = smoke ] || [ "$goal" = external ]; then
     have openssl || need openssl "tests make a certificate for a back end behind TLS"
     have strace || need strace "tests look at the system calls of a running node"
     have ps || need procps "tests look for the processes of plugins"
     have chromium || need chromium "tests drive the pages in a browser"
     compgen -G '/usr/share/fonts/*/wqy*' >/dev/null || compgen -G '/usr/share/fonts/wqy*' >/dev/null \
         || need fonts-wqy-microhei "the pages show Chinese"
+fi
+if [ "$goal" = external ]; then
     python3 -c 'import ensurepip' 2>/dev/null || need python3-venv "the published Python SDK has an environment of its own"
 fi
 if [ "$goal" = image ]; then
@@ -122,38 +119,23 @@ fi
 
 case "$goal" in compilers | image) exit 0 ;; esac
 
-# --- The published SDKs, for the end-to-end tests --------------------------------------------------------------------------
-if [ "$goal" = test ]; then "$root/scripts/clients.sh"; fi
-if [ "$goal" = test ]; then "$root/scripts/moto.sh" >/dev/null; fi
-
-# --- What loads the alert rules in a test -----------------------------------------------------------------------------
-if [ "$goal" = test ]; then "$root/scripts/promtool.sh" >/dev/null; fi
+# --- Software for tests/external ---------------------------------------------------------------------------------------
+case "$goal" in
+smoke) "$root/scripts/clients.sh" web js ;;
+external)
+    "$root/scripts/clients.sh" web js python go
+    "$root/scripts/moto.sh" >/dev/null
+    "$root/scripts/promtool.sh" >/dev/null
+    ;;
+esac
 
 # --- RocksDB ----------------------------------------------------------------------------------------------------------
-if [ "$own_rocksdb" = yes ]; then
-    ROCKSDB_LIB_DIR=$("$root/scripts/rocksdb.sh" --print-dir)
-    if [ "$goal" != packages ]; then "$root/scripts/rocksdb.sh"; fi
+# Cargo would build the library too, but cannot show the progress.
+if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
+    library_dir=$("$root/scripts/rocksdb.sh")
+    say "RocksDB: $library_dir"
 elif [ -f "$ROCKSDB_LIB_DIR/librocksdb.a" ]; then
     say "RocksDB: using yours, ROCKSDB_LIB_DIR=$ROCKSDB_LIB_DIR"
 else
     die "ROCKSDB_LIB_DIR=$ROCKSDB_LIB_DIR holds no librocksdb.a. Unset it to have the library built, or correct it."
 fi
-
-# --- The same environment for a bare `cargo build` ----------------------------------------------------------------------
-# .cargo/config.toml includes this file when it exists (it is ignored by git). Without it a cargo call outside make would
-# compile RocksDB from source, once per profile.
-settings="$root/.cargo/local.toml"
-wanted="# Written by scripts/setup.sh so that cargo outside make sees what scripts/env.sh sets. Safe to delete.
-[build]
-target-dir = \"$WUKONG_TARGET_DIR\"
-
-[env]
-ROCKSDB_LIB_DIR = \"$ROCKSDB_LIB_DIR\"
-ROCKSDB_STATIC = \"$ROCKSDB_STATIC\""
-if [ "$goal" = packages ] && [ ! -f "$ROCKSDB_LIB_DIR/librocksdb.a" ]; then
-    say "the RocksDB library is not built yet; make setup, run or test will do that"
-elif [ "$(cat "$settings" 2>/dev/null)" != "$wanted" ]; then
-    printf '%s\n' "$wanted" >"$settings"
-    say "wrote .cargo/local.toml: plain cargo now uses the same library and the same target folder as make"
-fi
-say "build artefacts: $CARGO_TARGET_DIR"

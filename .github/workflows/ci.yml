@@ -1,36 +1,28 @@
-# The same as by hand: everything is in .ci/run. Each commit is tried in simulated worlds of its own.
+# Runs .ci/run, which does the same on a developer's machine.
 name: ci
 
 on:
   push:
   pull_request:
-  # By hand, with as many worlds as you like.
-  workflow_dispatch:
-    inputs:
-      seeds:
-        description: simulated worlds
-        default: "2000"
 
 permissions:
   contents: read
 
 jobs:
-  everything:
+  ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-node@v4
         with:
           node-version: 22
-      # RocksDB is compiled once for each version of it and of the compiler.
+      # The cache holds the RocksDB library and the target directory. Each run starts from the most recent one.
       - uses: actions/cache@v4
         with:
           path: |
-            ~/.cache/wukongim/rocksdb-*
+            ~/.cache/wukongim
             ~/.cargo/registry
-          key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'scripts/rocksdb.sh') }}
-          restore-keys: ${{ runner.os }}-
+          key: ci-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml') }}-${{ github.sha }}
+          restore-keys: ci-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml') }}-
       - run: bash .ci/run
-        env:
-          SEEDS: ${{ inputs.seeds || '200' }}

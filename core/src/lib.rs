@@ -1,4 +1,5 @@
-//! Every decision of the server, as pure machines: no IO, clock, entropy, threads or async.
+//! The state machines of the server: connections, users, channels, slots, pushers and hooks, combined in a [`Shard`].
+//! They use no I/O, clock, entropy, threads or async. The modules of `wukong-api` are re-exported.
 //!
 //! A driver owns a [`Shard`] and repeats: hand it inputs while it wants them, drain its outputs (each destination in
 //! order), sleep until its timeout or the next input. The production runtime and the simulator are two such drivers. This one is
@@ -56,49 +57,23 @@
 //! ```
 #![no_std]
 #![forbid(unsafe_code)]
+#![deny(clippy::alloc_instead_of_core, clippy::std_instead_of_alloc, clippy::std_instead_of_core)]
 
 extern crate alloc;
 
-pub mod api;
 pub mod audit;
 mod call;
 pub mod channel;
-pub mod config;
 pub mod conn;
-pub mod counters;
 mod ctx;
-pub mod error;
 pub mod flight;
-pub mod founding;
 mod hook;
-pub mod ids;
-pub mod input;
-pub mod limits;
-pub mod link;
-pub mod mail;
-pub mod map;
-pub mod meters;
-pub mod mutants;
-pub mod note;
-pub mod output;
-pub mod pages;
 pub mod pusher;
-pub mod raft;
 mod reclaim;
-pub mod rng;
-pub mod route;
 pub mod shard;
-mod shared;
 pub mod slot;
-pub mod store;
 pub mod system;
-pub mod tables;
-pub mod time;
-pub mod trail;
 pub mod user;
 
-pub use config::{Boot, ShardConfig, TimerKind};
-pub use error::CloseReason;
-pub use input::{CloseCause, Completion, Input, Transport};
-pub use output::{Destination, Effect, Frames, Output, PersistClass};
 pub use shard::{Shard, ShardView};
+pub use wukong_api::*;

@@ -1,7 +1,10 @@
-//! What the targets share: arbitrary bytes read as choices, and a node in memory that acts on them.
+//! Fuzz targets for the decoders and for a whole shard.
+//!
+//! `cargo test -p wukong-fuzz` replays the committed corpus. `make fuzz` searches for new inputs with libFuzzer.
 
-pub mod calls;
-pub mod feed;
-pub mod frames;
-pub mod hooks;
-pub mod node;
+mod calls;
+mod feed;
+mod frames;
+mod hooks;
+mod node;
+pub mod targets;

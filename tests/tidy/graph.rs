@@ -154,15 +154,26 @@ pub fn strangers(metadata: &Value) -> Vec<String> {
     found
 }
 
-/// The files where the libraries and programs of these packages begin, relative to the workspace.
-pub fn crate_roots(metadata: &Value, names: &[&str]) -> Vec<String> {
+/// The root files of our targets of these kinds, relative to the workspace.
+fn target_roots(metadata: &Value, kinds: &[&str]) -> Vec<String> {
     let root = format!("{}/", text(metadata, "workspace_root"));
-    let linked = |target: &&Value| list(target, "kind").iter().any(|k| k == "lib" || k == "bin");
     ours(metadata)
-        .filter(|p| names.contains(&text(p, "name")))
-        .flat_map(|p| list(p, "targets").iter().filter(linked))
+        .flat_map(|package| list(package, "targets"))
+        .filter(|target| list(target, "kind").iter().any(|kind| kinds.iter().any(|wanted| kind == wanted)))
         .map(|target| text(target, "src_path").trim_start_matches(&root).to_owned())
         .collect()
+}
+
+/// The root files of the libraries and binaries below these folders.
+pub fn crate_roots(metadata: &Value, folders: &[&str]) -> Vec<String> {
+    let mut roots = target_roots(metadata, &["lib", "bin"]);
+    roots.retain(|path| folders.iter().any(|folder| path.starts_with(folder)));
+    roots
+}
+
+/// The root files of all integration test binaries.
+pub fn integration_tests(metadata: &Value) -> Vec<String> {
+    target_roots(metadata, &["test"])
 }
 
 mod bites {
@@ -252,6 +263,6 @@ mod bites {
             { "kind": ["bin"], "src_path": "/w/sim/src/main.rs" },
             { "kind": ["test"], "src_path": "/w/sim/tests/t.rs" },
         ]}]});
-        assert_eq!(crate_roots(&metadata, &["wukong-sim"]), ["sim/src/lib.rs", "sim/src/main.rs"]);
+        assert_eq!(crate_roots(&metadata, &["sim/"]), ["sim/src/lib.rs", "sim/src/main.rs"]);
     }
 }

@@ -1,4 +1,4 @@
-//! Planted bugs stand on lines of their own, in one of the two forms that `core/src/mutants.rs` explains. So whoever reads the product
+//! Planted bugs stand on lines of their own, in one of the two forms that `core/base/src/mutants.rs` explains. So whoever reads the product
 //! need not read the bugs.
 
 use super::source::code_of;
@@ -6,7 +6,7 @@ use super::tree::File;
 
 /// Lines that name a planted bug in any other form.
 pub fn mixed(file: &File) -> Vec<String> {
-    if file.path == "core/src/mutants.rs" {
+    if file.path == "core/base/src/mutants.rs" {
         return Vec::new();
     }
     let code = code_of(&file.text);

@@ -31,8 +31,15 @@ pub fn longer_than(files: &[File], limit: usize) -> Vec<(String, usize)> {
     long
 }
 
+/// Placeholder macros, and ignored tests that name neither a prerequisite nor their duration as the reason.
 pub fn unfinished(file: &File) -> Vec<Finding> {
+    // `in_code` blanks string literals, so the reason is read from the original line.
+    let mut originals = file.text.lines();
     in_code(file, |line| {
+        let original = originals.next().unwrap_or_default().trim_start();
+        if ["#[ignore = \"needs ", "#[ignore = \"slow: "].iter().any(|valid| original.starts_with(valid)) {
+            return None;
+        }
         let spaceless: String = line.chars().filter(|c| !c.is_whitespace()).collect();
         ["todo!(", "unimplemented!(", "#[ignore"].into_iter().find(|mark| spaceless.contains(mark)).map(str::to_owned)
     })
@@ -40,7 +47,7 @@ pub fn unfinished(file: &File) -> Vec<Finding> {
 
 /// Names of hash map types. The one file that defines the core's maps is exempt.
 pub fn foreign_maps(file: &File) -> Vec<Finding> {
-    if file.path == "core/src/map.rs" {
+    if file.path == "core/base/src/map.rs" {
         return Vec::new();
     }
     in_code(file, |line| ["HashMap", "HashSet"].into_iter().find(|name| has_word(line, name)).map(str::to_owned))
@@ -170,13 +177,14 @@ mod bites {
         let bad = "fn a() {\n    todo!()\n}\nfn b() { unimplemented! (\"later\") }\n#[ ignore = \"slow\" ]\nfn c() {}\n#[ignore]";
         assert_eq!(lines(&unfinished(&file("x.rs", bad))), [2, 4, 5, 7]);
         assert!(unfinished(&file("x.rs", "// todo!() was here\nlet s = \"#[ignore]\"; ignored();")).is_empty());
+        assert!(unfinished(&file("x.rs", "#[ignore = \"needs Go\"]\n    #[ignore = \"slow: 20 s\"]")).is_empty());
     }
 
     #[test]
     fn maps() {
         let bad = "use hashbrown::HashMap;\ntype T = hashbrown::hash_set::HashSet<u8>;\nfn f(m: std::collections::HashMap<u8, u8>) {}";
         assert_eq!(lines(&foreign_maps(&file("core/src/x.rs", bad))), [1, 2, 3]);
-        assert!(foreign_maps(&file("core/src/map.rs", bad)).is_empty());
+        assert!(foreign_maps(&file("core/base/src/map.rs", bad)).is_empty());
         assert!(foreign_maps(&file("core/src/x.rs", "// a HashMap<\nuse crate::Map; struct HashMapLike;")).is_empty());
     }
 

@@ -39,6 +39,13 @@ pub fn rust_files(below: &str) -> Vec<File> {
     text_files().iter().filter(|f| f.path.starts_with(below) && f.path.ends_with(".rs")).cloned().collect()
 }
 
+/// The sources of the `no_std` crates below `core/`, without their integration tests and the gate.
+pub fn core_sources() -> Vec<File> {
+    let mut files = rust_files("core/");
+    files.retain(|file| file.path.contains("/src/") && !file.path.starts_with("core/gate/"));
+    files
+}
+
 pub fn read(path: &str) -> File {
     try_read(path).unwrap_or_else(|| panic!("{path} cannot be read as text"))
 }
@@ -106,7 +113,7 @@ pub fn metadata() -> &'static Value {
 
 /// The manifests that are workspaces of their own, as far as they exist. Their direct dependencies are known without resolving.
 pub fn outside_manifests() -> Vec<Value> {
-    ["core/gate/Cargo.toml", "fuzz/Cargo.toml"]
+    ["core/gate/Cargo.toml"]
         .into_iter()
         .filter(|path| root().join(path).exists())
         .map(|path| {

@@ -5,7 +5,7 @@
 //! supply, a panic handler and an allocator. Each may exist once in a program, so the moment any crate in the graph links
 //! std the build stops with E0152 (duplicate lang item). Nothing here ever runs.
 //!
-//! `scripts/gate.sh` builds it, and proves on every run that a planted violation does stop the build.
+//! `scripts/gate.sh` builds it, and with `--self-test` proves that a violation stops the build.
 #![no_std]
 
 extern crate alloc;

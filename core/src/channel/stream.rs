@@ -102,7 +102,17 @@ fn plain(event_type: &Text) -> Text {
     Text::from(event_type.trim().to_lowercase())
 }
 
-impl EventJob {
+/// Methods of [`EventJob`] that need this crate's types.
+trait EventJobExt {
+    fn kind(&self) -> Kind;
+    fn lane(&self) -> Text;
+    /// The hook event for this job, if the job ends lanes and a feed subscribes to the channel.
+    fn announcement(&self, ctx: &Ctx) -> Option<Announcement>;
+    fn message(&self) -> MessageKey;
+    fn answer(&self, ctx: &mut Ctx, result: Result<(u64, Status), Refusal>);
+}
+
+impl EventJobExt for EventJob {
     fn kind(&self) -> Kind {
         kind_of(&plain(&self.event.event_type))
     }
@@ -115,7 +125,6 @@ impl EventJob {
         }
     }
 
-    /// Who is told if it ends lanes.
     fn announcement(&self, ctx: &Ctx) -> Option<Announcement> {
         let ends = matches!(self.kind(), Kind::Ends(_) | Kind::Finish);
         let feeds =

@@ -6,25 +6,9 @@ use crate::limits;
 use crate::map::{Map, hasher};
 use crate::time::Instant;
 use alloc::collections::VecDeque;
-use core::net::IpAddr;
 use core::time::Duration;
 
-/// Who is judged as one. A host on IPv6 has a whole /64 to itself.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Network {
-    V4(u32),
-    V6(u64),
-}
-
-impl Network {
-    #[must_use]
-    pub fn of(ip: IpAddr) -> Self {
-        match ip.to_canonical() {
-            IpAddr::V4(ip) => Self::V4(ip.to_bits()),
-            IpAddr::V6(ip) => Self::V6((ip.to_bits() >> 64) as u64),
-        }
-    }
-}
+pub use wukong_base::network::Network;
 
 /// It opens connections too fast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -148,6 +132,7 @@ impl Addresses {
 mod tests {
     use super::*;
     use alloc::vec::Vec;
+    use core::net::IpAddr;
 
     const LIMITS: AddressLimits = AddressLimits { connects_per_second: 10, connect_burst: 3, unauthenticated: 0 };
 

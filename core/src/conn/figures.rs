@@ -4,37 +4,10 @@ use super::{Conn, Conns, State};
 use crate::ctx::Ctx;
 use crate::error::CloseReason;
 use crate::ids::ConnId;
-use crate::time::Instant;
 use crate::trail::{Device, Snippet, Step, What};
-use wukong_proto::{Send, Text};
+use wukong_proto::Send;
 
-/// Counted since the connection was accepted. In is from the client; bytes of messages are those of their payloads.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Traffic {
-    pub in_packets: u64,
-    pub in_packet_bytes: u64,
-    pub in_msgs: u64,
-    pub in_msg_bytes: u64,
-    pub out_packets: u64,
-    pub out_packet_bytes: u64,
-    pub out_msgs: u64,
-    pub out_msg_bytes: u64,
-}
-
-/// An authenticated connection, at this moment.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConnFigures {
-    pub uid: Text,
-    pub device_id: Text,
-    pub device_flag: u8,
-    /// Protocol version as negotiated.
-    pub version: u8,
-    pub opened: Instant,
-    pub last_active: Instant,
-    /// Bytes that have not left for the kernel.
-    pub pending_bytes: usize,
-    pub traffic: Traffic,
-}
+pub use wukong_api::status::{ConnFigures, Traffic};
 
 impl Conn {
     /// A step of this connection, for the trail.

@@ -6,7 +6,7 @@ use super::{Slots, Waiter};
 use crate::ctx::{Ctx, LoadWaiter, Timer};
 use crate::error::StoreFault;
 use crate::founding::Unfit;
-use crate::ids::{NodeId, SlotId};
+use crate::ids::SlotId;
 use crate::limits;
 use crate::mutants::Mutant;
 use crate::note::Note;
@@ -18,16 +18,7 @@ use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// What a node knows of the cluster's slot.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClusterReport {
-    pub leader: Option<NodeId>,
-    pub voters: Vec<NodeId>,
-    /// As it is applied here.
-    pub stored: Option<ClusterState>,
-    /// Why the process has to end.
-    pub unfit: Option<Unfit>,
-}
+pub use wukong_api::status::ClusterReport;
 
 /// See the module. Only at the shard of that slot.
 #[derive(Clone, Debug)]

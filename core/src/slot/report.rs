@@ -2,24 +2,9 @@
 
 use super::Slots;
 use crate::ctx::Ctx;
-use crate::ids::{Epoch, NodeId, SlotId};
-use alloc::vec::Vec;
-use serde::{Deserialize, Serialize};
+use crate::ids::{NodeId, SlotId};
 
-/// See the module.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SlotReport {
-    pub slot: SlotId,
-    pub leader: NodeId,
-    pub epoch: Epoch,
-    /// Index of the last committed entry of the slot's own log.
-    pub committed: u64,
-    pub voters: Vec<NodeId>,
-    /// Voters that could not take the slot over: they are silent, or lack much of that log.
-    pub behind: Vec<NodeId>,
-    /// To whom it is being handed.
-    pub moving_to: Option<NodeId>,
-}
+pub use wukong_api::status::SlotReport;
 
 impl Slots {
     /// `None`: the slot is not led here.

@@ -1,0 +1,5 @@
+//! Integration tests of the client against a scripted server.
+
+mod api;
+mod chat;
+mod peer;

@@ -1,0 +1,30 @@
+//! The interface of a shard: its [`Input`] and [`Output`], its configuration, API requests, and messages to other shards.
+//!
+//! The state machines behind this interface are in `wukong-core`. A crate that only exchanges values with a shard depends
+//! on this crate instead, so that a change to a state machine does not recompile it. The lower layers (`wukong-base`,
+//! `wukong-store`, `wukong-raft`) are re-exported.
+#![no_std]
+#![forbid(unsafe_code)]
+#![deny(clippy::alloc_instead_of_core, clippy::std_instead_of_alloc, clippy::std_instead_of_core)]
+
+extern crate alloc;
+
+pub mod api;
+pub mod config;
+pub mod input;
+pub mod link;
+pub mod mail;
+pub mod note;
+pub mod output;
+pub mod route;
+pub mod status;
+
+pub use wukong_base::{counters, error, ids, limits, map, meters, mutants, network, pages, rng, time, trail};
+pub use wukong_raft as raft;
+pub use wukong_store as store;
+pub use wukong_store::{founding, tables};
+
+pub use config::{Boot, ShardConfig, TimerKind};
+pub use error::CloseReason;
+pub use input::{CloseCause, Completion, Input, Transport};
+pub use output::{Destination, Effect, Frames, Output, PersistClass};

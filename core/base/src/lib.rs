@@ -1,0 +1,23 @@
+//! Types that every other crate of the server shares: ids, time, errors, limits, counters and the seeded RNG.
+//!
+//! This crate is the lowest layer of the sans-IO core. It has no state machines and depends only on `wukong-proto`.
+#![no_std]
+#![forbid(unsafe_code)]
+#![deny(clippy::alloc_instead_of_core, clippy::std_instead_of_alloc, clippy::std_instead_of_core)]
+
+extern crate alloc;
+
+pub mod counters;
+pub mod error;
+pub mod ids;
+pub mod limits;
+pub mod map;
+pub mod meters;
+pub mod mutants;
+pub mod network;
+pub mod pages;
+pub mod replica;
+pub mod rng;
+pub mod shared;
+pub mod time;
+pub mod trail;

@@ -1,0 +1,6 @@
+//! Integration tests of Raft: single groups, transcripts, and a comparison with the `raft` crate.
+
+mod compare;
+mod group;
+mod transcript;
+mod transcripts;

@@ -1,0 +1,29 @@
+//! The data model of the server: key layouts, row formats, write batches, bounded reads, and the [`tables`] of a slot.
+//!
+//! This crate encodes and decodes rows but performs no I/O. `wukong-storage` stores the rows in RocksDB; tests and the
+//! simulator use [`MemoryStore`]. docs/storage.md describes the formats.
+#![no_std]
+#![forbid(unsafe_code)]
+#![deny(clippy::alloc_instead_of_core, clippy::std_instead_of_alloc, clippy::std_instead_of_core)]
+
+extern crate alloc;
+
+pub mod batch;
+pub mod cluster;
+pub mod events;
+pub mod founding;
+pub mod hooks;
+pub mod keys;
+pub mod lists;
+mod memory;
+pub mod query;
+pub mod record;
+pub mod retention;
+pub mod roll;
+pub mod rows;
+pub mod tables;
+
+pub use batch::{Family, Write, WriteBatch};
+pub use memory::MemoryStore;
+pub use query::{Found, Load, Page, Query, Snapshot, answer, visit_rows};
+pub use record::Record;

@@ -1,0 +1,532 @@
+//! Commands of the slot state machine: what they read (from their bytes alone) and what they do.
+//!
+//! Envelope: `u16 version | u16 type | body` (semantics 8.4). Applying is a pure function of the rows read and the
+//! command; times and ids are inside the command (8.5).
+
+use super::assignment::{AssignCommand, reduce};
+use super::events::{EventCommand, EventOutcome};
+use super::hooks::{ChangedDebt, HookCommand};
+use super::lists::ListCommand;
+use super::retention::RetentionCommand;
+use super::user::{UserCommand, reduce_membership};
+use crate::cluster::ClusterState;
+use crate::hooks::{get_all, put_all};
+use crate::keys;
+use crate::lists::{ChannelRecord, Dead, Join, Owed};
+use crate::roll::{Roll, Stamp};
+use crate::rows::{
+    Assignment, ChannelMeta, Damaged, Device, Format, Membership, Replica, Row, get_channel, get_replica, put_channel,
+    put_replica, put_text, put_u64, seal,
+};
+use alloc::boxed::Box;
+use alloc::vec;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use wukong_base::ids::channel::person;
+use wukong_base::ids::{ChannelKey, Epoch, Incarnation, ShardAddr, SlotId};
+use wukong_base::limits;
+use wukong_proto::{ReasonCode, Text};
+
+const VERSION: u16 = 1;
+
+/// A command. Type numbers follow semantics 8.4 where one exists.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Command {
+    /// 1: token and level of a device, unless its user is banned (http-api 8.1).
+    UpsertDevice { uid: Text, flag: u8, device: Device },
+    /// 60: a change of a channel's assignment (4.18).
+    Assign { channel: ChannelKey, command: AssignCommand },
+    /// 61: Elect and Lead in one entry, for voters = {leader}: the fence round of one replica is its own promise.
+    ElectSole { channel: ChannelKey, generation: u64, epoch: Epoch, leader: Replica, incarnation: Incarnation },
+    /// 62: both participants of a person channel have their rows.
+    SetDirectoryReady { channel: ChannelKey },
+    /// 63: a user takes part in a channel (semantics 6.2.7).
+    UpsertMembership { uid: Text, channel: ChannelKey, version: u64, join_seq: u64, now_ms: u64 },
+    /// 75: the registry of the slot goes on with these owners alone (semantics 3.8.6).
+    Roll { owners: Vec<ShardAddr>, next: Stamp },
+    /// 76: what a leader of the cluster's slot was started with (4.22).
+    Cluster(Box<ClusterState>),
+    /// A channel's record and lists, and the system accounts.
+    Lists(ListCommand),
+    /// Rows of users.
+    User(UserCommand),
+    /// Events of messages.
+    Events(EventCommand),
+    /// What is owed to receivers.
+    Hooks(HookCommand),
+    /// Rules, and messages that are deleted.
+    Retention(RetentionCommand),
+}
+
+/// In mail it is what it is in a log.
+impl Serialize for Command {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        self.to_entry(Epoch(0)).serialize(to)
+    }
+}
+
+impl<'de> Deserialize<'de> for Command {
+    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let entry = Self::from_entry(&Bytes::deserialize(from)?);
+        entry.map(|(_, command)| command).map_err(|_| serde::de::Error::custom("not a command"))
+    }
+}
+
+/// What a command did.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    Done,
+    /// The assignment now in force; `stale` = the precondition did not hold and nothing changed.
+    Assigned {
+        assignment: Assignment,
+        stale: bool,
+    },
+    /// A list was edited: the generation that the edit was about, and the index of the command.
+    Listed {
+        generation: u64,
+        index: u64,
+    },
+    /// What became of an event of a message.
+    Event(Box<EventOutcome>),
+    /// The roll now in force.
+    Roll(Box<Roll>),
+    /// Policy forbids it: nothing changed.
+    Refused(ReasonCode),
+    /// What the proposer saw was not so any more: nothing changed.
+    Stale,
+    /// Its leader ended before it was committed: it may be applied or not.
+    Unknown,
+    /// A row the command needs is damaged: the slot must stop.
+    Damaged,
+}
+
+/// Rows that a command reads, in the order of [`Command::reads`]; `None` = absent.
+pub type ReadRows = [Option<Bytes>];
+/// A row that a command writes; `None` = it goes.
+pub type WrittenRow = (Bytes, Option<Bytes>);
+
+/// Something that others keep in memory changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Touched {
+    /// A channel's record or a list of it; the record as it is now, what is owed to users, and lists, by generation, that came to
+    /// their end.
+    Channel { channel: ChannelKey, record: Box<ChannelRecord>, owed: Option<Box<Owed>>, died: Vec<(u64, Dead)> },
+    /// The system accounts.
+    System,
+    /// The state of the cluster.
+    Cluster,
+    /// What is owed to receivers, in the order of the changes.
+    Debts(Vec<ChangedDebt>),
+    /// More of this log is deleted, and the events of these client_msg_nos.
+    Deletions { channel: ChannelKey, generation: u64, numbers: Vec<Text> },
+}
+
+/// What applying a command gives.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Applied {
+    pub outcome: Outcome,
+    /// Each key once.
+    pub written: Vec<WrittenRow>,
+    pub touched: Option<Touched>,
+}
+
+impl Applied {
+    pub(super) const fn done(written: Vec<WrittenRow>) -> Self {
+        Self::with(Outcome::Done, written)
+    }
+
+    const fn with(outcome: Outcome, written: Vec<WrittenRow>) -> Self {
+        Self { outcome, written, touched: None }
+    }
+}
+
+fn put_leader(leader: Replica, incarnation: Incarnation, out: &mut Vec<u8>) {
+    put_replica(leader, out);
+    put_u64(incarnation.0, out);
+}
+
+fn get_leader(r: &mut Row) -> Result<(Replica, Incarnation), Damaged> {
+    Ok((get_replica(r)?, Incarnation(r.u64()?)))
+}
+
+impl Command {
+    /// The entry's value on disk: `u8 format=1 | u64 epoch | u16 version | u16 type | body | crc32`.
+    #[must_use]
+    pub fn to_entry(&self, epoch: Epoch) -> Bytes {
+        let mut out = Vec::with_capacity(96);
+        out.push(1);
+        out.extend_from_slice(&epoch.0.to_be_bytes());
+        out.extend_from_slice(&VERSION.to_be_bytes());
+        let kind: u16 = match self {
+            Self::UpsertDevice { .. } => 1,
+            Self::Assign { .. } => 60,
+            Self::ElectSole { .. } => 61,
+            Self::SetDirectoryReady { .. } => 62,
+            Self::UpsertMembership { .. } => 63,
+            Self::Roll { .. } => 75,
+            Self::Cluster(_) => 76,
+            Self::Lists(c) => c.kind(),
+            Self::User(c) => c.kind(),
+            Self::Hooks(_) => HookCommand::KIND,
+            Self::Events(c) => c.kind(),
+            Self::Retention(c) => c.kind(),
+        };
+        out.extend_from_slice(&kind.to_be_bytes());
+        match self {
+            Self::UpsertDevice { uid, flag, device } => {
+                put_text(&mut out, uid);
+                out.push(*flag);
+                put_text(&mut out, &device.token);
+                out.push(device.level);
+            }
+            Self::Assign { channel, command } => {
+                put_channel(channel, &mut out);
+                command.put(&mut out);
+            }
+            Self::ElectSole { channel, generation, epoch, leader, incarnation } => {
+                put_channel(channel, &mut out);
+                out.extend_from_slice(&generation.to_be_bytes());
+                out.extend_from_slice(&epoch.0.to_be_bytes());
+                put_leader(*leader, *incarnation, &mut out);
+            }
+            Self::SetDirectoryReady { channel } => put_channel(channel, &mut out),
+            Self::UpsertMembership { uid, channel, version, join_seq, now_ms } => {
+                put_text(&mut out, uid);
+                put_channel(channel, &mut out);
+                for v in [version, join_seq, now_ms] {
+                    out.extend_from_slice(&v.to_be_bytes());
+                }
+            }
+            Self::Roll { owners, next } => {
+                put_all(owners, &mut out, |owner, out| put_u64(owner.0, out));
+                next.put(&mut out);
+            }
+            Self::Cluster(state) => state.body(&mut out),
+            Self::Lists(c) => c.put(&mut out),
+            Self::User(c) => c.put(&mut out),
+            Self::Hooks(c) => c.put(&mut out),
+            Self::Events(c) => c.put(&mut out),
+            Self::Retention(c) => c.put(&mut out),
+        }
+        seal(&mut out, 0);
+        Bytes::from(out)
+    }
+
+    /// # Errors
+    /// The entry is damaged, or of a kind this version does not know: the slot must stop (4.13).
+    pub fn from_entry(entry: &Bytes) -> Result<(Epoch, Self), Damaged> {
+        let mut row = Row::open(entry, 1)?;
+        let r = &mut row;
+        let epoch = Epoch(r.u64()?);
+        if r.u16()? != VERSION {
+            return Err(Damaged);
+        }
+        let command = match r.u16()? {
+            1 => Self::UpsertDevice {
+                uid: r.text()?,
+                flag: r.u8()?,
+                device: Device { token: r.text()?, level: r.u8()? },
+            },
+            60 => Self::Assign { channel: get_channel(r)?, command: AssignCommand::get(r)? },
+            61 => {
+                let (channel, generation, epoch) = (get_channel(r)?, r.u64()?, Epoch(r.u64()?));
+                let (leader, incarnation) = get_leader(r)?;
+                Self::ElectSole { channel, generation, epoch, leader, incarnation }
+            }
+            62 => Self::SetDirectoryReady { channel: get_channel(r)? },
+            63 => Self::UpsertMembership {
+                uid: r.text()?,
+                channel: get_channel(r)?,
+                version: r.u64()?,
+                join_seq: r.u64()?,
+                now_ms: r.u64()?,
+            },
+            75 => Self::Roll { owners: get_all(r, |r| r.u64().map(ShardAddr))?, next: Stamp::get(r)? },
+            76 => Self::Cluster(Box::new(ClusterState::parse(r)?)),
+            HookCommand::KIND => Self::Hooks(HookCommand::get(r)?),
+            kind @ 80..=82 => Self::Retention(RetentionCommand::get(kind, r)?),
+            kind @ (43 | 68 | 69) => Self::Events(EventCommand::get(kind, r)?),
+            kind => match ListCommand::get(kind, r)? {
+                Some(command) => Self::Lists(command),
+                None => Self::User(UserCommand::get(kind, r)?.ok_or(Damaged)?),
+            },
+        };
+        row.end()?;
+        // A key takes a byte at least.
+        if entry.len() > limits::READ_SET_MAX && command.reads(SlotId(0)).len() > limits::READ_SET_MAX {
+            return Err(Damaged);
+        }
+        Ok((epoch, command))
+    }
+
+    /// The `meta` keys that deciding and applying this command need (decisions A4).
+    #[must_use]
+    pub fn reads(&self, slot: SlotId) -> Vec<Bytes> {
+        match self {
+            Self::UpsertDevice { uid, flag, .. } => {
+                vec![keys::record(slot, &person(uid)), keys::device(slot, uid, *flag)]
+            }
+            Self::Assign { channel, .. } | Self::ElectSole { channel, .. } => {
+                vec![keys::assignment(slot, channel)]
+            }
+            Self::SetDirectoryReady { channel } => vec![keys::channel_meta(slot, channel)],
+            Self::UpsertMembership { uid, channel, .. } => {
+                vec![keys::membership(slot, uid, channel)]
+            }
+            Self::Roll { .. } => vec![keys::single(slot, keys::table::ROLL)],
+            Self::Cluster(_) => vec![keys::single(slot, keys::table::CLUSTER)],
+            Self::Lists(c) => c.reads(slot),
+            Self::User(c) => c.reads(slot),
+            Self::Hooks(c) => c.reads(slot),
+            Self::Events(c) => c.reads(slot),
+            Self::Retention(c) => c.reads(slot),
+        }
+    }
+
+    /// The channel that it deleted, as `outcome` says, and which generation of it.
+    #[must_use]
+    pub fn deleted(&self, outcome: &Outcome) -> Option<(ChannelKey, u64)> {
+        match (self, outcome) {
+            (
+                Self::Assign { channel, command: AssignCommand::Delete { generation, .. } },
+                Outcome::Assigned { stale: false, .. },
+            ) => Some((channel.clone(), *generation)),
+            _ => None,
+        }
+    }
+
+    /// Applies the command of entry `index`. `rows` answers [`Self::reads`]. What it writes, it has read, or the key holds `index`,
+    /// so that there was no such row.
+    #[must_use]
+    pub fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Applied {
+        self.try_apply(slot, index, rows).unwrap_or_else(|Damaged| Applied::with(Outcome::Damaged, Vec::new()))
+    }
+
+    fn try_apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<Applied, Damaged> {
+        let row = rows.first().cloned().flatten();
+        let assigned = |channel: &ChannelKey, assignment: Option<Assignment>, stale: bool| {
+            let assignment = assignment.unwrap_or_default();
+            let written = (!stale).then(|| (keys::assignment(slot, channel), Some(assignment.to_bytes())));
+            Applied::with(Outcome::Assigned { assignment, stale }, written.into_iter().collect())
+        };
+        Ok(match self {
+            Self::UpsertDevice { uid, flag, device } => {
+                let flags = row.map(|r| ChannelRecord::decode(&r)).transpose()?.unwrap_or_default().flags;
+                if flags.ban || flags.disband {
+                    let reason = if flags.ban { ReasonCode::BAN } else { ReasonCode::DISBAND };
+                    return Ok(Applied::with(Outcome::Refused(reason), Vec::new()));
+                }
+                Applied::done(vec![(keys::device(slot, uid, *flag), Some(device.to_bytes()))])
+            }
+            Self::Assign { channel, command } => {
+                let old = row.map(|r| Assignment::decode(&r)).transpose()?;
+                match reduce(old.as_ref(), command, index) {
+                    None => assigned(channel, old, true),
+                    Some(a) => assigned(channel, Some(a), false),
+                }
+            }
+            Self::ElectSole { channel, generation, epoch, leader, incarnation } => {
+                let Some(mut a) = row.map(|r| Assignment::decode(&r)).transpose()? else {
+                    return Ok(assigned(channel, None, true));
+                };
+                let holds = a.generation == *generation && a.epoch == *epoch && !a.deleted && a.voters == [*leader];
+                let above = epoch.0.checked_add(1).filter(|_| holds);
+                if let Some(above) = above {
+                    a.epoch = Epoch(above);
+                    a.leader = Some((*leader, *incarnation));
+                }
+                assigned(channel, Some(a), above.is_none())
+            }
+            Self::SetDirectoryReady { channel } => {
+                let meta = ChannelMeta { directory_ready: true };
+                Applied::done(vec![(keys::channel_meta(slot, channel), Some(meta.to_bytes()))])
+            }
+            Self::UpsertMembership { uid, channel, version, join_seq, now_ms } => {
+                let old = row.map(|r| Membership::decode(&r)).transpose()?;
+                let join = Join { live: true, last: join_seq.saturating_sub(1), unread: true, ..Join::default() };
+                let m = reduce_membership(old, *version, join, *now_ms);
+                let written = m.map(|m| (keys::membership(slot, uid, channel), Some(m.to_bytes())));
+                Applied::done(written.into_iter().collect())
+            }
+            Self::Roll { owners, next } => {
+                let roll = row.map(|r| Roll::decode(&r)).transpose()?.unwrap_or_default().with_only(owners, *next);
+                let written = vec![(keys::single(slot, keys::table::ROLL), Some(roll.to_bytes()))];
+                Applied::with(Outcome::Roll(Box::new(roll)), written)
+            }
+            Self::Cluster(state) => match state.after(row.map(|r| ClusterState::decode(&r)).transpose()?.as_ref()) {
+                None => Applied::with(Outcome::Stale, Vec::new()),
+                Some(new) => {
+                    let written = vec![(keys::single(slot, keys::table::CLUSTER), Some(new.to_bytes()))];
+                    Applied { touched: Some(Touched::Cluster), ..Applied::done(written) }
+                }
+            },
+            Self::Lists(c) => c.apply(slot, index, rows)?,
+            Self::User(c) => c.apply(slot, rows)?,
+            Self::Hooks(c) => c.apply(slot, index, rows)?,
+            Self::Events(c) => c.apply(slot, index, rows)?,
+            Self::Retention(c) => c.apply(slot, rows)?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::tables::command::*;
+
+    use crate::lists::{ChannelFlags, HandOut, List, ListHead};
+    use crate::tables::lists::{ListEdit, ListOp};
+    use wukong_base::ids::{NodeId, StoreId};
+
+    const SLOT: SlotId = SlotId(3);
+
+    fn create(incarnation: u64) -> Command {
+        let voters = vec![me()];
+        let command = AssignCommand::Create { voters, leader: me(), incarnation: Incarnation(incarnation) };
+        Command::Assign { channel: channel(), command }
+    }
+
+    fn edit(op: ListOp) -> Command {
+        let (list, uids) = (List::Denied, vec!["u".into()]);
+        let join = Join { last: 3, last_command: 2, ..Join::default() };
+        let channel = channel();
+        Command::Lists(ListCommand::Change(ListEdit {
+            channel,
+            list,
+            op,
+            generation: 6,
+            members: 7,
+            join,
+            now_ms: 5,
+            uids,
+        }))
+    }
+
+    fn me() -> Replica {
+        Replica { node: NodeId(1), store: StoreId(5) }
+    }
+
+    fn channel() -> ChannelKey {
+        ChannelKey { id: Text::from("b@a"), kind: 1 }
+    }
+
+    /// The entry with other bytes at its end.
+    fn ended(command: &Command, cut: usize, end: &[u8]) -> Bytes {
+        let mut entry = command.to_entry(Epoch(7)).to_vec();
+        entry.truncate(entry.len() - 4 - cut);
+        entry.extend_from_slice(end);
+        seal(&mut entry, 0);
+        entry.into()
+    }
+
+    #[test]
+    fn an_entry_has_one_form() {
+        let read = |back: &[u8]| {
+            let command = UserCommand::Read { uid: "u".into(), channel: channel(), to: 1, back: true, now_ms: 5 };
+            Command::from_entry(&ended(&Command::User(command), 9, &[back, &[0; 8]].concat()))
+        };
+        assert!(read(&[0]).is_ok() && read(&[1]).is_ok());
+        assert_eq!(read(&[2]), Err(Damaged));
+        assert_eq!(Command::from_entry(&ended(&create(2), 0, &[0])), Err(Damaged), "nothing follows");
+        let system = |n| Command::Lists(ListCommand::System { uids: vec![Text::EMPTY; n], add: true });
+        assert!(Command::from_entry(&system(limits::READ_SET_MAX).to_entry(Epoch(7))).is_ok());
+        let many = system(limits::READ_SET_MAX + 1).to_entry(Epoch(7));
+        assert_eq!(Command::from_entry(&many), Err(Damaged), "more than a slot reads for one");
+    }
+
+    #[test]
+    fn counts_at_their_end_do_not_wrap() {
+        let mut record = ChannelRecord::default();
+        *record.list_mut(List::Denied) = ListHead { generation: 6, count: u64::MAX, ..ListHead::default() };
+        let rows = [Some(record.to_bytes()), None];
+        assert_eq!(edit(ListOp::Add).apply(SLOT, 9, &rows).outcome, Outcome::Listed { generation: 6, index: 9 });
+        let leader = Some((me(), Incarnation(1)));
+        let voters = vec![me()];
+        let last = Assignment { generation: 4, epoch: Epoch(u64::MAX), leader, voters, ..Assignment::default() };
+        let (generation, epoch, incarnation) = (4, Epoch(u64::MAX), Incarnation(2));
+        let sole = Command::ElectSole { channel: channel(), generation, epoch, leader: me(), incarnation };
+        let applied = sole.apply(SLOT, 9, &[Some(last.to_bytes())]);
+        assert_eq!((applied.outcome, applied.written), (Outcome::Assigned { assignment: last, stale: true }, vec![]));
+    }
+
+    #[test]
+    fn commands_survive_the_log() {
+        let all = [
+            Command::UpsertDevice { uid: "u".into(), flag: 1, device: Device { token: "t".into(), level: 1 } },
+            create(2),
+            Command::ElectSole {
+                channel: channel(),
+                generation: 4,
+                epoch: Epoch(1),
+                leader: me(),
+                incarnation: Incarnation(2),
+            },
+            Command::SetDirectoryReady { channel: channel() },
+            Command::UpsertMembership { uid: "u".into(), channel: channel(), version: 1, join_seq: 1, now_ms: 5 },
+            Command::Lists(ListCommand::SetRecord {
+                channel: channel(),
+                flags: ChannelFlags { ban: true, ..ChannelFlags::default() },
+                now_ms: 5,
+            }),
+            Command::Lists(ListCommand::Disband { channel: channel(), now_ms: 5 }),
+            edit(ListOp::Add),
+            edit(ListOp::Remove),
+            edit(ListOp::Replaced),
+            edit(ListOp::Set { by: 8, first: true, last: false }),
+            Command::Lists(ListCommand::System { uids: vec!["u".into()], add: true }),
+            Command::Lists(ListCommand::Paid { indexes: vec![4, 5] }),
+            Command::Lists(ListCommand::Sweep {
+                generation: 4,
+                dead: Dead { channel: channel(), list: List::Members },
+                uids: vec!["u".into()],
+                last: true,
+            }),
+            Command::User(UserCommand::ClearTokens { uid: "u".into(), flags: vec![0, 1, 2] }),
+            Command::User(UserCommand::Memberships {
+                channel: channel(),
+                version: 4,
+                join: Join { live: true, last: 3, last_command: 2, unread: true, anew: true },
+                now_ms: 5,
+                uids: vec!["u".into(), "v".into()],
+            }),
+            Command::User(UserCommand::Read { uid: "u".into(), channel: channel(), to: 4, back: true, now_ms: 5 }),
+            Command::User(UserCommand::Hide { uid: "u".into(), channel: channel(), to: 4, now_ms: 5 }),
+            Command::User(UserCommand::Taken { uid: "u".into(), upto: vec![(channel(), 4)], handed: true }),
+            Command::User(UserCommand::HandOut { uid: "u".into(), handed: HandOut { upto: vec![(channel(), 4)] } }),
+        ];
+        for c in all {
+            assert_eq!(Command::from_entry(&c.to_entry(Epoch(7))), Ok((Epoch(7), c.clone())));
+            assert!(!c.reads(SLOT).is_empty());
+        }
+    }
+
+    #[test]
+    fn a_channel_is_created_once_and_elected_by_compare_and_set() {
+        let create = create(1);
+        let Applied { outcome, written, .. } = create.apply(SLOT, 9, &[None]);
+        let Outcome::Assigned { assignment, stale: false } = outcome else { panic!("{outcome:?}") };
+        assert_eq!((assignment.generation, assignment.epoch), (9, Epoch(1)));
+        let row = written[0].1.clone();
+        let again = create.apply(SLOT, 10, core::slice::from_ref(&row));
+        assert_eq!((again.outcome, again.written.len()), (Outcome::Assigned { assignment, stale: true }, 0));
+
+        let elect = |epoch| Command::ElectSole {
+            channel: channel(),
+            generation: 9,
+            epoch: Epoch(epoch),
+            leader: me(),
+            incarnation: Incarnation(2),
+        };
+        let Applied { outcome, .. } = elect(1).apply(SLOT, 11, core::slice::from_ref(&row));
+        let Outcome::Assigned { assignment, stale: false } = outcome else { panic!("{outcome:?}") };
+        assert_eq!((assignment.epoch, assignment.leader), (Epoch(2), Some((me(), Incarnation(2)))));
+        let Applied { outcome, written, .. } = elect(5).apply(SLOT, 12, &[row]);
+        assert!(matches!(outcome, Outcome::Assigned { stale: true, .. }) && written.is_empty());
+    }
+
+    #[test]
+    fn a_damaged_row_stops_rather_than_guesses() {
+        let create = create(1);
+        assert_eq!(create.apply(SLOT, 1, &[Some(Bytes::from_static(b"junk"))]).outcome, Outcome::Damaged);
+    }
+}

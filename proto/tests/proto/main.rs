@@ -1,0 +1,6 @@
+//! Integration tests of the wire formats: published vectors, round trips and malformed input.
+
+mod jsonrpc;
+mod peer;
+mod properties;
+mod vectors;

@@ -1,0 +1,58 @@
+#!/usr/bin/env bash
+# Runs the tests that are too slow for CI, need more software, or use new seeds (docs/testing.md).
+#
+#     scripts/nightly.sh            all parts; continues after a failure and prints a summary
+#     scripts/nightly.sh PART...    only these parts
+#     scripts/nightly.sh --list     print the names of the parts
+#
+# Each part takes at most 30 minutes on two cores. FIRST_SEED repeats the seeds of an earlier run.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+all_parts=(slow external cluster seeds madsim determinism mutants fuzz chaos dependencies)
+first_seed=${FIRST_SEED:-$(date +%s)}
+
+run() { make --no-print-directory "$@" </dev/null; }
+
+part_slow() { run test-slow; }
+part_external() { run test-external; }
+part_cluster() { run test-cluster; }
+part_seeds() {
+    run sim FIRST_SEED="$first_seed" SEEDS=200 &&
+        run sim-variants FIRST_SEED="$first_seed" SEEDS=40 &&
+        run test-properties FIRST_SEED="$first_seed"
+}
+part_madsim() { run sim-runtime FIRST_SEED="$first_seed" SEEDS=20; }
+part_determinism() { run doctor small; }
+part_mutants() { run mutants; }
+part_fuzz() { run fuzz SECONDS=110; }
+part_chaos() { run chaos SEED="$first_seed" SECONDS=60; }
+part_dependencies() { run gate ARGS=--self-test && run deny; }
+
+if [ "$*" = --list ]; then
+    printf '%s\n' "${all_parts[@]}"
+    exit 0
+fi
+[ $# -gt 0 ] || set -- "${all_parts[@]}"
+for part in "$@"; do
+    declare -F "part_$part" >/dev/null && continue
+    echo "nightly: error: unknown part '$part' (known: ${all_parts[*]})" >&2
+    exit 2
+done
+
+summary=()
+failed=()
+for part in "$@"; do
+    printf '\n== nightly: %s (first seed %s)\n' "$part" "$first_seed"
+    started=$SECONDS
+    result=passed
+    "part_$part" || { result=FAILED && failed+=("$part"); }
+    summary+=("$(printf '%-14s %-7s %5d s' "$part" "$result" $((SECONDS - started)))")
+done
+
+printf '\n== nightly\n'
+printf '   %s\n' "${summary[@]}"
+if [ ${#failed[@]} -gt 0 ]; then
+    echo "   to repeat: make nightly PART=\"${failed[*]}\" FIRST_SEED=$first_seed"
+    exit 1
+fi

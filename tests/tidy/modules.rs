@@ -1,0 +1,113 @@
+//! Rules on imports between the top-level modules of a crate.
+
+use super::source::code_of;
+use super::tree::File;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The modules of `core/src`, lowest layer first. A module may import from its own layer and from lower ones.
+const CORE_LAYERS: &[&[&str]] = &[
+    &["ctx", "reclaim", "system"],
+    &["conn", "hook", "pusher", "slot", "user"],
+    &["audit", "call", "channel", "flight", "shard"],
+];
+
+/// Maps an importing and an imported module to the `file:line` of the first such import.
+pub type Imports = BTreeMap<(String, String), String>;
+
+/// The top-level module of a file, or `None` for crate roots and test files. `src` ends with a slash.
+fn module_of<'a>(src: &str, file: &'a File) -> Option<&'a str> {
+    let path = file.path.strip_prefix(src)?.strip_suffix(".rs")?;
+    let is_test = path.split('/').any(|part| part == "tests" || part.ends_with("_tests"));
+    path.split('/').next().filter(|name| !is_test && !["lib", "main"].contains(name))
+}
+
+/// The first segment of each path in `a::b` or `{a::{b, c}, d}`.
+fn first_segments(text: &str) -> Vec<&str> {
+    fn name(text: &str) -> &str {
+        text.trim_start().split(|c: char| !(c.is_alphanumeric() || c == '_')).next().unwrap_or_default()
+    }
+    if !text.starts_with('{') {
+        return vec![name(text)];
+    }
+    let (mut depth, mut names) = (0, Vec::new());
+    for (at, c) in text.char_indices() {
+        depth += i32::from(c == '{') - i32::from(c == '}');
+        match (depth, c) {
+            (0, _) => break,
+            (1, '{' | ',') => names.push(name(&text[at + 1..])),
+            _ => {}
+        }
+    }
+    names
+}
+
+/// Finds the `crate::` paths that lead from one top-level module to another. Unit tests are not read.
+pub fn imports(src: &str, files: &[File]) -> Imports {
+    let modules: BTreeSet<&str> = files.iter().filter_map(|file| module_of(src, file)).collect();
+    let mut found = Imports::new();
+    for file in files {
+        let Some(from) = module_of(src, file) else { continue };
+        let code = code_of(&file.text);
+        let code = code.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        for (at, prefix) in code.match_indices("crate::") {
+            for to in first_segments(&code[at + prefix.len()..]) {
+                if to != from && modules.contains(to) {
+                    let location = || format!("{}:{}", file.path, code[..at].matches('\n').count() + 1);
+                    found.entry((from.to_owned(), to.to_owned())).or_insert_with(location);
+                }
+            }
+        }
+    }
+    found
+}
+
+/// The imports of `core/src` that lead to a higher layer, or involve a module without a layer.
+pub fn upward_in_core(imports: &Imports) -> Vec<String> {
+    let layer = |module: &str| CORE_LAYERS.iter().position(|modules| modules.contains(&module));
+    let check = |((from, to), location): (&(String, String), &String)| match (layer(from), layer(to)) {
+        (Some(own), Some(other)) if other <= own => None,
+        (Some(_), Some(_)) => Some(format!("{location}: {from} -> {to}: a higher layer")),
+        _ => Some(format!("{location}: {from} -> {to}: one of them has no layer")),
+    };
+    imports.iter().filter_map(check).collect()
+}
+
+/// The imports that are part of a cycle.
+pub fn cycles(imports: &Imports) -> Vec<String> {
+    let reaches = |from: &str, to: &str| {
+        let (mut visited, mut pending) = (BTreeSet::new(), vec![from]);
+        while let Some(module) = pending.pop() {
+            let next = imports.keys().filter(|(a, _)| a == module).map(|(_, b)| b.as_str());
+            pending.extend(next.filter(|b| visited.insert(*b)));
+        }
+        visited.contains(to)
+    };
+    let in_cycle = imports.iter().filter(|((from, to), _)| reaches(to, from));
+    in_cycle.map(|((from, to), location)| format!("{location}: {from} -> {to}")).collect()
+}
+
+mod tests {
+    use super::*;
+
+    fn imports_of(modules: &[(&str, &str)]) -> Imports {
+        let file = |(name, text): &(&str, &str)| File { path: format!("src/{name}.rs"), text: (*text).to_owned() };
+        imports("src/", &modules.iter().map(file).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn upward_import_is_reported() {
+        let downward = [("ctx/mod", "//! See crate::conn.\nuse crate::ids::Epoch;"), ("conn", "use crate::ctx::Ctx;")];
+        assert!(upward_in_core(&imports_of(&downward)).is_empty());
+        let upward = [("ctx/mod", "\nuse crate::conn::ids::START;"), ("conn", "")];
+        assert_eq!(upward_in_core(&imports_of(&upward)), ["src/ctx/mod.rs:2: ctx -> conn: a higher layer"]);
+        assert_eq!(upward_in_core(&imports_of(&[("new", "fn f() { crate::ctx::f() }"), ("ctx", "")])).len(), 1);
+    }
+
+    #[test]
+    fn cycle_is_reported() {
+        let with_c = |text| cycles(&imports_of(&[("a", "use crate::b::X;"), ("b", "use crate::c;"), ("c", text)]));
+        assert!(with_c("use crate::{x::{a, b}};\n#[cfg(test)]\nmod tests { use crate::a; }").is_empty());
+        assert_eq!(with_c("use crate::a::X;").len(), 3);
+        assert_eq!(with_c("use crate::{\n    x::{y, z},\n    a::X,\n};").len(), 3);
+    }
+}
