@@ -16,7 +16,7 @@ use wukong_core::PersistClass;
 use wukong_core::ids::{NodeId, OpId};
 use wukong_core::store::WriteBatch;
 use wukong_proto::Text;
-use wukong_runtime::storage::{DataDir, ShardStore, Storage, StorageOptions};
+use wukong_storage::{DataDir, ShardStore, Storage, StorageOptions};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

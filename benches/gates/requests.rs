@@ -8,8 +8,10 @@ use tower::ServiceExt;
 use wukong_benches::counting::{Count, count};
 use wukong_core::api::{ApiAnswer, ApiRequest};
 use wukong_core::error::Refusal;
-use wukong_runtime::http::{Addresses, Api, BenchApi, Core, Settings, router};
-use wukong_runtime::reactor::inbox::{ConnPage, ShardSample};
+use wukong_http::api::{Api, BenchApi, Settings, router};
+use wukong_net::cluster::Addresses;
+use wukong_net::inbox::{ConnPage, ShardSample};
+use wukong_net::shards::Core;
 
 const MIB: usize = 1 << 20;
 

@@ -53,6 +53,8 @@ pub mod limits;
 #[cfg(feature = "net")]
 mod message;
 #[cfg(feature = "net")]
+pub mod search;
+#[cfg(feature = "net")]
 pub mod wire;
 #[cfg(feature = "net")]
 mod worker;

@@ -2,6 +2,7 @@
 
 mod asked;
 mod leases;
+mod machine;
 mod mail;
 mod peers;
 mod rest;

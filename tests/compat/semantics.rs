@@ -200,7 +200,7 @@ pub const SEMANTICS: &[(u8, &str, Proof)] = &[
         56,
         "deletes run before sets",
         By(
-            "core/src/store/batch.rs::writes_come_back_in_order runtime/src/storage/tests/model.rs::random_writes_and_reads_agree_with_a_map",
+            "core/src/store/batch.rs::writes_come_back_in_order runtime/storage/src/tests/model.rs::random_writes_and_reads_agree_with_a_map",
         ),
     ),
     (

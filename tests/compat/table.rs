@@ -249,7 +249,7 @@ pub const OTHERS: &[Line] = &[
         "18.2",
         "POST /message/send with the members of version 3",
         Same,
-        "runtime/src/http/tests/messages.rs::newer_callers_and_those_who_do_not_wait",
+        "runtime/http/src/api/tests/messages.rs::newer_callers_and_those_who_do_not_wait",
     ),
     line("18.2", "POST /channel/messagesyncbatch", Same, "messages::windows_of_several_channels_come_at_once"),
     line(

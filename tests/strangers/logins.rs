@@ -248,7 +248,7 @@ fn the_log_says_why_somebody_cannot_log_in() {
         r#" INFO {target}: no login from 203.0.113.7 (HTTP, which this port does not speak: the API has a port of its own)"#,
         r#" INFO {target}: no login from 127.0.0.1 (TLS, which this port does not speak: wssAddr and tls.tcpAddr do)"#,
     ];
-    for line in expected.map(|line| line.replace("{target}", "wukong_runtime::reactor::refusals")) {
+    for line in expected.map(|line| line.replace("{target}", "wukong_net::reactor::refusals")) {
         wait_for(&line, WAIT, || server.log().contains(&line).then_some(()));
     }
 }

@@ -13,6 +13,7 @@ pub mod api;
 pub mod config;
 pub mod input;
 pub mod link;
+pub mod machine;
 pub mod mail;
 pub mod note;
 pub mod output;

@@ -1,13 +1,14 @@
 //! `wukongim backup`, `restore` and `verify`.
 
 use super::hooks::{explain, table};
-use crate::backup::{self, Manifest, Repository, Server};
 use indicatif::HumanBytes;
 use serde_json::json;
 use std::io::Write;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use wukong_backup as backup;
+use wukong_backup::{Manifest, Repository, Server};
 use wukong_client::blocking::Api;
 
 /// Copies a running server or cluster to a folder or a bucket

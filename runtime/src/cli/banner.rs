@@ -1,12 +1,12 @@
 //! What `wukongim run` tells at its start, in plain lines on the standard output.
 
 use super::config::{HTTP_PORT, TCP_PORT};
-use crate::access::Host;
 use crate::node::{FileBudget, Node, NodeConfig};
-use crate::storage::SelfCheck;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fmt::Write as _;
 use std::net::SocketAddr;
+use wukong_storage::SelfCheck;
+use wukong_util::access::Host;
 
 /// Below this a node cannot hold many clients.
 const FILES_WANTED: u64 = 65_536;
@@ -15,7 +15,7 @@ const FILES_HIGH: u64 = 1 << 20;
 /// How often a member that does not serve yet looks for whom it waits.
 const WAITING: std::time::Duration = std::time::Duration::from_secs(2);
 
-pub use crate::console::say;
+pub use crate::logging::say;
 
 pub fn warn(text: &str) {
     say(&format!("warning     {text}"));
@@ -47,7 +47,7 @@ pub fn started(config: &NodeConfig, node: &Node) {
     for (name, at) in [("TCP, TLS", at.tls_tcp), ("WSS", at.wss)] {
         text.extend(at.map(|at| format!("{name:12}{at}\n")));
     }
-    let https = if config.tls.https.contains(&crate::tls::Site::Api) { "https://" } else { "" };
+    let https = if config.tls.https.contains(&wukong_net::tls::Site::Api) { "https://" } else { "" };
     let note = match (at.http.ip().is_loopback(), &config.manager_token) {
         (true, None) => " (this machine only; with --manager-token it is open to others, who need the token)",
         (true, Some(_)) => " (this machine only, with the manager token)",
@@ -60,9 +60,9 @@ pub fn started(config: &NodeConfig, node: &Node) {
     let wss = if told.wss_addr.is_empty() { String::new() } else { format!(", {}", told.wss_addr) };
     let _ = writeln!(text, "Clients     are told by GET /route: {}, {}{wss}", told.tcp_addr, told.ws_addr);
     if let Some(page) = at.demo {
-        let _ = writeln!(text, "Chat page   {}://{page}", config.tls.scheme(crate::tls::Site::Demo));
+        let _ = writeln!(text, "Chat page   {}://{page}", config.tls.scheme(wukong_net::tls::Site::Demo));
     } else if config.demo.is_some() {
-        let taken = crate::demo::DEFAULT_ADDR;
+        let taken = wukong_http::demo::DEFAULT_ADDR;
         let _ =
             writeln!(text, "Note        there is no chat page, because {taken} is taken: --demo-addr chooses another");
     }
@@ -99,7 +99,7 @@ fn console(config: &NodeConfig, at: Option<SocketAddr>) -> String {
     let Some(at) = at else {
         return format!(
             "warning     there is no console: {} is taken. Choose another with --manager-addr.\n",
-            crate::manager::DEFAULT_ADDR
+            wukong_http::console::DEFAULT_ADDR
         );
     };
     let who = match (options.accounts.is_empty(), &config.manager_token) {
@@ -107,7 +107,7 @@ fn console(config: &NodeConfig, at: Option<SocketAddr>) -> String {
         (true, Some(_)) => format!("sign in as {} with the manager token", config.manager_uid),
         (true, None) => "open to this machine only; others need an account in auth.users".to_owned(),
     };
-    format!("Console     {}://{} ({who})\n", config.tls.scheme(crate::tls::Site::Manager), local(at))
+    format!("Console     {}://{} ({who})\n", config.tls.scheme(wukong_net::tls::Site::Manager), local(at))
 }
 
 /// What samples have where an address belongs: `${EXTERNAL_IP}`, `your-server-ip`, `xx.xx.xx.xx`, `im.example.com`, `0.0.0.0`.

@@ -1,10 +1,10 @@
 //! `wukongim check-data`: whether what is on disk is whole.
 
-use crate::storage::{LOST, Report, check_data};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
+use wukong_storage::{LOST, Report, check_data};
 
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
@@ -24,7 +24,7 @@ pub struct Args {
 pub fn run(args: &Args) -> ExitCode {
     let begin = Instant::now();
     let mut told = begin;
-    let mut progress = |at: crate::storage::Progress| {
+    let mut progress = |at: wukong_storage::Progress| {
         if told.elapsed() >= PROGRESS_EVERY {
             told = Instant::now();
             eprintln!("slot {}, {} rows read, {} s", at.slot, at.rows, begin.elapsed().as_secs());

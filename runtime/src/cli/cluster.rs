@@ -1,12 +1,12 @@
 //! `wukongim cluster`: the routes below /cluster for a terminal.
 
 use super::hooks::{cell, explain, get, table};
-use crate::node::SLOTS;
 use serde_json::{Value, json};
 use std::io::Write as _;
 use std::process::ExitCode;
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
+use wukong_util::limits::SLOTS;
 
 /// The exit code of `status` when a node or a leader is missing.
 const DEGRADED: u8 = 3;

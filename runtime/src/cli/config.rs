@@ -7,21 +7,22 @@ use super::peers::{Members, PeerArg, SeedArg, cluster_id, dialled, peer, seed};
 use super::plugins::PluginArgs;
 use super::tls::TlsArgs;
 use super::webhook::WebhookArgs;
-use crate::access::{Access, Host, Origin, Origins, Subnet, TrustedProxies};
-use crate::http::{BenchApi, Settings};
-use crate::node::{External, NodeConfig, SHARDS_MAX};
-use crate::retention::RetentionOptions;
-use crate::storage::{ClusterId, Faults, StorageOptions};
+use crate::node::{External, NodeConfig};
 use clap::Args as _;
 use clap::builder::BoolishValueParser;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 use tracing_subscriber::filter::{LevelFilter, Targets};
-use wukong_core::config::{AddressLimits, UserLimits};
-use wukong_core::ids::NodeId;
-use wukong_core::ids::channel::{MANAGER_UID, check_uid};
-use wukong_core::limits;
+use wukong_api::config::{AddressLimits, UserLimits};
+use wukong_api::ids::NodeId;
+use wukong_api::ids::channel::{MANAGER_UID, check_uid};
+use wukong_api::limits;
+use wukong_http::api::{BenchApi, Settings};
+use wukong_http::retention::RetentionOptions;
+use wukong_storage::{ClusterId, Faults, StorageOptions};
+use wukong_util::access::{Access, Host, Origin, Origins, Subnet, TrustedProxies};
+use wukong_util::limits::SHARDS_MAX;
 
 pub const TCP_PORT: u16 = 5100;
 pub const HTTP_PORT: u16 = 5001;
@@ -248,7 +249,7 @@ pub struct RunArgs {
     #[arg(long, env = "WK_RECORD", value_name = "DIR")]
     record: Option<PathBuf>,
 
-    /// What to log: error, warn, info, debug, trace, or per module, like info,wukong_runtime::http=debug [default: info]
+    /// What to log: error, warn, info, debug, trace, or per module, like info,wukong_http=debug [default: info]
     #[arg(long, env = "WK_LOG", value_name = "FILTER", value_parser = filter)]
     log: Option<String>,
 

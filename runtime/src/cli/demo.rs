@@ -1,10 +1,10 @@
 //! The options of the chat page.
 
 use super::config::address;
-use crate::access::Host;
-use crate::demo::Options;
 use clap::builder::BoolishValueParser;
 use std::net::SocketAddr;
+use wukong_http::demo::Options;
+use wukong_util::access::Host;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct DemoArgs {

@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 use std::io::Write as _;
 use std::process::ExitCode;
+use wukong_api::ids::LetterId;
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
-use wukong_core::ids::LetterId;
 
 /// Shows how webhooks and other receivers do, and handles their dead letters
 ///

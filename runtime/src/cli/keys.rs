@@ -1,7 +1,7 @@
 //! Every key of the configuration, ours and the reference's (webhooks-and-config 5), and what it does here.
 
-use crate::hooks::webhook::masked;
 use strsim::normalized_damerau_levenshtein;
+use wukong_hooks::webhook::masked;
 
 /// What a key does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

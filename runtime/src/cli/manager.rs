@@ -2,10 +2,10 @@
 
 use super::config::address;
 use super::duration::duration;
-use crate::manager::ManagerOptions;
 use clap::builder::BoolishValueParser;
 use std::net::SocketAddr;
 use std::time::Duration;
+use wukong_http::console::ManagerOptions;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct ManagerArgs {

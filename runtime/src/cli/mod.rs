@@ -22,12 +22,12 @@ mod show;
 mod tls;
 mod webhook;
 
-use crate::{chat, load};
 use clap::error::ErrorKind;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use layers::Layers;
 use std::ffi::OsString;
 use std::process::ExitCode;
+use wukong_tools::{bench, chat};
 
 /// An instant-messaging server that speaks WuKongIM
 ///
@@ -57,9 +57,9 @@ enum Command {
     Verify(backup::VerifyArgs),
     CheckData(check_data::Args),
     Chat(chat::Args),
-    Import(crate::import::Args),
+    Import(wukong_tools::import::Args),
     Search(search::Args),
-    Bench(Box<load::Args>),
+    Bench(Box<bench::Args>),
 }
 
 /// Parses the command line and does what it says.
@@ -86,9 +86,9 @@ pub fn main() -> ExitCode {
             Command::Verify(args) => backup::exit(backup::verify(&args)),
             Command::CheckData(args) => check_data::run(&args),
             Command::Chat(args) => chat::run(&args),
-            Command::Import(args) => crate::import::run(&args),
+            Command::Import(args) => wukong_tools::import::run(&args),
             Command::Search(args) => search::run(&args),
-            Command::Bench(args) => load::run(&args),
+            Command::Bench(args) => bench::run(&args),
         },
         Err(mistakes) => show::complain(&mistakes),
     }

@@ -2,10 +2,10 @@
 
 use super::config::bytes;
 use super::duration::duration;
-use crate::hooks::webhook::Address;
-use crate::monitor::limits::{INTERVAL_MAX, TRAIL_BYTES_MAX};
-use crate::monitor::{Followed, Settings};
 use std::num::NonZeroU64;
+use wukong_hooks::webhook::Address;
+use wukong_http::monitor::limits::{INTERVAL_MAX, TRAIL_BYTES_MAX};
+use wukong_http::monitor::{Followed, Settings};
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct MonitorArgs {

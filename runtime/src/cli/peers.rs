@@ -1,11 +1,11 @@
 //! The options about other nodes: `--peer`, `--nodes`, `--join`, `--cluster-id`, `--cluster-secret`.
 
 use crate::node::PeerOptions;
-use crate::storage::ClusterId;
 use std::net::SocketAddr;
-use wukong_core::founding::Plan;
-use wukong_core::ids::NodeId;
-use wukong_core::limits::FOUNDING_NODES_MAX;
+use wukong_api::founding::Plan;
+use wukong_api::ids::NodeId;
+use wukong_api::limits::FOUNDING_NODES_MAX;
+use wukong_storage::ClusterId;
 
 /// The peers' port where an entry names none (webhooks-and-config 5.6).
 const PORT: u16 = 11_110;

@@ -1,9 +1,9 @@
 //! The settings `plugin.*` (docs/plugins.md).
 
 use super::duration::duration;
-use crate::hooks::plugins::{PluginOptions, check_number, check_socket_path};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use wukong_hooks::plugins::{PluginOptions, check_number, check_socket_path};
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PluginArgs {

@@ -5,7 +5,7 @@ use super::config::{RunArgs, log_filter};
 use super::layers::Layers;
 use super::reload::{self, LogFilter};
 use super::show::WRONG;
-use crate::console;
+use crate::logging;
 use crate::node::{Listening, Node, OnHalt, Stopped};
 use serde_json::json;
 use std::fs;
@@ -19,8 +19,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing_subscriber::Layer as _;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
-use wukong_core::error::StoreFault;
-use wukong_core::founding::Unfit;
+use wukong_api::error::StoreFault;
+use wukong_api::founding::Unfit;
 
 /// The disk failed: the node can promise nothing more.
 const HALTED: u8 = 70;
@@ -185,7 +185,7 @@ fn log_to_stderr(filter: &str) -> Result<LogFilter, String> {
     let (filter, handle) = tracing_subscriber::reload::Layer::new(log_filter(filter)?);
     let lines = tracing_subscriber::fmt::layer()
         .with_ansi(io::stderr().is_terminal())
-        .with_writer(|| console::Log)
+        .with_writer(|| logging::Log)
         // They would be printed in a way that panics when nobody can read them.
         .log_internal_errors(false);
     tracing_subscriber::registry().with(lines.with_filter(filter)).init();

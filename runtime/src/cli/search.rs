@@ -1,10 +1,10 @@
 //! `wukongim search`: the search index of a running server, through its HTTP API.
 
-use crate::hooks::search::Status;
 use std::process::ExitCode;
 use std::time::Duration;
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
+use wukong_hooks::search::Status;
 
 /// How often a rebuild is asked how far it is.
 const PROGRESS_EVERY: Duration = Duration::from_millis(500);

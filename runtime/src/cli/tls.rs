@@ -1,9 +1,9 @@
 //! The options about TLS (docs/tls.md).
 
 use super::config::address;
-use crate::tls::{Files, Settings, Site};
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use wukong_net::tls::{Files, Settings, Site};
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "TLS (docs/tls.md)")]

@@ -1,14 +1,14 @@
 //! The options of `wukongim run` about calls to back ends (webhooks-and-config 1.1).
 
 use super::duration::duration;
-use crate::hooks::webhook::limits::{BATCH_MAX, NOTIFY_CALLS};
-use crate::hooks::webhook::{Address, Role, Secret, Settings, Style};
 use clap::builder::BoolishValueParser;
 use std::path::PathBuf;
 use std::time::Duration;
-use wukong_core::config::{ChannelTypes, Checker, FeedConfig};
-use wukong_core::ids::{FeedKind, NodeId, Receiver, channel_type};
-use wukong_core::limits;
+use wukong_api::config::{ChannelTypes, Checker, FeedConfig};
+use wukong_api::ids::{FeedKind, NodeId, Receiver, channel_type};
+use wukong_api::limits;
+use wukong_hooks::webhook::limits::{BATCH_MAX, NOTIFY_CALLS};
+use wukong_hooks::webhook::{Address, Role, Secret, Settings, Style};
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Calls to your back end (docs/hooks.md)")]

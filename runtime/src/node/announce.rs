@@ -1,9 +1,9 @@
 //! What `GET /route` tells clients: what the operator said, in a form that they can use, else the address they can reach most probably.
 
 use super::{External, Listening};
-use crate::access::Host;
-use crate::http::Addresses;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use wukong_net::cluster::Addresses;
+use wukong_util::access::Host;
 
 pub(super) fn addresses(external: &External, listening: Listening) -> Addresses {
     let host = |bound: SocketAddr| match &external.ip {

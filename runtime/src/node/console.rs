@@ -2,11 +2,11 @@
 
 use super::NodeConfig;
 use super::start::StartError;
-use crate::manager::{DEFAULT_ADDR, Manager};
-use crate::reactor::listen::bind;
-use crate::tls::{Credentials, Site, Tls};
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
+use wukong_http::console::{DEFAULT_ADDR, Manager};
+use wukong_net::reactor::listen::bind;
+use wukong_net::tls::{Credentials, Site, Tls};
 
 /// A console that listens, and is not served yet.
 pub(super) struct Console {

@@ -5,7 +5,7 @@
 //! 117 and clients 579.
 
 use std::fmt;
-use wukong_core::limits;
+use wukong_api::limits;
 
 /// Standard streams, locks, logs, the event queues of the process and of the HTTP API, what is open for a moment.
 const OWN: u64 = 32;
@@ -20,7 +20,7 @@ const API: (u64, u64) = (8, 1_024);
 /// Connections of the peers' port that have not proved anything, as far as a sixteenth allows.
 const STRANGERS: (u64, u64) = (8, 128);
 /// Streams of the link to a node, each on a connection of its own: those that end and those that begin; and enquiries each way.
-const LINK: u64 = 8 + 2 * crate::http::ENQUIRIES_MAX as u64;
+const LINK: u64 = 8 + 2 * wukong_net::cluster::ENQUIRIES_MAX as u64;
 /// Below this a shard is of no use.
 const CLIENTS_MIN: u64 = 8;
 

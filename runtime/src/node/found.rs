@@ -1,13 +1,7 @@
 //! Drives [`Founding`] at every start of a node that has peers: until there is a charter, and once around to compare settings.
 
-use super::{NodeConfig, PeerOptions, SLOTS, StartError, announce};
-use crate::backup::restored_from;
-use crate::clock::Clock;
-use crate::console::say;
-use crate::http::{self, Enquiry};
-use crate::peers::{Enquiries, Questions, Unanswered};
-use crate::storage::DataDir;
-use crate::tls::{Site, Tls, explain};
+use super::{NodeConfig, PeerOptions, StartError, announce};
+use crate::logging::say;
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,8 +10,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use wukong_core::founding::{Card, Charter, Founding, Member, Plan, SharedSettings, Standing, Unfit};
-use wukong_core::store::cluster::ClusterState;
+use wukong_api::founding::{Card, Charter, Founding, Member, Plan, SharedSettings, Standing, Unfit};
+use wukong_api::store::cluster::ClusterState;
+use wukong_backup::restored_from;
+use wukong_http::api as http;
+use wukong_net::cluster::ClusterRpc;
+use wukong_net::peers::{Enquiries, Questions, Unanswered};
+use wukong_net::rpc;
+use wukong_net::tls::{Site, Tls, explain};
+use wukong_storage::DataDir;
+use wukong_util::clock::Clock;
+use wukong_util::limits::SLOTS;
 
 /// Between two cards for one node.
 const AGAIN: Duration = Duration::from_millis(200);
@@ -151,8 +154,9 @@ impl Driver<'_> {
                 _ = again.tick() => {
                     self.machine.tick(self.clock.now().mono);
                     for addr in std::mem::take(&mut idle) {
-                        let (enquiries, card) = (enquiries.clone(), Enquiry::Card(Box::new(self.machine.card().clone())));
-                        asked.spawn(async move { (card.ask::<Card>(&enquiries, &addr, ANSWER).await, addr) });
+                        let card = ClusterRpc::Card(Box::new(self.machine.card().clone()));
+                        let enquiries = enquiries.clone();
+                        asked.spawn(async move { (rpc::call::<Card>(&card, &enquiries, &addr, ANSWER).await, addr) });
                     }
                 }
                 Some(Ok((answer, addr))) = asked.join_next() => {
@@ -160,10 +164,10 @@ impl Driver<'_> {
                     idle.insert(addr);
                 }
                 Some((question, back)) = questions.recv() => {
-                    if let Some(Enquiry::Card(card)) = Enquiry::read(&question) {
+                    if let Some(ClusterRpc::Card(card)) = rpc::decode(&question) {
                         self.hear(&card)?;
                         // Who has gone asks again.
-                        let _ = back.send(Enquiry::answer(Ok(self.machine.card())));
+                        let _ = back.send(rpc::encode_response(Ok(self.machine.card())));
                     }
                 }
             }

@@ -1,6 +1,7 @@
 //! A whole node in one process: storage, shards, listeners and the HTTP API, started and stopped together.
 
 mod announce;
+mod chat_page;
 mod console;
 mod files;
 mod found;
@@ -15,15 +16,6 @@ pub use files::{FileBudget, TooFewFiles};
 pub use reload::Reloadable;
 pub use start::StartError;
 
-use crate::access::Access;
-use crate::hooks::Hub;
-use crate::hooks::plugins::{PluginOptions, Plugins};
-use crate::http::{Addresses, Cluster, Settings};
-use crate::peers::{PeerStatus, Peers};
-use crate::reactor::inbox::{Control, Inbox};
-use crate::reactor::machine::MachineState;
-use crate::retention::RetentionOptions;
-use crate::storage::{ClusterId, Identity, Storage, StorageOptions};
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -32,15 +24,23 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
-use wukong_core::config::{AddressLimits, UserLimits};
-use wukong_core::error::StoreFault;
-use wukong_core::founding::{Charter, Member, Plan, Unfit};
-use wukong_core::ids::{Incarnation, NodeId, ShardId, SlotId, shard_of};
-use wukong_core::limits;
+use wukong_api::config::{AddressLimits, UserLimits};
+use wukong_api::error::StoreFault;
+use wukong_api::founding::{Charter, Member, Plan, Unfit};
+use wukong_api::ids::{Incarnation, NodeId, ShardId, SlotId, shard_of};
+use wukong_api::limits;
+use wukong_api::machine::MachineState;
+use wukong_hooks::Hub;
+use wukong_hooks::plugins::{PluginOptions, Plugins};
+use wukong_http::api::Settings;
+use wukong_http::retention::RetentionOptions;
+use wukong_net::cluster::{Addresses, Cluster};
+use wukong_net::inbox::{Control, Inbox};
+use wukong_net::peers::{PeerStatus, Peers};
+use wukong_storage::{ClusterId, Identity, Storage, StorageOptions};
+use wukong_util::access::Access;
+use wukong_util::limits::SLOTS;
 
-/// Slots of a node; fixed at the first start.
-pub const SLOTS: u16 = 64;
-pub const SHARDS_MAX: u8 = 16;
 /// Beyond the core's own limit for a graceful stop: connections close, and what was written within it is synced.
 const STOP_MARGIN: Duration = Duration::from_millis(2_500);
 /// How often a start looks whether all slots have leaders.
@@ -54,7 +54,7 @@ pub struct NodeConfig {
     pub data_dir: PathBuf,
     pub node_id: NodeId,
     pub shards: u8,
-    pub webhooks: crate::hooks::webhook::Settings,
+    pub webhooks: wukong_hooks::webhook::Settings,
     pub tcp: SocketAddr,
     pub websocket: SocketAddr,
     pub http: SocketAddr,
@@ -68,9 +68,9 @@ pub struct NodeConfig {
     pub manager_uid: String,
     pub manager_token: Option<String>,
     /// `None`: there is no console.
-    pub manager: Option<crate::manager::ManagerOptions>,
+    pub manager: Option<wukong_http::console::ManagerOptions>,
     pub access: Access,
-    pub tls: crate::tls::Settings,
+    pub tls: wukong_net::tls::Settings,
     /// Of the whole node.
     pub address_limits: AddressLimits,
     pub user_limits: UserLimits,
@@ -78,8 +78,8 @@ pub struct NodeConfig {
     pub unwritten_max: u64,
     pub plugins: PluginOptions,
     /// None: there is no chat page.
-    pub demo: Option<crate::demo::Options>,
-    pub monitor: crate::monitor::Settings,
+    pub demo: Option<wukong_http::demo::Options>,
+    pub monitor: wukong_http::monitor::Settings,
     pub http_settings: Settings,
     /// Where the flight recorder writes.
     pub record: Option<PathBuf>,
@@ -163,7 +163,7 @@ pub struct Node {
     pub identity: Identity,
     pub incarnation: Incarnation,
     storage: Arc<Storage>,
-    tls: crate::tls::Tls,
+    tls: wukong_net::tls::Tls,
     inboxes: Vec<Arc<Inbox>>,
     states: Vec<watch::Receiver<MachineState>>,
     shards: Vec<JoinHandle<io::Result<()>>>,
@@ -172,7 +172,7 @@ pub struct Node {
     links: Option<Links>,
     plugins: Arc<Plugins>,
     hub: Arc<Hub>,
-    hooks: crate::hooks::Threads,
+    hooks: wukong_hooks::Threads,
 }
 
 /// The thread of the links.

@@ -1,10 +1,10 @@
 //! What of a node can change while it runs.
 
 use super::{Node, NodeConfig};
-use crate::reactor::inbox::{Control, Inbox};
-use crate::tls::Tls;
 use std::sync::Arc;
-use wukong_core::config::ShardLimits;
+use wukong_api::config::ShardLimits;
+use wukong_net::inbox::{Control, Inbox};
+use wukong_net::tls::Tls;
 
 /// A hand on these parts, for any thread.
 pub struct Reloadable {

@@ -1,10 +1,10 @@
 //! The ports at which clients speak TLS.
 
 use super::StartError;
-use crate::reactor::listen::{Port, bind};
-use crate::tls::{Settings, Tls};
 use std::net::{SocketAddr, TcpListener};
-use wukong_core::Transport;
+use wukong_api::Transport;
+use wukong_net::reactor::listen::{Port, bind};
+use wukong_net::tls::{Settings, Tls};
 
 pub(super) struct SecurePorts {
     pub wss: Option<SocketAddr>,

@@ -1,34 +1,12 @@
 //! Starting a node, in the order that makes failures cheap: the directory's lock, the ports, the cluster, the database, the shards.
 
+use super::chat_page;
 use super::console::Console;
 use super::files::{FileBudget, TooFewFiles};
 use super::found::{self, Founded};
 use super::secure::SecurePorts;
-use super::{
-    External, Links, Listening, Node, NodeConfig, OnHalt, PeerOptions, SLOTS, announce, of_cluster_slot, stats,
-};
-use crate::access::{Host, Origins, Pages, TrustedProxies};
-use crate::backup::{self, Views};
-use crate::clock::Clock;
-use crate::demo::Demo;
-use crate::hooks::Hub;
-use crate::hooks::plugins::{Home, Plugins};
-use crate::hooks::search::{self, Index, Search};
-use crate::hooks::webhook;
-use crate::http::{self, Api, Cluster, Shards};
-use crate::inspect::Inspector;
-use crate::monitor::Monitor;
-use crate::peers::{Admission, Local, PeerLimits, Peers, PeersConfig, Questions, thread as links_thread};
-use crate::reactor::inbox::{Control, HookOutlet, Inbox};
-use crate::reactor::listen::{Acceptor, Port, bind};
-use crate::reactor::machine::{Machine, MachineState, Store};
-use crate::reactor::refusals::Refusals;
-use crate::reactor::silence::SILENCE_MAX;
-use crate::reactor::{Parts, thread};
+use super::{External, Links, Listening, Node, NodeConfig, OnHalt, PeerOptions, announce, of_cluster_slot, stats};
 use crate::recorder::{Recorded, Recorder};
-use crate::retention::Retention;
-use crate::storage::{DataDir, OpenError, ShardStore, Storage, StorageOptions, file_limit};
-use crate::tls::{Credentials, Site, Tls};
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -36,16 +14,41 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::watch;
-use wukong_core::error::BootError;
+use wukong_api::error::BootError;
+use wukong_api::founding::Unfit;
+use wukong_api::ids::{ShardId, SlotId};
+use wukong_api::limits;
+use wukong_api::machine::{Machine, MachineState};
+use wukong_api::raft::config::Replica;
+use wukong_api::rng::Seed;
+use wukong_api::{Boot, ShardConfig};
+use wukong_backup as backup;
+use wukong_backup::Views;
+use wukong_core::Shard;
 use wukong_core::flight::Header;
-use wukong_core::founding::Unfit;
-use wukong_core::ids::{OpId, ShardId, SlotId};
-use wukong_core::limits;
-use wukong_core::raft::config::Replica;
-use wukong_core::rng::Seed;
-use wukong_core::store::{Load, WriteBatch};
-use wukong_core::{Boot, Completion, PersistClass, Shard, ShardConfig};
+use wukong_hooks::Hub;
+use wukong_hooks::plugins::{Home, Plugins, Records};
+use wukong_hooks::search::{self, Index, Search};
+use wukong_hooks::webhook;
+use wukong_http::api as http;
+use wukong_http::api::Api;
+use wukong_http::inspect::Inspector;
+use wukong_http::monitor::{Monitor, MonitorConfig};
+use wukong_http::retention::Retention;
+use wukong_net::cluster::Cluster;
+use wukong_net::inbox::{Control, HookOutlet, Inbox};
+use wukong_net::peers::{Admission, Local, PeerLimits, Peers, PeersConfig, Questions, thread as links_thread};
+use wukong_net::reactor::listen::{Acceptor, Port, bind};
+use wukong_net::reactor::refusals::Refusals;
+use wukong_net::reactor::silence::SILENCE_MAX;
+use wukong_net::reactor::{HANDSHAKE_TIMEOUT, Parts, thread};
+use wukong_net::shards::Shards;
+use wukong_net::tls::{Credentials, Site, Tls};
 use wukong_proto::Text;
+use wukong_storage::{DataDir, OpenError, ShardStore, Storage, StorageOptions, file_limit};
+use wukong_util::access::{Host, Origins, Pages, TrustedProxies};
+use wukong_util::clock::Clock;
+use wukong_util::limits::SLOTS;
 
 /// Why a node does not start. `Display` gives the cause and the remedy.
 #[derive(Debug)]
@@ -119,16 +122,6 @@ impl From<Unfit> for StartError {
     }
 }
 
-impl Store for ShardStore {
-    fn persist(&mut self, op: OpId, batch: WriteBatch, class: PersistClass) {
-        Self::persist(self, op, batch, class);
-    }
-
-    fn load(&mut self, op: OpId, load: Load) -> Option<Completion> {
-        Self::load(self, op, load)
-    }
-}
-
 /// What each shard gets, beside its machine.
 struct Berth {
     shard: ShardId,
@@ -178,7 +171,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let mut secure = SecurePorts::bind(&config.tls, &tls, count)?;
     let files = files.with_listeners(secure.by_shard.iter().flatten().count());
     let (mut http_list, http) = listen("the HTTP API", "--http-addr", config.http, 1)?;
-    let chat_page = Demo::listen(&config, files.api)?;
+    let chat_page = chat_page::open(&config, files.api)?;
     let demo = chat_page.as_ref().map(|page| page.addr);
     let files = FileBudget { api: files.api - chat_page.as_ref().map_or(0, |page| page.connections), ..files };
     let peer_socket = match &config.peers {
@@ -206,7 +199,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     }
     let expected = member.as_ref().map(|(_, _, founded)| founded.state.clone());
     let charter = expected.as_ref().map(|state| &state.charter);
-    backup::adopt(&dir, charter).map_err(StartError::Restored)?;
+    backup::adopt(&dir, charter, Records::adopt).map_err(StartError::Restored)?;
     let (identity, incarnation) = (dir.identity(), dir.incarnation());
 
     let inboxes: Vec<Arc<Inbox>> = (0..count).map(|_| Arc::default()).collect();
@@ -262,7 +255,14 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let plugins = Plugins::open(config.plugins.clone(), home).map_err(StartError::Plugins)?;
 
     let clock = Clock::start();
-    let monitor = Monitor::new(&config, inboxes.clone(), clock, hub.clone()).map_err(StartError::Monitor)?;
+    let monitor = MonitorConfig {
+        node_id,
+        data_dir: &config.data_dir,
+        reserve_bytes: config.storage.reserve_bytes,
+        settings: &config.monitor,
+        webhooks: &config.webhooks,
+    };
+    let monitor = Monitor::new(&monitor, inboxes.clone(), clock, hub.clone()).map_err(StartError::Monitor)?;
     let trail = config.monitor.trail_bytes.div_ceil(count);
     let boot = Boot { store: identity.store, incarnation };
     let recorder = match &config.record {
@@ -361,7 +361,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
             .map_err(StartError::Threads)?;
     plugins.start();
     if let Some(page) = chat_page {
-        page.spawn(&config, &tls, listening, &addresses, http_stop.subscribe());
+        page.spawn(&tls, &chat_page::endpoints(&config, listening, &addresses), http_stop.subscribe());
     }
     Ok(Node {
         listening,
@@ -443,6 +443,7 @@ fn spawn<M: Machine>(berth: Berth, machine: M) -> io::Result<JoinHandle<io::Resu
             proxies: berth.proxies,
             refusals: berth.refusals,
             silence_max: SILENCE_MAX,
+            handshake_timeout: HANDSHAKE_TIMEOUT,
             peers: berth.peers,
             hooks: Some(berth.hooks),
             state: berth.state,
@@ -478,13 +479,13 @@ fn serve_http(
             let listener = tokio::net::TcpListener::from_std(listener)?;
             tokio::spawn(http::watch(api.clone()));
             if let Some((cluster, questions)) = cluster {
-                tokio::spawn(cluster.attend(api.clone(), questions));
+                tokio::spawn(http::serve_node_rpc(api.clone(), cluster, questions));
             }
             let (router, mut connections) = (http::router(api), connections);
             if let Some(Console { listener, tls, manager, .. }) = console {
                 listener.set_nonblocking(true)?;
                 let listener = tokio::net::TcpListener::from_std(listener)?;
-                let share = (connections / 4).min(crate::manager::limits::CONNECTIONS_MAX);
+                let share = (connections / 4).min(wukong_http::console::limits::CONNECTIONS_MAX);
                 connections -= share;
                 tokio::spawn(http::serve(listener, tls, manager.router(router.clone()), share, stop.clone()));
             }

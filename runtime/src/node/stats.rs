@@ -1,9 +1,9 @@
 //! Figures of the storage, of the links and of the log as metrics.
 
-use crate::console;
-use crate::http::metrics::Metric;
-use crate::peers::{PeerStatus, Peers};
-use crate::storage::{LatencySample, Storage};
+use crate::logging;
+use wukong_http::metrics::Metric;
+use wukong_net::peers::{PeerStatus, Peers};
+use wukong_storage::{LatencySample, Storage};
 
 pub(super) fn of_storage(storage: &Storage) -> Vec<Metric> {
     let (s, g) = (storage.sample(), storage.gauges());
@@ -54,7 +54,7 @@ pub(super) fn of_peers(peers: &Peers) -> Vec<Metric> {
 
 pub(super) fn of_console() -> Metric {
     let help = "Lines of the log that could not be written: its disk is full, or nobody reads it.";
-    Metric::counter("wukongim_log_lines_dropped", help).with("", console::dropped() as f64)
+    Metric::counter("wukongim_log_lines_dropped", help).with("", logging::dropped() as f64)
 }
 
 /// Bucket n counts what took less than 2^n µs.

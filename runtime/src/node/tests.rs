@@ -3,23 +3,25 @@
 mod check;
 
 use super::{External, Listening, Node, NodeConfig, PeerOptions, Stopped};
-use crate::access::Access;
-use crate::http::Settings;
 use crate::recorder::KEY_FILE;
-use crate::storage::{ClusterId, StorageOptions};
 use serde_json::json;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use wukong_api::Input;
+use wukong_api::config::{AddressLimits, UserLimits};
+use wukong_api::founding::Plan;
+use wukong_api::ids::NodeId;
 use wukong_client::blocking::{Api, Connection};
 use wukong_client::{Event, Login};
-use wukong_core::Input;
-use wukong_core::config::{AddressLimits, UserLimits};
 use wukong_core::flight::{Recording, SealKey, Seen, replay};
-use wukong_core::founding::Plan;
-use wukong_core::ids::NodeId;
+use wukong_http::api::Settings;
+use wukong_http::monitor;
+use wukong_storage::{ClusterId, StorageOptions};
+use wukong_util::access::Access;
 
 const WAIT: Duration = Duration::from_secs(10);
 
@@ -53,7 +55,7 @@ fn config(folder: &Path, shards: u8) -> NodeConfig {
         token_auth: false,
         person_whitelist: false,
         search: false,
-        retention: crate::retention::RetentionOptions {
+        retention: wukong_http::retention::RetentionOptions {
             interval: Duration::from_secs(3_600),
             prune_delay: Duration::from_secs(300),
         },
@@ -65,9 +67,15 @@ fn config(folder: &Path, shards: u8) -> NodeConfig {
         address_limits: AddressLimits::default(),
         user_limits: UserLimits::default(),
         unwritten_max: 256 << 20,
-        plugins: crate::hooks::plugins::PluginOptions::default(),
+        plugins: wukong_hooks::plugins::PluginOptions::default(),
         demo: None,
-        monitor: crate::monitor::Settings::default(),
+        monitor: monitor::Settings {
+            trail_bytes: 1,
+            interval: NonZeroU64::MIN,
+            followed: monitor::Followed::default(),
+            collector: None,
+            service_name: String::new(),
+        },
         http_settings: Settings::default(),
         record: Some(folder.join("flight")),
         storage: StorageOptions::default(),

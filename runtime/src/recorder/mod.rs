@@ -11,20 +11,20 @@
 #[cfg(test)]
 mod tests;
 
-use crate::reactor::machine::{Machine, MachineState, Sample};
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use wukong_core::conn::figures::ConnFigures;
+use wukong_api::ids::{ConnId, Incarnation};
+use wukong_api::machine::{Machine, MachineState, Sample};
+use wukong_api::route::Route;
+use wukong_api::status::ClusterReport;
+use wukong_api::status::ConnFigures;
+use wukong_api::status::SlotReport;
+use wukong_api::time::{Instant, Now};
+use wukong_api::trail::Excerpt;
+use wukong_api::{Input, Output};
 use wukong_core::flight::{Encoder, Header, OutputHash, SealKey};
-use wukong_core::ids::{ConnId, Incarnation};
-use wukong_core::route::Route;
-use wukong_core::slot::SlotReport;
-use wukong_core::slot::cluster::ClusterReport;
-use wukong_core::time::{Instant, Now};
-use wukong_core::trail::Excerpt;
-use wukong_core::{Input, Output};
 
 pub const KEY_FILE: &str = "recorder.key";
 

@@ -1,16 +1,17 @@
 //! What the recorder writes can be run again.
 
 use super::{KEY_FILE, Recorded, Recorder};
-use crate::reactor::machine::Machine;
 use std::collections::VecDeque;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use wukong_api::ids::{Incarnation, StoreId};
+use wukong_api::machine::Machine;
+use wukong_api::rng::Seed;
+use wukong_api::store::{Found, Query};
+use wukong_api::time::{Instant, Now, WallTime};
+use wukong_api::{Boot, Completion, Effect, Input, Output, ShardConfig};
+use wukong_core::Shard;
 use wukong_core::flight::{Header, Recording, SealKey, replay};
-use wukong_core::ids::{Incarnation, StoreId};
-use wukong_core::rng::Seed;
-use wukong_core::store::{Found, Query};
-use wukong_core::time::{Instant, Now, WallTime};
-use wukong_core::{Boot, Completion, Effect, Input, Output, Shard, ShardConfig};
 
 #[test]
 fn a_start_is_recorded_with_its_secrets_sealed_and_can_be_replayed() {

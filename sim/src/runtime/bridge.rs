@@ -29,7 +29,7 @@ use wukong_core::Completion;
 use wukong_core::error::StoreFault;
 use wukong_core::ids::Incarnation;
 use wukong_core::store::{Load, WriteBatch};
-use wukong_runtime::reactor::inbox::{Call, Control};
+use wukong_net::inbox::{Call, Control};
 
 /// Between the end of a process and the next start, at least.
 const DOWN: Duration = Duration::from_millis(5);

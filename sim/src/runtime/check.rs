@@ -18,8 +18,8 @@ use wukong_core::ids::{ChannelKey, NodeId, SlotId};
 use wukong_core::store::keys::{self, table};
 use wukong_core::store::rows::{ChannelHead, Format};
 use wukong_core::store::{Family, Record};
+use wukong_net::inbox::Call;
 use wukong_proto::Text;
-use wukong_runtime::reactor::inbox::Call;
 
 /// Everything unanswered is answered within this.
 const ANSWERED: Duration = Duration::from_secs(60);

@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use wukong_core::ids::{ConnId, Incarnation, LinkClass, NodeId, PeerProcess, StoreId};
+use wukong_core::machine::{Machine, MachineState, Sample};
 use wukong_core::time::{Instant, Now};
 use wukong_core::{Input, Output};
-use wukong_runtime::reactor::machine::{Machine, MachineState, Sample};
 
 /// ms between two rounds of frames.
 const EVERY_MS: (u64, u64) = (2, 60);

@@ -15,16 +15,16 @@ use std::sync::{Arc, Mutex};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use wukong_core::ids::{Incarnation, NodeId, ShardId, StoreId};
+use wukong_core::machine::{Machine, MachineState, Store};
 use wukong_core::raft::config::Replica;
 use wukong_core::rng::Seed;
 use wukong_core::{Boot, Shard, ShardConfig};
-use wukong_runtime::access::TrustedProxies;
-use wukong_runtime::clock::Clock;
-use wukong_runtime::peers::{self, Local, PeerLimits, Peers, PeersConfig};
-use wukong_runtime::reactor::inbox::Inbox;
-use wukong_runtime::reactor::listen::Acceptor;
-use wukong_runtime::reactor::machine::{Machine, MachineState, Store};
-use wukong_runtime::reactor::{HaltHook, Parts, Reactor};
+use wukong_net::inbox::Inbox;
+use wukong_net::peers::{self, Local, PeerLimits, Peers, PeersConfig};
+use wukong_net::reactor::listen::Acceptor;
+use wukong_net::reactor::{HaltHook, Parts, Reactor};
+use wukong_util::access::TrustedProxies;
+use wukong_util::clock::Clock;
 
 const TCP: u16 = 5100;
 const WEBSOCKET: u16 = 5200;
@@ -120,7 +120,8 @@ pub async fn run(world: Arc<World>, index: usize) {
             // Clients connect without one.
             proxies: Arc::new(TrustedProxies(Some(Vec::new()))),
             refusals: Arc::default(),
-            silence_max: wukong_runtime::reactor::silence::SILENCE_MAX,
+            silence_max: wukong_net::reactor::silence::SILENCE_MAX,
+            handshake_timeout: wukong_net::reactor::HANDSHAKE_TIMEOUT,
             peers: peers.clone(),
             state,
             on_halt,

@@ -14,10 +14,10 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 use wukong_core::error::StoreFault;
 use wukong_core::ids::{OpId, ShardId};
+use wukong_core::machine::Store;
 use wukong_core::store::{Load, WriteBatch, answer};
 use wukong_core::{Completion, PersistClass};
-use wukong_runtime::reactor::inbox::Inbox;
-use wukong_runtime::reactor::machine::Store;
+use wukong_net::inbox::Inbox;
 
 /// Lazy persists wait this long for others.
 const LAZY_HOLD: Duration = Duration::from_secs(1);

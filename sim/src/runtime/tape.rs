@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
 use wukong_core::ids::{ConnId, ShardId};
+use wukong_core::machine::{Machine, MachineState, Sample};
 use wukong_core::time::Now;
 use wukong_core::{Input, Output};
-use wukong_runtime::reactor::machine::{Machine, MachineState, Sample};
 
 /// One per run.
 pub struct Tape {

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use wukong_core::ids::{ConnId, ShardId};
+use wukong_core::machine::{Machine, MachineState, Sample};
 use wukong_core::time::{Instant, Now, WallTime};
 use wukong_core::{Input, Output, Shard};
 use wukong_proto::{Frame, ReasonCode, SendAck, decode_one, encode_send_ack};
-use wukong_runtime::reactor::machine::{Machine, MachineState, Sample};
 
 /// A planted bug strikes one of so many writes.
 const STRUCK_OF: u64 = 10;

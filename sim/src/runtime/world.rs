@@ -17,7 +17,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::time::{sleep, sleep_until, timeout};
-use wukong_runtime::reactor::inbox::Control;
+use wukong_net::inbox::Control;
 
 /// A graceful stop may take this long.
 const STOP: Duration = Duration::from_secs(8);

@@ -2,12 +2,12 @@
 
 use super::{Folder, config, in_runtime, start, talk};
 use crate::node::{NodeConfig, Stopped};
-use crate::storage::check_data;
 use rocksdb::{DB, IteratorMode, Options};
 use std::fs;
 use std::path::Path;
-use wukong_core::store::Family;
-use wukong_core::store::keys::table;
+use wukong_api::store::Family;
+use wukong_api::store::keys::table;
+use wukong_storage::check_data;
 
 /// Some messages of three people, two channels for each, and a clean stop.
 fn filled(folder: &Path) {

@@ -1,0 +1,157 @@
+//! A repository in a bucket of S3, or of a store that speaks its protocol.
+
+use crate::repository::Files;
+use crate::workers::patiently;
+use crate::{Result, limits};
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::{Request, StatusCode};
+use hyper_rustls::{ConfigBuilderExt, HttpsConnector};
+use hyper_util::client::legacy::{Client, connect::HttpConnector};
+use hyper_util::rt::TokioExecutor;
+use rustls::{ClientConfig, RootCertStore};
+use rusty_s3::actions::ListObjectsV2;
+use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
+use std::collections::BTreeMap;
+use std::error::Error;
+use tokio::runtime::{Builder, Runtime};
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// See the module.
+pub struct S3 {
+    bucket: Bucket,
+    /// Empty, or with a slash at its end.
+    prefix: String,
+    credentials: Credentials,
+    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    runtime: Runtime,
+}
+
+fn variable(names: [&str; 2]) -> Option<String> {
+    names.into_iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
+}
+
+fn connector(has_tls: bool) -> Result<HttpsConnector<HttpConnector>> {
+    #[allow(deprecated, reason = "as for webhooks")]
+    let tls = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+    let tls = tls.with_safe_default_protocol_versions().map_err(|e| format!("TLS cannot be set up: {e}"))?;
+    let tls = match has_tls {
+        true => tls.with_native_roots().map_err(|e| format!("{e}. Install ca-certificates, or set SSL_CERT_FILE"))?,
+        false => tls.with_root_certificates(RootCertStore::empty()),
+    };
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    tcp.set_connect_timeout(Some(limits::S3_CONNECT));
+    Ok((tcp, tls.with_no_client_auth()).into())
+}
+
+impl S3 {
+    /// `place` is `BUCKET/PREFIX`. The rest is in the variables that Amazon's own tools read.
+    pub fn from_environment(place: &str) -> Result<Self> {
+        let (name, prefix) = place.split_once('/').unwrap_or((place, ""));
+        let prefix = prefix.split('/').filter(|part| !part.is_empty()).flat_map(|part| [part, "/"]).collect();
+        let credentials =
+            Credentials::from_env().ok_or("a bucket needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
+        let region = variable(["AWS_REGION", "AWS_DEFAULT_REGION"]).unwrap_or_else(|| "us-east-1".to_owned());
+        let endpoint = variable(["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
+        let style = match std::env::var("AWS_S3_ADDRESSING_STYLE").as_deref() {
+            Ok("virtual") => UrlStyle::VirtualHost,
+            // Amazon's certificates do not cover a name with dots.
+            Err(_) if endpoint.is_none() && !name.contains('.') => UrlStyle::VirtualHost,
+            Ok("path") | Err(_) => UrlStyle::Path,
+            Ok(_) => return Err("AWS_S3_ADDRESSING_STYLE is path or virtual".to_owned()),
+        };
+        let endpoint = endpoint.unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com")).parse().ok();
+        let bucket =
+            endpoint.filter(|_| !name.is_empty()).and_then(|url| Bucket::new(url, style, name.to_owned(), region).ok());
+        let bucket =
+            bucket.ok_or("give s3://BUCKET/PREFIX, and in AWS_ENDPOINT_URL an address like https://HOST:PORT")?;
+        let client = Client::builder(TokioExecutor::new()).build(connector(bucket.base_url().scheme() == "https")?);
+        let runtime = Builder::new_current_thread().enable_all().build().map_err(|e| e.to_string())?;
+        Ok(Self { bucket, prefix, credentials, client, runtime })
+    }
+
+    fn key(&self, path: &str) -> String {
+        format!("{}{path}", self.prefix)
+    }
+
+    async fn exchange(
+        &self,
+        method: &str,
+        url: &str,
+        body: Bytes,
+    ) -> std::result::Result<(StatusCode, Bytes), Failure> {
+        let exchange = async {
+            let response =
+                self.client.request(Request::builder().method(method).uri(url).body(Full::new(body))?).await?;
+            Ok((
+                response.status(),
+                Limited::new(response.into_body(), limits::FILE_BYTES_MAX).collect().await?.to_bytes(),
+            ))
+        };
+        tokio::time::timeout(limits::S3_REQUEST, exchange).await?
+    }
+
+    /// `None`: there is no such key. No error shows the signed address, which is as good as the credentials for a while.
+    fn call<'a, A: S3Action<'a>>(&self, action: &A, body: &Bytes) -> Result<Option<Bytes>> {
+        let (method, url) = (A::METHOD.to_str(), action.sign(limits::S3_SIGNATURE));
+        let is_busy = |status: StatusCode| status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
+        let outcome = patiently(
+            || self.runtime.block_on(self.exchange(method, url.as_str(), body.clone())),
+            |outcome| outcome.as_ref().is_ok_and(|(status, _)| !is_busy(*status)),
+        );
+        let what = format!("{method} {}{}", url.origin().ascii_serialization(), url.path());
+        let (status, answer) = outcome.map_err(|e| {
+            let cause = std::iter::successors(Some(&*e as &dyn Error), |&e| e.source()).last().unwrap_or(&*e);
+            format!("{what}: {cause}. Is AWS_ENDPOINT_URL right?")
+        })?;
+        if status.is_success() {
+            return Ok(Some(answer));
+        }
+        let answer = String::from_utf8_lossy(&answer);
+        match answer.split_once("<Code>").and_then(|(_, rest)| rest.split('<').next()).unwrap_or("no code") {
+            "NoSuchKey" if method != "PUT" => Ok(None),
+            code => Err(format!(
+                "{what}: {status} ({code:.64}). The bucket has to exist in AWS_REGION, and the key needs the rights to list, get, put \
+                 and delete"
+            )),
+        }
+    }
+}
+
+impl Files for S3 {
+    fn get(&self, path: &str) -> Result<Option<Bytes>> {
+        self.call(&self.bucket.get_object(Some(&self.credentials), &self.key(path)), &Bytes::new())
+    }
+
+    fn put(&self, path: &str, content: Bytes) -> Result<()> {
+        self.call(&self.bucket.put_object(Some(&self.credentials), &self.key(path)), &content).map(drop)
+    }
+
+    fn delete(&self, path: &str) -> Result<()> {
+        self.call(&self.bucket.delete_object(Some(&self.credentials), &self.key(path)), &Bytes::new()).map(drop)
+    }
+
+    fn list(&self, folder: &str) -> Result<BTreeMap<String, u64>> {
+        let (prefix, mut names, mut next) = (self.key(folder) + "/", BTreeMap::new(), None::<String>);
+        for _ in 0..limits::NAMES_MAX / limits::S3_LISTED {
+            let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
+            action.with_prefix(prefix.as_str());
+            action.with_max_keys(limits::S3_LISTED);
+            if let Some(token) = next {
+                action.with_continuation_token(token);
+            }
+            let answer = self.call(&action, &Bytes::new())?.unwrap_or_default();
+            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&answer))
+                .map_err(|e| format!("the list of {prefix} is not understood: {e}. Is AWS_ENDPOINT_URL right?"))?;
+            names.extend(page.contents.iter().filter_map(|o| Some((o.key.strip_prefix(&prefix)?.to_owned(), o.size?))));
+            next = page.next_continuation_token;
+            if next.is_none() {
+                return Ok(names);
+            }
+        }
+        Err(format!("{prefix} holds too many files. Begin another repository"))
+    }
+}

@@ -1,0 +1,11 @@
+//! Limits that apply to all kinds of hook receivers.
+
+use std::time::Duration;
+
+/// Nice value of the thread that calls webhooks: it gets a tenth of a processor that it shares with a busy reactor. Telling what that one
+/// takes in needs a fifteenth.
+pub const NICE: i32 = 10;
+/// Calls to each receiver that operators can look back at.
+pub const CALLS_KEPT: usize = 20;
+/// For the answer to a test event.
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(5);

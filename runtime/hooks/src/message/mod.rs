@@ -1,0 +1,385 @@
+//! Stored messages as JSON: the message object (http-api 2.7) and what carries it.
+
+pub mod stream;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::Serialize;
+use std::io;
+use stream::Stream;
+use wukong_api::api::{Conversation, Events, MessagePage};
+use wukong_api::ids::channel::{SYSTEM_UID, split};
+use wukong_api::ids::channel_type;
+use wukong_api::store::Record;
+use wukong_proto::Text;
+
+#[derive(Debug, Serialize)]
+struct Header {
+    no_persist: u8,
+    red_dot: u8,
+    sync_once: u8,
+}
+
+/// The message object.
+#[derive(Debug, Serialize)]
+pub struct Message<'a> {
+    header: Header,
+    setting: u8,
+    message_id: i64,
+    message_idstr: String,
+    client_msg_no: &'a str,
+    #[serde(flatten)]
+    stream: Stream<'a>,
+    message_seq: u64,
+    /// Empty for the system uid.
+    pub from_uid: &'a str,
+    pub channel_id: &'a str,
+    channel_type: u8,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    topic: &'a str,
+    expire: u32,
+    timestamp: i32,
+    payload: String,
+}
+
+impl<'a> Message<'a> {
+    #[must_use]
+    pub fn new(record: &'a Record, stored_id: &'a str, kind: u8) -> Self {
+        let from_uid = if record.from_uid == SYSTEM_UID { "" } else { record.from_uid.as_str() };
+        Self {
+            header: Header {
+                no_persist: u8::from(record.flags.no_persist()),
+                red_dot: u8::from(record.flags.red_dot()),
+                sync_once: u8::from(record.flags.sync_once()),
+            },
+            setting: record.setting.0,
+            message_id: record.message_id,
+            message_idstr: record.message_id.to_string(),
+            client_msg_no: record.client_msg_no.as_str(),
+            stream: Stream::default(),
+            message_seq: record.seq,
+            from_uid,
+            channel_id: shown_id(stored_id, kind, from_uid),
+            channel_type: kind,
+            topic: record.topic.as_str(),
+            expire: record.expire,
+            timestamp: record.timestamp(),
+            payload: STANDARD.encode(&record.payload),
+        }
+    }
+
+    /// Appends the JSON of [`Self::new`] without its closing brace. Every message comes this way to a webhook, where escaping the names of
+    /// members and the base64 was the larger part of the work.
+    ///
+    /// # Errors
+    /// None that is known: all is written to memory.
+    pub fn write_open(out: &mut Vec<u8>, record: &Record, stored_id: &Text, kind: u8) -> io::Result<()> {
+        fn put(out: &mut Vec<u8>, before: &str, value: impl Serialize) -> serde_json::Result<()> {
+            out.extend_from_slice(before.as_bytes());
+            serde_json::to_writer(out, &value)
+        }
+        let from_uid = record.from_uid.as_bytes();
+        put(out, r#"{"header":{"no_persist":"#, u8::from(record.flags.no_persist()))?;
+        put(out, r#","red_dot":"#, u8::from(record.flags.red_dot()))?;
+        put(out, r#","sync_once":"#, u8::from(record.flags.sync_once()))?;
+        put(out, r#"},"setting":"#, record.setting.0)?;
+        out.extend_from_slice(br#","message_id":"#);
+        let digits = out.len();
+        put(out, "", record.message_id)?;
+        let digits = digits..out.len();
+        out.extend_from_slice(br#","message_idstr":""#);
+        out.extend_from_within(digits);
+        put_text(out, r#"","client_msg_no":"#, record.client_msg_no.as_bytes())?;
+        put(out, r#","message_seq":"#, record.seq)?;
+        put_text(out, r#","from_uid":"#, if from_uid == SYSTEM_UID.as_bytes() { b"" } else { from_uid })?;
+        put_text(out, r#","channel_id":"#, notified_id(stored_id.as_bytes(), kind, from_uid))?;
+        put(out, r#","channel_type":"#, kind)?;
+        if !record.topic.is_empty() {
+            put_text(out, r#","topic":"#, record.topic.as_bytes())?;
+        }
+        put(out, r#","expire":"#, record.expire)?;
+        put(out, r#","timestamp":"#, record.timestamp())?;
+        out.extend_from_slice(br#","payload":""#);
+        let at = out.len();
+        out.resize(at + 4 * record.payload.len().div_ceil(3), 0);
+        STANDARD.encode_slice(&record.payload, &mut out[at..]).map_err(io::Error::other)?;
+        out.push(b'"');
+        Ok(())
+    }
+
+    /// With a person channel named as this one of its two names it, whoever sent the message.
+    #[must_use]
+    pub fn seen_by(self, uid: &str, stored_id: &'a str) -> Self {
+        Self { channel_id: shown_id(stored_id, self.channel_type, uid), ..self }
+    }
+
+    /// The same with what became of it, if events may have followed. `full`: with all that they add up to.
+    #[must_use]
+    pub fn with(record: &'a Record, stored_id: &'a str, kind: u8, events: &'a Events, full: bool) -> Self {
+        let stream = events.get(&record.message_id).map(|e| Stream::new(&record.client_msg_no, e, full));
+        Self { stream: stream.unwrap_or_default(), ..Self::new(record, stored_id, kind) }
+    }
+}
+
+/// The `channel_id` member: of a person channel the part that is not the sender, and the second one when neither is;
+/// for a message of the system the user. Other ids are shown as stored.
+fn shown_id<'a>(stored_id: &'a str, kind: u8, from_uid: &str) -> &'a str {
+    match split(stored_id) {
+        Some((first, second)) if kind == channel_type::PERSON => {
+            let sender = if from_uid.is_empty() { SYSTEM_UID } else { from_uid };
+            if second == sender { first } else { second }
+        }
+        _ => stored_id,
+    }
+}
+
+/// [`shown_id`] of bytes, but for one difference: in `msg.notify` the reference names a note to self by its stored id.
+fn notified_id<'a>(stored_id: &'a [u8], kind: u8, from_uid: &[u8]) -> &'a [u8] {
+    let mut parts = stored_id.split(|byte| *byte == b'@');
+    match (parts.next(), parts.next(), parts.next()) {
+        (Some(first), Some(second), None) if kind == channel_type::PERSON && first != second => {
+            let sender = if from_uid.is_empty() { SYSTEM_UID.as_bytes() } else { from_uid };
+            if second == sender { first } else { second }
+        }
+        _ => stored_id,
+    }
+}
+
+/// Appends UTF-8 as a string of JSON. Most names need neither a check nor an escape.
+fn put_text(out: &mut Vec<u8>, before: &str, text: &[u8]) -> serde_json::Result<()> {
+    out.extend_from_slice(before.as_bytes());
+    if !text.iter().fold(true, |plain, byte| plain & matches!(byte, b' '..=b'~') & !matches!(byte, b'"' | b'\\')) {
+        return serde_json::to_writer(out, &String::from_utf8_lossy(text));
+    }
+    out.push(b'"');
+    out.extend_from_slice(text);
+    out.push(b'"');
+    Ok(())
+}
+
+/// The caller's `client_msg_no`, or a new one (http-api 2.6). It is made by the node that takes the call, so that this node can send the
+/// message again when the channel's leader dies.
+#[must_use]
+pub fn numbered(given: &str) -> Text {
+    if given.trim().is_empty() { Text::from(wukong_client::fresh::msg_no() + "0") } else { Text::from(given) }
+}
+
+/// Answer of `/channel/messagesync`.
+#[derive(Debug, Serialize)]
+pub struct Page<'a> {
+    start_message_seq: u64,
+    end_message_seq: u64,
+    more: u8,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted_to_seq: Option<u64>,
+    messages: Vec<Message<'a>>,
+}
+
+impl<'a> From<&'a MessagePage> for Page<'a> {
+    fn from(page: &'a MessagePage) -> Self {
+        Self::new(page, true)
+    }
+}
+
+impl<'a> Page<'a> {
+    /// How the text of a page without messages ends.
+    pub const END: &'static str = "]}";
+
+    /// `full`: with all that events add up to.
+    #[must_use]
+    pub fn new(page: &'a MessagePage, full: bool) -> Self {
+        let (id, kind) = (page.channel_id.as_str(), page.channel_type);
+        Self {
+            start_message_seq: page.start,
+            end_message_seq: page.end,
+            more: u8::from(page.more),
+            deleted_to_seq: Some(page.deleted_to).filter(|seq| *seq > 0),
+            messages: page.messages.iter().map(|r| Message::with(r, id, kind, &page.events, full)).collect(),
+        }
+    }
+}
+
+/// Element of the answer of `/conversation/sync`.
+#[derive(Debug, Serialize)]
+pub struct Item<'a> {
+    channel_id: &'a str,
+    channel_type: u8,
+    unread: u64,
+    timestamp: i64,
+    last_msg_seq: u64,
+    last_client_msg_no: &'a str,
+    offset_msg_seq: i64,
+    readed_to_msg_seq: u64,
+    /// Nanoseconds of the newest message's timestamp; should the clock have been put back, of what goes on rising.
+    version: i64,
+    recents: Vec<Message<'a>>,
+}
+
+impl<'a> From<&'a Conversation> for Item<'a> {
+    fn from(row: &'a Conversation) -> Self {
+        let newest = row.recents.first();
+        let timestamp = newest.map_or(0, |r| i64::from(r.timestamp()));
+        Self {
+            channel_id: row.channel_id.as_str(),
+            channel_type: row.channel_type,
+            unread: row.unread,
+            timestamp,
+            last_msg_seq: newest.map_or(0, |r| r.seq),
+            last_client_msg_no: newest.map_or("", |r| r.client_msg_no.as_str()),
+            offset_msg_seq: 0,
+            readed_to_msg_seq: row.read_to,
+            version: newest.map_or(0, |r| (r.steady_ms() / 1000) as i64) * 1_000_000_000,
+            recents: row
+                .recents
+                .iter()
+                .map(|r| Message::with(r, row.stored_id.as_str(), row.channel_type, &row.events, true))
+                .collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json, to_value};
+    use wukong_api::ids::Epoch;
+    use wukong_proto::{Flags, Setting, Text};
+
+    fn record(from: &str) -> Record {
+        Record {
+            seq: 42,
+            extras: None,
+            epoch: Epoch(3),
+            message_id: 1_783_445_566_778_899_456,
+            timestamp_ms: 1_700_000_000_999,
+            drift_ms: 0,
+            flags: Flags::RED_DOT.with(Flags::SYNC_ONCE),
+            setting: Setting(0x80),
+            client_seq: 9,
+            expire: 60,
+            from_uid: Text::from(from),
+            client_msg_no: Text::from("c0ffee"),
+            topic: Text::default(),
+            stream_no: Text::default(),
+            payload: b"\x00hi\xff".as_slice().into(),
+        }
+    }
+
+    #[test]
+    fn a_message_has_exactly_these_members() {
+        let expected = json!({
+            "header": {"no_persist": 0, "red_dot": 1, "sync_once": 1},
+            "setting": 128,
+            "message_id": 1_783_445_566_778_899_456_i64,
+            "message_idstr": "1783445566778899456",
+            "client_msg_no": "c0ffee",
+            "message_seq": 42,
+            "from_uid": "u1",
+            "channel_id": "u2",
+            "channel_type": 1,
+            "expire": 60,
+            "timestamp": 1_700_000_000,
+            "payload": "AGhp/w==",
+        });
+        assert_eq!(to_value(Message::new(&record("u1"), "u1@u2", 1)).unwrap(), expected);
+        let topic = Record { topic: Text::from("t"), ..record("u1") };
+        assert_eq!(to_value(Message::new(&topic, "u1@u2", 1)).unwrap()["topic"], json!("t"));
+    }
+
+    #[test]
+    fn the_channel_of_a_person_message_is_its_receiver() {
+        let shown = |from: &str, stored: &str, kind: u8| {
+            let value = to_value(Message::new(&record(from), stored, kind)).unwrap();
+            let text = |name: &str| value[name].as_str().unwrap().to_owned();
+            (text("from_uid"), text("channel_id"))
+        };
+        let pair = |a: &str, b: &str| (a.to_owned(), b.to_owned());
+        assert_eq!(shown("a", "a@b", 1), pair("a", "b"));
+        assert_eq!(shown("b", "a@b", 1), pair("b", "a"));
+        assert_eq!(shown("a", "a@a", 1), pair("a", "a"));
+        // Neither part is the sender: the second.
+        assert_eq!(shown("x", "a@b", 1), pair("x", "b"));
+        // The system's messages name the user, wherever it stands in the id.
+        assert_eq!(shown(SYSTEM_UID, "a@____system", 1), pair("", "a"));
+        assert_eq!(shown(SYSTEM_UID, "____system@a", 1), pair("", "a"));
+        assert_eq!(shown("a", "a@____system", 1), pair("a", SYSTEM_UID));
+        // Person command channels, groups.
+        assert_eq!(shown("b", "a@b____cmd", 1), pair("b", "b____cmd"));
+        assert_eq!(shown("a", "g@1", 2), pair("a", "g@1"));
+        assert_eq!(shown(SYSTEM_UID, "g", 2), pair("", "g"));
+    }
+
+    #[test]
+    fn a_page_echoes_its_window() {
+        let page = MessagePage {
+            deleted_to: 0,
+            start: 7,
+            end: u64::MAX,
+            more: true,
+            channel_id: Text::from("a@b"),
+            channel_type: 1,
+            messages: vec![record("a")],
+            events: Events::new(),
+        };
+        let value = to_value(Page::from(&page)).unwrap();
+        assert_eq!(value["start_message_seq"], json!(7));
+        assert_eq!(value["end_message_seq"], json!(u64::MAX));
+        assert_eq!(value["more"], json!(1));
+        assert_eq!(value["messages"].as_array().map(Vec::len), Some(1));
+        let empty = to_value(Page::from(&MessagePage::default())).unwrap();
+        assert_eq!(empty, json!({"start_message_seq": 0, "end_message_seq": 0, "more": 0, "messages": []}));
+    }
+
+    #[test]
+    fn a_conversation_is_described_by_its_newest_message() {
+        let older = Record { seq: 41, client_msg_no: Text::from("old"), timestamp_ms: 1, ..record("b") };
+        let row = Conversation {
+            channel_id: Text::from("b"),
+            stored_id: Text::from("a@b"),
+            channel_type: 1,
+            unread: 2,
+            read_to: 40,
+            recents: vec![record("a"), older],
+            events: Events::new(),
+        };
+        let mut value = to_value(Item::from(&row)).unwrap();
+        let recents = value["recents"].take();
+        let seqs: Vec<&Value> = recents.as_array().unwrap().iter().map(|m| &m["message_seq"]).collect();
+        assert_eq!(seqs, [42, 41]);
+        assert_eq!(
+            value,
+            json!({
+                "channel_id": "b", "channel_type": 1, "unread": 2, "timestamp": 1_700_000_000, "last_msg_seq": 42,
+                "last_client_msg_no": "c0ffee", "offset_msg_seq": 0, "readed_to_msg_seq": 40,
+                "version": 1_700_000_000_000_000_000_i64, "recents": null,
+            })
+        );
+    }
+
+    #[test]
+    fn what_is_written_by_hand_is_the_message_object() {
+        for (flags, from_uid, topic) in
+            [(1, "ann", ""), (2, "bob", "a \"b\"\n"), (4, SYSTEM_UID, "话题"), (3, "a\x7f", "t")]
+        {
+            let record = Record {
+                seq: 7,
+                message_id: i64::MAX,
+                timestamp_ms: 9_000,
+                expire: 5,
+                flags: wukong_proto::Flags(flags),
+                setting: wukong_proto::Setting(8),
+                from_uid: from_uid.into(),
+                client_msg_no: "n\\1".into(),
+                topic: topic.into(),
+                payload: vec![0xff; flags.into()].into(),
+                ..Record::default()
+            };
+            let mut out = Vec::new();
+            Message::write_open(&mut out, &record, &"ann@bob".into(), 1).unwrap();
+            assert_eq!(
+                String::from_utf8(out).unwrap() + "}",
+                serde_json::to_string(&Message::new(&record, "ann@bob", 1)).unwrap()
+            );
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! Plugins: programs that the server starts, asks about messages, and tells of them (docs/plugins.md).
+//!
+//! They have a thread of their own, so that one which floods takes no time from webhooks. There `supervisor` watches the directory,
+//! `process` keeps each file running, `session` serves each connection and `host` answers what plugins ask. The hub's thread (`calls`)
+//! and that of the HTTP API (`manage`) reach a plugin through its `link`.
+
+mod calls;
+mod frame;
+mod host;
+mod limits;
+mod link;
+mod manage;
+mod nodes;
+mod output;
+mod process;
+mod proto;
+mod rate;
+mod records;
+mod session;
+mod shared;
+mod socket;
+mod streams;
+mod supervisor;
+mod wanted;
+
+pub use link::CallError;
+pub use manage::{Binding, Listed, PluginFile};
+pub use nodes::PluginRpc;
+pub use proto::{HttpRequest, HttpResponse};
+pub use records::Records;
+pub use records::check_number;
+pub use shared::{Shared, Version};
+pub use socket::check_socket_path;
+
+use crate::Hub;
+use link::Link;
+use process::Process;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::thread::Thread;
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+use wukong_api::ids::Receiver;
+use wukong_api::raft::config::Replica;
+use wukong_net::cluster::Cluster;
+use wukong_net::shards::Core;
+use wukong_util::sync::lock;
+
+/// What the operator chose.
+#[derive(Clone, Debug, Default)]
+pub struct PluginOptions {
+    /// Where the files are; `None`: `plugins` in the data directory.
+    pub dir: Option<PathBuf>,
+    /// With this, plugins that somebody else started may connect too.
+    pub socket: Option<PathBuf>,
+    /// For one plugin's answer about one message.
+    pub timeout: Duration,
+    /// Numbers of the plugins without which no message passes.
+    pub fail_closed: Vec<String>,
+    /// Numbers of those whose failures cost no message.
+    pub fail_open: Vec<String>,
+}
+
+impl PluginOptions {
+    fn dir(&self, data_dir: &Path) -> PathBuf {
+        self.dir.clone().unwrap_or_else(|| data_dir.join("plugins"))
+    }
+
+    /// Open files to set aside for plugins: none where there is no sign of any.
+    #[must_use]
+    pub fn files(&self, data_dir: &Path) -> usize {
+        if self.socket.is_some() || self.dir(data_dir).is_dir() { limits::OPEN_FILES } else { 0 }
+    }
+}
+
+/// The node that plugins run on.
+pub struct Home {
+    pub data_dir: PathBuf,
+    pub node_id: u64,
+    /// Of each slot.
+    pub voters: Vec<Vec<Replica>>,
+    /// `None`: it is alone.
+    pub cluster: Option<Arc<Cluster>>,
+    /// Where its HTTP API listens.
+    pub http: SocketAddr,
+    /// With which the API is called from other machines: `http` or `https`.
+    pub scheme: &'static str,
+    pub core: Arc<dyn Core>,
+    pub hub: Arc<Hub>,
+}
+
+/// The plugins of a node.
+pub struct Plugins {
+    options: PluginOptions,
+    home: Home,
+    /// Absolute, since plugins run in it.
+    dir: PathBuf,
+    state: Mutex<State>,
+    /// Tells that `state` changed.
+    changed: watch::Sender<()>,
+    /// Held while the records are written.
+    writing: Mutex<()>,
+    /// Held while a configuration is handed over, so that an older one does not overtake a newer one.
+    configuring: tokio::sync::Mutex<()>,
+    /// Held for a change that is made at this node of a cluster, and while those of another are taken over.
+    changing: tokio::sync::Mutex<()>,
+    merging: tokio::sync::Mutex<()>,
+    /// The thread holds the receiver until it ends.
+    stopping: watch::Sender<bool>,
+    thread: OnceLock<Thread>,
+}
+
+#[derive(Default)]
+struct State {
+    /// As they are on disk.
+    records: Arc<Records>,
+    /// Connections that have said `/plugin/start`, by number.
+    links: BTreeMap<String, Arc<Link>>,
+    /// By the name of their file.
+    processes: BTreeMap<String, Arc<Process>>,
+    /// Why the process of each file last ended, or did not start.
+    errors: BTreeMap<String, String>,
+    /// Of each file that is to run.
+    journals: BTreeMap<String, Arc<Mutex<output::Journal>>>,
+    /// When each plugin last had a file or a connection. Those that are not here are owed nothing new.
+    seen: BTreeMap<String, Instant>,
+    /// Plugins that have not come yet since the server started, and that messages wait for.
+    awaited: Vec<String>,
+    /// Plugins that were uninstalled, and when. What they were owed is being dropped.
+    retired: Vec<(Receiver, Instant)>,
+}
+
+impl State {
+    fn serving(&self, no: &str) -> Option<&Arc<Link>> {
+        self.links.get(no).filter(|link| link.serves())
+    }
+}
+
+impl Plugins {
+    /// Reads what is remembered of plugins and tells the hub, before the shards begin. Nothing is made on disk, and nothing started.
+    ///
+    /// # Errors
+    /// There were plugins, and their records are damaged. The text has the remedy.
+    pub fn open(options: PluginOptions, mut home: Home) -> Result<Arc<Self>, String> {
+        let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
+        home.data_dir = absolute(home.data_dir);
+        let dir = absolute(options.dir(&home.data_dir));
+        let records = Arc::new(Records::read(&home.data_dir)?);
+        let mut state = State { records: records.clone(), ..State::default() };
+        for (no, plugin) in &records.installed {
+            if plugin.file.as_ref().map_or(options.socket.is_some(), |file| dir.join(file).exists()) {
+                state.seen.insert(no.clone(), Instant::now());
+                state.awaited.push(no.clone());
+            }
+        }
+        for no in options.fail_closed.iter().filter(|no| !state.awaited.contains(no)) {
+            tracing::warn!(
+                "plugin.failClosed names {no}, which is not installed yet: clients cannot send until it runs"
+            );
+        }
+        let (changed, writing, configuring, changing, merging, stopping, thread) = Default::default();
+        let state = Mutex::new(state);
+        let plugins = Arc::new(Self {
+            options,
+            home,
+            dir,
+            state,
+            changed,
+            writing,
+            configuring,
+            changing,
+            merging,
+            stopping,
+            thread,
+        });
+        plugins.update(|_| ());
+        Ok(plugins)
+    }
+
+    /// From now on the files of the directory are run.
+    pub fn start(self: &Arc<Self>) {
+        if let Some(cluster) = &self.home.cluster {
+            for node in cluster.nodes().into_iter().filter(|node| *node != cluster.node()) {
+                self.home.hub.runtime().spawn(self.clone().spread(cluster.clone(), node));
+            }
+        }
+        let (plugins, stopping) = (self.clone(), self.stopping.subscribe());
+        match std::thread::Builder::new().name("plugins".to_owned()).spawn(move || supervisor::run(&plugins, stopping))
+        {
+            Ok(thread) => drop(self.thread.set(thread.thread().clone())),
+            Err(e) => {
+                tracing::error!(
+                    "no plugin is run, for want of a thread: {e}. Raise the limit (ulimit -u), and start again."
+                );
+                self.update(|state| state.awaited.clear());
+            }
+        }
+    }
+
+    /// Ends all plugins, and waits for that.
+    pub async fn stop(&self) {
+        self.stopping.send_replace(true);
+        if let Some(thread) = self.thread.get() {
+            thread.unpark();
+        }
+        let _ = tokio::time::timeout(limits::STOP + 2 * limits::TERMINATE, self.stopping.closed()).await;
+    }
+
+    /// Changes the state, and tells the shards what follows from it.
+    fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = lock(&self.state);
+        let result = change(&mut state);
+        wanted::publish(self, &state);
+        self.changed.send_replace(());
+        result
+    }
+
+    /// Returns when the state is as wanted.
+    async fn until(&self, wanted: impl Fn(&State) -> bool) {
+        let mut changes = self.changed.subscribe();
+        while !wanted(&lock(&self.state)) {
+            let _ = changes.changed().await;
+        }
+    }
+
+    fn records(&self) -> Arc<Records> {
+        lock(&self.state).records.clone()
+    }
+
+    fn serving(&self, no: &str) -> Option<Arc<Link>> {
+        lock(&self.state).serving(no).cloned()
+    }
+
+    /// Changes the records: on disk first, and to the end even if the caller goes away.
+    async fn store(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut Records) -> Result<(), String> + Send + 'static,
+    ) -> Result<(), String> {
+        let plugins = self.clone();
+        let write = move || {
+            let _alone = lock(&plugins.writing);
+            let before = plugins.records();
+            let mut records = Records::clone(&before);
+            change(&mut records)?;
+            if records != *before {
+                records.write(&plugins.home.data_dir)?;
+                plugins.update(|state| state.records = Arc::new(records));
+            }
+            Ok(())
+        };
+        tokio::task::spawn_blocking(write).await.unwrap_or_else(|_| Err("the server is stopping".to_owned()))
+    }
+
+    /// Holds a folder for each plugin's own files.
+    fn sandboxes(&self) -> PathBuf {
+        self.dir.join("plugindata")
+    }
+}

@@ -1,0 +1,174 @@
+//! What receivers are told, as JSON (backend-integration 1.3).
+
+use crate::message::Message;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use flate2::{Compression, write::GzEncoder};
+use serde::Serialize;
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use wukong_api::api::hooks::Item;
+use wukong_api::ids::{ChannelKey, channel, channel_type};
+use wukong_api::store::Record;
+use wukong_api::store::hooks::{Absent, EndedStream, StatusLine};
+use wukong_net::shards::connection_id;
+use wukong_proto::Text;
+use wukong_proto::events::text_of;
+
+/// About what the names and numbers of one item take as JSON.
+const ITEM_BYTES: usize = 256;
+
+/// What the operator chose about bodies.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Style {
+    /// This node.
+    pub source_id: u16,
+    /// A longer list of recipients is compressed; 0: none is.
+    pub compress_above: usize,
+    /// `msg.offline` names the devices that its recipients have online.
+    pub online_devices: bool,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Body<'a> {
+    Message(Box<Notice<'a>>),
+    Status(String),
+    Stream(Stream<'a>),
+}
+
+#[derive(Serialize)]
+struct Notice<'a> {
+    #[serde(flatten)]
+    message: Message<'a>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    subscribers: Vec<&'a str>,
+    #[serde(flatten)]
+    offline: Offline<'a>,
+}
+
+#[derive(Serialize)]
+struct Offline<'a> {
+    to_uids: Vec<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    compress: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    compress_to_uids: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    online_devices: Option<BTreeMap<&'a str, &'a [u8]>>,
+    source_id: u16,
+}
+
+#[derive(Serialize)]
+struct Stream<'a> {
+    message_id: i64,
+    message_idstr: String,
+    client_msg_no: &'a str,
+    from_uid: &'a str,
+    channel_id: &'a str,
+    channel_type: u8,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    subscribers: Vec<&'a str>,
+    event_key: &'a str,
+    stream_status: &'static str,
+    text: String,
+    snapshot: Option<&'a RawValue>,
+}
+
+fn write_stored(out: &mut Vec<u8>, channel: &ChannelKey, record: &Record) -> io::Result<()> {
+    Message::write_open(out, record, &channel.id, channel.kind)?;
+    if !record.audience().is_empty() {
+        out.extend_from_slice(br#","subscribers":"#);
+        serde_json::to_writer(&mut *out, &record.audience().iter().map(Text::as_str).collect::<Vec<_>>())?;
+    }
+    out.push(b'}');
+    Ok(())
+}
+
+impl Style {
+    /// The body of one call: an array, but for the events that come one at a time.
+    ///
+    /// # Errors
+    /// None that is known: all is written to memory.
+    pub fn body(&self, items: &[Item]) -> io::Result<Vec<u8>> {
+        let size = |item: &Item| match item {
+            Item::Stored { record, .. } | Item::Offline { record, .. } => ITEM_BYTES + record.size() * 4 / 3,
+            Item::Status { .. } | Item::Stream(_) => ITEM_BYTES,
+        };
+        let mut out = Vec::with_capacity(items.iter().map(size).sum());
+        if let [one @ (Item::Offline { .. } | Item::Stream(_))] = items {
+            return self.write(&mut out, one).map(|()| out);
+        }
+        out.push(b'[');
+        for (at, item) in items.iter().enumerate() {
+            out.extend((at > 0).then_some(b','));
+            self.write(&mut out, item)?;
+        }
+        out.push(b']');
+        Ok(out)
+    }
+
+    fn write(&self, out: &mut Vec<u8>, item: &Item) -> io::Result<()> {
+        let body = match item {
+            Item::Stored { channel, record } => return write_stored(out, channel, record),
+            Item::Offline { channel, record, to } => {
+                let mut message = Message::new(record, &channel.id, channel.kind);
+                message.from_uid = &record.from_uid;
+                message.channel_id = as_addressed(channel, &record.from_uid);
+                let subscribers = record.audience().iter().map(Text::as_str).collect();
+                Body::Message(Box::new(Notice { message, subscribers, offline: self.offline(to)? }))
+            }
+            Item::Status { uid, line: StatusLine { conn, device_flag, online, of_flag, of_user } } => {
+                let (online, conn) = (u8::from(*online), connection_id(*conn));
+                Body::Status(format!("{uid}-{device_flag}-{online}-{conn}-{of_flag}-{of_user}"))
+            }
+            Item::Stream(ended) => Body::Stream(stream(ended)),
+        };
+        Ok(serde_json::to_writer(out, &body)?)
+    }
+
+    fn offline<'a>(&self, to: &'a [Absent]) -> io::Result<Offline<'a>> {
+        let mut to_uids: Vec<&str> = to.iter().map(|absent| absent.uid.as_str()).collect();
+        let mut compress_to_uids = None;
+        if (1..to.len()).contains(&self.compress_above) {
+            let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
+            gzip.write_all(&serde_json::to_vec(&std::mem::take(&mut to_uids))?)?;
+            compress_to_uids = Some(STANDARD.encode(gzip.finish()?));
+        }
+        let connected = to.iter().filter(|a| !a.devices.is_empty()).map(|a| (a.uid.as_str(), a.devices.as_slice()));
+        Ok(Offline {
+            to_uids,
+            compress: compress_to_uids.as_ref().map(|_| "gzip"),
+            compress_to_uids,
+            online_devices: self.online_devices.then(|| connected.collect()),
+            source_id: self.source_id,
+        })
+    }
+}
+
+fn stream(ended: &EndedStream) -> Stream<'_> {
+    Stream {
+        message_id: ended.message_id,
+        message_idstr: ended.message_id.to_string(),
+        client_msg_no: &ended.client_msg_no,
+        from_uid: &ended.from_uid,
+        channel_id: as_addressed(&ended.channel, &ended.from_uid),
+        channel_type: ended.channel.kind,
+        subscribers: ended.audience.iter().map(Text::as_str).collect(),
+        event_key: &ended.event_key,
+        stream_status: ended.status.name(),
+        text: text_of(&ended.snapshot).map(|text| text.to_string()).unwrap_or_default(),
+        snapshot: serde_json::from_slice(&ended.snapshot).ok(),
+    }
+}
+
+/// The channel as the sender named it. A list of recipients has no other name than the stored one.
+fn as_addressed<'a>(key: &'a ChannelKey, from_uid: &str) -> &'a str {
+    let id = channel::origin(&key.id);
+    match key.kind {
+        channel_type::PERSON => channel::peer(id, from_uid).unwrap_or(id),
+        channel_type::TEMP => &key.id,
+        _ => id,
+    }
+}

@@ -1,0 +1,247 @@
+//! JSON text that is looked into, not built up: what reading costs follows from what is asked for, never from what the text holds.
+
+use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde_json::Number;
+use serde_json::value::RawValue;
+use std::borrow::Cow;
+use std::fmt;
+
+/// A value within a text that was found valid.
+#[derive(Clone, Copy, Debug)]
+pub struct Json<'a>(&'a str);
+
+impl<'a> Json<'a> {
+    /// # Errors
+    /// The text is not JSON.
+    pub fn parse(text: &'a [u8]) -> Result<Self, serde_json::Error> {
+        serde_json::from_slice::<Valid>(text)?;
+        serde_json::from_slice::<&RawValue>(text).map(|raw| Self(raw.get()))
+    }
+
+    pub fn is_null(self) -> bool {
+        self.0 == "null"
+    }
+
+    pub fn is_object(self) -> bool {
+        self.0.starts_with('{')
+    }
+
+    pub fn is_array(self) -> bool {
+        self.0.starts_with('[')
+    }
+
+    /// True or false, if it is one of them.
+    pub fn boolean(self) -> Option<bool> {
+        self.0.parse().ok()
+    }
+
+    pub fn string(self) -> Option<Cow<'a, str>> {
+        let inside = self.0.strip_prefix('"')?.strip_suffix('"')?;
+        if inside.contains('\\') {
+            return serde_json::from_str(self.0).ok().map(Cow::Owned);
+        }
+        Some(Cow::Borrowed(inside))
+    }
+
+    pub fn number(self) -> Option<Number> {
+        self.0.starts_with(|c: char| c == '-' || c.is_ascii_digit()).then(|| serde_json::from_str(self.0).ok())?
+    }
+
+    /// Shows each element of an array. Of any other value nothing.
+    pub fn elements(self, see: impl FnMut(Json<'a>)) {
+        // A valid array gives no error.
+        let _ = self.is_array().then(|| serde_json::Deserializer::from_str(self.0).deserialize_seq(Elements(see)));
+    }
+
+    /// Shows each member of an object, those with the same name too. Of any other value nothing.
+    pub fn members(self, see: impl FnMut(Cow<'a, str>, Json<'a>)) {
+        let _ = self.is_object().then(|| serde_json::Deserializer::from_str(self.0).deserialize_map(Entries(see)));
+    }
+
+    /// The text without the blanks between its parts.
+    pub fn compact(self) -> String {
+        let mut out = String::with_capacity(self.0.len());
+        let (mut quoted, mut escaped) = (false, false);
+        for c in self.0.chars() {
+            if quoted || !matches!(c, ' ' | '\t' | '\n' | '\r') {
+                out.push(c);
+            }
+            quoted ^= c == '"' && !escaped;
+            escaped = c == '\\' && !escaped;
+        }
+        out
+    }
+}
+
+struct Elements<F>(F);
+
+impl<'a, F: FnMut(Json<'a>)> Visitor<'a> for Elements<F> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array")
+    }
+
+    fn visit_seq<A: SeqAccess<'a>>(mut self, mut list: A) -> Result<(), A::Error> {
+        while let Some(element) = list.next_element::<&RawValue>()? {
+            (self.0)(Json(element.get()));
+        }
+        Ok(())
+    }
+}
+
+struct Entries<F>(F);
+
+impl<'a, F: FnMut(Cow<'a, str>, Json<'a>)> Visitor<'a> for Entries<F> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<(), A::Error> {
+        while let Some((name, value)) = map.next_entry::<&RawValue, &RawValue>()? {
+            (self.0)(Json(name.get()).string().unwrap_or_default(), Json(value.get()));
+        }
+        Ok(())
+    }
+}
+
+/// Any JSON value, checked as strictly as if it were kept: numbers that fit, whole surrogate pairs, a bounded depth.
+struct Valid;
+
+impl<'de> Deserialize<'de> for Valid {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(Valid)
+    }
+}
+
+impl<'de> Visitor<'de> for Valid {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("any valid JSON value")
+    }
+
+    fn visit_unit<E>(self) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_bool<E>(self, _: bool) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_i64<E>(self, _: i64) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_u64<E>(self, _: u64) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_f64<E>(self, _: f64) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_str<E>(self, _: &str) -> Result<Self, E> {
+        Ok(self)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self, A::Error> {
+        while list.next_element::<Self>()?.is_some() {}
+        Ok(self)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self, A::Error> {
+        while map.next_entry::<Self, Self>()?.is_some() {}
+        Ok(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::Value;
+    use wukong_util::garbage::rounds;
+
+    /// What a tree of values would say of the same text.
+    fn agree(text: &[u8]) {
+        let (tree, json) = (serde_json::from_slice::<Value>(text), Json::parse(text));
+        let (tree, json) = match (tree, json) {
+            (Ok(tree), Ok(json)) => (tree, json),
+            (Err(a), Err(b)) => return assert_eq!(a.to_string(), b.to_string(), "{text:?}"),
+            other => panic!("{:?}: {other:?}", String::from_utf8_lossy(text)),
+        };
+        same(&tree, json);
+        assert_eq!(serde_json::from_str::<Value>(&json.compact()).unwrap(), tree);
+    }
+
+    fn same(tree: &Value, json: Json<'_>) {
+        assert_eq!(json.is_null(), tree.is_null());
+        assert_eq!((json.boolean(), json.string().as_deref()), (tree.as_bool(), tree.as_str()));
+        assert_eq!((json.is_array(), json.is_object()), (tree.is_array(), tree.is_object()));
+        assert_eq!(json.number().as_ref(), tree.as_number());
+        let mut seen = 0;
+        json.elements(|element| {
+            same(&tree[seen], element);
+            seen += 1;
+        });
+        assert_eq!(seen, tree.as_array().map_or(0, Vec::len));
+        let mut last = std::collections::BTreeMap::new();
+        json.members(|name, value| {
+            last.insert(name.into_owned(), value);
+        });
+        assert_eq!(last.len(), tree.as_object().map_or(0, serde_json::Map::len));
+        last.iter().for_each(|(name, value)| same(&tree[name.as_str()], *value));
+    }
+
+    const TEXTS: [&str; 24] = [
+        "null",
+        " true ",
+        "\t-0",
+        "1.0",
+        "1e3",
+        "1e999",
+        "99999999999999999999",
+        r#""a\"b\\""#,
+        r#"{"a b":" \" ","\u0061":[1, 2 ,{ "":null}]}"#,
+        r#"{"a":1,"a":2}"#,
+        r#"["\ud800"]"#,
+        r#"["\ud83d\ude00"]"#,
+        "[1,]",
+        "{\"a\":1,}",
+        "{1:2}",
+        "[1] 2",
+        "",
+        "tru",
+        "\"\n\"",
+        "\u{FEFF}{}",
+        "[[[[1],{}],[]]]",
+        "-",
+        "01",
+        "\"\\x\"",
+    ];
+
+    #[test]
+    fn it_says_what_a_tree_would_say() {
+        TEXTS.iter().for_each(|text| agree(text.as_bytes()));
+        agree(b"[\"\xff\"]");
+        for depth in [100, 127, 128, 5_000] {
+            agree(["[".repeat(depth), "]".repeat(depth)].concat().as_bytes());
+        }
+    }
+
+    #[test]
+    fn fuzz_http_json() {
+        rounds("http_json", |g| {
+            let mut text = (0..g.below(4)).map(|_| g.one_of(&TEXTS)).collect::<Vec<_>>().join(",").into_bytes();
+            if g.once_in(2) {
+                text = [b"[", &text[..], b"]"].concat();
+            }
+            if g.once_in(2) {
+                g.spoil(&mut text);
+            }
+            agree(&text);
+        });
+    }
+}

@@ -1,0 +1,38 @@
+//! The HTTP API of a node that is still bootstrapping or joining its cluster.
+
+use super::{answer, routes};
+use axum::Router;
+use axum::http::{HeaderValue, StatusCode, Uri, header};
+use serde_json::json;
+use std::io;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The API of a node that has no shards yet, until this is dropped: the process lives, and all else is refused with the first line of `why`.
+///
+/// # Errors
+/// The listener cannot be used.
+pub async fn serve_waiting(
+    listener: std::net::TcpListener,
+    tls: Option<Arc<wukong_net::tls::Credentials>>,
+    connections: usize,
+    why: watch::Receiver<String>,
+) -> io::Result<()> {
+    listener.set_nonblocking(true)?;
+    let refuse = move |uri: Uri| {
+        let why = why.borrow().lines().next().unwrap_or_default().to_owned();
+        let mut response = match uri.path() {
+            "/healthz" => answer::raw(&json!({"status": "ok"})),
+            "/health" => routes::unhealthy(&why),
+            "/readyz" => routes::unready(&why),
+            _ => answer::json(StatusCode::SERVICE_UNAVAILABLE, &json!({"msg": why, "status": 503})),
+        };
+        // The next request may be for the real API.
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        std::future::ready(response)
+    };
+    let (_never, stop) = watch::channel(false);
+    super::serve(tokio::net::TcpListener::from_std(listener)?, tls, Router::new().fallback(refuse), connections, stop)
+        .await;
+    Ok(())
+}

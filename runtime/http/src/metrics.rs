@@ -1,0 +1,281 @@
+//! Figures in the Prometheus text format.
+
+use std::fmt::Write;
+use std::time::Duration;
+use wukong_api::meters::{BOUNDS_US, Histogram, Meters};
+use wukong_net::inbox::ShardSample;
+use wukong_proto::ReasonCode;
+
+/// One metric with its values by label set.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Metric {
+    name: String,
+    help: &'static str,
+    kind: &'static str,
+    /// Labels as they stand between the braces, and the value.
+    values: Vec<(String, f64)>,
+}
+
+impl Metric {
+    /// A count that only grows; `_total` is put behind its name.
+    #[must_use]
+    pub fn counter(name: impl std::fmt::Display, help: &'static str) -> Self {
+        Self { name: format!("{name}_total"), help, kind: "counter", values: Vec::new() }
+    }
+
+    #[must_use]
+    pub fn gauge(name: impl Into<String>, help: &'static str) -> Self {
+        Self { name: name.into(), help, kind: "gauge", values: Vec::new() }
+    }
+
+    /// Cumulative buckets (upper bound in seconds, count), with the count and the sum of all.
+    #[must_use]
+    pub fn histogram(name: &str, help: &'static str, buckets: &[(f64, u64)], count: u64, sum: f64) -> Self {
+        let mut values: Vec<_> = buckets.iter().map(|(le, n)| (format!("_bucket{{le=\"{le}\"}}"), *n as f64)).collect();
+        values.push(("_bucket{le=\"+Inf\"}".to_owned(), count as f64));
+        values.push(("_sum".to_owned(), sum));
+        values.push(("_count".to_owned(), count as f64));
+        Self { name: name.to_owned(), help, kind: "histogram", values }
+    }
+
+    /// Adds a value; `labels` is empty or like `shard="0"`.
+    #[must_use]
+    pub fn with(mut self, labels: &str, value: f64) -> Self {
+        let suffix = if labels.is_empty() { String::new() } else { format!("{{{labels}}}") };
+        self.values.push((suffix, value));
+        self
+    }
+}
+
+/// All that a node measures, at one moment. `/metrics` writes it out; `/varz`, `/figures` and the history pick from it by name.
+#[derive(Clone, Debug, Default)]
+pub struct Figures {
+    pub metrics: Vec<Metric>,
+    /// Of all shards together. `None`: one of them did not answer, and a smaller sum would look like a restart.
+    pub meters: Option<Meters>,
+}
+
+impl Figures {
+    /// The sum over all labels. `None`: it was not measured.
+    #[must_use]
+    pub fn sum(&self, name: &str) -> Option<f64> {
+        let metric = self.metrics.iter().find(|metric| metric.name == name)?;
+        Some(metric.values.iter().map(|(_, value)| value).sum())
+    }
+
+    /// The same of whole numbers.
+    #[must_use]
+    pub fn count(&self, name: &str) -> Option<u64> {
+        self.sum(name).map(|sum| sum as u64)
+    }
+}
+
+/// The page.
+#[must_use]
+pub fn exposition(metrics: &[Metric]) -> String {
+    let mut out = String::new();
+    for m in metrics {
+        // Writing to a string does not fail.
+        let _ = writeln!(out, "# HELP {} {}\n# TYPE {} {}", m.name, m.help, m.name, m.kind);
+        for (suffix, value) in &m.values {
+            let _ = writeln!(out, "{}{suffix} {value}", m.name);
+        }
+    }
+    out
+}
+
+/// All figures of the shards, one metric per name.
+#[must_use]
+pub fn of_shards(shards: &[(usize, ShardSample)]) -> Vec<Metric> {
+    let mut metrics: Vec<Metric> = Vec::new();
+    let mut add = |metric: Metric, labels: &str, value: u64| {
+        let at = metrics.iter().position(|m| m.name == metric.name).unwrap_or_else(|| {
+            metrics.push(metric);
+            metrics.len() - 1
+        });
+        metrics[at].values.push((format!("{{{labels}}}"), value as f64));
+    };
+    for (shard, sample) in shards {
+        let labels = format!("shard=\"{shard}\"");
+        for (name, value) in sample.machine.counters.iter().copied().chain(sample.reactor.iter()) {
+            let help = wukong_net::stats::ReactorStats::help(name).unwrap_or("Counted by the shard since it started.");
+            add(Metric::counter(format_args!("wukongim_{name}"), help), &labels, value);
+        }
+        for (name, value) in sample.machine.links.iter().copied() {
+            add(
+                Metric::counter(format_args!("wukongim_link_{name}"), "Between the shard and other nodes."),
+                &labels,
+                value,
+            );
+        }
+        let wakes = Metric::counter("wukongim_wakes_by_other_shards", "Times mail woke the shard's thread.");
+        add(wakes, &labels, sample.wakes_by_other_shards);
+        for (name, value) in sample.machine.gauges.iter().copied() {
+            add(Metric::gauge(format!("wukongim_{name}"), "Now, by shard."), &labels, value);
+        }
+        let waiting = |what: &str| Metric::gauge(format!("wukongim_{what}_waiting"), "Waiting in the shard's inbox.");
+        add(waiting("mail"), &labels, sample.mail_waiting);
+        add(waiting("calls"), &labels, sample.calls_waiting);
+        add(waiting("peer_bytes"), &labels, sample.peer_bytes_waiting);
+    }
+    metrics
+}
+
+/// As the specification names a reason code; a back end's own code goes by its number.
+#[must_use]
+pub fn reason_name(code: u8) -> String {
+    ReasonCode(code).name().map_or_else(|| code.to_string(), str::to_owned)
+}
+
+/// In units of so many microseconds.
+fn latency(name: &str, help: &'static str, histogram: &Histogram, unit: f64) -> Metric {
+    let below = |at: usize| histogram.buckets[..=at].iter().sum();
+    let buckets: Vec<_> = BOUNDS_US.iter().enumerate().map(|(at, us)| (*us as f64 / unit, below(at))).collect();
+    Metric::histogram(name, help, &buckets, below(BOUNDS_US.len()), histogram.sum_us as f64 / unit)
+}
+
+/// Latencies and refusals of the whole node.
+#[must_use]
+pub fn of_meters(meters: &Meters) -> [Metric; 5] {
+    let with = |metric: Metric, reason: &str, count: u64| metric.with(&format!("reason=\"{reason}\""), count as f64);
+    // Prometheus sees no increase in a series' first value, so those that tell of the server's own trouble are there from the start.
+    let mut refused = meters.sends_refused.clone();
+    for reason in [ReasonCode::SYSTEM_ERROR, ReasonCode::RATE_LIMIT] {
+        refused.entry(reason.0).or_default();
+    }
+    let sends = Metric::counter("wukongim_sends_refused", "Messages of clients and back ends that were refused.");
+    let logins = Metric::counter("wukongim_logins_refused", "Logins that were refused.");
+    [
+        latency("wukongim_sendack_seconds", "From a SEND to its SENDACK.", &meters.sendack, 1e6),
+        latency("wukongim_recv_seconds", "From a SEND to each first RECV.", &meters.recv, 1e6),
+        latency("app_message_latency_milliseconds", "From a SEND to each first RECV.", &meters.recv, 1e3),
+        refused.iter().fold(sends, |metric, (code, count)| with(metric, &reason_name(*code), *count)),
+        meters.logins_refused.iter().fold(logins, |metric, (name, count)| with(metric, name, *count)),
+    ]
+}
+
+/// Names of the reference, with the figures here that add up to each (webhooks-and-config 9.1). It calls current values counters, too.
+const OF_THE_REFERENCE: &[(&str, &[&str])] = &[
+    ("app_conn_count", &["sockets"]),
+    ("app_online_user_count", &["users_online"]),
+    ("app_online_device_count", &["connections"]),
+    ("app_send_packet_count", &["sends_total"]),
+    ("app_send_packet_bytes", &["send_bytes_total"]),
+    ("app_sendack_packet_count", &["sendacks_success_total", "sendacks_refused_total"]),
+    ("app_sendack_packet_bytes", &["sendack_bytes_total"]),
+    ("app_recv_packet_count", &["recvs_total"]),
+    ("app_recv_packet_bytes", &["recv_bytes_total"]),
+    ("app_recvack_packet_count", &["recvacks_total"]),
+    ("app_recvack_packet_bytes", &["recvack_bytes_total"]),
+    ("app_conn_packet_count", &["connects_accepted_total", "connects_refused_total"]),
+    ("app_conn_packet_bytes", &["connect_bytes_total"]),
+    ("app_connack_packet_count", &["connects_accepted_total", "connects_refused_total"]),
+    ("app_connack_packet_bytes", &["connack_bytes_total"]),
+    ("app_ping_count", &["pings_total"]),
+    ("app_ping_bytes", &["ping_bytes_total"]),
+    ("app_pong_count", &["pings_total"]),
+    ("app_pong_bytes", &["pong_bytes_total"]),
+    ("system_extranet_incoming_bytes", &["socket_read_bytes_total"]),
+    ("system_extranet_outgoing_bytes", &["socket_written_bytes_total"]),
+    ("system_intranet_incoming_bytes", &["peer_bytes_in_total"]),
+    ("system_intranet_outgoing_bytes", &["peer_bytes_out_total"]),
+];
+
+/// Figures of all shards together, under the names that dashboards for the reference use.
+#[must_use]
+pub fn of_the_reference(figures: &Figures) -> Vec<Metric> {
+    let renamed = |(name, parts): &(&str, &[&str])| {
+        let sum: Option<f64> = parts.iter().map(|part| figures.sum(&format!("wukongim_{part}"))).sum();
+        Some(Metric::counter(name, "Of the whole node, as WuKongIM v2 names it.").with("", sum?))
+    };
+    OF_THE_REFERENCE.iter().filter_map(renamed).collect()
+}
+
+/// The process as the kernel sees it, where it says so.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Process {
+    pub resident_bytes: Option<u64>,
+    pub threads: Option<u64>,
+    /// Processor time, user and system.
+    pub cpu: Option<Duration>,
+}
+
+impl Process {
+    #[must_use]
+    pub fn now() -> Self {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let field = |name: &str| {
+            let line = status.lines().find_map(|l| l.strip_prefix(name))?;
+            line.split_whitespace().next()?.parse::<u64>().ok()
+        };
+        let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+        // Behind the name, which may hold anything but ends with the last bracket: fields 12 and 13, in ticks of 10 ms.
+        let ticks = stat.rsplit(')').next().map(|rest| rest.split_whitespace().skip(11).take(2));
+        let ticks = ticks.and_then(|t| t.map(|t| t.parse::<u64>().ok()).sum::<Option<u64>>());
+        Self {
+            resident_bytes: field("VmRSS:").map(|kib| kib * 1024),
+            threads: field("Threads:"),
+            cpu: ticks.map(|ticks| Duration::from_millis(10 * ticks)),
+        }
+    }
+}
+
+/// The same as metrics.
+#[must_use]
+pub fn of_process() -> Vec<Metric> {
+    let mut metrics = Vec::new();
+    let process = Process::now();
+    if let Some(bytes) = process.resident_bytes {
+        metrics.push(Metric::gauge("process_resident_memory_bytes", "Resident memory.").with("", bytes as f64));
+    }
+    if let Some(threads) = process.threads {
+        metrics.push(Metric::gauge("process_threads", "Threads.").with("", threads as f64));
+    }
+    if let Some(cpu) = process.cpu {
+        metrics.push(Metric::counter("process_cpu_seconds", "Processor time.").with("", cpu.as_secs_f64()));
+    }
+    if let Some(most) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
+        metrics.push(Metric::gauge("process_max_fds", "Files and sockets that may be open.").with("", most as f64));
+    }
+    let build = Metric::gauge("wukongim_build_info", "Always 1.");
+    metrics.push(build.with(&format!("version=\"{}\"", env!("CARGO_PKG_VERSION")), 1.0));
+    metrics
+}
+
+/// Counting them takes as long as there are connections, so only `/metrics` does.
+#[must_use]
+pub fn of_open_files() -> Option<Metric> {
+    let files = std::fs::read_dir("/proc/self/fd").ok()?;
+    Some(Metric::gauge("process_open_fds", "Open files and sockets.").with("", files.count() as f64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wukong_api::machine::Sample;
+
+    #[test]
+    fn shards_share_a_metric() {
+        let sample = |n| {
+            let machine =
+                Sample { counters: vec![("sends", n)], gauges: vec![("channels", 2 * n)], ..Sample::default() };
+            ShardSample { machine, ..ShardSample::default() }
+        };
+        let page = exposition(&of_shards(&[(0, sample(1)), (1, sample(5))]));
+        assert!(page.contains(
+            "# TYPE wukongim_sends_total counter\nwukongim_sends_total{shard=\"0\"} 1\nwukongim_sends_total{shard=\"1\"} 5\n"
+        ));
+        assert!(page.contains("wukongim_channels{shard=\"1\"} 10\n"));
+        assert_eq!(page.matches("# TYPE wukongim_sends_total").count(), 1);
+    }
+
+    #[test]
+    fn histograms_are_cumulative_and_end_with_infinity() {
+        let h = Metric::histogram("wukongim_sync_seconds", "Syncs.", &[(0.001, 2), (0.01, 5)], 6, 0.5);
+        let page = exposition(&[h]);
+        assert!(page.ends_with(
+            "wukongim_sync_seconds_bucket{le=\"0.001\"} 2\nwukongim_sync_seconds_bucket{le=\"0.01\"} 5\n\
+             wukongim_sync_seconds_bucket{le=\"+Inf\"} 6\nwukongim_sync_seconds_sum 0.5\nwukongim_sync_seconds_count 6\n"
+        ));
+    }
+}

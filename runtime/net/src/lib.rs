@@ -1,0 +1,25 @@
+//! The networking of a node: client sockets, links between nodes, TLS, and node RPC.
+//!
+//! - [`reactor`]: one thread per shard. It owns the shard's client sockets and drives its state machine.
+//! - [`peers`]: links to the other nodes of the cluster.
+//! - [`tls`]: TLS for all ports, and certificate reloading.
+//! - [`inbox`]: the queue through which other threads reach a shard. [`shards`] makes API calls through it.
+//! - [`rpc`] and [`cluster`]: requests to the processes of other nodes.
+//!
+//! The simulator runs this crate under `--cfg madsim`, without TLS and node RPC.
+
+// Under madsim, `tokio` uses the simulated clock and network.
+#[cfg(madsim)]
+extern crate madsim_tokio as tokio;
+
+#[cfg(not(madsim))]
+pub mod cluster;
+pub mod inbox;
+pub mod peers;
+pub mod reactor;
+pub mod ready;
+#[cfg(not(madsim))]
+pub mod rpc;
+pub mod shards;
+pub mod stats;
+pub mod tls;

@@ -1,0 +1,96 @@
+//! Where a client is, as the proxies say that its request passed.
+
+use std::net::{IpAddr, SocketAddr};
+use wukong_util::access::TrustedProxies;
+
+/// What an upgrade request says of its way here.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Forwarded {
+    /// Each hop's peer, separated by commas, the last hop last.
+    hops: String,
+    port: u16,
+}
+
+impl Forwarded {
+    /// `X-Forwarded-For`, all its lines as one list, else `X-Real-IP`; the port from `X-Real-Port` (wire-protocol 1.4).
+    #[must_use]
+    pub fn read(request: &httparse::Request<'_, '_>) -> Self {
+        let all = |name: &str| {
+            let lines = request.headers.iter().filter(|h| h.name.eq_ignore_ascii_case(name));
+            // What is no text is kept: it ends the walk, and hides nothing that stands behind it.
+            lines.map(|h| String::from_utf8_lossy(h.value).into_owned()).collect::<Vec<_>>().join(",")
+        };
+        let forwarded = all("x-forwarded-for");
+        let hops = if forwarded.trim().is_empty() { all("x-real-ip") } else { forwarded };
+        Self { hops, port: all("x-real-port").trim().parse().unwrap_or(0) }
+    }
+
+    /// The client's address. Anybody can write a header, so the walk begins at the socket's peer, and goes on to whom a hop names as
+    /// long as the hop is trusted; whoever is not is the client.
+    #[must_use]
+    pub fn client(&self, peer: SocketAddr, proxies: &TrustedProxies) -> SocketAddr {
+        let mut client = peer;
+        for hop in self.hops.rsplit(',') {
+            if !proxies.trusts(client.ip()) {
+                break;
+            }
+            let Some(next) = self.address(hop.trim()) else { break };
+            client = next;
+        }
+        client
+    }
+
+    fn address(&self, hop: &str) -> Option<SocketAddr> {
+        let bare = hop.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(hop);
+        let alone = bare.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, self.port));
+        let address = alone.or_else(|| hop.parse().ok())?;
+        Some(SocketAddr::new(address.ip().to_canonical(), address.port()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn client(headers: &str, peer: &str, proxies: &TrustedProxies) -> String {
+        let text = format!("GET / HTTP/1.1\r\n{headers}\r\n");
+        let mut space = [httparse::EMPTY_HEADER; 8];
+        let mut request = httparse::Request::new(&mut space);
+        assert!(request.parse(text.as_bytes()).unwrap().is_complete());
+        Forwarded::read(&request).client(SocketAddr::new(peer.parse().unwrap(), 7), proxies).to_string()
+    }
+
+    #[test]
+    fn the_first_who_is_not_trusted_is_the_client() {
+        let neighbours = TrustedProxies::default();
+        for (headers, peer, expected) in [
+            ("", "10.0.0.1", "10.0.0.1:7"),
+            ("X-Forwarded-For: 8.8.8.8\r\nX-Real-Port: 99\r\n", "10.0.0.1", "8.8.8.8:99"),
+            // What the client wrote stands to the left of what the proxy saw.
+            ("X-Forwarded-For: 1.1.1.1, 8.8.8.8\r\n", "10.0.0.1", "8.8.8.8:0"),
+            ("X-Forwarded-For: 1.1.1.1\r\nx-forwarded-for: 8.8.8.8, 10.0.0.2\r\n", "10.0.0.1", "8.8.8.8:0"),
+            ("X-Forwarded-For: 1.1.1.1\r\n", "8.8.4.4", "8.8.4.4:7"),
+            ("X-Forwarded-For: 10.1.2.3, 10.0.0.2\r\n", "127.0.0.1", "10.1.2.3:0"),
+            ("X-Forwarded-For: 8.8.8.8:4567\r\n", "::1", "8.8.8.8:4567"),
+            ("X-Forwarded-For: [2001:db8::1]:5, [fd00::2]\r\n", "::1", "[2001:db8::1]:5"),
+            // What cannot be read ends the walk at the last who could.
+            ("X-Forwarded-For: 1.1.1.1, unknown, 10.0.0.2\r\n", "10.0.0.1", "10.0.0.2:0"),
+            ("X-Forwarded-For: 1.1.1.1, \u{fffd}, 10.0.0.2\r\n", "10.0.0.1", "10.0.0.2:0"),
+            ("X-Forwarded-For: unknown\r\nX-Real-IP: 1.1.1.1\r\n", "10.0.0.1", "10.0.0.1:7"),
+            ("X-Forwarded-For:\r\nX-Real-IP: 2001:db8::1\r\n", "10.0.0.1", "[2001:db8::1]:0"),
+            ("X-Real-IP: 2001:db8::1\r\n", "8.8.4.4", "8.8.4.4:7"),
+        ] {
+            assert_eq!(client(headers, peer, &neighbours), expected, "{headers:?} from {peer}");
+        }
+    }
+
+    #[test]
+    fn a_list_replaces_the_neighbours() {
+        let listed = TrustedProxies(Some(vec!["203.0.113.0/24".parse().unwrap()]));
+        let header = "X-Forwarded-For: 1.1.1.1, 10.0.0.9, 203.0.113.7\r\n";
+        assert_eq!(client(header, "203.0.113.1", &listed), "10.0.0.9:0");
+        assert_eq!(client(header, "10.0.0.1", &listed), "10.0.0.1:7");
+        let nobody = TrustedProxies(Some(Vec::new()));
+        assert_eq!(client(header, "127.0.0.1", &nobody), "127.0.0.1:7");
+    }
+}

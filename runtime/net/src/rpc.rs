@@ -1,0 +1,91 @@
+//! The encoding of node RPCs: requests from one node's process to another, outside the shards.
+//!
+//! Each feature declares its requests as an enum that implements [`Rpc`]. A request is sent as its JSON, so
+//! the variant's name is the method name: it is part of the wire format and must be unique among all these enums. A
+//! response is the JSON of a `Result<T, String>`.
+
+use crate::peers::{Enquiries, FRAME_MAX, Unanswered};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The requests of one feature.
+pub trait Rpc: Serialize + Send + Sync + 'static {
+    /// The concurrency limit that this request counts against.
+    fn class(&self) -> RpcClass {
+        RpcClass::General
+    }
+}
+
+/// Each class has its own limit of requests in flight, so that slow requests do not delay those of operators.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RpcClass {
+    /// Short requests.
+    General,
+    /// Writes to a search index.
+    Index,
+    /// Requests that read much from disk or wait for a plugin.
+    Slow,
+}
+
+/// A request that got no response, or that the other node rejected.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RpcError {
+    /// The node and the cause, for an operator.
+    pub msg: String,
+}
+
+impl RpcError {
+    pub fn new(msg: impl Into<String>) -> Self {
+        Self { msg: msg.into() }
+    }
+}
+
+/// Bytes in an enquiry or its answer.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Packed(String);
+
+impl Packed {
+    pub const ODD: &str = "what another node sent is not understood; do the versions differ?";
+
+    #[must_use]
+    pub fn of(bytes: &[u8]) -> Self {
+        Self(STANDARD.encode(bytes))
+    }
+
+    #[must_use]
+    pub fn bytes(&self) -> Option<Vec<u8>> {
+        STANDARD.decode(&self.0).ok()
+    }
+}
+
+/// Sends `request` to the node at `addr` and decodes the response.
+///
+/// # Errors
+/// No response arrives within `timeout`, or the node rejects the request.
+pub async fn call<T: DeserializeOwned>(
+    request: &impl Rpc,
+    transport: &Enquiries,
+    addr: &str,
+    timeout: Duration,
+) -> Result<T, Unanswered> {
+    let invalid =
+        |e: serde_json::Error| Unanswered::Failed(format!("it is not understood ({e}); do the versions differ?"));
+    let response = transport.ask(addr, serde_json::to_vec(request).map_err(invalid)?.into(), timeout).await?;
+    serde_json::from_slice::<Result<T, String>>(&response).map_err(invalid)?.map_err(Unanswered::Failed)
+}
+
+/// Decodes a request. `None`: it is malformed or is not a variant of `R`.
+#[must_use]
+pub fn decode<R: Rpc + DeserializeOwned>(request: &[u8]) -> Option<R> {
+    serde_json::from_slice(request).ok()
+}
+
+/// Encodes a response. One that exceeds the frame limit is replaced by an error.
+pub fn encode_response<T: Serialize>(response: Result<T, String>) -> Bytes {
+    let bytes = serde_json::to_vec(&response).ok().filter(|bytes| bytes.len() <= FRAME_MAX);
+    bytes.map_or(Bytes::from_static(br#"{"Err":"the answer is too long; ask for less, or at that node"}"#), Bytes::from)
+}

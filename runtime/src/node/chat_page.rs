@@ -1,0 +1,31 @@
+//! Opens the port of the chat page when a node starts.
+
+use super::{Listening, NodeConfig, StartError};
+use wukong_http::demo::{DEFAULT_ADDR, Demo, Endpoints};
+use wukong_net::cluster::Addresses;
+use wukong_net::tls::Site;
+
+/// `None`: the page is disabled, or its default port is in use.
+pub(super) fn open(config: &NodeConfig, api_connections: usize) -> Result<Option<Demo>, StartError> {
+    let Some(options) = &config.demo else { return Ok(None) };
+    let addr = options.addr.unwrap_or(DEFAULT_ADDR);
+    Demo::listen(options, api_connections).map_err(|error| StartError::Listen {
+        what: "the chat page",
+        option: "--demo-addr",
+        addr,
+        error,
+    })
+}
+
+/// The addresses and login requirements that the page is given.
+pub(super) fn endpoints(config: &NodeConfig, bound: Listening, advertised: &Addresses) -> Endpoints {
+    Endpoints {
+        http: bound.http,
+        https: config.tls.https.contains(&Site::Api),
+        websocket: config.external.ws_addr.is_none().then_some(bound.websocket),
+        wss: bound.wss.filter(|_| config.external.wss_addr.is_none()),
+        advertised: advertised.clone(),
+        token_auth: config.token_auth,
+        manager_token: config.manager_token.is_some(),
+    }
+}

@@ -1,0 +1,198 @@
+//! Channels and messages, as both servers name and show them.
+
+use super::remote::{Remote, Result, escaped};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fmt;
+use wukong_api::ids::{ChannelKey, channel, channel_type};
+use wukong_api::limits;
+
+/// A channel by its internal id. A person is the channel under which their record and lists are kept (http-api 6).
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+pub struct Channel {
+    #[serde(rename = "channel_id")]
+    pub id: String,
+    #[serde(rename = "channel_type")]
+    pub kind: u8,
+}
+
+impl Channel {
+    pub fn person(uid: &str) -> Self {
+        Self { id: uid.to_owned(), kind: channel_type::PERSON }
+    }
+
+    pub fn is_person(&self) -> bool {
+        self.kind == channel_type::PERSON && !self.id.contains('@')
+    }
+
+    /// Commands are not, nor the lists to which they went, nor the system itself.
+    pub fn is_imported(&self) -> bool {
+        let is_system = self.is_person() && self.id == channel::SYSTEM_UID;
+        !(is_system || self.id.is_empty() || self.id.ends_with(channel::CMD_SUFFIX) || self.kind == channel_type::TEMP)
+    }
+
+    /// Whether this server can have one of this name.
+    pub fn is_valid(&self) -> bool {
+        if self.is_person() {
+            return channel::check_uid(&self.id).is_ok();
+        }
+        channel::read_form("", &self.id, self.kind).is_ok()
+    }
+
+    pub fn key(&self) -> ChannelKey {
+        ChannelKey { id: self.id.as_str().into(), kind: self.kind }
+    }
+
+    pub fn query(&self) -> String {
+        format!("channel_id={}&channel_type={}", escaped(&self.id), self.kind)
+    }
+
+    /// The body of a call about it.
+    pub fn with(&self, mut members: Value) -> Value {
+        (members["channel_id"], members["channel_type"]) = (json!(self.id), json!(self.kind));
+        members
+    }
+
+    /// Somebody who sees all of it, and what they call it.
+    pub fn reader(&self) -> (&str, &str) {
+        // Of two uids with the same CRC the old server puts the reader second.
+        let pair = channel::split(&self.id).filter(|_| self.kind == channel_type::PERSON);
+        pair.map_or((channel::SYSTEM_UID, &self.id), |(first, second)| (second, first))
+    }
+
+    /// Up to `limit` of its messages at a server, from the seq `from` on.
+    pub fn read(&self, server: &Remote, from: u64, limit: usize) -> Result<Vec<Message>> {
+        #[derive(Deserialize)]
+        struct Page {
+            messages: Option<Vec<Message>>,
+        }
+        let (login_uid, id) = self.reader();
+        let body = json!({
+            "login_uid": login_uid, "channel_id": id, "channel_type": self.kind,
+            "start_message_seq": from, "limit": limit, "pull_mode": 1, "event_summary_mode": "full",
+        });
+        Ok(server.post::<Page>("/channel/messagesync", &body)?.messages.unwrap_or_default())
+    }
+}
+
+impl fmt::Display for Channel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_person() {
+            write!(f, "person {:?}", self.id)
+        } else {
+            write!(f, "channel {:?} (type {})", self.id, self.kind)
+        }
+    }
+}
+
+/// A message (http-api 2.7). What is serialized of it is what `/message/import` keeps.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Message {
+    pub message_seq: u64,
+    pub message_id: i64,
+    pub timestamp: u64,
+    pub from_uid: String,
+    pub expire: u32,
+    client_msg_no: String,
+    header: Header,
+    setting: u8,
+    #[serde(default)]
+    topic: String,
+    /// Base64.
+    #[serde(deserialize_with = "text_or_null")]
+    payload: String,
+    #[serde(default, skip_serializing)]
+    stream_data: String,
+    #[serde(default, skip_serializing)]
+    event_meta: Value,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Header {
+    red_dot: u8,
+    sync_once: u8,
+}
+
+fn text_or_null<'de, D: serde::Deserializer<'de>>(from: D) -> std::result::Result<String, D::Error> {
+    Option::deserialize(from).map(Option::unwrap_or_default)
+}
+
+const KEPT_OF_LANE: [&str; 3] = ["snapshot", "end_reason", "error"];
+
+/// The type of the event that has ended a lane.
+fn ending(lane: &Value) -> Option<&'static str> {
+    match lane["status"].as_str()? {
+        "closed" => Some("stream.close"),
+        "error" => Some("stream.error"),
+        "cancelled" => Some("stream.cancel"),
+        _ => None,
+    }
+}
+
+impl Message {
+    /// Takes a seq for which there is no message, so that later ones keep theirs. It had expired when `next` came, so nobody sees it.
+    pub fn placeholder(message_seq: u64, next: &Self) -> Self {
+        Self { message_seq, timestamp: next.timestamp.saturating_sub(2), expire: 1, ..Self::default() }
+    }
+
+    pub fn is_streamed(&self) -> bool {
+        !self.event_meta.is_null()
+    }
+
+    pub fn payload_bytes(&self) -> usize {
+        self.payload.trim_end_matches('=').len() * 3 / 4
+    }
+
+    /// Whether it is within the limits of this server.
+    pub fn fits(&self) -> bool {
+        self.payload_bytes() <= limits::PAYLOAD_MAX
+            && self.from_uid.len() <= limits::UID_MAX
+            && self.client_msg_no.len() <= limits::CLIENT_MSG_NO_MAX
+            && self.topic.len() <= limits::CHANNEL_ID_MAX
+    }
+
+    /// All that a copy has in common with it.
+    pub fn content(&self) -> impl PartialEq {
+        let texts = [&self.from_uid, &self.client_msg_no, &self.topic, &self.payload, &self.stream_data];
+        let completed = self.event_meta["completed"] == true;
+        let lanes = self.lanes().map(|lane| {
+            // Only this server closes the lanes that are open at the finish.
+            let ending = ending(lane).or(completed.then_some("stream.close"));
+            (lane["event_key"].as_str(), (ending, KEPT_OF_LANE.map(|name| &lane[name])))
+        });
+        let stream = (completed, lanes.collect::<BTreeMap<_, _>>());
+        (self.message_seq, self.message_id, self.timestamp, self.expire, self.setting, &self.header, texts, stream)
+    }
+
+    fn lanes(&self) -> impl Iterator<Item = &Value> {
+        self.event_meta["events"].as_array().into_iter().flatten().filter(|lane| lane["event_key"] != "__finish__")
+    }
+
+    /// Bodies for `/message/event` that bring each lane of a streamed message to where it is (http-api 5.1, 5.4).
+    pub fn events(&self, channel: &Channel) -> Vec<Value> {
+        let (from_uid, id) = match channel.reader() {
+            (reader, peer) if channel.kind == channel_type::PERSON && peer != self.from_uid => (reader, peer),
+            (reader, peer) if channel.kind == channel_type::PERSON => (peer, reader),
+            (_, id) => (self.from_uid.as_str(), id),
+        };
+        let event = |key: &Value, kind: &str, payload: Value| {
+            // Under the same id, a text that has grown would be taken for a repeat.
+            let event_id = format!("import {kind} {:x}", crc32fast::hash(payload.to_string().as_bytes()));
+            json!({
+                "channel_id": id, "channel_type": channel.kind, "from_uid": from_uid, "message_id": self.message_id,
+                "client_msg_no": self.client_msg_no, "occurred_at": self.timestamp.saturating_mul(1000),
+                "event_id": event_id, "event_key": key, "event_type": kind, "payload": payload,
+            })
+        };
+        let of_lane = |lane: &Value| {
+            let Some(kind) = ending(lane) else {
+                return event(&lane["event_key"], "stream.snapshot", lane["snapshot"].clone());
+            };
+            let kept = KEPT_OF_LANE.into_iter().filter_map(|name| Some((name, lane.get(name)?.clone())));
+            event(&lane["event_key"], kind, kept.collect())
+        };
+        let finish = (self.event_meta["completed"] == true).then(|| event(&Value::Null, "stream.finish", Value::Null));
+        self.lanes().map(of_lane).chain(finish).collect()
+    }
+}
