@@ -2,48 +2,62 @@
 
 use serde_json::Value;
 
-/// Who of ours may know whom of ours, in any kind of dependency.
-const MAY_KNOW: &[(&str, &[&str])] = &[
-    ("wukong-proto", &[]),
-    ("wukong-core", &["wukong-proto"]),
-    ("wukong-client", &["wukong-proto"]),
-    ("wukong-runtime", &["wukong-proto", "wukong-core", "wukong-client"]),
-    ("wukong-sim", &["wukong-proto", "wukong-core", "wukong-client"]),
-    // The simulator's oracles judge real processes too.
-    ("wukong-tests", &["wukong-proto", "wukong-client", "wukong-sim"]),
-    ("wukong-benches", &["wukong-proto", "wukong-core", "wukong-client", "wukong-runtime"]),
-    ("wukong-fuzz", &["wukong-proto", "wukong-core"]),
-    ("wukong-gate", &["wukong-proto", "wukong-core"]),
+/// Our crates without their `wukong-` prefix, each with the crates that it may depend on. A crate may also depend on
+/// whatever those may depend on. docs/architecture.md has the same table.
+const DEPENDENCIES: &[(&str, &[&str])] = &[
+    ("proto", &[]),
+    ("client", &["proto"]),
+    ("base", &["proto"]),
+    ("store", &["base"]),
+    ("raft", &["base"]),
+    ("api", &["store", "raft"]),
+    ("core", &["api"]),
+    ("gate", &["core"]),
+    ("util", &["api"]),
+    ("storage", &["util"]),
+    ("net", &["util"]),
+    ("hooks", &["net", "storage", "client"]),
+    ("backup", &["net", "storage", "client"]),
+    ("http", &["hooks", "backup"]),
+    ("tools", &["api", "client"]),
+    // The end-to-end tests are targets of this package, so that cargo builds the server for them.
+    ("runtime", &["core", "http", "tools", "tests"]),
+    ("check", &["api"]),
+    ("sim", &["core", "check", "client"]),
+    ("fuzz", &["core"]),
+    ("benches", &["runtime"]),
+    ("tests", &["client"]),
 ];
 
-/// Known only when built for the madsim executor.
-const UNDER_MADSIM: &[(&str, &str)] = &[("wukong-sim", "wukong-runtime")];
+/// Dependencies that are allowed only under `--cfg madsim`.
+const UNDER_MADSIM: &[(&str, &str)] = &[("wukong-sim", "wukong-net"), ("wukong-sim", "wukong-util")];
 
 /// Everything that core and proto may depend on directly, apart from tests. All without default features.
 const LISTS: &[(&str, &[&str])] = &[
     ("wukong-proto", &["base64", "bytes", "prost", "serde", "serde_json"]),
-    (
-        "wukong-core",
-        &[
-            "wukong-proto",
-            "bytes",
-            "hashbrown",
-            "slab",
-            "smallvec",
-            "foldhash",
-            "prost",
-            "aes",
-            "cbc",
-            "md-5",
-            "subtle",
-            "x25519-dalek",
-            "base64",
-            "crc32fast",
-            "rand_chacha",
-            "postcard",
-            "serde",
-        ],
-    ),
+    ("wukong-base", CORE_LIST),
+    ("wukong-store", CORE_LIST),
+    ("wukong-raft", CORE_LIST),
+    ("wukong-api", CORE_LIST),
+    ("wukong-core", CORE_LIST),
+];
+const CORE_LIST: &[&str] = &[
+    "aes",
+    "base64",
+    "bytes",
+    "cbc",
+    "crc32fast",
+    "foldhash",
+    "hashbrown",
+    "md-5",
+    "postcard",
+    "prost",
+    "rand_chacha",
+    "serde",
+    "slab",
+    "smallvec",
+    "subtle",
+    "x25519-dalek",
 ];
 
 pub const NOT_IN_SIM: &[&str] = &["rocksdb", "librocksdb-sys", "tokio", "madsim-tokio", "madsim"];
@@ -78,21 +92,32 @@ fn manifest<'a>(metadata: &'a Value, package: &'a Value) -> &'a str {
     path.strip_prefix(text(metadata, "workspace_root")).map_or(path, |p| p.trim_start_matches('/'))
 }
 
+/// The direct entries of a crate in [`DEPENDENCIES`], or `None` if it is not listed.
+fn allowed_dependencies(name: &str) -> Option<&'static [&'static str]> {
+    DEPENDENCIES.iter().find(|(listed, _)| *listed == name.trim_start_matches("wukong-")).map(|(_, allowed)| *allowed)
+}
+
+/// A crate may name itself as a dev-dependency, to enable a feature for its tests.
+fn may_depend_on(name: &str, other: &str) -> bool {
+    name.trim_start_matches("wukong-") == other.trim_start_matches("wukong-")
+        || allowed_dependencies(name).is_some_and(|allowed| allowed.iter().any(|next| may_depend_on(next, other)))
+}
+
 pub fn wrong_way(metadata: &Value) -> Vec<String> {
     let mut found = Vec::new();
     for package in ours(metadata) {
         let name = text(package, "name");
-        let Some((_, allowed)) = MAY_KNOW.iter().find(|(n, _)| *n == name) else {
+        if allowed_dependencies(name).is_none() {
             found.push(format!(
                 "{}: {name} is a crate without a place in the order; give it one in tests/tidy/graph.rs",
                 manifest(metadata, package)
             ));
             continue;
-        };
+        }
         for dependency in list(package, "dependencies").iter().filter(|d| d["path"].is_string()) {
             let other = text(dependency, "name");
             let madsim_only = text(dependency, "target").contains("madsim") && UNDER_MADSIM.contains(&(name, other));
-            if !allowed.contains(&other) && !madsim_only {
+            if !may_depend_on(name, other) && !madsim_only {
                 found.push(format!("{}: {name} -> {other}", manifest(metadata, package)));
             }
         }
@@ -108,11 +133,13 @@ pub fn beyond_the_list(metadata: &Value) -> Vec<String> {
             continue;
         };
         let file = manifest(metadata, package);
-        for dependency in list(package, "dependencies").iter().filter(|d| text(d, "kind") != "dev") {
+        for dependency in
+            list(package, "dependencies").iter().filter(|d| text(d, "kind") != "dev" && d["path"].is_null())
+        {
             let other = text(dependency, "name");
             if !allowed.contains(&other) {
                 found.push(format!("{file}: {name} -> {other}: not on the list"));
-            } else if dependency["uses_default_features"] == Value::Bool(true) && !dependency["path"].is_string() {
+            } else if dependency["uses_default_features"] == Value::Bool(true) {
                 found.push(format!("{file}: {name} -> {other}: default features are on"));
             }
         }
@@ -211,7 +238,7 @@ mod bites {
 
     #[test]
     fn the_simulator_sees_the_runtime_under_madsim_only() {
-        let mut dependency = of_ours("wukong-runtime");
+        let mut dependency = of_ours("wukong-net");
         assert_eq!(wrong_way(&workspace(&[("wukong-sim", json!([dependency]))])).len(), 1);
         dependency["target"] = json!("cfg(madsim)");
         assert!(wrong_way(&workspace(&[("wukong-sim", json!([dependency]))])).is_empty());
@@ -229,7 +256,9 @@ mod bites {
             dependency("cc", json!("build"), false),
             dependency("proptest", json!("dev"), true),
         ]);
-        let found = beyond_the_list(&workspace(&[("wukong-proto", json!([])), ("wukong-core", core)]));
+        let packages =
+            LISTS.iter().map(|(name, _)| (*name, if *name == "wukong-core" { core.clone() } else { json!([]) }));
+        let found = beyond_the_list(&workspace(&packages.collect::<Vec<_>>()));
         assert_eq!(found.len(), 3, "{found:?}");
         assert!(found[0].contains("slab: default features"), "{found:?}");
         assert!(found[1].contains("tokio: not on the list") && found[2].contains("cc: not on the list"), "{found:?}");

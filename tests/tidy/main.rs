@@ -163,9 +163,7 @@ fn shell_scripts_parse() {
 fn dependencies_run_one_way() {
     assert_clean(
         "A crate of ours depends on one that it must not know.",
-        "proto <- {core, client} <- runtime <- benches; sim -> core, client, and -> runtime only under cfg(madsim); \
-         tests -> client; fuzz -> core, proto. \
-         Move the code to the crate where both can reach it.",
+        "move the code to a crate that both may use. tests/tidy/graph.rs lists the allowed dependencies.",
         &graph::wrong_way(tree::metadata())
             .into_iter()
             .chain(tree::outside_manifests().iter().flat_map(graph::wrong_way))
