@@ -1,38 +1,30 @@
 #!/usr/bin/env bash
-# Installs the published client SDKs that tests/sdk.rs drives, in the versions that tests/sdk pins, and the packages of web/.
+# Installs the pinned third-party packages that the external tests and the web pages need.
 #
-#     scripts/clients.sh                  install what is missing; says what it does
-#     scripts/clients.sh --web            only what builds and tests the pages
-#     scripts/clients.sh --print-python   print the Python that has the Python SDK, or will have it; does nothing
-#     scripts/clients.sh --print-go       print where the driver of the Go SDK is, unless it was skipped; does nothing
+#     scripts/clients.sh PART...         install these parts, unless they are up to date
+#     scripts/clients.sh --locate PART   print where the part is installed; fails if it is missing or out of date
 #
-# Those for JavaScript lie in tests/sdk/node_modules, the one for Python in a virtual environment in WUKONG_CACHE. A mark
-# beside each says what was installed, so a changed pin installs anew. Safe to interrupt, and to start twice.
-# The Go SDK is skipped where Go is missing or its modules cannot be downloaded.
+#     part     contents                                       needs         location
+#     web      build and test tools of the pages in web/      Node.js 18    web/node_modules
+#     js       the JavaScript SDKs                            Node.js 18    tests/external/sdk/node_modules
+#     python   a virtual environment with the Python SDK      Python 3.11   the cache
+#     go       the test driver, built with the Go SDK         Go 1.20       the cache
+#
+# The cache is $WUKONG_CACHE, by default ~/.cache/wukongim. A changed pin causes a new installation. A part that cannot
+# be installed is an error. The script is safe to interrupt and to run concurrently.
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-sdk="$root/tests/sdk"
+sdk="$root/tests/external/sdk"
 cache="${WUKONG_CACHE:-${HOME:?set HOME or WUKONG_CACHE}/.cache/wukongim}"
 
 say() { printf 'clients: %s\n' "$*"; }
 die() { printf 'clients: error: %s\n' "$*" >&2; exit 2; }
 have() { command -v "$1" >/dev/null 2>&1; }
+usage() { die "$1. Usage: scripts/clients.sh PART... or --locate PART, where PART is web, js, python or go"; }
+checksum() { cat "$@" | cksum | cut -d' ' -f1; }
 
-# Another list of packages is another folder.
-environment="$cache/clients-python-$(cksum <"$sdk/requirements.txt" | cut -d' ' -f1)"
-if [ "${1:-}" = --print-python ]; then
-    echo "$environment/bin/python"
-    exit 0
-fi
-go_driver="$cache/clients-go-$(cat "$sdk"/go/{go.mod,go.sum,*.go} | cksum | cut -d' ' -f1)"
-if [ "${1:-}" = --print-go ]; then
-    echo "$go_driver"
-    exit 0
-fi
-[ $# -eq 0 ] || [ "$*" = --web ] || die "unknown argument '$1' (known: --web, --print-python, --print-go)"
-
-# The last lines of what a command printed, when it fails.
+# Runs a command, and prints the end of its output only if it fails.
 quietly() {
     local log
     log=$(mktemp)
@@ -45,53 +37,86 @@ quietly() {
     fi
 }
 
+# Prints the path of a part. Paths in the cache contain a checksum of the pins.
+location() {
+    case "$1" in
+        web) echo "$root/web/node_modules" ;;
+        js) echo "$sdk/node_modules" ;;
+        python) echo "$cache/clients-python-$(checksum "$sdk/requirements.txt")" ;;
+        go) echo "$cache/clients-go-$(checksum "$sdk"/go/{go.mod,go.sum,*.go})" ;;
+    esac
+}
+
+# is_installed PART PATH
+is_installed() {
+    case "$1" in
+        web | js) have node && cmp -s "$(dirname "$2")/package-lock.json" "$2/.installed" ;;
+        python) [ -e "$2/.installed" ] && "$2/bin/python" -c 'import wukong_easy_sdk' 2>/dev/null ;;
+        go) [ -x "$2" ] ;;
+    esac
+}
+
+install_npm() {
+    have node || die "node not found: install Node.js 18 or newer"
+    have npm || die "npm not found. It comes with Node.js; on Debian: apt-get install npm"
+    [ "$(node -p 'parseInt(process.versions.node)')" -ge 18 ] \
+        || die "node $(node --version) is too old: install Node.js 18 or newer"
+    local package
+    package=$(dirname "$1")
+    (cd "$package" && quietly npm ci --ignore-scripts --no-audit --no-fund --loglevel=error) \
+        || die "npm ci failed in $package (see above)"
+    cp "$package/package-lock.json" "$1/.installed"
+}
+
+install_python() {
+    have python3 || die "python3 not found: install Python 3.11 or newer"
+    python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
+        || die "$(python3 --version) is too old: install Python 3.11 or newer"
+    rm -rf "$1"
+    quietly python3 -m venv "$1" || die "python3 -m venv failed (see above). On Debian: apt-get install python3-venv"
+    quietly "$1/bin/python" -m pip install --disable-pip-version-check --only-binary :all: --require-hashes \
+        -r "$sdk/requirements.txt" || die "pip install failed (see above)"
+    touch "$1/.installed"
+}
+
+install_go() {
+    have go || die "go not found: install Go 1.20 or newer"
+    case "$(go version)" in *" go1.1"[0-9][.\ ]*) die "$(go version) is too old: install Go 1.20 or newer" ;; esac
+    (cd "$sdk/go" && quietly go build -buildvcs=false -o "$1.new" .) || die "go build failed in $sdk/go (see above)"
+    mv "$1.new" "$1"
+}
+
+locate=false
+if [ "${1:-}" = --locate ]; then
+    locate=true
+    shift
+    [ $# -eq 1 ] || usage "--locate takes one part"
+fi
+[ $# -gt 0 ] || usage "no part given"
+for part in "$@"; do
+    [ -n "$(location "$part")" ] || usage "unknown part '$part'"
+done
+
+if $locate; then
+    path=$(location "$1")
+    is_installed "$1" "$path" || die "part '$1' is not installed or is out of date: run \`scripts/clients.sh $1\`"
+    echo "$path"
+    exit 0
+fi
+
 mkdir -p "$cache"
+cache=$(cd "$cache" && pwd)
 exec 9>"$cache/clients.lock"
 flock 9
-
-# --- JavaScript -------------------------------------------------------------------------------------------------------
-have node || die "node not found. The end-to-end tests drive the published SDKs: install Node.js 18 or newer."
-have npm || die "npm not found. It comes with Node.js; on Debian: apt-get install npm"
-major=$(node --version | sed 's/^v\([0-9]*\).*/\1/')
-[ "$major" -ge 18 ] || die "node $(node --version) is too old for the SDKs: 18 or newer is needed."
-npm_ci() {
-    cmp -s "$root/$1/package-lock.json" "$root/$1/node_modules/.installed" && return
-    say "npm ci in $1 (once)"
-    (cd "$root/$1" && quietly npm ci --ignore-scripts --no-audit --no-fund --loglevel=error) || die "npm ci failed (above)"
-    cp "$root/$1/package-lock.json" "$root/$1/node_modules/.installed"
-}
-npm_ci web
-[ "$*" != --web ] || exit 0
-npm_ci tests/sdk
-
-# --- Python -----------------------------------------------------------------------------------------------------------
-have python3 || die "python3 not found. The end-to-end tests drive the published SDKs: install Python 3.11 or newer."
-python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
-    || die "$(python3 --version) is too old for the Python SDK: 3.11 or newer is needed."
-if [ ! -e "$environment/.installed" ] || ! "$environment/bin/python" -c 'import wukong_easy_sdk' 2>/dev/null; then
-    say "a virtual environment with the Python SDK in $environment (once)"
-    rm -rf "$environment"
-    quietly python3 -m venv "$environment" || die "python3 -m venv failed (above). On Debian: apt-get install python3-venv"
-    quietly "$environment/bin/python" -m pip install --disable-pip-version-check --only-binary :all: --require-hashes \
-        -r "$sdk/requirements.txt" || die "pip install failed (above)"
-    touch "$environment/.installed"
-fi
-
-say "node $(node --version), $(python3 --version): the published SDKs are there"
-
-# --- Go ---------------------------------------------------------------------------------------------------------------
-skip_go() { say "skipped: the Go SDK, because $*"; exit 0; }
-if [ ! -x "$go_driver" ]; then
-    have go || skip_go "go is not installed (1.20 or newer is needed)"
-    case "$(go version)" in *" go1.1"[0-9][.\ ]*) skip_go "$(go version) is too old (1.20 or newer is needed)" ;; esac
-    cd "$sdk/go"
-    quietly go mod edit -json || die "tests/sdk/go/go.mod is broken (above)"
-    if ! why=$(go mod download 2>&1); then
-        case "$why" in *"checksum mismatch"* | *go.sum* | *"go mod tidy"*) die "the pins in tests/sdk/go are wrong: $why" ;; esac
-        skip_go "its modules cannot be downloaded: $why"
+for part in "$@"; do
+    path=$(location "$part")
+    if ! is_installed "$part" "$path"; then
+        say "installing $part in $path"
+        case "$part" in
+            web | js) install_npm "$path" ;;
+            python) install_python "$path" ;;
+            go) install_go "$path" ;;
+        esac
     fi
-    say "go build in tests/sdk/go (once)"
-    quietly go build -buildvcs=false -o "$go_driver.new" . || die "the driver of the Go SDK does not compile (above)"
-    mv "$go_driver.new" "$go_driver"
-fi
-say "the Go SDK is there"
+    say "$part is installed"
+done

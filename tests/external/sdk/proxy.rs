@@ -6,7 +6,6 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use wukong_tests::support::wait_for;
 
 pub struct Proxy {
     address: String,
@@ -101,44 +100,6 @@ impl Shared {
                 }
                 _ => return,
             }
-        }
-    }
-}
-
-/// A proxy for the TCP port that passes on no RECV with the flag `dup`, and lets clients wait for a server that is down. Returns its URL.
-pub fn without_duplicates(server: String) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let url = format!("tcp://{}", listener.local_addr().expect("an address"));
-    std::thread::spawn(move || {
-        for client in listener.incoming().map_while(Result::ok) {
-            let server = wait_for("the server", Duration::from_secs(120), || TcpStream::connect(&server).ok());
-            let up = Arc::new((client, server));
-            let down = up.clone();
-            std::thread::spawn(move || (std::io::copy(&mut &up.0, &mut &up.1), up.1.shutdown(Shutdown::Both)));
-            std::thread::spawn(move || (pass_frames(&down.1, &down.0), down.0.shutdown(Shutdown::Both)));
-        }
-    });
-    url
-}
-
-fn pass_frames(mut server: &TcpStream, mut client: &TcpStream) -> std::io::Result<()> {
-    const PONG: u8 = 8;
-    /// The type and the highest flag.
-    const RECV_DUP: u8 = 0b0101_1000;
-    loop {
-        let (mut frame, mut length) = (vec![0], 0);
-        server.read_exact(&mut frame)?;
-        let mut more = frame[0] >> 4 != PONG;
-        while more {
-            let mut digit = [0];
-            server.read_exact(&mut digit)?;
-            length |= u64::from(digit[0] & 0x7f) << (7 * (frame.len() - 1));
-            more = digit[0] > 0x7f;
-            frame.extend(digit);
-        }
-        server.take(length).read_to_end(&mut frame)?;
-        if frame[0] & 0b1111_1000 != RECV_DUP {
-            client.write_all(&frame)?;
         }
     }
 }

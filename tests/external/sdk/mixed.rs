@@ -1,16 +1,17 @@
-//! The node of an SDK dies for good. The SDK asks for a route again, and goes on at another.
+//! Tests that use several SDKs at once.
 
 use super::client::Client;
+use super::helpers::{DEADLINE, assert_no_faults, hears, sleep, tokens};
 use super::person::{Person, Received};
-use super::{sleep, tokens};
+use super::proxy::Proxy;
 use serde_json::json;
 use std::collections::HashSet;
 use std::time::Duration;
-use wukong_tests::support::{Cluster, ledger, wait_for};
+use wukong_tests::support::{Cluster, Server, ledger, wait_for};
 
-const WAIT: Duration = Duration::from_secs(60);
-
+/// The node of an SDK dies for good. The SDK asks for a route again, and goes on at another.
 #[test]
+#[ignore = "needs Node.js and `scripts/clients.sh js`"]
 fn the_sdk_goes_on_at_another_node_when_its_own_dies() {
     let mut cluster = Cluster::start(&tokens());
     // So ann's route names the first node, and it leads the chat too. Bob is at the third.
@@ -18,7 +19,7 @@ fn the_sdk_goes_on_at_another_node_when_its_own_dies() {
     let [own, back_end, third] = &mut cluster.nodes[..] else { unreachable!("three nodes") };
     ["ann", "bob"].iter().for_each(|uid| back_end.api().set_token(uid, "t", 1));
     let route = || back_end.api().get("/route?uid=ann").json();
-    wait_for("the route", WAIT, || (route()["tcp_addr"] == own.tcp()).then_some(()));
+    wait_for("the route", DEADLINE, || (route()["tcp_addr"] == own.tcp()).then_some(()));
     let ann = Person::with(Client::JavaScript, "ann", "t", back_end, None);
     let bob = Person::with(Client::OldJavaScript, "bob", "t", back_end, Some(&format!("ws://{}", third.ws())));
     let talk = |when: &str| {
@@ -35,7 +36,7 @@ fn the_sdk_goes_on_at_another_node_when_its_own_dies() {
     talk("under way");
     own.kill9();
     talk("meanwhile");
-    ann.wait_connects(2, WAIT);
+    ann.wait_connects(2);
     both(Person::wait_settled);
     talk("afterwards");
     both(Person::wait_settled);
@@ -45,7 +46,7 @@ fn the_sdk_goes_on_at_another_node_when_its_own_dies() {
     verdict.assert_clean("after a failover");
     assert_eq!((verdict.acked, verdict.stored), (80, 80));
     for person in [&ann, &bob] {
-        wait_for("the last one", WAIT, || {
+        wait_for("the last one", DEADLINE, || {
             person.told().received.iter().any(|r| r.text == "afterwards 9").then_some(())
         });
         assert_eq!(person.told().faults, [""; 0]);
@@ -58,4 +59,33 @@ fn the_sdk_goes_on_at_another_node_when_its_own_dies() {
     let page = ann.ask(&json!({"order": "messages", "peer": "bob", "start": 1, "end": 0, "limit": 100, "mode": 1}));
     let synced: Vec<i64> = page["rows"].as_array().expect("rows").iter().map(|row| Received::parse(row).id).collect();
     assert_eq!(synced, stored.iter().map(|s| s.id).collect::<Vec<_>>());
+}
+
+/// Two minutes behind a proxy with a limit of one minute, at half the time: proxies with 30 s exist, so no pause between two
+/// words of the server may be longer. The SDKs and the server keep their own times. [`Client::Go`] cannot do this.
+///
+/// The minute cannot be shortened: the test also covers the heartbeats of the SDKs, and easyjssdk has constants for its
+/// ping interval (25 s) and its pong timeout (10 s).
+#[test]
+#[ignore = "needs Node.js, Python and `scripts/clients.sh js python`; takes over a minute"]
+fn who_is_silent_behind_a_proxy_stays_connected() {
+    let server = Server::service(tokens());
+    let proxy = Proxy::start(&server.ws(), Duration::from_secs(30));
+    let people = Client::OVER_WEBSOCKET.map(|client| {
+        let uid = format!("{client:?}");
+        server.api().set_token(&uid, "t", 1);
+        Person::with(client, &uid, "t", &server, Some(&proxy.url("ws")))
+    });
+    people.iter().for_each(Person::wait_connected);
+    sleep(60.0);
+    server.api().set_token("ann", "t", 1);
+    let ann = Person::with(Client::JavaScript, "ann", "t", &server, None);
+    ann.wait_connected();
+    for person in &people {
+        ann.send(person.uid(), "still there?");
+        hears(person, 1);
+        assert_eq!(person.told().statuses.len(), 1, "{} was connected all the time", person.uid());
+    }
+    assert_eq!(proxy.silent(), 0);
+    assert_no_faults(&people.each_ref());
 }

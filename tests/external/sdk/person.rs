@@ -1,6 +1,7 @@
 //! A user of a published SDK: a process around the driver of that client.
 
 use super::client::Client;
+use super::helpers::DEADLINE;
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::fs::{self, File};
@@ -10,9 +11,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use wukong_tests::support::{Account, Sent, Server, TempDir, Victim, wait_for};
-
-/// The SDK tries again 3 s after a loss; the rest is for a busy machine.
-pub const RECONNECT_MAX: Duration = Duration::from_secs(12);
 
 /// A message as the SDK hands it to the application.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -201,21 +199,21 @@ impl Person {
     /// Gives an order that is answered, and waits for the answer.
     pub fn ask(&self, order: &Value) -> Value {
         self.order(order);
-        wait_for("an answer of the SDK", Duration::from_secs(10), || {
+        wait_for("an answer of the SDK", DEADLINE, || {
             let mut told = self.told();
             assert!(told.faults.is_empty(), "{}: {:?}", self.uid, told.faults);
             told.answers.pop()
         })
     }
 
-    /// The first time Node has to start, which takes long on a busy machine.
+    /// Waits for the first connection.
     pub fn wait_connected(&self) {
-        self.wait_connects(1, Duration::from_secs(60));
+        self.wait_connects(1);
     }
 
     /// Waits until the SDK has connected that many times and is connected.
-    pub fn wait_connects(&self, times: usize, most: Duration) {
-        wait_for("the SDK to connect", most, || {
+    pub fn wait_connects(&self, times: usize) {
+        wait_for("the SDK to connect", DEADLINE, || {
             let told = self.told();
             (told.connected() && told.connects() >= times).then_some(())
         });
@@ -224,14 +222,14 @@ impl Person {
     /// Waits for the answers to what was sent until now, while more is sent.
     pub fn wait_caught_up(&self) {
         let count = self.told().account.sent.len();
-        wait_for("answers to the earlier messages", Duration::from_secs(30), || {
+        wait_for("answers to the earlier messages", DEADLINE, || {
             self.told().account.sent[..count].iter().all(|sent| sent.ack.is_some() || sent.refused).then_some(())
         });
     }
 
     /// Waits until every message has an answer.
     pub fn wait_settled(&self) {
-        wait_for("answers to all messages", Duration::from_secs(30), || {
+        wait_for("answers to all messages", DEADLINE, || {
             let account = &self.told().account;
             let all = account.sent.len() == self.ordered();
             (all && account.open() == 0).then_some(())

@@ -1,19 +1,11 @@
 //! Groups, commands, kicks and history, as an application of the SDK sees them.
 
-use super::person::{Person, RECONNECT_MAX, Received};
-use super::{sleep, tokens};
+use crate::sdk::helpers::{DEADLINE, assert_stays_disconnected, hears, ok, talk_through_a_crash, texts, tokens};
+use crate::sdk::person::{Person, Received};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
-use std::time::Duration;
+use serde_json::json;
 use wukong_tests::support::{Server, ledger, wait_for};
-
-pub const SOON: Duration = Duration::from_secs(10);
-
-pub fn ok(server: &Server, path: &str, body: &Value) {
-    let answer = server.api().post(path, body);
-    assert_eq!((answer.status, answer.json()), (200, json!({"status": 200})), "{path}");
-}
 
 /// People with tokens, connected.
 fn people<const N: usize>(server: &Server, uids: [&str; N]) -> [Person; N] {
@@ -25,31 +17,8 @@ fn people<const N: usize>(server: &Server, uids: [&str; N]) -> [Person; N] {
     all
 }
 
-/// Both say 60 things; half way through the server is killed, and started again. Returns when everything was answered.
-pub fn talk_through_a_crash(server: &mut Server, people: [&Person; 2], say: impl Fn(&Person, &str)) {
-    for n in 0..60 {
-        people.iter().for_each(|person| say(person, &n.to_string()));
-        sleep(0.02);
-        if n == 30 {
-            server.kill9();
-        }
-    }
-    server.launch();
-    for person in people {
-        person.wait_connects(2, RECONNECT_MAX);
-        person.wait_settled();
-    }
-}
-
-pub fn texts(person: &Person) -> Vec<String> {
-    person.told().received.iter().map(|r| r.text.clone()).collect()
-}
-
-pub fn hears(person: &Person, count: usize) {
-    wait_for("messages to arrive", SOON, || (person.told().received.len() >= count).then_some(()));
-}
-
 #[test]
+#[ignore = "needs Node.js and `scripts/clients.sh js`"]
 fn members_of_a_group_talk_and_others_are_refused() {
     let server = Server::service(tokens());
     ok(&server, "/channel", &json!({"channel_id": "g", "channel_type": 2, "subscribers": ["ann", "bob"]}));
@@ -82,6 +51,7 @@ fn members_of_a_group_talk_and_others_are_refused() {
 }
 
 #[test]
+#[ignore = "needs Node.js and `scripts/clients.sh js`"]
 fn a_group_goes_on_after_a_crash() {
     let mut server = Server::service_to_end(tokens());
     ok(&server, "/channel", &json!({"channel_id": "g", "channel_type": 2, "subscribers": ["ann", "bob"]}));
@@ -96,6 +66,7 @@ fn a_group_goes_on_after_a_crash() {
 }
 
 #[test]
+#[ignore = "needs Node.js and `scripts/clients.sh js`"]
 fn commands_reach_the_command_listener_and_wait_for_who_is_away() {
     let server = Server::service(tokens());
     ok(&server, "/channel", &json!({"channel_id": "g", "channel_type": 2, "subscribers": ["ann", "bob"]}));
@@ -105,7 +76,7 @@ fn commands_reach_the_command_listener_and_wait_for_who_is_away() {
         "header": {"sync_once": 1}, "from_uid": "bob", "channel_id": "g", "channel_type": 2, "payload": STANDARD.encode(content),
     });
     assert_eq!(server.api().post("/message/send", &body).json()["data"]["reason"], json!(1));
-    wait_for("the command", SOON, || (!ann.told().commands.is_empty()).then_some(()));
+    wait_for("the command", DEADLINE, || (!ann.told().commands.is_empty()).then_some(()));
     let told = ann.told().commands[0].clone();
     assert_eq!((&told["cmd"], &told["param"]["n"]), (&json!("typing"), &json!(7)), "{told}");
     assert_eq!((&told["channel"], &told["type"]), (&json!("g"), &json!(2)), "without the suffix");
@@ -115,15 +86,15 @@ fn commands_reach_the_command_listener_and_wait_for_who_is_away() {
 }
 
 #[test]
+#[ignore = "needs Node.js and `scripts/clients.sh js`"]
 fn a_master_token_kicks_and_the_sdk_does_not_come_back() {
     let server = Server::service(tokens());
     let [ann, bob] = people(&server, ["ann", "bob"]);
     let token = json!({"uid": "ann", "token": "new", "device_flag": 1, "device_level": 1});
     ok(&server, "/user/token", &token);
-    let kicked = wait_for("the kick", SOON, || ann.told().statuses.iter().find(|s| s.0 == 4).copied());
+    let kicked = wait_for("the kick", DEADLINE, || ann.told().statuses.iter().find(|s| s.0 == 4).copied());
     assert_eq!(kicked.1, 12);
-    sleep(4.0);
-    assert_eq!(ann.told().connects(), 1, "kicked is not lost");
+    assert_stays_disconnected(&ann);
     let again = Person::start("ann", "new", &server);
     again.wait_connected();
     bob.send("ann", "there again?");
@@ -132,6 +103,7 @@ fn a_master_token_kicks_and_the_sdk_does_not_come_back() {
 }
 
 #[test]
+#[ignore = "needs Node.js and `scripts/clients.sh js`"]
 fn history_is_paged_through_the_data_source() {
     let server = Server::service(tokens());
     ok(&server, "/channel", &json!({"channel_id": "g", "channel_type": 2, "subscribers": ["ann", "bob"]}));

@@ -36,6 +36,10 @@ type user struct {
 	unanswered *message
 }
 
+// The SDK drops a connection that was silent for one ping interval, and a PONG can arrive together with another frame.
+// This interval is longer than a test, so that a slow machine meets neither case.
+const pingInterval = 150 * time.Second
+
 var events = os.Stdout
 
 func tell(event string, members object) {
@@ -60,7 +64,8 @@ func (u *user) start(o order) {
 		o.Addr = fmt.Sprint("tcp://", route["tcp_addr"])
 	}
 	for {
-		client := wksdk.NewClient(o.Addr, wksdk.WithUID(o.UID), wksdk.WithToken(o.Token), wksdk.WithReconnect(false))
+		client := wksdk.NewClient(o.Addr, wksdk.WithUID(o.UID), wksdk.WithToken(o.Token), wksdk.WithReconnect(false),
+			wksdk.WithPingInterval(pingInterval))
 		closed := make(chan struct{}, 1)
 		client.OnConnect(func(status wksdk.ConnectStatus, _ wkproto.ReasonCode) {
 			if status == wksdk.CLOSED {
@@ -69,7 +74,7 @@ func (u *user) start(o order) {
 		})
 		client.OnMessage(onMessage)
 		var reason int
-		if err := client.Connect(); err == nil {
+		if err := connect(client, closed); err == nil {
 			tell("status", object{"status": 1, "reason": 1})
 			u.send(client, closed)
 			_ = client.Disconnect()
@@ -80,6 +85,18 @@ func (u *user) start(o order) {
 			return
 		}
 		time.Sleep(time.Second)
+	}
+}
+
+// connect logs in. The SDK's Connect never returns if the connection closes before the CONNACK.
+func connect(client *wksdk.Client, closed <-chan struct{}) error {
+	result := make(chan error, 1)
+	go func() { result <- client.Connect() }()
+	select {
+	case err := <-result:
+		return err
+	case <-closed:
+		return io.ErrUnexpectedEOF
 	}
 }
 

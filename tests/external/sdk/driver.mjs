@@ -1,4 +1,4 @@
-// One user of the full JavaScript SDK, version 1.3 or 1.0. tests/sdk/client.rs bundles it with either.
+// One user of the full JavaScript SDK, version 1.3 or 1.0. client.rs bundles it with either.
 //
 // The SDK is used as an application uses it: its public members and the provider callbacks, nothing patched.
 

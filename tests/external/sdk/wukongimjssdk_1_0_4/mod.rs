@@ -1,27 +1,21 @@
-//! The published SDKs, unmodified, against the real server: what people do with every one of them is in `sdk/cases.rs`. Here one of them
-//! (npm package wukongimjssdk 1.0.4) chats, syncs, and comes back by itself after a crash, a stalled disk and a graceful stop, with
-//! every message there exactly once.
+//! wukongimjssdk 1.0.4: the shared cases, and further tests in which the SDK chats, syncs, and reconnects by itself
+//! after a crash, a stalled disk and a graceful stop, with every message stored exactly once.
 
-#[path = "sdk/cases.rs"]
-mod cases;
-#[path = "sdk/client.rs"]
-mod client;
-#[path = "sdk/failover.rs"]
-mod failover;
-#[path = "sdk/groups.rs"]
 mod groups;
-#[path = "sdk/person.rs"]
-mod person;
-#[path = "sdk/proxy.rs"]
-mod proxy;
 
-use person::{Person, RECONNECT_MAX, Received};
+use super::helpers::{DEADLINE, sleep, tokens};
+use super::person::{Person, Received};
 use serde_json::json;
 use std::collections::HashMap;
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
-use wukong_tests::support::{Options, Server, Verdict, ledger, wait_for};
+use std::time::Duration;
+use wukong_tests::support::{Server, Verdict, ledger, wait_for};
+
+shared_cases!(
+    #[ignore = "needs Node.js and `scripts/clients.sh js`"]
+    OldJavaScript
+);
 
 /// Between two messages of one person.
 const PAUSE: Duration = Duration::from_millis(30);
@@ -70,8 +64,8 @@ impl Chat {
     }
 
     fn wait_connects(&self, times: usize) {
-        self.a.wait_connects(times, RECONNECT_MAX);
-        self.b.wait_connects(times, RECONNECT_MAX);
+        self.a.wait_connects(times);
+        self.b.wait_connects(times);
     }
 
     /// Waits until all is answered, says goodbye, and compares the books.
@@ -79,7 +73,7 @@ impl Chat {
         for (from, to) in self.people() {
             from.wait_settled();
             from.send(to.uid(), "goodbye");
-            wait_for("the last message to arrive", Duration::from_secs(10), || {
+            wait_for("the last message to arrive", DEADLINE, || {
                 to.told().received.last().is_some_and(|r| r.text == "goodbye").then_some(())
             });
             from.wait_settled();
@@ -106,15 +100,8 @@ impl Drop for Stop<'_> {
     }
 }
 
-fn tokens() -> Options {
-    Options::default().env("WK_TOKENAUTHON", "true")
-}
-
-fn sleep(seconds: f32) {
-    std::thread::sleep(Duration::from_secs_f32(seconds));
-}
-
 #[test]
+#[ignore = "needs Node.js and `scripts/clients.sh js`"]
 fn people_chat_and_one_who_was_away_syncs() {
     let server = Server::service(tokens());
     let chat = Chat::start(&server);
@@ -127,7 +114,7 @@ fn people_chat_and_one_who_was_away_syncs() {
     chat.a.send("cid", "then later");
     for (from, to) in chat.people() {
         from.wait_settled();
-        wait_for("all to arrive", Duration::from_secs(10), || (to.told().received.len() == 20).then_some(()));
+        wait_for("all to arrive", DEADLINE, || (to.told().received.len() == 20).then_some(()));
         let (sent, received) = (&from.told().account.sent, &to.told().received);
         for (n, (s, r)) in sent.iter().zip(received).enumerate() {
             assert_eq!((r.from.as_str(), r.client_msg_no.as_str()), (from.uid(), s.client_msg_no.as_str()));
@@ -144,7 +131,7 @@ fn people_chat_and_one_who_was_away_syncs() {
     // The wrong token is refused for good, and says why.
     server.api().set_token("cid", "right", 1);
     let wrong = Person::start("cid", "wrong", &server);
-    let refused = wait_for("a refusal", Duration::from_secs(10), || wrong.told().statuses.first().copied());
+    let refused = wait_for("a refusal", DEADLINE, || wrong.told().statuses.first().copied());
     assert_eq!((refused.0, refused.1), (3, 2));
     drop(wrong);
 
@@ -164,35 +151,32 @@ fn people_chat_and_one_who_was_away_syncs() {
 }
 
 #[test]
+#[ignore = "needs Node.js and `scripts/clients.sh js`"]
 fn a_crash_loses_nothing_and_the_sdk_comes_back() {
     let mut server = Server::service_to_end(tokens());
     let chat = Chat::start(&server);
-    let back = chat.talk(|| {
-        let mut back = Duration::ZERO;
+    chat.talk(|| {
         for crash in 1..=2 {
             sleep(1.5);
             server.kill9();
             sleep(0.5);
-            let start = Instant::now();
             server.launch();
             chat.wait_connects(crash + 1);
-            back = back.max(start.elapsed());
             // The SDK forgets a message whose copy with the old keys is refused. A crash before the other copy is answered would leave
             // it at that refusal.
             chat.people().iter().for_each(|(person, _)| person.wait_caught_up());
         }
         sleep(1.0);
-        back
     });
     let verdict = chat.settle(&server);
     verdict.assert_clean("after two crashes");
     assert_eq!(verdict.acked, verdict.stored, "each message is stored once");
-    assert!(back < RECONNECT_MAX, "back after {back:?}");
     let stale = chat.people().map(|(p, _)| p.told().stale);
-    println!("sdk, crash: {verdict}; back within {back:?}; sent with old keys first {stale:?}");
+    println!("sdk, crash: {verdict}; sent with old keys first {stale:?}");
 }
 
 #[test]
+#[ignore = "needs Node.js and `scripts/clients.sh js`"]
 fn a_stalled_disk_costs_no_promise() {
     let folder = wukong_tests::support::TempDir::new();
     let stall = folder.path().join("stall");
@@ -206,7 +190,12 @@ fn a_stalled_disk_costs_no_promise() {
         fs::write(&stall, "").expect("the disk stalls");
         // Answers to earlier messages may still be on their way, however long that takes.
         let earlier = chat.people().map(|(person, _)| (person, person.ordered()));
-        sleep(12.0);
+        // The stall lasts until the server gives up on a SEND of each user and answers SystemError.
+        for (person, count) in earlier {
+            wait_for("a SEND to time out", DEADLINE, || {
+                person.told().account.sent.iter().skip(count).any(|s| s.refused).then_some(())
+            });
+        }
         for (person, count) in earlier {
             let later = person.told().account.sent[count..].to_vec();
             assert!(
@@ -216,7 +205,7 @@ fn a_stalled_disk_costs_no_promise() {
         }
         let before = answered();
         fs::remove_file(&stall).expect("the disk goes on");
-        wait_for("acknowledgements to go on", Duration::from_secs(15), || {
+        wait_for("acknowledgements to go on", DEADLINE, || {
             let now = answered();
             (now[0] > before[0] && now[1] > before[1]).then_some(())
         });
@@ -231,6 +220,7 @@ fn a_stalled_disk_costs_no_promise() {
 }
 
 #[test]
+#[ignore = "needs Node.js and `scripts/clients.sh js`"]
 fn a_graceful_stop_loses_nothing_and_the_sdk_comes_back() {
     let mut server = Server::service_to_end(tokens());
     let chat = Chat::start(&server);

@@ -1,0 +1,62 @@
+//! The published SDKs, unmodified, against the real server.
+//!
+//! Each SDK has a module, so a name filter selects it: `sdk::wukongimjssdk_1_3_5::`. All of them run the cases of
+//! [`cases`]; the tests of [`mixed`] use several SDKs at once. Every test is ignored by default, because its SDK must
+//! be installed with `scripts/clients.sh`. A selected test fails if its SDK is missing.
+
+/// Declares one test for each shared case. The first argument is the `ignore` attribute, the second the SDK.
+macro_rules! shared_cases {
+    (#[$ignore:meta] $client:ident) => {
+        shared_cases!(#[$ignore] $client:
+            two_people_chat,
+            a_group_talks,
+            who_may_not_is_refused,
+            who_is_kicked_stays_away,
+            a_crash_loses_nothing,
+            what_is_sent_again_is_there_once
+        );
+    };
+    (#[$ignore:meta] $client:ident: $($case:ident),*) => {$(
+        #[test]
+        #[$ignore]
+        fn $case() {
+            crate::sdk::cases::$case(crate::sdk::client::Client::$client);
+        }
+    )*};
+}
+
+mod cases;
+mod client;
+mod helpers;
+mod mixed;
+mod person;
+mod proxy;
+mod wukongimjssdk_1_0_4;
+
+mod wukongimjssdk_1_3_5 {
+    shared_cases!(
+        #[ignore = "needs Node.js and `scripts/clients.sh js`"]
+        JavaScript
+    );
+}
+
+mod easyjssdk_2_0_5 {
+    shared_cases!(
+        #[ignore = "needs Node.js and `scripts/clients.sh js`"]
+        EasyJavaScript
+    );
+}
+
+mod wukong_easy_sdk_0_1_0 {
+    shared_cases!(
+        #[ignore = "needs Python and `scripts/clients.sh python`"]
+        EasyPython
+    );
+}
+
+mod go_sdk_1_0_0 {
+    shared_cases!(
+        #[ignore = "needs Go and `scripts/clients.sh go`"]
+        Go
+    );
+}
