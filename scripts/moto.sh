@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Installs moto, the stand-in for S3 of tests/backup.rs, into a virtual environment in WUKONG_CACHE, and prints the Python that has it.
+# Installs moto, the stand-in for S3 of tests/external/s3, into a virtual environment in WUKONG_CACHE, and prints the Python that has it.
 # Safe to interrupt, and to start twice.
 set -euo pipefail
 
-pins="$(dirname "${BASH_SOURCE[0]}")/../tests/backup/requirements.txt"
+pins="$(dirname "${BASH_SOURCE[0]}")/../tests/external/s3/requirements.txt"
 cache="${WUKONG_CACHE:-${HOME:?set HOME or WUKONG_CACHE}/.cache/wukongim}"
 environment="$cache/moto-$(cksum <"$pins" | cut -d' ' -f1)"
 die() { printf 'moto: error: %s\n' "$*" >&2; exit 2; }

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Prints the path of promtool, with which tests/monitor.rs loads the alert rules and the board's queries. If there is none on the PATH,
+# Prints the path of promtool, with which tests/external/prometheus loads the alert rules and the board's queries. If there is none on the PATH,
 # Debian's is unpacked into the cache. It is not installed, because in Debian 12 its package also starts a Prometheus.
 set -euo pipefail
 

@@ -1,33 +1,35 @@
-//! What the end-to-end tests share: where the tree is, which binary they drive, and how ([`support`]).
+//! The support library of the end-to-end tests: it locates the source tree and the server binary, and starts and drives
+//! servers ([`support`]).
+//!
+//! The tests themselves are in `e2e/` and `external/`. They are test targets of `wukong-runtime`, so that cargo builds
+//! the server for them. Helpers that both need belong here: this library is not recompiled when the server changes.
 
-#[cfg(feature = "server")]
 pub mod support;
 
 use std::path::{Path, PathBuf};
 
 /// The root of the source tree.
-#[must_use]
-pub fn workspace_root() -> PathBuf {
-    // Asked for now and not when compiling, so that a build serves any clone (.ci/run).
-    let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo names the package: run tests with `make test`");
-    Path::new(&package).parent().expect("tests/ lies in the root").to_path_buf()
-}
-
-/// The release build of the server. `make test` builds it and names it in `WUKONGIM_BIN`.
 ///
 /// # Panics
-/// When there is none: these tests are about the real binary, so there is nothing to fall back on.
+/// The test was not started by cargo.
+#[must_use]
+pub fn workspace_root() -> PathBuf {
+    // Read at run time, so that a cached build works in any clone.
+    let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("CARGO_MANIFEST_DIR is not set: use `cargo test`");
+    let root = Path::new(&package).ancestors().find(|dir| dir.join("rust-toolchain.toml").is_file());
+    root.expect("the package is inside the source tree").to_path_buf()
+}
+
+/// The server under test: the binary that cargo built for this test run, unless `WUKONGIM_BIN` names another one.
+///
+/// # Panics
+/// Neither variable is set, or the file does not exist.
 #[must_use]
 pub fn server_binary() -> PathBuf {
-    let path = std::env::var_os("WUKONGIM_BIN").map(PathBuf::from).unwrap_or_else(|| {
-        // We run from <target>/<profile>/deps/<test>.
-        let own = std::env::current_exe().expect("a test knows where it lies");
-        own.ancestors().nth(3).expect("below the target folder").join("release").join("wukongim")
-    });
-    assert!(
-        path.is_file(),
-        "no server at {}: run `make test`, or build it with `cargo build --release -p wukong-runtime` and set WUKONGIM_BIN",
-        path.display()
-    );
+    let path = std::env::var_os("WUKONGIM_BIN").or_else(|| std::env::var_os("CARGO_BIN_EXE_wukongim"));
+    let path = path.expect("no server binary: use `cargo test` (cargo 1.94 or newer), or set WUKONGIM_BIN");
+    // Tests run in the folder of their package, but a user gives a path relative to the root.
+    let path = workspace_root().join(path);
+    assert!(path.is_file(), "no server binary at {}: correct or unset WUKONGIM_BIN", path.display());
     path
 }

@@ -1,12 +1,11 @@
 //! The management API: whole answers for the tests of its envelopes, and whole channels for the books.
 
-use super::Victim;
+use super::{TIMEOUT, Victim};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
 use wukong_client::blocking;
 
 /// An answer as it came.
@@ -81,7 +80,7 @@ impl Api {
     pub fn exchange(&self, request: &str) -> Answer {
         self.victim.step();
         let mut stream = TcpStream::connect(&self.addr).expect("the API listens");
-        stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a time-out");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a time-out");
         stream.write_all(request.as_bytes()).expect("the request is taken");
         let mut bytes = Vec::new();
         stream.read_to_end(&mut bytes).expect("the answer ends");

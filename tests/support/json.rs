@@ -9,7 +9,7 @@ use wukong_client::{ConnectError, Flags, Login, Outgoing, ReasonCode, Recv, Text
 use wukong_proto::jsonrpc::{self, Reply, Said};
 use wukong_proto::{ConnAck, Connect, RecvAck, Send};
 
-const CONNECT_MAX: Duration = Duration::from_secs(10);
+const CONNECT_MAX: Duration = super::TIMEOUT;
 
 /// A JSON-RPC connection.
 pub struct JsonClient {

@@ -2,7 +2,7 @@
 
 use super::cluster::Operator;
 use super::ports::Port;
-use super::{Api, Cluster, Ports, TempDir, Victim};
+use super::{Api, Cluster, Ports, TIMEOUT, TempDir, Victim, process, until, wait_for};
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -10,8 +10,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-const START_MAX: Duration = Duration::from_secs(20);
-const STOP_MAX: Duration = Duration::from_secs(15);
 const LOG_TAIL: usize = 6_000;
 
 /// How to start a server, beyond what every test wants.
@@ -81,6 +79,7 @@ impl Server {
     /// One that does not run yet.
     #[must_use]
     pub fn new(options: Options) -> Server {
+        process::raise_open_file_limit();
         Server {
             dir: TempDir::new(),
             ports: Ports::claim(),
@@ -95,7 +94,7 @@ impl Server {
     /// Starts a server and waits until it says that it serves.
     ///
     /// # Panics
-    /// It does not within 20 s; what it printed is printed.
+    /// It does not within [`TIMEOUT`]; what it printed is printed.
     #[must_use]
     pub fn start(options: Options) -> Server {
         let mut server = Server::new(options);
@@ -141,7 +140,7 @@ impl Server {
     /// The same, telling why it does not come up.
     ///
     /// # Errors
-    /// It ended, or is not ready within 20 s.
+    /// It ended, or is not ready within [`TIMEOUT`].
     ///
     /// # Panics
     /// It still runs.
@@ -169,12 +168,12 @@ impl Server {
     /// Waits until it says that it serves.
     ///
     /// # Errors
-    /// It ended, or is not ready within 20 s.
+    /// It ended, or is not ready within [`TIMEOUT`].
     ///
     /// # Panics
     /// It was not started.
     pub fn until_ready(&mut self) -> Result<(), String> {
-        let deadline = Instant::now() + START_MAX;
+        let deadline = Instant::now() + TIMEOUT;
         while !self.ready_file().exists() {
             let child = self.child.as_mut().expect("just started");
             if let Ok(Some(status)) = child.try_wait() {
@@ -182,7 +181,7 @@ impl Server {
                 return Err(format!("the server ended before it was ready: {status}"));
             }
             if Instant::now() > deadline {
-                return Err(format!("the server is not ready after {START_MAX:?}"));
+                return Err(format!("the server is not ready after {TIMEOUT:?}"));
             }
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -235,7 +234,7 @@ impl Server {
     /// Asks it to stop and waits.
     ///
     /// # Panics
-    /// It does not stop within 15 s.
+    /// It does not stop within [`TIMEOUT`].
     pub fn sigterm(&mut self) -> ExitStatus {
         signal(self.pid, Signal::TERM);
         self.wait_exit()
@@ -244,10 +243,10 @@ impl Server {
     /// Waits until it ends of its own accord.
     ///
     /// # Panics
-    /// It does not end within 15 s.
+    /// It does not end within [`TIMEOUT`].
     pub fn wait_exit(&mut self) -> ExitStatus {
         let mut child = self.child.take().expect("the server runs");
-        let deadline = Instant::now() + STOP_MAX;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(status) = child.try_wait().expect("a child of ours") {
                 return status;
@@ -255,7 +254,7 @@ impl Server {
             if Instant::now() > deadline {
                 let _ = child.kill();
                 let _ = child.wait();
-                panic!("the server does not end within {STOP_MAX:?}\n{}", self.log_tail());
+                panic!("the server does not end within {TIMEOUT:?}\n{}", self.log_tail());
             }
             std::thread::sleep(Duration::from_millis(10));
         }
@@ -342,6 +341,63 @@ impl Server {
     #[must_use]
     pub fn ready_file(&self) -> PathBuf {
         self.dir.path().join("ready")
+    }
+
+    /// The content of the ready file: the addresses and the pid of the server.
+    ///
+    /// # Panics
+    /// The server is not ready.
+    #[must_use]
+    pub fn ready(&self) -> serde_json::Value {
+        serde_json::from_slice(&fs::read(self.ready_file()).expect("a ready file")).expect("JSON")
+    }
+
+    /// The page `/metrics`, with all shards in it. The server omits a shard that does not respond within a second.
+    #[must_use]
+    pub fn metrics(&self) -> String {
+        // The histograms are present only if every shard responded.
+        let is_complete = |page: &String| page.contains("\nwukongim_sendack_seconds_count ");
+        wait_for("the metrics of all shards", TIMEOUT, || Some(self.api().get("/metrics").body).filter(is_complete))
+    }
+
+    /// The metric `wukongim_NAME`, summed over all label sets unless `name` includes labels.
+    ///
+    /// # Panics
+    /// There is no such metric.
+    #[must_use]
+    pub fn metric(&self, name: &str) -> u64 {
+        let (page, name) = (self.metrics(), format!("wukongim_{name}"));
+        let samples = page.lines().filter_map(|line| line.strip_prefix(&name)).filter(|s| s.starts_with([' ', '{']));
+        let values = samples.filter_map(|sample| sample.rsplit(' ').next()?.parse::<f64>().ok());
+        values.reduce(|a, b| a + b).unwrap_or_else(|| panic!("no {name} in {page}")) as u64
+    }
+
+    /// The number of file descriptors that the server has open.
+    ///
+    /// # Panics
+    /// The server does not run.
+    #[must_use]
+    pub fn open_files(&self) -> usize {
+        fs::read_dir(format!("/proc/{}/fd", self.pid)).expect("the server runs").count()
+    }
+
+    /// Checks that the server closed no connection merely because its login was overdue. With this a test can tell a
+    /// prompt close from that timeout without measuring time. The server must run with `WK_LOG=debug`.
+    ///
+    /// # Panics
+    /// A login timed out, or the log does not show why connections were closed.
+    pub fn assert_no_login_timed_out(&self) {
+        let overdue = ["silent_closed_total", "websocket_handshakes_timed_out_total"].map(|name| self.metric(name));
+        assert_eq!(overdue, [0, 0], "connections closed before their first frame");
+        let log = self.log();
+        assert!(log.contains("Closed { conn: "), "the log names no reason for a close: set WK_LOG=debug");
+        let is_timeout = |line: &&str| line.contains("FirstFrameTimeout") || line.contains("AuthTimeout");
+        assert_eq!(log.lines().find(is_timeout), None);
+    }
+
+    /// Waits until the server has printed `text`.
+    pub fn wait_for_log(&self, text: &str) {
+        until(text, || self.log().contains(text));
     }
 
     fn log_file(&self) -> PathBuf {

@@ -1,0 +1,159 @@
+//! The async client against the real server, over both transports, while connections break.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+use wukong_client::{
+    Api, ApiError, Channel, ChannelFlags, Client, Draft, History, Inbox, Login, Message, Notice, SendOptions, Token,
+};
+use wukong_tests::support::{Options, Server, TIMEOUT};
+
+async fn login(addr: &str, uid: &str) -> (Client, Inbox) {
+    Client::connect(addr, Login::new(uid)).await.unwrap_or_else(|e| panic!("{uid}: {e}"))
+}
+
+async fn next(inbox: &mut Inbox) -> Message {
+    timeout(TIMEOUT, inbox.message()).await.expect("a message in time").expect("a client that lives")
+}
+
+/// Stands between a client and the server. When it is told to, it lets the next thing that the client says pass, and cuts
+/// the connection instead of handing on the answer.
+struct Scissors {
+    addr: String,
+    cuts: Arc<AtomicBool>,
+}
+
+impl Scissors {
+    async fn before(server: String) -> Scissors {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let addr = listener.local_addr().expect("an address").to_string();
+        let cuts = Arc::new(AtomicBool::new(false));
+        let told = cuts.clone();
+        tokio::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                let server = TcpStream::connect(&server).await.expect("the server listens");
+                tokio::spawn(pass(client, server, told.clone()));
+            }
+        });
+        Scissors { addr, cuts }
+    }
+}
+
+async fn pass(mut client: TcpStream, mut server: TcpStream, cuts: Arc<AtomicBool>) {
+    let (mut asked, mut answered) = ([0; 4096], [0; 4096]);
+    loop {
+        tokio::select! {
+            Ok(n @ 1..) = client.read(&mut asked) => server.write_all(&asked[..n]).await.expect("the server takes it"),
+            Ok(n @ 1..) = server.read(&mut answered) => {
+                if cuts.swap(false, Ordering::Relaxed) || client.write_all(&answered[..n]).await.is_err() {
+                    return;
+                }
+            }
+            else => return,
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_lost_answer_costs_nothing_and_doubles_nothing() {
+    let server = Server::start(Options::default());
+    for (addr, scheme, name) in [(server.tcp(), "tcp", "ann"), (server.ws(), "ws", "eve")] {
+        let scissors = Scissors::before(addr).await;
+        let (client, mut inbox) = login(&format!("{scheme}://{}", scissors.addr), name).await;
+        let (_bob, mut bobs) = login(&server.tcp(), "bob").await;
+        let bob = Channel::person("bob");
+        assert_eq!(client.say(&bob, "one").await.expect("stored").message_seq, 1);
+        scissors.cuts.store(true, Ordering::Relaxed);
+        assert_eq!(client.say(&bob, "two").await.expect("stored").message_seq, 2);
+        assert!(matches!(inbox.next().await, Some(Notice::Disconnected(_))));
+        assert!(matches!(inbox.next().await, Some(Notice::Connected)));
+        assert_eq!(client.say(&bob, "three").await.expect("stored").message_seq, 3);
+        for text in ["one", "two", "three"] {
+            let message = next(&mut bobs).await;
+            assert_eq!((message.text().as_deref(), message.from.as_str()), (Some(text), name));
+        }
+        let page = Api::new(&server.http()).history("bob", &Channel::person(name), History::Newest, 10).await;
+        assert_eq!(page.expect("a page").messages.len(), 3, "each is there once");
+    }
+}
+
+#[tokio::test]
+async fn what_is_said_while_the_server_is_away_arrives() {
+    let mut server = Server::start(Options::default());
+    let (ann, mut inbox) = login(&server.tcp(), "ann").await;
+    let bob = Channel::person("bob");
+    assert_eq!(ann.say(&bob, "before").await.expect("stored").message_seq, 1);
+    server.kill9();
+    assert!(matches!(inbox.next().await, Some(Notice::Disconnected(_))));
+    let waiting = tokio::spawn(async move { ann.say(&bob, "meanwhile").await });
+    let started = tokio::task::spawn_blocking(move || {
+        server.launch();
+        server
+    });
+    let _server = started.await.expect("it starts again");
+    let receipt = timeout(TIMEOUT, waiting).await.expect("in time").expect("no panic").expect("stored");
+    assert_eq!(receipt.message_seq, 2);
+}
+
+#[tokio::test]
+async fn a_back_end_runs_a_group() {
+    let server = Server::start(Options::default().arg("--token-auth"));
+    let (api, team) = (Api::new(&server.http()), Channel::group("team"));
+    assert!(Client::connect(&server.tcp(), Login::new("bob")).await.is_err());
+    let token = Token { uid: "bob".into(), token: "secret".into(), ..Token::default() };
+    api.set_token(&token).await.expect("stored");
+    let login = Login { token: "secret".into(), ..Login::new("bob") };
+    let (bob, mut inbox) = Client::connect(&server.tcp(), login).await.expect("the right token");
+    let online = api.online(&["ann", "bob"]).await.expect("an answer");
+    assert_eq!(online.iter().map(|d| d.uid.as_str()).collect::<Vec<_>>(), ["bob"]);
+
+    api.create_channel(&team, &["ann"]).await.expect("made");
+    assert!(bob.say(&team, "let me in").await.is_err());
+    api.add_members(&team, &["bob"]).await.expect("added");
+    let draft = Draft::text(&team, "welcome");
+    let receipt = api.send("ann", &draft).await.expect("stored");
+    assert_eq!(api.send("ann", &draft).await.expect("known"), receipt, "sent again it is the same message");
+    let message = next(&mut inbox).await;
+    assert_eq!((message.channel, message.from, message.message_seq), (team.clone(), "ann".to_owned(), 1));
+
+    let chats = api.conversations("bob", 5).await.expect("a list");
+    assert_eq!((chats.len(), &chats[0].channel, chats[0].unread, chats[0].recents.len()), (1, &team, 1, 1));
+    api.clear_unread("bob", &team).await.expect("read");
+    assert_eq!(api.conversations("bob", 5).await.expect("a list")[0].unread, 0);
+    bob.say(&team, "thanks").await.expect("a member may write");
+    for (which, texts, more) in [
+        (History::Newest, &["welcome", "thanks"][..], false),
+        (History::From(2), &["thanks"], false),
+        (History::UpTo(1), &["welcome"], false),
+    ] {
+        let page = api.history("bob", &team, which, 10).await.expect("a page");
+        let said: Vec<String> = page.messages.iter().filter_map(Message::text).collect();
+        assert_eq!(
+            (said.as_slice(), page.more),
+            (texts.iter().map(|t| (*t).to_owned()).collect::<Vec<_>>().as_slice(), more)
+        );
+    }
+
+    let for_cid = SendOptions { audience: &["cid"], ..SendOptions::default() };
+    api.send_with("ann", &Draft::text(&team, "aside"), for_cid).await.expect("stored");
+    assert_eq!(api.history("bob", &team, History::From(3), 10).await.expect("a page").messages, []);
+    let (cid, checked) = (Channel::person("cid"), SendOptions { check: true, ..SendOptions::default() });
+    api.set_flags(&cid, ChannelFlags { allow_list_only: true, ..ChannelFlags::default() }).await.expect("set");
+    for friends in [&["ann"][..], &[]] {
+        api.set_allow_list(&cid, friends).await.expect("set");
+        assert_eq!(api.send_with("ann", &Draft::text(&cid, "hi"), checked).await.is_err(), friends.is_empty());
+    }
+
+    api.deny(&team, &["bob"]).await.expect("denied");
+    assert!(bob.say(&team, "?").await.is_err());
+    api.allow(&team, &["bob"]).await.expect("allowed");
+    bob.say(&team, "!").await.expect("allowed again");
+    api.remove_members(&team, &["bob"]).await.expect("removed");
+    api.disband(&team).await.expect("disbanded");
+    assert!(matches!(api.send("ann", &Draft::text(&team, "late")).await, Err(ApiError::Refused(_))));
+    api.sign_out("bob", None).await.expect("signed out");
+    let ended = timeout(TIMEOUT, inbox.next()).await.expect("in time");
+    assert!(matches!(ended, Some(Notice::Ended(_))), "{ended:?}");
+}

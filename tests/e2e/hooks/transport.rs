@@ -1,0 +1,124 @@
+//! Addresses, secrets, connections and TLS (backend-integration 1.2, 1.8).
+
+use hmac::{Hmac, Mac};
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+use wukong_tests::support::hooks::receiver::{OK, Reply};
+use wukong_tests::support::hooks::*;
+use wukong_tests::support::tls;
+
+#[test]
+fn calls_over_http_are_signed_and_keep_what_the_url_says() {
+    let w =
+        World::new("--webhook-http-addr=http://im:pass%40word@ADDR/q?key=sesame&event=x --webhook-secret=hush-hush");
+    w.answer(|_| Reply::Error);
+    w.send(json!({}));
+    w.fails(NOTIFY, "status 500");
+    w.answer(|_| OK);
+    w.told(NOTIFY, 1);
+    w.send(json!({}));
+    w.told(NOTIFY, 2);
+    let calls = w.calls(NOTIFY);
+    for call in &calls {
+        let mac = Hmac::<sha2::Sha256>::new_from_slice(b"hush-hush").unwrap().chain_update(&call.text);
+        assert_eq!(call.header("x-signature-256"), format!("sha256={:x}", mac.finalize().into_bytes()));
+        assert_eq!(format!("{} {}", call.head.method, call.head.uri), "POST /q?key=sesame&event=msg.notify");
+        assert_eq!(call.header("authorization"), format!("Basic {}", base64("im:pass@word")));
+        assert_eq!((call.header("content-type"), call.header("auth_token")), ("application/json", ""));
+        assert_eq!(call.header("x-call-id").len(), 32);
+        assert_eq!(call.header("x-call-id") == calls[0].header("x-call-id"), call.text == calls[0].text);
+    }
+    let log = w.server.log();
+    assert!(log.contains("/q?*** is told of msg.notify, msg.offline, user.onlinestatus"), "{log}");
+    assert!(["sesame", "hush", "pass%40", "pass@", "without TLS"].iter().all(|word| !log.contains(word)), "{log}");
+}
+
+#[test]
+fn grpc_goes_before_http_and_carries_the_secret() {
+    let w = World::new(&format!("{HTTP} {GRPC} --webhook-secret=hush-hush"));
+    say(&mut w.connect("ann", 0), "bob", 1, wukong_client::Flags(0), "hi");
+    for event in [NOTIFY, OFFLINE, STATUS] {
+        w.told(event, 1);
+        for call in w.calls(event) {
+            assert_eq!((call.header("content-type"), call.header("auth_token")), ("application/grpc", "hush-hush"));
+            assert_eq!(call.header("x-call-id").len(), 32);
+        }
+    }
+}
+
+#[test]
+fn a_shard_has_four_calls_of_stored_messages_under_way() {
+    let w = World::new(&format!("{HTTP} --webhook-focus-events={NOTIFY} --shards=1"));
+    w.answer(|_| Reply::Silence);
+    let send_to = |n: usize| w.send(json!({"channel_id": format!("bob{n}")}));
+    for n in 1..=4 {
+        send_to(n);
+        w.feed(NOTIFY, |feed| feed["calls"] == n);
+    }
+    for n in 5..=7 {
+        send_to(n);
+        assert_eq!(w.feed(NOTIFY, |feed| feed["waiting"] == n)["calls"], 4);
+    }
+}
+
+#[test]
+fn webhooks_yield_the_processor_and_checks_do_not() {
+    let w = World::new(HTTP);
+    w.send(json!({}));
+    w.told(NOTIFY, 1);
+    let nice = |name: &str| -> i32 {
+        let tasks = std::fs::read_dir(format!("/proc/{}/task", w.server.pid())).unwrap();
+        let mut stats = tasks.filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("stat")).ok());
+        let stat = stats.find(|stat| stat.contains(&format!("({name})"))).expect(name);
+        stat.split(' ').nth(18).unwrap().parse().unwrap()
+    };
+    assert_eq!((nice("hooks"), nice("webhooks")), (nice("shard-0"), (nice("shard-0") + 10).min(19)));
+}
+
+/// Whether any socket that called this port has not been closed by the caller.
+fn is_connected_to(port: u16) -> bool {
+    const OPEN: [&str; 2] = ["01", "08"]; // ESTABLISHED, CLOSE_WAIT
+    let remote = format!(":{port:04X}");
+    std::fs::read_to_string("/proc/net/tcp").unwrap().lines().any(|row| {
+        let row: Vec<&str> = row.split_whitespace().collect();
+        row[2].ends_with(&remote) && OPEN.contains(&row[3])
+    })
+}
+
+#[test]
+fn connections_are_used_again_and_a_closed_one_costs_no_call() {
+    for way in [HTTP, GRPC] {
+        let mut w = World::new(&format!("{way} --webhook-focus-events={NOTIFY}"));
+        w.answer(|_| Reply::Yes("[\"read to its end\"]".into()));
+        for n in 1..=12 {
+            if n > 10 {
+                w.listen();
+                // The server gets time to see the close, but less than after which it drops an idle connection anyway.
+                let until = Instant::now() + Duration::from_millis(700);
+                while is_connected_to(w.port.number()) && Instant::now() < until {
+                    std::thread::sleep(Duration::from_millis(5));
+                }
+            }
+            w.send(json!({}));
+            assert_eq!(w.feed(NOTIFY, |feed| feed["accepted"] == n)["calls"], n, "{way}");
+        }
+        let connections: BTreeSet<usize> = w.calls(NOTIFY).iter().map(|call| call.connection).collect();
+        assert!(connections.len() < 10, "{way}: {connections:?}");
+    }
+}
+
+#[test]
+fn any_success_counts_whatever_its_body_is() {
+    let w = World::new(&format!("{HTTP} --webhook-focus-events={NOTIFY}"));
+    for (n, reply) in (1..).zip([Reply::Status(201), Reply::Status(204), Reply::Yes("x".repeat(3 << 20))]) {
+        w.answer(move |_| reply.clone());
+        w.send(json!({}));
+        assert_eq!(w.feed(NOTIFY, |feed| feed["accepted"] == n)["calls"], n);
+    }
+}
+
+#[test]
+fn over_tls_only_a_trusted_back_end_is_told() {
+    only_a_trusted_backend_is_called(tls::self_signed);
+}

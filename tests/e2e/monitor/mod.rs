@@ -1,0 +1,5 @@
+//! What operators see of real servers (docs/monitoring.md): figures, health, history, the trail and traces.
+
+mod figures;
+mod manual;
+mod trail;

@@ -1,0 +1,4 @@
+//! Safe by default: what strangers and neighbours must not achieve, tried on the real server with harmless input, from this machine only.
+
+mod pages;
+mod requests;

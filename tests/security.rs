@@ -1,6 +1,0 @@
-//! Safe by default: what strangers and neighbours must not achieve, tried on the real server with harmless input, from this machine only.
-
-#[path = "security/pages.rs"]
-mod pages;
-#[path = "security/requests.rs"]
-mod requests;

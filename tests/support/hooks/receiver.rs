@@ -1,0 +1,185 @@
+//! A back end that speaks HTTP and gRPC at one port, answers as a test says, and remembers its calls.
+
+use crate::support::ports::Listener;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, combinators::BoxBody};
+use hyper::body::Incoming;
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, Request, Response, Version};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
+use serde_json::Value;
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::sync::oneshot;
+use tokio_rustls::TlsAcceptor;
+
+#[derive(Clone, Debug)]
+pub enum Reply {
+    /// Success, with this data.
+    Yes(String),
+    /// Success after a while.
+    Slow(Duration),
+    /// 500; the error Unknown of gRPC.
+    Error,
+    /// 503; Unavailable.
+    Busy,
+    /// This status of HTTP, with a place to go to.
+    Status(u16),
+    /// The same with a body.
+    Body(u16, String),
+    /// Of gRPC: an `EventResp` without any field.
+    Empty,
+    Silence,
+    HangUp,
+}
+
+pub const OK: Reply = Reply::Yes(String::new());
+
+#[derive(Clone, Debug)]
+pub struct Call {
+    pub head: Parts,
+    /// Counts the connections of a receiver.
+    pub connection: usize,
+    pub event: String,
+    pub text: String,
+    pub body: Value,
+    pub accepted: bool,
+}
+
+impl Call {
+    pub fn header(&self, name: &str) -> &str {
+        self.head.headers.get(name).map_or("", |value| value.to_str().unwrap())
+    }
+
+    pub fn items(&self) -> Vec<Value> {
+        self.body.as_array().cloned().unwrap_or_else(|| vec![self.body.clone()])
+    }
+}
+
+pub struct Books {
+    pub calls: Vec<Call>,
+    pub rule: Box<dyn FnMut(&Call) -> Reply + Send>,
+}
+
+pub type Shared = Arc<Mutex<Books>>;
+
+pub fn books(rule: impl FnMut(&Call) -> Reply + Send + 'static) -> Shared {
+    Arc::new(Mutex::new(Books { calls: Vec::new(), rule: Box::new(rule) }))
+}
+
+/// Its port and all its connections close when it is dropped.
+pub struct Receiver {
+    serving: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+    _port: Listener,
+}
+
+impl Receiver {
+    pub fn start(port: u16, books: Shared, tls: Option<TlsAcceptor>) -> Self {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let port = Listener::bind(port).unwrap();
+        let handle = port.handle().unwrap();
+        handle.set_nonblocking(true).unwrap();
+        runtime.spawn(async { accept(TcpListener::from_std(handle).unwrap(), books, tls).await });
+        let (stop, stopped) = oneshot::channel();
+        let thread = std::thread::spawn(move || runtime.block_on(stopped).unwrap());
+        Self { serving: Some((stop, thread)), _port: port }
+    }
+}
+
+impl Drop for Receiver {
+    fn drop(&mut self) {
+        let (stop, thread) = self.serving.take().unwrap();
+        stop.send(()).unwrap();
+        thread.join().unwrap();
+    }
+}
+
+async fn accept(listener: TcpListener, books: Shared, tls: Option<TlsAcceptor>) {
+    for connection in 0.. {
+        let Ok((stream, _)) = listener.accept().await else { continue };
+        let (books, tls) = (books.clone(), tls.clone());
+        tokio::spawn(async move {
+            stream.set_nodelay(true)?;
+            let service = hyper::service::service_fn(move |request| serve(request, connection, books.clone()));
+            let server = auto::Builder::new(TokioExecutor::new());
+            match tls {
+                Some(tls) => server.serve_connection(TokioIo::new(tls.accept(stream).await?), service).await,
+                None => server.serve_connection(TokioIo::new(stream), service).await,
+            }
+        });
+    }
+}
+
+type Answer = Response<BoxBody<Bytes, Infallible>>;
+
+async fn serve(request: Request<Incoming>, connection: usize, books: Shared) -> Result<Answer, &'static str> {
+    let (head, body) = request.into_parts();
+    let bytes = body.collect().await.map_err(|_| "cut off")?.to_bytes();
+    let grpc = head.version == Version::HTTP_2;
+    let (event, text) = if grpc {
+        assert_eq!(head.uri.path(), "/wkhook.WebhookService/SendWebhook");
+        assert_eq!(bytes[..5], (bytes.len() as u64 - 5).to_be_bytes()[3..]);
+        let mut rest = &bytes[5..];
+        (field(1, &mut rest), field(2, &mut rest))
+    } else {
+        let event = head.uri.query().and_then(|q| q.split('&').find_map(|pair| pair.strip_prefix("event=")));
+        (event.unwrap_or_default().to_owned(), String::from_utf8(bytes.into()).unwrap())
+    };
+    let call =
+        Call { head, connection, event, body: serde_json::from_str(&text).unwrap_or_default(), text, accepted: false };
+    let reply = {
+        let mut books = books.lock().unwrap();
+        let reply = (books.rule)(&call);
+        books
+            .calls
+            .push(Call { accepted: matches!(reply, Reply::Yes(_) | Reply::Slow(_) | Reply::Status(..300)), ..call });
+        reply
+    };
+    match reply {
+        Reply::Slow(time) => tokio::time::sleep(time).await,
+        Reply::Silence => std::future::pending().await,
+        Reply::HangUp => return Err("hung up"),
+        _ => {}
+    }
+    Ok(if grpc { over_grpc(reply) } else { over_http(reply) })
+}
+
+/// Takes a field of text off the front of a protobuf message.
+fn field(number: u8, rest: &mut &[u8]) -> String {
+    assert_eq!(rest.split_off_first(), Some(&(number << 3 | 2)));
+    let digits = rest.split_off(..=rest.iter().position(|byte| *byte < 0x80).unwrap()).unwrap();
+    let length = digits.iter().rev().fold(0, |sum, byte| sum << 7 | usize::from(byte & 0x7f));
+    String::from_utf8(rest.split_off(..length).unwrap().to_vec()).unwrap()
+}
+
+fn over_http(reply: Reply) -> Answer {
+    let (status, text) = match reply {
+        Reply::Yes(text) => (200, text),
+        Reply::Error => (500, "out of order".to_owned()),
+        Reply::Busy => (503, String::new()),
+        Reply::Status(status) => (status, String::new()),
+        Reply::Body(status, text) => (status, text),
+        _ => (200, String::new()),
+    };
+    Response::builder().status(status).header("location", "/elsewhere").body(Full::from(text).boxed()).unwrap()
+}
+
+fn over_grpc(reply: Reply) -> Answer {
+    let head = || Response::builder().header("content-type", "application/grpc");
+    let error = |status: u16| head().header("grpc-status", status).header("grpc-message", "out%20of order");
+    let message = match reply {
+        Reply::Error => return error(2).body(BoxBody::default()).unwrap(),
+        Reply::Busy => return error(14).body(BoxBody::default()).unwrap(),
+        Reply::Yes(text) => [&[8, 1, 0x12, i8::try_from(text.len()).expect("short") as u8], text.as_bytes()].concat(),
+        Reply::Empty => Vec::new(),
+        _ => vec![8, 1],
+    };
+    let mut trailers = HeaderMap::new();
+    trailers.insert("grpc-status", 0.into());
+    let body = Full::from([&(message.len() as u64).to_be_bytes()[3..], &message].concat());
+    head().body(body.with_trailers(std::future::ready(Some(Ok(trailers)))).boxed()).unwrap()
+}
