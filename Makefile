@@ -104,7 +104,7 @@ deny: ## licenses, bans, sources and advisories of third-party crates
 test: setup ## the tests that need only the server: make test ARGS="-p wukong-core --lib channel::"
 	$(if $(ARGS),cargo test $(LOCKED) $(ARGS),$(CARGO_TEST))
 
-SMOKE_TESTS := sdk::js:: browser:: plugins:: strace::
+SMOKE_TESTS := sdk::wukongimjssdk_1_3_5:: browser:: plugins:: strace:: openssl:: terminal::
 
 smoke: ## a published SDK, a browser, our own plugins and strace against the server (needs Node and Python)
 	@scripts/setup.sh smoke
@@ -114,7 +114,7 @@ smoke: ## a published SDK, a browser, our own plugins and strace against the ser
 test-slow: setup ## the ignored tests outside tests/external
 	$(CARGO_TEST) --no-fail-fast --lib --test '[!e]*' --test e2e -- --ignored --skip chaos:: $(ARGS)
 
-test-external: ## all tests against other software (needs Node, Python and Go): make test-external ARGS=sdk::go::
+test-external: ## all tests against other software (needs Node, Python and Go): make test-external ARGS=sdk::go_sdk
 	@scripts/setup.sh external
 	@test -n "$${WUKONG_PLUGINS:-}" || echo "skipped: published_plugins::, because WUKONG_PLUGINS is not set (docs/plugins.md)"
 	$(CARGO_TEST) --test external -- --ignored $(if $(WUKONG_PLUGINS),,--skip published_plugins::) $(ARGS)

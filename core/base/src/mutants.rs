@@ -14,7 +14,7 @@
 //!
 //! A replica asks its `config`, a channel's controller itself. `make tidy` fails on any other form.
 //!
-//! A bug that is in none of the lists below is too rare for seeds, and has a test in `core/tests/cluster/`.
+//! A bug that is in none of the lists below is too rare for seeds, and has a test in `core/tests/core/cluster/`.
 
 /// A planted bug. The simulator names the invariant that must catch each (docs/simulation.md).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -123,7 +123,7 @@ pub enum Mutant {
     SnapshotOfToday,
     /// Of a slot's snapshot only the first chunk is kept.
     SnapshotCutShort,
-    /// A founder takes whoever shows up for pledged. There are no shards yet, so `core/tests/founding.rs` hunts it.
+    /// A founder takes whoever shows up for pledged. There are no shards yet, so `core/store/tests/store/founding.rs` hunts it.
     TwoFoundings,
     /// A later leader of the cluster's slot stores its settings as a new revision.
     RevisedByNextLeader,

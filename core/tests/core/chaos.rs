@@ -1,5 +1,5 @@
 //! Random SENDs, resends, crashes, and delays of disk, loads and mail; then the invariants of semantics 12.
-//! `REVIEW_SEEDS=500 REVIEW_FIRST=1 cargo test --profile sim -p wukong-core --test chaos` looks longer.
+//! `REVIEW_SEEDS=500 REVIEW_FIRST=1 cargo test -p wukong-core --test core chaos::` looks longer.
 
 #![allow(clippy::collapsible_match, clippy::disallowed_methods)]
 

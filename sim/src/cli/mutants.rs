@@ -10,7 +10,9 @@ pub fn mutants(only: Option<&str>, nodes: u8, budget: u64, events: u64) -> bool 
     let named = |m: &Mutant| only.is_none_or(|o| o == format!("{m:?}"));
     let wanted: Vec<Mutant> = all.iter().copied().filter(named).collect();
     if wanted.is_empty() {
-        return super::seeds::said("no such planted bug: see core/src/mutants.rs; those of clusters want --nodes 3");
+        return super::seeds::said(
+            "no such planted bug: see core/base/src/mutants.rs; those of clusters want --nodes 3",
+        );
     }
     let mut survived = 0;
     let hunt = |i| hunt_in_worlds(wanted[i as usize], nodes, budget, events);

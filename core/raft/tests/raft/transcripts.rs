@@ -1,4 +1,4 @@
-//! Scripts of replicated groups and what they print, reviewed as text (`core/tests/transcripts/`).
+//! Scripts of replicated groups and what they print, reviewed as text (`core/raft/tests/transcripts/`).
 //!
 //! A file is a row of blocks: commands, `----`, what they print, an empty line. `UPDATE=1` writes what is printed into the files;
 //! `TRANSCRIPT=s20` runs only those whose name contains it. What a scenario must show stands in `expect` commands, and invariants

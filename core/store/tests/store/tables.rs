@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use wukong_store::tables::registry::{TABLES, Table};
 
-const BEGIN: &str = "<!-- tables: UPDATE=1 cargo test -p wukong-core --test tables writes them -->\n";
+const BEGIN: &str = "<!-- tables: UPDATE=1 cargo test -p wukong-store --test store tables:: writes them -->\n";
 const END: &str = "<!-- end of tables -->\n";
 
 fn line(table: &Table) -> String {
@@ -27,7 +27,7 @@ fn the_page_about_storage_has_every_table() {
     }
     assert!(
         std::env::var_os("UPDATE").is_some(),
-        "docs/storage.md is behind: UPDATE=1 cargo test -p wukong-core --test tables"
+        "docs/storage.md is behind: UPDATE=1 cargo test -p wukong-store --test store tables::"
     );
     fs::write(path, format!("{before}{BEGIN}{wanted}{END}{after}")).unwrap();
 }

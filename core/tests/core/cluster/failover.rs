@@ -160,7 +160,7 @@ fn planted_bugs_of_failover_elect_too_much() {
     assert!(entries_before_an_ack(Some(Mutant::HerdFirst)) >= 120);
 }
 
-/// `FAILOVER_CONNECTIONS=20000 cargo test --release --test cluster a_full_node -- --nocapture` prints the figures of a large node.
+/// `FAILOVER_CONNECTIONS=20000 cargo test --release -p wukong-core --test core a_full_node -- --nocapture` prints the figures of a large node.
 #[test]
 #[allow(clippy::disallowed_methods, clippy::disallowed_macros)]
 fn a_full_node_dies() {

@@ -123,7 +123,7 @@ fn a_follower_that_takes_nothing_is_offered_little_at_a_time() {
     assert!(c.carried - before < 20_000, "{} bytes", c.carried - before);
 }
 
-/// `FAILOVER_CHANNELS=25000 cargo test --release --test cluster missed_many`: from 21,000 on, their calls once broke each new link.
+/// `FAILOVER_CHANNELS=25000 cargo test --release -p wukong-core --test core missed_many`: from 21,000 on, their calls once broke each new link.
 #[test]
 #[allow(clippy::disallowed_methods)]
 fn a_node_that_missed_many_channels_keeps_its_link_and_gets_them_all() {

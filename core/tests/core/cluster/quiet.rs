@@ -1,6 +1,6 @@
 //! Reading settled channels costs nothing but reads, and never tells less than was acknowledged (cluster-and-raft 4.19).
 //!
-//! `QUIET_CHANNELS=10000 cargo test -p wukong-core --test cluster settled_channels -- --nocapture` prints the figures for so many.
+//! `QUIET_CHANNELS=10000 cargo test -p wukong-core --test core settled_channels -- --nocapture` prints the figures for so many.
 
 use super::facts::{calls, count, leader, three, until};
 use super::{Cluster, TICK};

@@ -1,10 +1,10 @@
 //! Our replica beside an independent one, the `raft` crate, under the same scripts: who leads, every node's log, what it knows
 //! to be committed, and what became of each proposal are the same after each round.
 //!
-//!     cargo test -p wukong-core --test compare                                        a thousand accepted scripts
-//!     COMPARE_SCRIPTS=10000 cargo test -p wukong-core --test compare -- --nocapture
-//!     COMPARE_SEED=17 cargo test -p wukong-core --test compare -- --nocapture         one of them, in full
-//!     cargo test -p wukong-core --features mutants --test compare planted             the comparison itself
+//!     cargo test -p wukong-raft compare::                                        a thousand accepted scripts
+//!     COMPARE_SCRIPTS=10000 cargo test -p wukong-raft compare:: -- --nocapture
+//!     COMPARE_SEED=17 cargo test -p wukong-raft compare:: -- --nocapture         one of them, in full
+//!     cargo test -p wukong-raft compare::planted             the comparison itself
 //!
 //! Votes never race: at most one node campaigns in a round, and time passes only as the script says. What may still depend on
 //! when messages arrive is judged by raft-rs: a script is rejected when raft-rs contradicts itself, because it ends differently

@@ -4,7 +4,7 @@ use super::{Answer, Table, answer};
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 
-/// Every route with its members. `tests/description.rs` holds it against the server.
+/// Every route with its members. `tests/e2e/description.rs` holds it against the server.
 const DESCRIPTION: &str = include_str!("openapi.json");
 /// Shows the description, without anything from elsewhere.
 const PAGE: &str = include_str!("docs.html");

@@ -1,4 +1,4 @@
-//! The OpenAPI description names what is served, and nothing else. `tests/description.rs` tries each route.
+//! The OpenAPI description names what is served, and nothing else. `tests/e2e/description.rs` tries each route.
 
 use super::super::routes::table;
 use super::*;
