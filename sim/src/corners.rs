@@ -1,10 +1,10 @@
 //! Whether a run was where worlds are led (`scenario/corners.rs`), as far as its history shows.
 
-use crate::clock::SEC;
-use crate::history::{Event, History};
-use crate::scenario::fault::Kind;
 use crate::sometimes::Seen;
 use std::collections::{BTreeMap, BTreeSet};
+use wukong_check::clock::SEC;
+use wukong_check::history::{Event, History};
+use wukong_check::scenario::fault::Kind;
 use wukong_core::api::{ApiAnswer, ApiRequest};
 use wukong_core::limits::{APPEND_BYTES_MAX, OWED_ACKS_MAX, OWED_BYTES_MAX, STREAM_IDLE};
 

@@ -5,12 +5,12 @@ use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
+use wukong_check::scenario::line::Value;
+use wukong_check::scenario::plan;
 use wukong_sim::cli::doctor::{What, doctor, trace};
 use wukong_sim::cli::seeds::{Sweep, number};
 use wukong_sim::cli::sweep::{With, sweep};
 use wukong_sim::cli::{load, mutants, raft, replay, show, shrink, speed};
-use wukong_sim::scenario::line::Value;
-use wukong_sim::scenario::plan;
 use wukong_sim::world::Mode;
 
 #[global_allocator]

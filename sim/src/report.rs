@@ -1,12 +1,12 @@
 //! A failure on one screen, and the figures of a batch.
 
 use crate::run::Outcome;
-use crate::scenario::Scenario;
-use crate::scenario::line::{Span, Value};
 use crate::sometimes::{RARE, Seen, missing, wanting};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
+use wukong_check::scenario::Scenario;
+use wukong_check::scenario::line::{Span, Value};
 
 /// Seconds with milliseconds.
 #[must_use]
@@ -49,7 +49,7 @@ pub fn table(failed: &[(u64, Outcome)]) -> String {
     let mut all = BTreeMap::<_, BTreeSet<(u64, u64)>>::new();
     for (seed, outcome) in failed {
         for v in &outcome.violations {
-            all.entry((v.invariant, crate::oracle::finder(v).unwrap_or("(world)")))
+            all.entry((v.invariant, wukong_check::oracle::finder(v).unwrap_or("(world)")))
                 .or_default()
                 .insert((outcome.handled, *seed));
         }

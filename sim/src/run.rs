@@ -1,12 +1,12 @@
 //! One run: a scenario in, an outcome out.
 
-use crate::external::External;
-use crate::history::{Event, Violation};
 use crate::machine::Machine;
-use crate::oracle;
-use crate::scenario::Scenario;
 use crate::sometimes::Seen;
 use crate::world::{Mode, World};
+use wukong_check::external::External;
+use wukong_check::history::{Event, Violation};
+use wukong_check::oracle;
+use wukong_check::scenario::Scenario;
 use wukong_core::api::{ApiAnswer, ApiRequest, CursorMove, ListChange};
 use wukong_core::store::lists::List;
 
@@ -71,7 +71,7 @@ pub fn finish<M: Machine>(world: &mut World<M>) -> Outcome {
                 }
             }
         }
-        crate::generations::split(&mut world.history, &mut logs, world.replicas.over());
+        wukong_check::generations::split(&mut world.history, &mut logs, world.replicas.over());
         world.history.heads = world.all_heads();
         world.note_silence();
         let (found, counts) = oracle::judge(&world.history, &logs);
@@ -100,7 +100,7 @@ pub fn finish<M: Machine>(world: &mut World<M>) -> Outcome {
 }
 
 /// States that show in the history only.
-fn count_history(seen: &mut Seen, h: &crate::history::History) {
+fn count_history(seen: &mut Seen, h: &wukong_check::history::History) {
     use std::collections::{BTreeMap, BTreeSet};
     let mut acked: BTreeMap<u32, u64> = BTreeMap::new();
     let mut stored: BTreeMap<u32, u64> = BTreeMap::new();
@@ -189,7 +189,7 @@ fn count_history(seen: &mut Seen, h: &crate::history::History) {
 }
 
 /// What became of whom, as far as the model knows.
-fn count_judgements(seen: &mut Seen, h: &crate::history::History) {
+fn count_judgements(seen: &mut Seen, h: &wukong_check::history::History) {
     use wukong_core::ids::channel::SYSTEM_UID;
     let mut sent: std::collections::BTreeMap<u32, u64> = std::collections::BTreeMap::new();
     for (at, event) in &h.events {

@@ -1,8 +1,8 @@
 //! States that a batch of runs must reach. A state never reached is a hole in the workload, not good luck.
 
-use crate::scenario::Sort;
-use crate::scenario::line::Value as _;
 use std::collections::{BTreeMap, BTreeSet};
+use wukong_check::scenario::Sort;
+use wukong_check::scenario::line::Value as _;
 use wukong_core::counters::Counters;
 use wukong_core::error::CloseReason;
 

@@ -2,11 +2,11 @@
 #![cfg(madsim)]
 
 use std::time::Duration;
+use wukong_check::scenario::plan::{generate_on, scripted};
 use wukong_sim::cli::scenarios_in;
 use wukong_sim::runtime::compare::compare;
 use wukong_sim::runtime::plan::{Bug, Drives, Fault, Keep, Kind, Plan};
 use wukong_sim::runtime::runs::{play, run, sweep};
-use wukong_sim::scenario::plan::{generate_on, scripted};
 
 #[test]
 fn a_handful_of_seeds_hold_and_repeat() {

@@ -3,10 +3,10 @@
 use super::load;
 use super::seeds::printed;
 use crate::run::{Outcome, run};
-use crate::scenario::{Scenario, plan};
 use crate::world::Mode;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use wukong_check::scenario::{Scenario, plan};
 use wukong_core::Shard;
 
 /// Inputs between two checkpoints.

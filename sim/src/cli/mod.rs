@@ -13,9 +13,9 @@ pub mod sweep;
 
 use crate::report;
 use crate::run::{Outcome, run_caught};
-use crate::scenario::Scenario;
 use crate::world::Mode;
 use std::path::{Path, PathBuf};
+use wukong_check::scenario::Scenario;
 use wukong_core::Shard;
 
 /// Where failing scenarios are kept.

@@ -27,8 +27,8 @@ pub fn mutants(only: Option<&str>, nodes: u8, budget: u64, events: u64) -> bool 
 fn hunt_in_worlds(mutant: wukong_core::mutants::Mutant, nodes: u8, budget: u64, events: u64) -> (bool, String) {
     use super::load;
     use crate::run::run_caught;
-    use crate::scenario::{Scenario, plan};
     use crate::world::Mode;
+    use wukong_check::scenario::{Scenario, plan};
     use wukong_core::Shard;
 
     const SEEDS_OF_A_SCENARIO: u64 = 20;
@@ -84,7 +84,7 @@ pub(super) fn hunt<P>(
     name: &str,
     plans: impl Iterator<Item = (P, bool)>,
     seed: impl Fn(&P) -> u64,
-    run: impl Fn(&P) -> Option<crate::history::Violation>,
+    run: impl Fn(&P) -> Option<wukong_check::history::Violation>,
 ) -> Hunt {
     let began = std::time::Instant::now();
     let mut runs = 0;

@@ -1,7 +1,6 @@
 //! What all commands over many seeds share: options, threads, a ledger of what was swept, kept plans, and runs in another process.
 
 use super::kept;
-use crate::history::Violation;
 use crate::raft::cover::Cover;
 use clap::Args;
 use std::ops::Range;
@@ -10,6 +9,7 @@ use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
+use wukong_check::history::Violation;
 
 /// How a sweep goes over its seeds.
 #[derive(Args, Clone, Copy, Debug)]
@@ -128,7 +128,7 @@ impl Plans {
 /// # Errors
 /// It is none.
 pub fn number(word: &str) -> Result<u64, String> {
-    crate::scenario::line::Value::parse(word)
+    wukong_check::scenario::line::Value::parse(word)
 }
 
 /// Runs each seed once, on so many threads. `add` is given what came of it, in any order; when it says false, no other seed is begun.

@@ -1,9 +1,9 @@
 //! Makes a failing scenario smaller while the same invariant breaks.
 
 use crate::run::run_caught;
-use crate::scenario::{Population, Scenario};
 use crate::world::Mode;
 use std::time::{Duration, Instant};
+use wukong_check::scenario::{Population, Scenario};
 use wukong_core::Shard;
 
 /// What is left of a list when runs of it are left out, long ones first, as long as `still` holds of the rest.
@@ -73,10 +73,10 @@ impl Shrink {
             |s| s.time.inputs = 1,
             |s| s.time.turn = (0, 0),
             |s| s.node.tokens = false,
-            |s| s.run.quiet = crate::scenario::Quiet::Short,
-            |s| s.node.overlay = crate::scenario::Size::Large,
-            |s| s.node.dedup = crate::scenario::Size::Large,
-            |s| s.node.chats = crate::scenario::Size::Large,
+            |s| s.run.quiet = wukong_check::scenario::Quiet::Short,
+            |s| s.node.overlay = wukong_check::scenario::Size::Large,
+            |s| s.node.dedup = wukong_check::scenario::Size::Large,
+            |s| s.node.chats = wukong_check::scenario::Size::Large,
             |s| s.populations.iter_mut().for_each(|p| p.users = (p.users / 2).max(2)),
             |s| s.populations.iter_mut().for_each(|p| p.devices = (p.devices / 2).max(1)),
         ];

@@ -2,9 +2,9 @@
 
 use crate::heap::Heap;
 use crate::run::run;
-use crate::scenario::plan;
 use crate::world::Mode;
 use std::time::Instant;
+use wukong_check::scenario::plan;
 use wukong_core::Shard;
 
 /// Prints three speeds: the heap alone, machines without oracles, everything.

@@ -3,12 +3,12 @@
 use super::kept;
 use super::seeds::{Sweep, each};
 use crate::report;
-use crate::retention;
 use crate::run::{Outcome, run_caught};
-use crate::scenario::{Scenario, plan};
 use crate::sometimes::{Seen, missing, wanting};
 use crate::world::Mode;
+use crate::world::retention;
 use std::time::Instant;
+use wukong_check::scenario::{Scenario, plan};
 use wukong_core::Shard;
 
 #[derive(Default)]

@@ -5,10 +5,10 @@ use super::plan::Plan;
 use super::record::{Deed, Fact, FactId, Recorder, Why};
 use super::text::{kind_text, touches};
 use super::{GroupNo, MS, NodeNo, SLOT};
-use crate::history::Violation;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::fmt::Write;
+use wukong_check::history::Violation;
 
 /// Which moment is to be explained.
 #[derive(Clone, Copy, Debug)]

@@ -3,8 +3,8 @@
 use super::MS;
 use super::cluster::{Cluster, Mode};
 use super::plan::Plan;
-use crate::history::Violation;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use wukong_check::history::Violation;
 
 /// A future that failed.
 #[derive(Clone, Debug)]

@@ -5,7 +5,7 @@ use super::ghost::Operation;
 use super::record::Deed;
 use super::slot::Payload;
 use super::{GroupNo, MS, NodeNo, SLOT, node_of};
-use crate::rng::Rng;
+use wukong_check::rng::Rng;
 use wukong_core::raft::group::{Input, Outcome};
 use wukong_core::tables::assignment::AssignCommand;
 

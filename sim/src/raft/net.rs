@@ -1,7 +1,7 @@
 //! Links: FIFO streams from node to node that are cut, stall, reset and heal; and, where a run asks for it, datagrams that are
 //! lost, doubled and overtaken, which the protocol must bear too.
 
-use crate::rng::Rng;
+use wukong_check::rng::Rng;
 
 /// One direction between two nodes.
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,7 +1,7 @@
 //! The plan of a run: the cluster, its load, and faults as episodes. It is data, so that it can be kept, edited and shrunk.
 
 use super::NodeNo;
-use crate::rng::Rng;
+use wukong_check::rng::Rng;
 
 /// A fault, or something an operator does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,8 +4,8 @@ use super::MS;
 use super::cluster::{Cluster, Mode};
 use super::cover::Cover;
 use super::plan::Plan;
-use crate::history::Violation;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use wukong_check::history::Violation;
 use wukong_core::raft::group::Output;
 use wukong_core::raft::message::{Item, Message};
 

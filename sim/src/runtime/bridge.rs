@@ -7,10 +7,7 @@
 
 use super::store::{Medium, lock};
 use super::world::{self, Outcome};
-use crate::history::LinkIx;
-use crate::rng::Rng;
 use crate::run::finish;
-use crate::scenario::Scenario;
 use crate::world::shell::{Order, Shell, Standing};
 use crate::world::{Mode, Phase};
 use bytes::Bytes;
@@ -25,6 +22,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
+use wukong_check::history::LinkIx;
+use wukong_check::rng::Rng;
+use wukong_check::scenario::Scenario;
 use wukong_core::Completion;
 use wukong_core::error::StoreFault;
 use wukong_core::ids::Incarnation;

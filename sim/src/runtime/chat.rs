@@ -6,7 +6,6 @@
 use super::plan::Plan;
 use super::store::lock;
 use super::world::World;
-use crate::rng::Rng;
 use bytes::{Bytes, BytesMut};
 use madsim::runtime::Handle;
 use std::net::Ipv4Addr;
@@ -17,6 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use wukong_check::rng::Rng;
 use wukong_client::crypto::KeyPair;
 use wukong_client::session::{Event, Login, Outgoing, Session};
 use wukong_proto::{Flags, ReasonCode, Recv, SendAck, Text};

@@ -5,13 +5,13 @@ use super::plan::Plan;
 use super::runs::run;
 use crate::cli::load;
 use crate::cli::seeds::{each, said};
-use crate::external::External;
 use crate::run::run_caught;
-use crate::scenario::Scenario;
-use crate::scenario::plan::scripted;
 use crate::world::Mode;
 use clap::Args;
 use std::path::PathBuf;
+use wukong_check::external::External;
+use wukong_check::scenario::Scenario;
+use wukong_check::scenario::plan::scripted;
 use wukong_core::Shard;
 
 const NAMES: [&str; 2] = ["sim", "sim-runtime"];

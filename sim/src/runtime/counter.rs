@@ -5,11 +5,11 @@
 
 use super::store::lock;
 use super::tape::{Place, Tape};
-use crate::rng::Rng;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use wukong_check::rng::Rng;
 use wukong_core::ids::{ConnId, Incarnation, LinkClass, NodeId, PeerProcess, StoreId};
 use wukong_core::time::{Instant, Now};
 use wukong_core::{Input, Output};

@@ -1,9 +1,9 @@
 //! What a run is made of, drawn from its seed.
 
-use crate::clock::US;
-use crate::rng::Rng;
-use crate::scenario::{Scenario, Size};
 use std::time::Duration;
+use wukong_check::clock::US;
+use wukong_check::rng::Rng;
+use wukong_check::scenario::{Scenario, Size};
 
 /// What the nodes run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,6 @@ use super::plan::Plan;
 use super::world::{Outcome, drive};
 use crate::cli::load;
 use crate::cli::seeds::{each, keep, said};
-use crate::scenario::plan::generate_on;
 use clap::{Args, Parser, Subcommand};
 use madsim::Config;
 use madsim::runtime::Runtime;
@@ -13,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
+use wukong_check::scenario::plan::generate_on;
 
 /// A sign of life after so many seeds.
 const SAID_EVERY: u64 = 200;

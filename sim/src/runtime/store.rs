@@ -5,13 +5,13 @@
 
 use super::plan::Bug;
 use crate::disk::Disk;
-use crate::rng::Rng;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::sleep;
+use wukong_check::rng::Rng;
 use wukong_core::error::StoreFault;
 use wukong_core::ids::{OpId, ShardId};
 use wukong_core::store::{Load, WriteBatch, answer};

@@ -2,12 +2,12 @@
 
 use super::bridge::Bridge;
 use super::plan::Bug;
-use crate::history::LinkIx;
 use crate::world::process::conn_of;
 use bytes::BytesMut;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use wukong_check::history::LinkIx;
 use wukong_core::ids::{ConnId, ShardId};
 use wukong_core::time::{Instant, Now, WallTime};
 use wukong_core::{Input, Output, Shard};

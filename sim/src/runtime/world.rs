@@ -8,7 +8,6 @@ use super::plan::{Drives, Keep, Kind, Plan};
 use super::store::lock;
 use super::tape::Tape;
 use super::{chat, check};
-use crate::external::External;
 use crate::sometimes::Seen;
 use madsim::net::NetSim;
 use madsim::runtime::Handle;
@@ -17,6 +16,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::time::{sleep, sleep_until, timeout};
+use wukong_check::external::External;
 use wukong_runtime::reactor::inbox::Control;
 
 /// A graceful stop may take this long.

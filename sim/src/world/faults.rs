@@ -3,11 +3,11 @@
 use super::process::Armed;
 use super::shell::Order;
 use super::{Event, Phase, World};
-use crate::clock::{MS, SEC};
 use crate::machine::Machine;
-use crate::scenario::fault::{Fields, Kind, Of, Where};
-use crate::scenario::line::Span;
-use crate::scenario::plan::HOUR_MS;
+use wukong_check::clock::{MS, SEC};
+use wukong_check::scenario::fault::{Fields, Kind, Of, Where};
+use wukong_check::scenario::line::Span;
+use wukong_check::scenario::plan::HOUR_MS;
 use wukong_core::Input;
 use wukong_core::api::ApiRequest;
 use wukong_core::ids::{ChannelKey, SlotId};

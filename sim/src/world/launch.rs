@@ -4,17 +4,17 @@ use super::process::Node;
 use super::shell::Shell;
 use super::wires::Wire;
 use super::{Event, Mode, Phase, Rngs, World};
-use crate::client::{Device, State};
-use crate::clock::{MS, SEC};
 use crate::hash::Trace;
 use crate::heap::Heap;
-use crate::history::{History, UserIx};
 use crate::machine::Machine;
-use crate::model::verdict::is_visitor;
-use crate::rng::Rng;
-use crate::scenario::fault::Kind;
-use crate::scenario::{Population, Scenario};
+use crate::world::client::{Device, State};
 use std::collections::BTreeMap;
+use wukong_check::clock::{MS, SEC};
+use wukong_check::history::model::verdict::is_visitor;
+use wukong_check::history::{History, UserIx};
+use wukong_check::rng::Rng;
+use wukong_check::scenario::fault::Kind;
+use wukong_check::scenario::{Population, Scenario};
 use wukong_client::crypto::KeyPair;
 use wukong_core::ids::SlotId;
 use wukong_core::ids::channel::MANAGER_UID;
@@ -67,9 +67,9 @@ impl<M: Machine> World<M> {
             due: Vec::new(),
             assembled: false,
             admins: Vec::new(),
-            operator: crate::hooks::Operator::default(),
-            archivist: crate::retention::Archivist::of(&sc),
-            history: History { hooks: crate::hooks::Hooked::of(&sc), ..History::default() },
+            operator: crate::world::hooks::Operator::default(),
+            archivist: crate::world::retention::Archivist::of(&sc),
+            history: History { hooks: wukong_check::history::hooks::Hooked::of(&sc), ..History::default() },
             seen: crate::sometimes::Seen::default(),
             phase: Phase::Active,
             arms: 0,
@@ -252,7 +252,7 @@ impl<M: Machine> World<M> {
             let users: Vec<UserIx> = (0..self.sc.populations[of].users).map(|u| self.user_of(of, u)).collect();
             let rooms = self.devices.iter().find(|d| d.population == Some(of)).map(|d| d.rooms.clone());
             let rng = Rng::fork(self.sc.seed, "backend", index as u64);
-            self.admins.push(crate::client::backend::Admin::new(rng, rooms.unwrap_or_default(), users));
+            self.admins.push(crate::world::client::backend::Admin::new(rng, rooms.unwrap_or_default(), users));
             self.later(500 * MS, Event::Backend { index });
         }
     }

@@ -1,7 +1,9 @@
 //! The world of `sim`: shards, disk, clocks, streams and clients under one event heap. No executor, no threads.
 
+pub mod client;
 pub mod faults;
 pub mod held;
+mod hooks;
 pub mod indexes;
 pub mod launch;
 mod mail;
@@ -10,6 +12,7 @@ pub mod process;
 pub mod quiet;
 pub mod replicas;
 pub mod rest;
+pub mod retention;
 pub mod shell;
 pub mod sites;
 mod state;
@@ -19,18 +22,18 @@ pub mod tap_recv;
 pub mod truth;
 pub mod wires;
 
-use crate::client::Device;
-use crate::clock::SEC;
 use crate::hash::Trace;
 use crate::heap::Heap;
-use crate::history::{Event as Happened, History, LinkIx, Violation};
 use crate::machine::Machine;
-use crate::rng::Rng;
-use crate::scenario::Scenario;
 use crate::sometimes::Seen;
+use client::Device;
 use net::Link;
 use process::Node;
 use wires::{Parcel, Wire};
+use wukong_check::clock::SEC;
+use wukong_check::history::{Event as Happened, History, LinkIx, Violation};
+use wukong_check::rng::Rng;
+use wukong_check::scenario::Scenario;
 use wukong_client::crypto::KeyPair;
 use wukong_core::ids::OpId;
 use wukong_core::store::Load;
@@ -132,7 +135,7 @@ pub enum Event {
     },
     Again {
         device: u32,
-        intent: crate::history::IntentIx,
+        intent: wukong_check::history::IntentIx,
     },
     Fault {
         index: u32,
@@ -262,14 +265,14 @@ pub struct World<M> {
     pub devices: Vec<Device>,
     keys: Vec<KeyPair>,
     /// Tokens to store again after a refusal: user, device flag, token.
-    pub tokens_due: Vec<(crate::history::UserIx, u8, wukong_proto::Text)>,
+    pub tokens_due: Vec<(wukong_check::history::UserIx, u8, wukong_proto::Text)>,
     /// Calls that are made until they are done.
-    pub due: Vec<crate::client::founding::Due>,
+    pub due: Vec<client::founding::Due>,
     /// Everybody was connected once: scripts begin.
     pub(crate) assembled: bool,
-    pub admins: Vec<crate::client::backend::Admin>,
-    pub(crate) operator: crate::hooks::Operator,
-    pub(crate) archivist: crate::retention::Archivist,
+    pub admins: Vec<client::backend::Admin>,
+    pub(crate) operator: hooks::Operator,
+    pub(crate) archivist: retention::Archivist,
     pub history: History,
     pub seen: Seen,
     pub phase: Phase,

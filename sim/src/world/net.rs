@@ -2,12 +2,12 @@
 
 use super::shell::Order;
 use super::{Event, World};
-use crate::clock::{MS, SEC};
-use crate::history::{Event as Happened, IntentIx, LinkInfo, LinkIx};
 use crate::machine::Machine;
 use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use wukong_check::clock::{MS, SEC};
+use wukong_check::history::{Event as Happened, IntentIx, LinkInfo, LinkIx};
 use wukong_client::crypto::Keys;
 use wukong_client::session::Session;
 use wukong_core::error::CloseReason;
@@ -306,7 +306,7 @@ impl<M: Machine> World<M> {
         for link in 0..self.links.len() as LinkIx {
             let l = &self.links[link as usize];
             let span = self.now - l.heard;
-            if self.life(l.node) == l.life && l.server_open && !l.closing && span > crate::oracle::SILENT {
+            if self.life(l.node) == l.life && l.server_open && !l.closing && span > wukong_check::oracle::SILENT {
                 self.happened(Happened::Silent { link, span, closed: false });
             }
         }
@@ -355,13 +355,13 @@ impl<M: Machine> World<M> {
                     }
                 }
                 self.history.events[known..].iter().for_each(|(_, event)| self.narrate(format_args!("{event:?}")));
-                if silent > crate::oracle::SILENT {
+                if silent > wukong_check::oracle::SILENT {
                     self.happened(Happened::Silent { link, span: silent, closed: false });
                 }
             }
             (Input::ConnOpened { .. }, Some(link)) => self.links[link as usize].heard = self.now,
             // The production shell numbers them itself.
-            (Input::Call { call, .. }, _) if self.shell.is_none() && call.0 < crate::retention::FIRST_CALL => {
+            (Input::Call { call, .. }, _) if self.shell.is_none() && call.0 < crate::world::retention::FIRST_CALL => {
                 self.history.calls[call.0 as usize].taken = Some(self.now);
             }
             (Input::ConnDrained { bytes, .. }, Some(link)) => self.links[link as usize].credited += u64::from(*bytes),

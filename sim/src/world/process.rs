@@ -7,14 +7,14 @@ use super::sites::node_of;
 use super::storage::Storage;
 use super::truth::Places;
 use super::{Event, Phase, World};
-use crate::clock::Clock;
-use crate::history::{Event as Happened, History, LinkIx};
 use crate::machine::Machine;
-use crate::scenario::Size;
-use crate::scenario::fault::{Keep, Of};
 use crate::sometimes::Seen;
 use core::time::Duration;
 use std::collections::VecDeque;
+use wukong_check::clock::Clock;
+use wukong_check::history::{Event as Happened, History, LinkIx};
+use wukong_check::scenario::Size;
+use wukong_check::scenario::fault::{Keep, Of};
 use wukong_core::counters::Counters;
 use wukong_core::ids::{ConnId, Incarnation, ShardId, SlotId, shard_of};
 use wukong_core::link::mail::MailFault;
@@ -112,7 +112,7 @@ pub struct Process<M> {
     /// When mail of each pair of shards arrived last, so that it stays in order.
     mail_last: Vec<u64>,
     /// Pushes on their way between shards, per channel number of `truth`: lowest seqs.
-    pub pushes: Vec<(crate::history::ChannelIx, u64)>,
+    pub pushes: Vec<(wukong_check::history::ChannelIx, u64)>,
     pub exit_pending: bool,
     /// All shards were told that space is low.
     pub low: bool,
@@ -243,8 +243,10 @@ impl<M: Machine> World<M> {
     }
 
     fn seed_of(&self, n: usize, shard: u8, life: u64) -> Seed {
-        let mut keys = crate::rng::Rng::fork(self.sc.seed, "keys", (n as u64) << 48 | life << 8 | u64::from(shard));
-        let mut jitter = crate::rng::Rng::fork(self.sc.seed, "jitter", (n as u64) << 48 | life << 8 | u64::from(shard));
+        let mut keys =
+            wukong_check::rng::Rng::fork(self.sc.seed, "keys", (n as u64) << 48 | life << 8 | u64::from(shard));
+        let mut jitter =
+            wukong_check::rng::Rng::fork(self.sc.seed, "jitter", (n as u64) << 48 | life << 8 | u64::from(shard));
         Seed { keys: keys.bytes32(), jitter: jitter.bytes32() }
     }
 
@@ -258,7 +260,7 @@ impl<M: Machine> World<M> {
             token_auth: node.tokens,
             prune_delay: (self.sc.retention.channels > 0)
                 .then(|| std::time::Duration::from_nanos(self.sc.retention.delay.0)),
-            manager_token: node.manager.then(|| Text::from_static(crate::history::MANAGER_TOKEN)),
+            manager_token: node.manager.then(|| Text::from_static(wukong_check::history::MANAGER_TOKEN)),
             person_whitelist: node.allowing,
             user_limits: node.user_limits(),
             backlog_max: node.backlog_max(),

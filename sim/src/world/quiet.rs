@@ -2,14 +2,14 @@
 
 use super::replicas::ALIKE;
 use super::{Event, Phase, World};
-use crate::client::{Device, State};
-use crate::clock::SEC;
-use crate::history::Event as Happened;
 use crate::machine::{ChannelLook, Machine};
-use crate::oracle::pages::WHOLE;
-use crate::scenario::fault::Kind;
-use crate::scenario::{Quiet, Size};
+use crate::world::client::{Device, State};
 use std::ops::Range;
+use wukong_check::clock::SEC;
+use wukong_check::history::Event as Happened;
+use wukong_check::oracle::pages::WHOLE;
+use wukong_check::scenario::fault::Kind;
+use wukong_check::scenario::{Quiet, Size};
 use wukong_core::Input;
 use wukong_core::api::{ApiAnswer, ApiRequest, ConversationSync, MessageSync};
 use wukong_core::ids::channel::{MANAGER_UID, SYSTEM_UID};
@@ -93,7 +93,7 @@ impl<M: Machine> World<M> {
         for n in 0..self.nodes.len() {
             self.nodes[n].armed = None;
             if self.sc.run.restart {
-                self.crash(n, crate::scenario::fault::Keep::All, SEC);
+                self.crash(n, wukong_check::scenario::fault::Keep::All, SEC);
             }
             for shard in 0..self.shards_up(n) {
                 self.nodes[n].process.seats[usize::from(shard)].paused_until = 0;
@@ -328,7 +328,7 @@ impl<M: Machine> World<M> {
     /// Two who read a channel in the end; nobody reads what is never stored.
     fn readers(&self, channel: u32) -> Option<(u32, u32)> {
         let c = &self.history.channels[channel as usize];
-        if c.key.id.starts_with(crate::client::backend::ONLINE_COMMANDS) {
+        if c.key.id.starts_with(crate::world::client::backend::ONLINE_COMMANDS) {
             return None;
         }
         let person = |u: u32| ![SYSTEM_UID, MANAGER_UID].contains(&self.history.users[u as usize].as_str());

@@ -3,13 +3,13 @@
 use super::World;
 use super::process::AUDIT_EVERY;
 use super::truth::{REPLICAS, head_of, heads, log_of};
-use crate::clock::SEC;
-use crate::generations::Ended;
-use crate::history::{ChannelIx, Event as Happened, Wrongs};
 use crate::machine::{ChannelLook, Machine};
 use bytes::Bytes;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use wukong_check::clock::SEC;
+use wukong_check::generations::Ended;
+use wukong_check::history::{ChannelIx, Event as Happened, Wrongs};
 use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, slot_of};
 use wukong_core::store::rows::{Applied, Assignment, Format};
 use wukong_core::store::{Family, Record, Write, WriteBatch, keys};

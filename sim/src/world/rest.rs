@@ -2,12 +2,12 @@
 //! nothing again.
 
 use super::{Event, Phase, World};
-use crate::clock::SEC;
 use crate::disk::Disk;
-use crate::history::LinkIx;
 use crate::machine::Machine;
-use crate::scenario::Quiet;
-use crate::scenario::fault::Kind;
+use wukong_check::clock::SEC;
+use wukong_check::history::LinkIx;
+use wukong_check::scenario::Quiet;
+use wukong_check::scenario::fault::Kind;
 use wukong_core::CloseCause;
 use wukong_core::ids::slot_of;
 use wukong_core::limits::{STREAM_IDLE, STREAM_SWEEP};

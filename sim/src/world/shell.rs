@@ -5,11 +5,11 @@
 use super::World;
 use super::net::{Down, process_number, seat_number};
 use super::process::kind_of;
-use crate::history::{Event as Happened, LinkIx};
 use crate::machine::{ChannelLook, Look, Machine};
-use crate::scenario::fault::Of;
 use bytes::{Buf, Bytes};
 use std::collections::{BTreeMap, VecDeque};
+use wukong_check::history::{Event as Happened, LinkIx};
+use wukong_check::scenario::fault::Of;
 use wukong_core::api::ApiRequest;
 use wukong_core::counters::Counters;
 use wukong_core::error::BootError;

@@ -1,11 +1,11 @@
 //! Where clients and back ends go, who know nothing of leaders; and how the cluster stands, which only faults and oracles know.
 
 use super::World;
-use super::truth::tag;
-use crate::cluster::Forward;
-use crate::history::{Event as Happened, LinkIx};
 use crate::machine::Machine;
 use bytes::Bytes;
+use wukong_check::history::cluster::Forward;
+use wukong_check::history::payloads::tag;
+use wukong_check::history::{Event as Happened, LinkIx};
 use wukong_core::Input;
 use wukong_core::ids::{NodeId, SlotId, StoreId, shard_of};
 use wukong_core::link::mail::{Clocks, decode};

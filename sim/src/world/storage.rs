@@ -3,10 +3,10 @@
 use super::net::seat_number;
 use super::{Event, World};
 use crate::disk::{Disk, Synced};
-use crate::history::Event as Happened;
 use crate::machine::Machine;
-use crate::scenario::fault::{Kind, Of, Rows};
-use crate::scenario::line::Value as _;
+use wukong_check::history::Event as Happened;
+use wukong_check::scenario::fault::{Kind, Of, Rows};
+use wukong_check::scenario::line::Value as _;
 use wukong_core::error::StoreFault;
 use wukong_core::ids::OpId;
 use wukong_core::store::{Found, Load, WriteBatch, answer};

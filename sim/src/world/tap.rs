@@ -2,10 +2,10 @@
 //! as it is then.
 
 use super::World;
-use crate::history::{Event as Happened, LinkIx, Wrong, Wrongs};
 use crate::machine::Machine;
-use crate::scenario::fault::Of;
 use bytes::Bytes;
+use wukong_check::history::{Event as Happened, LinkIx, Wrong, Wrongs};
+use wukong_check::scenario::fault::Of;
 use wukong_core::api::ApiAnswer;
 use wukong_core::ids::{CallId, ConnId, channel_type};
 use wukong_core::output::Frames;
@@ -149,7 +149,7 @@ impl<M: Machine> World<M> {
                     what: "a CONNACK without usable keys, or with keys for JSON-RPC",
                 });
             }
-            let visitor = crate::model::verdict::is_visitor(&self.history.users[user as usize]);
+            let visitor = wukong_check::history::model::verdict::is_visitor(&self.history.users[user as usize]);
             if self.links[link as usize].wrong_token && !visitor {
                 self.happened(Happened::Illegal { link, what: "a CONNACK for a token that was never stored" });
             }

@@ -1,10 +1,10 @@
 //! RECV at the tap: right message, right view, right keys (INV-20, INV-21).
 
 use super::World;
-use super::truth::tag;
-use crate::history::{BACK_END, Event as Happened, IntentIx, LinkIx, UserIx, Wrongs};
 use crate::machine::Machine;
 use bytes::Bytes;
+use wukong_check::history::payloads::tag;
+use wukong_check::history::{BACK_END, Event as Happened, IntentIx, LinkIx, UserIx, Wrongs};
 use wukong_core::ids::channel::SYSTEM_UID;
 use wukong_core::ids::channel_type;
 use wukong_proto::{Recv, Setting};

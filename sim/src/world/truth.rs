@@ -3,8 +3,11 @@
 use super::World;
 use super::process::Node;
 use crate::disk::{Disk, Row};
-use crate::history::{BACK_END, ChannelIx, Cursors, Event as Happened, History, IntentIx, UserIx, Wrong, Wrongs};
 use crate::machine::Machine;
+use wukong_check::history::payloads::{payload, tag};
+use wukong_check::history::{
+    BACK_END, ChannelIx, Cursors, Event as Happened, History, IntentIx, UserIx, Wrong, Wrongs,
+};
 use wukong_core::ids::channel::SYSTEM_UID;
 use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, channel_type, shard_of, slot_of};
 use wukong_core::mail::{Mail, Work};
@@ -43,19 +46,6 @@ pub fn head(disk: &Disk, history: &History, slots: u16, channel: ChannelIx) -> O
 pub fn head_of(disk: &Disk, slots: u16, key: &ChannelKey) -> Option<ChannelHead> {
     let row = disk.row(Family::Raft, &keys::head(slot_of(&key.id, slots), key))?;
     ChannelHead::decode(&row.value).ok()
-}
-
-/// Tag that every payload begins with: which intent it is.
-#[must_use]
-pub fn tag(payload: &[u8]) -> Option<IntentIx> {
-    let text = core::str::from_utf8(payload.get(..8)?).ok()?;
-    u32::from_str_radix(text, 16).ok()
-}
-
-pub(crate) fn payload(intent: IntentIx, bytes: u32) -> Vec<u8> {
-    let mut out = format!("{intent:08x}").into_bytes();
-    out.resize((bytes as usize).max(8), b'.');
-    out
 }
 
 /// Channels that have a head row.
@@ -254,7 +244,7 @@ impl<M: Machine> World<M> {
             self.happened(Happened::Phantom { batch, what: "a log row that does not decode" });
             return;
         };
-        if self.sc.retention.channels > 0 && crate::retention::owns(&record) {
+        if self.sc.retention.channels > 0 && crate::world::retention::owns(&record) {
             return;
         }
         let place = (SlotId(u16::from_be_bytes([key[0], key[1]])), keys::parse_log_no(key).unwrap_or_default());

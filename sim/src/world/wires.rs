@@ -3,10 +3,10 @@
 
 use super::shell::Order;
 use super::{Event, World};
-use crate::clock::MS;
 use crate::machine::Machine;
 use bytes::Bytes;
 use std::collections::VecDeque;
+use wukong_check::clock::MS;
 use wukong_core::Input;
 use wukong_core::ids::{Incarnation, LinkClass, LinkEnd, PeerProcess};
 use wukong_core::limits::{LINK_BULK_WINDOW, LINK_STALL};

@@ -1,0 +1,18 @@
+//! Payloads of simulated messages. Each payload identifies the intent that produced it.
+
+use super::IntentIx;
+
+/// Tag that every payload begins with: which intent it is.
+#[must_use]
+pub fn tag(payload: &[u8]) -> Option<IntentIx> {
+    let text = core::str::from_utf8(payload.get(..8)?).ok()?;
+    u32::from_str_radix(text, 16).ok()
+}
+
+/// Builds the payload of an intent: its tag, padded to `bytes` bytes (at least 8).
+#[must_use]
+pub fn payload(intent: IntentIx, bytes: u32) -> Vec<u8> {
+    let mut out = format!("{intent:08x}").into_bytes();
+    out.resize((bytes as usize).max(8), b'.');
+    out
+}

@@ -1,0 +1,280 @@
+//! INV-37: a command that is stored for somebody is handed to them until an acknowledgement covers it; that of one channel takes nothing
+//! of another.
+
+use super::rows::Settled;
+use super::{Logs, broken, kick};
+use crate::history::model::By;
+use crate::history::{Call, ChannelIx, Event, History, Intent, UserIx, Violation};
+use std::collections::BTreeMap;
+use wukong_api::api::{ApiAnswer, ApiRequest};
+use wukong_api::ids::{channel, channel_type as t};
+use wukong_proto::Text;
+
+/// Seqs of commands that were handed out or acknowledged: user, channel of commands, when, up to where.
+type Taken = BTreeMap<(UserIx, ChannelIx), Vec<(u64, u64)>>;
+
+pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    let settled = Settled::of(h);
+    let syncs = syncs(h);
+    let acked = acknowledged(h, &syncs);
+    let mut sure: BTreeMap<(UserIx, ChannelIx), u64> = BTreeMap::new();
+    let mut handed: BTreeMap<UserIx, Option<&Call>> = BTreeMap::new();
+    // Until when one of them was under way.
+    let mut busy: BTreeMap<UserIx, u64> = BTreeMap::new();
+    let mut judged = 0;
+    let mut calls: Vec<&Call> = h.calls.iter().collect();
+    calls.sort_by_key(|c| c.began);
+    for call in calls {
+        match (&call.request, &call.answer) {
+            (ApiRequest::CommandSync { uid, limit }, answer) => {
+                let Some(user) = h.user_ix(uid) else { continue };
+                if let Some(ApiAnswer::Commands(list, _)) = answer {
+                    judged += 1;
+                    let told = by_channel(h, list.iter().map(|(key, r)| (&key.id, r.seq)));
+                    let at = call.ended.unwrap_or(call.began);
+                    let fail = |what: String| broken("INV-37", at, format!("commands of {uid}: {what}"));
+                    if list.len() > *limit as usize {
+                        return fail(format!("{} of at most {limit}", list.len()));
+                    }
+                    for (channel, seqs) in &told {
+                        let name = h.show_channel(*channel);
+                        if seqs.windows(2).any(|w| w[1] != w[0] + 1) {
+                            return fail(format!("{name} skips: {seqs:?}"));
+                        }
+                        let again = sure.get(&(user, *channel)).copied().unwrap_or(0);
+                        if seqs[0] <= again {
+                            return fail(format!("{name} seq {} comes again, acknowledged up to {again}", seqs[0]));
+                        }
+                    }
+                    let full = list.len() == *limit as usize;
+                    for (channel, low, _) in &call.bounds {
+                        let Some(start) = start(h, &settled, *channel, user, call) else { continue };
+                        let may = acked.get(&(user, *channel)).into_iter().flatten();
+                        let taken =
+                            may.filter(|(began, _)| *began <= at).map(|(_, seq)| *seq).max().unwrap_or(0).max(start);
+                        let seqs = told.get(channel).map(Vec::as_slice).unwrap_or_default();
+                        let first_missing = match (seqs.first(), seqs.last()) {
+                            (Some(first), _) if *first > taken.saturating_add(1) => Some(taken + 1),
+                            (_, Some(last)) if *last < *low && !full => Some(last + 1),
+                            (None, _) if taken < *low && !full => Some(taken + 1),
+                            _ => None,
+                        };
+                        if let Some(seq) = first_missing {
+                            let name = h.show_channel(*channel);
+                            return fail(format!(
+                                "{name} seq {seq} is not told ({seqs:?}, stored up to {low}, taken {taken})"
+                            ));
+                        }
+                    }
+                }
+                // Of two at once nobody knows which was remembered.
+                let busy = busy.entry(user).or_default();
+                let alone = *busy < call.began;
+                *busy = (*busy).max(over(h, call));
+                handed.insert(user, Some(call).filter(|_| alone && answer.is_some()));
+            }
+            (ApiRequest::CommandAck { uid }, Some(ApiAnswer::Done)) => {
+                let Some(user) = h.user_ix(uid) else { continue };
+                let Some(Some(sync)) = handed.insert(user, None) else { continue };
+                if let Some(ApiAnswer::Commands(list, _)) = &sync.answer
+                    && sync.ended.is_some_and(|e| e < call.began)
+                    && !overtaken(h, &syncs[user as usize], call)
+                    && !restarted(h, sync.began, call.ended.unwrap_or(u64::MAX))
+                {
+                    for (channel, seqs) in by_channel(h, list.iter().map(|(key, r)| (&key.id, r.seq))) {
+                        let last = seqs.last().copied().unwrap_or(0);
+                        let known = sure.entry((user, channel)).or_default();
+                        *known = (*known).max(last);
+                    }
+                }
+            }
+            (ApiRequest::CommandAck { uid }, _) => {
+                if let Some(user) = h.user_ix(uid) {
+                    handed.insert(user, None);
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(judged)
+}
+
+/// From when on a call does nothing more. What one node has given up another may still carry out.
+fn over(h: &History, call: &Call) -> u64 {
+    let op = if h.is_cluster() { h.model().op(call) } else { None };
+    op.map(|op| op.ended).or(call.ended).unwrap_or(u64::MAX)
+}
+
+/// A sync that began later, at another node, may have come before this acknowledgement.
+fn overtaken(h: &History, syncs: &[&Call], ack: &Call) -> bool {
+    let meanwhile = ack.began..ack.ended.unwrap_or(u64::MAX);
+    h.is_cluster() && syncs.iter().any(|c| meanwhile.contains(&c.began))
+}
+
+/// By user: the calls that ask for their commands.
+fn syncs(h: &History) -> Vec<Vec<&Call>> {
+    let mut all = vec![Vec::new(); h.users.len()];
+    for call in &h.calls {
+        if let ApiRequest::CommandSync { uid, .. } = &call.request
+            && let Some(user) = h.user_ix(uid)
+        {
+            all[user as usize].push(call);
+        }
+    }
+    all
+}
+
+fn restarted(h: &History, from: u64, to: u64) -> bool {
+    let at = h.events.partition_point(|(at, _)| *at < from);
+    h.events[at..].iter().take_while(|(at, _)| *at <= to).any(|(_, e)| e.begins_anew())
+}
+
+/// Ids may be those of the channels or of their commands.
+fn by_channel<'a>(h: &History, list: impl Iterator<Item = (&'a Text, u64)>) -> BTreeMap<ChannelIx, Vec<u64>> {
+    let mut out: BTreeMap<ChannelIx, Vec<u64>> = BTreeMap::new();
+    for (name, seq) in list {
+        if let Some(channel) = h.channel_of.get(&channel::command(name)) {
+            out.entry(*channel).or_default().push(seq);
+        }
+    }
+    out
+}
+
+/// Commands that were stored while a sync was under way, in channels that were not known as its user's when it began.
+fn of_new_channels<'a>(h: &'a History, sync: &'a Call, until: u64) -> impl Iterator<Item = (ChannelIx, u64)> {
+    let (first, until) = (h.events.partition_point(|(at, _)| *at < sync.began), over(h, sync).min(until));
+    let is_new = |c: ChannelIx| h.channels[c as usize].origin.is_some() && sync.bounds.iter().all(|b| b.0 != c);
+    h.events[first..].iter().take_while(move |(at, _)| *at <= until).filter_map(move |(_, event)| match *event {
+        Event::Stored { channel, seq, .. } if is_new(channel) => Some((channel, seq)),
+        _ => None,
+    })
+}
+
+/// What may have been acknowledged: all that was handed out before an acknowledgement ended, and RECVACKs of masters.
+fn acknowledged(h: &History, syncs: &[Vec<&Call>]) -> Taken {
+    let mut taken = Taken::new();
+    let acks = h
+        .calls
+        .iter()
+        .filter(|c| !matches!(c.answer, Some(ApiAnswer::Refused(wukong_api::error::Refusal::Invalid(_)))));
+    for ack in acks {
+        let ApiRequest::CommandAck { uid } = &ack.request else { continue };
+        let Some(user) = h.user_ix(uid) else { continue };
+        let until = over(h, ack);
+        for sync in syncs[user as usize].iter().filter(|c| c.began <= until) {
+            match &sync.answer {
+                Some(ApiAnswer::Commands(list, _)) => {
+                    for (channel, seqs) in by_channel(h, list.iter().map(|(key, r)| (&key.id, r.seq))) {
+                        let last = seqs.last().copied().unwrap_or(0);
+                        taken.entry((user, channel)).or_default().push((ack.began, last));
+                    }
+                }
+                // Perhaps everything was handed out, and nobody heard it.
+                _ => {
+                    for (channel, ..) in &sync.bounds {
+                        taken.entry((user, *channel)).or_default().push((ack.began, u64::MAX - 1));
+                    }
+                    for (channel, seq) in of_new_channels(h, sync, until) {
+                        taken.entry((user, channel)).or_default().push((ack.began, seq));
+                    }
+                }
+            }
+        }
+    }
+    let mut seqs: BTreeMap<i64, (ChannelIx, u64)> = BTreeMap::new();
+    for (at, event) in &h.events {
+        match *event {
+            Event::RecvOut { channel, seq, id, .. } if h.channels[channel as usize].origin.is_some() => {
+                seqs.insert(id, (channel, seq));
+            }
+            Event::RecvAckIn { link, id } => {
+                let Some((channel, seq)) = seqs.get(&id) else { continue };
+                if kick::master(h, link, *at).yes {
+                    taken.entry((h.links[link as usize].user, *channel)).or_default().push((*at, *seq));
+                }
+            }
+            _ => {}
+        }
+    }
+    taken
+}
+
+/// Up to where the commands of a channel are certainly not for a user; none if nobody knows whether any are.
+fn start(h: &History, settled: &Settled, commands: ChannelIx, user: UserIx, call: &Call) -> Option<u64> {
+    let at = call.ended.unwrap_or(call.began);
+    let since = settled.before(h, call.began)?;
+    let c = &h.channels[h.origin(commands) as usize];
+    let uid = &h.users[user as usize];
+    match c.key.kind {
+        t::PERSON if h.person_whitelist => None,
+        t::AGENT if h.model().may_end(&c.key, uid, at) => None,
+        t::PERSON | t::AGENT => c.users.contains(&user).then_some(0),
+        t::LIVE => None,
+        t::TEMP => {
+            // Their row follows the first command to them like that of any member.
+            let named = |i: &Intent| i.channel == Some(commands) && i.only.contains(&user);
+            let sent = |c: &Call| matches!(c.answer, Some(ApiAnswer::Sent(_))) && c.ended.is_some_and(|e| e <= since);
+            let joined = h.calls.iter().any(|c| sent(c) && c.intent.is_some_and(|i| named(&h.intents[i as usize])));
+            joined.then_some(0)
+        }
+        _ if c.users.contains(&user) => None,
+        _ => {
+            let row = h.model().row(&c.key, uid, By::Answers, since, at);
+            row.live.certainly().then_some(row.commands.high)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::*;
+    use super::*;
+    use wukong_api::store::Record;
+
+    /// Commands 1 and 2 are stored for `b`; each call takes a second.
+    fn told(steps: &[&[u64]], acks: &[usize]) -> History {
+        let mut h = history(&[]);
+        let commands = h.commands(0);
+        let key = h.channels[0].key.clone();
+        for (i, seqs) in steps.iter().enumerate() {
+            let list = seqs.iter().map(|s| (key.clone(), Record { seq: *s, ..Record::default() })).collect();
+            let at = 10 + 4 * i as u64;
+            call(
+                &mut h,
+                at,
+                at + 1,
+                ApiRequest::CommandSync { uid: "b".into(), limit: 9 },
+                ApiAnswer::Commands(list, Default::default()),
+            );
+            h.calls.last_mut().unwrap().bounds = vec![(commands, 2, 2)];
+            if acks.contains(&i) {
+                call(&mut h, at + 2, at + 3, ApiRequest::CommandAck { uid: "b".into() }, ApiAnswer::Done);
+            }
+        }
+        h
+    }
+
+    #[test]
+    fn commands_come_until_they_are_taken() {
+        fine(check, &told(&[&[1, 2], &[1, 2], &[]], &[1]), &[]);
+        broken_by(check, &told(&[&[1, 2], &[]], &[]), &[], "INV-37");
+        broken_by(check, &told(&[&[2]], &[]), &[], "INV-37");
+        broken_by(check, &told(&[&[1]], &[]), &[], "INV-37");
+        broken_by(check, &told(&[&[1, 2], &[1, 2]], &[0]), &[], "INV-37");
+        // Nobody knows whether a call without an answer handed anything out.
+        let mut h = told(&[&[1, 2], &[]], &[]);
+        h.calls[0].answer = None;
+        h.calls.insert(
+            1,
+            Call::answered(ApiRequest::CommandAck { uid: "b".into() }, 12_000_000_000, 13_000_000_000, ApiAnswer::Done),
+        );
+        fine(check, &h, &[]);
+        // Of a channel that it did not begin with: only what was stored meanwhile.
+        let (channel, ..) = h.calls[0].bounds.remove(0);
+        broken_by(check, &h, &[], "INV-37");
+        h.events.push((10_500_000_000, Event::Stored { channel, seq: 1, intent: 0, id: 1, node: 0 }));
+        broken_by(check, &h, &[], "INV-37");
+        h.events.push((10_600_000_000, Event::Stored { channel, seq: 2, intent: 1, id: 2, node: 0 }));
+        fine(check, &h, &[]);
+    }
+}

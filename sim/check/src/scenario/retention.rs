@@ -1,0 +1,45 @@
+//! The line of a scenario in which messages are deleted (`sim/src/world/retention`), and such a scenario from a seed.
+
+use super::fault::{Fault, Fields, Kind, Where};
+use super::line::{Span, lines};
+use super::{Population, Scenario};
+use crate::clock::{MS, SEC};
+use crate::rng::Rng;
+
+lines! {
+    /// A back end that deletes messages of its own channels, by calls and by rules.
+    Retention "retention" {
+        /// 0: there is no such back end.
+        channels: u32 = 0,
+        think: Span = Span(30 * MS),
+        /// For so long the rows of deleted messages stay.
+        delay: Span = Span(2 * SEC),
+    }
+}
+
+impl Scenario {
+    /// The same machines and faults, with such a back end and a few people beside it.
+    #[must_use]
+    pub fn with_retention(self) -> Self {
+        let mut rng = Rng::fork(self.seed, "retention", 0);
+        let mut s = Self { groups: Vec::new(), backends: Vec::new(), ..self.without_hooks() };
+        let (was, length) = (s.run.length.0, rng.between(15, 35) * SEC);
+        (s.run.length, s.run.events) = (Span(length), 0);
+        for fault in &mut s.faults {
+            fault.fields.at.0 = fault.fields.at.0 / MS * (length / MS) / (was / MS) * MS;
+        }
+        // Only anti-entropy brings a settled log to a node that was away.
+        s.node.audit = true;
+        s.populations = vec![Population { users: 3, ..Population::default() }];
+        let delay = Span(*rng.pick(&[500 * MS, 2 * SEC]));
+        s.retention = Retention { channels: rng.between(2, 3) as u32, delay, ..Retention::default() };
+        if s.node.nodes > 2 && rng.chance(600) {
+            // Long enough for the others to prune what it lacks.
+            let (at, down) = (Span(rng.between(3 * SEC, length) / MS * MS), Span(rng.between(4, 12) * SEC));
+            let node = Where::Node(rng.below(u64::from(s.node.nodes)) as u8);
+            s.faults.push(Fault { kind: Kind::Crash, fields: Fields { at, down, node, ..Fields::default() } });
+            s.faults.sort_by_key(|f| (f.fields.at, f.kind));
+        }
+        s
+    }
+}
