@@ -1,4 +1,4 @@
-//! Retention and deletion against the real server (docs/retention.md). Faults at every step are the simulator's (`sim/src/retention`).
+//! Retention and deletion against the real server (docs/retention.md). Faults at every step are the simulator's (`sim/src/world/retention`).
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

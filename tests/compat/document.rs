@@ -52,7 +52,7 @@ fn semantics(out: &mut String) {
     let _ = writeln!(out, "\n## Defects of the reference's semantics\n");
     let _ = writeln!(
         out,
-        "What would fail, should a defect of the reference be repeated: a test, an oracle of the simulator (`sim/src/oracle/`), or \
+        "What would fail, should a defect of the reference be repeated: a test, an oracle of the simulator (`sim/check/src/oracle/`), or \
          what must notice a planted bug (`mutant:`). {shown} of {total} are held so.\n"
     );
     let _ = writeln!(out, "| No. | Defect | What would fail |\n|---|---|---|");

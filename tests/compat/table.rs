@@ -464,7 +464,7 @@ pub const DEFECTS: &[Line] = &[
         "25",
         "Reads show entries that are not committed",
         Better("25"),
-        "sim/src/oracle/durable.rs sim/src/oracle/window.rs",
+        "sim/check/src/oracle/durable.rs sim/check/src/oracle/window.rs",
     ),
     line("26", "A failing node fails conversation/sync", Better("26"), ANY_NODE),
     line(
