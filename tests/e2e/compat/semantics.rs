@@ -16,9 +16,13 @@ use Proof::{By, Kept, Not};
 const NO_TAGS: &str = "receivers are read from the members' rows, there are no tags";
 
 pub const SEMANTICS: &[(u8, &str, Proof)] = &[
-    (1, "events of one user reordered", By("sim/src/oracle/acks.rs sim/src/oracle/order.rs")),
-    (2, "two drains of one key overlap", By("sim/src/oracle/order.rs sim/src/oracle/log.rs")),
-    (3, "a dequeued batch is lost", By("sim/src/oracle/acks.rs mutant:MailLostWhenFull mutant:SendackDroppedOnPark")),
+    (1, "events of one user reordered", By("sim/check/src/oracle/acks.rs sim/check/src/oracle/order.rs")),
+    (2, "two drains of one key overlap", By("sim/check/src/oracle/order.rs sim/check/src/oracle/log.rs")),
+    (
+        3,
+        "a dequeued batch is lost",
+        By("sim/check/src/oracle/acks.rs mutant:MailLostWhenFull mutant:SendackDroppedOnPark"),
+    ),
     (
         4,
         "load could use up the memory",
@@ -28,16 +32,16 @@ pub const SEMANTICS: &[(u8, &str, Proof)] = &[
     (
         5,
         "leader unknown: dropped without reply",
-        By("sim/src/oracle/acks.rs core/tests/core/edges.rs::a_channel_whose_slot_stops_refuses_and_leaves"),
+        By("sim/check/src/oracle/acks.rs core/tests/core/edges.rs::a_channel_whose_slot_stops_refuses_and_leaves"),
     ),
-    (6, "order of pushes per channel not kept", By("sim/src/oracle/order.rs")),
+    (6, "order of pushes per channel not kept", By("sim/check/src/oracle/order.rs")),
     (7, "linear lists per uid and channel", Not("a matter of speed: the load generator measures it")),
     (
         8,
         "forwarding is fire and forget",
         By("core/tests/core/cluster/sends.rs::what_a_dead_leader_left_unanswered_is_stored_once_and_in_order"),
     ),
-    (9, "no CONNACK on authentication failure", By("sim/src/oracle/session.rs users::a_token_admits_its_device")),
+    (9, "no CONNACK on authentication failure", By("sim/check/src/oracle/session.rs users::a_token_admits_its_device")),
     (
         10,
         "a login could end the process",
@@ -72,7 +76,7 @@ pub const SEMANTICS: &[(u8, &str, Proof)] = &[
         17,
         "no deduplication",
         By(
-            "sim/src/oracle/once.rs messages::send_tells_what_became_of_a_message mutant:DedupTailNotRebuilt mutant:DedupLruComplete",
+            "sim/check/src/oracle/once.rs messages::send_tells_what_became_of_a_message mutant:DedupTailNotRebuilt mutant:DedupLruComplete",
         ),
     ),
     (18, "person id not commutative", By("core/base/src/ids/channel.rs::compose_is_symmetric_and_splits_back")),
@@ -101,18 +105,18 @@ pub const SEMANTICS: &[(u8, &str, Proof)] = &[
             "messages::an_expired_message_is_not_served channels::a_write_without_a_flag_resets_it channels::people_may_have_to_be_allowed",
         ),
     ),
-    (24, "a late commit is never distributed", By("sim/src/oracle/delivery.rs sim/src/oracle/durable.rs")),
+    (24, "a late commit is never distributed", By("sim/check/src/oracle/delivery.rs sim/check/src/oracle/durable.rs")),
     (
         25,
         "a crash between commit and distribution loses pushes",
-        By("sim/src/oracle/delivery.rs mutant:DistributedOnSend"),
+        By("sim/check/src/oracle/delivery.rs mutant:DistributedOnSend"),
     ),
     (26, "the API says yes before it knows", By("messages::ban_and_disband_stop_a_back_end_too")),
     (27, "status and reason codes overlap", Not("they are different types, which do not convert")),
     (
         28,
         "timestamps differ between storage and RECV",
-        By("messages::a_client_and_a_back_end_see_one_log sim/src/oracle/view.rs"),
+        By("messages::a_client_and_a_back_end_see_one_log sim/check/src/oracle/view.rs"),
     ),
     (
         29,
@@ -138,13 +142,13 @@ pub const SEMANTICS: &[(u8, &str, Proof)] = &[
     (
         34,
         "the retry heap loses its order",
-        By("sim/src/oracle/retry.rs \
+        By("sim/check/src/oracle/retry.rs \
              core/tests/core/chat.rs::a_recv_is_repeated_until_acknowledged mutant:RecvackIgnored"),
     ),
     (
         35,
         "empty channel_id for system messages",
-        By("messages::the_system_sends_without_a_name sim/src/oracle/view.rs"),
+        By("messages::the_system_sends_without_a_name sim/check/src/oracle/view.rs"),
     ),
     (36, "command cursor proposed in the wrong slot", By("messages::a_command_that_a_master_device_took_is_taken")),
     (37, "truncated gzip of to_uids", By("tests/e2e/hooks/bodies.rs::a_compressed_list_has_all_recipients")),
@@ -158,11 +162,11 @@ pub const SEMANTICS: &[(u8, &str, Proof)] = &[
         "lists of receivers could be read while they change",
         Not("nothing is shared: shards own what they use, and the compiler says so"),
     ),
-    (40, "a flush removes rows not yet flushed", By("sim/src/oracle/conversations.rs")),
+    (40, "a flush removes rows not yet flushed", By("sim/check/src/oracle/conversations.rs")),
     (
         41,
         "rows of the first message lost in a crash",
-        By("sim/src/oracle/conversations.rs conversations::cursors_and_rows_survive_a_crash"),
+        By("sim/check/src/oracle/conversations.rs conversations::cursors_and_rows_survive_a_crash"),
     ),
     (
         42,
@@ -180,7 +184,11 @@ pub const SEMANTICS: &[(u8, &str, Proof)] = &[
     (47, "deleted boundary off by one", By("conversations::a_deleted_conversation_comes_back_with_the_next_message")),
     (48, "one failing node fails the sync", By(super::table::ANY_NODE)),
     (49, "paging before filtering", By("conversations::a_sync_has_pages")),
-    (50, "downward windows unclamped", By("messages::a_start_above_the_newest_is_the_newest sim/src/oracle/window.rs")),
+    (
+        50,
+        "downward windows unclamped",
+        By("messages::a_start_above_the_newest_is_the_newest sim/check/src/oracle/window.rs"),
+    ),
     (51, "the first message loses its header", By("messages::a_message_object_has_the_members_of_the_reference")),
     (
         52,
@@ -231,12 +239,14 @@ pub const SEMANTICS: &[(u8, &str, Proof)] = &[
     (
         65,
         "texts of different messages could be mixed up",
-        By("events::a_stream_has_a_session_wherever_its_events_go sim/src/oracle/events.rs mutant:LostTextStored"),
+        By(
+            "events::a_stream_has_a_session_wherever_its_events_go sim/check/src/oracle/events.rs mutant:LostTextStored",
+        ),
     ),
     (
         66,
         "reads of uncommitted entries",
-        By("sim/src/oracle/window.rs sim/src/oracle/durable.rs mutant:ReadUnconfirmed"),
+        By("sim/check/src/oracle/window.rs sim/check/src/oracle/durable.rs mutant:ReadUnconfirmed"),
     ),
     (67, "applied index includes the uncommitted tail", By("mutant:DurableIsEnd mutant:SeqReusedAfterRestart")),
     (68, "truncation to zero refused", By("core/raft/src/log.rs::cutting_keeps_the_shared_prefix")),
