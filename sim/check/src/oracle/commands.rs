@@ -13,6 +13,9 @@ use wukong_proto::Text;
 /// Seqs of commands that were handed out or acknowledged: user, channel of commands, when, up to where.
 type Taken = BTreeMap<(UserIx, ChannelIx), Vec<(u64, u64)>>;
 
+/// The last seq of each channel in the answer to one sync.
+type LastSeqs = Vec<(ChannelIx, u64)>;
+
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     let settled = Settled::of(h);
     let syncs = syncs(h);
@@ -157,28 +160,38 @@ fn acknowledged(h: &History, syncs: &[Vec<&Call>]) -> Taken {
         .calls
         .iter()
         .filter(|c| !matches!(c.answer, Some(ApiAnswer::Refused(wukong_api::error::Refusal::Invalid(_)))));
+    // By user and sync: the last seq of each channel in the answer. Computed once, not for every acknowledgement.
+    let last_seqs = |sync: &&Call| match &sync.answer {
+        Some(ApiAnswer::Commands(list, _)) => {
+            let seqs = by_channel(h, list.iter().map(|(key, r)| (&key.id, r.seq)));
+            Some(seqs.into_iter().map(|(channel, seqs)| (channel, seqs.last().copied().unwrap_or(0))).collect())
+        }
+        _ => None,
+    };
+    let handed_out: Vec<Vec<Option<LastSeqs>>> =
+        syncs.iter().map(|of_user| of_user.iter().map(last_seqs).collect()).collect();
     for ack in acks {
         let ApiRequest::CommandAck { uid } = &ack.request else { continue };
         let Some(user) = h.user_ix(uid) else { continue };
         let until = over(h, ack);
-        for sync in syncs[user as usize].iter().filter(|c| c.began <= until) {
-            match &sync.answer {
-                Some(ApiAnswer::Commands(list, _)) => {
-                    for (channel, seqs) in by_channel(h, list.iter().map(|(key, r)| (&key.id, r.seq))) {
-                        let last = seqs.last().copied().unwrap_or(0);
-                        taken.entry((user, channel)).or_default().push((ack.began, last));
-                    }
-                }
+        let mut highest: BTreeMap<ChannelIx, u64> = BTreeMap::new();
+        let mut raise = |(channel, seq): (ChannelIx, u64)| {
+            let known = highest.entry(channel).or_default();
+            *known = seq.max(*known);
+        };
+        let of_user = syncs[user as usize].iter().zip(&handed_out[user as usize]);
+        for (sync, last_seqs) in of_user.filter(|(sync, _)| sync.began <= until) {
+            match last_seqs {
+                Some(last_seqs) => last_seqs.iter().copied().for_each(&mut raise),
                 // Perhaps everything was handed out, and nobody heard it.
-                _ => {
-                    for (channel, ..) in &sync.bounds {
-                        taken.entry((user, *channel)).or_default().push((ack.began, u64::MAX - 1));
-                    }
-                    for (channel, seq) in of_new_channels(h, sync, until) {
-                        taken.entry((user, channel)).or_default().push((ack.began, seq));
-                    }
+                None => {
+                    sync.bounds.iter().map(|(channel, ..)| (*channel, u64::MAX - 1)).for_each(&mut raise);
+                    of_new_channels(h, sync, until).for_each(&mut raise);
                 }
             }
+        }
+        for (channel, seq) in highest {
+            taken.entry((user, channel)).or_default().push((ack.began, seq));
         }
     }
     let mut seqs: BTreeMap<i64, (ChannelIx, u64)> = BTreeMap::new();
