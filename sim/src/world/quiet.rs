@@ -1,6 +1,7 @@
 //! The quiet phase: faults end, clients come back and get their answers, then everything is read and checked.
 
 use super::replicas::ALIKE;
+use super::truth::end_of;
 use super::{Event, Phase, World};
 use crate::machine::{ChannelLook, Machine};
 use crate::world::client::{Device, State};
@@ -459,7 +460,13 @@ impl<M: Machine> World<M> {
         for channel in 0..self.history.channels.len() as u32 {
             let disk = &self.nodes[n].storage.disk;
             let Some(head) = super::truth::head(disk, &self.history, self.sc.node.slots, channel) else { continue };
-            let (_, last) = self.bounds(channel);
+            // A deleted log never settles, and its length says nothing about the channel's current generation.
+            if self.keeps_deleted_log(n, channel) {
+                continue;
+            }
+            let current = (0..self.nodes.len()).filter(|node| !self.keeps_deleted_log(*node, channel));
+            let end = |node: usize| end_of(&self.nodes[node].storage.disk, &self.history, self.sc.node.slots, channel);
+            let last = current.map(end).max().unwrap_or_default();
             let left_behind = !repaired.contains(&channel) && self.may_be_forgotten(n, channel, head.end.index + 1);
             let at = if left_behind { head.end.index.min(last) } else { last };
             if head.end.index != at || head.hw != at || head.distributed != at {

@@ -324,6 +324,11 @@ impl<M: Machine> World<M> {
         head_of(disk, slots, key).zip(record).is_some_and(|(head, record)| head.generation <= record.void())
     }
 
+    /// Whether node `n` holds a deleted log that only anti-entropy would remove, in a cluster that runs without it.
+    pub(super) fn keeps_deleted_log(&self, n: usize, channel: ChannelIx) -> bool {
+        self.nodes.len() > 1 && !self.sc.node.audit && self.holds_void(n, channel)
+    }
+
     /// The channels of which every replica must get all entries. Without anti-entropy, nothing but a new message wakes one that
     /// settled while somebody was away.
     pub(super) fn repaired_channels(&self) -> BTreeSet<ChannelIx> {
