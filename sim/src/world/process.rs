@@ -23,7 +23,7 @@ use wukong_core::note::Note;
 use wukong_core::raft::group::Alarm;
 use wukong_core::rng::Seed;
 use wukong_core::time::Instant;
-use wukong_core::{Boot, Effect, Input, Output, ShardConfig};
+use wukong_core::{Boot, Completion, Effect, Input, Output, ShardConfig};
 use wukong_proto::Text;
 
 /// Of every cluster here.
@@ -57,6 +57,10 @@ pub struct Seat<M> {
     pub caught_up: u64,
     /// The nodes with which it was told that it is linked, each with its process.
     pub linked: Vec<(usize, u64)>,
+    /// Loads that the shard has started and whose completion it has not handled yet.
+    loads_in_flight: u32,
+    /// Since when every turn has ended with `Pages::loads` loads in flight, ns. `None`: the last turn did not.
+    throttled_since: Option<u64>,
 }
 
 impl<M> Seat<M> {
@@ -74,6 +78,8 @@ impl<M> Seat<M> {
             ready: false,
             caught_up: 0,
             linked: Vec::new(),
+            loads_in_flight: 0,
+            throttled_since: None,
         }
     }
 
@@ -289,13 +295,7 @@ impl<M: Machine> World<M> {
             Size::Large => {}
         }
         match node.chats {
-            Size::Zero => {
-                (config.pages.rows, config.conversations_max) = (2, 3);
-                // In the end all pages of all users are asked for at once, and each reads all rows of its user.
-                if node.nodes > 1 {
-                    config.pages.loads = wukong_core::pages::Pages::default().loads;
-                }
-            }
+            Size::Zero => (config.pages.rows, config.conversations_max) = (2, 3),
             Size::Small => config.pages.rows = 3,
             Size::Large => {}
         }
@@ -484,7 +484,11 @@ impl<M: Machine> World<M> {
         self.note_input(n, shard, link, &input);
         self.note_for_hooks(n, shard, &input);
         let now = self.nodes[n].clock.now(self.now);
-        self.nodes[n].process.seats[usize::from(shard)].machine.handle(now, input);
+        let seat = &mut self.nodes[n].process.seats[usize::from(shard)];
+        if matches!(input, Input::Completed { completion: Completion::Loaded(_), .. }) {
+            seat.loads_in_flight -= 1;
+        }
+        seat.machine.handle(now, input);
     }
 
     /// Takes all outputs and carries them out; a crash may come between any two.
@@ -498,6 +502,9 @@ impl<M: Machine> World<M> {
             {
                 println!("{} {} n{n} shard {shard} -> {output:?}", self.handled, self.now);
             }
+            if matches!(output, Output::Start { effect: Effect::Load(_), .. }) {
+                self.nodes[n].process.seats[ix].loads_in_flight += 1;
+            }
             let kind = kind_of(&output);
             self.carry_out(n, shard, output);
             self.countdown(n, kind);
@@ -505,12 +512,23 @@ impl<M: Machine> World<M> {
                 return;
             }
         }
+        self.record_throttling(n, shard);
         self.after_turn(n, shard);
         let seat = &self.nodes[n].process.seats[ix];
         if !seat.inbox.is_empty() || seat.readable().is_some() {
             self.poke(n, shard);
         }
         self.set_alarm(n, shard);
+    }
+
+    /// Records for how long the shard has had as many loads in flight as it may.
+    fn record_throttling(&mut self, n: usize, shard: u8) {
+        let seat = &mut self.nodes[n].process.seats[usize::from(shard)];
+        if seat.loads_in_flight >= self.history.pages.loads {
+            seat.throttled_since.get_or_insert(self.now);
+        } else if let Some(since) = seat.throttled_since.take() {
+            self.history.record_throttled(since, self.now);
+        }
     }
 
     /// What a shard says of itself after a turn.

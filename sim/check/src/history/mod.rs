@@ -443,6 +443,9 @@ pub struct History {
     /// When the processor was given more than it could do: spans, in order and apart, in which inputs waited for [`BEHIND`] or longer
     /// although their shard never rested.
     pub behind: Vec<(u64, u64)>,
+    /// Spans, ns, in which one shard was continuously at a scenario's reduced limit of loads in flight. See
+    /// [`History::record_throttled`].
+    pub throttled: Vec<(u64, u64)>,
     /// So many of them; none counts as one.
     pub nodes: usize,
     pub slots: u16,
@@ -496,6 +499,22 @@ impl History {
     #[must_use]
     pub fn behind_within(&self, from: u64, to: u64) -> u64 {
         self.behind.iter().map(|(a, b)| (*b).min(to).saturating_sub((*a).max(from))).sum()
+    }
+
+    /// Records that a shard had `Pages::loads` loads in flight without interruption from `from` to `to`, ns.
+    ///
+    /// With `pages=2` a shard reads at most 4 rows or ranges at a time instead of about a million, which an ordinary
+    /// workload can saturate. Saturation of the server's real limit is not recorded, so it excuses nothing.
+    pub fn record_throttled(&mut self, from: u64, to: u64) {
+        if self.pages.loads < Pages::default().loads && to - from >= BEHIND {
+            self.throttled.push((from, to));
+        }
+    }
+
+    /// Whether one uninterrupted span of [`History::throttled`] covers more than half of the time from `from` to `to`.
+    #[must_use]
+    pub fn was_throttled(&self, from: u64, to: u64) -> bool {
+        self.throttled.iter().any(|(a, b)| (*b).min(to).saturating_sub((*a).max(from)) > (to - from) / 2)
     }
 
     /// What channels, lists and tokens may have been when.

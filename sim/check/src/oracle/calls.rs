@@ -10,6 +10,8 @@ use wukong_api::error::Refusal;
 
 /// The deadline of a call, and what a clock may run slow by.
 const WITHIN: u64 = wukong_api::limits::CALL.as_nanos() as u64 + SEC;
+/// The deadline of a call on a clock that runs slightly fast, ns.
+const DEADLINE: u64 = wukong_api::limits::CALL.as_nanos() as u64 / 1000 * 999;
 /// More than any call needs.
 const CALM: u64 = 6 * SEC;
 /// What the slowest disk takes to read and write one event.
@@ -37,7 +39,8 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             return broken("CALL", due, format!("not answered in time, by {late} ms at least: {:?}", call.request));
         }
         let timed_out = matches!(call.answer, Some(ApiAnswer::Refused(Refusal::Timeout)));
-        if timed_out && troubles.due(taken, CALM) + EVENT * queued(h, &troubles, call, taken) < over {
+        let throttled = || over - taken >= DEADLINE && h.was_throttled(taken, over);
+        if timed_out && !throttled() && troubles.due(taken, CALM) + EVENT * queued(h, &troubles, call, taken) < over {
             return broken("CALL", over, format!("its time was over, and nothing had held it up: {:?}", call.request));
         }
     }
@@ -57,6 +60,7 @@ mod tests {
     use super::super::synthetic::*;
     use super::*;
     use crate::scenario::fault::Kind;
+    use wukong_api::pages::Pages;
 
     fn asked(ended: Option<u64>, events: &[(u64, Event)]) -> History {
         let mut h = history(events);
@@ -82,6 +86,21 @@ mod tests {
         broken_by(check, &over, &[], "CALL");
         over.faults.push((Kind::Stall, 3 * SEC, 11 * SEC));
         fine(check, &over, &[]);
+    }
+
+    #[test]
+    fn timeout_is_excused_only_by_long_saturation_of_a_reduced_load_limit() {
+        let excused = |pages: Pages, ended: u64, spans: &[(u64, u64)]| {
+            let mut h = asked(Some(ended), &[(60, Event::Quiet)]);
+            (h.pages, h.calls[0].answer) = (pages, Some(ApiAnswer::Refused(Refusal::Timeout)));
+            spans.iter().for_each(|(from, to)| h.record_throttled(from * SEC, to * SEC));
+            check(&h, &[]).is_ok()
+        };
+        assert!(excused(Pages::all(2), 12, &[(2, 8)]));
+        assert!(!excused(Pages::default(), 12, &[(2, 12)]), "the server's own limit");
+        assert!(!excused(Pages::all(2), 12, &[(2, 6), (7, 11)]), "the queue drained in between");
+        assert!(!excused(Pages::all(2), 10, &[(2, 12)]), "timed out before the deadline");
+        assert!(!excused(Pages::all(2), 14, &[(2, 14)]), "answered after the deadline");
     }
 
     #[test]

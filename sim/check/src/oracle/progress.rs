@@ -16,10 +16,10 @@ const ENOUGH: u64 = 7 * SEC;
 /// The deadline of a SEND, by a clock that may run a little fast.
 pub const DEADLINE: u64 = wukong_api::limits::OWED_ACK.as_nanos() as u64 / 1000 * 999;
 
-/// A SEND ran into its deadline, and for most of that time the processor had more to do than it could. Any other SystemError has another
-/// cause.
+/// Whether a SEND reached its deadline while, for most of that time, the CPU or the scenario's reduced limit of loads in
+/// flight was saturated. Any other SystemError has another cause.
 fn overloaded(h: &History, from: u64, to: u64) -> bool {
-    to - from >= DEADLINE && h.behind_within(from, to) > (to - from) / 2
+    to - from >= DEADLINE && (h.behind_within(from, to) > (to - from) / 2 || h.was_throttled(from, to))
 }
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
@@ -74,6 +74,20 @@ mod tests {
     use super::super::synthetic::*;
     use super::*;
     use crate::history::Wrongs;
+
+    #[test]
+    fn saturated_load_limit_excuses_only_a_missed_deadline() {
+        let excused = |answered: u64, throttled_until: u64| {
+            let error = Event::AckOut { link: 0, intent: 0, id: 1, seq: 0, reason: 15, wrong: Wrongs::default() };
+            let mut h = history(&[(1, Event::Ready), (1, send(0)), (answered, error)]);
+            (h.calm, h.pages) = (true, wukong_api::pages::Pages::all(2));
+            h.record_throttled(SEC, throttled_until * SEC);
+            check(&h, &[]).is_ok()
+        };
+        assert!(excused(11, 11));
+        assert!(!excused(11, 5), "saturated for less than half of the time");
+        assert!(!excused(5, 11), "failed before the deadline");
+    }
 
     #[test]
     fn calm_nodes_are_definite() {

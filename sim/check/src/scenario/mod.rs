@@ -121,7 +121,9 @@ impl Node {
     #[must_use]
     pub fn pages(&self) -> Pages {
         let Some(size) = self.pages.0 else { return Pages::default() };
-        Pages { snapshot: Pages::default().snapshot, ..Pages::all(size) }
+        // In the end all pages of all users are asked for at once, and each reads all rows of its user.
+        let loads = if self.nodes > 1 && self.chats == Size::Zero { Pages::default().loads } else { size };
+        Pages { snapshot: Pages::default().snapshot, loads, ..Pages::all(size) }
     }
 
     /// Bytes that may wait for all clients of a shard.
