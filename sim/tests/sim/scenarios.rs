@@ -1,8 +1,6 @@
 //! Kept scenarios and a few fresh seeds against the real core.
 
-use std::path::PathBuf;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use wukong_check::scenario::{Scenario, plan};
+use wukong_check::scenario::plan;
 use wukong_core::Shard;
 use wukong_sim::cli::load;
 use wukong_sim::cli::scenarios_in;
@@ -10,35 +8,40 @@ use wukong_sim::run::run;
 use wukong_sim::sometimes::missing;
 use wukong_sim::world::Mode;
 
-/// Plays scenarios on two threads.
-fn hold(scenarios: &[(PathBuf, Scenario)]) {
-    let next = AtomicUsize::new(0);
-    let work = || {
-        while let Some((file, scenario)) = scenarios.get(next.fetch_add(1, Relaxed)) {
-            let outcome = run::<Shard>(scenario.clone(), Mode::default());
-            assert_eq!(outcome.violations, [], "{}", file.display());
-            assert!(outcome.acked > 20, "{}: only {} acked", file.display(), outcome.acked);
+/// Runs every `parts`-th scenario of a folder, starting at index `part`. The folder must hold `at_least` scenarios.
+fn check_part(folder: &str, at_least: usize, part: usize, parts: usize) {
+    let files = scenarios_in(folder);
+    assert!(files.len() >= at_least.max(parts), "only {} scenarios in `{folder}`", files.len());
+    for file in files.iter().skip(part).step_by(parts) {
+        // Shown if the core panics.
+        println!("running {}", file.display());
+        let outcome = run::<Shard>(load(file).unwrap(), Mode::default());
+        assert_eq!(outcome.violations, [], "{}", file.display());
+        assert!(outcome.acked > 20, "{}: only {} acked", file.display(), outcome.acked);
+    }
+}
+
+/// Spreads the scenarios of a folder over several tests, so that the test harness runs them in parallel.
+macro_rules! scenario_tests {
+    ($module:ident, $folder:literal, $at_least:literal) => {
+        scenario_tests!($module, $folder, $at_least, [part_0 part_1 part_2 part_3 part_4 part_5 part_6 part_7]);
+    };
+    ($module:ident, $folder:literal, $at_least:literal, [$($part:ident)*]) => {
+        mod $module {
+            const PARTS: &[&str] = &[$(stringify!($part)),*];
+            $(
+                #[test]
+                fn $part() {
+                    let part = PARTS.iter().position(|name| *name == stringify!($part)).unwrap();
+                    super::check_part($folder, $at_least, part, PARTS.len());
+                }
+            )*
         }
     };
-    std::thread::scope(|s| {
-        s.spawn(work);
-        work();
-    });
 }
 
-#[test]
-fn kept_scenarios_hold() {
-    let all: Vec<_> = scenarios_in("").into_iter().map(|file| (file.clone(), load(&file).unwrap())).collect();
-    assert!(all.len() >= 4);
-    hold(&all);
-}
-
-#[test]
-fn those_of_several_nodes_hold() {
-    let all: Vec<_> = scenarios_in("cluster").into_iter().map(|file| (file.clone(), load(&file).unwrap())).collect();
-    assert!(all.len() >= 18);
-    hold(&all);
-}
+scenario_tests!(single_node_scenarios_pass, "", 4);
+scenario_tests!(cluster_scenarios_pass, "cluster", 18);
 
 #[test]
 fn every_scenario_file_parses() {
