@@ -16,8 +16,8 @@ const ENOUGH: u64 = 7 * SEC;
 /// The deadline of a SEND, by a clock that may run a little fast.
 pub const DEADLINE: u64 = wukong_api::limits::OWED_ACK.as_nanos() as u64 / 1000 * 999;
 
-/// Whether a SEND reached its deadline while, for most of that time, the CPU or the scenario's reduced limit of loads in
-/// flight was saturated. Any other SystemError has another cause.
+/// Whether a SEND reached its deadline while, for most of that time, the CPU or the scenario's reduced limit of loads
+/// in flight was saturated. Any other SystemError has another cause.
 fn overloaded(h: &History, from: u64, to: u64) -> bool {
     to - from >= DEADLINE && (h.behind_within(from, to) > (to - from) / 2 || h.was_throttled(from, to))
 }
