@@ -89,6 +89,8 @@ fmt-check:
 
 clippy:
 	cargo clippy $(LOCKED) --workspace --all-targets -- -D warnings
+	@# The server as `make run` builds it: without mutants, and without the features that only tests enable.
+	cargo clippy $(LOCKED) -p wukong-runtime -- -D warnings
 
 tidy: ## the repository rules (tests/tidy)
 	$(CARGO_TEST) -q --test tidy

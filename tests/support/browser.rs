@@ -9,7 +9,7 @@ use std::process::Command;
 /// The script fails; then with what it said, and what its windows showed.
 pub fn run(script: &str, given: &Value) -> String {
     let web = crate::workspace_root().join("web");
-    assert!(web.join("node_modules").is_dir(), "web/node_modules is missing: `scripts/setup.sh test` installs it");
+    assert!(web.join("node_modules").is_dir(), "web/node_modules is missing: `scripts/setup.sh smoke` installs it");
     let ended = Command::new("node")
         .arg(web.join("tests").join(script))
         .env("GIVEN", given.to_string())

@@ -22,7 +22,7 @@ const beside = (path) => fileURLToPath(new URL(path, import.meta.url));
 
 function executable() {
   const places = process.env.PATH.split(delimiter).map((folder) => join(folder, "chromium"));
-  return places.find(existsSync) ?? assert.fail("chromium is not on the PATH: `scripts/setup.sh test` installs it");
+  return places.find(existsSync) ?? assert.fail("chromium is not on the PATH: `scripts/setup.sh smoke` installs it");
 }
 
 function serveFresh(page, name) {

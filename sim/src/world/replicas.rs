@@ -324,9 +324,10 @@ impl<M: Machine> World<M> {
         head_of(disk, slots, key).zip(record).is_some_and(|(head, record)| head.generation <= record.void())
     }
 
-    /// Whether node `n` holds a deleted log that only anti-entropy would remove, in a cluster that runs without it.
+    /// Whether node `n` installed a snapshot and still holds a deleted log, in a cluster without anti-entropy. A node
+    /// that applies the deletion from the slot's log must remove the channel's log by itself.
     pub(super) fn keeps_deleted_log(&self, n: usize, channel: ChannelIx) -> bool {
-        self.nodes.len() > 1 && !self.sc.node.audit && self.holds_void(n, channel)
+        !self.sc.node.audit && self.restored_after(n, channel, 0) && self.holds_void(n, channel)
     }
 
     /// The channels of which every replica must get all entries. Without anti-entropy, nothing but a new message wakes one that

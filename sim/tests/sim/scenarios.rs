@@ -44,8 +44,14 @@ scenario_tests!(single_node_scenarios_pass, "", 4);
 scenario_tests!(cluster_scenarios_pass, "cluster", 18);
 
 #[test]
+#[ignore = "slow: generated scenarios in full; `make test` runs a short form of each"]
+fn seeds_that_once_failed_pass() {
+    check_part("seeds", 2, 0, 1);
+}
+
+#[test]
 fn every_scenario_file_parses() {
-    let files = [scenarios_in("mutants"), scenarios_in("cluster/mutants"), scenarios_in("cluster/large")].concat();
+    let files = ["mutants", "cluster/mutants", "cluster/large", "seeds"].map(scenarios_in).concat();
     assert!(!files.is_empty());
     files.iter().for_each(|file| drop(load(file).unwrap()));
 }

@@ -504,9 +504,10 @@ impl History {
     /// Records that a shard had `Pages::loads` loads in flight without interruption from `from` to `to`, ns.
     ///
     /// With `pages=2` a shard reads at most 4 rows or ranges at a time instead of about a million, which an ordinary
-    /// workload can saturate. Saturation of the server's real limit is not recorded, so it excuses nothing.
+    /// workload can saturate. Saturation of the server's real limit is not recorded, so it excuses nothing. Neither is
+    /// saturation in a cluster, where one node would excuse the timeouts of all others.
     pub fn record_throttled(&mut self, from: u64, to: u64) {
-        if self.pages.loads < Pages::default().loads && to - from >= BEHIND {
+        if self.nodes <= 1 && self.pages.loads < Pages::default().loads && to - from >= BEHIND {
             self.throttled.push((from, to));
         }
     }

@@ -25,6 +25,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     };
     let crashes: Vec<(u64, usize)> = h.events.iter().filter_map(crash).collect();
     let troubles = Troubles::of(h);
+    // Any backlog that the faults left must be gone by then, as for SENDs in `progress`.
+    let quiet = h.events.iter().find(|(_, event)| *event == Event::Quiet);
+    let recovered = quiet.map_or(u64::MAX, |(at, _)| at + CALM + h.pause_max);
     let mut judged = 0;
     for call in &h.calls {
         let Some(taken) = call.taken else { continue };
@@ -39,7 +42,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             return broken("CALL", due, format!("not answered in time, by {late} ms at least: {:?}", call.request));
         }
         let timed_out = matches!(call.answer, Some(ApiAnswer::Refused(Refusal::Timeout)));
-        let throttled = || over - taken >= DEADLINE && h.was_throttled(taken, over);
+        let throttled = || taken < recovered && over - taken >= DEADLINE && h.was_throttled(taken, over);
         if timed_out && !throttled() && troubles.due(taken, CALM) + EVENT * queued(h, &troubles, call, taken) < over {
             return broken("CALL", over, format!("its time was over, and nothing had held it up: {:?}", call.request));
         }
@@ -101,6 +104,20 @@ mod tests {
         assert!(!excused(Pages::all(2), 12, &[(2, 6), (7, 11)]), "the queue drained in between");
         assert!(!excused(Pages::all(2), 10, &[(2, 12)]), "timed out before the deadline");
         assert!(!excused(Pages::all(2), 14, &[(2, 14)]), "answered after the deadline");
+    }
+
+    #[test]
+    fn saturation_excuses_no_timeout_in_a_cluster_or_after_recovery() {
+        let excused = |nodes: usize, taken: u64| {
+            let mut h = asked(Some(taken + 10), &[(1, Event::Quiet), (60, Event::Ready)]);
+            (h.nodes, h.pages) = (nodes, Pages::all(2));
+            (h.calls[0].taken, h.calls[0].answer) = (Some(taken * SEC), Some(ApiAnswer::Refused(Refusal::Timeout)));
+            h.record_throttled(taken * SEC, (taken + 10) * SEC);
+            check(&h, &[]).is_ok()
+        };
+        assert!(excused(1, 2));
+        assert!(!excused(3, 2));
+        assert!(!excused(1, 20));
     }
 
     #[test]
