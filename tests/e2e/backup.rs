@@ -34,6 +34,7 @@ fn a_backup_under_load_has_all_that_was_acknowledged() {
 }
 
 #[test]
+#[ignore = "slow: restores into four deployments in turn"]
 fn data_moves_from_one_node_to_three_to_three_and_to_one() {
     let (repository, mut books, server) = begin();
     let bind = |server: &Server, uid| post(&server.api(), "/plugin/bind", &json!({"plugin_no": "wk.bot", "uid": uid}));

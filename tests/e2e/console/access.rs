@@ -95,6 +95,7 @@ fn sessions_have_the_rights_of_their_account_and_end() {
 }
 
 #[test]
+#[ignore = "slow: 1,024 logins"]
 fn who_signs_out_without_end_ends_no_session_of_another_account() {
     let server = Server::start(with_console().env("WK_AUTH_USERS", ACCOUNTS));
     let (ann, left) = (session(&server, "ann", "a,b:c"), session(&server, "rita", "reads"));

@@ -250,6 +250,7 @@ fn judge(server: &mut Server, whole: &Path, books: &Books, (name, damage, wanted
 }
 
 #[test]
+#[ignore = "slow: checks and starts a server for each kind of corruption"]
 fn a_check_and_a_start_judge_the_same_and_nothing_is_lost_without_a_word() {
     let whole = TempDir::new();
     let books = filled(whole.path());

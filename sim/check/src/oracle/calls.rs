@@ -109,7 +109,7 @@ mod tests {
     #[test]
     fn saturation_excuses_no_timeout_in_a_cluster_or_after_recovery() {
         let excused = |nodes: usize, taken: u64| {
-            let mut h = asked(Some(taken + 10), &[(1, Event::Quiet), (60, Event::Ready)]);
+            let mut h = asked(Some(taken + 10), &[(0, Event::Ready), (1, Event::Quiet), (60, Event::Quiet)]);
             (h.nodes, h.pages) = (nodes, Pages::all(2));
             (h.calls[0].taken, h.calls[0].answer) = (Some(taken * SEC), Some(ApiAnswer::Refused(Refusal::Timeout)));
             h.record_throttled(taken * SEC, (taken + 10) * SEC);
