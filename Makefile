@@ -18,6 +18,8 @@ BENCH ?= --workload pairs --self-host
 ARGS ?=
 SIM_ARGS ?=
 RUNTIME_ARGS ?=
+# The scenario files that `make sim-runtime` runs besides its seeds.
+SCENARIOS ?= tests/scenarios/cluster/*.scn
 # A finished server for dist and image. Without it they build one.
 BINARY ?=
 # The parts of `make nightly` to run; all by default.
@@ -26,7 +28,7 @@ PART ?=
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 # In CI the lock file must be current; elsewhere cargo may extend it.
 LOCKED := $(if $(CI),--locked)
-# Always select the whole workspace. Another selection resolves other features, and cargo then compiles the crates again.
+# A selection other than the whole workspace resolves other features, and cargo then compiles the crates again.
 CARGO_TEST := cargo test $(LOCKED) --workspace
 SIM := $(TARGET)/debug/sim
 # End-to-end tests mostly wait, so at least six run at a time.
@@ -112,9 +114,11 @@ smoke: ## a published SDK, a browser, our own plugins and strace against the ser
 	@scripts/setup.sh smoke
 	$(CARGO_TEST) --test external -- --ignored --skip published_plugins:: $(SMOKE_TESTS)
 
-# The two --test options select every integration test binary except `external`. `make chaos` runs the chaos test.
-test-slow: setup ## the ignored tests outside tests/external
-	$(CARGO_TEST) --no-fail-fast --lib --test '[!e]*' --test e2e -- --ignored --skip chaos:: $(ARGS)
+# `[!e]*` matches every integration test binary except e2e and external. `make chaos` runs the chaos test.
+# The load tests among them need an optimized server and most of the machine.
+test-slow: server ## the ignored tests outside tests/external, against the release server
+	WUKONGIM_BIN="$(TARGET)/release/wukongim" RUST_TEST_THREADS=2 \
+		$(CARGO_TEST) --no-fail-fast --lib --test '[!e]*' --test e2e -- --ignored --skip chaos:: $(ARGS)
 
 test-external: ## all tests against other software (needs Node, Python and Go): make test-external ARGS=sdk::go_sdk
 	@scripts/setup.sh external
@@ -124,7 +128,7 @@ test-external: ## all tests against other software (needs Node, Python and Go): 
 test-cluster: ## the compatibility and SDK tests against three nodes, one of which is killed during each test
 	@scripts/setup.sh external
 	WUKONGIM_TEST_NODES=3+kill RUST_TEST_THREADS=4 \
-		$(CARGO_TEST) --no-fail-fast --test e2e --test external -- --include-ignored compat:: sdk:: $(ARGS)
+		$(CARGO_TEST) --no-fail-fast --test e2e --test external -- --include-ignored $(or $(ARGS),compat:: sdk::)
 
 test-properties: compilers ## the property tests with other cases: make test-properties FIRST_SEED=7
 	PROPTEST_RNG_SEED=$(FIRST_SEED) $(CARGO_TEST) --test proto --test link --test core
@@ -159,7 +163,7 @@ sim-runtime: compilers ## simulate the production runtime under madsim: make sim
 ifeq ($(findstring --print,$(RUNTIME_ARGS)),)
 	$(MADSIM_TEST)
 	$(SIM_RUNTIME) $(SWEEP) $(RUNTIME_ARGS)
-	$(SIM_RUNTIME) run tests/scenarios/cluster/*.scn $(SWEEP) $(RUNTIME_ARGS)
+	$(SIM_RUNTIME) run $(SCENARIOS) $(SWEEP) $(RUNTIME_ARGS)
 	$(SIM_RUNTIME) compare $(SWEEP) $(RUNTIME_ARGS)
 else
 	$(MADSIM_TEST) --no-run

@@ -11,7 +11,7 @@ fn main() {
     for variable in ["ROCKSDB_LIB_DIR", "WUKONG_CACHE", "CXX"] {
         println!("cargo::rerun-if-env-changed={variable}");
     }
-    // With any other value librocksdb-sys links the user's library. With none it compiles its own.
+    // If the user set another directory, librocksdb-sys links that library. If unset, it compiles RocksDB.
     if env::var_os("ROCKSDB_LIB_DIR").is_none_or(|dir| dir != PLACEHOLDER) {
         return;
     }
@@ -19,8 +19,8 @@ fn main() {
         Ok(dir) => {
             println!("cargo::rerun-if-changed={}", dir.join("librocksdb.a").display());
             println!("cargo::rustc-link-search=native={}", dir.display());
-            // Both are static archives. Without `static=` rustc does not copy them into this crate's rlib and passes them
-            // last, in this order, which GNU ld requires.
+            // RocksDB and LZ4 are static archives. Without `static=` rustc does not copy them into this crate's rlib.
+            // It passes them to the linker last and in this order, which GNU ld requires.
             println!("cargo::rustc-link-lib=rocksdb");
             println!("cargo::rustc-link-lib=lz4");
         }

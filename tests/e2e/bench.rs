@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use wukong_tests::server_binary;
-use wukong_tests::support::{Options, Server, TempDir, in_parallel};
+use wukong_tests::support::{Options, Server, TempDir, run_in_parallel};
 
 fn bench(dir: &Path, words: &str) -> Output {
     let mut command = Command::new(server_binary());
@@ -45,7 +45,7 @@ fn channels_of_every_shape_at_a_rate() {
         ("--workload many-channels --channels 6 --members 4 --senders 2 --rate 40", 40, 1.0),
         ("--workload fan-out --receivers 12 --rate 10", 10, 12.0),
     ];
-    in_parallel(cases, |(words, sent, receivers)| {
+    run_in_parallel(cases, |(words, sent, receivers)| {
         let figures = own(&format!("{words} {SHORT}"))["figures"].take();
         assert_eq!((figures["sent"].as_u64(), figures["accepted"].as_u64()), (Some(sent), Some(sent)), "{words}");
         assert_eq!(figures["deliveries_per_message"].as_f64(), Some(receivers), "{words}");

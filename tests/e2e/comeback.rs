@@ -25,7 +25,7 @@ const LENGTH: usize = 12 * 1024;
 /// A message as a reader got it: by channel and sender, seq, and id.
 type Got = (String, u64, i64);
 
-/// What the server is doing: it serves (0), ends (1), serves again (2). A reader holds the read lock while it connects,
+/// The server's phase: serving (0), stopping (1), serving again (2). A reader holds the read lock while it connects,
 /// so the phase that it saw identifies the process that it reached.
 type Phase = RwLock<u32>;
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use wukong_tests::support::hooks::only_a_trusted_backend_is_called;
+use wukong_tests::support::hooks::assert_only_trusted_backend_is_called;
 use wukong_tests::support::process::{printed, require};
 use wukong_tests::support::tls::{Authority, Person, secure};
 use wukong_tests::support::{Options, Server};
@@ -17,7 +17,7 @@ fn openssl(dir: &Path, line: &str) {
 #[test]
 #[ignore = "needs openssl"]
 fn webhook_verifies_an_rsa_certificate() {
-    only_a_trusted_backend_is_called(|dir| {
+    assert_only_trusted_backend_is_called(|dir| {
         let config = "[req]\nprompt=no\ndistinguished_name=dn\nx509_extensions=x\n[dn]\nCN=backend\n\
                       [x]\nsubjectAltName=IP:127.0.0.1\n";
         fs::write(dir.join("config"), config).unwrap();

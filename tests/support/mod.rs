@@ -71,7 +71,7 @@ impl Drop for SetOnDrop<'_> {
 ///
 /// # Panics
 /// A case panics.
-pub fn in_parallel<T: Send>(cases: impl IntoIterator<Item = T>, check: impl Fn(T) + Sync) {
+pub fn run_in_parallel<T: Send>(cases: impl IntoIterator<Item = T>, check: impl Fn(T) + Sync) {
     std::thread::scope(|scope| {
         for (case, check) in cases.into_iter().map(|case| (case, &check)) {
             scope.spawn(move || check(case));

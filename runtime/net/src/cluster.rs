@@ -226,7 +226,7 @@ impl Cluster {
         }
     }
 
-    /// Answers other nodes, for as long as its runtime lives. `handle` maps an encoded request to its encoded response.
+    /// Serves node RPCs until its runtime shuts down. `handle` maps an encoded request to its encoded response.
     pub async fn attend<F>(self: Arc<Self>, mut questions: Questions, handle: impl Fn(Bytes) -> F)
     where
         F: Future<Output = Bytes> + Send + 'static,

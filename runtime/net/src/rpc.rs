@@ -2,7 +2,7 @@
 //!
 //! Each feature declares its requests as an enum that implements [`Rpc`]. A request is sent as its JSON, so
 //! the variant's name is the method name: it is part of the wire format and must be unique among all these enums. A
-//! response is the JSON of a `Result<T, String>`.
+//! response is the JSON of a `Result<T, String>`. `serve_node_rpc` in `wukong-http` dispatches each enum.
 
 use crate::peers::{Enquiries, FRAME_MAX, Unanswered};
 use base64::Engine;
@@ -27,7 +27,7 @@ pub enum RpcClass {
     General,
     /// Writes to a search index.
     Index,
-    /// Requests that read much from disk or wait for a plugin.
+    /// Large disk reads, and requests that wait for a plugin.
     Slow,
 }
 

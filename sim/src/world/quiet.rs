@@ -460,7 +460,7 @@ impl<M: Machine> World<M> {
         for channel in 0..self.history.channels.len() as u32 {
             let disk = &self.nodes[n].storage.disk;
             let Some(head) = super::truth::head(disk, &self.history, self.sc.node.slots, channel) else { continue };
-            // A deleted log never settles, and its length says nothing about the channel's current generation.
+            // A deleted log never quiesces, and its length says nothing about the channel's current generation.
             if self.keeps_deleted_log(n, channel) {
                 continue;
             }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use wukong_tests::support::hooks::receiver::{OK, Reply};
 use wukong_tests::support::hooks::*;
-use wukong_tests::support::in_parallel;
+use wukong_tests::support::run_in_parallel;
 
 #[test]
 fn everything_arrives_in_order_when_the_back_end_is_back() {
@@ -17,7 +17,7 @@ fn everything_arrives_in_order_when_the_back_end_is_back() {
         (HTTP, [(Some(Reply::Status(307)), "redirects"), (Some(Reply::Busy), "503")]),
         (GRPC, [(Some(Reply::Empty), "status is 0"), (Some(Reply::Busy), "Unavailable")]),
     ];
-    in_parallel(cases, |(way, own)| {
+    run_in_parallel(cases, |(way, own)| {
         let mut w = World::new(&format!("{way} --webhook-timeout=2s"));
         let mut sent = Vec::new();
         for (reply, words) in both.clone().into_iter().chain(own) {
@@ -48,7 +48,7 @@ fn everything_arrives_in_order_when_the_back_end_is_back() {
 #[test]
 fn an_outage_is_two_lines_in_the_log_and_splits_no_batch() {
     let cases = [(HTTP, Reply::Status(429)), (HTTP, Reply::Busy), (GRPC, Reply::Busy)];
-    in_parallel(cases, |(way, reply)| {
+    run_in_parallel(cases, |(way, reply)| {
         let w = World::new(&format!("{way} --webhook-focus-events={NOTIFY} --webhook-batch=4"));
         w.answer(move |_| reply.clone());
         for n in 0..20 {

@@ -120,5 +120,5 @@ fn any_success_counts_whatever_its_body_is() {
 
 #[test]
 fn over_tls_only_a_trusted_back_end_is_told() {
-    only_a_trusted_backend_is_called(tls::self_signed);
+    assert_only_trusted_backend_is_called(tls::self_signed);
 }

@@ -57,7 +57,7 @@ impl Stranger {
         self.say(&out)
     }
 
-    /// What the server says next; none: it closes, or says nothing within [`TIMEOUT`].
+    /// The server's next response. `None` if it closes the connection or sends nothing within [`TIMEOUT`].
     pub fn hears(&mut self) -> Option<Vec<u8>> {
         let deadline = Instant::now() + TIMEOUT;
         let mut chunk = [0; 1_024];

@@ -155,7 +155,7 @@ pub fn each(items: &[Value], name: &str) -> Vec<Value> {
 
 /// Checks that webhooks over TLS reach only the backend whose certificate is configured. `certify` writes a self-signed
 /// `cert.pem` for 127.0.0.1 and its `key.pem` to a folder.
-pub fn only_a_trusted_backend_is_called(certify: fn(&Path)) {
+pub fn assert_only_trusted_backend_is_called(certify: fn(&Path)) {
     let (ours, theirs) = (TempDir::new(), TempDir::new());
     let [trusted, stranger] = [ours.path(), theirs.path()].map(|dir| {
         certify(dir);

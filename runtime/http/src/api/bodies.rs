@@ -285,7 +285,7 @@ mod tests {
         bodies.state().used
     }
 
-    /// Keeps making the bodies up to number `last` exceed the patience, except while they wait for memory.
+    /// Repeatedly ages the bodies up to number `last` past the timeout, except while they wait for memory.
     async fn age_bodies(bodies: &Bodies, last: u64) -> Infallible {
         loop {
             for (_, body) in bodies.state().arriving.range_mut(..=last).filter(|(_, body)| body.waits.is_none()) {
