@@ -2,13 +2,14 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{CpuSet, sched_setaffinity};
+use socket2::{Domain, Socket, Type};
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
 use wukong_client::fresh::random;
@@ -24,6 +25,8 @@ pub struct SelfHost {
     cpu: Option<usize>,
     dir: PathBuf,
     keep: bool,
+    /// Keeps the ports reserved while the server starts or restarts.
+    _ports: Ports,
     /// Where clients connect over TCP, over WebSocket, and where the API is.
     pub tcp: SocketAddr,
     pub ws: SocketAddr,
@@ -60,25 +63,26 @@ impl SelfHost {
     /// # Errors
     /// It does not come up; the text holds the end of what it printed.
     pub fn start(start: &Start<'_>) -> Result<Vec<SelfHost>, String> {
-        let ports = free_ports(start.nodes).map_err(|e| format!("no free ports on 127.0.0.1: {e}"))?;
-        let list: Vec<String> = ports.iter().zip(1..).map(|([.., peer], id)| format!("{id}@{peer}")).collect();
+        let ports = reserve_ports(start.nodes).map_err(|e| format!("no free ports on 127.0.0.1: {e}"))?;
+        let list: Vec<String> = ports.iter().zip(1..).map(|(node, id)| format!("{id}@{}", node.peer)).collect();
         let secret = format!("{:032x}", u128::from_be_bytes(random()));
         let mut hosts = Vec::new();
-        for ([tcp, ws, http, peer], id) in ports.into_iter().zip(1..) {
+        for (node, id) in ports.into_iter().zip(1..) {
             let cluster = [
                 ("WK_CLUSTER_NODEID", id.to_string()),
-                ("WK_CLUSTER_ADDR", peer.to_string()),
+                ("WK_CLUSTER_ADDR", node.peer.to_string()),
                 ("WK_CLUSTER_INITNODES", list.join(" ")),
                 ("WK_CLUSTER_SECRET", secret.clone()),
-                ("WK_EXTERNAL_TCPADDR", tcp.to_string()),
+                ("WK_EXTERNAL_TCPADDR", node.tcp.to_string()),
             ];
-            hosts.push(SelfHost::spawn(start, [tcp, ws, http], if start.nodes > 1 { &cluster } else { &[] })?);
+            hosts.push(SelfHost::spawn(start, node, if start.nodes > 1 { &cluster } else { &[] })?);
         }
         hosts.iter_mut().try_for_each(SelfHost::wait)?;
         Ok(hosts)
     }
 
-    fn spawn(start: &Start<'_>, [tcp, ws, http]: [SocketAddr; 3], env: &[(&str, String)]) -> Result<SelfHost, String> {
+    fn spawn(start: &Start<'_>, ports: Ports, env: &[(&str, String)]) -> Result<SelfHost, String> {
+        let Ports { tcp, ws, http, .. } = ports;
         let program = match start.program {
             Some(program) => program.to_owned(),
             None => std::env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?,
@@ -118,7 +122,7 @@ impl SelfHost {
         }
         let child = launch(&mut command, start.cpu)?;
         let keep = start.store.is_some();
-        Ok(SelfHost { child, command, cpu: start.cpu, dir, keep, tcp, ws, http })
+        Ok(SelfHost { child, command, cpu: start.cpu, dir, keep, _ports: ports, tcp, ws, http })
     }
 
     /// Ends the server, starts it again in the same place, and waits until it is ready; this thread then runs on
@@ -275,11 +279,37 @@ pub fn raise_open_files() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Four for each node. All are bound at once, so that they differ.
-fn free_ports(nodes: usize) -> io::Result<Vec<[SocketAddr; 4]>> {
-    let listeners = (0..4 * nodes).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>()?;
-    let addrs = listeners.iter().map(TcpListener::local_addr).collect::<io::Result<Vec<_>>>()?;
-    Ok(addrs.as_chunks().0.to_vec())
+/// The listen addresses of one node, and the sockets that reserve them.
+struct Ports {
+    tcp: SocketAddr,
+    ws: SocketAddr,
+    http: SocketAddr,
+    peer: SocketAddr,
+    reservations: Vec<Socket>,
+}
+
+/// Reserves distinct ports for each node with sockets that are bound but do not listen.
+///
+/// Linux assigns such a port neither to a bind to port 0 nor to an outgoing connection. The server can still listen on
+/// it, because both sockets set `SO_REUSEADDR`. Other systems reject the second bind, so there the ports are released.
+fn reserve_ports(nodes: usize) -> io::Result<Vec<Ports>> {
+    let mut ports = Vec::new();
+    for _ in 0..nodes {
+        let mut reservations = Vec::new();
+        let mut reserve = || -> io::Result<SocketAddr> {
+            let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+            socket.set_reuse_address(true)?;
+            socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into())?;
+            let addr = socket.local_addr()?.as_socket().ok_or(io::ErrorKind::AddrNotAvailable)?;
+            reservations.push(socket);
+            Ok(addr)
+        };
+        ports.push(Ports { tcp: reserve()?, ws: reserve()?, http: reserve()?, peer: reserve()?, reservations });
+    }
+    if !cfg!(target_os = "linux") {
+        ports.iter_mut().for_each(|node| node.reservations.clear());
+    }
+    Ok(ports)
 }
 
 fn disk_bytes(dir: &Path) -> u64 {
