@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use wukong_tests::support::{Api, Options, Server};
+use wukong_tests::support::{Api, Options, Server, until};
 
 /// Conversations of one answer.
 const CONVERSATIONS_MAX: usize = 10_000;
@@ -29,16 +29,19 @@ fn ids(list: &[Value]) -> Vec<String> {
 fn the_newest_of_more_than_ten_thousand_conversations_come() {
     let server = Server::start(Options::default());
     let api = Api::new(&server.http());
+    // Membership rows are ordered by the length of the channel id, so the row of this group is the last.
+    let last = "the-longest-id-of-all-comes-last".to_owned();
+    let join = json!({"channel_id": last, "channel_type": 2, "subscribers": ["big"]});
+    assert_eq!(api.post("/channel/subscriber_add", &join).json()["status"], 200);
+    // After `OUTBOX_WAIT` the call returns even if the row is not committed yet.
+    until("the membership row", || api.post("/conversation/channels", &json!({"uid": "big"})).body.contains(&last));
     let all: Vec<String> = (0..CHATS).map(peer).collect();
     for some in all.chunks(BATCH) {
         let batch = json!({"from_uid": "big", "subscribers": some, "payload": "aGk="});
         let answer = api.post("/message/sendbatch", &batch);
         assert_eq!(answer.json()["fail_uids"], json!([]), "{answer:?}");
     }
-    // A group with a message and a command. Rows stand in the order of the length of their ids: its row is the last of all.
-    let last = "the-longest-id-of-all-comes-last".to_owned();
-    let join = json!({"channel_id": last, "channel_type": 2, "subscribers": ["big"]});
-    assert_eq!(api.post("/channel/subscriber_add", &join).json()["status"], 200);
+    // The group gets the newest message, and a command.
     for sync_once in [0, 1] {
         let header = json!({"sync_once": sync_once});
         let to = json!({"from_uid": "big", "channel_id": last, "channel_type": 2, "payload": "aGk=", "header": header});

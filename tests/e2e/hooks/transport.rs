@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use wukong_tests::support::hooks::receiver::{OK, Reply};
 use wukong_tests::support::hooks::*;
-use wukong_tests::support::tls;
+use wukong_tests::support::{tls, until};
 
 #[test]
 fn calls_over_http_are_signed_and_keep_what_the_url_says() {
@@ -88,23 +88,35 @@ fn is_connected_to(port: u16) -> bool {
 
 #[test]
 fn connections_are_used_again_and_a_closed_one_costs_no_call() {
+    /// The server drops an HTTP connection that is idle for this long (`webhook::limits::HTTP_IDLE`).
+    const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
     for way in [HTTP, GRPC] {
         let mut w = World::new(&format!("{way} --webhook-focus-events={NOTIFY}"));
         w.answer(|_| Reply::Yes("[\"read to its end\"]".into()));
-        for n in 1..=12 {
-            if n > 10 {
-                w.listen();
-                // The server gets time to see the close, but less than after which it drops an idle connection anyway.
-                let until = Instant::now() + Duration::from_millis(700);
-                while is_connected_to(w.port.number()) && Instant::now() < until {
-                    std::thread::sleep(Duration::from_millis(5));
-                }
-            }
+        let mut sent = 0_u64;
+        let mut deliver = |w: &World| {
+            sent += 1;
             w.send(json!({}));
-            assert_eq!(w.feed(NOTIFY, |feed| feed["accepted"] == n)["calls"], n, "{way}");
+            assert_eq!(w.feed(NOTIFY, |feed| feed["accepted"] == sent)["calls"], sent, "{way}");
+        };
+        until(&format!("a reused connection with {way}"), || {
+            deliver(&w);
+            let calls = w.calls(NOTIFY);
+            let connections: BTreeSet<usize> = calls.iter().map(|call| call.connection).collect();
+            calls.len() >= 10 && connections.len() < calls.len()
+        });
+        for _ in 0..2 {
+            until(&format!("a close that the idle timeout did not cause with {way}"), || {
+                let begun = Instant::now();
+                deliver(&w);
+                w.listen();
+                until("the server to close its end", || !is_connected_to(w.port.number()));
+                // A slower attempt is inconclusive: the idle timeout may have removed the connection.
+                let conclusive = begun.elapsed() < IDLE_TIMEOUT;
+                deliver(&w);
+                conclusive
+            });
         }
-        let connections: BTreeSet<usize> = w.calls(NOTIFY).iter().map(|call| call.connection).collect();
-        assert!(connections.len() < 10, "{way}: {connections:?}");
     }
 }
 

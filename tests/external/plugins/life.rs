@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 use wukong_tests::support::plugins::{World, probe};
-use wukong_tests::support::{Options, TempDir, until};
+use wukong_tests::support::{Options, TIMEOUT, TempDir, until, wait_for};
 
 fn costs_one_message(order: &str, why: &str) {
     let w = World::start(Options::default(), &[("a", 1), ("b", 0)]);
@@ -124,18 +124,36 @@ fn what_ignores_stop_and_sigterm_is_killed_with_its_wrapper() {
     until("its end", || w.processes("stubborn") == (1, 0));
 }
 
+/// Starts a server, keeps appending to the plugin `a`, and asserts that the plugin does not start meanwhile.
+/// Returns `None` if this thread stalled for so long that the server was allowed to start it.
+fn install_slowly() -> Option<World> {
+    /// The server starts a file that has not changed for this long (`plugins::limits::SETTLE`).
+    const DEBOUNCE: Duration = Duration::from_secs(1);
+    let w = World::start(Options::default(), &[("b", 0)]);
+    // The script is runnable from the first write on, so a premature start is counted.
+    let script = probe("a", 1);
+    let begun = Instant::now();
+    let mut previous_write = begun;
+    w.install("a", script);
+    while begun.elapsed() < 3 * DEBOUNCE {
+        std::thread::sleep(Duration::from_millis(25));
+        let this_write = Instant::now();
+        let written = File::options().append(true).open(w.file("a")).and_then(|mut file| file.write_all(b"# more\n"));
+        let processes = w.processes("a");
+        if previous_write.elapsed() >= DEBOUNCE {
+            return None;
+        }
+        written.unwrap();
+        assert_eq!(processes, (0, 0));
+        previous_write = this_write;
+    }
+    Some(w)
+}
+
 #[test]
 #[ignore = "needs Python 3"]
 fn a_file_starts_when_it_is_complete_again_when_it_changes_and_stops_when_it_goes() {
-    let w = World::start(Options::default(), &[("b", 0)]);
-    // It could run from its first piece on, so a start that comes too early is counted.
-    w.install("a", probe("a", 1));
-    let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(3) {
-        std::thread::sleep(Duration::from_millis(25));
-        File::options().append(true).open(w.file("a")).unwrap().write_all(b"# more\n").unwrap();
-    }
-    assert_eq!(w.processes("a"), (0, 0));
+    let w = wait_for("an installation without a stall", TIMEOUT, install_slowly);
     w.runs("a");
     assert_eq!(w.processes("a"), (1, 1));
     w.install("a", probe("a", 2));
