@@ -21,10 +21,13 @@ fn on_disk() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join(name)
 }
 
+/// A workload on three nodes starts only when their slots are balanced.
+const FAST_REBALANCE: &str = "--server-arg=--test-timeout=rebalance=250ms";
+
 /// Runs a workload on a server of its own in a directory of its own; gives its JSON, in which nothing may be wrong.
 fn own(words: &str) -> Value {
     let (dir, disk) = (TempDir::new(), on_disk());
-    let place = format!("{words} --self-host --no-pin --data-dir {}", disk.display());
+    let place = format!("{words} --self-host --no-pin {FAST_REBALANCE} --data-dir {}", disk.display());
     let out = bench(dir.path(), &place);
     let said = format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
     assert!(out.status.success(), "{words}:\n{said}");

@@ -15,8 +15,8 @@ struct Pair {
 }
 
 impl Pair {
-    fn start() -> Pair {
-        let mut cluster = Cluster::by_list(2, &Options::default()).launched();
+    fn start(options: &Options) -> Pair {
+        let mut cluster = Cluster::by_list(2, options).launched();
         Pair { one: cluster.nodes.remove(0), two: cluster.nodes.remove(0), at: cluster.peer_addr(1), _ports: cluster }
     }
 
@@ -99,7 +99,7 @@ impl Stranger {
 #[test]
 fn linked_nodes_go_on_and_find_each_other_among_hundreds_of_strangers() {
     let began = Instant::now();
-    let mut pair = Pair::start();
+    let mut pair = Pair::start(&Options::default());
     let files = pair.two.open_files();
     let manners = [Manner::Silent, Manner::Slow, Manner::Talkative, Manner::Boastful];
     let mut crowd: Vec<Stranger> = Vec::new();
@@ -150,11 +150,12 @@ fn linked_nodes_go_on_and_find_each_other_among_hundreds_of_strangers() {
 
 #[test]
 fn a_stranger_that_keeps_itself_alive_is_closed_all_the_same() {
-    let pair = Pair::start();
+    let pair = Pair::start(&Options::default().timeout("peer-auth", 1_500));
+    let begin = Instant::now();
     let mut stranger = Stranger::connect(&pair.at, Manner::Silent);
     stranger.stream.write_all(PREFACE).expect("it listens");
     // Pings are answered, and its own are acknowledged: this is a connection in good health.
-    let (begin, mut arrived) = (Instant::now(), Vec::new());
+    let mut arrived = Vec::new();
     let pinged = loop {
         assert!(begin.elapsed() < TIMEOUT, "it is served for ever");
         let mut buffer = [0; 4096];
@@ -176,6 +177,6 @@ fn a_stranger_that_keeps_itself_alive_is_closed_all_the_same() {
         }
         std::thread::sleep(Duration::from_millis(20));
     };
-    assert!(pinged > Duration::from_secs(4), "a node would have had {pinged:?} to greet");
+    assert!(pinged >= Duration::from_millis(1_500), "a node would have had {pinged:?} to greet");
     assert_eq!(pair.two.metric("peer_links_down_total"), 0);
 }

@@ -36,6 +36,12 @@ impl Options {
         self
     }
 
+    /// Shortens a timeout of the server to `millis`. `runtime/src/node/timeouts.rs` lists the names.
+    #[must_use]
+    pub fn timeout(self, name: &str, millis: u64) -> Options {
+        self.arg(format!("--test-timeout={name}={millis}ms"))
+    }
+
     pub(super) fn variable(&self, name: &str) -> Option<&str> {
         self.env.iter().rfind(|(known, _)| known == name)?.1.to_str()
     }

@@ -70,6 +70,8 @@ pub struct ShardConfig {
     pub audit_every: Duration,
     /// The same after something is new (`limits::AUDIT_SOON`).
     pub audit_soon: Duration,
+    /// Timeouts that tests may shorten.
+    pub timeouts: ShardTimeouts,
     /// For so long at least the rows of a deleted message stay, so that a resend finds it. None: they stay for good.
     pub prune_delay: Option<Duration>,
     /// Bytes waiting to be written from which on a connection is lagging, and beyond which it is closed (`limits::OUTBOUND_LAGGING`,
@@ -123,6 +125,7 @@ impl Default for ShardConfig {
             link_pause: limits::LINK_DATA_PAUSE,
             audit_every: limits::AUDIT_EVERY,
             audit_soon: limits::AUDIT_SOON,
+            timeouts: ShardTimeouts::default(),
             prune_delay: None,
             outbound_lagging: limits::OUTBOUND_LAGGING,
             outbound_max: limits::OUTBOUND_BYTES_MAX,
@@ -191,6 +194,33 @@ impl ShardConfig {
         }
         nodes.rotate_left(usize::from(slot.0) % self.replicas.len().max(1));
         nodes.into_iter().take(limits::REPLICAS)
+    }
+}
+
+/// The timeouts of a shard that tests may shorten. None may exceed its default: other limits rely on that bound.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardTimeouts {
+    /// The time from a rejected login until the server closes the connection.
+    pub refused_close: Duration,
+    /// The time from a kick until the server closes the connection.
+    pub kick_close: Duration,
+    /// The time from a new master token until the server closes the connections of that device type.
+    pub token_kick_close: Duration,
+    /// The time after which a SEND without an outcome fails with SystemError. It must be equal on all nodes.
+    pub send: Duration,
+    /// The time for which a slot's preferred leader must be eligible before leadership is transferred to it.
+    pub rebalance: Duration,
+}
+
+impl Default for ShardTimeouts {
+    fn default() -> Self {
+        Self {
+            refused_close: limits::REFUSED_CLOSE,
+            kick_close: limits::KICK_CLOSE,
+            token_kick_close: limits::TOKEN_KICK_CLOSE,
+            send: limits::OWED_ACK,
+            rebalance: limits::BALANCE_AFTER,
+        }
     }
 }
 

@@ -1,7 +1,6 @@
 //! What a shard measures beside its [`Counters`](crate::counters::Counters): latencies, refusals by reason, bytes by kind of frame.
 
 use crate::counters;
-use crate::limits;
 use crate::map::BTreeMap;
 use crate::time::Instant;
 use core::time::Duration;
@@ -47,8 +46,8 @@ impl Histogram {
 
 /// Microseconds since the SEND with this deadline was decoded. Its deadline travels with it anyway, and unlike the time of the SEND it
 /// does not lie before the start of another node's clock.
-pub fn since_send(now: Instant, deadline: Instant) -> u32 {
-    let passed: Duration = (now + limits::OWED_ACK).since(deadline);
+pub fn since_send(now: Instant, deadline: Instant, send_timeout: Duration) -> u32 {
+    let passed = (now + send_timeout).since(deadline);
     u32::try_from(passed.as_micros()).unwrap_or(u32::MAX)
 }
 

@@ -42,7 +42,11 @@ impl SetToken {
     /// A master's token puts out who used the one before.
     pub fn stored(self, m: &mut Machines<'_>, call: u64) -> Next {
         if self.level == 1 {
-            let kick = Kick { flags: Some(alloc::vec![self.flag]), text: TOKEN_TEXT, after: limits::TOKEN_KICK_CLOSE };
+            let kick = Kick {
+                flags: Some(alloc::vec![self.flag]),
+                text: TOKEN_TEXT,
+                after: m.ctx.config.timeouts.token_kick_close,
+            };
             m.users.kick_for(m.ctx, m.slots, call, self.uid, kick);
             return Next::Wait(Task::Command);
         }
@@ -69,7 +73,7 @@ pub(super) fn quit(m: &mut Machines<'_>, call: u64, uid: Text, mut flags: Vec<u8
 
 impl Quit {
     pub fn cleared(self, m: &mut Machines<'_>, call: u64) -> Next {
-        let kick = Kick { flags: Some(self.flags), text: QUIT_TEXT, after: limits::KICK_CLOSE };
+        let kick = Kick { flags: Some(self.flags), text: QUIT_TEXT, after: m.ctx.config.timeouts.kick_close };
         m.users.kick_for(m.ctx, m.slots, call, self.uid, kick);
         Next::Wait(Task::Command)
     }
@@ -77,7 +81,8 @@ impl Quit {
 
 /// One connection goes: its owner is told. One of an earlier process of its node is gone already.
 pub(super) fn end(m: &mut Machines<'_>, conn: ConnRef, kick: bool) -> Step {
-    let (disconnect, after) = if kick { (Some(QUIT_TEXT), limits::KICK_CLOSE) } else { (None, Duration::ZERO) };
+    let (disconnect, after) =
+        if kick { (Some(QUIT_TEXT), m.ctx.config.timeouts.kick_close) } else { (None, Duration::ZERO) };
     let me = m.ctx.me();
     let shard = if conn.shard.node().0 == 0 { me.beside(conn.shard.id()) } else { conn.shard };
     if shard.node() != me.node() && m.ctx.linked(shard.node()).is_none() {

@@ -8,7 +8,6 @@ use crate::channel::distribute;
 use crate::conn::chain::{Flow, run_chain};
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, ConnId, channel, channel_type};
-use crate::limits;
 use crate::mail::SendEvent;
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
@@ -202,7 +201,7 @@ pub(super) fn event(
     let event = SendEvent {
         conn: m.ctx.here(ConnId::of_call(call)),
         message_id,
-        deadline: m.ctx.now.mono + limits::OWED_ACK,
+        deadline: m.ctx.now.mono + m.ctx.config.timeouts.send,
         from_uid: sender(send),
         channel_id: send.channel_id.clone(),
         channel_type: send.channel_type,

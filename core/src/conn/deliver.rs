@@ -65,7 +65,7 @@ impl Conns {
         ctx.counters.recvs += 1;
         ctx.counters.recv_retries += u64::from(dup);
         if let Some(deadline) = delivery.deadline.filter(|_| !dup) {
-            ctx.meters.recv.record(since_send(ctx.now.mono, deadline));
+            ctx.meters.recv.record(since_send(ctx.now.mono, deadline, ctx.config.timeouts.send));
         }
         ctx.trail_delivery(delivery, || conn.step(id, What::Pushed { seq: delivery.record.seq, again: dup }));
         self.put_recv(ctx, id, &recv, dialect);

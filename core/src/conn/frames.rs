@@ -215,8 +215,8 @@ impl Conns {
                 }
                 conn.starved = true;
                 conn.pending = Some(Box::new((send, request)));
-                // Its ten seconds began when it was decoded, which may be more than one wait ago.
-                conn.pending_until = conn.pending_until.min(ctx.now.mono + limits::OWED_ACK);
+                // The timeout began when the SEND was decoded, which may be before an earlier wait.
+                conn.pending_until = conn.pending_until.min(ctx.now.mono + ctx.config.timeouts.send);
                 let until = conn.pending_until;
                 self.arm_by(ctx, id, until);
             }
@@ -250,7 +250,7 @@ impl Conns {
             return;
         }
         let until = core::mem::replace(&mut conn.pending_until, Instant::NEVER);
-        let deadline = until.min(ctx.now.mono + limits::OWED_ACK);
+        let deadline = until.min(ctx.now.mono + ctx.config.timeouts.send);
         let echo = match conn.version {
             _ if conn.wire.is_json() => request,
             6.. => send.client_msg_no.clone(),

@@ -619,7 +619,8 @@ impl Conns {
             reason: reason.for_version(version),
             client_msg_no: owed.echo.clone(),
         };
-        ctx.answered(owed_id, (message_id, seq), reason, Some(since_send(ctx.now.mono, owed.deadline)));
+        let latency_us = since_send(ctx.now.mono, owed.deadline, ctx.config.timeouts.send);
+        ctx.answered(owed_id, (message_id, seq), reason, Some(latency_us));
         let was_full = c.owes_too_much();
         c.owed_count -= 1;
         c.owed_bytes -= owed_bytes;

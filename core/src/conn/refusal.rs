@@ -73,7 +73,7 @@ impl Conns {
     /// Leaves it to the client to go, for a while. It is no stranger any more: it takes nobody's place who may still log in.
     fn turn_away(&mut self, ctx: &mut Ctx, id: ConnId) {
         self.end_session(ctx, id);
-        let deadline = ctx.now.mono + limits::REFUSED_CLOSE;
+        let deadline = ctx.now.mono + ctx.config.timeouts.refused_close;
         let Some(conn) = self.map.get_mut(&id).filter(|c| c.state != State::Closing) else { return };
         conn.state = State::TurnedAway;
         conn.wire.clear();

@@ -27,9 +27,9 @@ impl Ctx {
     /// A step of a message on its way to recipients. Events leave none.
     #[inline]
     pub fn trail_delivery<'a>(&mut self, delivery: &'a Delivery, step: impl FnOnce() -> Step<'a>) {
-        let now = self.now.mono;
+        let (now, timeout) = (self.now.mono, self.config.timeouts.send);
         if delivery.event.is_none() {
-            let after_us = || delivery.deadline.map(|deadline| since_send(now, deadline));
+            let after_us = || delivery.deadline.map(|deadline| since_send(now, deadline, timeout));
             self.trail_step(|| Step { after_us: after_us(), ..about(&delivery.record, step()) });
         }
     }

@@ -219,7 +219,7 @@ impl Shard {
             if !self.is_fit(slot, to) || failed.contains_key(&(slot, to.node)) {
                 continue;
             }
-            let due = before.get(&slot).copied().unwrap_or(now + limits::BALANCE_AFTER);
+            let due = before.get(&slot).copied().unwrap_or(now + self.ctx.config.timeouts.rebalance);
             if now < due || open.len() >= limits::BALANCE_AT_ONCE {
                 self.transfers.due.insert(slot, due);
             } else if !self.channels.is_behind(slot, to) {

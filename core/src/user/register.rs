@@ -197,11 +197,11 @@ fn kick_replaced(ctx: &mut Ctx, user: &mut User, new: &Presence) {
         let same_flag = p.device_flag == new.device_flag;
         let same_flag = ctx.plant(Mutant::KickOtherFlag, same_flag, true);
         let replaced = same_flag && (new.level == 1 || same_device);
-        !replaced || send_kick(ctx, &user.uid, p, (!same_device).then_some(KICKED_TEXT), limits::KICK_CLOSE)
+        !replaced || send_kick(ctx, &user.uid, p, (!same_device).then_some(KICKED_TEXT), ctx.config.timeouts.kick_close)
     });
 }
 
 fn kick_oldest_slave(ctx: &mut Ctx, user: &mut User) {
     let oldest = user.online().min_by_key(|p| p.level).map(|p| p.conn);
-    user.conns.retain(|p| Some(p.conn) != oldest || send_kick(ctx, &user.uid, p, None, limits::KICK_CLOSE));
+    user.conns.retain(|p| Some(p.conn) != oldest || send_kick(ctx, &user.uid, p, None, ctx.config.timeouts.kick_close));
 }

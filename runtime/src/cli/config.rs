@@ -7,7 +7,7 @@ use super::peers::{Members, PeerArg, SeedArg, cluster_id, dialled, peer, seed};
 use super::plugins::PluginArgs;
 use super::tls::TlsArgs;
 use super::webhook::WebhookArgs;
-use crate::node::{External, NodeConfig};
+use crate::node::{External, NodeConfig, Timeouts};
 use clap::Args as _;
 use clap::builder::BoolishValueParser;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
@@ -282,6 +282,10 @@ pub struct RunArgs {
     #[arg(long, hide = true, value_name = "FILE")]
     test_free_space_file: Option<PathBuf>,
 
+    /// Shorten a timeout, for example kick-close=100ms
+    #[arg(long, hide = true, value_name = "NAME=TIME", value_parser = super::duration::named_duration)]
+    test_timeout: Vec<(String, Duration)>,
+
     #[command(flatten)]
     pub tls: TlsArgs,
 
@@ -323,6 +327,7 @@ impl RunArgs {
         let manager_token = self.manager_token.clone().filter(|token| !token.is_empty());
         let http_ip = if manager_token.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
         let shards = self.shards.unwrap_or_else(default_shards);
+        let timeouts = self.timeouts()?;
         Ok(NodeConfig {
             data_dir,
             node_id,
@@ -370,13 +375,24 @@ impl RunArgs {
                 manager_uid: self.manager_uid.clone(),
                 command_sync: !self.disable_cmd_message_sync,
                 bench: self.bench_api_enable.then(|| BenchApi { token: self.bench_api_token.clone() }),
+                head_timeout: timeouts.http_head,
+                send_timeout: timeouts.http_send,
             },
+            timeouts,
             record: self.record.clone(),
             storage: StorageOptions { faults, reserve_bytes: self.storage_reserve, ..StorageOptions::default() },
             cluster: self.cluster_id,
             settings_revision: self.settings_revision,
             peers,
         })
+    }
+
+    fn timeouts(&self) -> Result<Timeouts, String> {
+        let mut timeouts = Timeouts::default();
+        for (name, value) in &self.test_timeout {
+            timeouts.shorten(name, *value).map_err(|error| format!("--test-timeout: {error}"))?;
+        }
+        Ok(timeouts)
     }
 
     pub fn unsafe_no_sync(&self) -> bool {

@@ -20,6 +20,15 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "give a time from 1ms to 3650d with its unit, like 500ms, 10s, 2h45m or 1d".to_owned())
 }
 
+/// Parses `NAME=TIME`.
+///
+/// # Errors
+/// The `=` is missing, or [`duration`] rejects the time.
+pub fn named_duration(text: &str) -> Result<(String, Duration), String> {
+    let (name, time) = text.split_once('=').ok_or("give a name and a time, like send=2s")?;
+    Ok((name.to_owned(), duration(time)?))
+}
+
 fn nanoseconds(mut rest: &str) -> Option<u64> {
     let numeric = |c: char| c.is_ascii_digit() || c == '.';
     let mut sum = 0.0;

@@ -11,10 +11,12 @@ mod start;
 mod stats;
 #[cfg(test)]
 mod tests;
+mod timeouts;
 
 pub use files::{FileBudget, TooFewFiles};
 pub use reload::Reloadable;
 pub use start::StartError;
+pub use timeouts::Timeouts;
 
 use std::fmt;
 use std::io;
@@ -81,6 +83,8 @@ pub struct NodeConfig {
     pub demo: Option<wukong_http::demo::Options>,
     pub monitor: wukong_http::monitor::Settings,
     pub http_settings: Settings,
+    /// The production values, unless a test shortened them.
+    pub timeouts: Timeouts,
     /// Where the flight recorder writes.
     pub record: Option<PathBuf>,
     pub storage: StorageOptions,

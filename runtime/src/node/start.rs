@@ -41,7 +41,7 @@ use wukong_net::peers::{Admission, Local, PeerLimits, Peers, PeersConfig, Questi
 use wukong_net::reactor::listen::{Acceptor, Port, bind};
 use wukong_net::reactor::refusals::Refusals;
 use wukong_net::reactor::silence::SILENCE_MAX;
-use wukong_net::reactor::{HANDSHAKE_TIMEOUT, Parts, thread};
+use wukong_net::reactor::{Parts, thread};
 use wukong_net::shards::Shards;
 use wukong_net::tls::{Credentials, Site, Tls};
 use wukong_proto::Text;
@@ -132,6 +132,7 @@ struct Berth {
     websocket: std::net::TcpListener,
     secure: Vec<Port<std::net::TcpListener>>,
     sockets_max: usize,
+    handshake_timeout: Duration,
     origins: Arc<Origins>,
     proxies: Arc<TrustedProxies>,
     refusals: Arc<Refusals>,
@@ -154,7 +155,8 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let limit = file_limit().soft.saturating_sub(if config.search { search::limits::FILES } else { 0 });
     let files = FileBudget::new(limit, config.shards, nodes).map_err(StartError::Files)?;
     let files = files.with_hooks(config.webhooks.files()).with_plugins(config.plugins.files(&config.data_dir));
-    let tls = Tls::start(&config.tls).map_err(StartError::Tls)?;
+    let timeouts = config.timeouts;
+    let tls = Tls::start(&config.tls, timeouts.tls_reload).map_err(StartError::Tls)?;
     let mut dir = DataDir::open(&config.data_dir, config.node_id, config.cluster)?;
     found::check_directory(&dir, config.peers.is_some())?;
     let index = config.search.then(|| Index::of(&dir));
@@ -221,8 +223,9 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         incarnation,
         shards: config.shards,
     };
+    let limits = PeerLimits { strangers: files.strangers, auth_timeout: timeouts.peer_auth, ..PeerLimits::default() };
     let linked =
-        member.map(|(options, listener, founded)| link(local, options, listener, founded, files, http, &inboxes));
+        member.map(|(options, listener, founded)| link(local, options, listener, founded, limits, http, &inboxes));
     let (links, questions) = linked.transpose()?.unzip();
     let cluster = links.as_ref().map(|links| links.cluster.clone());
     let peers = || links.as_ref().map(|links| links.peers.clone());
@@ -288,6 +291,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
             address_limits: limits.address,
             user_limits: limits.user,
             backlog_max: limits.backlog_max,
+            timeouts: timeouts.shard,
             hooks: hub.config(),
             prune_delay: Some(config.retention.prune_delay),
             replicas: replicas.clone(),
@@ -303,6 +307,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         let berth = Berth {
             secure: secure.by_shard.remove(0),
             sockets_max,
+            handshake_timeout: timeouts.handshake,
             origins: origins.clone(),
             proxies: proxies.clone(),
             refusals: refusals.clone(),
@@ -389,7 +394,7 @@ fn link(
     options: &PeerOptions,
     listener: std::net::TcpListener,
     Founded { state, card, enquiries, questions }: Founded,
-    files: FileBudget,
+    limits: PeerLimits,
     http: SocketAddr,
     inboxes: &[Arc<Inbox>],
 ) -> Result<(Links, Questions), StartError> {
@@ -399,7 +404,7 @@ fn link(
         secret: options.secret.clone().into_bytes(),
         peers: options.others(&charter, local.node),
         seed: random()?,
-        limits: PeerLimits { strangers: files.strangers, ..PeerLimits::default() },
+        limits,
         admission: Admission {
             stores: charter.members.iter().map(|m| (m.node, m.store)).collect(),
             settings: found::fingerprint(&options.secret, &serde_json::json!(card.settings).to_string()),
@@ -443,7 +448,7 @@ fn spawn<M: Machine>(berth: Berth, machine: M) -> io::Result<JoinHandle<io::Resu
             proxies: berth.proxies,
             refusals: berth.refusals,
             silence_max: SILENCE_MAX,
-            handshake_timeout: HANDSHAKE_TIMEOUT,
+            handshake_timeout: berth.handshake_timeout,
             peers: berth.peers,
             hooks: Some(berth.hooks),
             state: berth.state,
@@ -481,15 +486,17 @@ fn serve_http(
             if let Some((cluster, questions)) = cluster {
                 tokio::spawn(http::serve_node_rpc(api.clone(), cluster, questions));
             }
+            let head_timeout = api.settings.head_timeout;
             let (router, mut connections) = (http::router(api), connections);
             if let Some(Console { listener, tls, manager, .. }) = console {
                 listener.set_nonblocking(true)?;
                 let listener = tokio::net::TcpListener::from_std(listener)?;
                 let share = (connections / 4).min(wukong_http::console::limits::CONNECTIONS_MAX);
                 connections -= share;
-                tokio::spawn(http::serve(listener, tls, manager.router(router.clone()), share, stop.clone()));
+                let router = manager.router(router.clone());
+                tokio::spawn(http::serve(listener, tls, router, share, head_timeout, stop.clone()));
             }
-            http::serve(listener, tls, router, connections, stop).await;
+            http::serve(listener, tls, router, connections, head_timeout, stop).await;
             Ok(())
         })
     })

@@ -76,6 +76,7 @@ fn config(folder: &Path, shards: u8) -> NodeConfig {
             collector: None,
             service_name: String::new(),
         },
+        timeouts: Default::default(),
         http_settings: Settings::default(),
         record: Some(folder.join("flight")),
         storage: StorageOptions::default(),

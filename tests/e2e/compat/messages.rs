@@ -119,27 +119,37 @@ fn ban_and_disband_stop_a_back_end_too() {
 fn an_outcome_that_is_not_known_in_time_is_a_failure() {
     let folder = TempDir::new();
     let stall = folder.path().join("stall");
-    let w = World::with(Options::default().arg("--test-stall-file").arg(&stall));
-    // Nobody is elected on stalled disks.
+    let w = World::with(Options::default().timeout("http-send", 1_000).arg("--test-stall-file").arg(&stall));
+    let send = |no: &str, wait: u8| {
+        let body = json!({
+            "from_uid": "ann", "channel_id": "bob", "channel_type": 1, "payload": "aGk=",
+            "client_msg_no": no, "wait": wait,
+        });
+        w.api.post("/message/send", &body)
+    };
+    // A failover can exceed the shortened timeout too. The backend then sends again, as the error tells it to.
+    let outcome = |no: &str, wait: u8| {
+        let attempt = || Some(send(no, wait)).filter(|response| !response.body.contains("no outcome within"));
+        let response = wait_for("an outcome", TIMEOUT, attempt);
+        assert_eq!((response.status, &response.json()["reason"]), (200, &json!(1)), "{response:?}");
+        response.json()
+    };
+    // No leader can be elected on stalled disks.
     w.server.victim.spare();
-    w.chatter("ann", "bob", 1, 1);
+    outcome("no1", 1);
     std::fs::write(&stall, "").expect("the disk stalls");
-    let body =
-        json!({"from_uid": "ann", "channel_id": "bob", "channel_type": 1, "payload": "aGk=", "client_msg_no": "no2"});
     let begin = Instant::now();
-    let (answer, took) = (w.api.post("/message/send", &body), begin.elapsed());
+    let (answer, took) = (send("no2", 1), begin.elapsed());
     assert_failed(&answer);
-    assert!(took > Duration::from_secs(4), "the server gave up after {took:?}");
-    assert!(answer.body.contains("no outcome within 5 s") && answer.body.contains("client_msg_no, no2"), "{answer:?}");
-    let fast = w.say("ann", "bob", 1, json!({"wait": 0, "client_msg_no": "no3"}));
-    assert_eq!(fast["message_seq"], json!(0), "who does not wait is answered");
+    assert!(took >= Duration::from_secs(1), "the server gave up after {took:?}");
+    assert!(answer.body.contains("no outcome within 1 s") && answer.body.contains("client_msg_no, no2"), "{answer:?}");
+    assert_eq!(outcome("no3", 0)["message_seq"], 0, "a request that does not wait needs no disk");
     std::fs::remove_file(&stall).expect("the disk goes on");
-    // Asked again, it is one message.
-    let again = w.read("/message/send", body.clone());
-    assert_eq!((&again["reason"], &again["message_seq"]), (&json!(1), &json!(2)));
+    let again = outcome("no2", 1);
+    assert_eq!(again["message_seq"], 2, "the message is stored once");
     wait_for("the third", TIMEOUT, || (w.seqs("bob", "ann", 1) == [1, 2, 3]).then_some(()));
     w.server.victim.kill();
-    assert_eq!(w.read("/message/send", body), again);
+    assert_eq!(outcome("no2", 1), again);
 }
 
 #[test]

@@ -5,10 +5,11 @@ use rustls::HandshakeKind;
 use rustls::version::{TLS12, TLS13};
 use serde_json::{Deserializer, Value};
 use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::process::Command;
-use wukong_tests::support::Options;
 use wukong_tests::support::process::lock_many_sockets;
 use wukong_tests::support::tls::{Authority, Person, Stream, connect, get, login, plain, port, start};
+use wukong_tests::support::{Options, Server};
 
 #[test]
 fn people_with_and_without_tls_write_to_each_other() {
@@ -90,31 +91,48 @@ fn the_log_says_what_was_wrong_with_a_handshake() {
     server.wait_for_log("203.0.113.3 (TLS: the client refuses our certificate");
 }
 
-#[test]
-fn unfinished_handshakes_make_room_and_shut_nobody_out() {
-    let _sockets = lock_many_sockets();
-
+/// Starts a server that has too few file descriptors for [`begin_handshakes`].
+fn start_with_few_files(options: Options) -> (Server, Authority) {
     let few_files = ["sh", "-c", "ulimit -n 300 && exec \"$@\"", "sh"].map(Into::into).into();
-    let (server, authority) = start(Options { under: few_files, ..Options::default() }.arg("--shards=1"));
-    let mut ann = Person::at(&server, &authority, "ann");
+    start(Options { under: few_files, ..options }.arg("--shards=1"))
+}
+
+/// Opens 500 connections, each of which sends nothing, half of a ClientHello, or all of it.
+fn begin_handshakes(server: &Server, authority: &Authority) -> Vec<TcpStream> {
     let mut hello = Vec::new();
     authority.connect(&server.http()).conn.write_tls(&mut hello).unwrap();
     let begin = |(n, addr): (usize, &String)| {
         let mut stream = plain(addr);
-        // Nothing, half of a hello, or all of it. It may have made room already.
+        // The server may have closed the connection already.
         let _ = stream.write_all(&hello[..hello.len() * (n % 3) / 2]);
         stream
     };
-    let crowd: Vec<_> = (0..500).zip([port(&server, "wss"), server.http()].iter().cycle()).map(begin).collect();
+    (0..500).zip([port(server, "wss"), server.http()].iter().cycle()).map(begin).collect()
+}
+
+#[test]
+fn unfinished_handshakes_do_not_block_other_clients() {
+    let _sockets = lock_many_sockets();
+    let (server, authority) = start_with_few_files(Options::default());
+    let mut ann = Person::at(&server, &authority, "ann");
+    let _unfinished = begin_handshakes(&server, &authority);
     let mut bob = Person::at(&server, &authority, "bob");
     ann.say("bob", "still here");
     bob.hears("still here");
     Person::new(plain(&server.ws()), "carol").say("ann", "so am I");
     ann.hears("so am I");
     assert!(get(authority.connect(&server.http()), "/health").starts_with("HTTP/1.1 200"));
-    for mut stream in crowd {
+    assert!(!server.log().contains("cannot accept"), "files ran out");
+}
+
+#[test]
+fn unfinished_handshakes_time_out() {
+    let _sockets = lock_many_sockets();
+    let options = Options::default().timeout("handshake", 500).timeout("http-head", 500);
+    let (server, authority) = start_with_few_files(options);
+    for mut stream in begin_handshakes(&server, &authority) {
         let end = stream.read_to_end(&mut Vec::new());
-        assert!(!end.is_err_and(|e| e.kind() == std::io::ErrorKind::WouldBlock), "one stays for ever");
+        assert!(!end.is_err_and(|e| e.kind() == std::io::ErrorKind::WouldBlock), "a connection is still open");
     }
     assert!(!server.log().contains("cannot accept"), "files ran out");
 }

@@ -29,8 +29,8 @@ fn a_new_certificate_is_taken_and_a_bad_one_is_not() {
     new.certify(&dir, expired);
     refused("has expired");
 
-    // No signal is needed.
     new.certify(&dir, certificate());
+    server.signal(Signal::HUP);
     server.wait_for_log("the certificates of wssConfig are reloaded");
     assert!(ports.iter().all(|addr| new.handshake(addr).is_ok() && old.handshake(addr).is_err()));
     Person::at(&server, &new, "bob").say("ann", "new here");
@@ -43,6 +43,21 @@ fn a_new_certificate_is_taken_and_a_bad_one_is_not() {
     fs::write(dir.join("cert.pem"), own).unwrap();
     server.signal(Signal::HUP);
     server.wait_for_log("is shorter than the one before");
+}
+
+#[test]
+fn changed_certificate_is_loaded_without_a_signal_also_after_an_invalid_one() {
+    let (server, old) = start(Options::default().timeout("tls-reload", 100));
+    let (mut ann, new) = (Person::at(&server, &old, "ann"), Authority::new());
+    fs::remove_file(server.dir().join("key.pem")).unwrap();
+    server.wait_for_log("key.pem: No such file");
+    new.certify(server.dir(), certificate());
+    server.wait_for_log("the certificates of wssConfig are reloaded");
+    for addr in ["wss", "tls_tcp", "http"].map(|name| port(&server, name)) {
+        assert!(new.handshake(&addr).is_ok() && old.handshake(&addr).is_err(), "{addr}");
+    }
+    Person::at(&server, &new, "bob").say("ann", "new here");
+    ann.hears("new here");
 }
 
 /// A server with this configuration file.

@@ -8,6 +8,9 @@ use wukong_tests::support::TIMEOUT;
 /// What must not happen would do so within this.
 const QUIET: Duration = Duration::from_millis(400);
 
+/// The `refused-close` timeout of the server. It must exceed `QUIET`.
+pub const REFUSED_CLOSE_MS: u64 = 600;
+
 type Found = Result<(), String>;
 
 pub fn closed(wire: &mut Wire) -> Found {
@@ -19,8 +22,8 @@ pub fn closed(wire: &mut Wire) -> Found {
 
 /// A login was refused: the client is given time to go.
 pub fn closed_later(wire: &mut Wire) -> Found {
-    quiet(wire)?;
     match wire.next(TIMEOUT) {
+        Got::Closed if wire.last_write.elapsed() < QUIET => Err("the server closed the connection too early".into()),
         Got::Closed => Ok(()),
         got => Err(format!("expected the connection to close in the end, got {got:?}")),
     }

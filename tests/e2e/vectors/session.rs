@@ -8,10 +8,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use serde_json::Value;
-use std::time::Duration;
 use wukong_client::crypto::{KeyPair, Keys};
 use wukong_proto::{ConnAck, Connect, Frame, ReasonCode, Send, Text, decode_one, encode_connect, encode_send};
-use wukong_tests::support::Server;
+use wukong_tests::support::{Server, TIMEOUT};
 
 /// The exchange of keys that the vectors were made with.
 pub struct Fixed {
@@ -101,7 +100,7 @@ pub fn connect_frame(fixed: &Fixed, uid: &str, version: u8) -> Vec<u8> {
 pub fn open(server: &Server, transport: Transport, fixed: &Fixed, uid: &str, version: u8) -> (Wire, Keys) {
     let mut wire = Wire::open(server, transport, version);
     wire.write(&connect_frame(fixed, uid, version));
-    match wire.next(Duration::from_secs(5)) {
+    match wire.next(TIMEOUT) {
         Got::Frame(frame) => match *frame {
             Frame::ConnAck(ack) if ack.reason == ReasonCode::SUCCESS => {
                 let live = fixed.live(&ack);

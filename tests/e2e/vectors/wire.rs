@@ -27,6 +27,8 @@ pub struct Wire {
     stream: TcpStream,
     ws: Option<WebSocket>,
     decoder: Decoder,
+    /// The time at which the most recent write began.
+    pub last_write: Instant,
 }
 
 impl Wire {
@@ -34,7 +36,7 @@ impl Wire {
         let addr = if transport == Transport::Tcp { server.tcp() } else { server.ws() };
         let stream = TcpStream::connect(&addr).expect("the server listens");
         stream.set_nodelay(true).expect("an option");
-        let mut wire = Wire { stream, ws: None, decoder: Decoder::new(version) };
+        let mut wire = Wire { stream, ws: None, decoder: Decoder::new(version), last_write: Instant::now() };
         if transport == Transport::Ws {
             wire.ws = Some(WebSocket::open(&addr).expect("an address"));
             wire.flush();
@@ -49,6 +51,7 @@ impl Wire {
 
     /// Sends bytes; as one message over WebSocket. A server that has closed already is seen by the next read.
     pub fn write(&mut self, bytes: &[u8]) {
+        self.last_write = Instant::now();
         match &mut self.ws {
             Some(ws) => {
                 ws.write(bytes.to_vec().into());

@@ -109,12 +109,13 @@ pub fn who_may_not_is_refused(client: Client) {
 }
 
 pub fn who_is_kicked_stays_away(client: Client) {
-    let server = Server::service(tokens());
+    // The Go SDK ignores the kick. The server closes its connection, and rejects its next login.
+    let server =
+        Server::service(if client == Client::Go { tokens().timeout("token-kick-close", 500) } else { tokens() });
     let [ann, bob] = people(&server, client, ["ann", "bob"]);
     // A new token of a device that only one may use.
     let token = json!({"uid": "ann", "token": "new", "device_flag": client.device_flag(), "device_level": 1});
     ok(&server, "/user/token", &token);
-    // Who ignores it is closed after 10 s, tries again, and is refused.
     let (status, reason) = if client == Client::Go { (3, 2) } else { (4, 12) };
     let kicked = wait_for("the kick", DEADLINE, || ann.told().statuses.iter().find(|s| s.0 == status).copied());
     assert_eq!(kicked.1, reason);

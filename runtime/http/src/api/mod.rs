@@ -21,7 +21,7 @@ pub use edge::router;
 pub use guests::CONNECTIONS_MAX;
 pub(crate) use guests::Seat;
 pub use routes::{Hooks, serve_node_rpc, watch};
-pub use serve::serve;
+pub use serve::{HEAD_TIMEOUT, serve};
 pub use waiting::serve_waiting;
 
 use crate::inspect::Inspector;
@@ -96,11 +96,24 @@ pub struct Settings {
     pub bench: Option<BenchApi>,
     /// By which name the manager logs in: shown, and used for nothing here.
     pub manager_uid: String,
+    /// The time that a client has to send the head of a request.
+    pub head_timeout: Duration,
+    /// The time that POST /message/send waits for the outcome.
+    pub send_timeout: Duration,
 }
+
+/// The default of [`Settings::send_timeout`] (http-api 4.1).
+pub const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { command_sync: true, bench: None, manager_uid: MANAGER_UID.to_owned() }
+        Self {
+            command_sync: true,
+            bench: None,
+            manager_uid: MANAGER_UID.to_owned(),
+            head_timeout: HEAD_TIMEOUT,
+            send_timeout: SEND_TIMEOUT,
+        }
     }
 }
 

@@ -33,8 +33,9 @@ struct Times {
     write: Duration,
 }
 
-const TIMES: Times =
-    Times { head: Duration::from_secs(10), keep_alive: Duration::from_secs(75), write: Duration::from_secs(30) };
+/// The default time that a client has to send the head of a request.
+pub const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+const TIMES: Times = Times { head: HEAD_TIMEOUT, keep_alive: Duration::from_secs(75), write: Duration::from_secs(30) };
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// How long requests in flight may take when the node stops.
 const STOP: Duration = Duration::from_secs(2);
@@ -48,9 +49,10 @@ pub async fn serve(
     tls: Option<Arc<Credentials>>,
     router: Router,
     connections_max: usize,
+    head_timeout: Duration,
     stop: watch::Receiver<bool>,
 ) {
-    serve_with(listener, tls, router, connections_max, stop, TIMES).await;
+    serve_with(listener, tls, router, connections_max, stop, Times { head: head_timeout, ..TIMES }).await;
 }
 
 async fn serve_with(

@@ -32,7 +32,7 @@ pub async fn serve_waiting(
         std::future::ready(response)
     };
     let (_never, stop) = watch::channel(false);
-    super::serve(tokio::net::TcpListener::from_std(listener)?, tls, Router::new().fallback(refuse), connections, stop)
-        .await;
+    let listener = tokio::net::TcpListener::from_std(listener)?;
+    super::serve(listener, tls, Router::new().fallback(refuse), connections, super::HEAD_TIMEOUT, stop).await;
     Ok(())
 }

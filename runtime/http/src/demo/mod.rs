@@ -89,6 +89,7 @@ impl Demo {
             tls.https(Site::Demo),
             router(self.api_url, endpoints),
             self.connections,
+            api::HEAD_TIMEOUT,
             stop,
         ));
     }

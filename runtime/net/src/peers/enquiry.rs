@@ -5,7 +5,7 @@
 
 use super::handshake::{Failed, refusal, unexpected};
 use super::queue::{Cut, OutQueue};
-use super::strangers::{Ending, Strangers, Visit};
+use super::strangers::{AUTH_TIMEOUT, Ending, Strangers, Visit};
 use super::wire::{self, Listener, Wire};
 use super::{FORMING, FRAME_MAX, LINGER, expire_strangers};
 use crate::tls::Credentials;
@@ -136,7 +136,7 @@ impl Enquiries {
     /// # Errors
     /// The listener cannot be used.
     pub async fn serve(self: Arc<Self>, listener: Listener, places: usize) -> io::Result<()> {
-        let strangers = Strangers::new(places, Arc::default());
+        let strangers = Strangers::new(places, AUTH_TIMEOUT, Arc::default());
         let tls = self.tls.clone();
         let accepted: wire::Accepted = Arc::new(move |mut wire, visit| {
             let enquiries = self.clone();

@@ -31,6 +31,7 @@ mod wire;
 
 pub use enquiry::{ENQUIRY, Enquiries, Questions, Unanswered};
 pub use stats::PeerSample;
+pub use strangers::AUTH_TIMEOUT;
 pub use wire::Listener;
 
 use crate::inbox::Inbox;
@@ -95,11 +96,18 @@ pub struct PeerLimits {
     /// Accepted connections that have not proved yet that they know the secret; beyond it the one that has waited longest is
     /// closed.
     pub strangers: usize,
+    /// The time after which an unauthenticated connection is closed.
+    pub auth_timeout: Duration,
 }
 
 impl Default for PeerLimits {
     fn default() -> Self {
-        Self { queue_bytes: [16 << 20, 64 << 20, 16 << 20, MAIL_QUEUE], inbox_bytes: 64 << 20, strangers: 128 }
+        Self {
+            queue_bytes: [16 << 20, 64 << 20, 16 << 20, MAIL_QUEUE],
+            inbox_bytes: 64 << 20,
+            strangers: 128,
+            auth_timeout: AUTH_TIMEOUT,
+        }
     }
 }
 
@@ -225,7 +233,7 @@ pub async fn run(peers: Peers, listener: Listener, mut stop: watch::Receiver<boo
         let jitter = Stream::fork(&hub.seed, &format!("peer dial {node}"));
         tasks.push(tokio::spawn(dial::keep_linked(hub.clone(), node, addr.to_owned(), jitter)));
     }
-    let strangers = Strangers::new(hub.limits.strangers, hub.stats.clone());
+    let strangers = Strangers::new(hub.limits.strangers, hub.limits.auth_timeout, hub.stats.clone());
     tasks.push(tokio::spawn(expire_strangers(strangers.clone())));
     let accepted: wire::Accepted = {
         let hub = hub.clone();

@@ -13,8 +13,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use wukong_util::sync::lock;
 
-/// From the connection to the proof.
-const PROOF: Duration = Duration::from_secs(5);
+/// The default time that an accepted connection has to prove that it knows the cluster secret.
+pub const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes that may arrive before the proof. A node sends less than 1 KiB.
 const BYTES_MAX: usize = 16 * 1024;
 /// One address may hold this part of the places.
@@ -28,6 +28,7 @@ const TOLD_MAX: usize = 64;
 #[derive(Debug)]
 pub(super) struct Strangers {
     places: usize,
+    timeout: Duration,
     stats: Arc<Stats>,
     state: Mutex<State>,
 }
@@ -82,9 +83,9 @@ impl Drop for Ending<'_> {
 }
 
 impl Strangers {
-    /// `places`: so many may wait at one time.
-    pub fn new(places: usize, stats: Arc<Stats>) -> Arc<Self> {
-        Arc::new(Self { places: places.max(1), stats, state: Mutex::default() })
+    /// Admits at most `places` unauthenticated connections at a time, each for at most `timeout`.
+    pub fn new(places: usize, timeout: Duration, stats: Arc<Stats>) -> Arc<Self> {
+        Arc::new(Self { places: places.max(1), timeout, stats, state: Mutex::default() })
     }
 
     /// Takes a new connection in. Ends the one that has waited longest if there is no place left, or no part of the address's own.
@@ -104,7 +105,7 @@ impl Strangers {
             strangers: self.clone(),
             number: state.arrivals,
             from,
-            until: now + PROOF,
+            until: now + self.timeout,
             connection: Mutex::default(),
         });
         state.waiting.insert(visit.number, visit.clone());
@@ -216,7 +217,7 @@ mod tests {
     }
 
     fn strangers(places: usize) -> Arc<Strangers> {
-        Strangers::new(places, Arc::default())
+        Strangers::new(places, AUTH_TIMEOUT, Arc::default())
     }
 
     fn ip(text: &str) -> IpAddr {
@@ -265,11 +266,11 @@ mod tests {
         node.prove();
         assert!(node.took(1) && !talks.took(1));
         assert!(ended(&talks) && !ended(&idle));
-        let now = now + PROOF / 2;
+        let now = now + AUTH_TIMEOUT / 2;
         let late = strangers.enter([10, 0, 0, 4].into(), now);
         strangers.expire(now);
         assert!(!ended(&idle));
-        let now = now + PROOF / 2;
+        let now = now + AUTH_TIMEOUT / 2;
         strangers.expire(now);
         assert!(ended(&idle) && !ended(&late) && !ended(&node));
         assert_eq!(lock(&strangers.state).waiting.len(), 1);

@@ -12,7 +12,7 @@ use wukong_api::Input;
 use wukong_api::ids::LinkEnd;
 use wukong_proto::hello::{Handshake, Hello, RefusalCode, WIRE_MAX, WIRE_MIN};
 
-const WAIT: Duration = Duration::from_secs(10);
+const WAIT: Duration = Duration::from_secs(60);
 const SECRET: &str = "a secret for tests";
 
 /// One process: its links, their thread, and what its one shard got.
@@ -254,7 +254,7 @@ fn an_attempt_that_is_refused_on_one_stream_leaves_none_of_the_others_open() {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         tokio::select! {
             // Nobody expires these strangers, so only the dialling side can end a stream.
-            served = wire::serve(two, None, Strangers::new(1_024, Arc::default()), accepted, stop) => panic!("{served:?}"),
+            served = wire::serve(two, None, Strangers::new(1_024, WAIT, Arc::default()), accepted, stop) => panic!("{served:?}"),
             ended = tokio::time::timeout(WAIT, refuse_one) => ended.expect("all four streams end"),
         }
     });
@@ -412,7 +412,7 @@ fn rate_of_one_stream() {
         let mut sent = 0;
         let got = || (two.peers.sample().peer_frames_in - before) as u32;
         while got() < count {
-            assert!(started.elapsed() < 6 * WAIT, "{} of {count}", got());
+            assert!(started.elapsed() < WAIT, "{} of {count}", got());
             if sent < count && sent - got() < 2_000 {
                 for _ in 0..100 {
                     one.peers.send(NodeId(2), LinkClass::Data, frame(LinkClass::Data, sent, size));

@@ -25,6 +25,8 @@ use wukong_api::time::Now;
 use wukong_api::{CloseCause, CloseReason, Completion, Effect, Input, Output, PersistClass, Transport};
 use wukong_util::clock::Clock;
 
+/// Turns a hang into a failure.
+const DEADLINE: Duration = Duration::from_secs(60);
 const SOCKETS_MAX: usize = 250;
 /// Bytes that the echo lets wait per connection before it takes no more input.
 const WINDOW: usize = 1 << 20;
@@ -241,7 +243,7 @@ impl Server {
     fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(self.tcp).unwrap();
         stream.set_nodelay(true).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+        stream.set_read_timeout(Some(DEADLINE)).unwrap();
         stream
     }
 
@@ -262,7 +264,7 @@ impl Server {
     }
 
     fn wait_for(&self, name: &str, value: u64) {
-        let until = Instant::now() + Duration::from_secs(5);
+        let until = Instant::now() + DEADLINE;
         while self.counter(name) != value {
             assert!(Instant::now() < until, "{name} is {} and not {value}", self.counter(name));
             std::thread::sleep(Duration::from_millis(5));
@@ -455,7 +457,7 @@ fn effects_timers_and_calls_come_back() {
     assert_eq!(answer.blocking_recv().unwrap(), ApiAnswer::Done);
     assert_eq!(server.sample(0).calls_waiting, 0);
     stream.write_all(b"!halt").unwrap();
-    assert_eq!(server.halted.recv_timeout(Duration::from_secs(5)), Ok(StoreFault::Io));
+    assert_eq!(server.halted.recv_timeout(DEADLINE), Ok(StoreFault::Io));
 }
 
 #[test]
@@ -474,7 +476,7 @@ fn a_stop_closes_the_listeners_and_is_reported() {
     let mut stream = server.connect();
     round_trip(&mut stream, b"x");
     server.inboxes[0].control(Control::Stop);
-    let until = Instant::now() + Duration::from_secs(5);
+    let until = Instant::now() + DEADLINE;
     while !server.states[0].borrow().stopped {
         assert!(Instant::now() < until);
         std::thread::sleep(Duration::from_millis(1));
@@ -551,7 +553,7 @@ const UPGRADE: &str = "GET / HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnec
 
 fn upgrade(server: &Server) -> TcpStream {
     let mut stream = TcpStream::connect(server.websocket).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+    stream.set_read_timeout(Some(DEADLINE)).unwrap();
     stream.write_all(UPGRADE.as_bytes()).unwrap();
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {

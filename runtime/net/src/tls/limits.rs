@@ -16,5 +16,5 @@ pub const UNWRITTEN_MAX: usize = 16 * 1024;
 pub const WORKERS_MAX: usize = 8;
 /// Bytes of a file with certificates or a key.
 pub const FILE_MAX: u64 = 1 << 20;
-/// How often these files are read.
-pub const LOOK: Duration = Duration::from_secs(5);
+/// The default interval at which certificate files are checked for changes.
+pub const RELOAD_INTERVAL: Duration = Duration::from_secs(5);

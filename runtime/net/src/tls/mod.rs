@@ -28,6 +28,7 @@ pub use socket::Socket;
 pub use {
     credentials::Credentials,
     files::Files,
+    limits::RELOAD_INTERVAL,
     ports::{Settings, Site, Tls},
 };
 

@@ -1,9 +1,10 @@
 //! Which ports of a node have TLS, and the thread that keeps their certificates fresh.
 
-use super::limits::{LOOK, WORKERS_MAX};
+use super::limits::WORKERS_MAX;
 use super::{Credentials, Files};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A port that speaks HTTP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -58,13 +59,14 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Loads the certificates, and follows their files from now on.
+    /// Loads the certificates, and checks their files for changes every `interval`.
     ///
     /// # Errors
     /// What is wrong with which file, and the remedy.
-    pub fn start(settings: &Settings) -> Result<Self, String> {
+    pub fn start(settings: &Settings, interval: Duration) -> Result<Self, String> {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        let open = |files: &Option<Files>, threads| files.as_ref().map(|files| followed(files, threads)).transpose();
+        let open =
+            |files: &Option<Files>, threads| files.as_ref().map(|files| followed(files, threads, interval)).transpose();
         let public = open(&settings.public, (processors / 2).clamp(1, WORKERS_MAX))?;
         Ok(Self { public, nodes: open(&settings.nodes, 1)?, https: settings.https.clone() })
     }
@@ -82,12 +84,12 @@ impl Tls {
 }
 
 /// Contents are compared and not times, so it does not matter how files are replaced: in place, by a rename, or behind a link.
-fn followed(files: &Files, threads: usize) -> Result<Arc<Credentials>, String> {
+fn followed(files: &Files, threads: usize, interval: Duration) -> Result<Arc<Credentials>, String> {
     let credentials = Credentials::open(files, threads)?;
     let weak = Arc::downgrade(&credentials);
     let follow = move || {
         while weak.upgrade().map(|credentials| credentials.renew(false)).is_some() {
-            std::thread::sleep(LOOK);
+            std::thread::sleep(interval);
         }
     };
     let thread = std::thread::Builder::new().name("certificates".to_owned()).spawn(follow);

@@ -18,8 +18,6 @@ use wukong_api::store::Record;
 use wukong_hooks::message::{Message, numbered};
 use wukong_proto::{Flags, ReasonCode, Setting, Text};
 
-/// A caller who waits for the outcome waits so long.
-const OUTCOME: Duration = Duration::from_secs(5);
 /// Commands of one answer when the caller gives no limit.
 const COMMANDS_DEFAULT: u32 = 200;
 
@@ -51,9 +49,10 @@ pub async fn send(State(api): State<Arc<Api>>, uri: Uri, body: Bytes) -> Answer 
     let (m, p) = (Members::parse(&body)?, Params::of(&uri));
     let request = send_request(&m, &p)?;
     let known_by = (!request.channel_id.trim().is_empty()).then(|| request.client_msg_no.clone());
+    let timeout = api.settings.send_timeout;
     let sent =
-        ask_within(&api, ApiRequest::Send(Box::new(request)), OUTCOME).await.map_err(|refusal| match refusal {
-            Refusal::Timeout => unknown_outcome(known_by),
+        ask_within(&api, ApiRequest::Send(Box::new(request)), timeout).await.map_err(|refusal| match refusal {
+            Refusal::Timeout => unknown_outcome(known_by, timeout),
             other => other.into(),
         })?;
     match sent {
@@ -64,13 +63,14 @@ pub async fn send(State(api): State<Arc<Api>>, uri: Uri, body: Bytes) -> Answer 
 }
 
 /// `known_by`: the number by which its channel would know the message again.
-fn unknown_outcome(known_by: Option<Text>) -> Failed {
+fn unknown_outcome(known_by: Option<Text>, timeout: Duration) -> Failed {
     let remedy = known_by.map_or_else(
         || "sent again, it may come twice".to_owned(),
         |no| format!("send it again with the same client_msg_no, {no}"),
     );
     Failed::new(format!(
-        "no outcome within 5 s, or the node that had the message was lost; whether it is stored is unknown: {remedy}"
+        "no outcome within {} s, or the node that had the message was lost; whether it is stored is unknown: {remedy}",
+        timeout.as_secs_f64()
     ))
 }
 

@@ -1,0 +1,91 @@
+//! The timeouts that a test may shorten with `--test-timeout`, so that it need not wait for the production value.
+
+use std::time::Duration;
+use wukong_api::config::ShardTimeouts;
+
+/// The adjustable timeouts of a node. The default has the production values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timeouts {
+    /// The timeouts of the state machines.
+    pub shard: ShardTimeouts,
+    /// The time that a client has for its PROXY, TLS and WebSocket handshakes.
+    pub handshake: Duration,
+    /// The time that a client of the HTTP API has for the head of a request.
+    pub http_head: Duration,
+    /// The time that `/message/send` waits for the outcome.
+    pub http_send: Duration,
+    /// The time that a connection to the peer port has to authenticate.
+    pub peer_auth: Duration,
+    /// The interval at which the node checks its certificate files for changes.
+    pub tls_reload: Duration,
+}
+
+impl Default for Timeouts {
+    fn default() -> Self {
+        Self {
+            shard: ShardTimeouts::default(),
+            handshake: wukong_net::reactor::HANDSHAKE_TIMEOUT,
+            http_head: wukong_http::api::HEAD_TIMEOUT,
+            http_send: wukong_http::api::SEND_TIMEOUT,
+            peer_auth: wukong_net::peers::AUTH_TIMEOUT,
+            tls_reload: wukong_net::tls::RELOAD_INTERVAL,
+        }
+    }
+}
+
+impl Timeouts {
+    fn by_name(&mut self) -> [(&'static str, &mut Duration); 10] {
+        [
+            ("refused-close", &mut self.shard.refused_close),
+            ("kick-close", &mut self.shard.kick_close),
+            ("token-kick-close", &mut self.shard.token_kick_close),
+            ("send", &mut self.shard.send),
+            ("rebalance", &mut self.shard.rebalance),
+            ("handshake", &mut self.handshake),
+            ("http-head", &mut self.http_head),
+            ("http-send", &mut self.http_send),
+            ("peer-auth", &mut self.peer_auth),
+            ("tls-reload", &mut self.tls_reload),
+        ]
+    }
+
+    /// Sets the timeout `name` to `value`.
+    ///
+    /// # Errors
+    /// The name is unknown, or the value exceeds the current one. Other limits rely on the defaults as upper bounds.
+    pub fn shorten(&mut self, name: &str, value: Duration) -> Result<(), String> {
+        let known = self.by_name().map(|(known, _)| known).join(", ");
+        let found = self.by_name().into_iter().find(|(known, _)| *known == name);
+        let (_, timeout) = found.ok_or_else(|| format!("unknown timeout {name:?}; use one of {known}"))?;
+        if value > *timeout {
+            return Err(format!("{name}={value:?} is too long; use at most {timeout:?}"));
+        }
+        *timeout = value;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The end-to-end tests use shorter values, so they would not notice a changed default.
+    #[test]
+    fn defaults_are_the_production_values() {
+        let defaults = Timeouts::default().by_name().map(|(name, value)| format!("{name}={value:?}"));
+        assert_eq!(
+            defaults.join(" "),
+            "refused-close=5s kick-close=2s token-kick-close=10s send=10s rebalance=5s \
+             handshake=5s http-head=10s http-send=5s peer-auth=5s tls-reload=5s"
+        );
+    }
+
+    #[test]
+    fn only_known_timeouts_can_be_shortened_and_none_extended() {
+        let (mut timeouts, second) = (Timeouts::default(), Duration::from_secs(1));
+        assert_eq!(timeouts.shorten("send", 11 * second).unwrap_err(), "send=11s is too long; use at most 10s");
+        assert!(timeouts.shorten("sned", second).unwrap_err().contains("use one of refused-close, "));
+        timeouts.shorten("handshake", second).unwrap();
+        assert_eq!(timeouts, Timeouts { handshake: second, ..Timeouts::default() });
+    }
+}
