@@ -161,7 +161,7 @@ fn nodes_join_a_founder_and_who_does_not_fit_is_told_why() {
 
 #[test]
 fn any_node_tells_of_the_others() {
-    let cluster = Cluster::start(&Options::default().timeout("kick-close", 100));
+    let cluster = Cluster::start(&Options::default().shorten_timeout("kick-close", 100));
     let (api, far) = (cluster.nodes[0].api(), &cluster.nodes[2]);
     let (code, said) = command(far, "status");
     assert!(code == Some(0) && said.contains("3 of 3 nodes are ready, 64 of 64 slots"), "{said}");

@@ -63,7 +63,7 @@ fn closed(client: &mut JsonClient) {
 
 #[test]
 fn a_login_needs_its_token() {
-    let server = Server::start(Options::default().timeout("refused-close", 500).env("WK_TOKENAUTHON", "true"));
+    let server = Server::start(Options::default().shorten_timeout("refused-close", 500).env("WK_TOKENAUTHON", "true"));
     server.api().set_token("u1", "tok", 1);
     let began = Instant::now();
     let (mut client, ack) = JsonClient::connect(&server.ws(), &login("u1", "tok", "d1")).expect("the right token");
@@ -190,7 +190,7 @@ fn what_cannot_be_read_is_answered_and_dropped() {
 
 #[test]
 fn another_login_ends_the_session() {
-    let server = Server::start(Options::default().timeout("kick-close", 100).env("WK_TOKENAUTHON", "true"));
+    let server = Server::start(Options::default().shorten_timeout("kick-close", 100).env("WK_TOKENAUTHON", "true"));
     let token = json!({"uid": "u1", "token": "tok", "device_flag": 1, "device_level": 1});
     assert_eq!(server.api().post("/user/token", &token).status, 200);
     let (mut first, _) = JsonClient::connect(&server.ws(), &login("u1", "tok", "d1")).expect("connected");

@@ -150,7 +150,7 @@ fn linked_nodes_go_on_and_find_each_other_among_hundreds_of_strangers() {
 
 #[test]
 fn a_stranger_that_keeps_itself_alive_is_closed_all_the_same() {
-    let pair = Pair::start(&Options::default().timeout("peer-auth", 1_500));
+    let pair = Pair::start(&Options::default().shorten_timeout("peer-auth", 1_500));
     let begin = Instant::now();
     let mut stranger = Stranger::connect(&pair.at, Manner::Silent);
     stranger.stream.write_all(PREFACE).expect("it listens");

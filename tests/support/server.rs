@@ -38,7 +38,7 @@ impl Options {
 
     /// Shortens a timeout of the server to `millis`. `runtime/src/node/timeouts.rs` lists the names.
     #[must_use]
-    pub fn timeout(self, name: &str, millis: u64) -> Options {
+    pub fn shorten_timeout(self, name: &str, millis: u64) -> Options {
         self.arg(format!("--test-timeout={name}={millis}ms"))
     }
 

@@ -197,7 +197,7 @@ impl ShardConfig {
     }
 }
 
-/// The timeouts of a shard that tests may shorten. None may exceed its default: other limits rely on that bound.
+/// The timeouts of a shard that tests may shorten. Other limits rely on the defaults as upper bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardTimeouts {
     /// The time from a rejected login until the server closes the connection.

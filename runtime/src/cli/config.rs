@@ -327,7 +327,6 @@ impl RunArgs {
         let manager_token = self.manager_token.clone().filter(|token| !token.is_empty());
         let http_ip = if manager_token.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
         let shards = self.shards.unwrap_or_else(default_shards);
-        let timeouts = self.timeouts()?;
         Ok(NodeConfig {
             data_dir,
             node_id,
@@ -375,10 +374,9 @@ impl RunArgs {
                 manager_uid: self.manager_uid.clone(),
                 command_sync: !self.disable_cmd_message_sync,
                 bench: self.bench_api_enable.then(|| BenchApi { token: self.bench_api_token.clone() }),
-                head_timeout: timeouts.http_head,
-                send_timeout: timeouts.http_send,
+                ..Settings::default()
             },
-            timeouts,
+            timeouts: self.timeouts()?,
             record: self.record.clone(),
             storage: StorageOptions { faults, reserve_bytes: self.storage_reserve, ..StorageOptions::default() },
             cluster: self.cluster_id,

@@ -223,9 +223,10 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         incarnation,
         shards: config.shards,
     };
-    let limits = PeerLimits { strangers: files.strangers, auth_timeout: timeouts.peer_auth, ..PeerLimits::default() };
+    let peer_limits =
+        PeerLimits { strangers: files.strangers, auth_timeout: timeouts.peer_auth, ..PeerLimits::default() };
     let linked =
-        member.map(|(options, listener, founded)| link(local, options, listener, founded, limits, http, &inboxes));
+        member.map(|(options, listener, founded)| link(local, options, listener, founded, peer_limits, http, &inboxes));
     let (links, questions) = linked.transpose()?.unzip();
     let cluster = links.as_ref().map(|links| links.cluster.clone());
     let peers = || links.as_ref().map(|links| links.peers.clone());
@@ -247,6 +248,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let scheme = config.tls.scheme(Site::Api);
     let home = Home {
         scheme,
+        stop_timeout: timeouts.plugin_stop,
         data_dir,
         node_id,
         voters,
@@ -346,8 +348,13 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         let storage = storage.clone();
         Box::new(move || storage.notices())
     };
+    let http_settings = http::Settings {
+        head_timeout: timeouts.http_head,
+        outcome_timeout: timeouts.http_send,
+        ..config.http_settings.clone()
+    };
     let api = Api::new(core, config.manager_token.clone(), node_id, addresses.clone(), more_metrics)
-        .with_settings(config.http_settings.clone())
+        .with_settings(http_settings)
         .with_cluster(cluster.clone())
         .with_search(search)
         .with_views(Views::new(storage.clone()))

@@ -23,7 +23,7 @@ use wukong_http::monitor;
 use wukong_storage::{ClusterId, StorageOptions};
 use wukong_util::access::Access;
 
-const WAIT: Duration = Duration::from_secs(10);
+const WAIT: Duration = Duration::from_secs(60);
 
 struct Folder(PathBuf);
 

@@ -16,6 +16,8 @@ pub struct Timeouts {
     pub http_send: Duration,
     /// The time that a connection to the peer port has to authenticate.
     pub peer_auth: Duration,
+    /// The time that a plugin has to exit after `/stop`.
+    pub plugin_stop: Duration,
     /// The interval at which the node checks its certificate files for changes.
     pub tls_reload: Duration,
 }
@@ -26,15 +28,16 @@ impl Default for Timeouts {
             shard: ShardTimeouts::default(),
             handshake: wukong_net::reactor::HANDSHAKE_TIMEOUT,
             http_head: wukong_http::api::HEAD_TIMEOUT,
-            http_send: wukong_http::api::SEND_TIMEOUT,
+            http_send: wukong_http::api::OUTCOME_TIMEOUT,
             peer_auth: wukong_net::peers::AUTH_TIMEOUT,
+            plugin_stop: wukong_hooks::plugins::STOP_TIMEOUT,
             tls_reload: wukong_net::tls::RELOAD_INTERVAL,
         }
     }
 }
 
 impl Timeouts {
-    fn by_name(&mut self) -> [(&'static str, &mut Duration); 10] {
+    fn by_name(&mut self) -> [(&'static str, &mut Duration); 11] {
         [
             ("refused-close", &mut self.shard.refused_close),
             ("kick-close", &mut self.shard.kick_close),
@@ -45,6 +48,7 @@ impl Timeouts {
             ("http-head", &mut self.http_head),
             ("http-send", &mut self.http_send),
             ("peer-auth", &mut self.peer_auth),
+            ("plugin-stop", &mut self.plugin_stop),
             ("tls-reload", &mut self.tls_reload),
         ]
     }
@@ -76,7 +80,7 @@ mod tests {
         assert_eq!(
             defaults.join(" "),
             "refused-close=5s kick-close=2s token-kick-close=10s send=10s rebalance=5s \
-             handshake=5s http-head=10s http-send=5s peer-auth=5s tls-reload=5s"
+             handshake=5s http-head=10s http-send=5s peer-auth=5s plugin-stop=3s tls-reload=5s"
         );
     }
 

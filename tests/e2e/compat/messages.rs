@@ -119,7 +119,7 @@ fn ban_and_disband_stop_a_back_end_too() {
 fn an_outcome_that_is_not_known_in_time_is_a_failure() {
     let folder = TempDir::new();
     let stall = folder.path().join("stall");
-    let w = World::with(Options::default().timeout("http-send", 1_000).arg("--test-stall-file").arg(&stall));
+    let w = World::with(Options::default().shorten_timeout("http-send", 1_000).arg("--test-stall-file").arg(&stall));
     let send = |no: &str, wait: u8| {
         let body = json!({
             "from_uid": "ann", "channel_id": "bob", "channel_type": 1, "payload": "aGk=",

@@ -165,7 +165,7 @@ fn figures_of_connections_and_of_the_node() {
 
 #[test]
 fn one_connection_is_ended() {
-    let w = World::with(Options::default().timeout("kick-close", 100));
+    let w = World::with(Options::default().shorten_timeout("kick-close", 100));
     for (path, reason) in [("/conn/kick", Some(12)), ("/conn/remove", None)] {
         let (mut ann, mut bob) = (w.client("ann"), w.client("bob"));
         let id = figures(&w, "/connz?uid=ann")["connections"][0]["id"].clone();

@@ -61,7 +61,7 @@ fn a_master_token_kicks_its_device() {
 
 #[test]
 fn device_kicked_by_a_master_token_is_closed() {
-    let w = World::with(Options::default().timeout("token-kick-close", 100));
+    let w = World::with(Options::default().shorten_timeout("token-kick-close", 100));
     let mut web = w.login(&device("ann", 1, ""));
     w.ok("/user/token", json!({"uid": "ann", "token": "t", "device_flag": 1, "device_level": 1}));
     assert_eq!(web.disconnected(), 12);
@@ -82,7 +82,7 @@ fn the_token_of_a_banned_user_is_refused_with_200() {
 
 #[test]
 fn a_device_quits() {
-    let w = World::with(Options::default().env("WK_TOKENAUTHON", "true").timeout("kick-close", 100));
+    let w = World::with(Options::default().env("WK_TOKENAUTHON", "true").shorten_timeout("kick-close", 100));
     for flag in 0..3 {
         w.ok("/user/token", json!({"uid": "ann", "token": "t", "device_flag": flag}));
     }

@@ -89,7 +89,7 @@ fn is_connected_to(port: u16) -> bool {
 #[test]
 fn connections_are_used_again_and_a_closed_one_costs_no_call() {
     /// The server drops an HTTP connection that is idle for this long (`webhook::limits::HTTP_IDLE`).
-    const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+    const HTTP_IDLE: Duration = Duration::from_secs(1);
     for way in [HTTP, GRPC] {
         let mut w = World::new(&format!("{way} --webhook-focus-events={NOTIFY}"));
         w.answer(|_| Reply::Yes("[\"read to its end\"]".into()));
@@ -99,20 +99,20 @@ fn connections_are_used_again_and_a_closed_one_costs_no_call() {
             w.send(json!({}));
             assert_eq!(w.feed(NOTIFY, |feed| feed["accepted"] == sent)["calls"], sent, "{way}");
         };
-        until(&format!("a reused connection with {way}"), || {
+        until(&format!("three of ten calls to reuse a connection ({way})"), || {
             deliver(&w);
             let calls = w.calls(NOTIFY);
-            let connections: BTreeSet<usize> = calls.iter().map(|call| call.connection).collect();
-            calls.len() >= 10 && connections.len() < calls.len()
+            let recent: BTreeSet<usize> = calls.iter().rev().take(10).map(|call| call.connection).collect();
+            calls.len() >= 10 && recent.len() <= 7
         });
         for _ in 0..2 {
-            until(&format!("a close that the idle timeout did not cause with {way}"), || {
+            until(&format!("a close before the idle timeout ({way})"), || {
                 let begun = Instant::now();
                 deliver(&w);
                 w.listen();
                 until("the server to close its end", || !is_connected_to(w.port.number()));
                 // A slower attempt is inconclusive: the idle timeout may have removed the connection.
-                let conclusive = begun.elapsed() < IDLE_TIMEOUT;
+                let conclusive = begun.elapsed() < HTTP_IDLE;
                 deliver(&w);
                 conclusive
             });

@@ -128,7 +128,7 @@ fn unfinished_handshakes_do_not_block_other_clients() {
 #[test]
 fn unfinished_handshakes_time_out() {
     let _sockets = lock_many_sockets();
-    let options = Options::default().timeout("handshake", 500).timeout("http-head", 500);
+    let options = Options::default().shorten_timeout("handshake", 500).shorten_timeout("http-head", 500);
     let (server, authority) = start_with_few_files(options);
     for mut stream in begin_handshakes(&server, &authority) {
         let end = stream.read_to_end(&mut Vec::new());

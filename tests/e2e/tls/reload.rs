@@ -46,8 +46,8 @@ fn a_new_certificate_is_taken_and_a_bad_one_is_not() {
 }
 
 #[test]
-fn changed_certificate_is_loaded_without_a_signal_also_after_an_invalid_one() {
-    let (server, old) = start(Options::default().timeout("tls-reload", 100));
+fn changed_certificate_is_loaded_without_a_signal() {
+    let (server, old) = start(Options::default().shorten_timeout("tls-reload", 100));
     let (mut ann, new) = (Person::at(&server, &old, "ann"), Authority::new());
     fs::remove_file(server.dir().join("key.pem")).unwrap();
     server.wait_for_log("key.pem: No such file");

@@ -81,8 +81,9 @@ fn run(what: &str, cases: &[Case], check: impl Fn(&Case) -> Result<(), String> +
 fn malformed_input_has_the_consequence_that_is_specified() {
     let vectors = vectors();
     let fixed = Fixed::new(&vectors["key_exchange"]);
-    let server =
-        Server::start(Options::default().timeout("refused-close", expect::REFUSED_CLOSE_MS).env("WK_LOG", "debug"));
+    let server = Server::start(
+        Options::default().shorten_timeout("refused-close", expect::REFUSED_CLOSE_MS).env("WK_LOG", "debug"),
+    );
     let list = cases(&vectors["malformed"], |_| true);
     assert!(list.len() >= 2 * 58, "the vectors lack some: {}", list.len());
     run("malformed", &list, |case| {
@@ -106,7 +107,7 @@ fn malformed_input_has_the_consequence_that_is_specified() {
 fn every_version_connects() {
     let vectors = vectors();
     let fixed = Fixed::new(&vectors["key_exchange"]);
-    let server = Server::start(Options::default().timeout("refused-close", expect::REFUSED_CLOSE_MS));
+    let server = Server::start(Options::default().shorten_timeout("refused-close", expect::REFUSED_CLOSE_MS));
     let mut list = cases(&vectors["frames"], |v| v["frame"] == "CONNECT");
     for transport in [Transport::Tcp, Transport::Ws] {
         // The vectors begin with version 2; the layout is the same.

@@ -116,7 +116,7 @@ fn ten_restarts_leave_one_process_for_each_plugin() {
 #[test]
 #[ignore = "needs Python 3"]
 fn what_ignores_stop_and_sigterm_is_killed_with_its_wrapper() {
-    let mut w = World::start(Options::default(), &[]);
+    let mut w = World::start(Options::default().shorten_timeout("plugin-stop", 200), &[]);
     w.install(".inner", probe("stubborn", 0));
     w.install("wrapper", "#!/bin/sh\n./.inner.wkp \"$@\"\necho ended\n");
     w.runs("stubborn");

@@ -110,8 +110,11 @@ pub fn who_may_not_is_refused(client: Client) {
 
 pub fn who_is_kicked_stays_away(client: Client) {
     // The Go SDK ignores the kick. The server closes its connection, and rejects its next login.
-    let server =
-        Server::service(if client == Client::Go { tokens().timeout("token-kick-close", 500) } else { tokens() });
+    let server = Server::service(if client == Client::Go {
+        tokens().shorten_timeout("token-kick-close", 500)
+    } else {
+        tokens()
+    });
     let [ann, bob] = people(&server, client, ["ann", "bob"]);
     // A new token of a device that only one may use.
     let token = json!({"uid": "ann", "token": "new", "device_flag": client.device_flag(), "device_level": 1});

@@ -23,6 +23,7 @@ mod streams;
 mod supervisor;
 mod wanted;
 
+pub use limits::STOP as STOP_TIMEOUT;
 pub use link::CallError;
 pub use manage::{Binding, Listed, PluginFile};
 pub use nodes::PluginRpc;
@@ -87,6 +88,8 @@ pub struct Home {
     pub http: SocketAddr,
     /// With which the API is called from other machines: `http` or `https`.
     pub scheme: &'static str,
+    /// The time that a plugin has to exit after `/stop`, before it gets SIGTERM. At most [`STOP_TIMEOUT`].
+    pub stop_timeout: Duration,
     pub core: Arc<dyn Core>,
     pub hub: Arc<Hub>,
 }
@@ -205,7 +208,7 @@ impl Plugins {
         if let Some(thread) = self.thread.get() {
             thread.unpark();
         }
-        let _ = tokio::time::timeout(limits::STOP + 2 * limits::TERMINATE, self.stopping.closed()).await;
+        let _ = tokio::time::timeout(self.home.stop_timeout + 2 * limits::TERMINATE, self.stopping.closed()).await;
     }
 
     /// Changes the state, and tells the shards what follows from it.

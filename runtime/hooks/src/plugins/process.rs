@@ -79,11 +79,11 @@ impl Process {
     }
 
     /// `/stop`, SIGTERM, SIGKILL, as far as needed.
-    async fn end(&self, child: &mut Child) -> String {
+    async fn end(&self, plugins: &Plugins, child: &mut Child) -> String {
         self.ending.store(true, Ordering::SeqCst);
         if let Some(link) = self.link().filter(|link| link.is_open()) {
             link.dismiss();
-            let _ = timeout(limits::STOP, child.wait()).await;
+            let _ = timeout(plugins.home.stop_timeout, child.wait()).await;
         }
         let _ = kill_process_group(self.group, Signal::TERM);
         let _ = timeout(limits::TERMINATE, child.wait()).await;
@@ -174,7 +174,7 @@ async fn run(
         _ = wanted.changed() => (None, true),
         _ = child.wait() => (None, false),
     };
-    let status = process.end(&mut child).await;
+    let status = process.end(plugins, &mut child).await;
     lock(&plugins.state).processes.remove(file);
     if unwanted || !plugins.dir.join(file).exists() {
         tracing::info!("the plugin {file} is stopped ({status})");

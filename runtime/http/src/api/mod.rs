@@ -99,11 +99,11 @@ pub struct Settings {
     /// The time that a client has to send the head of a request.
     pub head_timeout: Duration,
     /// The time that POST /message/send waits for the outcome.
-    pub send_timeout: Duration,
+    pub outcome_timeout: Duration,
 }
 
-/// The default of [`Settings::send_timeout`] (http-api 4.1).
-pub const SEND_TIMEOUT: Duration = Duration::from_secs(5);
+/// The default of [`Settings::outcome_timeout`] (http-api 4.1).
+pub const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Default for Settings {
     fn default() -> Self {
@@ -112,7 +112,7 @@ impl Default for Settings {
             bench: None,
             manager_uid: MANAGER_UID.to_owned(),
             head_timeout: HEAD_TIMEOUT,
-            send_timeout: SEND_TIMEOUT,
+            outcome_timeout: OUTCOME_TIMEOUT,
         }
     }
 }

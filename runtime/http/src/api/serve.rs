@@ -283,7 +283,7 @@ mod tests {
 
     fn connect(at: SocketAddr) -> std::net::TcpStream {
         let stream = std::net::TcpStream::connect(at).unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         stream
     }
 

@@ -339,7 +339,7 @@ fn a_slow_reader_stops_the_intake_and_others_go_on_after_it() {
     let mut writer = slow.try_clone().unwrap();
     let total = 24_usize << 20;
     let writing = std::thread::spawn(move || writer.write_all(&vec![b'z'; total]).unwrap());
-    let until = Instant::now() + Duration::from_secs(10);
+    let until = Instant::now() + DEADLINE;
     while server.counter("owed") < WINDOW as u64 {
         assert!(Instant::now() < until, "the window never filled");
         std::thread::sleep(Duration::from_millis(5));

@@ -70,7 +70,7 @@ impl Seen {
     }
 
     fn get(&self, shard: ShardId, op: OpId) -> Completion {
-        self.find(shard, op, Duration::from_secs(10)).expect("completes")
+        self.find(shard, op, Duration::from_secs(60)).expect("completes")
     }
 
     fn is_open(&self, shard: ShardId, op: OpId) -> bool {

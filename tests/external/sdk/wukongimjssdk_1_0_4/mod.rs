@@ -180,7 +180,7 @@ fn a_crash_loses_nothing_and_the_sdk_comes_back() {
 fn a_stalled_disk_costs_no_promise() {
     let folder = wukong_tests::support::TempDir::new();
     let stall = folder.path().join("stall");
-    let server = Server::service(tokens().timeout("send", 3_000).arg("--test-stall-file").arg(&stall));
+    let server = Server::service(tokens().shorten_timeout("send", 3_000).arg("--test-stall-file").arg(&stall));
     let chat = Chat::start(&server);
     let answered = || chat.people().map(|(p, _)| p.told().account.acked());
     // It could not come back on a stalled disk.

@@ -49,7 +49,7 @@ pub async fn send(State(api): State<Arc<Api>>, uri: Uri, body: Bytes) -> Answer 
     let (m, p) = (Members::parse(&body)?, Params::of(&uri));
     let request = send_request(&m, &p)?;
     let known_by = (!request.channel_id.trim().is_empty()).then(|| request.client_msg_no.clone());
-    let timeout = api.settings.send_timeout;
+    let timeout = api.settings.outcome_timeout;
     let sent =
         ask_within(&api, ApiRequest::Send(Box::new(request)), timeout).await.map_err(|refusal| match refusal {
             Refusal::Timeout => unknown_outcome(known_by, timeout),
