@@ -18,8 +18,8 @@ BENCH ?= --workload pairs --self-host
 ARGS ?=
 SIM_ARGS ?=
 RUNTIME_ARGS ?=
-# The scenario files that `make sim-runtime` runs besides its seeds.
-SCENARIOS ?= tests/scenarios/cluster/*.scn
+# If set, `make sim-runtime` omits its slow tests, which include the cluster regression scenarios.
+QUICK ?=
 # A finished server for dist and image. Without it they build one.
 BINARY ?=
 # The parts of `make nightly` to run; all by default.
@@ -161,9 +161,9 @@ SIM_RUNTIME := $(TARGET)/madsim/debug/sim-runtime
 
 sim-runtime: compilers ## simulate the production runtime under madsim: make sim-runtime SEEDS=1000
 ifeq ($(findstring --print,$(RUNTIME_ARGS)),)
-	$(MADSIM_TEST)
+	$(MADSIM_TEST) $(if $(QUICK),,-- --include-ignored)
 	$(SIM_RUNTIME) $(SWEEP) $(RUNTIME_ARGS)
-	$(SIM_RUNTIME) run $(SCENARIOS) $(SWEEP) $(RUNTIME_ARGS)
+	$(SIM_RUNTIME) run $(SWEEP) $(RUNTIME_ARGS)
 	$(SIM_RUNTIME) compare $(SWEEP) $(RUNTIME_ARGS)
 else
 	$(MADSIM_TEST) --no-run

@@ -70,6 +70,7 @@ fn planted_bugs_are_noticed() {
 
 /// The kept scenarios of several nodes.
 #[test]
+#[ignore = "slow: runs every cluster scenario twice"]
 fn kept_scenarios_hold_and_repeat() {
     let files = scenarios_in("cluster");
     assert!(files.len() >= 9);
@@ -82,6 +83,7 @@ fn kept_scenarios_hold_and_repeat() {
 
 /// What episodes do in `sim` they do here.
 #[test]
+#[ignore = "slow: 30 generated scenarios"]
 fn episodes_happen() {
     let mut seen = wukong_sim::sometimes::Seen::default();
     for seed in 0..30 {
@@ -130,6 +132,7 @@ fn both_kinds_of_world_look_the_same_from_outside() {
 
 /// The client repeats what was refused, and is acknowledged: the comparison says first what was different.
 #[test]
+#[ignore = "slow: 12 comparisons of the two simulators"]
 fn a_refusal_of_what_is_stored_differs_from_sim() {
     // Without turns: whoever is refused hangs up, and misses what the others wait for.
     let mut struck = 0;
