@@ -4,7 +4,7 @@ use serde_json::json;
 use std::time::{Duration, Instant};
 use wukong_client::blocking::Connection;
 use wukong_client::{Event, Login};
-use wukong_tests::support::{Options, Server, TIMEOUT};
+use wukong_tests::support::{Options, Server, TIMEOUT, wait_for};
 
 const SUCCESS: u8 = 1;
 const MIB: u64 = 1 << 20;
@@ -27,47 +27,54 @@ fn answered(client: &mut Connection, mut count: usize) {
     }
 }
 
-/// Ann sends `count` messages at once; meanwhile bob and carl talk to each other. Returns how many of theirs were answered before the
-/// last of ann's, and how long hers took.
-fn sends_without_end(server: &Server, count: usize, to: impl Fn(usize) -> String) -> (u32, Duration) {
-    let (mut bob, mut carl) = (connect(server, "bob"), connect(server, "carl"));
-    let mut ann = connect(server, "ann");
+/// Ann sends 1,500 messages at once and exceeds her rate limit. While she is throttled, Bob and Carl exchange messages;
+/// she keeps sending until they have finished. Returns the number of her messages, and the time until the last SENDACK.
+fn flood_while_others_chat(server: &Server, recipient: impl Fn(usize) -> String) -> (usize, Duration) {
+    const BURST: usize = 1_500;
+    const PENDING_MIN: usize = 100;
+    let [mut ann, mut bob, mut carl] = ["ann", "bob", "carl"].map(|uid| connect(server, uid));
     let began = Instant::now();
-    for i in 0..count {
-        ann.send(&to(i), 1, &format!("ann {i}"), b"{}").expect("written");
-    }
-    let ann = std::thread::spawn(move || answered(&mut ann, count));
-    let mut turns = 0;
-    while !ann.is_finished() {
-        bob.send("carl", 1, &format!("bob {turns}"), b"{}").expect("written");
-        answered(&mut bob, 1);
-        carl.send("bob", 1, &format!("carl {turns}"), b"{}").expect("written");
-        answered(&mut carl, 1);
-        turns += 1;
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    ann.join().expect("all of hers were stored");
-    (turns, began.elapsed())
+    let (mut sent, mut acked) = (0, 0);
+    std::thread::scope(|scope| {
+        let others = scope.spawn(|| {
+            wait_for("Ann to be throttled", TIMEOUT, || (server.metric("connections_paused_total") > 0).then_some(()));
+            for turn in 0..11 {
+                bob.send("carl", 1, &format!("bob {turn}"), b"{}").expect("written");
+                answered(&mut bob, 1);
+                carl.send("bob", 1, &format!("carl {turn}"), b"{}").expect("written");
+                answered(&mut carl, 1);
+            }
+        });
+        loop {
+            while sent < BURST || (sent < acked + PENDING_MIN && !others.is_finished()) {
+                ann.send(&recipient(sent), 1, &format!("ann {sent}"), b"{}").expect("written");
+                sent += 1;
+            }
+            if acked == sent {
+                break;
+            }
+            answered(&mut ann, 1);
+            acked += 1;
+        }
+    });
+    (sent, began.elapsed())
 }
 
 #[test]
-fn who_sends_too_much_is_slowed_down_and_refused_nothing() {
+fn sender_above_the_message_rate_is_throttled_without_rejections() {
     let server = Server::start(Options::default().env("WK_LIMITS_MESSAGESPERUSER", "100"));
-    // Five seconds' worth pass at once, and with them what is under way; the rest needs time.
-    let (turns, took) = sends_without_end(&server, 1_500, |_| "dora".into());
+    // The burst of 500 and the 512 SENDs in flight pass at once. The others pass at 100 per second.
+    let (sent, took) = flood_while_others_chat(&server, |_| "dora".into());
     assert!(took > Duration::from_secs(3), "{took:?}");
-    assert!(turns > 10, "others had {turns} turns");
-    assert!(server.metric("connections_paused_total") > 0);
-    assert_eq!(server.api().channel("ann", "dora", 1).len(), 1_500);
+    assert_eq!(server.api().channel("ann", "dora", 1).len(), sent);
 }
 
 #[test]
-fn who_opens_too_many_chats_is_slowed_down_as_well() {
+fn sender_above_the_new_chat_rate_is_throttled_without_rejections() {
     let server = Server::start(Options::default().env("WK_LIMITS_NEWCHATSPERUSER", "100"));
-    // A chat counts when it is stored, so the 512 SENDs that may be under way pass on top of the burst of 500.
-    let (turns, took) = sends_without_end(&server, 1_500, |i| format!("peer {i}"));
-    assert!(took > Duration::from_secs(3) && turns > 10, "{took:?}, {turns}");
-    assert!(server.metric("connections_paused_total") > 0);
+    // A chat counts when it is stored, so the 512 SENDs in flight pass in addition to the burst of 500.
+    let (_, took) = flood_while_others_chat(&server, |i| format!("peer {i}"));
+    assert!(took > Duration::from_secs(3), "{took:?}");
 }
 
 #[test]

@@ -9,6 +9,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
+use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use wukong_api::api::hooks::{HookAnswer, HookCall};
@@ -63,14 +64,18 @@ pub struct Hub {
 }
 
 impl Hub {
+    /// Starts the threads that make hook calls. The log reports a receiver as recovered after `recovery_delay` without
+    /// a failed call.
+    ///
     /// # Errors
-    /// There is no thread, or no file for its event loop.
-    pub fn start(inboxes: Vec<Arc<Inbox>>) -> io::Result<(Arc<Self>, Threads)> {
+    /// A thread or its event loop cannot be created.
+    pub fn start(inboxes: Vec<Arc<Inbox>>, recovery_delay: Duration) -> io::Result<(Arc<Self>, Threads)> {
         let stop = watch::Sender::new(false);
         let (runtime, hooks) = event_loop("hooks", 0, stop.subscribe())?;
         let (yielding, webhooks) = event_loop("webhooks", NICE, stop.subscribe())?;
         let (callers, parts) = (Mutex::default(), Mutex::default());
-        let hub = Self { inboxes, runtime, yielding, stop, log: Arc::default(), past: Past::default(), callers, parts };
+        let log = Arc::new(Log::new(recovery_delay));
+        let hub = Self { inboxes, runtime, yielding, stop, log, past: Past::default(), callers, parts };
         Ok((Arc::new(hub), [("hooks", hooks), ("webhooks", webhooks)]))
     }
 

@@ -14,4 +14,5 @@ pub mod search;
 pub mod webhook;
 
 pub use hub::{Answering, Caller, Hub, Part, Threads};
+pub use limits::RECOVERY_DELAY;
 pub use past::PastCall;

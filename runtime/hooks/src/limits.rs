@@ -7,5 +7,8 @@ use std::time::Duration;
 pub const NICE: i32 = 10;
 /// Calls to each receiver that operators can look back at.
 pub const CALLS_KEPT: usize = 20;
+/// The default time without a failed call after which the log reports a receiver as recovered. It keeps a receiver that
+/// fails intermittently from filling the log.
+pub const RECOVERY_DELAY: Duration = Duration::from_secs(3);
 /// For the answer to a test event.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(5);

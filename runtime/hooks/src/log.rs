@@ -9,27 +9,29 @@ use wukong_api::store::hooks::Cause;
 use wukong_util::sync::lock;
 use wukong_util::told::Told;
 
-/// A receiver is back when nothing failed for so long, so that one which fails every other call does not fill the log.
-const CALM: Duration = Duration::from_secs(3);
-
 /// A receiver's name, with the kind of its feed unless it is asked.
 type Key = (String, Option<FeedKind>);
 
 struct Outage {
     failing: BTreeSet<ShardId>,
     changed: Instant,
-    /// A task waits for the calm.
+    /// A task is waiting for the recovery delay to expire.
     watched: bool,
 }
 
-/// See the module.
-#[derive(Default)]
+/// Logs the outages and dead letters of hook receivers.
 pub(crate) struct Log {
+    /// The time without a failed call after which an outage ends.
+    recovery_delay: Duration,
     outages: Mutex<BTreeMap<Key, Outage>>,
     letters: Mutex<Told<Feed>>,
 }
 
 impl Log {
+    pub fn new(recovery_delay: Duration) -> Self {
+        Self { recovery_delay, outages: Mutex::default(), letters: Mutex::default() }
+    }
+
     /// The calls of a shard begin to fail, or with an empty `error` to succeed.
     pub fn turned(self: &Arc<Self>, runtime: &Handle, shard: ShardId, key: Key, error: &str) {
         let (mut outages, changed) = (lock(&self.outages), Instant::now());
@@ -56,20 +58,20 @@ impl Log {
     }
 
     async fn watch(self: Arc<Self>, key: Key) {
-        while let Some(rest) = self.close_if_calm(&key) {
+        while let Some(rest) = self.close_if_recovered(&key) {
             tokio::time::sleep(rest).await;
         }
     }
 
     /// Gives how long to wait before the next look, if there is to be one.
-    fn close_if_calm(&self, key: &Key) -> Option<Duration> {
+    fn close_if_recovered(&self, key: &Key) -> Option<Duration> {
         let mut outages = lock(&self.outages);
         let outage = outages.get_mut(key)?;
         if !outage.failing.is_empty() {
             outage.watched = false;
             return None;
         }
-        let rest = CALM.checked_sub(outage.changed.elapsed());
+        let rest = self.recovery_delay.checked_sub(outage.changed.elapsed());
         if rest.is_none() {
             outages.remove(key);
             match key {

@@ -234,7 +234,7 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
     let (told, states): (Vec<_>, Vec<_>) = (0..count).map(|_| watch::channel(MachineState::default())).unzip();
     let core = Arc::new(Shards { slots: SLOTS, inboxes: inboxes.clone(), states: states.clone() });
     // Before the shards: what they find after a crash is owed to those whom they know when they begin.
-    let (hub, hooks) = Hub::start(inboxes.clone()).map_err(StartError::Threads)?;
+    let (hub, hooks) = Hub::start(inboxes.clone(), timeouts.hook_recovery).map_err(StartError::Threads)?;
     let search = index.map(|index| Search::start(index, &hub, core.clone(), &storage, cluster.clone()));
     let search = search.transpose().map_err(StartError::Threads)?;
     let retention = Retention::new(core.clone(), SLOTS, config.shards, Arc::downgrade(&storage), search.clone());

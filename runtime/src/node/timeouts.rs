@@ -10,9 +10,11 @@ pub struct Timeouts {
     pub shard: ShardTimeouts,
     /// The time that a client has for its PROXY, TLS and WebSocket handshakes.
     pub handshake: Duration,
+    /// The time without a failed call after which the log reports a hook receiver as recovered.
+    pub hook_recovery: Duration,
     /// The time that a client of the HTTP API has for the head of a request.
     pub http_head: Duration,
-    /// The time that `/message/send` waits for the outcome.
+    /// The time that `POST /message/send` waits for the shard's response before it reports an unknown outcome.
     pub http_send: Duration,
     /// The time that a connection to the peer port has to authenticate.
     pub peer_auth: Duration,
@@ -27,6 +29,7 @@ impl Default for Timeouts {
         Self {
             shard: ShardTimeouts::default(),
             handshake: wukong_net::reactor::HANDSHAKE_TIMEOUT,
+            hook_recovery: wukong_hooks::RECOVERY_DELAY,
             http_head: wukong_http::api::HEAD_TIMEOUT,
             http_send: wukong_http::api::OUTCOME_TIMEOUT,
             peer_auth: wukong_net::peers::AUTH_TIMEOUT,
@@ -37,7 +40,7 @@ impl Default for Timeouts {
 }
 
 impl Timeouts {
-    fn by_name(&mut self) -> [(&'static str, &mut Duration); 11] {
+    fn by_name(&mut self) -> [(&'static str, &mut Duration); 12] {
         [
             ("refused-close", &mut self.shard.refused_close),
             ("kick-close", &mut self.shard.kick_close),
@@ -45,6 +48,7 @@ impl Timeouts {
             ("send", &mut self.shard.send),
             ("rebalance", &mut self.shard.rebalance),
             ("handshake", &mut self.handshake),
+            ("hook-recovery", &mut self.hook_recovery),
             ("http-head", &mut self.http_head),
             ("http-send", &mut self.http_send),
             ("peer-auth", &mut self.peer_auth),
@@ -56,7 +60,8 @@ impl Timeouts {
     /// Sets the timeout `name` to `value`.
     ///
     /// # Errors
-    /// The name is unknown, or the value exceeds the current one. Other limits rely on the defaults as upper bounds.
+    /// Fails if `name` is unknown or `value` exceeds the current value. Timeouts cannot be extended, because other code
+    /// assumes that the defaults are upper bounds.
     pub fn shorten(&mut self, name: &str, value: Duration) -> Result<(), String> {
         let known = self.by_name().map(|(known, _)| known).join(", ");
         let found = self.by_name().into_iter().find(|(known, _)| *known == name);
@@ -80,7 +85,7 @@ mod tests {
         assert_eq!(
             defaults.join(" "),
             "refused-close=5s kick-close=2s token-kick-close=10s send=10s rebalance=5s \
-             handshake=5s http-head=10s http-send=5s peer-auth=5s plugin-stop=3s tls-reload=5s"
+             handshake=5s hook-recovery=3s http-head=10s http-send=5s peer-auth=5s plugin-stop=3s tls-reload=5s"
         );
     }
 

@@ -49,7 +49,8 @@ fn everything_arrives_in_order_when_the_back_end_is_back() {
 fn an_outage_is_two_lines_in_the_log_and_splits_no_batch() {
     let cases = [(HTTP, Reply::Status(429)), (HTTP, Reply::Busy), (GRPC, Reply::Busy)];
     run_in_parallel(cases, |(way, reply)| {
-        let w = World::new(&format!("{way} --webhook-focus-events={NOTIFY} --webhook-batch=4"));
+        let options = "--webhook-batch=4 --test-timeout=hook-recovery=500ms";
+        let w = World::new(&format!("{way} --webhook-focus-events={NOTIFY} {options}"));
         w.answer(move |_| reply.clone());
         for n in 0..20 {
             w.send(json!({"channel_id": format!("u{n}")}));

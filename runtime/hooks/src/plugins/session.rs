@@ -147,7 +147,8 @@ impl Session {
         }
         self.link.dismissed().await;
         // It mostly ends the connection by itself, once it has finished what it was doing.
-        let _ = tokio::join!(self.link.request("/stop", &[], limits::STOP), sleep(limits::STOP));
+        let stop_timeout = self.plugins.home.stop_timeout;
+        let _ = tokio::join!(self.link.request("/stop", &[], stop_timeout), sleep(stop_timeout));
         End::Closed
     }
 

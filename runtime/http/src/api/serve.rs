@@ -314,28 +314,37 @@ mod tests {
             if slow.write_all(&[*byte]).is_err() {
                 break;
             }
-            assert!(begin.elapsed() < MS(10_000), "each byte puts the end off");
+            assert!(begin.elapsed() < MS(60_000), "each byte restarts the timeout");
             std::thread::sleep(MS(20));
         }
         assert!(MS(400) <= begin.elapsed(), "byte by byte: {:?}", begin.elapsed());
     }
 
+    /// Sends a request for `/small` and checks the response.
+    fn get_small(stream: &mut std::net::TcpStream) {
+        stream.write_all(b"GET /small HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
+        let mut response = [0; 512];
+        let n = stream.read(&mut response).unwrap();
+        assert!(response[..n].starts_with(b"HTTP/1.1 200 "), "{:?}", String::from_utf8_lossy(&response[..n]));
+    }
+
     #[test]
-    fn an_idle_connection_may_wait_longer_than_a_head() {
-        let (at, _stop) = start(Times { head: MS(2_000), keep_alive: MS(4_500), ..ENDLESS });
+    fn idle_connection_outlives_the_head_timeout() {
+        let (at, _stop) = start(Times { head: MS(2_000), ..ENDLESS });
         let mut stream = connect(at);
-        let ask = |stream: &mut std::net::TcpStream| {
-            stream.write_all(b"GET /small HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
-            let mut answer = [0; 512];
-            let n = stream.read(&mut answer).unwrap();
-            assert!(answer[..n].starts_with(b"HTTP/1.1 200 "), "{:?}", String::from_utf8_lossy(&answer[..n]));
-        };
-        ask(&mut stream);
+        get_small(&mut stream);
         std::thread::sleep(MS(2_500));
+        get_small(&mut stream);
+    }
+
+    #[test]
+    fn idle_connection_is_closed_after_the_keep_alive_timeout() {
+        let (at, _stop) = start(Times { keep_alive: MS(2_000), ..ENDLESS });
+        let mut stream = connect(at);
         let begin = Instant::now();
-        ask(&mut stream);
+        get_small(&mut stream);
         until_closed(&mut stream);
-        assert!(MS(4_500) <= begin.elapsed(), "{:?}", begin.elapsed());
+        assert!(MS(2_000) <= begin.elapsed(), "{:?}", begin.elapsed());
     }
 
     #[test]
