@@ -20,7 +20,7 @@ SIM_ARGS ?=
 RUNTIME_ARGS ?=
 # If set, `make sim-runtime` omits its slow tests, which include the cluster regression scenarios.
 QUICK ?=
-# A finished server for dist and image. Without it they build one.
+# A prebuilt server binary for `make dist` and `make image`. If unset, they build one.
 BINARY ?=
 # The parts of `make nightly` to run; all by default.
 PART ?=
@@ -28,7 +28,7 @@ PART ?=
 TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
 # In CI the lock file must be current; elsewhere cargo may extend it.
 LOCKED := $(if $(CI),--locked)
-# A selection other than the whole workspace resolves other features, and cargo then compiles the crates again.
+# Always select the whole workspace: a smaller selection enables different features, so cargo would recompile crates.
 CARGO_TEST := cargo test $(LOCKED) --workspace
 SIM := $(TARGET)/debug/sim
 # End-to-end tests mostly wait, so at least six run at a time.
@@ -62,14 +62,14 @@ dist-server: setup
 	@test -x "$(TARGET)/dist/wukongim" || echo "server: the first dist build takes a few minutes"
 	@cargo build $(LOCKED) --profile dist -p wukong-runtime
 
-dist: $(if $(BINARY),,dist-server) ## an archive to install from, in dist/ (docs/operating.md): make dist BINARY=FILE packs that server
+dist: $(if $(BINARY),,dist-server) ## build an installable archive in dist/ (docs/operating.md); BINARY=FILE packages that binary
 	@scripts/dist.sh archive "$(or $(BINARY),$(TARGET)/dist/wukongim)"
 
 image: $(if $(BINARY),,dist-server) ## a container image, in dist/: make image BINARY=FILE
 	@scripts/setup.sh image
 	@scripts/dist.sh image "$(or $(BINARY),$(TARGET)/dist/wukongim)"
 
-bench: dist-server ## load a node on this machine: make bench BENCH="--workload fan-out --self-host" (docs/benchmarks.md)
+bench: dist-server ## benchmark a local node: make bench BENCH="--workload fan-out --self-host" (docs/benchmarks.md)
 	"$(TARGET)/dist/wukongim" bench $(BENCH)
 
 web: ## rebuild the pages in web/ after a change (needs Node): make web ARGS=chat
@@ -105,7 +105,7 @@ deny: ## licenses, bans, sources and advisories of third-party crates
 
 # --- Tests ------------------------------------------------------------------------------------------------------------
 
-test: setup ## the tests that need only the server: make test ARGS="-p wukong-core --lib channel::"
+test: setup ## unit and end-to-end tests that need no other software: make test ARGS="-p wukong-core --lib channel::"
 	$(if $(ARGS),cargo test $(LOCKED) $(ARGS),$(CARGO_TEST))
 
 SMOKE_TESTS := sdk::wukongimjssdk_1_3_5:: browser:: plugins:: strace:: openssl:: terminal::
@@ -114,8 +114,8 @@ smoke: ## a published SDK, a browser, our own plugins and strace against the ser
 	@scripts/setup.sh smoke
 	$(CARGO_TEST) --test external -- --ignored --skip published_plugins:: $(SMOKE_TESTS)
 
-# `[!e]*` matches every integration test binary except e2e and external. `make chaos` runs the chaos test.
-# The load tests among them need an optimized server and most of the machine.
+# `--test '[!e]*' --test e2e` selects every integration test binary except external. `make chaos` runs the chaos test.
+# Some slow tests are load tests, which need an optimized server and most of the machine.
 test-slow: server ## the ignored tests outside tests/external, against the release server
 	WUKONGIM_BIN="$(TARGET)/release/wukongim" RUST_TEST_THREADS=2 \
 		$(CARGO_TEST) --no-fail-fast --lib --test '[!e]*' --test e2e -- --ignored --skip chaos:: $(ARGS)
@@ -125,12 +125,12 @@ test-external: ## all tests against other software (needs Node, Python and Go): 
 	@test -n "$${WUKONG_PLUGINS:-}" || echo "skipped: published_plugins::, because WUKONG_PLUGINS is not set (docs/plugins.md)"
 	$(CARGO_TEST) --test external -- --ignored $(if $(WUKONG_PLUGINS),,--skip published_plugins::) $(ARGS)
 
-test-cluster: ## the compatibility and SDK tests against three nodes, one of which is killed during each test
+test-cluster: server ## the compatibility and SDK tests against three nodes, one of which is killed during each test
 	@scripts/setup.sh external
-	WUKONGIM_TEST_NODES=3+kill RUST_TEST_THREADS=4 \
+	WUKONGIM_BIN="$(TARGET)/release/wukongim" WUKONGIM_TEST_NODES=3+kill RUST_TEST_THREADS=4 \
 		$(CARGO_TEST) --no-fail-fast --test e2e --test external -- --include-ignored $(or $(ARGS),compat:: sdk::)
 
-test-properties: compilers ## the property tests with other cases: make test-properties FIRST_SEED=7
+test-properties: compilers ## the property tests with another seed: make test-properties FIRST_SEED=7
 	PROPTEST_RNG_SEED=$(FIRST_SEED) $(CARGO_TEST) --test proto --test link --test core
 
 nightly: ## everything that CI does not run: make nightly PART="seeds chaos" (scripts/nightly.sh lists the parts)
@@ -178,7 +178,7 @@ doctor: simulator ## check that the simulator is deterministic
 small: simulator ## explore small Raft clusters exhaustively
 	$(SIM) raft small
 
-# Mutants that seeds rarely trigger have tests, which `make test` runs.
+# A mutant is a deliberate bug. Mutants that random seeds rarely trigger have their own tests in `make test`.
 mutants: simulator ## check that the simulator detects every mutant
 	$(SIM) mutants
 	$(SIM) raft mutants

@@ -1,9 +1,10 @@
 #!/bin/sh
-# Builds every target of fuzz_targets on the stable toolchain and runs each for an equal share of SECONDS; so for the tests of the
-# runtime that are named fuzz_: this folder must not know that crate.
+# Runs each fuzz target for an equal share of SECONDS, on the stable toolchain. A target is either a libFuzzer binary in
+# fuzz_targets or a unit test named fuzz_TARGET in a runtime crate, on which this crate must not depend.
 # usage: fuzz/run.sh SECONDS [TARGET...]
-#        fuzz/run.sh SECONDS decoders    all of fuzz_targets, which need no RocksDB
-# New inputs and crashes stay under target/fuzz, or FUZZ_TARGET_DIR; corpus/TARGET holds the committed seeds, TARGET.dict its words.
+#        fuzz/run.sh SECONDS decoders    only the libFuzzer targets, which need no RocksDB
+# New inputs and crashes are saved in target/fuzz, or in FUZZ_TARGET_DIR. corpus/TARGET holds the committed inputs, and
+# corpus/TARGET.dict is an optional libFuzzer dictionary.
 set -eu
 
 here=$(CDPATH='' cd -- "$(dirname -- "$0")" && pwd)
@@ -12,7 +13,7 @@ shift
 decoders=$(basename -s .rs "$here"/fuzz_targets/*.rs)
 # shellcheck disable=SC2086
 case "$*" in
-'') set -- websocket http_json http_body http_routes $decoders ;;
+'') set -- websocket proxy_header http_json http_body http_routes $decoders ;;
 decoders) set -- $decoders ;;
 esac
 share=$((budget / $#))
@@ -26,13 +27,13 @@ for target in "$@"; do
         bins="$bins --bin $target"
         targets="$targets $target"
     else
-        # In the target folder and with the flags of every other test; other seeds each time.
+        # A unit test shares the build of `make test`, and uses a new seed on each run.
         status=0
-        said=$(WUKONG_FUZZ_SECONDS=$share WUKONG_FUZZ_SEED=$(date +%s)000000 cargo test ${CI:+--locked} -q \
+        output=$(WUKONG_FUZZ_SECONDS=$share WUKONG_FUZZ_SEED=$(date +%s)000000 cargo test ${CI:+--locked} -q \
             --manifest-path "$here/../Cargo.toml" --workspace \
             --lib "fuzz_$target" -- --nocapture 2>&1) || status=$?
-        [ "$status" -ne 0 ] || said=$(echo "$said" | grep -o 'fuzz [a-z_]*: .*')
-        echo "$said"
+        [ "$status" -ne 0 ] || output=$(echo "$output" | grep -o 'fuzz [a-z_]*: .*')
+        echo "$output"
         [ "$status" -eq 0 ] || failed="$failed $target"
     fi
 done

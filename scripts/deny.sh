@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Licences, banned crates, sources, and advisories when they can be had.
+# Checks the licenses, bans, sources and advisories of third-party crates.
 #
-# With cargo-deny installed (cargo install cargo-deny --locked): deny.toml. Its advisory database comes from a git host;
-# where that is out of reach the advisories are skipped, aloud. Without cargo-deny: the licence, ban and source rules of
-# tests/tidy, which read `cargo metadata` and need nothing.
+# With cargo-deny installed (cargo install cargo-deny --locked), the rules are in deny.toml. Without it, tests/tidy
+# checks licenses, bans and sources. Advisories need cargo-deny and access to their database. If either is missing, the
+# script reports them as not checked; it fails instead if REQUIRE_ADVISORIES is set, as in the nightly workflow.
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -12,6 +12,7 @@ say() { printf 'deny: %s\n' "$*"; }
 
 if ! command -v cargo-deny >/dev/null 2>&1; then
     say "cargo-deny is not installed: licences, bans and sources are checked by tests/tidy; advisories are NOT checked"
+    [ -z "${REQUIRE_ADVISORIES:-}" ] || exit 1
     exec cargo test -q --workspace --test tidy -- third_party
 fi
 
@@ -21,4 +22,5 @@ if log=$(cargo deny fetch db 2>&1); then
 else
     say "advisories are NOT checked: their database could not be fetched"
     printf '%s\n' "$log" | tail -n 3
+    [ -z "${REQUIRE_ADVISORIES:-}" ] || exit 1
 fi

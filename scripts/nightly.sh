@@ -25,7 +25,7 @@ part_seeds() {
 part_madsim() { run sim-runtime FIRST_SEED="$first_seed" SEEDS=20; }
 part_determinism() { run doctor small; }
 part_mutants() { run mutants; }
-part_fuzz() { run fuzz SECONDS=110; }
+part_fuzz() { run fuzz SECONDS=120; }
 part_chaos() { run chaos SEED="$first_seed" SECONDS=60; }
 part_dependencies() { run gate ARGS=--self-test && run deny; }
 

@@ -46,3 +46,5 @@ jobs:
       - if: matrix.part == 'dependencies'
         run: cargo install cargo-deny --locked
       - run: make nightly PART=${{ matrix.part }}
+        env:
+          REQUIRE_ADVISORIES: "1"

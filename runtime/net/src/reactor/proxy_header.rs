@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn fuzz_proxy_header() {
-        rounds("proxy header", |g| {
+        rounds("proxy_header", |g| {
             let (mut stream, client) = stream(g);
             let whole = begun(&[&stream]);
             assert!(matches!(&whole, Begun::Is(said, rest) if *said == client && rest.len() < 50), "{whole:?}");
