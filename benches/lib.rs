@@ -1,7 +1,7 @@
-//! What a message costs, counted: allocations, syncs, writes and bytes of a shard under a scripted load.
+//! Counts the allocations, syncs, writes and bytes per message of a shard under a scripted load.
 //!
-//! Counts do not depend on the machine or on who else uses it, so tests may bound them (`gates/`); times are printed
-//! by `cargo bench -p wukong-benches` and never asserted.
+//! The counts do not depend on the host or its load, so the tests in `gates/` assert upper bounds on them.
+//! `cargo bench -p wukong-benches` prints timings, which no test asserts.
 
 pub mod counting;
 pub mod world;

@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# Lets the clones that share one target folder share what was compiled in it (.ci/run).
+# Sets file modification times so that clones that share a target directory can reuse its artifacts (.ci/run).
 #
 #     scripts/file-times.sh restore COPY     before building
 #     scripts/file-times.sh save COPY        afterwards
 #
-# Cargo judges our files by their times. Those of a fresh clone are all new, so everything would be compiled again; those of an old clone
-# may be older than what another one built, whose code would then be run. COPY is a folder with the files as the last build saw them:
-# an equal file gets its time back, and any other is made new.
+# Cargo detects changes by modification time. In a fresh clone every file is new, so cargo would recompile everything.
+# In an old clone a file can be older than another clone's artifact, so cargo would run the other clone's code.
+# COPY is a directory with the sources of the previous build. `restore` gives each unchanged file its time from COPY,
+# and every other file the current time.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 usage="usage: scripts/file-times.sh restore|save COPY"
@@ -17,9 +18,9 @@ restore)
     while IFS= read -r -d '' file; do
         if cmp -s "$file" "$copy/$file"; then touch -r "$copy/$file" "$file"; else touch -c "$file"; fi
     done < <(git ls-files -z)
-    # These are compiled with the place of their clone in them, which cargo does not notice.
+    # These files embed the path of their clone, and cargo does not notice when that path changes. Recompile them.
     git grep -lzF 'env!("CARGO_MANIFEST_DIR")' -- '*.rs' | xargs -0r touch || true
-    # After a run that is killed nobody knows what was built.
+    # If this run is killed before `save`, COPY no longer matches the artifacts. Without COPY the next run recompiles.
     rm -rf "$copy"
     ;;
 save)

@@ -2,10 +2,10 @@
 # Installs what is missing to build and test this repository. Safe to repeat.
 #
 #     scripts/setup.sh            Debian packages and the RocksDB library: enough for `make run` and `make test`
-#     scripts/setup.sh compilers  only a C++ compiler: enough for the simulator and the decoder fuzz targets
-#     scripts/setup.sh smoke      the default, plus strace, Chromium and the JavaScript SDKs
-#     scripts/setup.sh external   the same as smoke, plus the Python and Go SDKs, moto and promtool
-#     scripts/setup.sh image      the tools that put a finished server into a container image
+#     scripts/setup.sh compilers  only C and C++ compilers, make and flock: enough for the simulator and libFuzzer
+#     scripts/setup.sh smoke      the default, plus openssl, strace, ps, Chromium, a Chinese font and the npm packages
+#     scripts/setup.sh external   everything in smoke, plus the Python and Go SDKs, moto (an S3 mock) and promtool
+#     scripts/setup.sh image      the compilers, plus buildah, busybox and CA certificates for the container image
 #
 # The script installs Debian packages with apt-get, as root or through sudo. It never installs Rust, Node, Go or a newer
 # Python; it reports an error if one of them is needed and missing.
@@ -37,8 +37,8 @@ missing=()
 why=()
 need() { missing+=("$1"); why+=("$1 ($2)"); }
 
-# bindgen, which writes the RocksDB bindings, loads libclang at build time and wants the compiler's own headers beside it.
-# libclang-cpp, which comes with other tools, is another library.
+# bindgen generates the RocksDB bindings. It loads libclang at build time and needs clang's built-in headers.
+# libclang-cpp, which other tools install, is a different library and does not count.
 libclang_version() {
     local lib base
     for lib in /usr/lib/llvm-*/lib/libclang-[0-9]*.so* /usr/lib/llvm-*/lib/libclang.so* /usr/lib/*/libclang-[0-9]*.so*; do
@@ -51,7 +51,7 @@ libclang_version() {
     done
     return 1
 }
-# Debian 12 has 14; later releases have later ones.
+# Prints the first libclang version that apt offers. Debian 12 has version 14; later releases have newer ones.
 libclang_candidate() {
     local v
     for v in 14 19 18 17 16 15 20 21; do
@@ -86,19 +86,19 @@ if [ "$goal" = smoke ] || [ "$goal" = external ]; then
         || need fonts-wqy-microhei "the pages show Chinese"
 fi
 if [ "$goal" = external ]; then
-    python3 -c 'import ensurepip' 2>/dev/null || need python3-venv "the published Python SDK has an environment of its own"
+    python3 -c 'import ensurepip' 2>/dev/null || need python3-venv "the Python SDK is installed in a virtual environment"
 fi
 if [ "$goal" = image ]; then
     have buildah || need buildah "builds the image, without a daemon"
     dpkg -s busybox-static >/dev/null 2>&1 || need busybox-static "the shell of the image"
-    dpkg -s ca-certificates >/dev/null 2>&1 || need ca-certificates "what the image trusts when it calls back ends"
+    dpkg -s ca-certificates >/dev/null 2>&1 || need ca-certificates "for TLS connections from the image to backends"
 fi
 
 if [ ${#missing[@]} -eq 0 ]; then
     say "$cargo_version; system packages: all there"
 else
     say "$cargo_version; missing system packages: ${why[*]}"
-    have apt-get || die "this is no Debian system (no apt-get). Install by hand what corresponds to: ${missing[*]}"
+    have apt-get || die "apt-get not found. Install the equivalents of these Debian packages by hand: ${missing[*]}"
     as_root=()
     if [ "$(id -u)" -ne 0 ]; then
         have sudo || die "not root and no sudo. Run as root: apt-get install -y --no-install-recommends ${missing[*]}"

@@ -18,18 +18,18 @@
 //! # }
 //! ```
 //!
-//! When `say` returns a receipt, the message is on disk and will be there once, whatever crashes. When the connection
-//! breaks before that, the client connects again and repeats the message under the same name, so that it is stored once.
+//! When `say` returns a receipt, the message is durable and stored exactly once. If the connection breaks earlier, the
+//! client reconnects and resends the message with the same `client_msg_no`, which the server uses to detect duplicates.
 //!
 //! # What to use
 //!
 //! | for | use |
 //! |---|---|
-//! | a person, a bot | [`Client`] sends, [`Inbox`] receives; both outlive broken connections |
-//! | a back end | [`Api`]: tokens, groups, members, messages in anybody's name, history |
-//! | tests, load, gateways | [`Connection`]: one connection, each event of the protocol |
+//! | a user or a bot | [`Client`] sends and [`Inbox`] receives; both keep working across reconnects |
+//! | a backend | [`Api`]: tokens, groups, members, history, and sending on behalf of any user |
+//! | tests, load generators, gateways | [`Connection`]: a single connection that exposes every protocol event |
 //! | a program without async | [`blocking`] |
-//! | another runtime, a simulator | [`session`] and [`crypto`]: the protocol without IO; they are all there is without the feature `net` |
+//! | another runtime, a simulator | [`session`] and [`crypto`]: the sans-IO protocol, available without feature `net` |
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 

@@ -1,9 +1,9 @@
 //! The state machines of the server: connections, users, channels, slots, pushers and hooks, combined in a [`Shard`].
 //! They use no I/O, clock, entropy, threads or async. The modules of `wukong-api` are re-exported.
 //!
-//! A driver owns a [`Shard`] and repeats: hand it inputs while it wants them, drain its outputs (each destination in
-//! order), sleep until its timeout or the next input. The production runtime and the simulator are two such drivers. This one is
-//! smaller; Alice logs in:
+//! A driver owns a [`Shard`] and runs a loop: it passes inputs while the shard accepts them, drains the outputs in
+//! order for each destination, and sleeps until the shard's next timeout or the next input. The production runtime and
+//! the simulator are both drivers. The following minimal driver logs Alice in:
 //!
 //! ```
 //! use bytes::BytesMut;
@@ -14,14 +14,14 @@
 //! use wukong_core::{Boot, Completion, Effect, Input, Output, Shard, ShardConfig, Transport};
 //! use wukong_proto::{Connect, Text, encode_connect};
 //!
-//! // The outside: a disk, a clock, chance. The shard has none of its own.
+//! // The driver supplies the disk, the clock and the random seed.
 //! let mut disk = MemoryStore::default();
 //! let now = Now { mono: Instant(0), wall: WallTime(1_700_000_000_000) };
 //! let seed = Seed { keys: [1; 32], jitter: [2; 32] };
 //! let boot = Boot { store: StoreId(7), incarnation: Incarnation(1) };
 //! let mut shard = Shard::new(ShardConfig::default(), boot, seed, now)?;
 //!
-//! // Does what the shard asks for, until it asks for nothing. Returns what goes to sockets.
+//! // Executes the shard's outputs until none are left, and returns the frames written to sockets.
 //! let mut drain = |shard: &mut Shard| {
 //!     let mut written = Vec::new();
 //!     while let Some(output) = shard.poll_output() {

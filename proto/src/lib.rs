@@ -1,15 +1,15 @@
-//! The client wire protocols (binary frames, JSON-RPC) as types that cannot be invalid, parsed once and written once; and in [`peer`] what
-//! nodes say to each other.
+//! Types, decoders and encoders for the client protocols (binary frames and JSON-RPC) and for the frames between nodes
+//! ([`peer`]).
 //!
 //! - [`detect()`] chooses the protocol of a connection from its first bytes;
 //! - [`Decoder`] turns received chunks into [`Frame`]s without copying them;
-//! - [`encode()`] and its per-frame siblings write frames into a buffer of the caller;
+//! - [`encode()`] and the `encode_*` functions write frames into the caller's buffer;
 //! - [`jsonrpc`] does both for clients that speak JSON;
 //! - [`events`] reads and writes the JSON of message events;
-//! - [`hello`] is how two nodes of a cluster greet each other;
+//! - [`hello`] is the handshake between two nodes of a cluster;
 //! - [`cursor`] holds the big-endian primitives, shared with stored records.
 //!
-//! Nothing here performs I/O, keeps time, or decides anything about a message. No function panics on bytes from outside.
+//! This crate performs no I/O, reads no clock and has no business logic. No function panics on untrusted input.
 #![no_std]
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]

@@ -11,7 +11,8 @@ fn main() {
     for variable in ["ROCKSDB_LIB_DIR", "WUKONG_CACHE", "CXX"] {
         println!("cargo::rerun-if-env-changed={variable}");
     }
-    // If the user set another directory, librocksdb-sys links that library. If unset, it compiles RocksDB.
+    // Without the placeholder, librocksdb-sys provides RocksDB: it links the library in `ROCKSDB_LIB_DIR`, or compiles
+    // RocksDB itself if the variable is unset.
     if env::var_os("ROCKSDB_LIB_DIR").is_none_or(|dir| dir != PLACEHOLDER) {
         return;
     }

@@ -1,9 +1,8 @@
-//! The purity gate.
+//! A build-only check that `wukong-core`, `wukong-proto` and their dependencies do not link `std`.
 //!
-//! `#![no_std]` in core and proto says what *they* use, not what their dependencies use: one crate with a default feature
-//! too many and a clock, a thread or a random seed is within reach. This library supplies the two things that std would
-//! supply, a panic handler and an allocator. Each may exist once in a program, so the moment any crate in the graph links
-//! std the build stops with E0152 (duplicate lang item). Nothing here ever runs.
+//! `#![no_std]` does not apply to dependencies, so one default feature can bring in clocks, threads or entropy. This
+//! library defines a panic handler and an allocator. `std` also defines a panic handler, so the build fails with E0152
+//! (duplicate lang item) if any dependency links `std`. This code never runs.
 //!
 //! `scripts/gate.sh` builds it, and with `--self-test` proves that a violation stops the build.
 #![no_std]

@@ -1,11 +1,12 @@
 //! Takes, verifies and restores backups (docs/backup.md).
 //!
-//! A server only keeps its rows as they were at one moment and hands out ranges of them (`cut`, `views`).
-//! All else is done by the commands, in a process of their own:
+//! A server only opens a snapshot of its database and serves key ranges from it (`views`). Writes pause until all nodes
+//! have opened their snapshots (`cut`). The commands do the remaining work in their own process, except for `adopt`,
+//! which runs when a server first starts on a restored directory. Data flows through the modules in this order:
 //!
 //! ```text
-//! backup    source ─► replicas (whose rows count) ─► take, packs ─► repository ─► folder or s3
-//! restore   repository ─► expand (with the indexes) ─► restore;  at the first start: adopt
+//! backup    source ─► replicas (picks the most up-to-date replica) ─► take, packs ─► repository ─► directory or S3
+//! restore   repository ─► expand (rebuilds the indexes) ─► restore ─► adopt
 //! verify    repository ─► expand ─► verify
 //! ```
 

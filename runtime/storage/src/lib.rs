@@ -1,10 +1,10 @@
 //! The storage of a node: one data directory, one RocksDB, and one thread that writes and syncs for all shards.
 //!
-//! What it promises to the shards is in docs/storage.md, "What the storage thread promises". In short: a `Persist` of
-//! class `Sync` completes after one sync that covered it; a `Load` sees every `Persist` that the same shard started before
-//! it; after the first failed write or sync nothing is promised any more.
+//! docs/storage.md lists the guarantees under "What the storage thread promises". A `Persist` of class `Sync` completes
+//! only after a sync that covers it. A `Load` sees every `Persist` that the same shard started earlier. After a failed
+//! write or sync, every later `Persist` fails and the process must exit.
 //!
-//! Not built under madsim: there the simulator's disk takes its place.
+//! Simulations do not use this crate; they use a simulated disk.
 
 mod blobs;
 mod bulk;

@@ -122,8 +122,8 @@ fn attempt(args: &Args) -> Result<Report, String> {
     }
     let target = Target { webhook: receiver.clone(), ..target(args, &hosts)? };
     let done = work(args, &target, hosts.last_mut(), own_cpu);
-    let mut report =
-        done.map_err(|why| hosts.iter().fold(why, |why, host| format!("{why}\nThe server said:\n{}", host.said())))?;
+    let mut report = done
+        .map_err(|why| hosts.iter().fold(why, |why, host| format!("{why}\nThe server said:\n{}", host.log_tail())))?;
     if let Some(receiver) = &receiver {
         receiver.report(&mut report);
     }

@@ -1,4 +1,4 @@
-//! A server of our own for the length of a run: this very program, on free ports, with a data directory of its own.
+//! Starts temporary servers for `wukongim bench --self-host`, each on free ports and with its own data directory.
 
 use std::fs::{self, File};
 use std::io;
@@ -14,11 +14,13 @@ use wukong_client::ApiError;
 use wukong_client::blocking::Api;
 use wukong_client::fresh::random;
 
-/// A server with millions of messages may take its time.
+/// The timeout for a server to become ready. Startup can be slow with millions of stored messages.
 const START_MAX: Duration = Duration::from_secs(120);
+/// The timeout for a server to exit after SIGTERM.
 const STOP_MAX: Duration = Duration::from_secs(60);
 
-/// A running server. Dropping it ends the server and removes its data.
+/// A server process. Dropping it kills the process and removes its directory, unless [`Start::store`] was set or
+/// [`SelfHost::keep`] was called.
 pub struct SelfHost {
     child: Child,
     command: Command,
@@ -27,41 +29,45 @@ pub struct SelfHost {
     keep: bool,
     /// Keeps the ports reserved while the server starts or restarts.
     _ports: Ports,
-    /// Where clients connect over TCP, over WebSocket, and where the API is.
+    /// The address for TCP clients.
     pub tcp: SocketAddr,
+    /// The address for WebSocket clients.
     pub ws: SocketAddr,
+    /// The address of the HTTP API.
     pub http: SocketAddr,
 }
 
-/// How to start it.
+/// The options of [`SelfHost::start`].
 pub struct Start<'a> {
-    /// The program; this one if none.
+    /// The server binary. `None` means the current executable.
     pub program: Option<&'a Path>,
-    /// More arguments of `run`.
+    /// Additional arguments for `wukongim run`.
     pub args: &'a [String],
-    /// Where to put the data directory.
+    /// The directory in which each node's temporary directory is created.
     pub parent: &'a Path,
-    /// A folder that is used instead of a new one, and stays.
+    /// A directory to use instead of a temporary one; it is never removed. `None` creates one in `parent`.
     pub store: Option<&'a Path>,
-    /// The processor to keep the server on.
+    /// The CPU to pin the server to. `None` means no pinning.
     pub cpu: Option<usize>,
+    /// If `true`, clients must log in with a token.
     pub token_auth: bool,
+    /// If `true`, the server starts with `--search`.
     pub search: bool,
-    /// More than one are a cluster.
+    /// The number of nodes. Two or more form a cluster.
     pub nodes: usize,
 }
 
-/// Servers without these limits may take their variables for mistakes.
+/// Returns `true` if `program` supports per-user rate limits. Older servers may reject their environment variables.
 fn has_user_limits(program: &Path) -> bool {
     let help = Command::new(program).args(["run", "--help"]).stdin(Stdio::null()).output();
     help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--messages-per-user"))
 }
 
 impl SelfHost {
-    /// Starts the nodes and waits until each serves.
+    /// Starts the nodes and waits until all are ready.
     ///
     /// # Errors
-    /// It does not come up; the text holds the end of what it printed.
+    /// Fails if a node cannot start or does not become ready. If it was launched, the error includes its log tail.
     pub fn start(start: &Start<'_>) -> Result<Vec<SelfHost>, String> {
         let ports = reserve_ports(start.nodes).map_err(|e| format!("no free ports on 127.0.0.1: {e}"))?;
         let list: Vec<String> = ports.iter().zip(1..).map(|(node, id)| format!("{id}@{}", node.peer)).collect();
@@ -96,7 +102,7 @@ impl SelfHost {
         let mut command = Command::new(&program);
         command.arg("run").args(start.args).args(start.search.then_some("--search"));
         for (name, _) in std::env::vars_os() {
-            // What is configured for another server must not reach this one.
+            // Do not inherit settings that are meant for another server.
             if name.to_string_lossy().starts_with("WK_") {
                 command.env_remove(name);
             }
@@ -115,7 +121,7 @@ impl SelfHost {
             .stdout(log.try_clone().map_err(made)?)
             .stderr(log);
         if has_user_limits(&program) {
-            // A few users of a load generator write as much as thousands of people.
+            // Disable the per-user rate limits: each simulated user sends as much as thousands of real users.
             for limit in ["MESSAGES", "BYTES", "NEWCHATS"] {
                 command.env(format!("WK_LIMITS_{limit}PERUSER"), "0");
             }
@@ -125,11 +131,11 @@ impl SelfHost {
         Ok(SelfHost { child, command, cpu: start.cpu, dir, keep, _ports: ports, tcp, ws, http })
     }
 
-    /// Ends the server, starts it again in the same place, and waits until it is ready; this thread then runs on
-    /// `own_cpu`. Returns when the new process was begun.
+    /// Stops the server (with SIGKILL if `kill`, else SIGTERM), restarts it with the same ports and data, and waits
+    /// until it is ready. Then pins the calling thread to `own_cpu`, if set. Returns the time of the new launch.
     ///
     /// # Errors
-    /// It does not end well, or does not come up.
+    /// Fails if the server does not stop cleanly or does not become ready, or if the thread cannot be pinned.
     pub fn restart(&mut self, kill: bool, own_cpu: Option<usize>) -> Result<Instant, String> {
         if kill {
             self.kill()?;
@@ -145,10 +151,10 @@ impl SelfHost {
         Ok(begin)
     }
 
-    /// Ends it by SIGKILL, if it still runs.
+    /// Kills the server with SIGKILL if it is still running, and waits for it to exit.
     ///
     /// # Errors
-    /// The operating system refuses.
+    /// Fails if the signal cannot be sent or waiting for the process fails.
     pub fn kill(&mut self) -> Result<(), String> {
         let killed = self.child.kill().and_then(|()| self.child.wait());
         killed.map(drop).map_err(|e| format!("the server cannot be killed: {e}"))
@@ -159,7 +165,7 @@ impl SelfHost {
         let api = Api::new(&self.http.to_string());
         loop {
             if let Ok(Some(status)) = self.child.try_wait() {
-                return Err(format!("the server ended at once ({status}). It said:\n{}", self.said()));
+                return Err(format!("the server ended at once ({status}). It said:\n{}", self.log_tail()));
             }
             let ready = match api.get("/readyz") {
                 Err(ApiError::Status(404, _)) => api.get("/health").is_ok(),
@@ -170,47 +176,47 @@ impl SelfHost {
             }
             if Instant::now() > deadline {
                 let most = START_MAX.as_secs();
-                return Err(format!("the server does not serve after {most} s. It said:\n{}", self.said()));
+                return Err(format!("the server does not serve after {most} s. It said:\n{}", self.log_tail()));
             }
             std::thread::sleep(Duration::from_millis(2));
         }
     }
 
-    /// The end of what the server printed.
+    /// Returns the last 2,000 bytes of the server's log.
     #[must_use]
-    pub fn said(&self) -> String {
+    pub fn log_tail(&self) -> String {
         let text = fs::read(self.dir.join("server.log")).unwrap_or_default();
         String::from_utf8_lossy(&text[text.len().saturating_sub(2000)..]).into_owned()
     }
 
-    /// Its folder: data and log.
+    /// Returns the directory that contains `data/` and `server.log`.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// The server's process.
+    /// Returns the process id of the server.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Leaves data and log in place, and returns where.
+    /// Prevents the removal of the server's directory on drop, and returns its path.
     pub fn keep(&mut self) -> &Path {
         self.keep = true;
         &self.dir
     }
 
-    /// Bytes of all files of the data directory, as allocated on disk.
+    /// Returns the bytes allocated on disk for the server's data and log.
     #[must_use]
     pub fn disk_bytes(&self) -> u64 {
         disk_bytes(&self.dir)
     }
 
-    /// Asks the server to end, and waits for it.
+    /// Sends SIGTERM to the server and waits for it to exit.
     ///
     /// # Errors
-    /// It has to be killed, or ends with a failure.
+    /// Fails if the server exits with an error, or is killed because it is still running after 60 s.
     pub fn stop(&mut self) -> Result<(), String> {
         if let Some(pid) = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw) {
             let _ = kill_process(pid, Signal::TERM);
@@ -221,7 +227,7 @@ impl SelfHost {
                 Ok(None) => std::thread::sleep(Duration::from_millis(20)),
                 Ok(Some(status)) if status.success() => return Ok(()),
                 Ok(Some(status)) => {
-                    return Err(format!("the server ended with {status}. It said:\n{}", self.said()));
+                    return Err(format!("the server ended with {status}. It said:\n{}", self.log_tail()));
                 }
                 Err(e) => return Err(format!("the server cannot be waited for: {e}")),
             }
@@ -244,7 +250,7 @@ impl Drop for SelfHost {
     }
 }
 
-/// The child inherits where this thread may run, so that all its threads are bound from the start.
+/// Spawns `command`. If `cpu` is set, first pins the calling thread, so that all threads of the child inherit the CPU.
 fn launch(command: &mut Command, cpu: Option<usize>) -> Result<Child, String> {
     if let Some(cpu) = cpu {
         pin(cpu)?;
@@ -252,10 +258,10 @@ fn launch(command: &mut Command, cpu: Option<usize>) -> Result<Child, String> {
     command.spawn().map_err(|e| format!("cannot start {}: {e}", command.get_program().display()))
 }
 
-/// Keeps this thread, and what it starts from now on, on one processor.
+/// Pins the calling thread to `cpu`. Threads and processes that it starts later inherit the affinity.
 ///
 /// # Errors
-/// There is no such processor.
+/// Fails if the CPU does not exist or this process may not use it.
 pub fn pin(cpu: usize) -> Result<(), String> {
     let mut set = CpuSet::new();
     if cpu >= CpuSet::MAX_CPU {
@@ -265,11 +271,11 @@ pub fn pin(cpu: usize) -> Result<(), String> {
     sched_setaffinity(None, &set).map_err(|e| format!("cannot run on processor {cpu} alone: {e}"))
 }
 
-/// Allows this process as many open files as it may have.
+/// Raises the open file limit of this process, and returns the new soft limit (`u64::MAX` if unlimited).
 pub fn raise_open_files() -> u64 {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
-    // Above the hard limit only root may go; try, as far as the kernel allows at all.
+    // Try at least 1,048,576, which needs root if it exceeds the hard limit. Fall back to the hard limit.
     for maximum in [Some(1_048_576), limit.maximum] {
         let wanted = maximum.max(limit.maximum);
         if setrlimit(Resource::Nofile, Rlimit { current: wanted, maximum: wanted }).is_ok() {

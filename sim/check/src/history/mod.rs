@@ -404,7 +404,7 @@ pub struct History {
     /// The channels of two parties, by each of these; under `None` all other channels.
     pub by_party: BTreeMap<Option<UserIx>, Vec<ChannelIx>>,
     pub channel_of: BTreeMap<Text, ChannelIx>,
-    /// The generations that are over (`generations.rs`), by the ids of their committed messages.
+    /// The generations that are over (`generations/mod.rs`), by the ids of their committed messages.
     pub generation_of: BTreeMap<i64, ChannelIx>,
     /// From when on each of them may have been gone.
     pub generation_ends: BTreeMap<ChannelIx, u64>,
