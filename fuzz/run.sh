@@ -49,7 +49,7 @@ sancov="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
 
 # shellcheck disable=SC2086
 [ -z "$bins" ] || RUSTFLAGS=$sancov cargo build ${CI:+--locked} --manifest-path "$here/Cargo.toml" --features libfuzzer \
-    --target "$host" $bins
+    --profile fuzz --target "$host" $bins
 
 for target in $targets; do
     found=$CARGO_TARGET_DIR/corpus/$target
@@ -61,7 +61,7 @@ for target in $targets; do
     [ ! -d "$seeds" ] || set -- "$@" "$seeds"
     [ ! -f "$here/corpus/$target.dict" ] || set -- "$@" "-dict=$here/corpus/$target.dict"
     status=0
-    "$CARGO_TARGET_DIR/$host/debug/$target" "$@" -max_len=4096 -timeout=10 -max_total_time="$share" \
+    "$CARGO_TARGET_DIR/$host/fuzz/$target" "$@" -max_len=4096 -timeout=10 -max_total_time="$share" \
         -print_final_stats=1 -artifact_prefix="$crashes/" >"$log" 2>&1 || status=$?
     executions=$(sed -n 's/^stat::number_of_executed_units: *//p' "$log" | tail -n 1)
     covered=$(sed -n 's/.* cov: \([0-9]*\) .*/\1/p' "$log" | tail -n 1)
