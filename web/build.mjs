@@ -1,7 +1,7 @@
 // Formats, checks and builds pages: `node build.mjs chat`, or all without a name. `make web` calls this.
 //
 // A page is a folder with an index.html. Its dist/ always has the same files, so that runtime/http/src/web.rs can name them,
-// and a list of what they were built from, by which tests/tidy/pages.rs tells without Node that they are stale.
+// and a list of what they were built from, by which tests/tidy/web_builds.rs tells without Node that they are stale.
 
 import { execFileSync } from "node:child_process";
 import { createHash } from "node:crypto";

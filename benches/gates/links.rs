@@ -1,9 +1,9 @@
 //! Bounds on what the links between two nodes cost, in things that can be counted (cluster-and-raft 4.20).
 
 use bytes::Bytes;
-use wukong_benches::counting::{Count, count};
+use wukong_benches::counting::{AllocStats, count_allocs};
 use wukong_core::ids::{Epoch, Incarnation, NodeId, PeerProcess, Position, ShardId, SlotId, StoreId};
-use wukong_core::link::{Group, Item, Links, Output, WIRE};
+use wukong_core::link::{Group, Item, Links, Output, WIRE_VERSION};
 use wukong_core::raft::config::Replica;
 use wukong_core::raft::message::{Body, Entry, Envelope, Fetch, Item as LogItem, Message};
 use wukong_core::time::Instant;
@@ -15,7 +15,7 @@ fn replica(node: u16) -> Replica {
 }
 
 /// Two nodes and the link between them.
-struct Pair {
+struct NodePair {
     ends: [Links; 2],
     out: Vec<Output>,
     items: Vec<Item>,
@@ -23,12 +23,19 @@ struct Pair {
     frames: usize,
 }
 
-impl Pair {
+impl NodePair {
     fn new() -> Self {
         let ends = [1, 2].map(|node| {
             let mut links = Links::new(replica(node), Incarnation(41), 0xFEED << 100 | 7, 1, ShardId(0));
             let Replica { node, store } = replica(3 - node);
-            links.up(PeerProcess { node, store, incarnation: Incarnation(41), shards: 1, wire: WIRE, link: 1 });
+            links.on_link_up(PeerProcess {
+                node,
+                store,
+                incarnation: Incarnation(41),
+                shards: 1,
+                wire_version: WIRE_VERSION,
+                link: 1,
+            });
             links
         });
         Self { ends, out: Vec::new(), items: Vec::new(), bytes: 0, frames: 0 }
@@ -43,30 +50,39 @@ impl Pair {
 
     /// What `from` has to say reaches the other side; how many items.
     fn exchange(&mut self, from: u16) -> usize {
-        let at = usize::from(from) - 1;
-        self.ends[at].flush(Instant(0), &mut self.out);
+        let index = usize::from(from) - 1;
+        self.ends[index].flush(Instant(0), &mut self.out);
         self.items.clear();
         for output in self.out.drain(..) {
             let Output::Frame { frame, .. } = output else { panic!("{output:?}") };
             self.bytes += frame.len();
             self.frames += 1;
-            self.ends[1 - at].receive(NodeId(from), Incarnation(41), &frame, &mut self.items).expect("our own");
+            self.ends[1 - index].receive(NodeId(from), Incarnation(41), &frame, &mut self.items).expect("our own");
         }
         self.items.len()
     }
 
     /// The half of the groups that `leader` leads beats, and is answered.
-    fn beat(&mut self, leader: u16, seq: u64) {
-        let led = || (0..GROUPS).filter(move |slot| slot % 2 == leader % 2);
-        led().for_each(|slot| self.send(leader, slot, Message::Beat { seq, hw: 1_000_000 + u64::from(slot) }));
+    fn exchange_heartbeats(&mut self, leader: u16, seq: u64) {
+        let led_slots = || (0..GROUPS).filter(move |slot| slot % 2 == leader % 2);
+        led_slots()
+            .for_each(|slot| self.send(leader, slot, Message::Heartbeat { seq, hw: 1_000_000 + u64::from(slot) }));
         assert_eq!(self.exchange(leader), usize::from(GROUPS) / 2);
-        led().for_each(|slot| {
+        led_slots().for_each(|slot| {
             let pos = Position { epoch: Epoch(12), index: 1_000_000 + u64::from(slot) };
-            let (hw, answer_now, damaged) = (pos.index, false, false);
+            let (hw, respond_now, corrupted) = (pos.index, false, false);
             self.send(
                 3 - leader,
                 slot,
-                Message::Fetch(Fetch { seq, pos, durable: pos, hw, beat: seq, answer_now, damaged }),
+                Message::Fetch(Fetch {
+                    seq,
+                    pos,
+                    durable: pos,
+                    hw,
+                    heartbeat_seq: seq,
+                    respond_now,
+                    corrupt: corrupted,
+                }),
             );
         });
         assert_eq!(self.exchange(3 - leader), usize::from(GROUPS) / 2);
@@ -75,13 +91,15 @@ impl Pair {
 
 /// 64 slot groups, half of them led by each side, beat ten times a second; nothing else happens.
 #[test]
-fn an_idle_pair_is_nearly_silent() {
-    let mut pair = Pair::new();
-    let second =
-        |pair: &mut Pair, s: u64| (0..10).for_each(|beat| (1..3).for_each(|n| pair.beat(n, s * 10 + beat + 1)));
-    (0..100).for_each(|s| second(&mut pair, s));
+fn idle_link_uses_little_bandwidth() {
+    let mut pair = NodePair::new();
+    let run_second = |pair: &mut NodePair, s: u64| {
+        (0..10).for_each(|tick| (1..3).for_each(|n| pair.exchange_heartbeats(n, s * 10 + tick + 1)))
+    };
+    (0..100).for_each(|s| run_second(&mut pair, s));
     (pair.bytes, pair.frames) = (0, 0);
-    let ((), Count { allocations, bytes, .. }) = count(|| (100..200).for_each(|s| second(&mut pair, s)));
+    let ((), AllocStats { allocations, bytes, .. }) =
+        count_allocs(|| (100..200).for_each(|s| run_second(&mut pair, s)));
     let per_frame = allocations as f64 / pair.frames as f64;
     println!(
         "idle: {} B/s, {} frames/s, {per_frame:.3} allocations ({} B) a frame",
@@ -97,18 +115,19 @@ fn an_idle_pair_is_nearly_silent() {
 
 /// 64 entries of 300 bytes cost an allocation for the frame and one for each list that holds them; bodies are not copied.
 #[test]
-fn entries_are_not_copied_on_arrival() {
-    let mut pair = Pair::new();
+fn received_entries_are_not_copied() {
+    let mut pair = NodePair::new();
     let body = Bytes::from(vec![0x5A; 300]);
     let entry = |index| LogItem::Entry(Entry { index, epoch: Epoch(12), body: Body::Data(body.clone()) });
     let items: Vec<LogItem> = (1..65).map(entry).collect();
     let prev = Position { epoch: Epoch(12), index: 0 };
-    let mut cost = Count::default();
+    let mut cost = AllocStats::default();
     for _ in 0..20 {
-        let items = Message::Items { prev, items: items.clone(), hw: 0, distributed: 0, leader_last: 64, fetch_seq: 1 };
+        let items =
+            Message::Items { prev, items: items.clone(), hw: 0, distributed: 0, leader_last_index: 64, fetch_seq: 1 };
         pair.send(1, 3, items);
-        cost = count(|| assert_eq!(pair.exchange(1), 1)).1;
-        pair.beat(2, 1);
+        cost = count_allocs(|| assert_eq!(pair.exchange(1), 1)).1;
+        pair.exchange_heartbeats(2, 1);
     }
     println!("64 entries of 300 bytes: {} allocations of {} bytes", cost.allocations, cost.bytes);
     assert!(cost.allocations <= 14, "{cost:?}");

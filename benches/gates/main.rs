@@ -4,7 +4,7 @@ mod links;
 mod messages;
 mod requests;
 
-use wukong_benches::counting::Counting;
+use wukong_benches::counting::CountingAllocator;
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;

@@ -19,14 +19,14 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("{name} listens at {addr}");
 
     // The client connects again by itself; this ends when the bot is logged in elsewhere, or may not log in any more.
-    while let Some(message) = inbox.message().await {
+    while let Some(message) = inbox.next_message().await {
         // Other devices of the bot get what it says, too.
         let Some(text) = message.text().filter(|_| message.from != name) else { continue };
         // The name of an answer follows from that of the question, so a bot that crashed here and gets the question again
         // answers it once.
-        let answer =
+        let reply =
             Draft { client_msg_no: format!("echo-{}", message.message_id), ..Draft::text(&message.channel, &text) };
-        if let Err(error) = bot.send(answer).await {
+        if let Err(error) = bot.send(reply).await {
             println!("no answer to {}: {error}", message.from);
         }
     }

@@ -37,13 +37,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_scheme_chooses_the_transport() {
-        let read = |text: &str| text.parse::<Address>().map(|a| (a.transport, a.host));
-        assert_eq!(read("h:1"), Ok((Transport::Tcp, "h:1".into())));
-        assert_eq!(read("tcp://[::1]:5100"), Ok((Transport::Tcp, "[::1]:5100".into())));
-        assert_eq!(read("ws://h:5200/"), Ok((Transport::WebSocket, "h:5200".into())));
+    fn scheme_selects_transport() {
+        let parse = |text: &str| text.parse::<Address>().map(|a| (a.transport, a.host));
+        assert_eq!(parse("h:1"), Ok((Transport::Tcp, "h:1".into())));
+        assert_eq!(parse("tcp://[::1]:5100"), Ok((Transport::Tcp, "[::1]:5100".into())));
+        assert_eq!(parse("ws://h:5200/"), Ok((Transport::WebSocket, "h:5200".into())));
         for bad in ["h", "h:x", ":1", "http://h:1", "wss://h:1", ""] {
-            assert!(read(bad).is_err(), "{bad}");
+            assert!(parse(bad).is_err(), "{bad}");
         }
     }
 }

@@ -13,7 +13,7 @@ use wukong_proto::{EncodeError, Recv};
 
 use crate::api::ApiError;
 use crate::connection::{ConnectError, RecvError};
-use crate::session::{Event, Login, Outgoing};
+use crate::session::{Event, Login, OutgoingMessage};
 
 /// On the caller's thread, which does all the work while it waits.
 fn runtime() -> io::Result<Runtime> {
@@ -50,7 +50,7 @@ impl Connection {
     /// The connection is gone: whether the message was stored is unknown; send it again with the same `client_msg_no`.
     /// Or a text is too long for the wire (`InvalidInput`).
     pub fn send(&mut self, to: &str, channel_type: u8, client_msg_no: &str, payload: &[u8]) -> io::Result<u32> {
-        let seq = self.connection.send(to, channel_type, client_msg_no, payload).map_err(invalid)?;
+        let seq = self.connection.send(to, channel_type, client_msg_no, payload).map_err(invalid_input)?;
         self.flush()?;
         Ok(seq)
     }
@@ -59,8 +59,8 @@ impl Connection {
     ///
     /// # Errors
     /// As for [`send`](Connection::send).
-    pub fn write(&mut self, message: &Outgoing<'_>) -> io::Result<()> {
-        self.connection.queue(message).map_err(invalid)?;
+    pub fn write(&mut self, message: &OutgoingMessage<'_>) -> io::Result<()> {
+        self.connection.queue(message).map_err(invalid_input)?;
         self.flush()
     }
 
@@ -69,7 +69,7 @@ impl Connection {
     /// # Errors
     /// The connection is gone.
     pub fn recv_ack(&mut self, recv: &Recv) -> io::Result<()> {
-        self.connection.recv_ack(recv).map_err(invalid)?;
+        self.connection.recv_ack(recv).map_err(invalid_input)?;
         self.flush()
     }
 
@@ -94,12 +94,14 @@ impl Connection {
     ///
     /// # Errors
     /// The connection is gone. Events received before that were returned before.
-    pub fn recv(&mut self, most: Duration) -> Result<Option<Event>, RecvError> {
-        self.runtime.block_on(async { timeout(most, self.connection.next()).await }).map_or(Ok(None), |e| e.map(Some))
+    pub fn recv(&mut self, max_wait: Duration) -> Result<Option<Event>, RecvError> {
+        self.runtime
+            .block_on(async { timeout(max_wait, self.connection.next()).await })
+            .map_or(Ok(None), |e| e.map(Some))
     }
 }
 
-fn invalid(error: EncodeError) -> io::Error {
+fn invalid_input(error: EncodeError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, error)
 }
 
@@ -131,7 +133,7 @@ impl Api {
     ///
     /// # Errors
     /// Those of the call.
-    pub fn wait<T>(&self, call: impl AsyncFnOnce(&crate::Api) -> Result<T, ApiError>) -> Result<T, ApiError> {
+    pub fn block_on<T>(&self, call: impl AsyncFnOnce(&crate::Api) -> Result<T, ApiError>) -> Result<T, ApiError> {
         self.runtime.block_on(async {
             // Nothing ran since the last call. One turn finds sockets that were closed meanwhile, and the next takes them out of the pool.
             yield_now().await;
@@ -145,8 +147,8 @@ impl Api {
     /// # Errors
     /// See [`ApiError`].
     pub fn get(&self, path: &str) -> Result<String, ApiError> {
-        let answer = self.wait(async |api| api.get(path).await)?;
-        Ok(String::from_utf8_lossy(&answer).into_owned())
+        let response = self.block_on(async |api| api.get(path).await)?;
+        Ok(String::from_utf8_lossy(&response).into_owned())
     }
 
     /// POST of any route with a JSON body: its answer, which is JSON.
@@ -162,7 +164,7 @@ impl Api {
     /// # Errors
     /// See [`ApiError`].
     pub fn post_for_bytes(&self, path: &str, body: &impl Serialize) -> Result<Bytes, ApiError> {
-        self.wait(async |api| api.post(path, body).await)
+        self.block_on(async |api| api.post(path, body).await)
     }
 }
 
@@ -174,20 +176,20 @@ mod tests {
     use std::sync::mpsc;
 
     #[test]
-    fn a_connection_that_the_server_closed_between_calls_is_not_used_again() {
+    fn connection_closed_between_calls_is_not_reused() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let api = Api::new(&listener.local_addr().unwrap().to_string());
-        let (answered, idle) = mpsc::channel();
+        let (sender, idle_streams) = mpsc::channel();
         std::thread::spawn(move || {
             for mut stream in listener.incoming().map_while(Result::ok).take(3) {
                 BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
                 stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}").unwrap();
-                answered.send(stream).unwrap();
+                sender.send(stream).unwrap();
             }
         });
         for _ in 0..3 {
             assert_eq!(api.get("/health").unwrap(), "{}");
-            drop(idle.recv().unwrap());
+            drop(idle_streams.recv().unwrap());
         }
     }
 }

@@ -9,11 +9,11 @@ use tokio::sync::{Mutex, Semaphore, mpsc, oneshot};
 use wukong_proto::{EncodeError, ReasonCode};
 
 use crate::connection::{ConnectError, Connection};
-use crate::fresh;
-use crate::limits::{INBOX_MAX, UNCONFIRMED_MAX};
-use crate::message::{Channel, Draft, Message, Receipt, Streamed};
+use crate::limits::{INBOX_MAX, UNACKED_SENDS_MAX};
+use crate::message::{Channel, Draft, Message, Receipt, StreamedText};
 use crate::session::Login;
-use crate::worker::{Command, Parcel, Receipted, Worker};
+use crate::sys;
+use crate::worker::{Command, InboxItem, SendWaiter, Worker};
 
 /// Why a message has no receipt.
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ pub enum SendError {
     /// A name or the payload is too long for the wire.
     TooLong(EncodeError),
     /// The client ended first, and it is unknown whether the message was stored.
-    Ended(Ended),
+    Ended(EndReason),
 }
 
 impl SendError {
@@ -45,7 +45,7 @@ impl fmt::Display for SendError {
                  tells): send the same draft again",
             ),
             SendError::TooLong(error) => write!(f, "the message does not fit the wire: {error}"),
-            SendError::Ended(ended) => write!(f, "whether the message was stored is unknown: {ended}"),
+            SendError::Ended(reason) => write!(f, "whether the message was stored is unknown: {reason}"),
         }
     }
 }
@@ -54,7 +54,7 @@ impl std::error::Error for SendError {}
 
 /// Why a client does not connect again.
 #[derive(Clone, Debug)]
-pub enum Ended {
+pub enum EndReason {
     /// The server ended the session: the user logged in elsewhere, or the back end wants this device out.
     Kicked {
         /// 12 when kicked.
@@ -68,26 +68,28 @@ pub enum Ended {
     Stopped,
 }
 
-impl fmt::Display for Ended {
+impl fmt::Display for EndReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Ended::Kicked { reason, text } if text.is_empty() => write!(f, "the server ended the session: {reason}"),
-            Ended::Kicked { text, .. } => write!(f, "the server ended the session: {text}"),
-            Ended::Refused(error) => error.fmt(f),
-            Ended::Stopped => f.write_str("the client was stopped"),
+            EndReason::Kicked { reason, text } if text.is_empty() => {
+                write!(f, "the server ended the session: {reason}")
+            }
+            EndReason::Kicked { text, .. } => write!(f, "the server ended the session: {text}"),
+            EndReason::Refused(error) => error.fmt(f),
+            EndReason::Stopped => f.write_str("the client was stopped"),
         }
     }
 }
 
-impl std::error::Error for Ended {}
+impl std::error::Error for EndReason {}
 
 /// What an [`Inbox`] tells.
 #[derive(Clone, Debug)]
-pub enum Notice {
+pub enum Notification {
     /// A message came.
     Message(Message),
     /// A text that was streamed into a message, such as the answer of a bot, has ended.
-    Streamed(Streamed),
+    Streamed(StreamedText),
     /// The connection is gone, and why. The client connects again by itself.
     Disconnected(String),
     /// The client is connected again, and has sent once more what was not confirmed. What others wrote meanwhile is in
@@ -96,19 +98,19 @@ pub enum Notice {
     /// So many notices waited for the program that some were dropped. What they said is in the history.
     Missed,
     /// The client ended, and will not connect again.
-    Ended(Ended),
+    Ended(EndReason),
 }
 
 /// What both halves and the worker know of each other.
 #[derive(Debug, Default)]
-pub(crate) struct Shared {
+pub(crate) struct SharedState {
     pub missed: AtomicBool,
-    pub ended: OnceLock<Ended>,
+    pub end_reason: OnceLock<EndReason>,
 }
 
-impl Shared {
-    fn ended(&self) -> Ended {
-        self.ended.get().cloned().unwrap_or(Ended::Stopped)
+impl SharedState {
+    fn end_reason(&self) -> EndReason {
+        self.end_reason.get().cloned().unwrap_or(EndReason::Stopped)
     }
 }
 
@@ -118,10 +120,10 @@ impl Shared {
 #[derive(Clone, Debug)]
 pub struct Client {
     commands: mpsc::UnboundedSender<Command>,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// Whoever waits for room; others come after.
-    turn: Arc<Mutex<()>>,
-    shared: Arc<Shared>,
+    send_lock: Arc<Mutex<()>>,
+    shared: Arc<SharedState>,
     encrypted: bool,
 }
 
@@ -135,18 +137,23 @@ impl Client {
     /// There is no server, or it says no.
     pub async fn connect(addr: &str, mut login: Login) -> Result<(Client, Inbox), ConnectError> {
         if login.device_id.is_empty() {
-            login.device_id = fresh::msg_no();
+            login.device_id = sys::new_msg_no();
         }
         let connection = Connection::open(addr, &login).await?;
         let encrypted = connection.is_encrypted();
-        let (commands, taken) = mpsc::unbounded_channel();
-        let (parcels, inbox) = mpsc::channel(INBOX_MAX);
-        let shared = Arc::new(Shared::default());
-        tokio::spawn(Worker::new(addr, login, taken, parcels, shared.clone()).run(connection));
-        let inbox =
-            Inbox { parcels: inbox, commands: commands.clone(), handed: None, told: false, shared: shared.clone() };
-        let room = Arc::new(Semaphore::new(UNCONFIRMED_MAX));
-        Ok((Client { commands, room, turn: Arc::default(), shared, encrypted }, inbox))
+        let (commands, command_rx) = mpsc::unbounded_channel();
+        let (item_tx, inbox) = mpsc::channel(INBOX_MAX);
+        let shared = Arc::new(SharedState::default());
+        tokio::spawn(Worker::new(addr, login, command_rx, item_tx, shared.clone()).run(connection));
+        let inbox = Inbox {
+            items: inbox,
+            commands: commands.clone(),
+            unacked: None,
+            end_reported: false,
+            shared: shared.clone(),
+        };
+        let permits = Arc::new(Semaphore::new(UNACKED_SENDS_MAX));
+        Ok((Client { commands, permits, send_lock: Arc::default(), shared, encrypted }, inbox))
     }
 
     /// Whether the server encrypts messages on their way. It does for every client but those of JSON-RPC.
@@ -159,7 +166,7 @@ impl Client {
     ///
     /// # Errors
     /// As for [`send`](Client::send).
-    pub async fn say(&self, to: &Channel, text: &str) -> Result<Receipt, SendError> {
+    pub async fn send_text(&self, to: &Channel, text: &str) -> Result<Receipt, SendError> {
         self.send(Draft::text(to, text)).await
     }
 
@@ -171,14 +178,16 @@ impl Client {
     /// # Errors
     /// The server refuses the message, or the client ends before the answer.
     pub async fn send(&self, draft: Draft) -> Result<Receipt, SendError> {
-        let ended = || SendError::Ended(self.shared.ended());
-        let (answer, receipt) = oneshot::channel();
+        let ended_error = || SendError::Ended(self.shared.end_reason());
+        let (result_tx, result_rx) = oneshot::channel();
         {
-            let _turn = self.turn.lock().await;
-            let room = self.room.clone().acquire_owned().await.expect("the semaphore is never closed");
-            self.commands.send(Command::Send(draft, Receipted { answer, _room: room })).map_err(|_| ended())?;
+            let _guard = self.send_lock.lock().await;
+            let permit = self.permits.clone().acquire_owned().await.expect("the semaphore is never closed");
+            self.commands
+                .send(Command::Send(draft, SendWaiter { result_tx, _permit: permit }))
+                .map_err(|_| ended_error())?;
         }
-        receipt.await.unwrap_or_else(|_| Err(ended()))
+        result_rx.await.unwrap_or_else(|_| Err(ended_error()))
     }
 }
 
@@ -188,44 +197,44 @@ impl Client {
 /// this connection.
 #[derive(Debug)]
 pub struct Inbox {
-    parcels: mpsc::Receiver<Parcel>,
+    items: mpsc::Receiver<InboxItem>,
     commands: mpsc::UnboundedSender<Command>,
     /// The message that the program has, and will be done with when it asks for the next.
-    handed: Option<wukong_proto::Recv>,
-    told: bool,
-    shared: Arc<Shared>,
+    unacked: Option<wukong_proto::Recv>,
+    end_reported: bool,
+    shared: Arc<SharedState>,
 }
 
 impl Inbox {
     /// Waits for the next notice; none after [`Notice::Ended`]. A future that is dropped before its end has lost nothing.
-    pub async fn next(&mut self) -> Option<Notice> {
-        if let Some(recv) = self.handed.take() {
+    pub async fn next(&mut self) -> Option<Notification> {
+        if let Some(recv) = self.unacked.take() {
             // A worker that has ended needs no acknowledgement.
-            let _ = self.commands.send(Command::Done(recv));
+            let _ = self.commands.send(Command::Ack(recv));
         }
-        let parcel = match self.parcels.try_recv() {
-            Ok(parcel) => Some(parcel),
-            Err(_) if self.shared.missed.swap(false, Ordering::Relaxed) => return Some(Notice::Missed),
+        let item = match self.items.try_recv() {
+            Ok(item) => Some(item),
+            Err(_) if self.shared.missed.swap(false, Ordering::Relaxed) => return Some(Notification::Missed),
             Err(TryRecvError::Disconnected) => None,
-            Err(TryRecvError::Empty) => self.parcels.recv().await,
+            Err(TryRecvError::Empty) => self.items.recv().await,
         };
-        match parcel {
-            Some(parcel) => {
-                self.handed = parcel.recv;
-                Some(parcel.notice)
+        match item {
+            Some(item) => {
+                self.unacked = item.recv;
+                Some(item.notification)
             }
-            None if self.told => None,
+            None if self.end_reported => None,
             None => {
-                self.told = true;
-                Some(Notice::Ended(self.shared.ended()))
+                self.end_reported = true;
+                Some(Notification::Ended(self.shared.end_reason()))
             }
         }
     }
 
     /// Waits for the next message, whatever happens to the connection meanwhile; none when the client has ended.
-    pub async fn message(&mut self) -> Option<Message> {
+    pub async fn next_message(&mut self) -> Option<Message> {
         loop {
-            if let Notice::Message(message) = self.next().await? {
+            if let Notification::Message(message) = self.next().await? {
                 return Some(message);
             }
         }

@@ -12,11 +12,11 @@ use tokio::time::timeout;
 use wukong_proto::{EncodeError, Flags, ReasonCode, Recv, Text};
 
 use crate::address::Address;
-use crate::fresh::{random, wall_ms};
-use crate::limits::{CHUNK, CONNECT_MAX};
-use crate::session::{Event, Login, Outgoing};
-use crate::wire::{BeginError, Wire, WireFault};
-use crate::ws::WsFault;
+use crate::limits::{CONNECT_TIMEOUT, READ_BUFFER_BYTES};
+use crate::session::{Event, Login, OutgoingMessage};
+use crate::sys::{random, wall_ms};
+use crate::wire::{StartError, Wire, WireError};
+use crate::ws::WsError;
 
 /// Why there is no connection.
 #[derive(Debug)]
@@ -28,11 +28,11 @@ pub enum ConnectError {
     /// The server refused the login.
     Refused(ReasonCode),
     /// The server closed the connection without an answer: a fault of its own that will pass, or it is stopping.
-    ClosedSilently,
+    ClosedWithoutResponse,
     /// The server did not answer in time.
-    Silent,
+    TimedOut,
     /// What answers is not this protocol.
-    Protocol(WireFault),
+    Protocol(WireError),
     /// The login cannot be put on the wire.
     Login(EncodeError),
 }
@@ -40,15 +40,15 @@ pub enum ConnectError {
 impl fmt::Display for ConnectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ConnectError::Address(what) => f.write_str(what),
+            ConnectError::Address(message) => f.write_str(message),
             ConnectError::Unreachable(error) => write!(f, "no server can be reached: {error}"),
             ConnectError::Refused(ReasonCode::AUTH_FAIL) => {
                 f.write_str("the server refused the login: wrong or missing token")
             }
             ConnectError::Refused(reason) => write!(f, "the server refused the login: {reason}"),
-            ConnectError::ClosedSilently => f.write_str("the server closed the connection without an answer"),
-            ConnectError::Silent => write!(f, "the server did not answer within {} s", CONNECT_MAX.as_secs()),
-            ConnectError::Protocol(fault) => fault.fmt(f),
+            ConnectError::ClosedWithoutResponse => f.write_str("the server closed the connection without an answer"),
+            ConnectError::TimedOut => write!(f, "the server did not answer within {} s", CONNECT_TIMEOUT.as_secs()),
+            ConnectError::Protocol(error) => error.fmt(f),
             ConnectError::Login(error) => write!(f, "the login does not fit the wire: {error}"),
         }
     }
@@ -60,15 +60,15 @@ impl ConnectError {
     /// Whether the same login may succeed later.
     #[must_use]
     pub fn is_transient(&self) -> bool {
-        matches!(self, ConnectError::Unreachable(_) | ConnectError::ClosedSilently | ConnectError::Silent)
+        matches!(self, ConnectError::Unreachable(_) | ConnectError::ClosedWithoutResponse | ConnectError::TimedOut)
     }
 }
 
-impl From<BeginError> for ConnectError {
-    fn from(error: BeginError) -> ConnectError {
+impl From<StartError> for ConnectError {
+    fn from(error: StartError) -> ConnectError {
         match error {
-            BeginError::Login(error) => ConnectError::Login(error),
-            BeginError::Address(fault) => ConnectError::Address(fault.to_string()),
+            StartError::Login(error) => ConnectError::Login(error),
+            StartError::Address(error) => ConnectError::Address(error.to_string()),
         }
     }
 }
@@ -79,7 +79,7 @@ pub enum RecvError {
     /// The connection is gone.
     Closed(io::Error),
     /// The server broke the protocol.
-    Protocol(WireFault),
+    Protocol(WireError),
 }
 
 impl fmt::Display for RecvError {
@@ -89,18 +89,18 @@ impl fmt::Display for RecvError {
                 f.write_str("the server closed the connection")
             }
             RecvError::Closed(error) => write!(f, "the connection broke: {error}"),
-            RecvError::Protocol(fault) => fault.fmt(f),
+            RecvError::Protocol(error) => error.fmt(f),
         }
     }
 }
 
 impl std::error::Error for RecvError {}
 
-impl From<WireFault> for RecvError {
-    fn from(fault: WireFault) -> RecvError {
-        match fault {
-            WireFault::WebSocket(WsFault::Closed(_)) => RecvError::Closed(io::ErrorKind::UnexpectedEof.into()),
-            fault => RecvError::Protocol(fault),
+impl From<WireError> for RecvError {
+    fn from(error: WireError) -> RecvError {
+        match error {
+            WireError::WebSocket(WsError::Closed(_)) => RecvError::Closed(io::ErrorKind::UnexpectedEof.into()),
+            error => RecvError::Protocol(error),
         }
     }
 }
@@ -110,7 +110,7 @@ impl From<WireFault> for RecvError {
 pub struct Connection {
     stream: TcpStream,
     wire: Wire,
-    chunk: Box<[u8]>,
+    read_buffer: Box<[u8]>,
     last_seq: u32,
     node: u64,
     encrypted: bool,
@@ -124,15 +124,15 @@ impl Connection {
     /// There is no server, or it says no.
     pub async fn open(addr: &str, login: &Login) -> Result<Connection, ConnectError> {
         let address: Address = addr.parse().map_err(ConnectError::Address)?;
-        timeout(CONNECT_MAX, Connection::log_in(&address, login)).await.unwrap_or(Err(ConnectError::Silent))
+        timeout(CONNECT_TIMEOUT, Connection::log_in(&address, login)).await.unwrap_or(Err(ConnectError::TimedOut))
     }
 
     async fn log_in(address: &Address, login: &Login) -> Result<Connection, ConnectError> {
         let stream = TcpStream::connect(&address.host).await.map_err(ConnectError::Unreachable)?;
         stream.set_nodelay(true).map_err(ConnectError::Unreachable)?;
-        let wire = Wire::begin(address.transport, &address.host, login, random(), wall_ms())?;
-        let chunk = vec![0; CHUNK].into_boxed_slice();
-        let mut connection = Connection { stream, wire, chunk, last_seq: 0, node: 0, encrypted: false };
+        let wire = Wire::start(address.transport, &address.host, login, random(), wall_ms())?;
+        let read_buffer = vec![0; READ_BUFFER_BYTES].into_boxed_slice();
+        let mut connection = Connection { stream, wire, read_buffer, last_seq: 0, node: 0, encrypted: false };
         match connection.next().await {
             Ok(Event::Open { encrypted, node, .. }) => {
                 (connection.encrypted, connection.node) = (encrypted, node);
@@ -140,8 +140,8 @@ impl Connection {
             }
             Ok(Event::Refused(reason) | Event::Disconnect { reason, .. }) => Err(ConnectError::Refused(reason)),
             Ok(_) => unreachable!("the session opens before anything else"),
-            Err(RecvError::Closed(_)) => Err(ConnectError::ClosedSilently),
-            Err(RecvError::Protocol(fault)) => Err(ConnectError::Protocol(fault)),
+            Err(RecvError::Closed(_)) => Err(ConnectError::ClosedWithoutResponse),
+            Err(RecvError::Protocol(error)) => Err(ConnectError::Protocol(error)),
         }
     }
 
@@ -176,7 +176,7 @@ impl Connection {
         payload: &[u8],
     ) -> Result<u32, EncodeError> {
         let client_seq = self.last_seq.wrapping_add(1);
-        self.queue(&Outgoing {
+        self.queue(&OutgoingMessage {
             client_seq,
             client_msg_no: &Text::from(client_msg_no),
             channel_id: &Text::from(to),
@@ -192,7 +192,7 @@ impl Connection {
     ///
     /// # Errors
     /// A text or the payload is too long for the wire.
-    pub fn queue(&mut self, message: &Outgoing<'_>) -> Result<(), EncodeError> {
+    pub fn queue(&mut self, message: &OutgoingMessage<'_>) -> Result<(), EncodeError> {
         self.wire.send(message)
     }
 
@@ -210,8 +210,8 @@ impl Connection {
     }
 
     /// Queues bytes as they are, for whoever breaks the protocol on purpose.
-    pub fn raw(&mut self, bytes: &[u8]) {
-        self.wire.raw(bytes);
+    pub fn queue_raw(&mut self, bytes: &[u8]) {
+        self.wire.queue_raw(bytes);
     }
 
     /// Writes what is queued. A future that is dropped before its end has lost nothing.
@@ -219,8 +219,8 @@ impl Connection {
     /// # Errors
     /// The connection is gone.
     pub async fn flush(&mut self) -> io::Result<()> {
-        while !self.wire.out().is_empty() {
-            self.stream.write_buf(self.wire.out()).await?;
+        while !self.wire.output_buffer().is_empty() {
+            self.stream.write_buf(self.wire.output_buffer()).await?;
         }
         Ok(())
     }
@@ -236,11 +236,11 @@ impl Connection {
                 return Ok(event);
             }
             let (mut reader, mut writer) = self.stream.split();
-            let out = self.wire.out();
-            let writes = !out.is_empty();
+            let out = self.wire.output_buffer();
+            let has_output = !out.is_empty();
             let read = tokio::select! {
-                read = reader.read(&mut self.chunk) => read.map_err(RecvError::Closed)?,
-                written = writer.write_buf(out), if writes => {
+                read = reader.read(&mut self.read_buffer) => read.map_err(RecvError::Closed)?,
+                written = writer.write_buf(out), if has_output => {
                     // Why a connection broke is told by the read that follows.
                     if written.is_err() {
                         out.clear();
@@ -250,7 +250,7 @@ impl Connection {
             };
             match read {
                 0 => return Err(RecvError::Closed(io::ErrorKind::UnexpectedEof.into())),
-                n => self.wire.feed(&self.chunk[..n]),
+                n => self.wire.feed(&self.read_buffer[..n]),
             }
         }
     }

@@ -41,7 +41,7 @@ impl std::error::Error for KeyError {}
 
 /// The payload is not base64 of whole, correctly padded cipher blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Undecryptable;
+pub struct DecryptError;
 
 /// One side's secret and public key.
 #[derive(Clone)]
@@ -75,7 +75,7 @@ impl KeyPair {
     ///
     /// # Errors
     /// The peer's key or the salt is unusable.
-    pub fn keys(&self, peer: &str, salt: &str) -> Result<Keys, KeyError> {
+    pub fn derive_keys(&self, peer: &str, salt: &str) -> Result<Keys, KeyError> {
         let peer: [u8; 32] = STANDARD.decode(peer).ok().and_then(|k| k.try_into().ok()).ok_or(KeyError::PublicKey)?;
         let iv: [u8; 16] = salt.as_bytes().try_into().map_err(|_| KeyError::Salt)?;
         let shared = self.secret.diffie_hellman(&PublicKey::from(peer));
@@ -107,23 +107,23 @@ impl Keys {
     pub fn encrypt(&self, plain: &[u8]) -> String {
         let mut blocks = Vec::with_capacity(plain.len() + 16);
         blocks.extend_from_slice(plain);
-        STANDARD.encode(self.cipher(&mut blocks))
+        STANDARD.encode(self.encrypt_in_place(&mut blocks))
     }
 
     /// The inverse of [`encrypt`](Keys::encrypt); CR and LF in the text are tolerated.
     ///
     /// # Errors
     /// The text was not made by [`encrypt`](Keys::encrypt) with these keys.
-    pub fn decrypt(&self, text: &[u8]) -> Result<Vec<u8>, Undecryptable> {
-        let broken = |b: &u8| matches!(b, b'\r' | b'\n');
-        let mut blocks = if text.iter().any(broken) {
-            STANDARD.decode(text.iter().copied().filter(|b| !broken(b)).collect::<Vec<u8>>())
+    pub fn decrypt(&self, text: &[u8]) -> Result<Vec<u8>, DecryptError> {
+        let is_line_break = |b: &u8| matches!(b, b'\r' | b'\n');
+        let mut blocks = if text.iter().any(is_line_break) {
+            STANDARD.decode(text.iter().copied().filter(|b| !is_line_break(b)).collect::<Vec<u8>>())
         } else {
             STANDARD.decode(text)
         }
-        .map_err(|_| Undecryptable)?;
+        .map_err(|_| DecryptError)?;
         let decryptor = cbc::Decryptor::inner_iv_init(&self.aes, &self.iv.into());
-        let len = decryptor.decrypt_padded_mut::<Pkcs7>(&mut blocks).map_err(|_| Undecryptable)?.len();
+        let len = decryptor.decrypt_padded_mut::<Pkcs7>(&mut blocks).map_err(|_| DecryptError)?.len();
         blocks.truncate(len);
         Ok(blocks)
     }
@@ -166,7 +166,7 @@ impl Keys {
 
     /// Whether a RECV bears the right signature.
     #[must_use]
-    pub fn is_signed(&self, recv: &Recv) -> bool {
+    pub fn has_valid_signature(&self, recv: &Recv) -> bool {
         recv.msg_key.as_bytes() == self.recv_signature(recv)
     }
 
@@ -177,10 +177,10 @@ impl Keys {
         for part in parts {
             blocks.extend_from_slice(part);
         }
-        hex_md5(STANDARD.encode(self.cipher(&mut blocks)).as_bytes())
+        hex_md5(STANDARD.encode(self.encrypt_in_place(&mut blocks)).as_bytes())
     }
 
-    fn cipher<'a>(&self, plain: &'a mut Vec<u8>) -> &'a [u8] {
+    fn encrypt_in_place<'a>(&self, plain: &'a mut Vec<u8>) -> &'a [u8] {
         let len = plain.len();
         plain.resize(len + 16, 0);
         let encryptor = cbc::Encryptor::inner_iv_init(&self.aes, &self.iv.into());
@@ -211,16 +211,16 @@ mod tests {
     }
 
     #[test]
-    fn both_sides_derive_the_keys_of_the_vector() {
+    fn both_sides_derive_keys_of_test_vector() {
         let (client, server) = (pair(0x01), pair(0x41));
         assert_eq!(*client.public(), *"B6N8vBQgk8i3VdwbEOhstCY3StFqqFPtC9/AsrhtHHw=");
         assert_eq!(*server.public(), *"ZLEBsdC+WocEvQePmJUAH8A+jp+VIvGI3RKNmEbUhGY=");
         let salt = "A1b2C3d4E5f6G7h8";
-        let ours = client.keys(server.public(), salt).unwrap();
-        let theirs = server.keys(client.public(), salt).unwrap();
+        let client_keys = client.derive_keys(server.public(), salt).unwrap();
+        let server_keys = server.derive_keys(client.public(), salt).unwrap();
         let text = br#"{"type":1,"content":"hello"}"#;
-        assert_eq!(ours.encrypt(text), "VF+Do2WCwi+Vg6NalcrXQLYWw6wkkb5qCZxuM+I6j8o=");
-        assert_eq!(theirs.decrypt(ours.encrypt(text).as_bytes()).unwrap(), text);
+        assert_eq!(client_keys.encrypt(text), "VF+Do2WCwi+Vg6NalcrXQLYWw6wkkb5qCZxuM+I6j8o=");
+        assert_eq!(server_keys.decrypt(client_keys.encrypt(text).as_bytes()).unwrap(), text);
         let mut send = Send {
             client_seq: 1,
             client_msg_no: "c0ffee".into(),
@@ -228,14 +228,14 @@ mod tests {
             channel_type: 1,
             ..Send::default()
         };
-        ours.seal(&mut send, text);
+        client_keys.seal(&mut send, text);
         assert_eq!(send.msg_key, *"b02a7f168e7ae7f1d1a920bbf3cbd990");
-        assert_eq!(theirs.send_signature(&send), send.msg_key.as_bytes());
+        assert_eq!(server_keys.send_signature(&send), send.msg_key.as_bytes());
     }
 
     #[test]
-    fn padding_is_always_there_and_always_checked() {
-        let keys = pair(1).keys(pair(0x41).public(), "A1b2C3d4E5f6G7h8").unwrap();
+    fn padding_is_always_added_and_checked() {
+        let keys = pair(1).derive_keys(pair(0x41).public(), "A1b2C3d4E5f6G7h8").unwrap();
         assert_eq!(keys.encrypt(b"").len(), 24);
         assert_eq!(keys.encrypt(&[7; 32]).len(), 64);
         assert_eq!(keys.decrypt(keys.encrypt(&[7; 32]).as_bytes()).unwrap(), [7; 32]);
@@ -243,25 +243,25 @@ mod tests {
         let folded = format!("{}\r\n{}", &text[..20], &text[20..]);
         assert_eq!(keys.decrypt(folded.as_bytes()).unwrap(), [7; 32]);
         for bad in [&b""[..], b"%%%%", b"AAAA", &text.as_bytes()[..24], &text.as_bytes()[..44]] {
-            assert_eq!(keys.decrypt(bad), Err(Undecryptable), "{bad:?}");
+            assert_eq!(keys.decrypt(bad), Err(DecryptError), "{bad:?}");
         }
     }
 
     #[test]
-    fn a_changed_message_is_noticed() {
-        let keys = pair(1).keys(pair(0x41).public(), "A1b2C3d4E5f6G7h8").unwrap();
+    fn modified_message_fails_signature_check() {
+        let keys = pair(1).derive_keys(pair(0x41).public(), "A1b2C3d4E5f6G7h8").unwrap();
         let mut recv = Recv { message_id: 7, payload: keys.encrypt(b"x").into(), ..Recv::default() };
-        assert!(!keys.is_signed(&recv));
+        assert!(!keys.has_valid_signature(&recv));
         recv.msg_key = hex_text(keys.recv_signature(&recv));
-        assert!(keys.is_signed(&recv));
+        assert!(keys.has_valid_signature(&recv));
         recv.message_seq = 1;
-        assert!(!keys.is_signed(&recv));
+        assert!(!keys.has_valid_signature(&recv));
     }
 
     #[test]
-    fn unusable_keys_are_refused() {
-        let ours = pair(1);
-        let derive = |key: &str, salt: &str| ours.keys(key, salt).map(drop);
+    fn invalid_keys_are_rejected() {
+        let client = pair(1);
+        let derive = |key: &str, salt: &str| client.derive_keys(key, salt).map(drop);
         let (good, salt) = (pair(2), "A1b2C3d4E5f6G7h8");
         assert_eq!(derive("", salt), Err(KeyError::PublicKey));
         assert_eq!(derive("AAAA", salt), Err(KeyError::PublicKey));

@@ -47,13 +47,13 @@ mod client;
 #[cfg(feature = "net")]
 mod connection;
 #[cfg(feature = "net")]
-pub mod fresh;
-#[cfg(feature = "net")]
 pub mod limits;
 #[cfg(feature = "net")]
 mod message;
 #[cfg(feature = "net")]
 pub mod search;
+#[cfg(feature = "net")]
+pub mod sys;
 #[cfg(feature = "net")]
 pub mod wire;
 #[cfg(feature = "net")]
@@ -61,13 +61,13 @@ mod worker;
 #[cfg(feature = "net")]
 pub mod ws;
 
-pub use session::{Event, Login, Outgoing};
+pub use session::{Event, Login, OutgoingMessage};
 pub use wukong_proto::{Flags, ReasonCode, Recv, SendAck, Text};
 
 #[cfg(feature = "net")]
 pub use {
-    api::{Api, ApiError, ChannelFlags, Conversation, History, OnlineDevice, Page, SendOptions, Token},
-    client::{Client, Ended, Inbox, Notice, SendError},
+    api::{Api, ApiError, ChannelFlags, Conversation, HistoryRange, OnlineDevice, Page, SendOptions, Token},
+    client::{Client, EndReason, Inbox, Notification, SendError},
     connection::{ConnectError, Connection, RecvError},
-    message::{Channel, Draft, Message, Receipt, Streamed, text_payload},
+    message::{Channel, Draft, Message, Receipt, StreamedText, text_payload},
 };

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use wukong_proto::{Flags, Recv};
 
-use crate::fresh;
+use crate::sys;
 
 /// A conversation, as the user sees it who takes part in it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -49,7 +49,7 @@ impl Draft {
     /// A message with any payload.
     #[must_use]
     pub fn new(to: &Channel, payload: impl Into<Bytes>) -> Draft {
-        Draft { to: to.clone(), payload: payload.into(), client_msg_no: fresh::msg_no(), flags: Flags::RED_DOT }
+        Draft { to: to.clone(), payload: payload.into(), client_msg_no: sys::new_msg_no(), flags: Flags::RED_DOT }
     }
 
     /// A text, written as the published SDKs write it.
@@ -117,7 +117,7 @@ impl From<&Recv> for Message {
 
 /// The whole text of a lane of a stream that has ended. Only who is connected at that moment is told of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Streamed {
+pub struct StreamedText {
     /// The sender's uid.
     pub from: String,
     /// Of the message that the stream belongs to.
@@ -128,15 +128,15 @@ pub struct Streamed {
     pub text: String,
 }
 
-impl Streamed {
+impl StreamedText {
     /// From the data of an EVENT, if that ends a lane with a text.
-    pub(crate) fn of(data: &[u8]) -> Option<Streamed> {
+    pub(crate) fn from_event(data: &[u8]) -> Option<StreamedText> {
         let data: Value = serde_json::from_slice(data).ok()?;
         data["stream_status"].as_str().filter(|status| matches!(*status, "closed" | "error" | "cancelled"))?;
         let text = data["payload"]["snapshot"]["text"].as_str()?.to_owned();
         let [from, client_msg_no, event_key] =
             ["from_uid", "client_msg_no", "event_key"].map(|name| data[name].as_str().unwrap_or_default().to_owned());
-        Some(Streamed { from, client_msg_no, event_key, text })
+        Some(StreamedText { from, client_msg_no, event_key, text })
     }
 }
 
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts() {
+    fn text_is_parsed_only_from_text_payloads() {
         let message = |payload: &[u8]| Message { payload: Bytes::copy_from_slice(payload), ..Message::default() };
         assert_eq!(message(&text_payload("hi \"你好\"")).text().as_deref(), Some("hi \"你好\""));
         for other in [&br#"{"type":2,"content":"x"}"#[..], br#"{"type":1}"#, b"17", b"\xff"] {

@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 /// Where back ends search: the route of the reference's plugin.
 pub const ROUTE: &str = "/plugins/wk.plugin.search/usersearch";
 /// Messages per page when the request has no limit, or one above the maximum.
-pub const PAGE_DEFAULT: usize = 20;
+pub const PAGE_SIZE_DEFAULT: usize = 20;
 /// Matches are counted up to this number, or up to the first match after the requested page.
-pub const COUNTED: usize = 1_000;
+pub const MATCH_COUNT_MAX: usize = 1_000;
 
 /// How the index does: the answer of `GET /search/status`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -49,7 +49,7 @@ impl Login {
 
 /// A message to be sent.
 #[derive(Clone, Copy, Debug)]
-pub struct Outgoing<'a> {
+pub struct OutgoingMessage<'a> {
     /// Repeated in the SENDACK.
     pub client_seq: u32,
     /// Names the message for ever: sent again with the same one it is stored once.
@@ -97,7 +97,7 @@ pub enum Event {
 
 /// The server broke the protocol. The session is of no further use.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum ProtocolError {
     /// Bytes that are no frame.
     Malformed(Violation),
     /// A frame that does not belong here.
@@ -107,7 +107,7 @@ pub enum Fault {
     /// CONNACK announces a version higher than the one offered.
     Version(u8),
     /// The signature of a RECV does not match.
-    Forged {
+    BadSignature {
         /// The message.
         message_id: i64,
     },
@@ -118,40 +118,42 @@ pub enum Fault {
     },
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for ProtocolError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Fault::Malformed(violation) => {
+            ProtocolError::Malformed(violation) => {
                 write!(f, "the server sent bytes that are no frame: {violation}")
             }
-            Fault::Unexpected(kind) => write!(f, "the server sent {kind} where it has no place"),
-            Fault::Keys(error) => write!(f, "the server's CONNACK is unusable: {error}"),
-            Fault::Version(version) => write!(f, "the server chose version {version}, higher than the one offered"),
-            Fault::Forged { message_id } => {
+            ProtocolError::Unexpected(kind) => write!(f, "the server sent {kind} where it has no place"),
+            ProtocolError::Keys(error) => write!(f, "the server's CONNACK is unusable: {error}"),
+            ProtocolError::Version(version) => {
+                write!(f, "the server chose version {version}, higher than the one offered")
+            }
+            ProtocolError::BadSignature { message_id } => {
                 write!(f, "the signature of message {message_id} does not match")
             }
-            Fault::Undecryptable { message_id } => {
+            ProtocolError::Undecryptable { message_id } => {
                 write!(f, "the payload of message {message_id} cannot be decrypted")
             }
         }
     }
 }
 
-impl std::error::Error for Fault {}
+impl std::error::Error for ProtocolError {}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum State {
     Connecting,
     Open,
     Refused,
-    Broken(Fault),
+    Failed(ProtocolError),
 }
 
 /// A client's side of one connection.
 #[derive(Clone, Debug)]
 pub struct Session {
     state: State,
-    pair: KeyPair,
+    key_pair: KeyPair,
     keys: Option<Keys>,
     decoder: Decoder,
 }
@@ -161,15 +163,20 @@ impl Session {
     ///
     /// # Errors
     /// A field of `login` is too long for the wire.
-    pub fn begin(login: &Login, secret: [u8; 32], now_ms: i64, out: &mut BytesMut) -> Result<Session, EncodeError> {
-        Session::begin_with(login, KeyPair::new(secret), now_ms, out)
+    pub fn start(login: &Login, secret: [u8; 32], now_ms: i64, out: &mut BytesMut) -> Result<Session, EncodeError> {
+        Session::start_with(login, KeyPair::new(secret), now_ms, out)
     }
 
     /// The same with a key pair that is there already.
     ///
     /// # Errors
     /// A field of `login` is too long for the wire.
-    pub fn begin_with(login: &Login, pair: KeyPair, now_ms: i64, out: &mut BytesMut) -> Result<Session, EncodeError> {
+    pub fn start_with(
+        login: &Login,
+        key_pair: KeyPair,
+        now_ms: i64,
+        out: &mut BytesMut,
+    ) -> Result<Session, EncodeError> {
         let connect = Connect {
             flags: Flags::default(),
             version: login.version,
@@ -178,10 +185,10 @@ impl Session {
             uid: login.uid.as_str().into(),
             token: login.token.as_str().into(),
             client_timestamp: now_ms,
-            client_key: pair.public().clone(),
+            client_key: key_pair.public().clone(),
         };
         encode_connect(&connect, out)?;
-        Ok(Session { state: State::Connecting, pair, keys: None, decoder: Decoder::new(login.version) })
+        Ok(Session { state: State::Connecting, key_pair, keys: None, decoder: Decoder::new(login.version) })
     }
 
     /// Hands in received bytes.
@@ -193,26 +200,26 @@ impl Session {
     ///
     /// # Errors
     /// The server broke the protocol; every later call says so again.
-    pub fn poll(&mut self) -> Result<Option<Event>, Fault> {
-        if let State::Broken(fault) = &self.state {
-            return Err(fault.clone());
+    pub fn poll(&mut self) -> Result<Option<Event>, ProtocolError> {
+        if let State::Failed(error) = &self.state {
+            return Err(error.clone());
         }
-        let polled = match self.decoder.next() {
+        let result = match self.decoder.next() {
             Ok(None) => Ok(None),
             Ok(Some(frame)) => self.on_frame(frame).map(Some),
-            Err(violation) => Err(Fault::Malformed(violation)),
+            Err(violation) => Err(ProtocolError::Malformed(violation)),
         };
-        if let Err(fault) = &polled {
-            self.state = State::Broken(fault.clone());
+        if let Err(error) = &result {
+            self.state = State::Failed(error.clone());
         }
-        polled
+        result
     }
 
     /// In place of [`feed`](Session::feed) and [`poll`](Session::poll), for whoever has decoded the frame already.
     ///
     /// # Errors
     /// The server broke the protocol.
-    pub fn on_frame(&mut self, frame: Frame) -> Result<Event, Fault> {
+    pub fn on_frame(&mut self, frame: Frame) -> Result<Event, ProtocolError> {
         match (frame, &self.state) {
             (Frame::ConnAck(ack), State::Connecting) => self.on_conn_ack(&ack),
             (Frame::SendAck(ack), State::Open) => Ok(Event::SendAck(ack)),
@@ -220,11 +227,11 @@ impl Session {
             (Frame::Pong, State::Open) => Ok(Event::Pong),
             (Frame::Disconnect(d), _) => Ok(Event::Disconnect { reason: d.reason, text: d.text.detached() }),
             (frame @ (Frame::SubAck(_) | Frame::Event(_)), State::Open) => Ok(Event::Other(frame)),
-            (frame, _) => Err(Fault::Unexpected(frame.kind())),
+            (frame, _) => Err(ProtocolError::Unexpected(frame.kind())),
         }
     }
 
-    fn on_conn_ack(&mut self, ack: &ConnAck) -> Result<Event, Fault> {
+    fn on_conn_ack(&mut self, ack: &ConnAck) -> Result<Event, ProtocolError> {
         if ack.reason != ReasonCode::SUCCESS {
             self.state = State::Refused;
             return Ok(Event::Refused(ack.reason));
@@ -232,24 +239,24 @@ impl Session {
         let offered = self.decoder.version();
         let version = ack.server_version.unwrap_or(offered);
         if version > offered {
-            return Err(Fault::Version(version));
+            return Err(ProtocolError::Version(version));
         }
         self.decoder.set_version(version);
         if !ack.server_key.is_empty() || !ack.salt.is_empty() {
-            self.keys = Some(self.pair.keys(&ack.server_key, &ack.salt).map_err(Fault::Keys)?);
+            self.keys = Some(self.key_pair.derive_keys(&ack.server_key, &ack.salt).map_err(ProtocolError::Keys)?);
         }
         self.state = State::Open;
         Ok(Event::Open { version, node: ack.node_id, encrypted: self.keys.is_some() })
     }
 
-    fn on_recv(&mut self, mut recv: Recv) -> Result<Event, Fault> {
+    fn on_recv(&mut self, mut recv: Recv) -> Result<Event, ProtocolError> {
         // A server that honours NoEncrypt in RECV says so in the setting and leaves the signature empty.
-        let clear = recv.setting.no_encrypt() && recv.msg_key.is_empty();
-        if let (Some(keys), false) = (&self.keys, clear) {
-            if !keys.is_signed(&recv) {
-                return Err(Fault::Forged { message_id: recv.message_id });
+        let is_plaintext = recv.setting.no_encrypt() && recv.msg_key.is_empty();
+        if let (Some(keys), false) = (&self.keys, is_plaintext) {
+            if !keys.has_valid_signature(&recv) {
+                return Err(ProtocolError::BadSignature { message_id: recv.message_id });
             }
-            let undecryptable = Fault::Undecryptable { message_id: recv.message_id };
+            let undecryptable = ProtocolError::Undecryptable { message_id: recv.message_id };
             recv.payload = keys.decrypt(&recv.payload).map_err(|_| undecryptable)?.into();
         }
         Ok(Event::Recv(recv))
@@ -271,7 +278,7 @@ impl Session {
     ///
     /// # Errors
     /// A text or the payload is too long for the wire; nothing was appended.
-    pub fn send(&self, message: &Outgoing<'_>, out: &mut BytesMut) -> Result<(), EncodeError> {
+    pub fn send(&self, message: &OutgoingMessage<'_>, out: &mut BytesMut) -> Result<(), EncodeError> {
         let frame = Send {
             flags: message.flags,
             setting: Setting::default(),

@@ -25,11 +25,11 @@ fn open_session(version: u8) -> (Session, Keys) {
     let exchange = &vectors["key_exchange"];
     let mut out = BytesMut::new();
     let login = Login { version, ..Login::new("u1") };
-    let mut session = Session::begin(&login, secret(&exchange["clientPrivHex"]), 0, &mut out).unwrap();
+    let mut session = Session::start(&login, secret(&exchange["clientPrivHex"]), 0, &mut out).unwrap();
     let Ok(Some((Frame::Connect(connect), _))) = decode_one(&out.freeze(), 0) else { panic!("no CONNECT") };
     assert_eq!(connect.client_key, *exchange["clientKey"].as_str().unwrap());
     let server = KeyPair::new(secret(&exchange["serverPrivHex"]));
-    let keys = server.keys(&connect.client_key, SALT).unwrap();
+    let keys = server.derive_keys(&connect.client_key, SALT).unwrap();
     session.feed(conn_ack(version, ReasonCode::SUCCESS, exchange["serverKey"].as_str().unwrap()));
     let node = if version >= 4 { 7 } else { 0 };
     assert_eq!(session.poll(), Ok(Some(Event::Open { version, node, encrypted: true })));
@@ -52,8 +52,8 @@ fn conn_ack(version: u8, reason: ReasonCode, key: &str) -> Bytes {
 }
 
 #[test]
-fn every_encrypted_vector() {
-    let mut seen = 0;
+fn session_matches_all_encrypted_vectors() {
+    let mut checked = 0;
     for vector in vectors()["frames"].as_array().unwrap() {
         let (name, crypto) = (vector["name"].as_str().unwrap(), &vector["crypto"]);
         let Some(plain) = crypto["plaintextUtf8"].as_str() else {
@@ -68,7 +68,7 @@ fn every_encrypted_vector() {
                 assert_eq!(keys.send_signature(&send), send.msg_key.as_bytes(), "{name}");
                 // Only what this client can express.
                 if send.setting == Setting::default() && send.expire == 0 {
-                    let outgoing = Outgoing {
+                    let outgoing = OutgoingMessage {
                         client_seq: send.client_seq,
                         client_msg_no: &send.client_msg_no,
                         channel_id: &send.channel_id,
@@ -91,13 +91,13 @@ fn every_encrypted_vector() {
             }
             other => panic!("{name}: {other:?}"),
         }
-        seen += 1;
+        checked += 1;
     }
-    assert!(seen >= 10, "only {seen} vectors have a crypto member");
+    assert!(checked >= 10, "only {checked} vectors have a crypto member");
 }
 
 #[test]
-fn a_forged_message_breaks_the_session() {
+fn forged_message_fails_session() {
     let (mut session, keys) = open_session(5);
     let mut recv = Recv { message_id: 9, payload: keys.encrypt(b"hi").into(), ..Recv::default() };
     recv.msg_key = String::from_utf8(keys.recv_signature(&recv).to_vec()).unwrap().into();
@@ -110,40 +110,40 @@ fn a_forged_message_breaks_the_session() {
     encode_recv(&Recv { message_seq: 1, ..recv }, 5, &mut forged).unwrap();
     session.feed(forged.freeze());
     for _ in 0..2 {
-        assert_eq!(session.poll(), Err(Fault::Forged { message_id: 9 }));
+        assert_eq!(session.poll(), Err(ProtocolError::BadSignature { message_id: 9 }));
     }
 }
 
 #[test]
-fn refusals_and_nonsense() {
-    let begin = || Session::begin(&Login::new("u1"), [5; 32], 0, &mut BytesMut::new()).unwrap();
-    let mut refused = begin();
+fn rejected_login_and_invalid_frames_are_reported() {
+    let start = || Session::start(&Login::new("u1"), [5; 32], 0, &mut BytesMut::new()).unwrap();
+    let mut refused = start();
     refused.feed(conn_ack(6, ReasonCode::AUTH_FAIL, ""));
     assert_eq!(refused.poll(), Ok(Some(Event::Refused(ReasonCode::AUTH_FAIL))));
     assert!(!refused.is_open());
 
-    let mut early = begin();
+    let mut early = start();
     early.feed(Bytes::from_static(&[0x80]));
-    assert_eq!(early.poll(), Err(Fault::Unexpected(FrameKind::Pong)));
+    assert_eq!(early.poll(), Err(ProtocolError::Unexpected(FrameKind::Pong)));
 
-    let mut weak = begin();
+    let mut weak = start();
     weak.feed(conn_ack(6, ReasonCode::SUCCESS, "AAAA"));
-    assert_eq!(weak.poll(), Err(Fault::Keys(KeyError::PublicKey)));
+    assert_eq!(weak.poll(), Err(ProtocolError::Keys(KeyError::PublicKey)));
 
-    let mut clear = begin();
-    clear.feed(conn_ack(6, ReasonCode::SUCCESS, ""));
-    assert_eq!(clear.poll(), Ok(Some(Event::Open { version: 6, node: 7, encrypted: false })));
-    clear.feed(Bytes::from_static(&[0x00]));
-    assert!(matches!(clear.poll(), Err(Fault::Malformed(_))));
+    let mut unencrypted = start();
+    unencrypted.feed(conn_ack(6, ReasonCode::SUCCESS, ""));
+    assert_eq!(unencrypted.poll(), Ok(Some(Event::Open { version: 6, node: 7, encrypted: false })));
+    unencrypted.feed(Bytes::from_static(&[0x00]));
+    assert!(matches!(unencrypted.poll(), Err(ProtocolError::Malformed(_))));
 }
 
 #[test]
-fn without_keys_nothing_is_encrypted() {
-    let mut session = Session::begin(&Login::new("u1"), [5; 32], 0, &mut BytesMut::new()).unwrap();
+fn session_without_keys_uses_plaintext() {
+    let mut session = Session::start(&Login::new("u1"), [5; 32], 0, &mut BytesMut::new()).unwrap();
     session.feed(conn_ack(6, ReasonCode::SUCCESS, ""));
     session.poll().unwrap();
     let (no, to) = (Text::from("n1"), Text::from("u2"));
-    let outgoing = Outgoing {
+    let outgoing = OutgoingMessage {
         client_seq: 1,
         client_msg_no: &no,
         channel_id: &to,

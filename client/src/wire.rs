@@ -7,8 +7,8 @@ use std::fmt;
 use bytes::{Bytes, BytesMut};
 use wukong_proto::{EncodeError, Recv};
 
-use crate::session::{Event, Fault, Login, Outgoing, Session};
-use crate::ws::{WebSocket, WsFault};
+use crate::session::{Event, Login, OutgoingMessage, ProtocolError, Session};
+use crate::ws::{WebSocket, WsError};
 
 /// How the frames of the protocol travel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,55 +21,55 @@ pub enum Transport {
 
 /// Why a connection is of no further use, apart from its socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WireFault {
+pub enum WireError {
     /// The server broke the protocol.
-    Protocol(Fault),
+    Protocol(ProtocolError),
     /// The WebSocket ended, or never was one.
-    WebSocket(WsFault),
+    WebSocket(WsError),
 }
 
-impl fmt::Display for WireFault {
+impl fmt::Display for WireError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            WireFault::Protocol(fault) => fault.fmt(f),
-            WireFault::WebSocket(fault) => fault.fmt(f),
+            WireError::Protocol(error) => error.fmt(f),
+            WireError::WebSocket(error) => error.fmt(f),
         }
     }
 }
 
-impl std::error::Error for WireFault {}
+impl std::error::Error for WireError {}
 
-impl From<Fault> for WireFault {
-    fn from(fault: Fault) -> WireFault {
-        WireFault::Protocol(fault)
+impl From<ProtocolError> for WireError {
+    fn from(error: ProtocolError) -> WireError {
+        WireError::Protocol(error)
     }
 }
 
-impl From<WsFault> for WireFault {
-    fn from(fault: WsFault) -> WireFault {
-        WireFault::WebSocket(fault)
+impl From<WsError> for WireError {
+    fn from(error: WsError) -> WireError {
+        WireError::WebSocket(error)
     }
 }
 
 /// Why a connection cannot begin.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BeginError {
+pub enum StartError {
     /// A member of the login is too long for the wire.
     Login(EncodeError),
     /// The address cannot stand in a request.
-    Address(WsFault),
+    Address(WsError),
 }
 
-impl fmt::Display for BeginError {
+impl fmt::Display for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            BeginError::Login(error) => write!(f, "the login does not fit the wire: {error}"),
-            BeginError::Address(fault) => fault.fmt(f),
+            StartError::Login(error) => write!(f, "the login does not fit the wire: {error}"),
+            StartError::Address(error) => error.fmt(f),
         }
     }
 }
 
-impl std::error::Error for BeginError {}
+impl std::error::Error for StartError {}
 
 /// The client's side of one connection.
 #[derive(Debug)]
@@ -85,19 +85,19 @@ impl Wire {
     ///
     /// # Errors
     /// The login or the address is impossible.
-    pub fn begin(
+    pub fn start(
         transport: Transport,
         host: &str,
         login: &Login,
         secret: [u8; 32],
         now_ms: i64,
-    ) -> Result<Wire, BeginError> {
+    ) -> Result<Wire, StartError> {
         let mut out = BytesMut::new();
-        let session = Session::begin(login, secret, now_ms, &mut out).map_err(BeginError::Login)?;
+        let session = Session::start(login, secret, now_ms, &mut out).map_err(StartError::Login)?;
         let socket = match transport {
             Transport::Tcp => None,
             Transport::WebSocket => {
-                let mut socket = WebSocket::open(host).map_err(BeginError::Address)?;
+                let mut socket = WebSocket::open(host).map_err(StartError::Address)?;
                 socket.write(out.split().freeze());
                 Some(socket)
             }
@@ -112,8 +112,8 @@ impl Wire {
     }
 
     /// What is to be written to the socket; take it away as it is written.
-    pub fn out(&mut self) -> &mut BytesMut {
-        self.socket.as_mut().map_or(&mut self.out, WebSocket::out)
+    pub fn output_buffer(&mut self) -> &mut BytesMut {
+        self.socket.as_mut().map_or(&mut self.out, WebSocket::output_buffer)
     }
 
     /// Hands in received bytes.
@@ -128,7 +128,7 @@ impl Wire {
     ///
     /// # Errors
     /// The connection is of no further use.
-    pub fn poll(&mut self) -> Result<Option<Event>, WireFault> {
+    pub fn poll(&mut self) -> Result<Option<Event>, WireError> {
         loop {
             if let Some(event) = self.session.poll()? {
                 return Ok(Some(event));
@@ -144,7 +144,7 @@ impl Wire {
     ///
     /// # Errors
     /// A text or the payload is too long for the wire; nothing was queued.
-    pub fn send(&mut self, message: &Outgoing<'_>) -> Result<(), EncodeError> {
+    pub fn send(&mut self, message: &OutgoingMessage<'_>) -> Result<(), EncodeError> {
         self.queue(|session, out| session.send(message, out))
     }
 
@@ -165,7 +165,7 @@ impl Wire {
     }
 
     /// Queues bytes of the caller, whatever they are.
-    pub fn raw(&mut self, bytes: &[u8]) {
+    pub fn queue_raw(&mut self, bytes: &[u8]) {
         let Ok(()) = self.queue(|_, out| {
             out.extend_from_slice(bytes);
             Ok::<(), Infallible>(())

@@ -9,40 +9,40 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use wukong_proto::{EncodeError, Frame, ReasonCode, Recv, SendAck, Text};
 
-use crate::client::{Ended, Notice, SendError, Shared};
+use crate::client::{EndReason, Notification, SendError, SharedState};
 use crate::connection::{ConnectError, Connection};
-use crate::fresh::random;
-use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, PING_EVERY, PONG_MAX, SEEN_MAX};
-use crate::message::{Draft, Receipt, Streamed};
-use crate::session::{Event, Login, Outgoing};
+use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, DEDUP_IDS_MAX, PING_INTERVAL, PONG_TIMEOUT};
+use crate::message::{Draft, Receipt, StreamedText};
+use crate::session::{Event, Login, OutgoingMessage};
+use crate::sys::random;
 
 /// Somebody who waits for the fate of a message, and the place that it takes.
 #[derive(Debug)]
-pub(crate) struct Receipted {
-    pub answer: oneshot::Sender<Result<Receipt, SendError>>,
-    pub _room: OwnedSemaphorePermit,
+pub(crate) struct SendWaiter {
+    pub result_tx: oneshot::Sender<Result<Receipt, SendError>>,
+    pub _permit: OwnedSemaphorePermit,
 }
 
 #[derive(Debug)]
 pub(crate) enum Command {
-    Send(Draft, Receipted),
+    Send(Draft, SendWaiter),
     /// The program is done with this message.
-    Done(Recv),
+    Ack(Recv),
 }
 
 /// A notice, and what is to be acknowledged once the program is done with it.
 #[derive(Debug)]
-pub(crate) struct Parcel {
-    pub notice: Notice,
+pub(crate) struct InboxItem {
+    pub notification: Notification,
     pub recv: Option<Recv>,
 }
 
 /// Why a connection is over.
-enum Over {
+enum CloseReason {
     /// It broke.
     Lost(String),
     /// The server wants no other.
-    Ended(Ended),
+    Ended(EndReason),
     /// The program has dropped both halves.
     Dropped,
 }
@@ -51,12 +51,12 @@ pub(crate) struct Worker {
     addr: String,
     login: Login,
     commands: mpsc::UnboundedReceiver<Command>,
-    parcels: mpsc::Sender<Parcel>,
-    shared: Arc<Shared>,
+    inbox: mpsc::Sender<InboxItem>,
+    shared: Arc<SharedState>,
     /// By client seq, so in the order in which they were sent.
-    unconfirmed: BTreeMap<u32, (Draft, Receipted)>,
+    unacked: BTreeMap<u32, (Draft, SendWaiter)>,
     last_seq: u32,
-    seen: Seen,
+    dedup: DedupCache,
     backoff: Duration,
 }
 
@@ -65,75 +65,75 @@ impl Worker {
         addr: &str,
         login: Login,
         commands: mpsc::UnboundedReceiver<Command>,
-        parcels: mpsc::Sender<Parcel>,
-        shared: Arc<Shared>,
+        inbox: mpsc::Sender<InboxItem>,
+        shared: Arc<SharedState>,
     ) -> Worker {
         Worker {
             addr: addr.to_owned(),
             login,
             commands,
-            parcels,
+            inbox,
             shared,
-            unconfirmed: BTreeMap::new(),
+            unacked: BTreeMap::new(),
             last_seq: 0,
-            seen: Seen::default(),
+            dedup: DedupCache::default(),
             backoff: Duration::ZERO,
         }
     }
 
     pub async fn run(mut self, mut connection: Connection) {
         loop {
-            let since = Instant::now();
-            let mut over = self.serve(&mut connection).await;
-            if since.elapsed() > BACKOFF_MAX {
+            let connected_at = Instant::now();
+            let mut close_reason = self.serve(&mut connection).await;
+            if connected_at.elapsed() > BACKOFF_MAX {
                 self.backoff = Duration::ZERO;
             }
-            if let Over::Lost(why) = over {
-                self.tell(Notice::Disconnected(why), None);
-                match self.connect_again().await {
-                    Ok(again) => {
-                        connection = again;
-                        self.tell(Notice::Connected, None);
+            if let CloseReason::Lost(reason) = close_reason {
+                self.notify(Notification::Disconnected(reason), None);
+                match self.reconnect().await {
+                    Ok(new_connection) => {
+                        connection = new_connection;
+                        self.notify(Notification::Connected, None);
                         continue;
                     }
-                    Err(why) => over = why,
+                    Err(error) => close_reason = error,
                 }
             }
-            if let Over::Ended(ended) = over {
+            if let CloseReason::Ended(end_reason) = close_reason {
                 // Before the channels close, so that whoever sees them closed finds the reason.
-                let _ = self.shared.ended.set(ended);
+                let _ = self.shared.end_reason.set(end_reason);
             }
             return;
         }
     }
 
     /// Serves both ends until the connection is over.
-    async fn serve(&mut self, connection: &mut Connection) -> Over {
-        let all: Vec<u32> = self.unconfirmed.keys().copied().collect();
-        all.into_iter().for_each(|seq| self.put(seq, connection));
-        let mut ping_at = Instant::now() + PING_EVERY;
-        let mut pong_until: Option<Instant> = None;
+    async fn serve(&mut self, connection: &mut Connection) -> CloseReason {
+        let seqs: Vec<u32> = self.unacked.keys().copied().collect();
+        seqs.into_iter().for_each(|seq| self.send_unacked(seq, connection));
+        let mut ping_at = Instant::now() + PING_INTERVAL;
+        let mut pong_deadline: Option<Instant> = None;
         loop {
             tokio::select! {
                 event = connection.next() => {
                     // Whatever comes shows that it lives: the answer to the ping may be behind much else.
-                    pong_until = None;
+                    pong_deadline = None;
                     match event {
                         Ok(Event::SendAck(ack)) => self.on_ack(ack),
                         Ok(Event::Other(Frame::Event(event))) => self.on_event(&event.data),
                         Ok(Event::Recv(recv)) => self.on_recv(&recv, connection),
                         Ok(Event::Disconnect { reason, text }) => {
-                            return Over::Ended(Ended::Kicked { reason, text: text.as_str().to_owned() });
+                            return CloseReason::Ended(EndReason::Kicked { reason, text: text.as_str().to_owned() });
                         }
                         Ok(_) => {}
-                        Err(error) => return Over::Lost(error.to_string()),
+                        Err(error) => return CloseReason::Lost(error.to_string()),
                     }
                 }
                 command = self.commands.recv() => {
                     let Some(command) = command else {
                         // The last acknowledgements; a server that takes no more can do without.
-                        let _ = timeout(PONG_MAX, connection.flush()).await;
-                        return Over::Dropped;
+                        let _ = timeout(PONG_TIMEOUT, connection.flush()).await;
+                        return CloseReason::Dropped;
                     };
                     self.on_command(command, Some(connection));
                     // What else was said meanwhile shares the write.
@@ -141,53 +141,53 @@ impl Worker {
                         self.on_command(command, Some(connection));
                     }
                 }
-                () = sleep_until(pong_until.unwrap_or(ping_at)) => {
-                    if pong_until.is_some() {
-                        return Over::Lost("it does not answer".to_owned());
+                () = sleep_until(pong_deadline.unwrap_or(ping_at)) => {
+                    if pong_deadline.is_some() {
+                        return CloseReason::Lost("it does not answer".to_owned());
                     }
                     connection.ping();
                     let now = Instant::now();
-                    (ping_at, pong_until) = (now + PING_EVERY, Some(now + PONG_MAX));
+                    (ping_at, pong_deadline) = (now + PING_INTERVAL, Some(now + PONG_TIMEOUT));
                 }
             }
         }
     }
 
     /// Tries until the server is back, and takes what is to be sent meanwhile.
-    async fn connect_again(&mut self) -> Result<Connection, Over> {
+    async fn reconnect(&mut self) -> Result<Connection, CloseReason> {
         loop {
             let wait = sleep(self.backoff);
             tokio::pin!(wait);
             loop {
                 tokio::select! {
                     () = &mut wait => break,
-                    command = self.commands.recv() => self.on_command(command.ok_or(Over::Dropped)?, None),
+                    command = self.commands.recv() => self.on_command(command.ok_or(CloseReason::Dropped)?, None),
                 }
             }
-            let least = (self.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+            let base = (self.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
             // Not everybody who was there comes back at the same instant.
-            self.backoff = least + least / 4 * u32::from(random::<1>()[0]) / 255;
+            self.backoff = base + base / 4 * u32::from(random::<1>()[0]) / 255;
             match Connection::open(&self.addr, &self.login).await {
                 Ok(connection) => return Ok(connection),
                 Err(error) if error.is_transient() => {}
                 // There was a server at this address: something answers in its place until it is back, such as a proxy.
                 Err(ConnectError::Protocol(_)) => {}
-                Err(error) => return Err(Over::Ended(Ended::Refused(Arc::new(error)))),
+                Err(error) => return Err(CloseReason::Ended(EndReason::Refused(Arc::new(error)))),
             }
         }
     }
 
     fn on_command(&mut self, command: Command, connection: Option<&mut Connection>) {
         match command {
-            Command::Send(draft, receipted) => {
+            Command::Send(draft, waiter) => {
                 self.last_seq = self.last_seq.wrapping_add(1);
-                self.unconfirmed.insert(self.last_seq, (draft, receipted));
+                self.unacked.insert(self.last_seq, (draft, waiter));
                 if let Some(connection) = connection {
-                    self.put(self.last_seq, connection);
+                    self.send_unacked(self.last_seq, connection);
                 }
             }
-            Command::Done(recv) => {
-                self.seen.done(recv.message_id);
+            Command::Ack(recv) => {
+                self.dedup.mark_processed(recv.message_id);
                 if let Some(connection) = connection {
                     acknowledge(&recv, connection);
                 }
@@ -196,17 +196,17 @@ impl Worker {
     }
 
     /// Sends an unconfirmed message on this connection.
-    fn put(&mut self, client_seq: u32, connection: &mut Connection) {
-        let Some((draft, _)) = self.unconfirmed.get(&client_seq) else { return };
+    fn send_unacked(&mut self, client_seq: u32, connection: &mut Connection) {
+        let Some((draft, _)) = self.unacked.get(&client_seq) else { return };
         if let Err(error) = queue(draft, client_seq, connection)
-            && let Some((_, receipted)) = self.unconfirmed.remove(&client_seq)
+            && let Some((_, waiter)) = self.unacked.remove(&client_seq)
         {
-            let _ = receipted.answer.send(Err(SendError::TooLong(error)));
+            let _ = waiter.result_tx.send(Err(SendError::TooLong(error)));
         }
     }
 
     fn on_ack(&mut self, ack: SendAck) {
-        let Some((draft, receipted)) = self.unconfirmed.remove(&ack.client_seq) else { return };
+        let Some((draft, waiter)) = self.unacked.remove(&ack.client_seq) else { return };
         let result = match ack.reason {
             ReasonCode::SUCCESS => Ok(Receipt {
                 message_id: ack.message_id,
@@ -217,47 +217,47 @@ impl Worker {
             reason => Err(SendError::Refused(reason)),
         };
         // Whoever waited may have gone.
-        let _ = receipted.answer.send(result);
+        let _ = waiter.result_tx.send(result);
     }
 
     fn on_event(&mut self, data: &[u8]) {
-        if let Some(streamed) = Streamed::of(data) {
-            self.tell(Notice::Streamed(streamed), None);
+        if let Some(streamed) = StreamedText::from_event(data) {
+            self.notify(Notification::Streamed(streamed), None);
         }
     }
 
     fn on_recv(&mut self, recv: &Recv, connection: &mut Connection) {
-        match self.seen.look(recv.message_id) {
-            Look::Waits => {}
-            Look::Done => acknowledge(recv, connection),
+        match self.dedup.status(recv.message_id) {
+            DedupStatus::Pending => {}
+            DedupStatus::Processed => acknowledge(recv, connection),
             // The program wants no messages.
-            Look::New if self.parcels.is_closed() => acknowledge(recv, connection),
-            Look::New => {
+            DedupStatus::New if self.inbox.is_closed() => acknowledge(recv, connection),
+            DedupStatus::New => {
                 let ack = Recv {
                     flags: recv.flags,
                     message_id: recv.message_id,
                     message_seq: recv.message_seq,
                     ..Recv::default()
                 };
-                if self.tell(Notice::Message(recv.into()), Some(ack)) {
-                    self.seen.add(recv.message_id);
+                if self.notify(Notification::Message(recv.into()), Some(ack)) {
+                    self.dedup.add(recv.message_id);
                 }
             }
         }
     }
 
     /// False: nobody will hear of it.
-    fn tell(&mut self, notice: Notice, recv: Option<Recv>) -> bool {
-        let told = self.parcels.try_send(Parcel { notice, recv }).is_ok();
-        if !told {
+    fn notify(&mut self, notification: Notification, recv: Option<Recv>) -> bool {
+        let queued = self.inbox.try_send(InboxItem { notification, recv }).is_ok();
+        if !queued {
             self.shared.missed.store(true, Ordering::Relaxed);
         }
-        told
+        queued
     }
 }
 
 fn queue(draft: &Draft, client_seq: u32, connection: &mut Connection) -> Result<(), EncodeError> {
-    connection.queue(&Outgoing {
+    connection.queue(&OutgoingMessage {
         client_seq,
         client_msg_no: &Text::from(draft.client_msg_no.as_str()),
         channel_id: &Text::from(draft.to.id.as_str()),
@@ -274,39 +274,39 @@ fn acknowledge(recv: &Recv, connection: &mut Connection) {
 
 /// The latest messages, by id, and whether the program is done with them.
 #[derive(Default)]
-struct Seen {
-    done: HashMap<i64, bool>,
+struct DedupCache {
+    processed: HashMap<i64, bool>,
     order: VecDeque<i64>,
 }
 
-enum Look {
+enum DedupStatus {
     New,
-    Waits,
-    Done,
+    Pending,
+    Processed,
 }
 
-impl Seen {
-    fn look(&self, id: i64) -> Look {
-        match self.done.get(&id) {
-            None => Look::New,
-            Some(false) => Look::Waits,
-            Some(true) => Look::Done,
+impl DedupCache {
+    fn status(&self, id: i64) -> DedupStatus {
+        match self.processed.get(&id) {
+            None => DedupStatus::New,
+            Some(false) => DedupStatus::Pending,
+            Some(true) => DedupStatus::Processed,
         }
     }
 
     fn add(&mut self, id: i64) {
-        self.done.insert(id, false);
+        self.processed.insert(id, false);
         self.order.push_back(id);
-        if self.order.len() > SEEN_MAX
+        if self.order.len() > DEDUP_IDS_MAX
             && let Some(oldest) = self.order.pop_front()
         {
-            self.done.remove(&oldest);
+            self.processed.remove(&oldest);
         }
     }
 
-    fn done(&mut self, id: i64) {
-        if let Some(done) = self.done.get_mut(&id) {
-            *done = true;
+    fn mark_processed(&mut self, id: i64) {
+        if let Some(processed) = self.processed.get_mut(&id) {
+            *processed = true;
         }
     }
 }

@@ -14,34 +14,34 @@ use tungstenite::{Error, Message};
 use crate::limits::WEBSOCKET_MESSAGE_MAX;
 
 /// What a socket holds between two looks at it is small; with thousands of connections its buffers are not.
-const READ_SIZE: usize = 4096;
+const READ_BUFFER_BYTES: usize = 4096;
 
 /// Why a WebSocket is of no further use.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum WsFault {
+pub enum WsError {
     /// The server closed, with this code (1005 if it gave none).
     Closed(u16),
     /// What answers is no WebSocket server, or broke the protocol; the text says how.
     Protocol(String),
 }
 
-impl fmt::Display for WsFault {
+impl fmt::Display for WsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            WsFault::Closed(code) => write!(f, "the server closed the WebSocket with code {code}"),
-            WsFault::Protocol(how) => write!(f, "no WebSocket server, or a broken one: {how}"),
+            WsError::Closed(code) => write!(f, "the server closed the WebSocket with code {code}"),
+            WsError::Protocol(message) => write!(f, "no WebSocket server, or a broken one: {message}"),
         }
     }
 }
 
-impl std::error::Error for WsFault {}
+impl std::error::Error for WsError {}
 
-impl From<Error> for WsFault {
-    fn from(error: Error) -> WsFault {
+impl From<Error> for WsError {
+    fn from(error: Error) -> WsError {
         match error {
-            Error::ConnectionClosed | Error::AlreadyClosed => WsFault::Closed(1005),
-            Error::Http(answer) => WsFault::Protocol(format!("it answered '{}'", answer.status())),
-            other => WsFault::Protocol(other.to_string()),
+            Error::ConnectionClosed | Error::AlreadyClosed => WsError::Closed(1005),
+            Error::Http(response) => WsError::Protocol(format!("it answered '{}'", response.status())),
+            other => WsError::Protocol(other.to_string()),
         }
     }
 }
@@ -79,7 +79,7 @@ enum State {
     /// The upgrade is under way; these messages wait for its end.
     Opening(Box<MidHandshake<ClientHandshake<Pipe>>>, Vec<Message>),
     Open(Box<tungstenite::WebSocket<Pipe>>),
-    Broken(WsFault, BytesMut),
+    Failed(WsError, BytesMut),
 }
 
 /// A WebSocket: received bytes go in, payloads and bytes to be written come out.
@@ -92,7 +92,7 @@ impl fmt::Debug for WebSocket {
         f.write_str(match self.state {
             State::Opening(..) => "WebSocket(opening)",
             State::Open(_) => "WebSocket(open)",
-            State::Broken(..) => "WebSocket(broken)",
+            State::Failed(..) => "WebSocket(broken)",
         })
     }
 }
@@ -102,16 +102,16 @@ impl WebSocket {
     ///
     /// # Errors
     /// `host` cannot stand in an address.
-    pub fn open(host: &str) -> Result<WebSocket, WsFault> {
+    pub fn open(host: &str) -> Result<WebSocket, WsError> {
         let request = format!("ws://{host}/").into_client_request()?;
         let config = WebSocketConfig::default()
-            .read_buffer_size(READ_SIZE)
+            .read_buffer_size(READ_BUFFER_BYTES)
             .write_buffer_size(0)
             .max_message_size(Some(WEBSOCKET_MESSAGE_MAX))
             .max_frame_size(Some(WEBSOCKET_MESSAGE_MAX));
         let handshake = ClientHandshake::start(Pipe::default(), request, Some(config))?;
         let mut socket = WebSocket { state: State::Opening(Box::new(handshake), Vec::new()) };
-        socket.advance();
+        socket.advance_handshake();
         Ok(socket)
     }
 
@@ -122,11 +122,11 @@ impl WebSocket {
     }
 
     /// What is to be written to the socket; take it away as it is written.
-    pub fn out(&mut self) -> &mut BytesMut {
+    pub fn output_buffer(&mut self) -> &mut BytesMut {
         match &mut self.state {
             State::Opening(handshake, _) => &mut handshake.get_mut().get_mut().out,
             State::Open(socket) => &mut socket.get_mut().out,
-            State::Broken(_, out) => out,
+            State::Failed(_, out) => out,
         }
     }
 
@@ -135,7 +135,7 @@ impl WebSocket {
         match &mut self.state {
             State::Opening(handshake, _) => handshake.get_mut().get_mut().received.extend_from_slice(bytes),
             State::Open(socket) => socket.get_mut().received.extend_from_slice(bytes),
-            State::Broken(..) => {}
+            State::Failed(..) => {}
         }
     }
 
@@ -146,13 +146,13 @@ impl WebSocket {
 
     fn send(&mut self, message: Message) {
         match &mut self.state {
-            State::Opening(_, waiting) => waiting.push(message),
+            State::Opening(_, queued) => queued.push(message),
             State::Open(socket) => {
                 if let Err(error) = socket.send(message) {
                     self.fail(error);
                 }
             }
-            State::Broken(..) => {}
+            State::Failed(..) => {}
         }
     }
 
@@ -160,12 +160,12 @@ impl WebSocket {
     ///
     /// # Errors
     /// The connection is of no further use; every later call says so again.
-    pub fn poll(&mut self) -> Result<Option<Bytes>, WsFault> {
-        self.advance();
+    pub fn poll(&mut self) -> Result<Option<Bytes>, WsError> {
+        self.advance_handshake();
         loop {
             let read = match &mut self.state {
                 State::Opening(..) => return Ok(None),
-                State::Broken(fault, _) => return Err(fault.clone()),
+                State::Failed(error, _) => return Err(error.clone()),
                 State::Open(socket) => socket.read(),
             };
             match read {
@@ -180,18 +180,18 @@ impl WebSocket {
     }
 
     /// Goes on with the upgrade as far as the received bytes reach.
-    fn advance(&mut self) {
+    fn advance_handshake(&mut self) {
         if !matches!(self.state, State::Opening(..)) {
             return;
         }
-        let none = State::Broken(WsFault::Closed(1005), BytesMut::new());
-        let State::Opening(handshake, waiting) = std::mem::replace(&mut self.state, none) else { return };
+        let placeholder = State::Failed(WsError::Closed(1005), BytesMut::new());
+        let State::Opening(handshake, queued) = std::mem::replace(&mut self.state, placeholder) else { return };
         match handshake.handshake() {
             Ok((socket, _)) => {
                 self.state = State::Open(Box::new(socket));
-                waiting.into_iter().for_each(|message| self.send(message));
+                queued.into_iter().for_each(|message| self.send(message));
             }
-            Err(HandshakeError::Interrupted(handshake)) => self.state = State::Opening(Box::new(handshake), waiting),
+            Err(HandshakeError::Interrupted(handshake)) => self.state = State::Opening(Box::new(handshake), queued),
             Err(HandshakeError::Failure(error)) => self.fail(error),
         }
     }
@@ -201,17 +201,17 @@ impl WebSocket {
         if let State::Open(socket) = &mut self.state {
             let _ = socket.flush();
         }
-        let out = std::mem::take(self.out());
-        self.state = State::Broken(WsFault::Closed(code), out);
+        let out = std::mem::take(self.output_buffer());
+        self.state = State::Failed(WsError::Closed(code), out);
     }
 
     fn fail(&mut self, error: Error) {
-        let out = std::mem::take(self.out());
-        let fault = match error {
-            Error::Protocol(ProtocolError::ResetWithoutClosingHandshake) => WsFault::Closed(1006),
+        let out = std::mem::take(self.output_buffer());
+        let error = match error {
+            Error::Protocol(ProtocolError::ResetWithoutClosingHandshake) => WsError::Closed(1006),
             error => error.into(),
         };
-        self.state = State::Broken(fault, out);
+        self.state = State::Failed(error, out);
     }
 }
 
@@ -221,8 +221,8 @@ mod tests {
     use tungstenite::handshake::derive_accept_key;
 
     /// The server's answer to the request in `socket`.
-    fn upgrade(socket: &mut WebSocket) -> Vec<u8> {
-        let request = String::from_utf8(socket.out().split().to_vec()).unwrap();
+    fn upgrade_response(socket: &mut WebSocket) -> Vec<u8> {
+        let request = String::from_utf8(socket.output_buffer().split().to_vec()).unwrap();
         assert!(request.starts_with("GET / HTTP/1.1\r\nHost: h:1\r\n") && request.ends_with("\r\n\r\n"), "{request}");
         let key = request.lines().find_map(|line| line.strip_prefix("Sec-WebSocket-Key: ")).expect("a key");
         let accept = derive_accept_key(key.as_bytes());
@@ -231,11 +231,11 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_then_messages_in_any_chunks() {
+    fn messages_after_upgrade_decode_at_any_chunk_size() {
         for size in [1, 3, 50, 1000] {
             let mut socket = WebSocket::open("h:1").unwrap();
             socket.write(Bytes::from_static(b"early"));
-            let head = upgrade(&mut socket);
+            let head = upgrade_response(&mut socket);
             let mut wire = vec![0x82, 2, b'h', b'i', 0x89, 1, b'p', 0x8A, 0, 0x82, 126, 1, 0];
             wire.extend_from_slice(&[7; 256]);
             let mut payloads = Vec::new();
@@ -248,29 +248,29 @@ mod tests {
             }
             assert_eq!(payloads, [Bytes::from_static(b"hi"), Bytes::from(vec![7; 256])]);
             // A masked message of five bytes, then a masked pong of one.
-            let out = socket.out();
+            let out = socket.output_buffer();
             assert_eq!((out.len(), &out[..2], &out[11..13]), (18, &[0x82, 0x85][..], &[0x8A, 0x81][..]));
         }
     }
 
     #[test]
-    fn refusals() {
+    fn close_frames_and_protocol_errors_are_reported() {
         let poll = |more: &[u8]| {
             let mut socket = WebSocket::open("h:1").unwrap();
-            let head = upgrade(&mut socket);
+            let head = upgrade_response(&mut socket);
             socket.feed(&[&head, more].concat());
-            let polled = socket.poll();
-            assert_eq!(socket.poll(), polled);
-            polled
+            let result = socket.poll();
+            assert_eq!(socket.poll(), result);
+            result
         };
-        assert_eq!(poll(&[0x88, 2, 3, 0xE8]), Err(WsFault::Closed(1000)));
-        assert_eq!(poll(&[0x88, 0]), Err(WsFault::Closed(1005)));
-        assert!(matches!(poll(&[0x82, 0x80, 0, 0, 0, 0]), Err(WsFault::Protocol(_))));
-        assert!(matches!(poll(&[0x82, 127, 1, 0, 0, 0, 0, 0, 0, 0]), Err(WsFault::Protocol(_))));
+        assert_eq!(poll(&[0x88, 2, 3, 0xE8]), Err(WsError::Closed(1000)));
+        assert_eq!(poll(&[0x88, 0]), Err(WsError::Closed(1005)));
+        assert!(matches!(poll(&[0x82, 0x80, 0, 0, 0, 0]), Err(WsError::Protocol(_))));
+        assert!(matches!(poll(&[0x82, 127, 1, 0, 0, 0, 0, 0, 0, 0]), Err(WsError::Protocol(_))));
         assert_eq!(poll(&[]), Ok(None));
         let mut socket = WebSocket::open("h:1").unwrap();
         socket.feed(b"HTTP/1.1 404 Not Found\r\n\r\n");
-        assert_eq!(socket.poll(), Err(WsFault::Protocol("it answered '404 Not Found'".into())));
+        assert_eq!(socket.poll(), Err(WsError::Protocol("it answered '404 Not Found'".into())));
         assert!(WebSocket::open("no host").is_err());
     }
 }

@@ -61,7 +61,7 @@
 
 extern crate alloc;
 
-pub mod audit;
+pub mod anti_entropy;
 mod call;
 pub mod channel;
 pub mod conn;

@@ -10,7 +10,7 @@ use crate::ids::SlotId;
 use crate::limits;
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
-use crate::store::{Found, Page, keys};
+use crate::store::{Page, QueryResult, keys};
 use crate::time::Instant;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -33,27 +33,30 @@ pub trait Job: Sized {
     fn read_list(ctx: &mut Ctx, slot: SlotId, from: u64);
 
     /// What a row of such a list says.
-    fn listed(id: JobId, row: &Bytes) -> Option<Self>;
+    fn from_list_row(id: JobId, row: &Bytes) -> Option<Self>;
 }
 
 /// What a list names, and from which number on it goes on, if it is longer; `None` = the store could not read it.
 ///
 /// # Errors
 /// It has to be read again.
-pub fn listed<J: Job>(slot: SlotId, found: Option<Vec<Found>>) -> Result<(Vec<J>, Option<u64>), StoreFault> {
-    let (rows, more) = Found::page(found)?;
-    let last = rows.last().and_then(|(key, _)| keys::parse_owed(key)).filter(|_| more);
-    let jobs = rows.iter().filter_map(|(key, row)| J::listed((slot, keys::parse_owed(key)?), row));
+pub fn parse_list_page<J: Job>(
+    slot: SlotId,
+    results: Option<Vec<QueryResult>>,
+) -> Result<(Vec<J>, Option<u64>), StoreFault> {
+    let (rows, more) = QueryResult::page(results)?;
+    let last = rows.last().and_then(|(key, _)| keys::parse_numbered(key)).filter(|_| more);
+    let jobs = rows.iter().filter_map(|(key, row)| J::from_list_row((slot, keys::parse_numbered(key)?), row));
     Ok((jobs.collect(), last.map(|number| number + 1)))
 }
 
 /// Notes from where on a slot's table is still to be read. A page that an earlier office asked for may come at any time, so the least counts.
-pub fn note_unread(unread: &mut BTreeMap<SlotId, u64>, slot: SlotId, from: u64) {
-    unread.entry(slot).and_modify(|least| *least = from.min(*least)).or_insert(from);
+pub fn mark_unread(unread: &mut BTreeMap<SlotId, u64>, slot: SlotId, from: u64) {
+    unread.entry(slot).and_modify(|lowest| *lowest = from.min(*lowest)).or_insert(from);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum UnderWay {
+enum InFlight {
     /// A page of the first job is being read, or on its way out.
     Page,
     /// The list of a slot is being read, from this number on.
@@ -67,13 +70,13 @@ pub struct Reclaimer<J> {
     jobs: VecDeque<J>,
     /// Lists to read when no job is left, and from which number on.
     lists: VecDeque<JobId>,
-    under_way: Option<UnderWay>,
+    in_flight: Option<InFlight>,
     timer_at: Instant,
 }
 
 impl<J> Default for Reclaimer<J> {
     fn default() -> Self {
-        Self { jobs: VecDeque::new(), lists: VecDeque::new(), under_way: None, timer_at: Instant::NEVER }
+        Self { jobs: VecDeque::new(), lists: VecDeque::new(), in_flight: None, timer_at: Instant::NEVER }
     }
 }
 
@@ -92,55 +95,55 @@ impl<J: Job> Reclaimer<J> {
     pub fn add(&mut self, ctx: &mut Ctx, job: J) {
         if !self.jobs.iter().any(|j| j.id() == job.id()) {
             self.jobs.push_back(job);
-            self.go_on(ctx);
+            self.start_next(ctx);
         }
     }
 
     /// Reads the lists of these slots, one after another.
-    pub fn look(&mut self, ctx: &mut Ctx, slots: &[SlotId]) {
+    pub fn scan_lists(&mut self, ctx: &mut Ctx, slots: &[SlotId]) {
         self.lists.extend(slots.iter().map(|slot| (*slot, 0)));
-        self.go_on(ctx);
+        self.start_next(ctx);
     }
 
     /// The slot is somebody else's now. What is on its way for its job is for nobody then, and begins the next one.
-    pub fn forget(&mut self, slot: SlotId) {
+    pub fn remove_slot_jobs(&mut self, slot: SlotId) {
         self.jobs.retain(|j| j.id().0 != slot);
     }
 
     /// Begins what comes next, unless something is under way.
-    fn go_on(&mut self, ctx: &mut Ctx) {
-        if self.under_way.is_some() {
+    fn start_next(&mut self, ctx: &mut Ctx) {
+        if self.in_flight.is_some() {
             return;
         }
         if let Some(job) = self.jobs.front() {
-            self.under_way = Some(UnderWay::Page);
+            self.in_flight = Some(InFlight::Page);
             job.read(ctx);
         } else if let Some(list) = self.lists.pop_front() {
-            self.under_way = Some(UnderWay::List(list));
+            self.in_flight = Some(InFlight::List(list));
             J::read_list(ctx, list.0, list.1);
         }
     }
 
     /// A list that [`Self::look`] asked for was read; `None` = the store could not.
-    pub fn on_list(&mut self, ctx: &mut Ctx, found: Option<Vec<Found>>) {
-        let Some(UnderWay::List(list)) = self.under_way else { return };
-        self.under_way = None;
-        let Ok((jobs, next)) = listed(list.0, found) else {
+    pub fn on_list(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) {
+        let Some(InFlight::List(list)) = self.in_flight else { return };
+        self.in_flight = None;
+        let Ok((jobs, next)) = parse_list_page(list.0, results) else {
             self.lists.push_front(list);
-            return self.later(ctx);
+            return self.schedule_retry(ctx);
         };
         self.lists.extend(next.map(|number| (list.0, number)));
         jobs.into_iter().for_each(|job| self.add(ctx, job));
-        self.go_on(ctx);
+        self.start_next(ctx);
     }
 
     /// The job whose turn it is.
-    pub fn first_mut(&mut self) -> Option<&mut J> {
+    pub fn current_mut(&mut self) -> Option<&mut J> {
         self.jobs.front_mut()
     }
 
     /// Whether it is the turn of this job.
-    pub fn is_first(&self, id: JobId) -> bool {
+    pub fn is_current(&self, id: JobId) -> bool {
         self.jobs.front().is_some_and(|j| j.id() == id)
     }
 
@@ -150,48 +153,49 @@ impl<J: Job> Reclaimer<J> {
         &mut self,
         ctx: &mut Ctx,
         id: JobId,
-        found: Option<Vec<Found>>,
-    ) -> Option<(&mut J, Page, Vec<Found>)> {
-        if !self.is_first(id) {
-            self.gone(ctx, id, false);
+        results: Option<Vec<QueryResult>>,
+    ) -> Option<(&mut J, Page, Vec<QueryResult>)> {
+        if !self.is_current(id) {
+            self.finish_page(ctx, id, false);
             return None;
         }
-        let mut found = found.filter(|found| found.iter().all(Found::is_readable)).unwrap_or_default().into_iter();
-        let Some(page) = found.next().and_then(|page| page.into_page().ok()) else {
-            self.under_way = None;
-            if ctx.mutant(Mutant::SweepGivesUp) {
+        let mut results =
+            results.filter(|results| results.iter().all(QueryResult::is_readable)).unwrap_or_default().into_iter();
+        let Some(page) = results.next().and_then(|page| page.into_page().ok()) else {
+            self.in_flight = None;
+            if ctx.mutant(Mutant::SweepAbandonedOnReadError) {
                 self.jobs.pop_front();
             }
-            self.later(ctx);
+            self.schedule_retry(ctx);
             return None;
         };
-        self.jobs.front_mut().map(|job| (job, page, found.collect()))
+        self.jobs.front_mut().map(|job| (job, page, results.collect()))
     }
 
     /// The page is gone, or will never be; `over`: so is its job.
-    pub fn gone(&mut self, ctx: &mut Ctx, id: JobId, over: bool) {
-        self.under_way = None;
-        if over {
+    pub fn finish_page(&mut self, ctx: &mut Ctx, id: JobId, job_done: bool) {
+        self.in_flight = None;
+        if job_done {
             self.jobs.retain(|j| j.id() != id);
         }
-        self.go_on(ctx);
+        self.start_next(ctx);
     }
 
     /// The page could not be deleted now: it is read again in a while.
-    pub fn again(&mut self, ctx: &mut Ctx) {
-        self.under_way = None;
-        self.later(ctx);
+    pub fn retry_page(&mut self, ctx: &mut Ctx) {
+        self.in_flight = None;
+        self.schedule_retry(ctx);
     }
 
     /// The store could not read: perhaps it can in a while.
-    pub fn later(&mut self, ctx: &mut Ctx) {
+    pub fn schedule_retry(&mut self, ctx: &mut Ctx) {
         if self.timer_at == Instant::NEVER {
-            ctx.arm(J::TIMER, &mut self.timer_at, ctx.now.mono + limits::READ_RETRY);
+            ctx.arm(J::TIMER, &mut self.timer_at, ctx.now.mono + limits::READ_RETRY_INTERVAL);
         }
     }
 
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
         self.timer_at = Instant::NEVER;
-        self.go_on(ctx);
+        self.start_next(ctx);
     }
 }

@@ -1,48 +1,48 @@
 //! The shard: routes inputs to machines and drains their outputs. It decides nothing.
 
-mod asked;
+mod dispatch;
+mod in_flight;
+mod leader_requests;
 mod leases;
-mod machine;
-mod mail;
 mod peers;
-mod rest;
-mod seal;
+mod shutdown;
+mod state_machine;
 mod transfer;
 mod view;
 
-pub use rest::Amounts;
+pub use in_flight::InFlightCounts;
 pub use view::ShardView;
 
-use crate::audit::{Around, Audits};
-use crate::call::{Calls, Machines};
-use crate::channel::pair::Pairs;
+use crate::anti_entropy::{AntiEntropy, AntiEntropyEnv};
+use crate::call::{CallEnv, Calls};
+use crate::channel::contact_check::ContactChecks;
 use crate::channel::{Channels, dirty};
-use crate::config::{Boot, ShardConfig, TimerKind};
+use crate::config::{BootInfo, ShardConfig, TimerKind};
 use crate::conn::Conns;
-use crate::ctx::{Ctx, Done, LoadWaiter, PersistWaiter, RunKey, Timer};
+use crate::ctx::{Ctx, LoadWaiter, OpResult, PersistWaiter, RunKey, Timer};
 use crate::error::{BootError, StoreFault};
 use crate::hook::Feeds;
-use crate::hook::check::Checks;
+use crate::hook::intercept::Interceptors;
 use crate::ids::{ChannelNo, ConnId, SlotId, channel_type};
 use crate::input::{Completion, Input};
 use crate::limits;
-use crate::mail::{Answer, Forgotten};
 use crate::mutants::Mutant;
-use crate::note::Note;
+use crate::observation::Observation;
 use crate::output::Output;
 use crate::pusher::Pusher;
 use crate::pusher::cluster::ClusterPusher;
-use crate::rng::{Seed, Stream};
+use crate::rng::{RngStream, Seed};
+use crate::shard_msg::{Invalidation, ShardResponse};
 use crate::slot::cluster::ClusterSlot;
-use crate::slot::grants::Grants;
+use crate::slot::grants::LeaseGrants;
 use crate::slot::outbox::{self, Outbox};
-use crate::slot::sweep::Sweep;
-use crate::slot::{Slots, Waiter};
-use crate::store::Found;
+use crate::slot::sweep::ListSweeper;
+use crate::slot::{SlotWaiter, Slots};
+use crate::store::QueryResult;
 use crate::system::{self, SystemAccounts};
-use crate::tables::{Outcome, Touched};
+use crate::tables::{AppliedChange, Outcome};
 use crate::time::{Instant, Now};
-use crate::trail::Trail;
+use crate::timeline::Timeline;
 use crate::user::{Users, ban};
 use alloc::vec::Vec;
 
@@ -58,28 +58,28 @@ pub struct Shard {
     slots: Slots,
     cluster: Option<ClusterSlot>,
     calls: Calls,
-    audits: Audits,
+    anti_entropy: AntiEntropy,
     outbox: Outbox,
-    sweep: Sweep,
-    pairs: Pairs,
-    system: SystemAccounts,
-    grants: Grants,
+    list_sweeper: ListSweeper,
+    contact_checks: ContactChecks,
+    system_accounts: SystemAccounts,
+    grants: LeaseGrants,
     feeds: Feeds,
-    checks: Checks,
+    interceptors: Interceptors,
     /// The machines have handled inputs since the last drain.
-    gathered: bool,
+    needs_flush: bool,
     ready: bool,
     /// The end of the grace.
-    stopping: Option<Instant>,
-    stop_timer_at: Instant,
-    seal: seal::Seal,
+    shutdown_deadline: Option<Instant>,
+    shutdown_timer_at: Instant,
+    shutdown_flush: shutdown::ShutdownFlush,
     transfers: transfer::Transfers,
 }
 
 impl Shard {
     /// # Errors
     /// The configuration is impossible.
-    pub fn new(config: ShardConfig, boot: Boot, seed: Seed, now: Now) -> Result<Self, BootError> {
+    pub fn new(config: ShardConfig, boot: BootInfo, seed: Seed, now: Now) -> Result<Self, BootError> {
         if config.node.0 == 0 || config.node.0 > 1023 {
             return Err(BootError::NodeOutOfRange);
         }
@@ -89,23 +89,23 @@ impl Shard {
         if config.slots == 0 || config.slots == u16::MAX {
             return Err(BootError::SlotsOutOfRange);
         }
-        assert!(config.mail_credit >= limits::CONNS_PER_UID, "mail credit below what one delivery needs");
-        let mut hash = Stream::fork(&seed.jitter, "hash");
+        assert!(config.shard_msg_credit >= limits::CONNS_PER_UID, "mail credit below what one delivery needs");
+        let mut hash_rng = RngStream::fork(&seed.jitter, "hash");
         let salt = config.hash_salt;
-        let mut hash = move || hash.u64() ^ salt;
-        let election = Stream::fork(&seed.jitter, "election");
-        let mut ctx = Ctx::new(config, boot, now, hash(), election);
-        let conns = Conns::boot(&mut ctx, Stream::fork(&seed.keys, "session"), hash());
-        let users = Users::new(ctx.config.user_limits, ctx.config.alone(), hash());
-        let seeds = [hash(), hash(), hash()];
-        let mut channels = Channels::new(&ctx.config, seeds);
+        let mut next_hash_seed = move || hash_rng.u64() ^ salt;
+        let election_rng = RngStream::fork(&seed.jitter, "election");
+        let mut ctx = Ctx::new(config, boot, now, next_hash_seed(), election_rng);
+        let conns = Conns::boot(&mut ctx, RngStream::fork(&seed.keys, "session"), next_hash_seed());
+        let users = Users::new(ctx.config.user_limits, ctx.config.is_standalone(), next_hash_seed());
+        let hash_seeds = [next_hash_seed(), next_hash_seed(), next_hash_seed()];
+        let mut channels = Channels::new(&ctx.config, hash_seeds);
         let slots = Slots::boot(&mut ctx);
         channels.boot(&mut ctx);
         Ok(Self {
             cluster: ClusterSlot::boot(&mut ctx),
             feeds: Feeds::new(&ctx),
             cluster_pusher: ClusterPusher::new(ctx.config.slots),
-            checks: Checks::default(),
+            interceptors: Interceptors::default(),
             ctx,
             conns,
             users,
@@ -113,25 +113,25 @@ impl Shard {
             pusher: Pusher::default(),
             slots,
             calls: Calls::default(),
-            audits: Audits::default(),
+            anti_entropy: AntiEntropy::default(),
             outbox: Outbox::default(),
-            sweep: Sweep::default(),
-            pairs: Pairs::default(),
-            system: SystemAccounts::default(),
-            grants: Grants::default(),
-            gathered: true,
+            list_sweeper: ListSweeper::default(),
+            contact_checks: ContactChecks::default(),
+            system_accounts: SystemAccounts::default(),
+            grants: LeaseGrants::default(),
+            needs_flush: true,
             ready: false,
-            stopping: None,
-            stop_timer_at: Instant::NEVER,
-            seal: seal::Seal::default(),
+            shutdown_deadline: None,
+            shutdown_timer_at: Instant::NEVER,
+            shutdown_flush: shutdown::ShutdownFlush::default(),
             transfers: transfer::Transfers::default(),
         })
     }
 
     /// The same shard with a [`Trail`] of so many bytes. No output depends on it, so it is no part of the configuration.
     #[must_use]
-    pub fn with_trail(mut self, bytes: usize) -> Self {
-        self.ctx.trail = Trail::new(bytes);
+    pub fn with_timeline(mut self, bytes: usize) -> Self {
+        self.ctx.timeline = Timeline::new(bytes);
         self
     }
 
@@ -142,25 +142,25 @@ impl Shard {
         if self.ctx.halted {
             return;
         }
-        self.gathered = true;
+        self.needs_flush = true;
         // While it is behind, it takes in whatever is ready before it goes on: the queue is served when outputs are drained.
         // Otherwise each of ten thousand RECVACKs would wait for a turn of the fan-out that they answer.
-        let behind = !(self.ctx.run.is_empty() && self.ctx.local.is_empty());
+        let has_backlog = !(self.ctx.run_queue.is_empty() && self.ctx.loopback.is_empty());
         match input {
             Input::ConnOpened { conn, transport, peer } => self.conns.open(&mut self.ctx, conn, transport, peer.ip()),
-            Input::ConnReceived { conn, bytes } => self.conns.received(&mut self.ctx, conn, bytes),
-            Input::ConnDrained { conn, bytes } => self.conns.drained(&mut self.ctx, conn, bytes),
-            Input::ConnClosed { conn, .. } => self.conns.closed(&mut self.ctx, conn),
-            Input::Mail { from, mail } => self.on_mail(self.ctx.me().beside(from), mail),
+            Input::ConnReceived { conn, bytes } => self.conns.on_received(&mut self.ctx, conn, bytes),
+            Input::ConnDrained { conn, bytes } => self.conns.on_drained(&mut self.ctx, conn, bytes),
+            Input::ConnClosed { conn, .. } => self.conns.on_closed(&mut self.ctx, conn),
+            Input::ShardMsg { from, msg } => self.on_shard_msg(self.ctx.me().with_shard(from), msg),
             Input::Completed { op, completion } => self.on_completed(op, completion),
             Input::Call { call, request } => self.on_call(call, request),
             Input::PeerUp { peer } => self.on_peer_up(peer),
             Input::PeerDown { node, incarnation, end } => self.on_peer_down(node, incarnation, end),
             Input::PeerFrame { node, incarnation, frame } => self.on_peer_frame(node, incarnation, &frame),
-            Input::Space { low } => self.ctx.set_space_low(low),
-            Input::HookAnswered { id, answer } => {
-                if !self.checks.on_answer(&mut self.ctx, id, &answer) {
-                    self.feeds.on_answer(&mut self.ctx, id, &answer);
+            Input::DiskSpace { low } => self.ctx.set_space_low(low),
+            Input::HookCompleted { id, result } => {
+                if !self.interceptors.on_result(&mut self.ctx, id, &result) {
+                    self.feeds.on_result(&mut self.ctx, id, &result);
                 }
             }
             Input::Hooks(config) => {
@@ -171,43 +171,43 @@ impl Shard {
                 self.conns.set_limits(&mut self.ctx, limits);
                 if core::mem::replace(&mut self.ctx.config.user_limits, limits.user) != limits.user {
                     self.users.set_limits(limits.user);
-                    self.conns.end_pauses(now.mono);
+                    self.conns.reset_rate_limits(now.mono);
                 }
             }
             Input::Deadline => self.on_deadline(),
-            Input::Stop => self.begin_stop(),
+            Input::Shutdown => self.start_shutdown(),
         }
-        if !behind {
-            self.turn();
+        if !has_backlog {
+            self.run_turn();
         }
     }
 
     /// The next output. Many inputs may be handled before a drain; what they caused is batched.
     #[must_use]
     pub fn poll_output(&mut self) -> Option<Output> {
-        if self.gathered && !self.ctx.halted {
-            self.gathered = false;
+        if self.needs_flush && !self.ctx.halted {
+            self.needs_flush = false;
             self.drain_slots();
-            self.turn();
+            self.run_turn();
             self.cluster_pusher.flush(&mut self.ctx, &self.slots, &self.users);
             self.channels.flush(&mut self.ctx, &mut self.slots);
-            if self.stopping.is_some() && !self.transfers.delay_stop() {
-                self.seal_channels();
+            if self.shutdown_deadline.is_some() && !self.transfers.is_delaying_shutdown() {
+                self.flush_for_shutdown();
             }
-            self.slots.begin_rounds(&mut self.ctx);
+            self.slots.start_confirm_rounds(&mut self.ctx);
             self.conns.flush(&mut self.ctx);
             self.ctx.flush_credit_out();
             self.ctx.flush_links();
             if self.ctx.links.take_drained() {
                 let Self { ctx, channels, slots, .. } = self;
                 slots.resume(ctx);
-                channels.resume(ctx, slots);
+                channels.resume_paused(ctx, slots);
                 self.drain_slots();
                 self.ctx.flush_links();
             }
             self.ctx.flush_store();
         }
-        self.ctx.pop()
+        self.ctx.pop_output()
     }
 
     /// When to hand in `Input::Deadline` at the latest, and why.
@@ -216,8 +216,8 @@ impl Shard {
         if self.ctx.halted {
             return None;
         }
-        if !self.ctx.run.is_empty()
-            || !self.ctx.local.is_empty()
+        if !self.ctx.run_queue.is_empty()
+            || !self.ctx.loopback.is_empty()
             || self.ctx.routes.has_changed()
             || self.slots.wants_drain()
         {
@@ -229,25 +229,27 @@ impl Shard {
     /// False: hand in no new work (connection bytes, connections, API calls); everything else always.
     #[must_use]
     pub fn wants_input(&self) -> bool {
-        self.ready && !self.ctx.halted && self.ctx.run.len() + self.ctx.local.len() < limits::RUN_QUEUE_HIGH
+        self.ready
+            && !self.ctx.halted
+            && self.ctx.run_queue.len() + self.ctx.loopback.len() < limits::RUN_QUEUE_THRESHOLD
     }
 
     /// False: the connection waits for something else; leave its bytes in the socket until this is true again.
     #[must_use]
     pub fn wants_bytes(&self, conn: ConnId) -> bool {
-        self.conns.room(conn) > 0
+        self.conns.read_capacity(conn) > 0
     }
 
     /// Bytes of a connection to hand in at once; none while [`Self::wants_bytes`] is false. Strangers get little room.
     #[must_use]
-    pub fn room(&self, conn: ConnId) -> usize {
-        self.conns.room(conn)
+    pub fn read_capacity(&self, conn: ConnId) -> usize {
+        self.conns.read_capacity(conn)
     }
 
     /// The connection that has waited longest for its login. When there is no place for new sockets, it is the one to close.
     #[must_use]
-    pub fn oldest_stranger(&self) -> Option<ConnId> {
-        self.conns.oldest_stranger()
+    pub fn oldest_unauthenticated(&self) -> Option<ConnId> {
+        self.conns.oldest_unauthenticated()
     }
 
     /// For checks, metrics and admin; never for decisions elsewhere.
@@ -257,24 +259,24 @@ impl Shard {
     }
 
     /// Runs machines until nothing is left to do or the turn is long enough.
-    fn turn(&mut self) {
+    fn run_turn(&mut self) {
         let mut budget = limits::TURN_EVENTS_MAX;
         while budget > 0 {
             if self.ctx.routes.has_changed() {
-                self.on_routes();
-            } else if let Some(mail) = self.ctx.local.pop_front() {
+                self.on_routes_changed();
+            } else if let Some(msg) = self.ctx.loopback.pop_front() {
                 let me = self.ctx.me();
-                self.on_mail(me, mail);
+                self.on_shard_msg(me, msg);
                 budget -= 1;
-            } else if let Some(key) = self.ctx.run.pop_front() {
+            } else if let Some(key) = self.ctx.run_queue.pop_front() {
                 budget = budget.saturating_sub(self.run(key).max(1));
             } else if !self.ctx.flush_credit_self() {
                 break;
             }
         }
         self.check_ready();
-        if !self.ctx.desk.again.is_empty() {
-            self.begin_questions();
+        if !self.ctx.inbound_requests.recheck.is_empty() {
+            self.start_waiting_requests();
         }
     }
 
@@ -287,21 +289,23 @@ impl Shard {
             }
             RunKey::Sends(id) => conns.run_sends(ctx, id),
             RunKey::Channel(index) => channels.run(ctx, index),
-            RunKey::ChannelCredited(index) => channels.credited(ctx, index),
+            RunKey::ChannelCredit(index) => channels.on_local_credit(ctx, index),
             RunKey::PushQueue(index) => pusher.run(ctx, users, index),
             RunKey::OwnerQueue(owner) => self.cluster_pusher.run_owner(ctx, owner),
             RunKey::Relay => self.cluster_pusher.relay.run(ctx),
-            RunKey::ColdPushes => self.cluster_pusher.run_cold(ctx, slots, users),
-            RunKey::RepeatIds(series) => ctx.renew_ids(series, |ctx, conn| conns.repeat_id(ctx, conn)),
+            RunKey::ParkedPushes => self.cluster_pusher.run_parked(ctx, slots, users),
+            RunKey::RetryMessageIds(window_id) => {
+                ctx.renew_message_ids(window_id, |ctx, conn| conns.next_retry_id(ctx, conn))
+            }
             RunKey::PushesWithoutChannel => channels.dispatch_without_channel(ctx),
             RunKey::Feeds => {
                 self.feeds.run(ctx, slots);
                 self.drain_slots();
                 1
             }
-            RunKey::Retry => conns.on_retry_timer(ctx),
-            RunKey::Offices => {
-                users.run_offices(ctx, slots);
+            RunKey::RecvRetry => conns.on_retry_timer(ctx),
+            RunKey::SlotPresence => {
+                users.run_slot_presence(ctx, slots);
                 self.drain_slots();
                 1
             }
@@ -309,15 +313,15 @@ impl Shard {
     }
 
     fn on_completed(&mut self, op: crate::ids::OpId, completion: Completion) {
-        match self.ctx.complete(op, completion) {
-            Done::Persisted(waiters) => waiters.into_iter().for_each(|w| self.on_persisted(w)),
-            Done::Loaded(answers) => answers.into_iter().for_each(|(w, found)| self.on_loaded(w, Some(found))),
-            Done::LoadFailed(waiters, fault) => {
-                self.ctx.note(Note::StoreFailed { fault });
+        match self.ctx.complete_op(op, completion) {
+            OpResult::Persisted(waiters) => waiters.into_iter().for_each(|w| self.on_persisted(w)),
+            OpResult::Loaded(loaded) => loaded.into_iter().for_each(|(w, results)| self.on_loaded(w, Some(results))),
+            OpResult::LoadFailed(waiters, fault) => {
+                self.ctx.observe(Observation::StoreFailed { fault });
                 waiters.into_iter().for_each(|w| self.on_loaded(w, None));
             }
-            Done::Failed(fault) => self.halt(fault),
-            Done::Late => {}
+            OpResult::PersistFailed(fault) => self.halt(fault),
+            OpResult::Unmatched => {}
         }
         self.drain_slots();
     }
@@ -325,7 +329,7 @@ impl Shard {
     /// A write failed: what was promised cannot be kept, so nothing leaves any more (cluster-and-raft P9).
     fn halt(&mut self, fault: StoreFault) {
         self.ctx.halted = true;
-        self.ctx.note(Note::Halted { fault });
+        self.ctx.observe(Observation::Halted { fault });
     }
 
     fn on_persisted(&mut self, waiter: PersistWaiter) {
@@ -334,81 +338,93 @@ impl Shard {
             PersistWaiter::SlotGroup(id, token) => slots.on_group_persisted(ctx, id, token),
             PersistWaiter::SlotApplied(id) => slots.on_applied_persisted(ctx, id),
             PersistWaiter::SlotChunk(id, snapshot, last) => slots.on_chunk_persisted(ctx, id, snapshot, last),
-            PersistWaiter::SlotRestored(id) => slots.on_restored(ctx, id),
+            PersistWaiter::SlotRestored(id) => slots.on_restore_page_persisted(ctx, id),
             PersistWaiter::ChannelGroup(index, replica, token) => {
                 channels.on_persisted(ctx, slots, index, replica, token);
             }
-            PersistWaiter::IdBlock => conns.on_ids(ctx),
+            PersistWaiter::IdBlock => conns.on_id_block_reserved(ctx),
             PersistWaiter::SyncOnly => {}
         }
     }
 
     /// `found` = `None`: the store could not read.
-    fn on_loaded(&mut self, waiter: LoadWaiter, found: Option<Vec<Found>>) {
+    fn on_loaded(&mut self, waiter: LoadWaiter, results: Option<Vec<QueryResult>>) {
         let Self { ctx, conns, users, channels, slots, .. } = self;
         match waiter {
-            LoadWaiter::UserAuth(auth) => users.on_auth_row(ctx, slots, auth, found),
-            LoadWaiter::UserRecord(back) => ban::on_record(ctx, back, found),
-            LoadWaiter::ChannelHead(index, activation) => channels.on_head(ctx, slots, index, activation, found),
-            LoadWaiter::ChannelFacts(index, activation) => channels.on_facts(ctx, slots, index, activation, found),
-            LoadWaiter::ChannelLog(index, activation) => channels.on_log(ctx, slots, index, activation, found),
-            LoadWaiter::ChannelArrears(index, replica) => channels.on_arrears(ctx, index, replica, found),
-            LoadWaiter::ChannelLacking(index, ticket) => channels.on_lacking(ctx, index, ticket, found),
+            LoadWaiter::UserAuth(login_id) => users.on_login_rows(ctx, slots, login_id, results),
+            LoadWaiter::UserRecord(reply_to) => ban::on_record(ctx, reply_to, results),
+            LoadWaiter::ChannelHead(index, activation) => {
+                channels.on_head_loaded(ctx, slots, index, activation, results)
+            }
+            LoadWaiter::ChannelMetadata(index, activation) => {
+                channels.on_metadata_loaded(ctx, slots, index, activation, results)
+            }
+            LoadWaiter::ChannelLog(index, activation) => channels.on_log_loaded(ctx, slots, index, activation, results),
+            LoadWaiter::ChannelRedelivery(index, replica) => {
+                channels.on_redelivery_loaded(ctx, index, replica, results)
+            }
+            LoadWaiter::ChannelMissedPushes(index, load_id) => channels.on_missed_loaded(ctx, index, load_id, results),
             LoadWaiter::ChannelEntries(index, replica, request) => {
-                channels.on_entries(ctx, slots, (index, replica, request), found);
+                channels.on_entries_loaded(ctx, slots, (index, replica, request), results);
             }
             LoadWaiter::ChannelDedup(index, activation, load) => {
-                channels.on_dedup_rows(ctx, index, activation, load, found)
+                channels.on_dedup_loaded(ctx, index, activation, load, results)
             }
-            LoadWaiter::Audit(ticket) => {
-                self.audits.on_found(&mut Around { ctx, slots, channels }, ticket, found);
+            LoadWaiter::AntiEntropy(load_id) => {
+                self.anti_entropy.on_loaded(&mut AntiEntropyEnv { ctx, slots, channels }, load_id, results);
             }
-            LoadWaiter::Doomed => channels.on_doomed(ctx, found),
-            LoadWaiter::DoomedRows(id, no) => channels.on_doomed_rows(ctx, SlotId(id), ChannelNo(no), found),
-            LoadWaiter::Prune => channels.on_prune_list(ctx, found),
-            LoadWaiter::PruneRows(slot, generation) => channels.on_prune_rows(ctx, (slot, generation), found),
-            LoadWaiter::Heads(load) => channels.on_head_rows(ctx, load, found),
-            LoadWaiter::Read(ticket) => channels.on_read_rows(ctx, slots, ticket, found),
-            LoadWaiter::Call(call) => self.with_calls(|calls, m| calls.on_rows(m, call, found)),
-            LoadWaiter::ChannelSenders(index, activation) => channels.on_senders(ctx, index, activation, found),
-            LoadWaiter::ChannelMembers(index, number) => channels.on_members(ctx, index, number, found),
-            LoadWaiter::Feed(feed, table) => self.feeds.on_rows(ctx, feed, table, found),
-            LoadWaiter::Pair(ticket) => self.pairs.on_rows(ctx, ticket, found),
-            LoadWaiter::SlotOwed(id) => self.outbox.on_found(ctx, slots, SlotId(id), found),
-            LoadWaiter::SlotDead(id) => self.sweep.on_dead(ctx, slots, SlotId(id), found),
-            LoadWaiter::DeadRows(id, generation) => self.sweep.on_rows(ctx, slots, SlotId(id), generation, found),
-            LoadWaiter::System => {
-                if let Some((told, waiting)) = self.system.on_rows(ctx, found) {
-                    for call in waiting {
-                        self.with_calls(|calls, m| calls.on_system(m, call, &told));
+            LoadWaiter::ObsoleteLogs => channels.on_obsolete_list_loaded(ctx, results),
+            LoadWaiter::ObsoleteLogRows(id, channel_no) => {
+                channels.on_obsolete_rows_loaded(ctx, SlotId(id), ChannelNo(channel_no), results)
+            }
+            LoadWaiter::Prune => channels.on_prune_list_loaded(ctx, results),
+            LoadWaiter::PruneRows(slot, generation) => channels.on_prune_rows_loaded(ctx, (slot, generation), results),
+            LoadWaiter::Heads(load) => channels.on_heads_loaded(ctx, load, results),
+            LoadWaiter::Read(read_id) => channels.on_read_loaded(ctx, slots, read_id, results),
+            LoadWaiter::Call(call) => self.with_calls(|calls, env| calls.on_rows(env, call, results)),
+            LoadWaiter::ChannelSenders(index, activation) => channels.on_policy_loaded(ctx, index, activation, results),
+            LoadWaiter::ChannelMembers(index, number) => channels.on_members_loaded(ctx, index, number, results),
+            LoadWaiter::Feed(feed, table) => self.feeds.on_rows(ctx, feed, table, results),
+            LoadWaiter::ContactCheck(load_id) => self.contact_checks.on_loaded(ctx, load_id, results),
+            LoadWaiter::SlotOutbox(id) => self.outbox.on_page(ctx, slots, SlotId(id), results),
+            LoadWaiter::ObsoleteLists(id) => self.list_sweeper.on_obsolete_lists(ctx, slots, SlotId(id), results),
+            LoadWaiter::ObsoleteListRows(id, generation) => {
+                self.list_sweeper.on_rows(ctx, slots, SlotId(id), generation, results)
+            }
+            LoadWaiter::SystemAccounts => {
+                if let Some((invalidation, waiting_calls)) = self.system_accounts.on_rows(ctx, results) {
+                    for call in waiting_calls {
+                        self.with_calls(|calls, env| calls.on_system_uids(env, call, &invalidation));
                     }
                 }
             }
             LoadWaiter::Cluster => {
                 if let Some(cluster) = &mut self.cluster {
-                    cluster.on_row(ctx, found);
+                    cluster.on_row(ctx, results);
                 }
             }
-            LoadWaiter::SlotBoot(id) => slots.on_boot_rows(ctx, id, found),
-            LoadWaiter::SlotEntries(id, from) => slots.on_entries(ctx, id, from, found),
-            LoadWaiter::SlotRows(id, load) => slots.on_rows(ctx, id, load, found),
-            LoadWaiter::SlotLog(id, request) => slots.on_log(ctx, id, request, found),
-            LoadWaiter::SlotSnapshot(id, snapshot, offset) => slots.on_snapshot_page(ctx, id, snapshot, offset, found),
-            LoadWaiter::SlotAside(id) => slots.on_aside(ctx, id, found),
-            LoadWaiter::SlotDirty(id, after) => {
-                let dirty = slots.on_dirty(ctx, id, after, found);
-                channels.on_dirty(ctx, slots, dirty);
-                self.audits.on_led(ctx, SlotId(id));
+            LoadWaiter::SlotBoot(id) => slots.on_boot_rows(ctx, id, results),
+            LoadWaiter::SlotEntries(id, from) => slots.on_entries(ctx, id, from, results),
+            LoadWaiter::SlotRows(id, load) => slots.on_rows(ctx, id, load, results),
+            LoadWaiter::SlotLog(id, request) => slots.on_log_read(ctx, id, request, results),
+            LoadWaiter::SlotSnapshot(id, snapshot, offset) => {
+                slots.on_snapshot_page(ctx, id, snapshot, offset, results)
             }
-            LoadWaiter::DirtyFor(leader, slot) => dirty::on_read(ctx, leader, slot, found),
+            LoadWaiter::SlotStagedRows(id) => slots.on_staged_rows(ctx, id, results),
+            LoadWaiter::SlotDirty(id, after) => {
+                let dirty = slots.on_dirty_page(ctx, id, after, results);
+                channels.on_dirty_loaded(ctx, slots, dirty);
+                self.anti_entropy.on_leadership_won(ctx, SlotId(id));
+            }
+            LoadWaiter::DirtyForLeader(leader, slot) => dirty::on_request_loaded(ctx, leader, slot, results),
             LoadWaiter::IdBlock => {
-                if let Err(fault) = conns.ids.on_row(ctx, found) {
+                if let Err(fault) = conns.ids.on_blocks_loaded(ctx, results) {
                     // Without it an id might repeat one of before.
                     self.halt(fault);
                 }
             }
-            LoadWaiter::IdsStored => {
-                if let Err(fault) = conns.ids.on_stored(ctx, found) {
+            LoadWaiter::NewestMessageIds => {
+                if let Err(fault) = conns.ids.on_newest_ids_loaded(ctx, results) {
                     self.halt(fault);
                 }
             }
@@ -419,194 +435,216 @@ impl Shard {
     #[inline]
     fn drain_slots(&mut self) {
         // Asked several times for each message, and nearly always there is nothing.
-        let s = &self.slots;
-        let offices = s.lost.len() + s.replaced.len() + s.restored_followers.len() + s.won.len();
-        if offices + s.done.len() + self.outbox.answered.len() > 0 {
-            self.tell_of_slots();
+        let slots = &self.slots;
+        let slot_changes = slots.leadership_lost.len()
+            + slots.restored.len()
+            + slots.restored_followers.len()
+            + slots.leadership_won.len();
+        if slot_changes + slots.outcomes.len() + self.outbox.finished_calls.len() > 0 {
+            self.dispatch_slot_events();
         }
     }
 
-    fn tell_of_slots(&mut self) {
-        for slot in core::mem::take(&mut self.slots.lost) {
-            self.announce(slot);
+    fn dispatch_slot_events(&mut self) {
+        for slot in core::mem::take(&mut self.slots.leadership_lost) {
+            self.announce_leadership(slot);
             self.channels.on_slot_lost(&mut self.ctx, slot);
-            self.outbox.on_lost(slot);
-            self.users.on_lost(&self.ctx, &mut self.slots, slot);
-            self.feeds.on_lost(&mut self.ctx, slot);
-            self.sweep.on_lost(slot);
-            self.transfers.on_lost(slot);
+            self.outbox.on_leadership_lost(slot);
+            self.users.on_leadership_lost(&self.ctx, &mut self.slots, slot);
+            self.feeds.on_leadership_lost(&mut self.ctx, slot);
+            self.list_sweeper.on_leadership_lost(slot);
+            self.transfers.on_leadership_lost(slot);
         }
-        for slot in core::mem::take(&mut self.slots.replaced) {
+        for slot in core::mem::take(&mut self.slots.restored) {
             match self.cluster.as_mut().filter(|cluster| cluster.id() == slot) {
                 Some(cluster) => cluster.read(&mut self.ctx),
-                None => self.channels.on_replaced(&mut self.ctx, slot),
+                None => self.channels.on_slot_restored(&mut self.ctx, slot),
             }
         }
         for follower in core::mem::take(&mut self.slots.restored_followers) {
-            self.on_returned(follower);
+            self.on_replica_up(follower);
         }
-        for slot in core::mem::take(&mut self.slots.won) {
+        for slot in core::mem::take(&mut self.slots.leadership_won) {
             if let Some(cluster) = self.cluster.as_ref().filter(|cluster| cluster.id() == slot) {
-                cluster.on_won(&mut self.ctx, &mut self.slots);
+                cluster.on_leadership_won(&mut self.ctx, &mut self.slots);
                 continue;
             }
-            self.announce(slot);
-            Outbox::on_won(&mut self.ctx, slot);
-            dirty::ask_voters(&mut self.ctx, slot, |_| true);
-            self.users.on_won(&mut self.ctx, &self.slots, slot);
-            self.feeds.on_won(&mut self.ctx, &self.slots, &self.users, slot);
-            Sweep::on_won(&mut self.ctx, slot);
-            if let Some(epoch) = self.slots.epoch_led(slot).filter(|_| slot.0 == 0) {
-                self.system.on_won(&mut self.ctx, epoch);
+            self.announce_leadership(slot);
+            Outbox::on_leadership_won(&mut self.ctx, slot);
+            dirty::query_voters(&mut self.ctx, slot, |_| true);
+            self.users.on_leadership_won(&mut self.ctx, &self.slots, slot);
+            self.feeds.on_leadership_won(&mut self.ctx, &self.slots, &self.users, slot);
+            ListSweeper::on_leadership_won(&mut self.ctx, slot);
+            if let Some(epoch) = self.slots.leader_epoch(slot).filter(|_| slot.0 == 0) {
+                self.system_accounts.on_leadership_won(&mut self.ctx, epoch);
             }
         }
-        while let Some((waiter, outcome)) = self.slots.done.pop_front() {
+        while let Some((waiter, outcome)) = self.slots.outcomes.pop_front() {
             let Self { ctx, channels, slots, .. } = self;
             match waiter {
-                Waiter::Nobody => {}
-                Waiter::Call(call) => self.with_calls(|calls, m| calls.on_applied(m, call, &outcome)),
-                Waiter::FarCall(back) => {
-                    ctx.answer(back.shard, Answer::Proposed { call: back.who, outcome: outcome.into() });
+                SlotWaiter::NoWaiter => {}
+                SlotWaiter::Call(call) => self.with_calls(|calls, env| calls.on_applied(env, call, &outcome)),
+                SlotWaiter::RemoteCall(reply_to) => {
+                    ctx.respond(reply_to.shard, ShardResponse::Proposed { call: reply_to.id, outcome: outcome.into() });
                 }
-                Waiter::Question(number) => self.on_question_confirmed(number, &outcome),
-                Waiter::Read { ticket } => channels.on_read_confirmed(ctx, slots, ticket, &outcome),
-                Waiter::Event { ticket } => channels.on_event_applied(ctx, slots, ticket, outcome),
-                Waiter::Touched { slot, index, touched } => self.on_touched(slot, index, touched),
-                Waiter::Debts { number } => channels.on_debts_recorded(ctx, number, &outcome),
-                Waiter::Pushes { slot, ticket } => {
-                    self.cluster_pusher.on_confirmed(slot, ticket, outcome == Outcome::Done)
+                SlotWaiter::LeaderRequest(number) => self.on_request_confirmed(number, &outcome),
+                SlotWaiter::Read { read_id } => channels.on_read_confirmed(ctx, slots, read_id, &outcome),
+                SlotWaiter::Event { proposal_id } => channels.on_event_applied(ctx, slots, proposal_id, outcome),
+                SlotWaiter::AppliedChange { slot, index, change } => self.on_applied_change(slot, index, change),
+                SlotWaiter::HookTasks { number } => channels.on_hook_tasks_applied(ctx, number, &outcome),
+                SlotWaiter::Pushes { slot, push_seq } => {
+                    self.cluster_pusher.on_confirmed(slot, push_seq, outcome == Outcome::Done)
                 }
-                Waiter::Ledger => self.feeds.on_recorded(ctx),
-                Waiter::Roll { slot, epoch } => self.on_roll(slot, epoch, outcome),
-                Waiter::Login { conn, number } => {
-                    self.users.on_confirmed(ctx, slots, conn, number, outcome == Outcome::Done)
+                SlotWaiter::TaskUpdates => self.feeds.on_applied(ctx),
+                SlotWaiter::PresenceWatermarks { slot, epoch } => self.on_presence_watermarks(slot, epoch, outcome),
+                SlotWaiter::Login { conn, login_id } => {
+                    self.users.on_confirmed(ctx, slots, conn, login_id, outcome == Outcome::Done)
                 }
-                Waiter::Swept { slot, generation, last } => self.sweep.on_swept(ctx, slot, generation, last),
-                Waiter::Replaced { slot, generation } => self.sweep.on_replaced(ctx, slot, generation, &outcome),
-                Waiter::Owed(back) => outbox::on_recorded(ctx, back, &outcome),
-                Waiter::Channel { index, activation } => channels.on_assigned(ctx, slots, index, activation, outcome),
-                Waiter::Deleted { channel, generation } => channels.on_deleted(ctx, slots, &channel, generation),
-                Waiter::Membership { back, uid } => {
-                    ctx.answer(
-                        back.shard,
-                        Answer::Membership { channel: back.who, uid, recorded: outcome == Outcome::Done },
+                SlotWaiter::SweepPurge { slot, generation, last } => {
+                    self.list_sweeper.on_purged(ctx, slot, generation, last)
+                }
+                SlotWaiter::SweepMemberships { slot, generation } => {
+                    self.list_sweeper.on_memberships_updated(ctx, slot, generation, &outcome)
+                }
+                SlotWaiter::OutboxPart(reply_to) => outbox::on_recorded(ctx, reply_to, &outcome),
+                SlotWaiter::Channel { index, activation } => {
+                    channels.on_assigned(ctx, slots, index, activation, outcome)
+                }
+                SlotWaiter::ChannelDeleted { channel, generation } => {
+                    channels.on_delete_applied(ctx, slots, &channel, generation)
+                }
+                SlotWaiter::Membership { reply_to, uid } => {
+                    ctx.respond(
+                        reply_to.shard,
+                        ShardResponse::Membership { channel: reply_to.id, uid, recorded: outcome == Outcome::Done },
                     );
                 }
             }
         }
-        for call in core::mem::take(&mut self.outbox.answered) {
-            self.with_calls(|calls, m| calls.on_paid(m, call));
+        for call in core::mem::take(&mut self.outbox.finished_calls) {
+            self.with_calls(|calls, env| calls.on_outbox_completed(env, call));
         }
     }
 
     /// Calls, with the machines that they use.
-    fn with_calls<R>(&mut self, run: impl FnOnce(&mut Calls, &mut Machines<'_>) -> R) -> R {
-        let unpruned = self.channels.unpruned();
-        let Self { ctx, conns, users, slots, outbox, system, grants, calls, feeds, checks, .. } = self;
+    fn with_calls<R>(&mut self, run: impl FnOnce(&mut Calls, &mut CallEnv<'_>) -> R) -> R {
+        let unpruned_logs = self.channels.unpruned_log_count();
+        let Self { ctx, conns, users, slots, outbox, system_accounts, grants, calls, feeds, interceptors, .. } = self;
         run(
             calls,
-            &mut Machines { ctx, slots, ids: &mut conns.ids, outbox, users, system, grants, feeds, checks, unpruned },
+            &mut CallEnv {
+                ctx,
+                slots,
+                ids: &mut conns.ids,
+                outbox,
+                users,
+                system_accounts,
+                grants,
+                feeds,
+                interceptors,
+                unpruned_logs,
+            },
         )
     }
 
     /// A slot command changed what others keep in memory. They forget it before the change is answered.
-    fn on_touched(&mut self, slot: SlotId, index: u64, touched: Touched) {
+    fn on_applied_change(&mut self, slot: SlotId, index: u64, change: AppliedChange) {
         let Self { ctx, users, channels, slots, outbox, .. } = self;
         // What is applied before a leader serves is void with its epoch, which a node that is alone does not announce.
-        let tells = slots.leads(slot) || ctx.config.alone();
-        match touched {
-            Touched::Channel { channel, record, owed, died } => {
-                channels.on_touched(ctx, &channel, &record);
+        let should_broadcast = slots.leads(slot) || ctx.config.is_standalone();
+        match change {
+            AppliedChange::Channel { channel, record, outbox_entry, obsolete_lists } => {
+                channels.on_record_changed(ctx, &channel, &record);
                 if channel.kind == channel_type::PERSON {
-                    users.on_record(ctx, &channel.id, record.flags);
+                    users.on_record_changed(ctx, &channel.id, record.flags);
                     // The call may be gone that would tell them.
-                    if tells {
-                        system::tell_all(ctx, 0, &Forgotten::Person(channel.id));
+                    if should_broadcast {
+                        system::broadcast_invalidation(ctx, 0, &Invalidation::User(channel.id));
                     }
                 }
-                if let Some(owed) = owed {
-                    outbox.add(ctx, slots, slot, index, owed);
+                if let Some(entry) = outbox_entry {
+                    outbox.add(ctx, slots, slot, index, entry);
                 }
-                for (generation, dead) in died {
-                    self.sweep.add(ctx, slots, slot, generation, dead);
+                for (generation, obsolete) in obsolete_lists {
+                    self.list_sweeper.add(ctx, slots, slot, generation, obsolete);
                 }
             }
-            Touched::Deletions { channel, generation, numbers } => {
+            AppliedChange::Deletions { channel, generation, client_msg_nos } => {
                 self.feeds.on_deletions(&channel);
-                channels.end_streams(ctx, &channel, numbers);
-                channels.on_deletions(ctx, &channel, (slot, generation));
+                channels.end_streams(ctx, &channel, client_msg_nos);
+                channels.on_messages_deleted(ctx, &channel, (slot, generation));
             }
-            Touched::Debts(changed) => self.feeds.on_debts(ctx, slot, changed),
-            Touched::System if tells => self.system.read(ctx),
-            Touched::System => {}
-            Touched::Cluster => self.cluster.iter_mut().for_each(|cluster| cluster.read(ctx)),
+            AppliedChange::HookTasks(changed) => self.feeds.on_tasks_changed(ctx, slot, changed),
+            AppliedChange::System if should_broadcast => self.system_accounts.read(ctx),
+            AppliedChange::System => {}
+            AppliedChange::Cluster => self.cluster.iter_mut().for_each(|cluster| cluster.read(ctx)),
         }
     }
 
     fn on_deadline(&mut self) {
         let mut budget = limits::TURN_EVENTS_MAX;
         while budget > 0
-            && let Some(timer) = self.ctx.due()
+            && let Some(timer) = self.ctx.pop_due_timer()
         {
             budget -= 1;
             let Self { ctx, conns, channels, slots, calls, .. } = self;
             match timer {
                 Timer::Forwards => ctx.on_forwards_timer(),
                 Timer::Conn(id) => conns.on_timer(ctx, id),
-                Timer::Retry => ctx.run.push_back(RunKey::Retry),
-                Timer::CutOff => conns.close_unserved(ctx),
-                Timer::Offices => ctx.run.push_back(RunKey::Offices),
+                Timer::RecvRetry => ctx.run_queue.push_back(RunKey::RecvRetry),
+                Timer::Partition => conns.close_partitioned(ctx),
+                Timer::SlotPresence => ctx.run_queue.push_back(RunKey::SlotPresence),
                 Timer::Channel(index) => channels.on_timer(ctx, slots, index),
                 Timer::Slot(id) => slots.on_timer(ctx, id),
                 Timer::Calls => calls.on_timer(ctx),
-                Timer::Asks => ctx.on_asks_timer(),
+                Timer::LeaderRequests => ctx.on_requests_timer(),
                 Timer::Outbox => self.outbox.on_timer(ctx),
-                Timer::Sweep => self.sweep.on_timer(ctx),
-                Timer::System => self.system.on_timer(ctx),
+                Timer::Sweep => self.list_sweeper.on_timer(ctx),
+                Timer::SystemAccounts => self.system_accounts.on_timer(ctx),
                 Timer::Cluster => self.cluster.iter_mut().for_each(|cluster| cluster.on_timer(ctx)),
                 Timer::Leases => ctx.wake_lease_waiters(),
-                Timer::Grants => self.on_leases_out(),
+                Timer::LeaseGrants => self.on_leases_expired(),
                 Timer::Streams => channels.on_stream_timer(ctx),
-                Timer::Audit => self.audits.on_timer(&mut Around { ctx, slots, channels }),
+                Timer::AntiEntropy => self.anti_entropy.on_timer(&mut AntiEntropyEnv { ctx, slots, channels }),
                 Timer::Heads => channels.on_heads_timer(ctx, slots),
-                Timer::Doomed => channels.on_doomed_timer(ctx),
+                Timer::ObsoleteLogs => channels.on_obsolete_timer(ctx),
                 Timer::Prune => channels.on_prune_timer(ctx),
-                Timer::PruneDelay => channels.on_prune_delay(ctx),
-                Timer::Debts => channels.on_debts_timer(),
-                Timer::Pushes => channels.on_pushes_timer(ctx),
-                Timer::Acceptance => self.cluster_pusher.on_timer(ctx, slots),
+                Timer::PruneDelay => channels.on_prune_delay_timer(ctx),
+                Timer::HookTasks => channels.on_hook_tasks_timer(),
+                Timer::PendingPushes => channels.on_pushes_timer(ctx),
+                Timer::PushAccept => self.cluster_pusher.on_timer(ctx, slots),
                 Timer::Feeds => self.feeds.on_timer(ctx),
-                Timer::Checks => self.checks.on_timer(ctx),
+                Timer::Interceptors => self.interceptors.on_timer(ctx),
                 Timer::Dirty => channels.on_dirty_timer(ctx, slots),
-                Timer::Returned => channels.on_returned_timer(ctx, slots),
+                Timer::PeerUp => channels.on_peer_up_timer(ctx, slots),
                 Timer::Transfers => self.on_transfers_timer(),
-                Timer::Stop => self.on_stop_timer(),
+                Timer::Shutdown => self.on_shutdown_timer(),
             }
             self.drain_slots();
         }
     }
 
     fn is_admitted(&self) -> bool {
-        if self.ctx.mutant(Mutant::ServesUnadmitted) {
+        if self.ctx.mutant(Mutant::ServesWithoutAdmission) {
             return true;
         }
-        self.cluster.as_ref().is_none_or(|cluster| cluster.admits(&self.slots))
+        self.cluster.as_ref().is_none_or(|cluster| cluster.is_admitted(&self.slots))
     }
 
     fn check_ready(&mut self) {
-        let lacks_system = !self.ready && self.slots.ready() && self.ctx.system_uids.is_none();
-        if lacks_system && self.ctx.config.alone() && self.slots.hosts(SlotId(0)) {
+        let needs_system_uids = !self.ready && self.slots.is_ready() && self.ctx.system_uids.is_none();
+        if needs_system_uids && self.ctx.config.is_standalone() && self.slots.hosts(SlotId(0)) {
             // A slot that has stopped never begins to lead. In a cluster another node does, and tells them.
-            self.system.read_once(&mut self.ctx);
+            self.system_accounts.read_if_idle(&mut self.ctx);
         }
         if !self.ready
-            && self.slots.ready()
-            && self.conns.ids.ready()
+            && self.slots.is_ready()
+            && self.conns.ids.is_ready()
             && self.ctx.system_uids.is_some()
             && self.is_admitted()
         {
             self.ready = true;
-            self.ctx.note(Note::Ready);
+            self.ctx.observe(Observation::Ready);
         }
     }
 }

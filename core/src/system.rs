@@ -5,10 +5,10 @@ use crate::ctx::{Ctx, LoadWaiter, Timer};
 use crate::error::StoreFault;
 use crate::ids::{Address, Epoch, SlotId};
 use crate::limits;
-use crate::mail::{Answer, Forgotten, Question};
 use crate::mutants::Mutant;
 use crate::route::Route;
-use crate::store::{Family, Found, Query, keys};
+use crate::shard_msg::{Invalidation, ShardRequest, ShardResponse};
+use crate::store::{Family, Query, QueryResult, keys};
 use crate::time::Instant;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -22,13 +22,13 @@ const SLOT: SlotId = SlotId(0);
 pub struct SystemAccounts {
     /// The last epoch in which the slot was led here, and what that was when the read under way began.
     epoch: Epoch,
-    read_in: Epoch,
+    read_epoch: Epoch,
     reading: bool,
     /// They changed since the read under way began.
-    again: bool,
+    needs_reread: bool,
     /// Calls that wait for this read, and for the next one.
-    now: Vec<u64>,
-    next: Vec<u64>,
+    waiting_calls: Vec<u64>,
+    next_calls: Vec<u64>,
     /// What this read found so far.
     uids: Vec<Text>,
     timer_at: Instant,
@@ -36,14 +36,14 @@ pub struct SystemAccounts {
 
 impl Default for SystemAccounts {
     fn default() -> Self {
-        let (now, next, uids) = (Vec::new(), Vec::new(), Vec::new());
+        let (waiting_calls, next_calls, uids) = (Vec::new(), Vec::new(), Vec::new());
         Self {
             epoch: Epoch(0),
-            read_in: Epoch(0),
+            read_epoch: Epoch(0),
             reading: false,
-            again: false,
-            now,
-            next,
+            needs_reread: false,
+            waiting_calls,
+            next_calls,
             uids,
             timer_at: Instant::NEVER,
         }
@@ -52,7 +52,7 @@ impl Default for SystemAccounts {
 
 impl SystemAccounts {
     /// Their slot is led here from now on.
-    pub fn on_won(&mut self, ctx: &mut Ctx, epoch: Epoch) {
+    pub fn on_leadership_won(&mut self, ctx: &mut Ctx, epoch: Epoch) {
         self.epoch = epoch;
         self.read(ctx);
     }
@@ -60,39 +60,39 @@ impl SystemAccounts {
     /// They changed, or somebody lacks them.
     pub fn read(&mut self, ctx: &mut Ctx) {
         if self.reading {
-            self.again = true;
+            self.needs_reread = true;
             return;
         }
         self.reading = true;
-        self.read_in = self.epoch;
-        self.now.append(&mut self.next);
+        self.read_epoch = self.epoch;
+        self.waiting_calls.append(&mut self.next_calls);
         self.uids.clear();
-        Self::load(ctx, keys::single(SLOT, keys::table::SYSTEM));
+        Self::load(ctx, keys::singleton(SLOT, keys::table::SYSTEM));
     }
 
     fn load(ctx: &mut Ctx, from: Bytes) {
-        let (rows_max, bytes_max) = (ctx.config.pages.rows, limits::SYNC_BYTES_MAX);
+        let (rows_max, bytes_max) = (ctx.config.page_sizes.rows, limits::SYNC_BYTES_MAX);
         let to = keys::table_end(SLOT, keys::table::SYSTEM);
         let range = Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false };
-        ctx.load(LoadWaiter::System, [range]);
+        ctx.load(LoadWaiter::SystemAccounts, [range]);
     }
 
     /// Unless they are being read already.
-    pub fn read_once(&mut self, ctx: &mut Ctx) {
+    pub fn read_if_idle(&mut self, ctx: &mut Ctx) {
         if !self.reading && self.timer_at == Instant::NEVER {
             self.read(ctx);
         }
     }
 
     /// A call waits for them as they are now.
-    pub fn ask(&mut self, ctx: &mut Ctx, call: u64) {
-        self.next.push(call);
+    pub fn read_for_call(&mut self, ctx: &mut Ctx, call: u64) {
+        self.next_calls.push(call);
         self.read(ctx);
     }
 
     /// A page of them was read; `None` = the store could not. After the last one: what to tell, and the calls that wait for it.
-    pub fn on_rows(&mut self, ctx: &mut Ctx, found: Option<Vec<Found>>) -> Option<(Forgotten, Vec<u64>)> {
-        let page = match Found::page(found) {
+    pub fn on_rows(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) -> Option<(Invalidation, Vec<u64>)> {
+        let page = match QueryResult::page(results) {
             Ok((rows, more)) => {
                 let uids: Option<Vec<Text>> = rows.iter().map(|(k, _)| keys::parse_system(k)).collect();
                 uids.map(|uids| (uids, rows.last().filter(|_| more).map(|(last, _)| keys::after(last))))
@@ -101,33 +101,33 @@ impl SystemAccounts {
             Err(StoreFault::Corrupt) if ctx.system_uids.is_none() => Some((Vec::new(), None)),
             _ => None,
         };
-        if let Some((uids, rest)) = &page {
-            if ctx.mutant(Mutant::SystemAccountsLastPage) {
+        if let Some((uids, next_key)) = &page {
+            if ctx.mutant(Mutant::SystemUidsLastPageOnly) {
                 self.uids.clear();
             }
             self.uids.extend_from_slice(uids);
-            if let Some(from) = rest {
+            if let Some(from) = next_key {
                 Self::load(ctx, from.clone());
                 return None;
             }
         }
         self.reading = false;
         let Some(uids) = page.map(|_| core::mem::take(&mut self.uids)) else {
-            self.next.append(&mut self.now);
-            let at = ctx.now.mono + limits::READ_RETRY;
-            ctx.arm(Timer::System, &mut self.timer_at, at);
+            self.next_calls.append(&mut self.waiting_calls);
+            let at = ctx.now.mono + limits::READ_RETRY_INTERVAL;
+            ctx.arm(Timer::SystemAccounts, &mut self.timer_at, at);
             return None;
         };
-        let told = Forgotten::System(self.read_in, Arc::from(uids));
-        let calls = core::mem::take(&mut self.now);
+        let invalidation = Invalidation::SystemUids(self.read_epoch, Arc::from(uids));
+        let calls = core::mem::take(&mut self.waiting_calls);
         // Calls tell them, too, but may be gone; other nodes would wait in vain.
-        if calls.is_empty() || !ctx.config.alone() {
-            tell_all(ctx, 0, &told);
+        if calls.is_empty() || !ctx.config.is_standalone() {
+            broadcast_invalidation(ctx, 0, &invalidation);
         }
-        if core::mem::take(&mut self.again) {
+        if core::mem::take(&mut self.needs_reread) {
             self.read(ctx);
         }
-        Some((told, calls))
+        Some((invalidation, calls))
     }
 
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
@@ -137,26 +137,29 @@ impl SystemAccounts {
 }
 
 /// Every shard is told what is void, and says that it knows; call 0 is nobody's.
-pub fn tell_all(ctx: &mut Ctx, call: u64, what: &Forgotten) {
+pub fn broadcast_invalidation(ctx: &mut Ctx, call: u64, invalidation: &Invalidation) {
     for shard in ctx.all_shards() {
-        ctx.ask_shard(shard, Question::Forget { back: ctx.here(call), what: what.clone() });
+        ctx.send_request(
+            shard,
+            ShardRequest::Invalidate { reply_to: ctx.local_address(call), invalidation: invalidation.clone() },
+        );
     }
 }
 
 /// What another shard says is void is forgotten, before it is told so.
-pub fn forget(ctx: &mut Ctx, back: Address<u64>, what: Forgotten) {
-    match what {
-        Forgotten::Person(uid) => ctx.forget_person(&uid),
-        Forgotten::FormerLeader => {}
-        Forgotten::System(epoch, _) if epoch < ctx.system_from.epoch => {}
-        Forgotten::System(epoch, uids) => {
-            if ctx.mutant(Mutant::SystemUidsOfOneShard) && ctx.system_uids.is_some() && back.shard != ctx.me() {
-                return ctx.answer(back.shard, Answer::Forgot { call: back.who, by: ctx.me() });
+pub fn on_invalidate(ctx: &mut Ctx, reply_to: Address<u64>, invalidation: Invalidation) {
+    match invalidation {
+        Invalidation::User(uid) => ctx.invalidate_contacts(&uid),
+        Invalidation::FormerLeader => {}
+        Invalidation::SystemUids(epoch, _) if epoch < ctx.system_uids_source.epoch => {}
+        Invalidation::SystemUids(epoch, uids) => {
+            if ctx.mutant(Mutant::SystemUidsReachOneShard) && ctx.system_uids.is_some() && reply_to.shard != ctx.me() {
+                return ctx.respond(reply_to.shard, ShardResponse::Invalidated { call: reply_to.id, from: ctx.me() });
             }
             ctx.system_uids = Some(uids);
-            ctx.system_from = Route { epoch, leader: back.shard };
+            ctx.system_uids_source = Route { epoch, leader: reply_to.shard };
             ctx.wake_lease_waiters();
         }
     }
-    ctx.answer(back.shard, Answer::Forgot { call: back.who, by: ctx.me() });
+    ctx.respond(reply_to.shard, ShardResponse::Invalidated { call: reply_to.id, from: ctx.me() });
 }

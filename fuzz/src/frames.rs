@@ -1,7 +1,7 @@
 //! What a client may send: frames of both protocols that are right, and the same with a byte changed.
 
-use crate::calls::{kind, payload};
-use crate::feed::Feed;
+use crate::calls::{channel_type, payload};
+use crate::input::FuzzInput;
 use bytes::{Bytes, BytesMut};
 use wukong_proto::{
     Connect, Disconnect, Flags, Frame, MAX_VERSION, RecvAck, Send, Setting, Sub, Text, encode, jsonrpc,
@@ -11,19 +11,19 @@ const KEY: &str = "CQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
 
 /// How a client speaks.
 #[derive(Clone, Copy)]
-pub struct Dialect {
+pub struct ClientProtocol {
     pub json: bool,
     pub version: u8,
 }
 
-impl Dialect {
-    pub fn of(f: &mut Feed<'_>) -> Self {
+impl ClientProtocol {
+    pub fn generate(f: &mut FuzzInput<'_>) -> Self {
         let n = f.u8();
         Self { json: n & 3 == 3, version: [5, 6, 4, 3, 2, 1, 0, MAX_VERSION + 1][usize::from(n >> 2 & 7)] }
     }
 }
 
-pub fn connect(f: &mut Feed<'_>, version: u8) -> Frame {
+pub fn connect(f: &mut FuzzInput<'_>, version: u8) -> Frame {
     Frame::Connect(Connect {
         flags: Flags(0),
         version,
@@ -36,14 +36,14 @@ pub fn connect(f: &mut Feed<'_>, version: u8) -> Frame {
     })
 }
 
-fn send(f: &mut Feed<'_>) -> Frame {
+fn send(f: &mut FuzzInput<'_>) -> Frame {
     Frame::Send(Send {
         flags: Flags(f.u8()),
         setting: if f.below(4) == 3 { Setting(f.u8()) } else { Setting::NO_ENCRYPT },
         client_seq: u32::from(f.u8()),
         client_msg_no: f.name(),
         channel_id: f.name(),
-        channel_type: kind(f),
+        channel_type: channel_type(f),
         expire: f.number() as u32,
         topic: if f.below(4) == 3 { f.name() } else { Text::EMPTY },
         payload: payload(f),
@@ -52,39 +52,44 @@ fn send(f: &mut Feed<'_>) -> Frame {
 }
 
 /// A frame, in the client's dialect. `told`: ids and seqs of the RECVs that were received.
-pub fn frame(f: &mut Feed<'_>, dialect: Dialect, told: &[(i64, u64)]) -> Bytes {
+pub fn frame(f: &mut FuzzInput<'_>, protocol: ClientProtocol, received: &[(i64, u64)]) -> Bytes {
     let frame = match f.below(8) {
-        0 => connect(f, dialect.version),
+        0 => connect(f, protocol.version),
         1..4 => send(f),
         4 => Frame::Ping,
         5 => {
-            let told = told.get(usize::from(f.u8()));
-            let (message_id, message_seq) = told.copied().unwrap_or_else(|| (f.number() as i64, f.number()));
+            let chosen = received.get(usize::from(f.u8()));
+            let (message_id, message_seq) = chosen.copied().unwrap_or_else(|| (f.number() as i64, f.number()));
             Frame::RecvAck(RecvAck { flags: Flags(0), message_id, message_seq })
         }
         6 => Frame::Disconnect(Disconnect::default()),
-        _ => Frame::Sub(Sub { channel_id: f.name(), channel_type: kind(f), action: f.below(3), ..Sub::default() }),
+        _ => Frame::Sub(Sub {
+            channel_id: f.name(),
+            channel_type: channel_type(f),
+            action: f.below(3),
+            ..Sub::default()
+        }),
     };
-    bytes_of(&frame, dialect)
+    encode_frame(&frame, protocol)
 }
 
 /// Nothing, if the dialect has no such frame.
-pub fn bytes_of(frame: &Frame, dialect: Dialect) -> Bytes {
+pub fn encode_frame(frame: &Frame, protocol: ClientProtocol) -> Bytes {
     let (mut out, id) = (BytesMut::new(), Text::from_static("1"));
     match frame {
-        Frame::Connect(connect) if dialect.json => jsonrpc::put_connect(&id, connect, &mut out),
-        Frame::Send(send) if dialect.json => jsonrpc::put_send(&id, send, &mut out),
-        Frame::RecvAck(ack) if dialect.json => jsonrpc::put_recv_ack(ack, &mut out),
-        Frame::Disconnect(disconnect) if dialect.json => jsonrpc::put_leave(&id, disconnect, &mut out),
-        _ if dialect.json => jsonrpc::put_ping(&id, &mut out),
+        Frame::Connect(connect) if protocol.json => jsonrpc::put_connect(&id, connect, &mut out),
+        Frame::Send(send) if protocol.json => jsonrpc::put_send(&id, send, &mut out),
+        Frame::RecvAck(ack) if protocol.json => jsonrpc::put_recv_ack(ack, &mut out),
+        Frame::Disconnect(disconnect) if protocol.json => jsonrpc::put_disconnect_request(&id, disconnect, &mut out),
+        _ if protocol.json => jsonrpc::put_ping(&id, &mut out),
         // A text may be longer than the layout allows.
-        frame => drop(encode(frame, dialect.version.clamp(1, MAX_VERSION), &mut out)),
+        frame => drop(encode(frame, protocol.version.clamp(1, MAX_VERSION), &mut out)),
     }
     out.freeze()
 }
 
 /// One byte is another.
-pub fn spoiled(bytes: &Bytes, f: &mut Feed<'_>) -> Bytes {
+pub fn corrupt_byte(bytes: &Bytes, f: &mut FuzzInput<'_>) -> Bytes {
     let mut bytes = bytes.to_vec();
     let at = usize::from(f.u16());
     if let Some(byte) = at.checked_rem(bytes.len()).and_then(|at| bytes.get_mut(at)) {

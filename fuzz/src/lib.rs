@@ -3,8 +3,8 @@
 //! `cargo test -p wukong-fuzz` replays the committed corpus. `make fuzz` searches for new inputs with libFuzzer.
 
 mod calls;
-mod feed;
 mod frames;
 mod hooks;
+mod input;
 mod node;
 pub mod targets;

@@ -39,62 +39,62 @@ fn has_recv_stream(version: u8, setting: Setting) -> bool {
 }
 
 /// Reads the body of a frame. Bytes after the last known field are ignored.
-pub(crate) fn read(kind: FrameKind, flags: Flags, version: u8, from: &mut Reader<'_>) -> Result<Frame, ReadError> {
+pub(crate) fn read(kind: FrameKind, flags: Flags, version: u8, reader: &mut Reader<'_>) -> Result<Frame, ReadError> {
     Ok(match kind {
-        FrameKind::Connect => Frame::Connect(read_connect(flags, from)?),
-        FrameKind::ConnAck => Frame::ConnAck(read_conn_ack(flags, version, from)?),
-        FrameKind::Send => Frame::Send(read_send(flags, version, from)?),
-        FrameKind::SendAck => Frame::SendAck(read_send_ack(flags, version, from)?),
-        FrameKind::Recv => Frame::Recv(read_recv(flags, version, from)?),
-        FrameKind::RecvAck => Frame::RecvAck(read_recv_ack(flags, version, from)?),
+        FrameKind::Connect => Frame::Connect(read_connect(flags, reader)?),
+        FrameKind::ConnAck => Frame::ConnAck(read_conn_ack(flags, version, reader)?),
+        FrameKind::Send => Frame::Send(read_send(flags, version, reader)?),
+        FrameKind::SendAck => Frame::SendAck(read_send_ack(flags, version, reader)?),
+        FrameKind::Recv => Frame::Recv(read_recv(flags, version, reader)?),
+        FrameKind::RecvAck => Frame::RecvAck(read_recv_ack(flags, version, reader)?),
         FrameKind::Ping => Frame::Ping,
         FrameKind::Pong => Frame::Pong,
-        FrameKind::Disconnect => Frame::Disconnect(read_disconnect(flags, from)?),
-        FrameKind::Sub => Frame::Sub(read_sub(flags, from)?),
-        FrameKind::SubAck => Frame::SubAck(read_sub_ack(flags, from)?),
-        FrameKind::Event => Frame::Event(read_event(flags, from)?),
+        FrameKind::Disconnect => Frame::Disconnect(read_disconnect(flags, reader)?),
+        FrameKind::Sub => Frame::Sub(read_sub(flags, reader)?),
+        FrameKind::SubAck => Frame::SubAck(read_sub_ack(flags, reader)?),
+        FrameKind::Event => Frame::Event(read_event(flags, reader)?),
     })
 }
 
-fn read_seq(version: u8, from: &mut Reader<'_>) -> Result<u64, ReadError> {
-    if has_wide_seq(version) { from.u64() } else { from.u32().map(u64::from) }
+fn read_seq(version: u8, reader: &mut Reader<'_>) -> Result<u64, ReadError> {
+    if has_wide_seq(version) { reader.u64() } else { reader.u32().map(u64::from) }
 }
 
 fn read_if<T: Default>(present: bool, read: impl FnOnce() -> Result<T, ReadError>) -> Result<T, ReadError> {
     if present { read() } else { Ok(T::default()) }
 }
 
-fn read_connect(flags: Flags, from: &mut Reader<'_>) -> Result<Connect, ReadError> {
+fn read_connect(flags: Flags, reader: &mut Reader<'_>) -> Result<Connect, ReadError> {
     Ok(Connect {
         flags,
-        version: from.u8()?,
-        device_flag: from.u8()?,
-        device_id: from.str16()?,
-        uid: from.str16()?,
-        token: from.str16()?,
-        client_timestamp: from.i64()?,
-        client_key: from.str16()?,
+        version: reader.u8()?,
+        device_flag: reader.u8()?,
+        device_id: reader.str16()?,
+        uid: reader.str16()?,
+        token: reader.str16()?,
+        client_timestamp: reader.i64()?,
+        client_key: reader.str16()?,
     })
 }
 
-fn read_conn_ack(flags: Flags, version: u8, from: &mut Reader<'_>) -> Result<ConnAck, ReadError> {
-    let versioned = flags.0 & HAS_SERVER_VERSION != 0;
+fn read_conn_ack(flags: Flags, version: u8, reader: &mut Reader<'_>) -> Result<ConnAck, ReadError> {
+    let has_server_version = flags.0 & HAS_SERVER_VERSION != 0;
     Ok(ConnAck {
-        server_version: if versioned { Some(from.u8()?) } else { None },
-        time_diff: from.i64()?,
-        reason: ReasonCode(from.u8()?),
-        server_key: from.str16()?,
-        salt: from.str16()?,
-        node_id: read_if(has_node_id(version), || from.u64())?,
+        server_version: if has_server_version { Some(reader.u8()?) } else { None },
+        time_diff: reader.i64()?,
+        reason: ReasonCode(reader.u8()?),
+        server_key: reader.str16()?,
+        salt: reader.str16()?,
+        node_id: read_if(has_node_id(version), || reader.u64())?,
     })
 }
 
-fn read_send(flags: Flags, version: u8, from: &mut Reader<'_>) -> Result<Send, ReadError> {
-    let setting = Setting(from.u8()?);
-    let (client_seq, client_msg_no) = (from.u32()?, from.str16()?);
-    let stream_no = read_if(has_send_stream(version, setting), || from.str16())?;
-    let (channel_id, channel_type) = (from.str16()?, from.u8()?);
-    let early = has_expire(version) && begins_with_signature(from.ahead());
+fn read_send(flags: Flags, version: u8, reader: &mut Reader<'_>) -> Result<Send, ReadError> {
+    let setting = Setting(reader.u8()?);
+    let (client_seq, client_msg_no) = (reader.u32()?, reader.str16()?);
+    let stream_no = read_if(has_send_stream(version, setting), || reader.str16())?;
+    let (channel_id, channel_type) = (reader.str16()?, reader.u8()?);
+    let before_connack = has_expire(version) && starts_with_signature(reader.peek_rest());
     Ok(Send {
         flags,
         setting,
@@ -103,86 +103,86 @@ fn read_send(flags: Flags, version: u8, from: &mut Reader<'_>) -> Result<Send, R
         stream_no,
         channel_id,
         channel_type,
-        expire: read_if(has_expire(version) && !early, || from.u32())?,
-        early,
-        msg_key: from.str16()?,
-        topic: read_if(setting.topic(), || from.str16())?,
-        payload: from.rest(),
+        expire: read_if(has_expire(version) && !before_connack, || reader.u32())?,
+        before_connack,
+        msg_key: reader.str16()?,
+        topic: read_if(setting.topic(), || reader.str16())?,
+        payload: reader.rest(),
     })
 }
 
 /// Whether MsgKey stands here, as a client signs: 32 hex digits. Where Expire should be, nothing else looks like it: MsgKey would have
 /// to be longer than 12,000 bytes.
-fn begins_with_signature(bytes: &[u8]) -> bool {
+fn starts_with_signature(bytes: &[u8]) -> bool {
     matches!(bytes.split_first_chunk::<34>(), Some(([0, 32, key @ ..], _)) if key.iter().all(u8::is_ascii_hexdigit))
 }
 
-fn read_send_ack(flags: Flags, version: u8, from: &mut Reader<'_>) -> Result<SendAck, ReadError> {
+fn read_send_ack(flags: Flags, version: u8, reader: &mut Reader<'_>) -> Result<SendAck, ReadError> {
     Ok(SendAck {
         flags,
-        message_id: from.i64()?,
-        client_seq: from.u32()?,
-        message_seq: read_seq(version, from)?,
-        reason: ReasonCode(from.u8()?),
-        client_msg_no: read_if(has_wide_seq(version) && !from.is_empty(), || from.str16())?,
+        message_id: reader.i64()?,
+        client_seq: reader.u32()?,
+        message_seq: read_seq(version, reader)?,
+        reason: ReasonCode(reader.u8()?),
+        client_msg_no: read_if(has_wide_seq(version) && !reader.is_empty(), || reader.str16())?,
     })
 }
 
-fn read_recv(flags: Flags, version: u8, from: &mut Reader<'_>) -> Result<Recv, ReadError> {
-    let setting = Setting(from.u8()?);
+fn read_recv(flags: Flags, version: u8, reader: &mut Reader<'_>) -> Result<Recv, ReadError> {
+    let setting = Setting(reader.u8()?);
     Ok(Recv {
         flags,
         setting,
-        msg_key: from.str16()?,
-        from_uid: from.str16()?,
-        channel_id: from.str16()?,
-        channel_type: from.u8()?,
-        expire: read_if(has_expire(version), || from.u32())?,
-        client_msg_no: from.str16()?,
+        msg_key: reader.str16()?,
+        from_uid: reader.str16()?,
+        channel_id: reader.str16()?,
+        channel_type: reader.u8()?,
+        expire: read_if(has_expire(version), || reader.u32())?,
+        client_msg_no: reader.str16()?,
         stream: read_if(has_recv_stream(version, setting), || {
-            Ok(Some(StreamFields { flag: from.u8()?, no: from.str16()?, id: from.u64()? }))
+            Ok(Some(StreamFields { flag: reader.u8()?, no: reader.str16()?, id: reader.u64()? }))
         })?,
-        message_id: from.i64()?,
-        message_seq: read_seq(version, from)?,
-        timestamp: from.i32()?,
-        topic: read_if(setting.topic(), || from.str16())?,
-        payload: from.rest(),
+        message_id: reader.i64()?,
+        message_seq: read_seq(version, reader)?,
+        timestamp: reader.i32()?,
+        topic: read_if(setting.topic(), || reader.str16())?,
+        payload: reader.rest(),
     })
 }
 
-fn read_recv_ack(flags: Flags, version: u8, from: &mut Reader<'_>) -> Result<RecvAck, ReadError> {
-    Ok(RecvAck { flags, message_id: from.i64()?, message_seq: read_seq(version, from)? })
+fn read_recv_ack(flags: Flags, version: u8, reader: &mut Reader<'_>) -> Result<RecvAck, ReadError> {
+    Ok(RecvAck { flags, message_id: reader.i64()?, message_seq: read_seq(version, reader)? })
 }
 
-fn read_disconnect(flags: Flags, from: &mut Reader<'_>) -> Result<Disconnect, ReadError> {
-    Ok(Disconnect { flags, reason: ReasonCode(from.u8()?), text: from.str16()? })
+fn read_disconnect(flags: Flags, reader: &mut Reader<'_>) -> Result<Disconnect, ReadError> {
+    Ok(Disconnect { flags, reason: ReasonCode(reader.u8()?), text: reader.str16()? })
 }
 
-fn read_sub(flags: Flags, from: &mut Reader<'_>) -> Result<Sub, ReadError> {
+fn read_sub(flags: Flags, reader: &mut Reader<'_>) -> Result<Sub, ReadError> {
     Ok(Sub {
         flags,
-        setting: Setting(from.u8()?),
-        sub_no: from.str16()?,
-        channel_id: from.str16()?,
-        channel_type: from.u8()?,
-        action: from.u8()?,
-        param: from.str16()?,
+        setting: Setting(reader.u8()?),
+        sub_no: reader.str16()?,
+        channel_id: reader.str16()?,
+        channel_type: reader.u8()?,
+        action: reader.u8()?,
+        param: reader.str16()?,
     })
 }
 
-fn read_sub_ack(flags: Flags, from: &mut Reader<'_>) -> Result<SubAck, ReadError> {
+fn read_sub_ack(flags: Flags, reader: &mut Reader<'_>) -> Result<SubAck, ReadError> {
     Ok(SubAck {
         flags,
-        sub_no: from.str16()?,
-        channel_id: from.str16()?,
-        channel_type: from.u8()?,
-        action: from.u8()?,
-        reason: ReasonCode(from.u8()?),
+        sub_no: reader.str16()?,
+        channel_id: reader.str16()?,
+        channel_type: reader.u8()?,
+        action: reader.u8()?,
+        reason: ReasonCode(reader.u8()?),
     })
 }
 
-fn read_event(flags: Flags, from: &mut Reader<'_>) -> Result<Event, ReadError> {
-    Ok(Event { flags, id: from.str16()?, kind: from.str16()?, timestamp: from.i64()?, data: from.rest() })
+fn read_event(flags: Flags, reader: &mut Reader<'_>) -> Result<Event, ReadError> {
+    Ok(Event { flags, id: reader.str16()?, kind: reader.str16()?, timestamp: reader.i64()?, data: reader.rest() })
 }
 
 /// Where a writer below puts its fields: into a buffer, or only into the measure of the body.
@@ -213,7 +213,7 @@ pub(crate) trait Body {
     /// The low nibble of the header.
     fn nibble(&self) -> u8;
     /// Writes the fields in order.
-    fn write<S: Sink>(&self, version: u8, to: &mut S);
+    fn write<S: Sink>(&self, version: u8, sink: &mut S);
 }
 
 impl Body for Connect {
@@ -223,14 +223,14 @@ impl Body for Connect {
         self.flags.0
     }
 
-    fn write<S: Sink>(&self, _: u8, to: &mut S) {
-        to.u8(self.version);
-        to.u8(self.device_flag);
-        to.str16("device_id", &self.device_id);
-        to.str16("uid", &self.uid);
-        to.str16("token", &self.token);
-        to.i64(self.client_timestamp);
-        to.str16("client_key", &self.client_key);
+    fn write<S: Sink>(&self, _: u8, sink: &mut S) {
+        sink.u8(self.version);
+        sink.u8(self.device_flag);
+        sink.str16("device_id", &self.device_id);
+        sink.str16("uid", &self.uid);
+        sink.str16("token", &self.token);
+        sink.i64(self.client_timestamp);
+        sink.str16("client_key", &self.client_key);
     }
 }
 
@@ -241,16 +241,16 @@ impl Body for ConnAck {
         if self.server_version.is_some() { HAS_SERVER_VERSION } else { 0 }
     }
 
-    fn write<S: Sink>(&self, version: u8, to: &mut S) {
+    fn write<S: Sink>(&self, version: u8, sink: &mut S) {
         if let Some(server_version) = self.server_version {
-            to.u8(server_version);
+            sink.u8(server_version);
         }
-        to.i64(self.time_diff);
-        to.u8(self.reason.0);
-        to.str16("server_key", &self.server_key);
-        to.str16("salt", &self.salt);
+        sink.i64(self.time_diff);
+        sink.u8(self.reason.0);
+        sink.str16("server_key", &self.server_key);
+        sink.str16("salt", &self.salt);
         if has_node_id(version) {
-            to.u64(self.node_id);
+            sink.u64(self.node_id);
         }
     }
 }
@@ -262,23 +262,23 @@ impl Body for Send {
         self.flags.0
     }
 
-    fn write<S: Sink>(&self, version: u8, to: &mut S) {
-        to.u8(self.setting.0);
-        to.u32(self.client_seq);
-        to.str16("client_msg_no", &self.client_msg_no);
+    fn write<S: Sink>(&self, version: u8, sink: &mut S) {
+        sink.u8(self.setting.0);
+        sink.u32(self.client_seq);
+        sink.str16("client_msg_no", &self.client_msg_no);
         if has_send_stream(version, self.setting) {
-            to.str16("stream_no", &self.stream_no);
+            sink.str16("stream_no", &self.stream_no);
         }
-        to.str16("channel_id", &self.channel_id);
-        to.u8(self.channel_type);
-        if has_expire(version) && !self.early {
-            to.u32(self.expire);
+        sink.str16("channel_id", &self.channel_id);
+        sink.u8(self.channel_type);
+        if has_expire(version) && !self.before_connack {
+            sink.u32(self.expire);
         }
-        to.str16("msg_key", &self.msg_key);
+        sink.str16("msg_key", &self.msg_key);
         if self.setting.topic() {
-            to.str16("topic", &self.topic);
+            sink.str16("topic", &self.topic);
         }
-        to.rest(&self.payload);
+        sink.rest(&self.payload);
     }
 }
 
@@ -289,13 +289,13 @@ impl Body for SendAck {
         self.flags.0
     }
 
-    fn write<S: Sink>(&self, version: u8, to: &mut S) {
-        to.i64(self.message_id);
-        to.u32(self.client_seq);
-        to.seq(version, self.message_seq);
-        to.u8(self.reason.0);
+    fn write<S: Sink>(&self, version: u8, sink: &mut S) {
+        sink.i64(self.message_id);
+        sink.u32(self.client_seq);
+        sink.seq(version, self.message_seq);
+        sink.u8(self.reason.0);
         if has_wide_seq(version) && !self.client_msg_no.is_empty() {
-            to.str16("client_msg_no", &self.client_msg_no);
+            sink.str16("client_msg_no", &self.client_msg_no);
         }
     }
 }
@@ -307,33 +307,33 @@ impl Body for Recv {
         self.flags.0
     }
 
-    fn write<S: Sink>(&self, version: u8, to: &mut S) {
-        to.u8(self.setting.0);
-        to.str16("msg_key", &self.msg_key);
-        to.str16("from_uid", &self.from_uid);
-        to.str16("channel_id", &self.channel_id);
-        to.u8(self.channel_type);
+    fn write<S: Sink>(&self, version: u8, sink: &mut S) {
+        sink.u8(self.setting.0);
+        sink.str16("msg_key", &self.msg_key);
+        sink.str16("from_uid", &self.from_uid);
+        sink.str16("channel_id", &self.channel_id);
+        sink.u8(self.channel_type);
         if has_expire(version) {
-            to.u32(self.expire);
+            sink.u32(self.expire);
         }
-        to.str16("client_msg_no", &self.client_msg_no);
+        sink.str16("client_msg_no", &self.client_msg_no);
         if has_recv_stream(version, self.setting) {
             match &self.stream {
                 Some(stream) => {
-                    to.u8(stream.flag);
-                    to.str16("stream.no", &stream.no);
-                    to.u64(stream.id);
+                    sink.u8(stream.flag);
+                    sink.str16("stream.no", &stream.no);
+                    sink.u64(stream.id);
                 }
-                None => to.stream_missing(),
+                None => sink.stream_missing(),
             }
         }
-        to.i64(self.message_id);
-        to.seq(version, self.message_seq);
-        to.u32(self.timestamp.cast_unsigned());
+        sink.i64(self.message_id);
+        sink.seq(version, self.message_seq);
+        sink.u32(self.timestamp.cast_unsigned());
         if self.setting.topic() {
-            to.str16("topic", &self.topic);
+            sink.str16("topic", &self.topic);
         }
-        to.rest(&self.payload);
+        sink.rest(&self.payload);
     }
 }
 
@@ -344,9 +344,9 @@ impl Body for RecvAck {
         self.flags.0
     }
 
-    fn write<S: Sink>(&self, version: u8, to: &mut S) {
-        to.i64(self.message_id);
-        to.seq(version, self.message_seq);
+    fn write<S: Sink>(&self, version: u8, sink: &mut S) {
+        sink.i64(self.message_id);
+        sink.seq(version, self.message_seq);
     }
 }
 
@@ -357,9 +357,9 @@ impl Body for Disconnect {
         self.flags.0
     }
 
-    fn write<S: Sink>(&self, _: u8, to: &mut S) {
-        to.u8(self.reason.0);
-        to.str16("text", &self.text);
+    fn write<S: Sink>(&self, _: u8, sink: &mut S) {
+        sink.u8(self.reason.0);
+        sink.str16("text", &self.text);
     }
 }
 
@@ -370,13 +370,13 @@ impl Body for Sub {
         self.flags.0
     }
 
-    fn write<S: Sink>(&self, _: u8, to: &mut S) {
-        to.u8(self.setting.0);
-        to.str16("sub_no", &self.sub_no);
-        to.str16("channel_id", &self.channel_id);
-        to.u8(self.channel_type);
-        to.u8(self.action);
-        to.str16("param", &self.param);
+    fn write<S: Sink>(&self, _: u8, sink: &mut S) {
+        sink.u8(self.setting.0);
+        sink.str16("sub_no", &self.sub_no);
+        sink.str16("channel_id", &self.channel_id);
+        sink.u8(self.channel_type);
+        sink.u8(self.action);
+        sink.str16("param", &self.param);
     }
 }
 
@@ -387,12 +387,12 @@ impl Body for SubAck {
         self.flags.0
     }
 
-    fn write<S: Sink>(&self, _: u8, to: &mut S) {
-        to.str16("sub_no", &self.sub_no);
-        to.str16("channel_id", &self.channel_id);
-        to.u8(self.channel_type);
-        to.u8(self.action);
-        to.u8(self.reason.0);
+    fn write<S: Sink>(&self, _: u8, sink: &mut S) {
+        sink.str16("sub_no", &self.sub_no);
+        sink.str16("channel_id", &self.channel_id);
+        sink.u8(self.channel_type);
+        sink.u8(self.action);
+        sink.u8(self.reason.0);
     }
 }
 
@@ -403,10 +403,10 @@ impl Body for Event {
         self.flags.0
     }
 
-    fn write<S: Sink>(&self, _: u8, to: &mut S) {
-        to.str16("id", &self.id);
-        to.str16("kind", &self.kind);
-        to.i64(self.timestamp);
-        to.rest(&self.data);
+    fn write<S: Sink>(&self, _: u8, sink: &mut S) {
+        sink.str16("id", &self.id);
+        sink.str16("kind", &self.kind);
+        sink.i64(self.timestamp);
+        sink.rest(&self.data);
     }
 }

@@ -133,8 +133,8 @@ impl Setting {
     /// whose clients disagree about the stream fields (wire-protocol 4.5 and 7.4).
     #[must_use]
     pub const fn for_recv(self, version: u8) -> Setting {
-        let kept = self.without(Setting::NO_ENCRYPT);
-        if version <= 4 { kept.without(Setting::STREAM).without(Setting::LEGACY_STREAM) } else { kept }
+        let masked = self.without(Setting::NO_ENCRYPT);
+        if version <= 4 { masked.without(Setting::STREAM).without(Setting::LEGACY_STREAM) } else { masked }
     }
 }
 
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recv_setting_hides_what_old_clients_misread() {
+    fn recv_setting_masks_bits_that_old_clients_misread() {
         assert_eq!(Setting(0xFF).for_recv(4), Setting(0xE9));
         assert_eq!(Setting(0xFF).for_recv(5), Setting(0xEF));
         assert_eq!(Setting(0x8A).for_recv(5), Setting(0x8A));

@@ -60,7 +60,7 @@ impl<'a> Reader<'a> {
 
     /// A reader over `bytes` without its first `skip` bytes (all of them if there are fewer).
     #[must_use]
-    pub fn after(bytes: &'a Bytes, skip: usize) -> Reader<'a> {
+    pub fn with_offset(bytes: &'a Bytes, skip: usize) -> Reader<'a> {
         let start = skip.min(bytes.len());
         Reader { bytes, start, at: start }
     }
@@ -83,7 +83,7 @@ impl<'a> Reader<'a> {
         self.remaining() == 0
     }
 
-    fn here(&self) -> u32 {
+    fn position_u32(&self) -> u32 {
         u32::try_from(self.position()).unwrap_or(u32::MAX)
     }
 
@@ -93,7 +93,7 @@ impl<'a> Reader<'a> {
                 self.at += N;
                 Ok(*array)
             }
-            None => Err(ReadError::Truncated { at: self.here() }),
+            None => Err(ReadError::Truncated { at: self.position_u32() }),
         }
     }
 
@@ -130,16 +130,16 @@ impl<'a> Reader<'a> {
     /// The next `len` bytes, shared with the source.
     pub fn take(&mut self, len: usize) -> Result<Bytes, ReadError> {
         if len > self.remaining() {
-            return Err(ReadError::Truncated { at: self.here() });
+            return Err(ReadError::Truncated { at: self.position_u32() });
         }
-        let taken = self.bytes.slice(self.at..self.at + len);
+        let slice = self.bytes.slice(self.at..self.at + len);
         self.at += len;
-        Ok(taken)
+        Ok(slice)
     }
 
     /// A u16 byte count of at most [`TEXT_MAX`], then that much UTF-8, shared with the source.
     pub fn str16(&mut self) -> Result<Text, ReadError> {
-        let at = self.here();
+        let at = self.position_u32();
         let len = usize::from(self.u16().map_err(|_| ReadError::Truncated { at })?);
         if len > TEXT_MAX {
             return Err(ReadError::TextTooLong { at });
@@ -150,7 +150,7 @@ impl<'a> Reader<'a> {
 
     /// All bytes that are left, which stay.
     #[must_use]
-    pub fn ahead(&self) -> &'a [u8] {
+    pub fn peek_rest(&self) -> &'a [u8] {
         &self.bytes[self.at..]
     }
 
@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_was_written() {
+    fn primitives_round_trip() {
         let mut out = BytesMut::new();
         put_u8(&mut out, 1);
         put_u16(&mut out, 0x0203);
@@ -260,18 +260,18 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_where() {
+    fn errors_report_field_offset() {
         let bytes = Bytes::from_static(&[0xEE, 0x00, 0x02, 0xFF, 0xFE, 0x80, 0x00, 0x00]);
-        let mut reader = Reader::after(&bytes, 1);
+        let mut reader = Reader::with_offset(&bytes, 1);
         assert_eq!(reader.str16(), Err(ReadError::InvalidUtf8 { at: 0 }));
-        let mut reader = Reader::after(&bytes, 5);
+        let mut reader = Reader::with_offset(&bytes, 5);
         assert_eq!(reader.clone().str16(), Err(ReadError::TextTooLong { at: 0 }));
         assert_eq!(reader.u8(), Ok(0x80));
         assert_eq!(reader.u32(), Err(ReadError::Truncated { at: 1 }));
         assert_eq!(reader.take(3), Err(ReadError::Truncated { at: 1 }));
-        assert_eq!(Reader::after(&bytes, 7).str16(), Err(ReadError::Truncated { at: 0 }));
-        assert_eq!(Reader::after(&bytes, 99).u8(), Err(ReadError::Truncated { at: 0 }));
-        assert_eq!(Reader::after(&bytes, 3).str16(), Err(ReadError::TextTooLong { at: 0 }));
+        assert_eq!(Reader::with_offset(&bytes, 7).str16(), Err(ReadError::Truncated { at: 0 }));
+        assert_eq!(Reader::with_offset(&bytes, 99).u8(), Err(ReadError::Truncated { at: 0 }));
+        assert_eq!(Reader::with_offset(&bytes, 3).str16(), Err(ReadError::TextTooLong { at: 0 }));
     }
 
     #[test]

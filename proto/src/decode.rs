@@ -110,14 +110,14 @@ struct Header {
     kind: FrameKind,
     flags: Flags,
     /// Bytes of the header itself.
-    head: usize,
+    header_len: usize,
     /// Bytes of the whole frame.
-    total: usize,
+    frame_len: usize,
 }
 
 /// Reads the fixed header (wire-protocol 2.1 and 2.3); none if `bytes` ends inside it.
-fn header(bytes: &[u8]) -> Result<Option<Header>, Violation> {
-    let Some((&first, lengths)) = bytes.split_first() else {
+fn parse_header(bytes: &[u8]) -> Result<Option<Header>, Violation> {
+    let Some((&first, remaining_length_is_validated)) = bytes.split_first() else {
         return Ok(None);
     };
     let Some(kind) = FrameKind::from_nibble(first >> 4) else {
@@ -125,34 +125,34 @@ fn header(bytes: &[u8]) -> Result<Option<Header>, Violation> {
     };
     let flags = Flags(first & 0x0F);
     if matches!(kind, FrameKind::Ping | FrameKind::Pong) {
-        return Ok(Some(Header { kind, flags, head: 1, total: 1 }));
+        return Ok(Some(Header { kind, flags, header_len: 1, frame_len: 1 }));
     }
     let mut len = 0_usize;
-    for (index, &byte) in lengths.iter().take(4).enumerate() {
+    for (index, &byte) in remaining_length_is_validated.iter().take(4).enumerate() {
         len |= usize::from(byte & 0x7F) << (7 * index);
         if byte & 0x80 == 0 {
             if len > FRAME_BODY_MAX {
                 return Err(Violation::FrameTooLarge { kind, len: u32::try_from(len).unwrap_or(u32::MAX) });
             }
-            let head = index + 2;
-            return Ok(Some(Header { kind, flags, head, total: head + len }));
+            let header_len = index + 2;
+            return Ok(Some(Header { kind, flags, header_len, frame_len: header_len + len }));
         }
     }
-    if lengths.len() >= 4 { Err(Violation::LengthTooLong { kind }) } else { Ok(None) }
+    if remaining_length_is_validated.len() >= 4 { Err(Violation::LengthTooLong { kind }) } else { Ok(None) }
 }
 
 /// Reads the body of `frame`, which is exactly one frame with the given header.
 fn parse(frame: &Bytes, header: Header, version: u8) -> Result<Frame, Violation> {
-    let mut reader = Reader::after(frame, header.head);
+    let mut reader = Reader::with_offset(frame, header.header_len);
     body::read(header.kind, header.flags, version, &mut reader).map_err(|error| Violation::in_body(header.kind, error))
 }
 
 /// Decodes the first frame of `bytes` and how many bytes it takes; none if the frame is incomplete.
 pub fn decode_one(bytes: &Bytes, version: u8) -> Result<Option<(Frame, usize)>, Violation> {
-    match header(bytes)? {
-        Some(header) if bytes.len() >= header.total => {
-            let frame = parse(&bytes.slice(..header.total), header, version)?;
-            Ok(Some((frame, header.total)))
+    match parse_header(bytes)? {
+        Some(header) if bytes.len() >= header.frame_len => {
+            let frame = parse(&bytes.slice(..header.frame_len), header, version)?;
+            Ok(Some((frame, header.frame_len)))
         }
         _ => Ok(None),
     }
@@ -201,8 +201,8 @@ impl Decoder {
 
     /// Length of the frame whose beginning was fed, as far as its header tells it; 0 if none has begun.
     #[must_use]
-    pub fn announced(&self) -> usize {
-        header(&self.partial).ok().flatten().map_or(0, |header| header.total)
+    pub fn declared_len(&self) -> usize {
+        parse_header(&self.partial).ok().flatten().map_or(0, |header| header.frame_len)
     }
 
     /// Appends received bytes. Copies only if earlier bytes still wait to be read by `next`; ignored after a violation.
@@ -239,21 +239,21 @@ impl Decoder {
                 }
             }
             if self.partial.is_empty() {
-                match header(&self.chunk)? {
-                    Some(header) if self.chunk.len() >= header.total => {
-                        let frame = self.take_chunk(header.total);
+                match parse_header(&self.chunk)? {
+                    Some(header) if self.chunk.len() >= header.frame_len => {
+                        let frame = self.take_chunk(header.frame_len);
                         return parse(&frame, header, self.version).map(Some);
                     }
-                    header => self.gather(self.chunk.len(), header),
+                    header => self.buffer_partial(self.chunk.len(), header),
                 }
             } else {
-                let header = header(&self.partial)?;
+                let header = parse_header(&self.partial)?;
                 // A header is completed byte by byte: how long it is shows only at its last byte.
-                let missing = header.map_or(1, |header| header.total - self.partial.len());
-                self.gather(missing.min(self.chunk.len()), header);
+                let missing = header.map_or(1, |header| header.frame_len - self.partial.len());
+                self.buffer_partial(missing.min(self.chunk.len()), header);
             }
-            match header(&self.partial)? {
-                Some(header) if self.partial.len() == header.total => {
+            match parse_header(&self.partial)? {
+                Some(header) if self.partial.len() == header.frame_len => {
                     let frame = Bytes::from(core::mem::take(&mut self.partial));
                     return parse(&frame, header, self.version).map(Some);
                 }
@@ -268,14 +268,14 @@ impl Decoder {
     }
 
     /// Moves `len` bytes of the chunk to the end of the partial frame, whose room is at most twice what it holds.
-    fn gather(&mut self, len: usize, header: Option<Header>) {
-        let taken = self.take_chunk(len);
-        let needed = self.partial.len() + taken.len();
+    fn buffer_partial(&mut self, len: usize, header: Option<Header>) {
+        let bytes = self.take_chunk(len);
+        let needed = self.partial.len() + bytes.len();
         if needed > self.partial.capacity() {
-            let total = header.map_or(needed, |header| header.total);
-            self.partial.reserve_exact(total.min(2 * needed) - self.partial.len());
+            let frame_len = header.map_or(needed, |header| header.frame_len);
+            self.partial.reserve_exact(frame_len.min(2 * needed) - self.partial.len());
         }
-        self.partial.extend_from_slice(&taken);
+        self.partial.extend_from_slice(&bytes);
     }
 }
 
@@ -294,14 +294,14 @@ mod tests {
         frames
     }
 
-    fn heap_free(decoder: &Decoder) -> bool {
+    fn is_heap_free(decoder: &Decoder) -> bool {
         decoder.partial.capacity() == 0 && decoder.backlog.capacity() == 0 && decoder.chunk.is_empty()
     }
 
     const RECVACK: [u8; 14] = [0x62, 12, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 42];
 
     #[test]
-    fn whole_frames_share_the_chunk() {
+    fn complete_frames_share_chunk_memory() {
         let mut bytes = vec![0x70];
         bytes.extend_from_slice(&[0xC0, 16, 0, 1, b'i', 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, b'{', b' ', b'}']);
         let chunk = Bytes::from(bytes);
@@ -311,13 +311,13 @@ mod tests {
         let [Frame::Ping, Frame::Event(event)] = &frames[..] else { panic!("{frames:?}") };
         assert_eq!(event.id.as_bytes().as_ptr(), chunk[5..].as_ptr());
         assert_eq!(event.data.as_ptr(), chunk[16..].as_ptr());
-        assert!(heap_free(&decoder));
+        assert!(is_heap_free(&decoder));
         drop(frames);
         assert!(chunk.is_unique(), "the decoder lets go of the chunk");
     }
 
     #[test]
-    fn a_gathered_frame_leaves_nothing_behind() {
+    fn reassembled_frame_frees_buffer() {
         let mut decoder = Decoder::new(5);
         for (index, byte) in RECVACK.iter().enumerate() {
             assert_eq!(decoder.buffered(), index);
@@ -325,16 +325,16 @@ mod tests {
             let frames = drain(&mut decoder);
             assert_eq!(frames.len(), usize::from(index + 1 == RECVACK.len()));
         }
-        assert!(heap_free(&decoder));
+        assert!(is_heap_free(&decoder));
     }
 
     #[test]
-    fn an_announced_size_is_not_allocated() {
+    fn declared_length_is_not_preallocated() {
         let mut decoder = Decoder::new(5);
         decoder.feed(Bytes::from_static(&[0x30, 0x80, 0x80, 0x40, 1, 2, 3]));
         assert_eq!(decoder.next(), Ok(None));
         assert_eq!(decoder.partial.capacity(), 14);
-        assert_eq!(decoder.announced(), FRAME_BODY_MAX + 4);
+        assert_eq!(decoder.declared_len(), FRAME_BODY_MAX + 4);
         for fed in 8..100_000_usize {
             decoder.feed(Bytes::from_static(&[0]));
             assert_eq!(decoder.next(), Ok(None));
@@ -346,7 +346,7 @@ mod tests {
         decoder.feed(Bytes::from_static(&[0, 0x70]));
         assert!(matches!(decoder.next(), Ok(Some(Frame::Send(_)))));
         assert_eq!(decoder.next(), Ok(Some(Frame::Ping)));
-        assert!(heap_free(&decoder));
+        assert!(is_heap_free(&decoder));
     }
 
     #[test]
@@ -359,11 +359,11 @@ mod tests {
         assert_eq!(decoder.buffered(), stream.len());
         let kinds: Vec<_> = drain(&mut decoder).iter().map(Frame::kind).collect();
         assert_eq!(kinds, [FrameKind::RecvAck, FrameKind::Ping, FrameKind::RecvAck]);
-        assert!(heap_free(&decoder));
+        assert!(is_heap_free(&decoder));
     }
 
     #[test]
-    fn a_reader_that_pauses_loses_no_order() {
+    fn paused_reader_preserves_frame_order() {
         let mut decoder = Decoder::new(5);
         let stream = [&[0x70, 0x80], &RECVACK[..], &[0x80, 0x70]].concat();
         let mut kinds = Vec::new();
@@ -374,7 +374,7 @@ mod tests {
         kinds.extend(drain(&mut decoder).iter().map(Frame::kind));
         use FrameKind::{Ping, Pong, RecvAck};
         assert_eq!(kinds, [Ping, Pong, RecvAck, Pong, Ping]);
-        assert!(heap_free(&decoder));
+        assert!(is_heap_free(&decoder));
 
         // Here the chunk ends with a frame while later bytes already wait behind it.
         decoder.feed(Bytes::from_static(&[0x70]));
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_split_header_takes_nothing_from_what_follows() {
+    fn split_header_does_not_consume_next_frame() {
         let truncated = Violation::Truncated { kind: FrameKind::Disconnect, at: 0 };
         let mut decoder = Decoder::new(5);
         decoder.feed(Bytes::from_static(&[0x70, 0x90]));
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_violation_is_final_and_comes_after_the_frames_before_it() {
+    fn violation_is_final_and_follows_earlier_frames() {
         let mut decoder = Decoder::new(5);
         decoder.feed(Bytes::from_static(&[0x7F, 0x80, 0x00, 0x70]));
         assert_eq!(decoder.next(), Ok(Some(Frame::Ping)));
@@ -406,12 +406,12 @@ mod tests {
         decoder.feed(Bytes::from_static(&[0x70]));
         assert_eq!(decoder.next(), Err(violation));
         assert_eq!((decoder.buffered(), decoder.version()), (0, 5));
-        assert!(heap_free(&decoder));
+        assert!(is_heap_free(&decoder));
         assert_eq!(violation.to_string(), "frame type 0 does not exist");
     }
 
     #[test]
-    fn the_version_applies_to_frames_not_yet_returned() {
+    fn version_change_applies_to_buffered_frames() {
         let mut decoder = Decoder::new(5);
         let mut long = RECVACK.to_vec();
         long[1] = 16;
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths() {
+    fn remaining_length_is_validated() {
         let kind = FrameKind::Send;
         let one = |bytes: &'static [u8]| decode_one(&Bytes::from_static(bytes), 5);
         assert_eq!(one(&[]), Ok(None));

@@ -138,20 +138,20 @@ pub fn encode_event(frame: &Event, out: &mut BytesMut) -> Result<(), EncodeError
 }
 
 fn emit<B: Body>(frame: &B, version: u8, out: &mut BytesMut) -> Result<(), EncodeError> {
-    let mut measure = Measure::default();
-    frame.write(version, &mut measure);
-    if let Some(refusal) = measure.refusal {
-        return Err(refusal);
+    let mut counter = SizeCounter::default();
+    frame.write(version, &mut counter);
+    if let Some(error) = counter.error {
+        return Err(error);
     }
-    if measure.len > FRAME_BODY_MAX {
-        return Err(EncodeError::BodyTooLarge { len: measure.len });
+    if counter.len > FRAME_BODY_MAX {
+        return Err(EncodeError::BodyTooLarge { len: counter.len });
     }
-    out.reserve(5 + measure.len);
+    out.reserve(5 + counter.len);
     out.put_u8((B::KIND as u8) << 4 | frame.nibble() & 0x0F);
-    put_length(measure.len, out);
+    put_length(counter.len, out);
     let body = out.len();
     frame.write(version, out);
-    debug_assert_eq!(out.len() - body, measure.len);
+    debug_assert_eq!(out.len() - body, counter.len);
     Ok(())
 }
 
@@ -166,12 +166,12 @@ fn put_length(mut len: usize, out: &mut BytesMut) {
 
 /// Counts what a frame would write, and keeps the first reason why it must not.
 #[derive(Default)]
-struct Measure {
+struct SizeCounter {
     len: usize,
-    refusal: Option<EncodeError>,
+    error: Option<EncodeError>,
 }
 
-impl Sink for Measure {
+impl Sink for SizeCounter {
     fn u8(&mut self, _: u8) {
         self.len += 1;
     }
@@ -187,7 +187,7 @@ impl Sink for Measure {
     fn str16(&mut self, field: &'static str, text: &Text) {
         self.len += 2 + text.len();
         if text.len() > TEXT_MAX {
-            self.refusal.get_or_insert(EncodeError::TextTooLong { field, len: text.len() });
+            self.error.get_or_insert(EncodeError::TextTooLong { field, len: text.len() });
         }
     }
 
@@ -198,12 +198,12 @@ impl Sink for Measure {
     fn narrow_seq(&mut self, seq: u64) {
         self.len += 4;
         if seq > u64::from(u32::MAX) {
-            self.refusal.get_or_insert(EncodeError::SeqTooLarge { seq });
+            self.error.get_or_insert(EncodeError::SeqTooLarge { seq });
         }
     }
 
     fn stream_missing(&mut self) {
-        self.refusal.get_or_insert(EncodeError::StreamMissing);
+        self.error.get_or_insert(EncodeError::StreamMissing);
     }
 }
 
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_inclusive_and_a_refusal_writes_nothing() {
+    fn limits_are_inclusive_and_errors_write_nothing() {
         let mut out = BytesMut::from(&b"kept"[..]);
         let refused = encode_disconnect(&Disconnect { text: text(TEXT_MAX + 1), ..Default::default() }, &mut out);
         assert_eq!(refused, Err(EncodeError::TextTooLong { field: "text", len: TEXT_MAX + 1 }));
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn stream_fields_follow_the_bit_and_the_version() {
+    fn stream_fields_depend_on_setting_bit_and_version() {
         let mut out = BytesMut::new();
         let mut recv = Recv { setting: Setting::STREAM, ..Default::default() };
         encode_recv(&recv, 1, &mut out).unwrap();
@@ -285,10 +285,10 @@ mod tests {
         assert!(out.is_empty());
         recv.stream = Some(StreamFields::default());
         encode_recv(&recv, 4, &mut out).unwrap();
-        let with = out.split().len();
+        let len_with_stream = out.split().len();
         recv.setting = Setting::LEGACY_STREAM;
         encode_recv(&recv, 4, &mut out).unwrap();
-        assert_eq!(with - out.len(), 11);
+        assert_eq!(len_with_stream - out.len(), 11);
     }
 
     #[test]

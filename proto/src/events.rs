@@ -6,8 +6,8 @@
 
 use bytes::{Bytes, BytesMut};
 
-use crate::jsonrpc::members::{Raw, members};
-use crate::jsonrpc::put::{escaped, object};
+use crate::jsonrpc::fields::{RawField, read_fields};
+use crate::jsonrpc::writer::{object, put_escaped};
 use crate::text::Text;
 
 /// Whether it is the text of one JSON value.
@@ -17,91 +17,91 @@ pub fn is_json(text: &[u8]) -> bool {
 }
 
 /// The members of an object with these names; nothing is there in any other value.
-fn read<'a, const N: usize>(json: &'a Bytes, names: &'static [&'static str; N]) -> [Raw<'a>; N] {
+fn fields_or_absent<'a, const N: usize>(json: &'a Bytes, names: &'static [&'static str; N]) -> [RawField<'a>; N] {
     let text = core::str::from_utf8(json).unwrap_or_default();
-    members(json, text, names).unwrap_or([Raw { document: json, json: None }; N])
+    read_fields(json, text, names).unwrap_or([RawField { document: json, json: None }; N])
 }
 
-fn of_kind_text(json: &Bytes, name: &'static [&'static str; 2]) -> Option<Text> {
-    let [kind, text] = read(json, name);
+fn text_field(json: &Bytes, names: &'static [&'static str; 2]) -> Option<Text> {
+    let [kind, text] = fields_or_absent(json, names);
     if !kind.string().is_ok_and(|kind| kind == "text") {
         return None;
     }
-    text.given().and_then(|_| text.string().ok())
+    text.non_null().and_then(|_| text.string().ok())
 }
 
 /// What a payload adds to a text.
 #[must_use]
-pub fn delta_of(payload: &Bytes) -> Option<Text> {
-    of_kind_text(payload, &["kind", "delta"])
+pub fn parse_delta(payload: &Bytes) -> Option<Text> {
+    text_field(payload, &["kind", "delta"])
 }
 
 /// The text of a text snapshot.
 #[must_use]
-pub fn text_of(snapshot: &Bytes) -> Option<Text> {
-    of_kind_text(snapshot, &["kind", "text"])
+pub fn parse_text(snapshot: &Bytes) -> Option<Text> {
+    text_field(snapshot, &["kind", "text"])
 }
 
 /// The member `cmd` of a command's payload, by which back ends name their commands.
 #[must_use]
 pub fn command_name(payload: &Bytes) -> Option<Text> {
-    let [name] = read(payload, &["cmd"]);
-    name.given().and_then(|_| name.string().ok())
+    let [name] = fields_or_absent(payload, &["cmd"]);
+    name.non_null().and_then(|_| name.string().ok())
 }
 
-const TEXT_BEGINS: &[u8] = br#"{"kind":"text","text":""#;
-const TEXT_ENDS: &[u8] = br#""}"#;
+const TEXT_PREFIX: &[u8] = br#"{"kind":"text","text":""#;
+const TEXT_SUFFIX: &[u8] = br#""}"#;
 
 /// A text as its snapshot.
 #[must_use]
 pub fn text_snapshot(text: &str) -> Bytes {
-    let mut growing = Growing::default();
-    growing.add_text(text);
-    growing.snapshot()
+    let mut builder = SnapshotBuilder::default();
+    builder.add_text(text);
+    builder.snapshot()
 }
 
 /// A snapshot that payloads are added to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Growing {
+pub struct SnapshotBuilder {
     /// Without its end, if it is a text.
     json: BytesMut,
-    text: bool,
+    is_text: bool,
 }
 
-impl Growing {
+impl SnapshotBuilder {
     /// Goes on from a snapshot; an empty one is none.
     #[must_use]
-    pub fn from_snapshot(snapshot: &Bytes) -> Growing {
-        let mut growing = Growing::default();
-        match text_of(snapshot) {
-            Some(text) => growing.add_text(&text),
-            None => growing.json.extend_from_slice(snapshot),
+    pub fn from_snapshot(snapshot: &Bytes) -> SnapshotBuilder {
+        let mut builder = SnapshotBuilder::default();
+        match parse_text(snapshot) {
+            Some(text) => builder.add_text(&text),
+            None => builder.json.extend_from_slice(snapshot),
         }
-        growing
+        builder
     }
 
     /// A text is added to the text, every other payload takes the place of what was there. False: the snapshot would be longer than
     /// `most` bytes, and stays as it is.
-    pub fn add(&mut self, payload: &Bytes, most: usize) -> bool {
-        let Some(text) = delta_of(payload) else {
-            let fits = payload.len() <= most;
+    pub fn add(&mut self, payload: &Bytes, bytes_max: usize) -> bool {
+        let Some(text) = parse_delta(payload) else {
+            let fits = payload.len() <= bytes_max;
             if fits {
-                *self = Growing { json: BytesMut::from(&payload[..]), text: false };
+                *self = SnapshotBuilder { json: BytesMut::from(&payload[..]), is_text: false };
             }
             return fits;
         };
-        if !self.text {
-            let mut begun = Growing::default();
-            begun.add_text(&text);
-            let fits = begun.len() <= most;
+        if !self.is_text {
+            let mut fresh = SnapshotBuilder::default();
+            fresh.add_text(&text);
+            let fits = fresh.len() <= bytes_max;
             if fits {
-                *self = begun;
+                *self = fresh;
             }
             return fits;
         }
         let before = self.json.len();
         self.add_text(&text);
-        let fits = self.len() <= most;
+        let fits = self.len() <= bytes_max;
         if !fits {
             self.json.truncate(before);
         }
@@ -109,29 +109,29 @@ impl Growing {
     }
 
     fn add_text(&mut self, text: &str) {
-        if !core::mem::replace(&mut self.text, true) {
-            self.json = BytesMut::from(TEXT_BEGINS);
+        if !core::mem::replace(&mut self.is_text, true) {
+            self.json = BytesMut::from(TEXT_PREFIX);
         }
-        escaped(&mut self.json, text);
+        put_escaped(&mut self.json, text);
     }
 
     /// As it is now; empty if there is nothing.
     #[must_use]
     pub fn snapshot(&self) -> Bytes {
-        [&self.json[..], if self.text { TEXT_ENDS } else { b"" }].concat().into()
+        [&self.json[..], if self.is_text { TEXT_SUFFIX } else { b"" }].concat().into()
     }
 
     /// Bytes of the snapshot.
     #[must_use]
     #[allow(clippy::len_without_is_empty, reason = "nobody asks")]
     pub fn len(&self) -> usize {
-        self.json.len() + if self.text { TEXT_ENDS.len() } else { 0 }
+        self.json.len() + if self.is_text { TEXT_SUFFIX.len() } else { 0 }
     }
 }
 
 /// What the payload of an event that ends something says.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Ending {
+pub struct EndPayload {
     /// A number or its digits; 0 for anything else.
     pub reason: u8,
     /// Empty if there is none.
@@ -142,13 +142,13 @@ pub struct Ending {
 
 /// Reads the payload of an event that ends something.
 #[must_use]
-pub fn ending_of(payload: &Bytes) -> Ending {
-    let [reason, error, snapshot] = read(payload, &["end_reason", "error", "snapshot"]);
+pub fn parse_end_payload(payload: &Bytes) -> EndPayload {
+    let [reason, error, snapshot] = fields_or_absent(payload, &["end_reason", "error", "snapshot"]);
     let digits = || reason.string().ok().and_then(|digits| digits.parse().ok());
-    Ending {
+    EndPayload {
         reason: reason.number().ok().or_else(digits).unwrap_or_default(),
         error: error.string().unwrap_or_default(),
-        snapshot: snapshot.given().map(|json| payload.slice_ref(json.as_bytes())).unwrap_or_default(),
+        snapshot: snapshot.non_null().map(|json| payload.slice_ref(json.as_bytes())).unwrap_or_default(),
     }
 }
 
@@ -156,20 +156,20 @@ pub fn ending_of(payload: &Bytes) -> Ending {
 #[must_use]
 pub fn with_snapshot(payload: &Bytes, snapshot: &Bytes) -> Bytes {
     let rest = payload.trim_ascii_start();
-    let others = match rest.split_first() {
-        Some((b'{', others)) => others.trim_ascii_start(),
+    let fields = match rest.split_first() {
+        Some((b'{', fields)) => fields.trim_ascii_start(),
         None => b"}",
         Some(_) if rest.trim_ascii_end() == b"null" => b"}",
         Some(_) => return payload.clone(),
     };
-    let comma: &[u8] = if others.first() == Some(&b'}') { b"" } else { b"," };
-    [b"{\"snapshot\":", &snapshot[..], comma, others].concat().into()
+    let comma: &[u8] = if fields.first() == Some(&b'}') { b"" } else { b"," };
+    [b"{\"snapshot\":", &snapshot[..], comma, fields].concat().into()
 }
 
 /// What receivers are told of an event: the Data of an EVENT.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the members that are written, by their names")]
-pub struct Told {
+pub struct EventData {
     pub client_msg_no: Text,
     pub channel_id: Text,
     pub channel_type: u8,
@@ -183,23 +183,23 @@ pub struct Told {
     pub payload: Bytes,
 }
 
-impl Told {
+impl EventData {
     /// The JSON text.
     #[must_use]
     pub fn to_json(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(256 + self.payload.len());
-        object(&mut out, |told| {
-            told.text("client_msg_no", &self.client_msg_no);
-            told.text("channel_id", &self.channel_id);
-            told.number("channel_type", self.channel_type);
-            told.text("from_uid", &self.from_uid);
-            told.number("message_id", self.message_id);
-            told.text("event_key", &self.event_key);
-            told.number("msg_event_seq", self.msg_event_seq);
-            told.text("stream_status", self.stream_status);
-            told.text_if_any("visibility", &self.visibility);
+        object(&mut out, |fields| {
+            fields.text("client_msg_no", &self.client_msg_no);
+            fields.text("channel_id", &self.channel_id);
+            fields.number("channel_type", self.channel_type);
+            fields.text("from_uid", &self.from_uid);
+            fields.number("message_id", self.message_id);
+            fields.text("event_key", &self.event_key);
+            fields.number("msg_event_seq", self.msg_event_seq);
+            fields.text("stream_status", self.stream_status);
+            fields.text_if_any("visibility", &self.visibility);
             if let Some(payload) = core::str::from_utf8(&self.payload).ok().filter(|json| !json.is_empty()) {
-                told.json("payload", payload);
+                fields.json("payload", payload);
             }
         });
         out.freeze()
@@ -215,47 +215,50 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_told_from_other_payloads() {
-        assert_eq!(delta_of(&json(r#"{"kind":"text","delta":"a\n\"b"}"#)), Some("a\n\"b".into()));
-        assert_eq!(delta_of(&json(r#"{"kind":"text","delta":""}"#)), Some(Text::EMPTY));
+    fn text_payloads_are_distinguished_from_others() {
+        assert_eq!(parse_delta(&json(r#"{"kind":"text","delta":"a\n\"b"}"#)), Some("a\n\"b".into()));
+        assert_eq!(parse_delta(&json(r#"{"kind":"text","delta":""}"#)), Some(Text::EMPTY));
         for other in [r#"{"kind":"json","delta":"a"}"#, r#"{"kind":"text"}"#, r#"{"kind":"text","delta":1}"#, "[]", ""]
         {
-            assert_eq!(delta_of(&json(other)), None, "{other}");
+            assert_eq!(parse_delta(&json(other)), None, "{other}");
         }
         let snapshot = text_snapshot("a\n\"b</p>");
-        assert_eq!(text_of(&snapshot), Some("a\n\"b</p>".into()));
-        assert_eq!(text_of(&json("7")), None);
+        assert_eq!(parse_text(&snapshot), Some("a\n\"b</p>".into()));
+        assert_eq!(parse_text(&json("7")), None);
     }
 
     #[test]
-    fn texts_grow_and_other_payloads_take_their_place() {
-        let mut growing = Growing::from_snapshot(&text_snapshot("<a"));
-        assert!(growing.add(&json(r#"{"kind":"text","delta":"\"\\ b"}"#), 100));
-        assert_eq!((text_of(&growing.snapshot()), growing.len()), (Some("<a\"\\ b".into()), growing.snapshot().len()));
-        let before = growing.clone();
+    fn text_deltas_append_and_other_payloads_replace() {
+        let mut builder = SnapshotBuilder::from_snapshot(&text_snapshot("<a"));
+        assert!(builder.add(&json(r#"{"kind":"text","delta":"\"\\ b"}"#), 100));
+        assert_eq!(
+            (parse_text(&builder.snapshot()), builder.len()),
+            (Some("<a\"\\ b".into()), builder.snapshot().len())
+        );
+        let before = builder.clone();
         for longer in [r#"{"kind":"text","delta":"0123456789"}"#, "[0123456789012345678901234567890123456789]"] {
-            assert!(!growing.add(&json(longer), 40));
-            assert_eq!(growing, before);
+            assert!(!builder.add(&json(longer), 40));
+            assert_eq!(builder, before);
         }
-        assert!(growing.add(&json("[1]"), 3));
-        assert_eq!(growing.snapshot(), json("[1]"));
-        assert!(growing.add(&json(r#"{"kind":"text","delta":"c"}"#), 100));
-        assert_eq!(text_of(&growing.snapshot()), Some("c".into()));
-        assert_eq!(Growing::from_snapshot(&Bytes::new()).snapshot(), Bytes::new());
+        assert!(builder.add(&json("[1]"), 3));
+        assert_eq!(builder.snapshot(), json("[1]"));
+        assert!(builder.add(&json(r#"{"kind":"text","delta":"c"}"#), 100));
+        assert_eq!(parse_text(&builder.snapshot()), Some("c".into()));
+        assert_eq!(SnapshotBuilder::from_snapshot(&Bytes::new()).snapshot(), Bytes::new());
     }
 
     #[test]
-    fn an_ending_is_read_leniently() {
-        let full = ending_of(&json(r#"{"end_reason":"3","error":"out of tokens","snapshot":{"a":[1]}}"#));
+    fn end_payload_is_parsed_leniently() {
+        let full = parse_end_payload(&json(r#"{"end_reason":"3","error":"out of tokens","snapshot":{"a":[1]}}"#));
         assert_eq!((full.reason, &*full.error, &full.snapshot[..]), (3, "out of tokens", &b"{\"a\":[1]}"[..]));
-        assert_eq!(ending_of(&json(r#"{"end_reason":4}"#)).reason, 4);
+        assert_eq!(parse_end_payload(&json(r#"{"end_reason":4}"#)).reason, 4);
         for other in ["", "null", "3", r#"{"end_reason":300}"#, r#"{"end_reason":{},"error":null}"#] {
-            assert_eq!(ending_of(&json(other)), Ending::default(), "{other}");
+            assert_eq!(parse_end_payload(&json(other)), EndPayload::default(), "{other}");
         }
     }
 
     #[test]
-    fn a_snapshot_joins_the_other_members() {
+    fn snapshot_is_inserted_before_other_fields() {
         let with = |payload| with_snapshot(&json(payload), &json("1"));
         assert_eq!(with(r#"{"a":2}"#), json(r#"{"snapshot":1,"a":2}"#));
         for none in ["", "null", "{}", " { } "] {
@@ -265,10 +268,15 @@ mod tests {
     }
 
     #[test]
-    fn receivers_are_told_in_json() {
-        let told = Told { client_msg_no: "m\"1".into(), stream_status: "open", payload: json("{}"), ..Told::default() };
-        let read: serde_json::Value = serde_json::from_slice(&told.to_json()).unwrap();
-        assert_eq!((&read["client_msg_no"], &read["stream_status"]), (&"m\"1".into(), &"open".into()));
-        assert!(read.get("visibility").is_none() && read["payload"].is_object());
+    fn event_data_serializes_to_json() {
+        let data = EventData {
+            client_msg_no: "m\"1".into(),
+            stream_status: "open",
+            payload: json("{}"),
+            ..EventData::default()
+        };
+        let parsed: serde_json::Value = serde_json::from_slice(&data.to_json()).unwrap();
+        assert_eq!((&parsed["client_msg_no"], &parsed["stream_status"]), (&"m\"1".into(), &"open".into()));
+        assert!(parsed.get("visibility").is_none() && parsed["payload"].is_object());
     }
 }

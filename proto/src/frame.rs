@@ -107,7 +107,7 @@ pub struct Send {
     pub expire: u32,
     /// Expire is not on the wire although the version has it: the client had not read CONNACK yet, from which it learns the version.
     /// It repeats the message as soon as it has.
-    pub early: bool,
+    pub before_connack: bool,
     /// The signature; empty without encryption.
     pub msg_key: Text,
     /// On the wire if the topic bit is set.

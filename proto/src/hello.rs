@@ -27,23 +27,23 @@ use core::fmt;
 use prost::Message;
 
 /// Versions of the frames between nodes that this build speaks.
-pub const WIRE_MIN: u16 = 2;
+pub const WIRE_VERSION_MIN: u16 = 2;
 /// The newest of them.
-pub const WIRE_MAX: u16 = 2;
+pub const WIRE_VERSION_MAX: u16 = 2;
 /// Shards of a node at most (decisions A5).
 pub const SHARDS_MAX: u8 = 16;
 /// Classes of a link.
-pub const CLASSES: u8 = 4;
+pub const LINK_CLASSES: u8 = 4;
 /// Bytes of a handshake message at most.
 pub const HANDSHAKE_MAX: usize = 1024;
 /// First byte of what the transport says itself on an open stream. Frames begin with their format, which is never this.
-pub const TRANSPORT: u8 = 0xFF;
+pub const TRANSPORT_PREFIX: u8 = 0xFF;
 /// On the control stream: this end wants a new link. The other one answers, so both know that no process has died.
-pub const RESET_ASKED: &[u8] = &[TRANSPORT, 0x10, 1];
+pub const RESET_REQUEST: &[u8] = &[TRANSPORT_PREFIX, 0x10, 1];
 /// The answer; whoever gets it closes the link.
-pub const RESET_AGREED: &[u8] = &[TRANSPORT, 0x10, 2];
+pub const RESET_ACK: &[u8] = &[TRANSPORT_PREFIX, 0x10, 2];
 /// On the control stream: this process was asked to stop. It changes only what the other end says when the link ends.
-pub const STOPPING: &[u8] = &[TRANSPORT, 0x10, 3];
+pub const STOPPING: &[u8] = &[TRANSPORT_PREFIX, 0x10, 3];
 
 const NODE_MAX: u32 = 1023;
 const REASON_MAX: usize = 300;
@@ -79,8 +79,8 @@ impl Hello {
     /// As it is sent.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let halves = |v: u128| ((v >> 64) as u64, v as u64);
-        let ((cluster_high, cluster_low), (store_high, store_low)) = (halves(self.cluster), halves(self.store));
+        let split = |v: u128| ((v >> 64) as u64, v as u64);
+        let ((cluster_high, cluster_low), (store_high, store_low)) = (split(self.cluster), split(self.store));
         let message = HelloMessage {
             cluster_high,
             cluster_low,
@@ -105,23 +105,23 @@ impl Hello {
     /// No hello, or one of a node that cannot be.
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
         let m = HelloMessage::decode(bytes).map_err(|_| Malformed("a hello"))?;
-        let whole = |high, low| (u128::from(high) << 64) | u128::from(low);
-        let small = |v: u32| u16::try_from(v).map_err(|_| Malformed("a wire version"));
+        let join = |high, low| (u128::from(high) << 64) | u128::from(low);
+        let to_u16 = |v: u32| u16::try_from(v).map_err(|_| Malformed("a wire version"));
         let hello = Self {
-            cluster: whole(m.cluster_high, m.cluster_low),
+            cluster: join(m.cluster_high, m.cluster_low),
             node: u16::try_from(m.node)
                 .ok()
                 .filter(|n| (1..=NODE_MAX).contains(&u32::from(*n)))
                 .ok_or(Malformed("a node id"))?,
-            store: whole(m.store_high, m.store_low),
+            store: join(m.store_high, m.store_low),
             incarnation: m.incarnation,
             shards: u8::try_from(m.shards)
                 .ok()
                 .filter(|n| (1..=SHARDS_MAX).contains(n))
                 .ok_or(Malformed("a number of shards"))?,
-            wire_min: small(m.wire_min)?,
-            wire_max: small(m.wire_max)?,
-            class: u8::try_from(m.class).ok().filter(|n| *n < CLASSES).ok_or(Malformed("a class"))?,
+            wire_min: to_u16(m.wire_min)?,
+            wire_max: to_u16(m.wire_max)?,
+            class: u8::try_from(m.class).ok().filter(|n| *n < LINK_CLASSES).ok_or(Malformed("a class"))?,
             link: m.link,
             settings: m.settings,
             nonce: m.nonce.as_ref().try_into().map_err(|_| Malformed("a nonce"))?,
@@ -135,7 +135,7 @@ impl Hello {
 
 /// The highest version that both speak.
 #[must_use]
-pub fn common_wire(a: &Hello, b: &Hello) -> Option<u16> {
+pub fn common_wire_version(a: &Hello, b: &Hello) -> Option<u16> {
     let highest = a.wire_max.min(b.wire_max);
     (highest >= a.wire_min.max(b.wire_min)).then_some(highest)
 }
@@ -151,13 +151,13 @@ pub enum Side {
 
 /// What an authenticator covers: the encoded hellos as they were sent.
 #[must_use]
-pub fn transcript(side: Side, dialled: &[u8], accepted: &[u8]) -> Vec<u8> {
-    let word: &[u8] = match side {
+pub fn transcript(side: Side, dialer_hello: &[u8], acceptor_hello: &[u8]) -> Vec<u8> {
+    let label: &[u8] = match side {
         Side::Dial => b"wukong link dial",
         Side::Accept => b"wukong link accept",
     };
     let mut out = Vec::new();
-    for part in [word, dialled, accepted] {
+    for part in [label, dialer_hello, acceptor_hello] {
         out.extend_from_slice(&(part.len() as u32).to_be_bytes());
         out.extend_from_slice(part);
     }
@@ -182,7 +182,7 @@ refusals! {
     /// A reason that this version does not know, or a message that nobody should send.
     Other = 1,
     /// The nodes belong to different clusters.
-    OtherCluster = 2,
+    ClusterMismatch = 2,
     /// Another node than the one that was dialled answered.
     WrongNode = 3,
     /// The node is not among the configured peers.
@@ -194,17 +194,17 @@ refusals! {
     /// A process of that store with a higher incarnation has been seen.
     OldIncarnation = 7,
     /// The store is known under another node id: a copied data directory.
-    StoreTwice = 8,
+    DuplicateStore = 8,
     /// The node is linked with another store.
-    OtherStore = 9,
+    StoreMismatch = 9,
     /// Both ends are one node.
-    Itself = 10,
+    SelfConnection = 10,
     /// A newer link of the same process is there, or this one has the class already.
     OldLink = 11,
     /// Too many handshakes at one time, or the node stops.
     Busy = 12,
     /// Settings differ that must be equal.
-    OtherSettings = 13,
+    SettingsMismatch = 13,
 }
 
 /// A refusal with its reason in words, for the operator of the other side.
@@ -231,7 +231,7 @@ pub enum Handshake {
         hello: Bytes,
     },
     /// In place of a hello: the stream is for one question, and no part of a link.
-    Enquiry {
+    NodeRpc {
         /// Random, new for each stream.
         nonce: [u8; 32],
     },
@@ -252,8 +252,8 @@ impl Handshake {
             Self::Hello { hello } => {
                 message.hello = hello.clone();
             }
-            Self::Enquiry { nonce } => {
-                message.enquiry = Bytes::copy_from_slice(nonce);
+            Self::NodeRpc { nonce } => {
+                message.node_rpc = Bytes::copy_from_slice(nonce);
             }
             Self::Authenticator(authenticator) => message.authenticator = authenticator.clone(),
             Self::Welcome => {}
@@ -280,9 +280,9 @@ impl Handshake {
             Self::Refused(Refusal { code, reason: reason.into() })
         } else if !m.hello.is_empty() {
             Self::Hello { hello: m.hello }
-        } else if !m.enquiry.is_empty() {
-            let nonce = m.enquiry.as_ref().try_into().map_err(|_| Malformed("a nonce"))?;
-            Self::Enquiry { nonce }
+        } else if !m.node_rpc.is_empty() {
+            let nonce = m.node_rpc.as_ref().try_into().map_err(|_| Malformed("a nonce"))?;
+            Self::NodeRpc { nonce }
         } else if !m.authenticator.is_empty() {
             Self::Authenticator(m.authenticator)
         } else {
@@ -304,7 +304,7 @@ impl fmt::Display for Malformed {
 /// A sign of life on an open control stream.
 #[must_use]
 pub fn encode_ping(count: u64) -> Bytes {
-    let mut out = alloc::vec![TRANSPORT];
+    let mut out = alloc::vec![TRANSPORT_PREFIX];
     // A vector grows as needed, so this does not fail.
     let _ = LinkPingMessage { count }.encode(&mut out);
     out.into()
@@ -313,7 +313,7 @@ pub fn encode_ping(count: u64) -> Bytes {
 /// Whether a message is the transport's own, and no frame of the links above.
 #[must_use]
 pub fn is_transport(message: &[u8]) -> bool {
-    message.first() == Some(&TRANSPORT)
+    message.first() == Some(&TRANSPORT_PREFIX)
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -355,7 +355,7 @@ struct HandshakeMessage {
     #[prost(message, optional, tag = "3")]
     refused: Option<RefusedMessage>,
     #[prost(bytes = "bytes", tag = "4")]
-    enquiry: Bytes,
+    node_rpc: Bytes,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_comes_back_and_impossible_ones_do_not() {
+    fn hello_round_trips_and_invalid_hello_is_rejected() {
         assert_eq!(Hello::decode(&hello().encode()), Ok(hello()));
         let bad = [
             Hello { node: 0, ..hello() },
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_back() {
+    fn handshake_messages_round_trip() {
         let refusal = Refusal { code: RefusalCode::OldIncarnation, reason: "too old".into() };
         for message in [
             Handshake::Hello { hello: hello().encode() },
@@ -423,26 +423,26 @@ mod tests {
         assert!(Handshake::decode(&[0; HANDSHAKE_MAX + 1]).is_err());
         // Field 3 (refused) with code 4,000 and reason "x\n".
         let unknown = b"\x1A\x07\x08\xA0\x1F\x12\x02x\n";
-        let told = Handshake::decode(unknown);
-        assert_eq!(told, Ok(Handshake::Refused(Refusal { code: RefusalCode::Other, reason: "x".into() })));
+        let decoded = Handshake::decode(unknown);
+        assert_eq!(decoded, Ok(Handshake::Refused(Refusal { code: RefusalCode::Other, reason: "x".into() })));
     }
 
     #[test]
-    fn the_highest_common_version_is_spoken() {
-        let speaks = |wire_min, wire_max| Hello { wire_min, wire_max, ..hello() };
-        assert_eq!(common_wire(&speaks(1, 3), &speaks(2, 9)), Some(3));
-        assert_eq!(common_wire(&speaks(2, 2), &speaks(1, 2)), Some(2));
-        assert_eq!(common_wire(&speaks(1, 2), &speaks(3, 9)), None);
+    fn highest_common_version_is_chosen() {
+        let with_versions = |wire_min, wire_max| Hello { wire_min, wire_max, ..hello() };
+        assert_eq!(common_wire_version(&with_versions(1, 3), &with_versions(2, 9)), Some(3));
+        assert_eq!(common_wire_version(&with_versions(2, 2), &with_versions(1, 2)), Some(2));
+        assert_eq!(common_wire_version(&with_versions(1, 2), &with_versions(3, 9)), None);
     }
 
     #[test]
-    fn transcripts_differ_by_side_and_by_where_a_hello_ends() {
+    fn transcripts_differ_by_side_and_hello_boundary() {
         assert_ne!(transcript(Side::Dial, b"ab", b"c"), transcript(Side::Accept, b"ab", b"c"));
         assert_ne!(transcript(Side::Dial, b"ab", b"c"), transcript(Side::Dial, b"a", b"bc"));
     }
 
     #[test]
-    fn a_ping_is_told_from_frames() {
+    fn ping_is_distinguished_from_frames() {
         assert!(is_transport(&encode_ping(u64::MAX)) && is_transport(&encode_ping(0)));
         assert!(!is_transport(b"\x01\x00\x02") && !is_transport(b""));
     }

@@ -30,7 +30,7 @@ pub mod text;
 
 pub use codes::{Flags, FrameKind, ReasonCode, Setting};
 pub use decode::{Decoder, Violation, decode_one};
-pub use detect::{Detection, Protocol, Spoken, detect};
+pub use detect::{Detection, ForeignProtocol, Protocol, detect};
 pub use encode::{
     EncodeError, encode, encode_conn_ack, encode_connect, encode_disconnect, encode_event, encode_ping, encode_pong,
     encode_recv, encode_recv_ack, encode_send, encode_send_ack, encode_sub, encode_sub_ack,

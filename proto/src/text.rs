@@ -68,45 +68,45 @@ impl Text {
     /// A copy in an allocation of its own, so that a long-lived text does not keep a received chunk alive.
     #[must_use]
     pub fn detached(&self) -> Text {
-        Text(copied(&[&self.0]))
+        Text(copy_concat(&[&self.0]))
     }
 
     /// The parts one after the other, in an allocation of its own.
     #[must_use]
     pub fn concat<const N: usize>(parts: [&str; N]) -> Text {
-        Text(copied(&parts.map(str::as_bytes)))
+        Text(copy_concat(&parts.map(str::as_bytes)))
     }
 }
 
 /// What is kept of most names: the bytes beside their count of references, in one piece of memory.
-struct Short {
+struct ShortBuffer {
     len: u8,
-    bytes: [u8; Short::MAX],
+    bytes: [u8; ShortBuffer::MAX],
 }
 
-impl Short {
+impl ShortBuffer {
     /// With the count 56 bytes, so that the allocator takes 64.
     const MAX: usize = 47;
 }
 
-impl AsRef<[u8]> for Short {
+impl AsRef<[u8]> for ShortBuffer {
     fn as_ref(&self) -> &[u8] {
         &self.bytes[..usize::from(self.len)]
     }
 }
 
 /// The parts one after the other, in memory of their own.
-fn copied(parts: &[&[u8]]) -> Bytes {
+fn copy_concat(parts: &[&[u8]]) -> Bytes {
     let len = parts.iter().map(|part| part.len()).sum();
-    if !(1..=Short::MAX).contains(&len) {
+    if !(1..=ShortBuffer::MAX).contains(&len) {
         return Bytes::from(parts.concat());
     }
-    let mut short = Short { len: len as u8, bytes: [0; Short::MAX] };
+    let mut short = ShortBuffer { len: len as u8, bytes: [0; ShortBuffer::MAX] };
     let mut rest = short.bytes.as_mut_slice();
     for part in parts {
-        let (now, after) = rest.split_at_mut(part.len());
-        now.copy_from_slice(part);
-        rest = after;
+        let (target, tail) = rest.split_at_mut(part.len());
+        target.copy_from_slice(part);
+        rest = tail;
     }
     Bytes::from_owner(short)
 }
@@ -124,7 +124,7 @@ impl TryFrom<Bytes> for Text {
 
 impl From<&str> for Text {
     fn from(text: &str) -> Text {
-        Text(copied(&[text.as_bytes()]))
+        Text(copy_concat(&[text.as_bytes()]))
     }
 }
 
@@ -224,14 +224,14 @@ impl Serialize for Text {
 
 impl<'de> Deserialize<'de> for Text {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(Copying)
+        deserializer.deserialize_str(TextVisitor)
     }
 }
 
 /// By way of a `String` a short text would take a second allocation when it is cloned.
-struct Copying;
+struct TextVisitor;
 
-impl Visitor<'_> for Copying {
+impl Visitor<'_> for TextVisitor {
     type Value = Text;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -254,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn behaves_as_the_str_it_holds() {
+    fn text_compares_hashes_and_formats_like_str() {
         let names = ["", "a", "ab", "b", "群一", "群二", "\u{10FFFF}"];
         let state = RandomState::new();
         for left in names {
@@ -277,20 +277,20 @@ mod tests {
     }
 
     #[test]
-    fn shares_the_buffer_until_detached() {
+    fn text_shares_buffer_until_detached() {
         let bytes = Bytes::from(alloc::vec![b'x'; 100]);
         let text = Text::try_from(bytes.slice(10..20)).unwrap();
         assert_eq!(text.as_bytes().as_ptr(), bytes[10..].as_ptr());
         assert_eq!(text.clone().into_bytes().as_ptr(), bytes[10..].as_ptr());
         assert_ne!(text.detached().as_bytes().as_ptr(), bytes[10..].as_ptr());
         assert_eq!(text.detached(), text);
-        for len in [0, 1, Short::MAX, Short::MAX + 1, 100] {
+        for len in [0, 1, ShortBuffer::MAX, ShortBuffer::MAX + 1, 100] {
             assert_eq!(Text::try_from(bytes.slice(..len)).unwrap().detached().as_bytes(), &bytes[..len]);
         }
     }
 
     #[test]
-    fn refuses_what_is_not_utf8() {
+    fn invalid_utf8_is_rejected() {
         let refused = Text::try_from(Bytes::from_static(b"ab\xff"));
         assert_eq!(refused, Err(InvalidUtf8 { valid_up_to: 2 }));
         assert_eq!(Text::try_from(Bytes::from_static(b"\xed\xa0\x80")), Err(InvalidUtf8 { valid_up_to: 0 }));

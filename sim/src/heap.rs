@@ -5,55 +5,55 @@ use std::collections::BinaryHeap;
 
 /// What happens when, earliest first; equal times in the order in which they were added.
 #[derive(Clone, Debug)]
-pub struct Heap<E> {
-    order: BinaryHeap<Reverse<(u64, u64, u32)>>,
+pub struct EventHeap<E> {
+    queue: BinaryHeap<Reverse<(u64, u64, u32)>>,
     events: Vec<Option<E>>,
-    free: Vec<u32>,
-    added: u64,
+    free_indexes: Vec<u32>,
+    next_seq: u64,
 }
 
-impl<E> Default for Heap<E> {
+impl<E> Default for EventHeap<E> {
     fn default() -> Self {
-        Self { order: BinaryHeap::new(), events: Vec::new(), free: Vec::new(), added: 0 }
+        Self { queue: BinaryHeap::new(), events: Vec::new(), free_indexes: Vec::new(), next_seq: 0 }
     }
 }
 
-impl<E> Heap<E> {
-    pub fn add(&mut self, at: u64, event: E) {
-        let slot = match self.free.pop() {
-            Some(slot) => {
-                self.events[slot as usize] = Some(event);
-                slot
+impl<E> EventHeap<E> {
+    pub fn push(&mut self, at: u64, event: E) {
+        let index = match self.free_indexes.pop() {
+            Some(index) => {
+                self.events[index as usize] = Some(event);
+                index
             }
             None => {
                 self.events.push(Some(event));
                 (self.events.len() - 1) as u32
             }
         };
-        self.order.push(Reverse((at, self.added, slot)));
-        self.added += 1;
+        self.queue.push(Reverse((at, self.next_seq, index)));
+        self.next_seq += 1;
     }
 
-    pub fn take(&mut self) -> Option<(u64, E)> {
-        let Reverse((at, _, slot)) = self.order.pop()?;
-        self.free.push(slot);
-        self.events[slot as usize].take().map(|e| (at, e))
+    pub fn pop(&mut self) -> Option<(u64, E)> {
+        let Reverse((at, _, index)) = self.queue.pop()?;
+        self.free_indexes.push(index);
+        self.events[index as usize].take().map(|e| (at, e))
     }
 
     /// When the next event happens.
     #[must_use]
     pub fn next_at(&self) -> Option<u64> {
-        self.order.peek().map(|Reverse((at, _, _))| *at)
+        self.queue.peek().map(|Reverse((at, _, _))| *at)
     }
 
     #[must_use]
     pub fn len(&self) -> usize {
-        self.order.len()
+        self.queue.len()
     }
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.order.is_empty()
+        self.queue.is_empty()
     }
 }
 
@@ -62,15 +62,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn earliest_first_then_insertion_order() {
-        let mut h = Heap::default();
+    fn events_pop_by_time_then_insertion_order() {
+        let mut h = EventHeap::default();
         for (at, e) in [(5, 'c'), (1, 'a'), (5, 'd'), (1, 'b')] {
-            h.add(at, e);
+            h.push(at, e);
         }
         assert_eq!(h.next_at(), Some(1));
-        let all: String = std::iter::from_fn(|| h.take()).map(|(_, e)| e).collect();
-        assert_eq!(all, "abcd");
-        h.add(2, 'e');
+        let popped: String = std::iter::from_fn(|| h.pop()).map(|(_, e)| e).collect();
+        assert_eq!(popped, "abcd");
+        h.push(2, 'e');
         assert_eq!(h.events.len(), 4, "slots are reused");
     }
 }

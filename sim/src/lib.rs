@@ -8,16 +8,16 @@
 extern crate madsim_tokio as tokio;
 
 pub mod cli;
-pub mod corners;
 pub mod disk;
+pub mod edge_cases;
 pub mod hash;
 pub mod heap;
-pub mod machine;
 pub mod raft;
 pub mod report;
 pub mod run;
 #[cfg(madsim)]
 pub mod runtime;
 pub mod sometimes;
+pub mod state_machine;
 pub mod stub;
 pub mod world;

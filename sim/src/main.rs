@@ -7,11 +7,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 use wukong_check::scenario::line::Value;
 use wukong_check::scenario::plan;
-use wukong_sim::cli::doctor::{What, doctor, trace};
-use wukong_sim::cli::seeds::{Sweep, number};
-use wukong_sim::cli::sweep::{With, sweep};
-use wukong_sim::cli::{load, mutants, raft, replay, show, shrink, speed};
-use wukong_sim::world::Mode;
+use wukong_sim::cli::determinism::{TraceSource, check_determinism, print_trace};
+use wukong_sim::cli::seeds::{SweepOptions, parse_number};
+use wukong_sim::cli::sweep::{WorkloadFlags, sweep};
+use wukong_sim::cli::{load, mutants, raft, replay, run_and_report, shrink, speed};
+use wukong_sim::world::RunOptions;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -28,7 +28,7 @@ enum Command {
     /// One run: of a seed, or of a scenario file
     Run {
         file: Option<PathBuf>,
-        #[arg(long, value_parser = number, default_value = "0")]
+        #[arg(long, value_parser = parse_number, default_value = "0")]
         seed: u64,
         #[arg(long, default_value_t = 10_000)]
         events: u64,
@@ -36,10 +36,10 @@ enum Command {
         #[arg(long, default_value_t = 1)]
         nodes: u8,
         #[command(flatten)]
-        with: With,
+        workload: WorkloadFlags,
         /// Tell what happens within a span such as 3s..4500ms: faults, links, leaders, far mail, calls, and what clients say and hear
         #[arg(long, value_parser = <(u64, u64) as Value>::parse)]
-        story: Option<(u64, u64)>,
+        event_log: Option<(u64, u64)>,
         /// Print the scenario instead of running it
         #[arg(long)]
         text: bool,
@@ -57,9 +57,9 @@ enum Command {
         #[arg(long, default_value_t = 1)]
         nodes: u8,
         #[command(flatten)]
-        with: With,
+        workload: WorkloadFlags,
         #[command(flatten)]
-        how: Sweep,
+        options: SweepOptions,
     },
     /// Run a kept scenario, or a recording of a real shard, again
     Replay {
@@ -79,10 +79,10 @@ enum Command {
         seconds: u64,
     },
     /// Is the simulator deterministic?
-    Doctor {
+    Determinism {
         #[arg(long, default_value_t = 10)]
         seeds: u64,
-        #[arg(long, value_parser = number, default_value = "0")]
+        #[arg(long, value_parser = parse_number, default_value = "0")]
         from: u64,
         #[arg(long, default_value_t = 5_000)]
         events: u64,
@@ -119,7 +119,7 @@ enum Command {
     /// The trace of one run, for `doctor`
     Trace {
         file: Option<PathBuf>,
-        #[arg(long, value_parser = number, default_value = "0")]
+        #[arg(long, value_parser = parse_number, default_value = "0")]
         seed: u64,
         #[arg(long, default_value_t = 10_000)]
         events: u64,
@@ -136,33 +136,33 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let good = match Args::parse().command {
-        Command::Run { file, seed, events, nodes, with, story, text, all } => {
-            run(file, (nodes, seed, events, with), Mode { story, ..Mode::default() }, text, all)
+    let passed = match Args::parse().command {
+        Command::Run { file, seed, events, nodes, workload, event_log, text, all } => {
+            run(file, (nodes, seed, events, workload), RunOptions { event_log, ..RunOptions::default() }, text, all)
         }
-        Command::Sweep { seeds, events, nodes, with, how } => sweep(seeds, events, nodes, with, how),
+        Command::Sweep { seeds, events, nodes, workload, options } => sweep(seeds, events, nodes, workload, options),
         Command::Replay { file, all, print_from, print_to } => {
-            replay(&file, Mode { print: print_from.map(|f| (f, print_to)), ..Mode::default() }, all)
+            replay(&file, RunOptions { print: print_from.map(|f| (f, print_to)), ..RunOptions::default() }, all)
         }
         Command::Shrink { file, seconds } => shrink_file(&file, seconds),
-        Command::Doctor { seeds, from, events, nodes, other_binary } => {
-            doctor(from..from + seeds, nodes, events, other_binary.as_deref())
+        Command::Determinism { seeds, from, events, nodes, other_binary } => {
+            check_determinism(from..from + seeds, nodes, events, other_binary.as_deref())
         }
         Command::Speed { seeds, events } => {
-            speed::speed(seeds, events);
+            speed::measure_speed(seeds, events);
             true
         }
-        Command::Mutants { only, nodes, seeds, events } => mutants::mutants(only.as_deref(), nodes, seeds, events),
+        Command::Mutants { only, nodes, seeds, events } => mutants::run_mutants(only.as_deref(), nodes, seeds, events),
         Command::Raft(command) => raft::main(command),
         Command::Trace { file, seed, events, nodes, hash, print_from, print_to } => {
-            let what = file.map_or(What::Seed { nodes, seed, events }, What::File);
-            said(trace(&what, hash, print_from.map(|f| (f, print_to))))
+            let source = file.map_or(TraceSource::Seed { nodes, seed, events }, TraceSource::File);
+            report_result(print_trace(&source, hash, print_from.map(|f| (f, print_to))))
         }
     };
-    if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn said(result: Result<(), String>) -> bool {
+fn report_result(result: Result<(), String>) -> bool {
     if let Err(e) = &result {
         eprintln!("{e}");
     }
@@ -171,36 +171,36 @@ fn said(result: Result<(), String>) -> bool {
 
 fn run(
     file: Option<PathBuf>,
-    (nodes, seed, events, with): (u8, u64, u64, With),
-    mode: Mode,
+    (nodes, seed, events, workload): (u8, u64, u64, WorkloadFlags),
+    mode: RunOptions,
     text: bool,
     all: bool,
 ) -> bool {
     let scenario = match &file {
         Some(path) => load(path),
-        None => Ok(with.added(plan::generate_on(nodes, seed, events))),
+        None => Ok(workload.apply(plan::generate_on(nodes, seed, events))),
     };
     match scenario {
         Ok(scenario) if text => {
-            print!("{}", scenario.text());
+            print!("{}", scenario.to_text());
             true
         }
-        Ok(scenario) => show(&scenario, &file.unwrap_or_else(|| "(sim run --text > FILE)".into()), mode, all),
-        Err(e) => said(Err(e)),
+        Ok(scenario) => run_and_report(&scenario, &file.unwrap_or_else(|| "(sim run --text > FILE)".into()), mode, all),
+        Err(e) => report_result(Err(e)),
     }
 }
 
 fn shrink_file(file: &std::path::Path, seconds: u64) -> bool {
     let scenario = match load(file) {
         Ok(s) => s,
-        Err(e) => return said(Err(e)),
+        Err(e) => return report_result(Err(e)),
     };
-    match shrink::shrink(&scenario, Mode::default(), Duration::from_secs(seconds)) {
-        Some(small) => {
-            print!("{}", small.text());
+    match shrink::shrink(&scenario, RunOptions::default(), Duration::from_secs(seconds)) {
+        Some(shrunk) => {
+            print!("{}", shrunk.to_text());
             true
         }
-        None => said(Err(format!("{}: does not fail", file.display()))),
+        None => report_result(Err(format!("{}: does not fail", file.display()))),
     }
 }
 
@@ -210,12 +210,12 @@ mod tests {
     use clap::CommandFactory;
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn cli_definition_is_valid() {
         Args::command().debug_assert();
         let sweep = ["sim", "raft", "sweep", "--seeds", "7", "--from", "0x10", "--keep-going"];
         assert!(matches!(
             Args::parse_from(sweep).command,
-            Command::Raft(raft::Command::Sweep { what, .. }) if what.seeds == 7 && what.how.from == 16 && what.how.keep_going
+            Command::Raft(raft::Command::Sweep { args, .. }) if args.seeds == 7 && args.options.from == 16 && args.options.keep_going
         ));
     }
 }

@@ -1,42 +1,42 @@
 //! A failure on one screen, and the figures of a batch.
 
 use crate::run::Outcome;
-use crate::sometimes::{RARE, Seen, missing, wanting};
+use crate::sometimes::{Coverage, RARE, missing, missing_required};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use wukong_check::scenario::Scenario;
-use wukong_check::scenario::line::{Span, Value};
+use wukong_check::scenario::line::{Nanos, Value};
 
 /// Seconds with milliseconds.
 #[must_use]
-pub fn seconds(ns: u64) -> String {
+pub fn format_seconds(ns: u64) -> String {
     if ns == u64::MAX { "the end".into() } else { format!("{}.{:03}s", ns / 1_000_000_000, ns / 1_000_000 % 1_000) }
 }
 
 /// The screen that describes a failed run.
 #[must_use]
-pub fn screen(scenario: &Scenario, outcome: &Outcome, file: &Path) -> String {
+pub fn format_failure(scenario: &Scenario, outcome: &Outcome, file: &Path) -> String {
     let mut out = String::new();
     for (i, v) in outcome.violations.iter().take(5).enumerate() {
-        let mark = if i == 0 { "FAILED" } else { "also  " };
-        let _ = writeln!(out, "{mark} {}  at {}  seed {:#x}", v.invariant, seconds(v.at), scenario.seed);
-        let _ = writeln!(out, "  {}", v.what.chars().take(700).collect::<String>());
+        let label = if i == 0 { "FAILED" } else { "also  " };
+        let _ = writeln!(out, "{label} {}  at {}  seed {:#x}", v.invariant, format_seconds(v.at), scenario.seed);
+        let _ = writeln!(out, "  {}", v.message.chars().take(700).collect::<String>());
     }
     let at = outcome.violations.first().map_or(u64::MAX, |v| v.at);
-    let last = scenario.faults.iter().filter(|f| f.fields.at.0 <= at).rev().take(3);
-    for fault in last {
+    let recent_faults = scenario.faults.iter().filter(|f| f.fields.at.0 <= at).rev().take(3);
+    for fault in recent_faults {
         let _ = writeln!(out, "  before: {}", fault.line());
     }
     let _ = writeln!(
         out,
         "  {} inputs, {} acked, {} received, {} crashes, simulated {}, trace {:016x}",
-        outcome.handled,
+        outcome.inputs,
         outcome.acked,
         outcome.received,
         outcome.crashes,
-        Span(outcome.simulated / 1_000_000_000 * 1_000_000_000).show(),
-        outcome.trace
+        Nanos(outcome.simulated_ns / 1_000_000_000 * 1_000_000_000).show(),
+        outcome.trace_hash
     );
     let _ = writeln!(out, "  replay: sim replay {}", file.display());
     let _ = writeln!(out, "  shrink: sim shrink {}", file.display());
@@ -45,16 +45,17 @@ pub fn screen(scenario: &Scenario, outcome: &Outcome, file: &Path) -> String {
 
 /// Which oracles failed for how many seeds, the most frequent first, each with the seeds that take the fewest inputs.
 #[must_use]
-pub fn table(failed: &[(u64, Outcome)]) -> String {
-    let mut all = BTreeMap::<_, BTreeSet<(u64, u64)>>::new();
-    for (seed, outcome) in failed {
+pub fn format_failure_table(failures: &[(u64, Outcome)]) -> String {
+    let mut seeds_by_oracle = BTreeMap::<_, BTreeSet<(u64, u64)>>::new();
+    for (seed, outcome) in failures {
         for v in &outcome.violations {
-            all.entry((v.invariant, wukong_check::oracle::finder(v).unwrap_or("(world)")))
+            seeds_by_oracle
+                .entry((v.invariant, wukong_check::oracle::oracle_name(v).unwrap_or("(world)")))
                 .or_default()
-                .insert((outcome.handled, *seed));
+                .insert((outcome.inputs, *seed));
         }
     }
-    let mut rows: Vec<_> = all.into_iter().collect();
+    let mut rows: Vec<_> = seeds_by_oracle.into_iter().collect();
     rows.sort_by_key(|(_, seeds)| std::cmp::Reverse(seeds.len()));
     let mut out = String::from("invariant    oracle         seeds  the cheapest (thousands of inputs)\n");
     for ((invariant, oracle), seeds) in rows {
@@ -69,31 +70,31 @@ pub fn table(failed: &[(u64, Outcome)]) -> String {
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn keep(folder: &Path, scenario: &Scenario, outcome: &Outcome) -> std::io::Result<PathBuf> {
+pub fn save_scenario(folder: &Path, scenario: &Scenario, outcome: &Outcome) -> std::io::Result<PathBuf> {
     std::fs::create_dir_all(folder)?;
     let invariant = outcome.violations.first().map_or("ok", |v| v.invariant);
     let path = folder.join(format!("{}-{:x}.scn", invariant.to_lowercase(), scenario.seed));
-    let mut text = String::new();
+    let mut comments = String::new();
     for v in &outcome.violations {
-        let _ = writeln!(text, "# {} at {}: {}", v.invariant, seconds(v.at), v.what.replace('\n', " "));
+        let _ = writeln!(comments, "# {} at {}: {}", v.invariant, format_seconds(v.at), v.message.replace('\n', " "));
     }
     // The magic line comes first; comments follow it.
-    let body = scenario.text();
+    let body = scenario.to_text();
     let (magic, rest) = body.split_once('\n').unwrap_or((&body, ""));
-    std::fs::write(&path, format!("{magic}\n{text}{rest}"))?;
+    std::fs::write(&path, format!("{magic}\n{comments}{rest}"))?;
     Ok(path)
 }
 
 /// What a batch saw, and what it should have seen.
 #[must_use]
-pub fn coverage(seen: &Seen, every: bool) -> String {
+pub fn format_coverage(coverage: &Coverage, all_counters: bool) -> String {
     let mut out = String::new();
-    if every {
-        for (name, count) in seen.all() {
+    if all_counters {
+        for (name, count) in coverage.all_counts() {
             let _ = writeln!(out, "  {name:<32} {count}");
         }
     }
-    let (required, rare) = (wanting(seen), missing(seen, RARE));
+    let (required, rare) = (missing_required(coverage), missing(coverage, RARE));
     if !required.is_empty() {
         let _ = writeln!(out, "never reached (required): {}", required.join(", "));
     }

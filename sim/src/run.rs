@@ -1,236 +1,238 @@
 //! One run: a scenario in, an outcome out.
 
-use crate::machine::Machine;
-use crate::sometimes::Seen;
-use crate::world::{Mode, World};
-use wukong_check::external::External;
+use crate::sometimes::Coverage;
+use crate::state_machine::SimStateMachine;
+use crate::world::{RunOptions, World};
+use wukong_check::external::ExternalView;
 use wukong_check::history::{Event, Violation};
 use wukong_check::oracle;
 use wukong_check::scenario::Scenario;
-use wukong_core::api::{ApiAnswer, ApiRequest, CursorMove, ListChange};
-use wukong_core::store::lists::List;
+use wukong_core::api::{ApiRequest, ApiResponse, CursorMove, ListChange};
+use wukong_core::store::lists::ListKind;
 
 /// What came of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
     pub violations: Vec<Violation>,
-    pub handled: u64,
+    pub inputs: u64,
     /// Events taken from the heap.
-    pub popped: u64,
+    pub heap_events: u64,
     pub acked: u64,
     pub received: u64,
     pub crashes: u64,
     /// Simulated nanoseconds.
-    pub simulated: u64,
-    pub trace: u64,
-    pub visible: u64,
+    pub simulated_ns: u64,
+    pub trace_hash: u64,
+    pub visible_hash: u64,
     pub checkpoints: Vec<u64>,
-    pub seen: Seen,
+    pub coverage: Coverage,
     /// How much each oracle had to judge.
-    pub judged: Vec<(&'static str, u64)>,
+    pub checks: Vec<(&'static str, u64)>,
     /// What it looks like from outside, if its users have scripts.
-    pub external: External,
+    pub external: ExternalView,
 }
 
 /// Runs a scenario to its end and judges it.
 #[must_use]
-pub fn run<M: Machine>(scenario: Scenario, mode: Mode) -> Outcome {
-    let mut world = World::<M>::new(scenario, mode);
+pub fn run<M: SimStateMachine>(scenario: Scenario, options: RunOptions) -> Outcome {
+    let mut world = World::<M>::new(scenario, options);
     world.run();
     finish(&mut world)
 }
 
 /// The same, with a panic of the core caught as a violation.
 #[must_use]
-pub fn run_caught<M: Machine>(scenario: &Scenario, mode: Mode) -> Outcome {
-    let result = std::panic::catch_unwind(|| run::<M>(scenario.clone(), mode));
+pub fn run_catching_panics<M: SimStateMachine>(scenario: &Scenario, options: RunOptions) -> Outcome {
+    let result = std::panic::catch_unwind(|| run::<M>(scenario.clone(), options));
     result.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()));
-        let what = format!("panic: {}", text.unwrap_or_default());
-        let violation = Violation { invariant: "PANIC", at: 0, what };
+        let message = format!("panic: {}", text.unwrap_or_default());
+        let violation = Violation { invariant: "PANIC", at: 0, message };
         Outcome { violations: vec![violation], ..Outcome::default() }
     })
 }
 
 /// Judges a run that is over.
 #[must_use]
-pub fn finish<M: Machine>(world: &mut World<M>) -> Outcome {
-    world.gather();
+pub fn finish<M: SimStateMachine>(world: &mut World<M>) -> Outcome {
+    world.collect_coverage();
     world.check_all_indexes();
-    let mut violations = std::mem::take(&mut world.found);
-    let (mut judged, mut external) = (Vec::new(), External::default());
-    if world.mode.oracles {
+    let mut violations = std::mem::take(&mut world.violations);
+    let (mut checks, mut external) = (Vec::new(), ExternalView::default());
+    if world.options.oracles {
         let mut logs = Vec::with_capacity(world.history.channels.len());
         for channel in 0..world.history.channels.len() as u32 {
-            match world.log(channel) {
+            match world.majority_log(channel) {
                 Ok(log) => logs.push(log),
-                Err(what) => {
-                    violations.push(Violation { invariant: "INV-3", at: world.now, what });
+                Err(message) => {
+                    violations.push(Violation { invariant: "INV-3", at: world.now, message });
                     logs.push(Vec::new());
                 }
             }
         }
-        wukong_check::generations::split(&mut world.history, &mut logs, world.replicas.over());
-        world.history.heads = world.all_heads();
-        world.note_silence();
-        let (found, counts) = oracle::judge(&world.history, &logs);
-        violations.extend(found);
-        judged = counts;
-        external = External::of(&world.sc, &world.history, &logs);
-        count_history(&mut world.seen, &world.history);
-        crate::corners::count(&mut world.seen, &world.history);
+        wukong_check::generations::split(&mut world.history, &mut logs, world.replicas.ended_generations());
+        world.history.heads = world.channels_on_any_disk();
+        world.record_idle_conns();
+        let (oracle_violations, counts) = oracle::check_all(&world.history, &logs);
+        violations.extend(oracle_violations);
+        checks = counts;
+        external = ExternalView::new(&world.scenario, &world.history, &logs);
+        count_history(&mut world.coverage, &world.history);
+        crate::edge_cases::count_edge_cases(&mut world.coverage, &world.history);
     }
-    let of = |f: fn(&Event) -> bool| world.history.events.iter().filter(|(_, e)| f(e)).count() as u64;
+    let count_events = |f: fn(&Event) -> bool| world.history.events.iter().filter(|(_, e)| f(e)).count() as u64;
     Outcome {
-        acked: of(|e| matches!(e, Event::AckOut { reason: 1, .. })),
-        received: of(|e| matches!(e, Event::RecvOut { .. })),
-        crashes: world.seen.crashes,
-        handled: world.handled,
-        popped: world.popped,
-        simulated: world.now,
-        trace: world.trace.value(),
-        visible: world.visible.value(),
+        acked: count_events(|e| matches!(e, Event::AckOut { reason: 1, .. })),
+        received: count_events(|e| matches!(e, Event::RecvOut { .. })),
+        crashes: world.coverage.crashes,
+        inputs: world.inputs,
+        heap_events: world.heap_events,
+        simulated_ns: world.now,
+        trace_hash: world.trace.value(),
+        visible_hash: world.visible_trace.value(),
         checkpoints: std::mem::take(&mut world.checkpoints),
-        seen: std::mem::take(&mut world.seen),
+        coverage: std::mem::take(&mut world.coverage),
         external,
         violations,
-        judged,
+        checks,
     }
 }
 
 /// States that show in the history only.
-fn count_history(seen: &mut Seen, h: &wukong_check::history::History) {
+fn count_history(coverage: &mut Coverage, h: &wukong_check::history::History) {
     use std::collections::{BTreeMap, BTreeSet};
-    let mut acked: BTreeMap<u32, u64> = BTreeMap::new();
-    let mut stored: BTreeMap<u32, u64> = BTreeMap::new();
-    let mut written: BTreeSet<(u32, i64)> = BTreeSet::new();
-    let mut ids: BTreeMap<i64, u64> = BTreeMap::new();
-    let mut life = 0;
+    let mut acked_in: BTreeMap<u32, u64> = BTreeMap::new();
+    let mut stored_in: BTreeMap<u32, u64> = BTreeMap::new();
+    let mut delivered: BTreeSet<(u32, i64)> = BTreeSet::new();
+    let mut first_delivered_in: BTreeMap<i64, u64> = BTreeMap::new();
+    let mut current = 0;
     for (_, event) in &h.events {
         match *event {
-            Event::Boot { incarnation } => life = incarnation,
+            Event::Boot { incarnation } => current = incarnation,
             Event::Stored { intent, .. } => {
-                stored.entry(intent).or_insert(life);
+                stored_in.entry(intent).or_insert(current);
             }
             Event::AckOut { intent, reason, .. } => {
                 if reason == 1 {
-                    if let Some(before) = acked.insert(intent, life) {
-                        seen.resend_answered_by_dedup += 1;
-                        seen.acked_after_crash += u64::from(before != life);
+                    if let Some(previous) = acked_in.insert(intent, current) {
+                        coverage.resend_acked_by_dedup += 1;
+                        coverage.acked_again_after_crash += u64::from(previous != current);
                     }
-                    seen.resend_after_crash_answered += u64::from(stored.get(&intent).is_some_and(|l| *l != life));
+                    coverage.resend_acked_after_crash +=
+                        u64::from(stored_in.get(&intent).is_some_and(|l| *l != current));
                 }
-                seen.conflict_refused += u64::from(matches!(reason, 28 | 11));
+                coverage.conflict_refused += u64::from(matches!(reason, 28 | 11));
             }
-            Event::RecvOut { link, id, .. } => {
-                seen.recv_repeated += u64::from(!written.insert((link, id)));
-                seen.recv_after_restart += u64::from(*ids.entry(id).or_insert(life) != life);
+            Event::RecvOut { conn, id, .. } => {
+                coverage.recv_repeated += u64::from(!delivered.insert((conn, id)));
+                coverage.recv_after_restart += u64::from(*first_delivered_in.entry(id).or_insert(current) != current);
             }
             _ => {}
         }
     }
     for call in &h.calls {
-        match &call.answer {
-            Some(ApiAnswer::Messages(p)) => seen.sync_answered += u64::from(!p.messages.is_empty()),
-            Some(ApiAnswer::Conversations(c)) => {
-                seen.conversation_answered += u64::from(!c.is_empty());
-                seen.conversations_full += u64::from(h.conversations_max.is_some_and(|most| c.len() == most));
-                seen.unread_seen += u64::from(c.iter().any(|c| c.unread > 0 && c.read_to > 0));
+        match &call.response {
+            Some(ApiResponse::Messages(p)) => coverage.message_sync_nonempty += u64::from(!p.messages.is_empty()),
+            Some(ApiResponse::Conversations(c)) => {
+                coverage.conversation_sync_nonempty += u64::from(!c.is_empty());
+                coverage.conversations_full += u64::from(h.conversations_max.is_some_and(|max| c.len() == max));
+                coverage.unread_seen += u64::from(c.iter().any(|c| c.unread > 0 && c.read_to > 0));
             }
-            Some(ApiAnswer::Commands(c, _)) => {
-                seen.commands_handed_out += u64::from(!c.is_empty());
+            Some(ApiResponse::Commands(c, _)) => {
+                coverage.commands_synced += u64::from(!c.is_empty());
                 let channels: BTreeSet<_> = c.iter().map(|(k, _)| &k.id).collect();
-                seen.commands_of_several_channels += u64::from(channels.len() > 1);
+                coverage.commands_of_several_channels += u64::from(channels.len() > 1);
             }
-            Some(ApiAnswer::Event(e)) => {
+            Some(ApiResponse::Event(e)) => {
                 let delta = matches!(&call.request, ApiRequest::AppendEvent(r) if r.event_type == "stream.delta");
-                seen.deltas_taken += u64::from(delta);
-                seen.events_stored += u64::from(!delta);
-                seen.message_finished += u64::from(e.event_key == wukong_core::tables::events::FINISH);
-                seen.lane_closed += u64::from(e.status.is_terminal());
+                coverage.deltas_accepted += u64::from(delta);
+                coverage.events_stored += u64::from(!delta);
+                coverage.message_finished += u64::from(e.event_key == wukong_core::tables::events::FINISH_LANE);
+                coverage.lane_closed += u64::from(e.status.is_terminal());
             }
-            Some(ApiAnswer::Events(lanes, _)) => seen.events_read += u64::from(!lanes.is_empty()),
-            Some(ApiAnswer::Refused(wukong_core::error::Refusal::StreamLost)) => seen.stream_lost += 1,
-            Some(ApiAnswer::Refused(wukong_core::error::Refusal::StreamClosed)) => seen.event_behind_the_end += 1,
-            Some(ApiAnswer::SentBatch(failed)) => seen.batch_partly_refused += u64::from(!failed.is_empty()),
-            Some(ApiAnswer::List { entries, .. }) => seen.long_list_read += u64::from(entries.len() > 512),
-            Some(ApiAnswer::Refused(wukong_core::error::Refusal::Invalid(_))) => seen.call_invalid += 1,
-            Some(ApiAnswer::Refused(wukong_core::error::Refusal::Timeout)) => seen.call_timed_out += 1,
+            Some(ApiResponse::Events(lanes, _)) => coverage.events_read += u64::from(!lanes.is_empty()),
+            Some(ApiResponse::Refused(wukong_core::error::Refusal::StreamLost)) => coverage.stream_lost += 1,
+            Some(ApiResponse::Refused(wukong_core::error::Refusal::StreamClosed)) => coverage.event_after_close += 1,
+            Some(ApiResponse::SentBatch(failed)) => coverage.batch_partly_refused += u64::from(!failed.is_empty()),
+            Some(ApiResponse::List { entries, .. }) => coverage.long_list_read += u64::from(entries.len() > 512),
+            Some(ApiResponse::Refused(wukong_core::error::Refusal::Invalid(_))) => coverage.call_invalid += 1,
+            Some(ApiResponse::Refused(wukong_core::error::Refusal::Timeout)) => coverage.call_timed_out += 1,
             _ => {}
         }
-        let kind = match (&call.request, &call.answer) {
-            (_, None) if call.lost => Some(&mut seen.call_lost),
-            (ApiRequest::CommandAck { .. }, Some(ApiAnswer::Done)) => Some(&mut seen.commands_acked),
-            (ApiRequest::ChangeList { change: ListChange::Set(_), list: List::Members, .. }, Some(ApiAnswer::Done)) => {
-                Some(&mut seen.members_replaced)
+        let counter = match (&call.request, &call.response) {
+            (_, None) if call.lost => Some(&mut coverage.call_lost),
+            (ApiRequest::CommandAck { .. }, Some(ApiResponse::Done)) => Some(&mut coverage.commands_acked),
+            (
+                ApiRequest::ChangeList { change: ListChange::Set(_), list: ListKind::Members, .. },
+                Some(ApiResponse::Done),
+            ) => Some(&mut coverage.members_replaced),
+            (ApiRequest::ChangeList { channel, .. }, Some(ApiResponse::Done)) if channel.kind == 1 => {
+                Some(&mut coverage.person_list_changed)
             }
-            (ApiRequest::ChangeList { channel, .. }, Some(ApiAnswer::Done)) if channel.kind == 1 => {
-                Some(&mut seen.person_list_changed)
+            (ApiRequest::MoveCursor { to: CursorMove::Clear, .. }, Some(ApiResponse::Done)) => {
+                Some(&mut coverage.unread_cleared)
             }
-            (ApiRequest::MoveCursor { to: CursorMove::Clear, .. }, Some(ApiAnswer::Done)) => {
-                Some(&mut seen.unread_cleared)
+            (ApiRequest::MoveCursor { to: CursorMove::Unread(n), .. }, Some(ApiResponse::Done)) if *n > 0 => {
+                Some(&mut coverage.unread_set)
             }
-            (ApiRequest::MoveCursor { to: CursorMove::Unread(n), .. }, Some(ApiAnswer::Done)) if *n > 0 => {
-                Some(&mut seen.unread_set)
+            (ApiRequest::MoveCursor { to: CursorMove::Delete, .. }, Some(ApiResponse::Done)) => {
+                Some(&mut coverage.conversation_deleted)
             }
-            (ApiRequest::MoveCursor { to: CursorMove::Delete, .. }, Some(ApiAnswer::Done)) => {
-                Some(&mut seen.conversation_deleted)
-            }
-            (ApiRequest::QuitDevices { .. }, Some(ApiAnswer::Done)) => Some(&mut seen.devices_quit),
-            (ApiRequest::Disband { .. }, Some(ApiAnswer::Done)) => Some(&mut seen.disbanded),
+            (ApiRequest::QuitDevices { .. }, Some(ApiResponse::Done)) => Some(&mut coverage.devices_quit),
+            (ApiRequest::Disband { .. }, Some(ApiResponse::Done)) => Some(&mut coverage.disbanded),
             _ => None,
         };
-        if let Some(count) = kind {
+        if let Some(count) = counter {
             *count += 1;
         }
     }
-    count_judgements(seen, h);
+    count_model_outcomes(coverage, h);
 }
 
 /// What became of whom, as far as the model knows.
-fn count_judgements(seen: &mut Seen, h: &wukong_check::history::History) {
+fn count_model_outcomes(coverage: &mut Coverage, h: &wukong_check::history::History) {
     use wukong_core::ids::channel::SYSTEM_UID;
-    let mut sent: std::collections::BTreeMap<u32, u64> = std::collections::BTreeMap::new();
+    let mut sent_at: std::collections::BTreeMap<u32, u64> = std::collections::BTreeMap::new();
     for (at, event) in &h.events {
         match *event {
             Event::SendIn { intent, .. } => {
-                sent.insert(intent, *at);
+                sent_at.insert(intent, *at);
             }
             Event::AckOut { intent, reason, .. } => {
                 let i = &h.intents[intent as usize];
-                let (Some(channel), Some(from)) = (i.channel, sent.get(&intent)) else { continue };
+                let (Some(channel), Some(sent_time)) = (i.channel, sent_at.get(&intent)) else { continue };
                 let key = &h.channels[h.origin(channel) as usize].key;
                 let uid = &h.users[i.from as usize];
                 if key.kind != 1 && reason == 3 {
-                    seen.removed_member_refused += u64::from(h.model().touched(key, uid));
+                    coverage.removed_member_refused += u64::from(h.model().has_row_changes(key, uid));
                 }
-                if reason == 1 && h.model().may_end(key, uid, *from) {
-                    seen.sent_after_rejoin += 1;
+                if reason == 1 && h.model().may_have_ended(key, uid, *sent_time) {
+                    coverage.sent_after_rejoin += 1;
                 }
-                if matches!(reason, 19 | 24) && h.model().is_system(uid, *from, *at).certainly() {
-                    seen.system_account_stopped += 1;
+                if matches!(reason, 19 | 24) && h.model().is_system(uid, *sent_time, *at).is_certain() {
+                    coverage.system_uid_refused += 1;
                 }
                 if reason == 1 && i.flags.sync_once() {
-                    seen.command_acked += 1;
+                    coverage.command_send_acked += 1;
                 }
             }
             Event::RecvOut { intent, channel, .. } => {
                 let i = &h.intents[intent as usize];
-                seen.recv_of_command += u64::from(h.channels[channel as usize].origin.is_some());
-                seen.recv_not_stored += u64::from(i.flags.no_persist());
-                seen.recv_of_list += u64::from(!i.only.is_empty() && i.flags.sync_once());
-                seen.recv_of_system += u64::from(h.users[i.from as usize] == *SYSTEM_UID);
+                coverage.recv_of_command += u64::from(h.channels[channel as usize].origin.is_some());
+                coverage.recv_not_stored += u64::from(i.flags.no_persist());
+                coverage.recv_of_audience_command += u64::from(!i.audience.is_empty() && i.flags.sync_once());
+                coverage.recv_of_system += u64::from(h.users[i.from as usize] == *SYSTEM_UID);
             }
             _ => {}
         }
     }
-    let mut named: std::collections::BTreeMap<u32, u32> = std::collections::BTreeMap::new();
+    let mut responses_by_intent: std::collections::BTreeMap<u32, u32> = std::collections::BTreeMap::new();
     for call in &h.calls {
-        let Some(ApiAnswer::Sent(s)) = &call.answer else { continue };
+        let Some(ApiResponse::Sent(s)) = &call.response else { continue };
         let Some(intent) = call.intent.filter(|_| s.seq > 0) else { continue };
-        let times = named.entry(intent).or_default();
-        seen.api_deduplicated += u64::from(*times > 0);
-        *times += 1;
+        let count = responses_by_intent.entry(intent).or_default();
+        coverage.api_deduplicated += u64::from(*count > 0);
+        *count += 1;
     }
 }

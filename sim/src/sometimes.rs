@@ -1,20 +1,20 @@
 //! States that a batch of runs must reach. A state never reached is a hole in the workload, not good luck.
 
 use std::collections::{BTreeMap, BTreeSet};
-use wukong_check::scenario::Sort;
+use wukong_check::scenario::PopulationKind;
 use wukong_check::scenario::line::Value as _;
 use wukong_core::counters::Counters;
 use wukong_core::error::CloseReason;
 
-macro_rules! seen {
+macro_rules! coverage_counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
         /// What a run saw.
         #[derive(Clone, Debug, Default)]
-        pub struct Seen {
+        pub struct Coverage {
             $($(#[$doc])* pub $name: u64,)*
             /// Of each connection that was let in, what its keys make of an empty payload.
             pub sessions: BTreeSet<String>,
-            pub populations: BTreeMap<Sort, u64>,
+            pub populations: BTreeMap<PopulationKind, u64>,
             /// Reasons of SENDACKs, and of the API's answers.
             pub reasons: BTreeMap<u8, u64>,
             pub connacks: BTreeMap<u8, u64>,
@@ -26,19 +26,19 @@ macro_rules! seen {
             pub hits: BTreeMap<&'static str, u64>,
         }
 
-        impl Seen {
-            fn own(&self) -> Vec<(&'static str, u64)> {
+        impl Coverage {
+            fn named_counters(&self) -> Vec<(&'static str, u64)> {
                 vec![$((stringify!($name), self.$name),)*]
             }
 
-            fn add_own(&mut self, other: &Self) {
+            fn merge_named_counters(&mut self, other: &Self) {
                 $(self.$name += other.$name;)*
             }
         }
     };
 }
 
-seen! {
+coverage_counters! {
     starts,
     crashes,
     crash_mid_drain,
@@ -46,10 +46,10 @@ seen! {
     crash_lost_batches,
     crash_kept_unsynced,
     halts,
-    stops,
+    shutdowns,
     /// Those of them after which nothing had to be handed on again.
-    stops_sealed,
-    stop_with_unsynced,
+    shutdowns_flushed,
+    shutdown_with_unsynced,
     faults,
     clock_back,
     clock_hour_back,
@@ -73,29 +73,29 @@ seen! {
     json_sends,
     json_errors,
     kicked,
-    mute,
-    storms,
+    no_login,
+    reconnect_storms,
     oversized,
-    taken_back,
+    changes_undone,
     staged_sets,
     api_resends,
     /// An event that was sent again.
-    events_repeated,
+    events_resent,
     disconnects,
     pushes_between_shards,
-    long_quiet,
+    long_idle,
     /// Text of messages that were being written went because nobody added to it.
-    text_forgotten,
+    stream_text_evicted,
     /// Connections whose clients went before their login was answered.
-    hung_up,
+    closed_before_connack,
     /// More SENDs of a connection than may be unanswered, or more bytes of them; more of a channel than one append takes.
-    owed_full,
-    owed_bytes_full,
-    ready_behind_append,
+    pending_acks_full,
+    pending_ack_bytes_full,
+    append_bytes_exceeded,
     /// A message whose lifetime was over before its reader read again.
     expired_unread,
     /// A repetition was read before anything was committed in this process.
-    repeated_before_commit,
+    resent_before_commit,
     late_starts,
     long_pauses_then_crash,
     /// Pages behind the first one.
@@ -103,34 +103,34 @@ seen! {
     channel_pages,
     list_pages,
     /// Events of one message over more than ten minutes.
-    long_stories,
+    long_streams,
     /// From the history.
-    resend_answered_by_dedup,
-    resend_after_crash_answered,
-    acked_after_crash,
+    resend_acked_by_dedup,
+    resend_acked_after_crash,
+    acked_again_after_crash,
     recv_repeated,
     recv_after_restart,
     conflict_refused,
-    sync_answered,
-    conversation_answered,
+    message_sync_nonempty,
+    conversation_sync_nonempty,
     /// An answer that held as many as it may.
     conversations_full,
     unread_seen,
     unread_cleared,
     unread_set,
     conversation_deleted,
-    commands_handed_out,
+    commands_synced,
     commands_of_several_channels,
     commands_acked,
-    command_acked,
+    command_send_acked,
     batch_partly_refused,
-    deltas_taken,
+    deltas_accepted,
     events_stored,
     message_finished,
     lane_closed,
     /// What deltas added up to went with a crash.
     stream_lost,
-    event_behind_the_end,
+    event_after_close,
     events_read,
     long_list_read,
     call_invalid,
@@ -143,26 +143,26 @@ seen! {
     /// By the model of what was changed when.
     removed_member_refused,
     sent_after_rejoin,
-    system_account_stopped,
+    system_uid_refused,
     recv_of_command,
     recv_not_stored,
-    recv_of_list,
+    recv_of_audience_command,
     recv_of_system,
     api_deduplicated,
     /// Of receivers, checkers and dead letters.
-    hook_answered_twice,
-    hook_answered_late,
-    hook_accepted_unanswered,
+    hook_responded_twice,
+    hook_responded_late,
+    hook_accepted_without_response,
     offline_not_stored,
-    check_denied,
-    check_changed,
-    letter_rejected,
-    letter_by_horizon,
-    letter_retried,
-    letter_dropped,
+    interceptor_denied,
+    interceptor_rewrote,
+    dead_letter_rejected,
+    dead_letter_max_retry_age,
+    dead_letter_retried,
+    dead_letter_dropped,
 }
 
-impl Seen {
+impl Coverage {
     pub fn add_counters(&mut self, counters: &Counters) {
         for (name, value) in counters.iter() {
             *self.counters.entry(name).or_default() += value;
@@ -173,26 +173,26 @@ impl Seen {
         *self.hits.entry(name).or_default() += 1;
     }
 
-    pub fn closed(&mut self, reason: CloseReason) {
+    pub fn record_close(&mut self, reason: CloseReason) {
         *self.closes.entry(reason).or_default() += 1;
     }
 
     /// Adds what another run saw.
-    pub fn add(&mut self, other: &Self) {
-        self.add_own(other);
-        add(&mut self.counters, &other.counters);
-        add(&mut self.closes, &other.closes);
-        add(&mut self.hits, &other.hits);
-        add(&mut self.missed, &other.missed);
-        add(&mut self.populations, &other.populations);
-        add(&mut self.reasons, &other.reasons);
-        add(&mut self.connacks, &other.connacks);
+    pub fn merge(&mut self, other: &Self) {
+        self.merge_named_counters(other);
+        merge_counts(&mut self.counters, &other.counters);
+        merge_counts(&mut self.closes, &other.closes);
+        merge_counts(&mut self.hits, &other.hits);
+        merge_counts(&mut self.missed, &other.missed);
+        merge_counts(&mut self.populations, &other.populations);
+        merge_counts(&mut self.reasons, &other.reasons);
+        merge_counts(&mut self.connacks, &other.connacks);
     }
 
     /// All names with their counts.
     #[must_use]
-    pub fn all(&self) -> Vec<(String, u64)> {
-        let own = self.own().into_iter().map(|(n, v)| (n.to_owned(), v));
+    pub fn all_counts(&self) -> Vec<(String, u64)> {
+        let named = self.named_counters().into_iter().map(|(n, v)| (n.to_owned(), v));
         let core = self.counters.iter().map(|(n, v)| (format!("core.{n}"), *v));
         let closes = self.closes.iter().map(|(r, v)| (format!("close.{r:?}"), *v));
         let populations = self.populations.iter().map(|(s, v)| (format!("population.{}", s.show()), *v));
@@ -200,7 +200,8 @@ impl Seen {
         let connacks = self.connacks.iter().map(|(r, v)| (format!("connack.{r}"), *v));
         let hits = self.hits.iter().map(|(n, v)| ((*n).to_owned(), *v));
         let missed = self.missed.iter().map(|(rows, v)| (format!("missed.{rows}"), *v));
-        own.chain(missed)
+        named
+            .chain(missed)
             .chain(hits)
             .chain(core)
             .chain(closes)
@@ -212,11 +213,11 @@ impl Seen {
 
     #[must_use]
     pub fn count(&self, name: &str) -> u64 {
-        self.all().into_iter().find(|(n, _)| n == name).map_or(0, |(_, v)| v)
+        self.all_counts().into_iter().find(|(n, _)| n == name).map_or(0, |(_, v)| v)
     }
 }
 
-fn add<K: Ord + Clone>(to: &mut BTreeMap<K, u64>, from: &BTreeMap<K, u64>) {
+fn merge_counts<K: Ord + Clone>(to: &mut BTreeMap<K, u64>, from: &BTreeMap<K, u64>) {
     for (k, v) in from {
         *to.entry(k.clone()).or_default() += v;
     }
@@ -229,8 +230,8 @@ const REQUIRED: &[&str] = &[
     "crash_lost_batches",
     "crash_kept_unsynced",
     "halts",
-    "stops",
-    "stops_sealed",
+    "shutdowns",
+    "shutdowns_flushed",
     "clock_back",
     "clock_hour_back",
     "clock_hour_ahead",
@@ -249,29 +250,29 @@ const REQUIRED: &[&str] = &[
     "json_sends",
     "json_errors",
     "pushes_between_shards",
-    "long_quiet",
-    "hung_up",
-    "owed_full",
-    "owed_bytes_full",
-    "ready_behind_append",
+    "long_idle",
+    "closed_before_connack",
+    "pending_acks_full",
+    "pending_ack_bytes_full",
+    "append_bytes_exceeded",
     "expired_unread",
-    "repeated_before_commit",
+    "resent_before_commit",
     "late_starts",
     "long_pauses_then_crash",
     "conversation_pages",
     "channel_pages",
     "list_pages",
-    "long_stories",
+    "long_streams",
     "missed.members",
     "missed.log",
     "missed.owed",
-    "resend_answered_by_dedup",
-    "resend_after_crash_answered",
+    "resend_acked_by_dedup",
+    "resend_acked_after_crash",
     "recv_repeated",
     "recv_after_restart",
     "conflict_refused",
-    "sync_answered",
-    "conversation_answered",
+    "message_sync_nonempty",
+    "conversation_sync_nonempty",
     "conversations_full",
     "core.dedup_hits",
     "core.dedup_loads",
@@ -283,7 +284,7 @@ const REQUIRED: &[&str] = &[
     "core.lagging_too_many_messages",
     "core.recvs_caught_up",
     "core.recvs_dropped",
-    "core.channels_settled",
+    "core.channels_quiesced",
     "core.channels_evicted",
     "core.violations",
     "close.Idle",
@@ -293,29 +294,29 @@ const REQUIRED: &[&str] = &[
     "close.Stopping",
     "close.SlowReader",
     "close.Lagging",
-    "mute",
-    "storms",
+    "no_login",
+    "reconnect_storms",
     "oversized",
-    "taken_back",
+    "changes_undone",
     "staged_sets",
     "api_resends",
-    "events_repeated",
-    "deltas_taken",
+    "events_resent",
+    "deltas_accepted",
     "events_stored",
     "message_finished",
     "lane_closed",
     "stream_lost",
-    "event_behind_the_end",
+    "event_after_close",
     "events_read",
-    "core.events_told",
+    "core.events_sent",
     "unread_seen",
     "unread_cleared",
     "unread_set",
     "conversation_deleted",
-    "commands_handed_out",
+    "commands_synced",
     "commands_of_several_channels",
     "commands_acked",
-    "command_acked",
+    "command_send_acked",
     "long_list_read",
     "call_lost",
     "members_replaced",
@@ -324,22 +325,22 @@ const REQUIRED: &[&str] = &[
     "disbanded",
     "removed_member_refused",
     "sent_after_rejoin",
-    "system_account_stopped",
+    "system_uid_refused",
     "recv_of_command",
     "recv_not_stored",
-    "recv_of_list",
+    "recv_of_audience_command",
     "recv_of_system",
     "api_deduplicated",
-    "hook_answered_twice",
-    "hook_answered_late",
-    "hook_accepted_unanswered",
+    "hook_responded_twice",
+    "hook_responded_late",
+    "hook_accepted_without_response",
     "offline_not_stored",
-    "check_denied",
-    "check_changed",
-    "letter_rejected",
-    "letter_by_horizon",
-    "letter_retried",
-    "letter_dropped",
+    "interceptor_denied",
+    "interceptor_rewrote",
+    "dead_letter_rejected",
+    "dead_letter_max_retry_age",
+    "dead_letter_retried",
+    "dead_letter_dropped",
     "population.chat",
     "population.hot",
     "population.storm",
@@ -363,7 +364,7 @@ const REQUIRED: &[&str] = &[
 
 /// Good to reach; reported, not required.
 pub const RARE: &[&str] = &[
-    "stop_with_unsynced",
+    "shutdown_with_unsynced",
     "held_inputs",
     "kicked",
     "batch_partly_refused",
@@ -372,7 +373,7 @@ pub const RARE: &[&str] = &[
     "reason.22",
     "reason.28",
     "disconnects",
-    "core.mail_waits",
+    "core.shard_msgs_credit_waits",
     "core.queue_refusals",
     "core.late_completions",
     "core.untracked_recvs",
@@ -384,18 +385,18 @@ pub const RARE: &[&str] = &[
 ];
 
 /// The same of clusters, besides.
-const OF_CLUSTERS: &[&str] = &["stood still in a fan-out", "rolling restart completed"];
+const REQUIRED_IN_CLUSTERS: &[&str] = &["stood still in a fan-out", "rolling restart completed"];
 
 /// What a sweep has to see, and has not.
 #[must_use]
-pub fn wanting(seen: &Seen) -> Vec<&'static str> {
-    let more = if seen.hits.contains_key("began to serve") { OF_CLUSTERS } else { &[] };
-    missing(seen, &[REQUIRED, more].concat())
+pub fn missing_required(coverage: &Coverage) -> Vec<&'static str> {
+    let cluster_states = if coverage.hits.contains_key("began to serve") { REQUIRED_IN_CLUSTERS } else { &[] };
+    missing(coverage, &[REQUIRED, cluster_states].concat())
 }
 
 /// Names of a list that were never seen.
 #[must_use]
-pub fn missing<'a>(seen: &Seen, list: &[&'a str]) -> Vec<&'a str> {
-    let all: BTreeMap<String, u64> = seen.all().into_iter().collect();
-    list.iter().copied().filter(|n| all.get(*n).copied().unwrap_or_default() == 0).collect()
+pub fn missing<'a>(coverage: &Coverage, list: &[&'a str]) -> Vec<&'a str> {
+    let counts: BTreeMap<String, u64> = coverage.all_counts().into_iter().collect();
+    list.iter().copied().filter(|n| counts.get(*n).copied().unwrap_or_default() == 0).collect()
 }

@@ -1,37 +1,37 @@
 //! A stub of a server with the interface of a shard, so that the world can be tested without the core: it stores every SEND
 //! and acknowledges it when the batch is durable. Nothing is delivered.
 
-use crate::machine::{Look, Machine};
+use crate::state_machine::{ShardStatus, SimStateMachine};
 use bytes::BytesMut;
 use std::collections::{BTreeMap, VecDeque};
 use wukong_core::counters::Counters;
 use wukong_core::error::BootError;
 use wukong_core::ids::{ConnId, OpId};
-use wukong_core::rng::{Seed, Stream};
+use wukong_core::rng::{RngStream, Seed};
 use wukong_core::store::{Family, Load, Query, WriteBatch};
 use wukong_core::time::{Instant, Now};
-use wukong_core::{Boot, Completion, Effect, Input, Output, PersistClass, ShardConfig, TimerKind};
+use wukong_core::{BootInfo, Completion, Effect, Input, Output, PersistClass, ShardConfig, TimerKind};
 use wukong_proto::{ConnAck, Decoder, Frame, ReasonCode, SendAck, Text, encode_conn_ack, encode_pong, encode_send_ack};
 
 /// See the module.
 #[derive(Debug)]
-pub struct Stub {
-    out: VecDeque<Output>,
+pub struct StubShard {
+    outputs: VecDeque<Output>,
     conns: BTreeMap<ConnId, (Decoder, u8)>,
-    waiting: BTreeMap<OpId, Vec<(ConnId, u8, SendAck)>>,
+    acks_by_op: BTreeMap<OpId, Vec<(ConnId, u8, SendAck)>>,
     batch: WriteBatch,
-    acks: Vec<(ConnId, u8, SendAck)>,
+    batch_acks: Vec<(ConnId, u8, SendAck)>,
     next_op: u64,
     next_seq: u64,
     shard: u8,
-    beat: Instant,
+    next_tick: Instant,
     halted: bool,
-    keys: Stream,
+    key_rng: RngStream,
     counters: Counters,
 }
 
-impl Stub {
-    fn frame(&mut self, conn: ConnId, frame: Frame) {
+impl StubShard {
+    fn on_frame(&mut self, conn: ConnId, frame: Frame) {
         let version = self.conns.get(&conn).map_or(5, |c| c.1);
         let mut out = BytesMut::new();
         match frame {
@@ -42,7 +42,7 @@ impl Stub {
                     state.1 = version;
                 }
                 let mut secret = [0; 32];
-                self.keys.fill(&mut secret);
+                self.key_rng.fill(&mut secret);
                 let pair = wukong_client::crypto::KeyPair::new(secret);
                 let ack = ConnAck {
                     server_version: (c.version >= 4).then_some(version),
@@ -64,56 +64,56 @@ impl Stub {
                     reason: ReasonCode::SUCCESS,
                     ..SendAck::default()
                 };
-                self.acks.push((conn, version, ack));
+                self.batch_acks.push((conn, version, ack));
             }
             Frame::Ping => encode_pong(&mut out),
             _ => {}
         }
         if !out.is_empty() {
-            self.out.push_back(Output::Write { conn, frames: [out.freeze()].into_iter().collect() });
+            self.outputs.push_back(Output::Write { conn, frames: [out.freeze()].into_iter().collect() });
         }
     }
 
     fn close(&mut self, conn: ConnId) {
         if self.conns.remove(&conn).is_some() {
-            self.out.push_back(Output::Close { conn, reason: wukong_core::CloseReason::Violation });
+            self.outputs.push_back(Output::Close { conn, reason: wukong_core::CloseReason::Violation });
         }
     }
 
-    fn start(&mut self, effect: Effect) -> OpId {
+    fn start_effect(&mut self, effect: Effect) -> OpId {
         self.next_op += 1;
-        self.out.push_back(Output::Start { op: OpId(self.next_op), effect });
+        self.outputs.push_back(Output::Start { op: OpId(self.next_op), effect });
         OpId(self.next_op)
     }
 }
 
-impl Machine for Stub {
-    fn start(config: ShardConfig, _: Boot, seed: Seed, now: Now) -> Result<Self, BootError> {
+impl SimStateMachine for StubShard {
+    fn start(config: ShardConfig, _: BootInfo, seed: Seed, now: Now) -> Result<Self, BootError> {
         let shard = config.shard.0;
         let mut stub = Self {
-            out: VecDeque::new(),
+            outputs: VecDeque::new(),
             conns: BTreeMap::new(),
-            waiting: BTreeMap::new(),
+            acks_by_op: BTreeMap::new(),
             batch: WriteBatch::new(),
-            acks: Vec::new(),
+            batch_acks: Vec::new(),
             next_op: 0,
             next_seq: 0,
             shard,
-            beat: now.mono,
+            next_tick: now.mono,
             halted: false,
-            keys: Stream::fork(&seed.keys, "stub"),
+            key_rng: RngStream::fork(&seed.keys, "stub"),
             counters: Counters::default(),
         };
-        let range = |shard: u8| bytes::Bytes::copy_from_slice(&[shard]);
+        let shard_prefix = |shard: u8| bytes::Bytes::copy_from_slice(&[shard]);
         let query = Query::Range {
             family: Family::Log,
-            from: range(shard),
-            to: range(shard + 1),
+            from: shard_prefix(shard),
+            to: shard_prefix(shard + 1),
             rows_max: 1,
             bytes_max: 1 << 20,
             reverse: true,
         };
-        stub.start(Effect::Load(Load { queries: vec![query] }));
+        stub.start_effect(Effect::Load(Load { queries: vec![query] }));
         Ok(stub)
     }
 
@@ -128,7 +128,7 @@ impl Machine for Stub {
                 decoder.feed(bytes);
                 while let Some((decoder, _)) = self.conns.get_mut(&conn) {
                     match decoder.next() {
-                        Ok(Some(frame)) => self.frame(conn, frame),
+                        Ok(Some(frame)) => self.on_frame(conn, frame),
                         Ok(None) => break,
                         Err(_) => self.close(conn),
                     }
@@ -138,26 +138,28 @@ impl Machine for Stub {
                 self.conns.remove(&conn);
             }
             Input::Completed { op, completion: Completion::Persisted(Ok(())) } => {
-                for (conn, version, ack) in self.waiting.remove(&op).unwrap_or_default() {
+                for (conn, version, ack) in self.acks_by_op.remove(&op).unwrap_or_default() {
                     if self.conns.contains_key(&conn) {
                         let mut out = BytesMut::new();
                         let _ = encode_send_ack(&ack, version, &mut out);
-                        self.out.push_back(Output::Write { conn, frames: [out.freeze()].into_iter().collect() });
+                        self.outputs.push_back(Output::Write { conn, frames: [out.freeze()].into_iter().collect() });
                     }
                 }
             }
             Input::Completed { completion: Completion::Persisted(Err(_)), .. } => self.halted = true,
-            Input::Completed { completion: Completion::Loaded(Ok(found)), .. } => {
-                if let Some(wukong_core::store::Found::Page { rows, .. }) = found.first()
+            Input::Completed { completion: Completion::Loaded(Ok(results)), .. } => {
+                if let Some(wukong_core::store::QueryResult::Page { rows, .. }) = results.first()
                     && let Some(last) = rows.first().and_then(|(k, _)| k.get(1..9)?.try_into().ok())
                 {
                     self.next_seq = self.next_seq.max(u64::from_be_bytes(last));
                 }
             }
-            Input::Deadline if self.beat <= now.mono => self.beat = now.mono + core::time::Duration::from_secs(1),
-            Input::Stop => {
-                let all: Vec<ConnId> = self.conns.keys().copied().collect();
-                all.into_iter().for_each(|c| self.close(c));
+            Input::Deadline if self.next_tick <= now.mono => {
+                self.next_tick = now.mono + core::time::Duration::from_secs(1)
+            }
+            Input::Shutdown => {
+                let conn_ids: Vec<ConnId> = self.conns.keys().copied().collect();
+                conn_ids.into_iter().for_each(|c| self.close(c));
             }
             _ => {}
         }
@@ -166,31 +168,31 @@ impl Machine for Stub {
     fn poll_output(&mut self) -> Option<Output> {
         if !self.batch.is_empty() && !self.halted {
             let batch = std::mem::take(&mut self.batch);
-            let op = self.start(Effect::Persist { batch, class: PersistClass::Sync });
-            self.waiting.insert(op, std::mem::take(&mut self.acks));
+            let op = self.start_effect(Effect::Persist { batch, class: PersistClass::Sync });
+            self.acks_by_op.insert(op, std::mem::take(&mut self.batch_acks));
         }
-        if self.halted { None } else { self.out.pop_front() }
+        if self.halted { None } else { self.outputs.pop_front() }
     }
 
     fn poll_timeout(&self) -> Option<(Instant, TimerKind)> {
-        Some((self.beat, TimerKind::Channel))
+        Some((self.next_tick, TimerKind::Channel))
     }
 
     fn wants_input(&self) -> bool {
-        self.waiting.len() < 8
+        self.acks_by_op.len() < 8
     }
 
     fn wants_bytes(&self, _: ConnId) -> bool {
         true
     }
 
-    fn look(&self) -> Look {
-        Look {
+    fn status(&self) -> ShardStatus {
+        ShardStatus {
             ready: true,
-            stopped: self.waiting.is_empty() && self.conns.is_empty(),
+            stopped: self.acks_by_op.is_empty() && self.conns.is_empty(),
             halted: self.halted,
             connections: self.conns.len(),
-            ..Look::default()
+            ..ShardStatus::default()
         }
     }
 

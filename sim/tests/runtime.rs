@@ -4,147 +4,152 @@
 use std::time::Duration;
 use wukong_check::scenario::plan::{generate_on, scripted};
 use wukong_sim::cli::scenarios_in;
+use wukong_sim::runtime::cli::{run, run_scenario_file, sweep};
 use wukong_sim::runtime::compare::compare;
-use wukong_sim::runtime::plan::{Bug, Drives, Fault, Keep, Kind, Plan};
-use wukong_sim::runtime::runs::{play, run, sweep};
+use wukong_sim::runtime::plan::{CrashSurvival, Fault, FaultKind, MachineKind, Plan, RuntimeMutant};
 
 #[test]
-fn a_handful_of_seeds_hold_and_repeat() {
-    let total = sweep(0, 6, 2);
-    assert!(total.failed.is_empty(), "{:?}", total.sum.violations);
-    let sum = &total.sum;
-    assert_eq!((total.seeds, total.twice), (6, 5));
-    assert!(sum.acked > 100 && sum.received > 100 && sum.counts.frames_arrived > 1_000, "{sum:?}");
-    assert!(sum.starts > 12 && sum.counts.downs > 0, "{sum:?}");
+fn generated_plans_pass_and_are_deterministic() {
+    let result = sweep(0, 6, 2);
+    assert!(result.failed_seeds.is_empty(), "{:?}", result.sum.violations);
+    let sum = &result.sum;
+    assert_eq!((result.seeds, result.repeated_seeds), (6, 5));
+    assert!(sum.acked > 100 && sum.received > 100 && sum.link_stats.frames_arrived > 1_000, "{sum:?}");
+    assert!(sum.starts > 12 && sum.link_stats.downs > 0, "{sum:?}");
 }
 
 /// A stopped channel asked for a deadline that had passed: no time went by any more.
 #[test]
-fn nothing_spins() {
-    let total = sweep(1159, 1, 1);
-    assert!(total.failed.is_empty(), "{:?}", total.sum.violations);
+fn stopped_channel_does_not_spin_on_expired_deadline() {
+    let result = sweep(1159, 1, 1);
+    assert!(result.failed_seeds.is_empty(), "{:?}", result.sum.violations);
 }
 
 /// Mail for a stream that had just broken was counted as dropped for want of room.
 #[test]
-fn a_broken_mail_stream_is_no_full_queue() {
-    let total = sweep(1_917_804_368, 1, 1);
-    assert!(total.failed.is_empty(), "{:?}", total.sum.violations);
+fn broken_shard_msg_stream_is_not_counted_as_full_queue() {
+    let result = sweep(1_917_804_368, 1, 1);
+    assert!(result.failed_seeds.is_empty(), "{:?}", result.sum.violations);
 }
 
 /// A SEND ran out of time after its connection had ended, a later one was stored, and the client's resend of the first came behind it.
 #[test]
-fn resends_after_a_long_outage_keep_their_order() {
+fn resends_after_long_outage_keep_order() {
     for seed in [94, 199, 241] {
-        assert_eq!(run(Plan::draw(seed), false).violations, Vec::<String>::new(), "seed {seed}");
+        assert_eq!(run(Plan::generate(seed), false).violations, Vec::<String>::new(), "seed {seed}");
     }
 }
 
 /// The first violation that a planted bug leads to within the first seeds of its kind.
-fn noticed(drives: Drives, bug: Bug) -> String {
+fn first_violation(machine_kind: MachineKind, mutant: RuntimeMutant) -> String {
     for seed in 0..60 {
-        let mut plan = Plan { bug: Some(bug), ..Plan::draw(seed) };
-        if bug == Bug::CompleteBeforeSync {
+        let mut plan = Plan { mutant: Some(mutant), ..Plan::generate(seed) };
+        if mutant == RuntimeMutant::CompleteBeforeSync {
             // It shows when the power fails during a sync, which drawn faults seldom hit.
-            let fault = |at, kind| Fault { at: Duration::from_secs(at), span: Duration::from_secs(3), kind };
-            plan.faults =
-                vec![fault(2, Kind::Slow { node: 0, ms: 200 }), fault(4, Kind::Kill { node: 0, keep: Keep::Synced })];
-            plan.nodes.truncate(1);
+            let fault = |at, kind| Fault { at: Duration::from_secs(at), duration: Duration::from_secs(3), kind };
+            plan.faults = vec![
+                fault(2, FaultKind::SlowDisk { node: 0, ms: 200 }),
+                fault(4, FaultKind::Kill { node: 0, keep: CrashSurvival::Synced }),
+            ];
+            plan.shards_per_node.truncate(1);
         }
-        if plan.drives == drives
+        if plan.machine_kind == machine_kind
             && let Some(first) = run(plan, false).violations.into_iter().next()
         {
             return first;
         }
     }
-    panic!("{bug:?} was not noticed");
+    panic!("{mutant:?} was not noticed");
 }
 
 #[test]
-fn planted_bugs_are_noticed() {
-    let lost = noticed(Drives::Shard, Bug::CompleteBeforeSync);
+fn mutants_are_detected() {
+    let lost = first_violation(MachineKind::Shard, RuntimeMutant::CompleteBeforeSync);
     assert!(lost.contains("INV-4") || lost.contains("INV-9"), "{lost}");
-    let order = noticed(Drives::Counter, Bug::OutOfOrder);
+    let order = first_violation(MachineKind::LinkTester, RuntimeMutant::OutOfOrder);
     assert!(order.contains("LINK") && order.contains("instead of"), "{order}");
 }
 
 /// The kept scenarios of several nodes.
 #[test]
 #[ignore = "slow: runs every cluster scenario twice"]
-fn kept_scenarios_hold_and_repeat() {
+fn cluster_scenarios_pass_and_are_deterministic() {
     let files = scenarios_in("cluster");
     assert!(files.len() >= 9);
     for file in files {
-        let outcome = play(&file).unwrap();
+        let outcome = run_scenario_file(&file).unwrap();
         assert_eq!(outcome.violations, Vec::<String>::new(), "{}", file.display());
-        assert!(outcome.acked > 20 && outcome.judged > 500, "{}: {outcome:?}", file.display());
+        assert!(outcome.acked > 20 && outcome.checks > 500, "{}: {outcome:?}", file.display());
     }
 }
 
 /// What episodes do in `sim` they do here.
 #[test]
 #[ignore = "slow: 30 generated scenarios"]
-fn episodes_happen() {
-    let mut seen = wukong_sim::sometimes::Seen::default();
+fn generated_scenarios_reach_fault_states() {
+    let mut coverage = wukong_sim::sometimes::Coverage::default();
     for seed in 0..30 {
-        let outcome = run(Plan::of_scenario(generate_on(3, seed, 2_000)), false);
+        let outcome = run(Plan::from_scenario(generate_on(3, seed, 2_000)), false);
         assert_eq!(outcome.violations, Vec::<String>::new(), "seed {seed}");
-        seen.add(&outcome.seen);
+        coverage.merge(&outcome.coverage);
     }
     let failing = scenarios_in("cluster").into_iter().find(|file| file.ends_with("failed_sync.scn"));
-    seen.add(&play(&failing.expect("it is kept")).unwrap().seen);
-    let happened = [
+    coverage.merge(&run_scenario_file(&failing.expect("it is kept")).unwrap().coverage);
+    let required = [
         "crashes",
         "crash_mid_drain",
         "crash_lost_batches",
         "crash_kept_unsynced",
         "sync_failed",
         "halts",
-        "stops",
+        "shutdowns",
         "read_failed",
         "truncated",
         "began to serve",
-        "resend_answered_by_dedup",
+        "resend_acked_by_dedup",
     ];
-    assert_eq!(wukong_sim::sometimes::missing(&seen, &happened), Vec::<&str>::new());
+    assert_eq!(wukong_sim::sometimes::missing(&coverage, &required), Vec::<&str>::new());
 }
 
 /// Whether scenarios drawn from seeds notice a planted bug by one of these oracles first.
-fn is_noticed_in_scenarios(bug: Bug, by: &[&str]) -> bool {
-    let plan = |seed| Plan { bug: Some(bug), ..Plan::of_scenario(generate_on(3, seed, 1_000)) };
+fn is_detected_in_scenarios(mutant: RuntimeMutant, invariants: &[&str]) -> bool {
+    let plan = |seed| Plan { mutant: Some(mutant), ..Plan::from_scenario(generate_on(3, seed, 1_000)) };
     let first = |seed| run(plan(seed), false).violations.into_iter().next();
-    (0..20).filter_map(first).any(|what| by.iter().any(|name| what.contains(name)))
+    (0..20).filter_map(first).any(|violation| invariants.iter().any(|name| violation.contains(name)))
 }
 
 #[test]
-fn planted_bugs_are_noticed_in_scenarios() {
-    assert!(is_noticed_in_scenarios(Bug::CompleteBeforeSync, &["INV-5", "INV-2"]));
-    assert!(is_noticed_in_scenarios(Bug::LoseWrite, &["STREAM"]));
+fn mutants_are_detected_in_scenarios() {
+    assert!(is_detected_in_scenarios(RuntimeMutant::CompleteBeforeSync, &["INV-5", "INV-2"]));
+    assert!(is_detected_in_scenarios(RuntimeMutant::LoseWrite, &["STREAM"]));
 }
 
 #[test]
-fn both_kinds_of_world_look_the_same_from_outside() {
+fn sim_and_sim_runtime_have_same_external_view() {
     for seed in 0..8 {
-        let facts = compare(&scripted(seed), |_| {}).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
-        assert!(facts > 50, "seed {seed}: only {facts} facts");
+        let entries = compare(&scripted(seed), |_| {}).unwrap_or_else(|reason| panic!("seed {seed}: {reason}"));
+        assert!(entries > 50, "seed {seed}: only {entries} facts");
     }
 }
 
 /// The client repeats what was refused, and is acknowledged: the comparison says first what was different.
 #[test]
 #[ignore = "slow: 12 comparisons of the two simulators"]
-fn a_refusal_of_what_is_stored_differs_from_sim() {
+fn comparison_detects_refusal_of_stored_message() {
     // Without turns: whoever is refused hangs up, and misses what the others wait for.
-    let mut struck = 0;
+    let mut mutated_runs = 0;
     for seed in (0..12).map(|n| 2 * n) {
-        let planted = Plan { bug: Some(Bug::RefuseStored), ..Plan::of_scenario(scripted(seed)) };
-        let happened = run(planted, false).seen.hits.contains_key("refused what is stored");
-        let verdict = compare(&scripted(seed), |plan| plan.bug = Some(Bug::RefuseStored));
+        let mutant_plan = Plan { mutant: Some(RuntimeMutant::RefuseStored), ..Plan::from_scenario(scripted(seed)) };
+        let mutated = run(mutant_plan, false).coverage.hits.contains_key("refused what is stored");
+        let result = compare(&scripted(seed), |plan| plan.mutant = Some(RuntimeMutant::RefuseStored));
         // A run that is too short for it must agree, every other one differ.
-        assert_eq!(verdict.is_err(), happened, "seed {seed}: {verdict:?}");
-        struck += u64::from(happened);
-        let Err(what) = verdict else { continue };
-        assert!(what.starts_with("reasons of SENDACKs for") && what.contains("15 in sim-runtime"), "{what}");
+        assert_eq!(result.is_err(), mutated, "seed {seed}: {result:?}");
+        mutated_runs += u64::from(mutated);
+        let Err(difference) = result else { continue };
+        assert!(
+            difference.starts_with("reasons of SENDACKs for") && difference.contains("15 in sim-runtime"),
+            "{difference}"
+        );
     }
-    assert!(struck >= 4, "{struck}");
+    assert!(mutated_runs >= 4, "{mutated_runs}");
 }

@@ -2,60 +2,60 @@
 
 use serde_json::json;
 use std::net::TcpStream;
-use wukong_tests::support::pages::{page_addr, with_page};
+use wukong_tests::support::pages::{demo_addr, with_demo};
 use wukong_tests::support::ports::{Listener, Port};
 use wukong_tests::support::{Api, Options, Server};
 
 /// What a first visit may cost, in bytes on the wire.
-const DELIVERED_MAX: usize = 25_000;
+const DOWNLOAD_BYTES_MAX: usize = 25_000;
 
 #[test]
-fn the_port_serves_a_small_page_and_nothing_of_the_api() {
-    let options = with_page().env("WK_MANAGERTOKEN", "secret").env("WK_EXTERNAL_APIURL", "https://im.example.com/api/");
+fn demo_port_serves_small_page_and_no_api_routes() {
+    let options = with_demo().env("WK_MANAGERTOKEN", "secret").env("WK_EXTERNAL_APIURL", "https://im.example.com/api/");
     let server = Server::start(options);
-    let port = Api::new(&page_addr(&server).expect("served"));
+    let demo = Api::new(&demo_addr(&server).expect("served"));
     let ws = server.ports().ws.number();
     let settings = json!({
         "ws_url": format!("ws://{{host}}:{ws}"), "wss_url": "", "api_url": "https://im.example.com/api",
         "https_api_url": "", "wants_token": false, "wants_manager_token": true,
     });
-    assert_eq!(port.get("/settings.json").json(), settings);
+    assert_eq!(demo.get("/settings.json").json(), settings);
     for (method, path) in [("GET", "/varz"), ("GET", "/route"), ("POST", "/user/token"), ("GET", "/../Cargo.toml")] {
-        assert_eq!(port.raw(method, path, &[("token", "secret")], "").status, 404, "{path}");
+        assert_eq!(demo.request(method, path, &[("token", "secret")], "").status, 404, "{path}");
     }
-    assert_eq!(port.get("/chatdemo?apiurl=http://stranger.example").header("location"), Some("./"));
+    assert_eq!(demo.get("/chatdemo?apiurl=http://stranger.example").header("location"), Some("./"));
 
-    let page = port.get("/");
+    let page = demo.get("/");
     assert!(page.body.contains("<title>WuKongIM chat</title>"), "unpacked for who takes no gzip: {}", page.body);
     let policy = page.header("content-security-policy").expect("a policy");
     assert!(policy.contains("script-src 'self';") && policy.contains("frame-ancestors 'none'"), "{policy}");
     assert!(policy.ends_with(&format!("connect-src 'self' ws://*:{ws} https://im.example.com")), "{policy}");
-    let known = [("If-None-Match", page.header("etag").expect("a tag"))];
-    assert_eq!(["/", "/page.js"].map(|path| port.raw("GET", path, &known, "").status), [304, 200]);
+    let cache_headers = [("If-None-Match", page.header("etag").expect("a tag"))];
+    assert_eq!(["/", "/page.js"].map(|path| demo.request("GET", path, &cache_headers, "").status), [304, 200]);
 
     let size = |path| {
-        let head = port.raw("HEAD", path, &[("Accept-Encoding", "br, gzip")], "");
+        let head = demo.request("HEAD", path, &[("Accept-Encoding", "br, gzip")], "");
         head.header("content-length").and_then(|length| length.parse::<usize>().ok()).expect("a length")
     };
-    let delivered: usize = ["/", "/page.js", "/page.css"].map(size).iter().sum();
-    assert!((1..=DELIVERED_MAX).contains(&delivered), "{delivered} bytes");
+    let download_bytes: usize = ["/", "/page.js", "/page.css"].map(size).iter().sum();
+    assert!((1..=DOWNLOAD_BYTES_MAX).contains(&download_bytes), "{download_bytes} bytes");
 }
 
 #[test]
-fn a_taken_address_stops_the_start_only_if_it_was_chosen() {
+fn demo_address_in_use_fails_startup_only_if_configured() {
     let port = Port::claim();
     let addr = format!("127.0.0.1:{}", port.number());
-    let chosen = with_page().env("WK_DEMO_ADDR", &addr);
-    let off = Server::start(chosen.clone().arg("--demo-on=false"));
-    assert!(page_addr(&off).is_none() && TcpStream::connect(&addr).is_err());
+    let options = with_demo().env("WK_DEMO_ADDR", &addr);
+    let disabled = Server::start(options.clone().arg("--demo-on=false"));
+    assert!(demo_addr(&disabled).is_none() && TcpStream::connect(&addr).is_err());
 
-    let _taken = Listener::bind(port.number()).expect("claimed");
-    let mut refused = Server::new(chosen);
-    assert!(refused.try_launch().is_err());
-    refused.wait_for_log("choose another address with --demo-addr");
+    let _listener = Listener::bind(port.number()).expect("claimed");
+    let mut failing = Server::new(options);
+    assert!(failing.try_launch().is_err());
+    failing.wait_for_log("choose another address with --demo-addr");
 
     // The first takes the default address, unless something else on this machine has it.
     let servers = [(); 2].map(|()| Server::start(Options::default().env("WK_DEMO_ON", "true")));
-    assert_eq!(page_addr(&servers[1]), None);
+    assert_eq!(demo_addr(&servers[1]), None);
     servers[1].wait_for_log("there is no chat page, because 127.0.0.1:5172 is taken");
 }

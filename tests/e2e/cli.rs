@@ -13,8 +13,8 @@ use wukong_client::blocking::Connection;
 use wukong_client::{Event, Login, RecvError};
 use wukong_tests::server_binary;
 use wukong_tests::support::ports::Listener;
-use wukong_tests::support::process::printed;
-use wukong_tests::support::{Options, Ports, Server, TIMEOUT, TempDir, server, until, wait_for};
+use wukong_tests::support::process::combined_output;
+use wukong_tests::support::{Options, Ports, Server, TIMEOUT, TempDir, server, wait_for, wait_until};
 
 fn wukongim(args: &[&str]) -> Command {
     let mut command = Command::new(server_binary());
@@ -23,7 +23,7 @@ fn wukongim(args: &[&str]) -> Command {
 }
 
 /// Runs a server that is expected to refuse; gives what it said.
-fn refusal(dir: &Path, ports: &Ports, env: &[(&str, &str)]) -> String {
+fn startup_error(dir: &Path, ports: &Ports, env: &[(&str, &str)]) -> String {
     let mut command = wukongim(&["run"]);
     server::configure(&mut command, dir, ports);
     command.envs(env.iter().copied());
@@ -33,27 +33,27 @@ fn refusal(dir: &Path, ports: &Ports, env: &[(&str, &str)]) -> String {
         if Instant::now() > deadline {
             let _ = child.kill();
             let out = child.wait_with_output().expect("its output");
-            panic!("it should have refused to start:\n{}", printed(&out));
+            panic!("it should have refused to start:\n{}", combined_output(&out));
         }
         std::thread::sleep(Duration::from_millis(10));
     }
     let out = child.wait_with_output().expect("its output");
-    assert!(out.status.code().is_some_and(|code| code != 0), "{:?}:\n{}", out.status, printed(&out));
-    assert!(!printed(&out).contains("panicked"), "{}", printed(&out));
-    printed(&out)
+    assert!(out.status.code().is_some_and(|code| code != 0), "{:?}:\n{}", out.status, combined_output(&out));
+    assert!(!combined_output(&out).contains("panicked"), "{}", combined_output(&out));
+    combined_output(&out)
 }
 
-fn assert_says(text: &str, words: &[&str]) {
-    for word in words {
-        assert!(text.contains(word), "'{word}' is not in what it said:\n{text}");
+fn assert_contains_all(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "'{part}' is not in what it said:\n{text}");
     }
 }
 
 #[test]
-fn help_of_every_command() {
-    let top = wukongim(&["--help"]).output().expect("it runs");
-    assert!(top.status.success(), "{}", printed(&top));
-    let text = printed(&top);
+fn every_command_prints_help() {
+    let help = wukongim(&["--help"]).output().expect("it runs");
+    assert!(help.status.success(), "{}", combined_output(&help));
+    let text = combined_output(&help);
     let list = text.split("Commands:").nth(1).expect("a list of commands");
     let commands: Vec<&str> =
         list.lines().skip(1).take_while(|l| l.starts_with("  ")).filter_map(|l| l.split_whitespace().next()).collect();
@@ -62,41 +62,53 @@ fn help_of_every_command() {
     }
     for command in commands.iter().filter(|c| **c != "help") {
         let out = wukongim(&[command, "--help"]).output().expect("it runs");
-        assert!(out.status.success() && printed(&out).contains("Usage:"), "{command}: {}", printed(&out));
-        assert!(!printed(&out).contains("--test-"), "faults for tests are hidden: {}", printed(&out));
+        assert!(
+            out.status.success() && combined_output(&out).contains("Usage:"),
+            "{command}: {}",
+            combined_output(&out)
+        );
+        assert!(!combined_output(&out).contains("--test-"), "faults for tests are hidden: {}", combined_output(&out));
     }
     let version = wukongim(&["--version"]).output().expect("it runs");
-    assert!(version.status.success() && printed(&version).contains(env!("CARGO_PKG_VERSION")), "{}", printed(&version));
-    for wrong in [&["fly"][..], &["run", "--no-such-flag"], &["--no-such-flag"]] {
-        let out = wukongim(wrong).output().expect("it runs");
-        assert!(!out.status.success() && printed(&out).contains("Usage:"), "{wrong:?}: {}", printed(&out));
+    assert!(
+        version.status.success() && combined_output(&version).contains(env!("CARGO_PKG_VERSION")),
+        "{}",
+        combined_output(&version)
+    );
+    for invalid_args in [&["fly"][..], &["run", "--no-such-flag"], &["--no-such-flag"]] {
+        let out = wukongim(invalid_args).output().expect("it runs");
+        assert!(
+            !out.status.success() && combined_output(&out).contains("Usage:"),
+            "{invalid_args:?}: {}",
+            combined_output(&out)
+        );
     }
 }
 
 #[test]
-fn a_data_directory_has_one_server_and_one_owner() {
+fn data_dir_rejects_second_process_and_other_node_id() {
     let mut first = Server::start(Options::default());
-    let text = refusal(first.dir(), &Ports::claim(), &[]);
-    assert_says(&text, &["in use by process", &first.pid().to_string(), "Stop that process"]);
+    let text = startup_error(first.dir(), &Ports::claim(), &[]);
+    assert_contains_all(&text, &["in use by process", &first.pid().to_string(), "Stop that process"]);
     assert_eq!(first.api().get("/health").status, 200, "the first one does not care");
     assert_eq!(first.sigterm().code(), Some(0), "{}", first.log_tail());
 
-    let text = refusal(first.dir(), &Ports::claim(), &[("WK_CLUSTER_NODEID", "7")]);
-    assert_says(&text, &["belongs to node", "node 7", "Set the node id to"]);
+    let text = startup_error(first.dir(), &Ports::claim(), &[("WK_CLUSTER_NODEID", "7")]);
+    assert_contains_all(&text, &["belongs to node", "node 7", "Set the node id to"]);
     first.launch();
 }
 
 #[test]
-fn what_cannot_be_is_refused_with_its_remedy() {
+fn invalid_settings_fail_startup_with_clear_error() {
     let dir = TempDir::new();
-    let refuse = |name: &str, value: &str| refusal(dir.path(), &Ports::claim(), &[(name, value)]);
-    assert_says(&refuse("WK_CLUSTER_NODEID", "5000"), &["1023"]);
-    assert_says(&refuse("WK_ADDR", "tcp://nonsense"), &["nonsense"]);
-    assert_says(&refuse("WK_DATADIR", "/proc/nobody/can/write/here"), &["/proc/nobody/can/write/here"]);
+    let error_with_env = |name: &str, value: &str| startup_error(dir.path(), &Ports::claim(), &[(name, value)]);
+    assert_contains_all(&error_with_env("WK_CLUSTER_NODEID", "5000"), &["1023"]);
+    assert_contains_all(&error_with_env("WK_ADDR", "tcp://nonsense"), &["nonsense"]);
+    assert_contains_all(&error_with_env("WK_DATADIR", "/proc/nobody/can/write/here"), &["/proc/nobody/can/write/here"]);
 }
 
 #[test]
-fn a_file_configures_and_is_judged_alike_by_check_and_run() {
+fn config_file_is_applied_and_validated_equally_by_check_and_run() {
     let dir = TempDir::new();
     let file = dir.path().join("wk.yaml");
     let write = |text: &str| std::fs::write(&file, text).expect("written");
@@ -109,21 +121,24 @@ fn a_file_configures_and_is_judged_alike_by_check_and_run() {
     let path = file.to_str().expect("text");
 
     write("httpAddr: 127.0.0.1:7\nmanagerToken: very secret\ncluster:\n  nodeId: 5\nlogger:\n  dir: logs\n");
-    let shown = config(&["config", "--config", path, "--shards", "3"], &[("WK_CLUSTER_NODEID", "6")]);
-    assert!(shown.status.success(), "{}", printed(&shown));
-    let text = printed(&shown);
-    assert_says(&text, &["shards: 3 # flag", "nodeId: 6 # env WK_CLUSTER_NODEID", "tokenAuthOn: false # default"]);
-    assert_says(&text, &[&format!("httpAddr: \"127.0.0.1:7\" # file {path}:1"), "managerToken: \"***\""]);
-    assert_says(&text, &["logger.dir", "has no effect", "wk.yaml:6"]);
+    let printed = config(&["config", "--config", path, "--shards", "3"], &[("WK_CLUSTER_NODEID", "6")]);
+    assert!(printed.status.success(), "{}", combined_output(&printed));
+    let text = combined_output(&printed);
+    assert_contains_all(
+        &text,
+        &["shards: 3 # flag", "nodeId: 6 # env WK_CLUSTER_NODEID", "tokenAuthOn: false # default"],
+    );
+    assert_contains_all(&text, &[&format!("httpAddr: \"127.0.0.1:7\" # file {path}:1"), "managerToken: \"***\""]);
+    assert_contains_all(&text, &["logger.dir", "has no effect", "wk.yaml:6"]);
     assert!(!text.contains("very secret"), "{text}");
     // What it prints is a configuration, too.
-    let again = dir.path().join("again.yaml");
-    std::fs::write(&again, &shown.stdout).expect("written");
-    let judged = config(&["config", "--check", again.to_str().expect("text")], &[]);
-    assert!(judged.status.success(), "{}", printed(&judged));
+    let printed_file = dir.path().join("again.yaml");
+    std::fs::write(&printed_file, &printed.stdout).expect("written");
+    let checked = config(&["config", "--check", printed_file.to_str().expect("text")], &[]);
+    assert!(checked.status.success(), "{}", combined_output(&checked));
     assert!(!text.contains("\n:\n"), "keys without a section stand before all sections: {text}");
 
-    for (text, words) in [
+    for (text, expected) in [
         ("cluster:\n  nodeId: 5000\n", "1..1023"),
         ("log: a=b=c\n", "FILTER"),
         ("cluster:\n  initNodes: [1001@a, 1002@b]\n", "needs --cluster-secret"),
@@ -131,20 +146,23 @@ fn a_file_configures_and_is_judged_alike_by_check_and_run() {
         ("addr: [a\n", "wk.yaml"),
     ] {
         write(text);
-        let judged = config(&["config", "--check", path], &[("WK_CONFIG", "/nobody/has/this.yaml")]);
-        assert_eq!(judged.status.code(), Some(2), "{text}: {}", printed(&judged));
-        assert_says(&printed(&judged), &[words]);
-        assert_says(&refusal(dir.path(), &Ports::claim(), &[("WK_CONFIG", path)]), &[words]);
+        let checked = config(&["config", "--check", path], &[("WK_CONFIG", "/nobody/has/this.yaml")]);
+        assert_eq!(checked.status.code(), Some(2), "{text}: {}", combined_output(&checked));
+        assert_contains_all(&combined_output(&checked), &[expected]);
+        assert_contains_all(&startup_error(dir.path(), &Ports::claim(), &[("WK_CONFIG", path)]), &[expected]);
     }
 
     write("managerToken: from the file\ntokenAuth: true\ncluster:\n  initNodes: [1001@wk-node1]\n");
-    let judged = config(&["config", "--check", path], &[]);
-    assert!(judged.status.success(), "{}", printed(&judged));
-    assert_says(&printed(&judged), &["tokenAuth (", "wk.yaml:2", "Did you mean tokenAuthOn?", "fit to run with"]);
+    let checked = config(&["config", "--check", path], &[]);
+    assert!(checked.status.success(), "{}", combined_output(&checked));
+    assert_contains_all(
+        &combined_output(&checked),
+        &["tokenAuth (", "wk.yaml:2", "Did you mean tokenAuthOn?", "fit to run with"],
+    );
     let server = Server::start(Options::default().arg("--config").arg(&file).env("WK_WEBHOOK_ENABLED", "true"));
     assert_eq!(server.api().get("/varz").status, 401, "the token of the file is wanted");
     let log = server.log();
-    assert_says(&log, &[&format!("config      {path}"), " WARN ", "WK_WEBHOOK_ENABLED does nothing"]);
+    assert_contains_all(&log, &[&format!("config      {path}"), " WARN ", "WK_WEBHOOK_ENABLED does nothing"]);
     wait_for("the warning to be repeated at the end", TIMEOUT, || {
         server.log().split_once("Ready after")?.1.contains("warning     tokenAuth (").then_some(())
     });
@@ -153,25 +171,25 @@ fn a_file_configures_and_is_judged_alike_by_check_and_run() {
 /// The log and what the start tells go to the same place here: a full disk, a reader that is gone, and one that reads nothing after
 /// somebody else has filled its pipe.
 #[test]
-fn a_log_that_cannot_be_written_costs_lines_only() {
+fn unwritable_log_drops_lines_without_blocking_server() {
     let run = "exec \"$0\" \"$@\"";
     // `cat` ends when the reader has gone, and `dd` when the pipe is full.
-    let gone = format!("{{ cat /dev/zero 2>/dev/null; {run} 2>&1; }} | true");
+    let closed_pipe = format!("{{ cat /dev/zero 2>/dev/null; {run} 2>&1; }} | true");
     let full_pipe = format!("{{ dd if=/dev/zero of=/dev/stdout oflag=nonblock 2>/dev/null; {run} 2>&1; }} | sleep 120");
-    for place in [format!("{run} >/dev/full 2>&1"), gone, full_pipe] {
-        let under = ["sh", "-c", &place].map(Into::into).to_vec();
-        let mut server = Server::start(Options { under, ..Options::default() });
+    for script in [format!("{run} >/dev/full 2>&1"), closed_pipe, full_pipe] {
+        let wrapper = ["sh", "-c", &script].map(Into::into).to_vec();
+        let mut server = Server::start(Options { wrapper, ..Options::default() });
         let mut client = Connection::connect(&server.tcp(), &Login::new("ann")).expect("a login");
         client.send("bob", 1, "first", b"{}").expect("sent");
-        let answer = client.recv(TIMEOUT).expect("a connection");
-        assert!(matches!(&answer, Some(Event::SendAck(ack)) if ack.reason.0 == 1), "{place}: {answer:?}");
-        until("lines to be dropped", || server.metric("log_lines_dropped_total") > 0);
+        let response = client.recv(TIMEOUT).expect("a connection");
+        assert!(matches!(&response, Some(Event::SendAck(ack)) if ack.reason.0 == 1), "{script}: {response:?}");
+        wait_until("lines to be dropped", || server.metric("log_lines_dropped_total") > 0);
         server.kill9();
     }
 }
 
 #[test]
-fn the_reference_image_starts_it_without_a_command() {
+fn server_starts_with_arguments_of_upstream_image() {
     let dir = TempDir::new();
     let file = dir.path().join("wk.yaml");
     let ready = dir.path().join("ready");
@@ -190,206 +208,207 @@ fn the_reference_image_starts_it_without_a_command() {
     assert!(child.try_wait().expect("a child of ours").is_none(), "it ends by SIGHUP");
     kill_process(pid, Signal::TERM).expect("it runs");
     let out = child.wait_with_output().expect("its output");
-    assert_eq!(out.status.code(), Some(0), "{}", printed(&out));
+    assert_eq!(out.status.code(), Some(0), "{}", combined_output(&out));
     let (tcp, ws) = (ports.tcp.number(), ports.ws.number());
-    let told = format!("GET /route: [2001:db8::5]:{tcp}, ws://[2001:db8::5]:{ws}\n");
-    assert_says(&printed(&out), &[&told, "below the reserve of 921600.0 GiB"]);
+    let route_line = format!("GET /route: [2001:db8::5]:{tcp}, ws://[2001:db8::5]:{ws}\n");
+    assert_contains_all(&combined_output(&out), &[&route_line, "below the reserve of 921600.0 GiB"]);
 }
 
 #[test]
-fn a_port_that_is_taken_is_named() {
+fn port_in_use_is_named_in_startup_error() {
     let ports = Ports::claim();
     for port in [&ports.tcp, &ports.ws, &ports.http] {
         let dir = TempDir::new();
-        let taken = Listener::bind(port.number()).expect("nobody has it");
-        let text = refusal(dir.path(), &ports, &[]);
-        assert_says(&text, &["cannot listen on", &port.number().to_string(), "choose another"]);
-        drop(taken);
+        let listener = Listener::bind(port.number()).expect("nobody has it");
+        let text = startup_error(dir.path(), &ports, &[]);
+        assert_contains_all(&text, &["cannot listen on", &port.number().to_string(), "choose another"]);
+        drop(listener);
     }
 }
 
 /// The listeners of a server are shared by its threads, which must not let a second server in unnoticed.
 #[test]
-fn two_servers_do_not_share_a_port() {
+fn second_server_cannot_bind_same_port() {
     let first = Server::start(Options::default());
     let dir = TempDir::new();
-    let text = refusal(dir.path(), first.ports(), &[]);
-    assert_says(&text, &["cannot listen on", &first.ports().tcp.number().to_string()]);
+    let text = startup_error(dir.path(), first.ports(), &[]);
+    assert_contains_all(&text, &["cannot listen on", &first.ports().tcp.number().to_string()]);
     assert_eq!(first.api().get("/health").status, 200);
 }
 
 #[test]
-fn sigterm_stops_cleanly_and_the_data_opens_again() {
+fn sigterm_shuts_down_cleanly_and_data_dir_reopens() {
     let mut server = Server::start(Options::default());
-    for stops in 1..=2 {
+    for shutdowns in 1..=2 {
         assert_eq!(server.sigterm().code(), Some(0), "{}", server.log_tail());
         // A stop that runs into one of its deadlines prints another line.
-        let clean = server.log().lines().filter(|line| line.trim() == "stopped").count();
-        assert_eq!(clean, stops, "{}", server.log_tail());
+        let clean_shutdowns = server.log().lines().filter(|line| line.trim() == "stopped").count();
+        assert_eq!(clean_shutdowns, shutdowns, "{}", server.log_tail());
         server.launch();
     }
     assert!(!server.log().contains("panicked"), "{}", server.log_tail());
 }
 
 #[test]
-fn a_data_directory_is_checked_when_nobody_uses_it() {
+fn check_data_runs_only_on_unused_data_dir() {
     let mut server = Server::start(Options::default());
     let mut client = Connection::connect(&server.tcp(), &Login::new("ann")).expect("a login");
     client.send("bob", 1, "first", b"{}").expect("sent");
-    let answer = client.recv(TIMEOUT).expect("a connection");
-    assert!(matches!(&answer, Some(Event::SendAck(ack)) if ack.reason.0 == 1), "{answer:?}");
+    let response = client.recv(TIMEOUT).expect("a connection");
+    assert!(matches!(&response, Some(Event::SendAck(ack)) if ack.reason.0 == 1), "{response:?}");
     let dir = server.data_dir();
     let check = || wukongim(&["check-data"]).arg(&dir).output().expect("it runs");
     let busy = check();
-    assert_eq!(busy.status.code(), Some(1), "{}", printed(&busy));
-    assert_says(&printed(&busy), &["in use by process", &server.pid().to_string()]);
+    assert_eq!(busy.status.code(), Some(1), "{}", combined_output(&busy));
+    assert_contains_all(&combined_output(&busy), &["in use by process", &server.pid().to_string()]);
     // As a crash leaves it, and as a stop does.
     server.kill9();
     let crashed = check();
-    assert_eq!(crashed.status.code(), Some(0), "{}", printed(&crashed));
-    assert_says(&printed(&crashed), &["1 messages", "1 dedup rows", "All is well."]);
+    assert_eq!(crashed.status.code(), Some(0), "{}", combined_output(&crashed));
+    assert_contains_all(&combined_output(&crashed), &["1 messages", "1 dedup rows", "All is well."]);
     server.launch();
     server.sigterm();
-    assert_eq!(check().status.code(), Some(0), "{}", printed(&check()));
+    assert_eq!(check().status.code(), Some(0), "{}", combined_output(&check()));
     server.launch();
 }
 
 /// All files and folders below one that others may read or write. The database deletes its temporary files while this
 /// looks: what is gone again is open to nobody.
-fn open_to_others(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
+fn paths_open_to_others(dir: &Path) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
     for entry in std::fs::read_dir(dir).expect("a folder") {
         let path = entry.expect("an entry").path();
-        let at = match std::fs::symlink_metadata(&path) {
-            Ok(at) => at,
+        let metadata = match std::fs::symlink_metadata(&path) {
+            Ok(metadata) => metadata,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             Err(error) => panic!("{}: {error}", path.display()),
         };
-        if at.is_dir() {
-            found.extend(open_to_others(&path));
+        if metadata.is_dir() {
+            paths.extend(paths_open_to_others(&path));
         }
-        if !at.is_symlink() && at.permissions().mode() & 0o077 != 0 {
-            found.push(path);
+        if !metadata.is_symlink() && metadata.permissions().mode() & 0o077 != 0 {
+            paths.push(path);
         }
     }
-    found
+    paths
 }
 
 #[test]
-fn what_the_server_writes_is_for_its_owner_only() {
-    let place = TempDir::new();
-    let set = |path: &Path, mode| std::fs::set_permissions(path, Permissions::from_mode(mode)).expect("it is ours");
-    let data = place.path().join("data");
+fn server_files_are_accessible_only_to_owner() {
+    let root = TempDir::new();
+    let set_mode =
+        |path: &Path, mode| std::fs::set_permissions(path, Permissions::from_mode(mode)).expect("it is ours");
+    let data = root.path().join("data");
     std::fs::create_dir(&data).expect("a folder that was there before");
-    set(&data, 0o755);
-    let mut options = Options::default().env("WK_DATADIR", &data).arg("--record").arg(place.path().join("record"));
-    options.under = ["sh", "-c", "umask 022; exec \"$0\" \"$@\""].map(Into::into).to_vec();
+    set_mode(&data, 0o755);
+    let mut options = Options::default().env("WK_DATADIR", &data).arg("--record").arg(root.path().join("record"));
+    options.wrapper = ["sh", "-c", "umask 022; exec \"$0\" \"$@\""].map(Into::into).to_vec();
     let mut server = Server::start(options);
     let mut client = Connection::connect(&server.tcp(), &Login::new("ann")).expect("a login");
     client.send("bob", 1, "first", b"{}").expect("sent");
     client.recv(TIMEOUT).expect("a connection").expect("an answer");
-    assert!(data.join("db").is_dir() && place.path().join("record").is_dir());
-    let written = |server: &Server| -> BTreeSet<PathBuf> {
-        open_to_others(place.path()).into_iter().chain(open_to_others(server.dir())).collect()
+    assert!(data.join("db").is_dir() && root.path().join("record").is_dir());
+    let exposed = |server: &Server| -> BTreeSet<PathBuf> {
+        paths_open_to_others(root.path()).into_iter().chain(paths_open_to_others(server.dir())).collect()
     };
-    let mut made_by_the_test = BTreeSet::from([data.clone(), server.dir().join("server.log")]);
-    assert_eq!(written(&server), made_by_the_test);
+    let mut created_by_test = BTreeSet::from([data.clone(), server.dir().join("server.log")]);
+    assert_eq!(exposed(&server), created_by_test);
 
     // What an older version left is closed at the next start; what a link leads to is not ours.
     assert_eq!(server.sigterm().code(), Some(0), "{}", server.log_tail());
-    let foreign = place.path().join("foreign");
+    let foreign = root.path().join("foreign");
     std::fs::write(&foreign, "").expect("written");
-    set(&foreign, 0o644);
+    set_mode(&foreign, 0o644);
     std::os::unix::fs::symlink(&foreign, data.join("db/link")).expect("a link");
     for name in ["IDENTITY", "floor", "db/CURRENT"] {
-        set(&data.join(name), 0o644);
+        set_mode(&data.join(name), 0o644);
     }
-    set(&data.join("db"), 0o755);
+    set_mode(&data.join("db"), 0o755);
     server.launch();
-    made_by_the_test.insert(foreign);
-    assert_eq!(written(&server), made_by_the_test);
-    assert_says(&server.log(), &["4 modes were changed", "could be read by other users"]);
+    created_by_test.insert(foreign);
+    assert_eq!(exposed(&server), created_by_test);
+    assert_contains_all(&server.log(), &["4 modes were changed", "could be read by other users"]);
 }
 
 #[test]
-fn a_broken_disk_ends_the_process_before_another_promise() {
-    let folder = TempDir::new();
-    let broken = folder.path().join("broken");
-    let mut server = Server::start(Options::default().arg("--test-fail-sync-file").arg(&broken));
+fn sync_failure_exits_process_without_sendack() {
+    let dir = TempDir::new();
+    let fail_sync_file = dir.path().join("broken");
+    let mut server = Server::start(Options::default().arg("--test-fail-sync-file").arg(&fail_sync_file));
     let mut client = Connection::connect(&server.tcp(), &Login::new("ann")).expect("a login");
     client.send("bob", 1, "first", b"{}").expect("sent");
-    let answer = client.recv(TIMEOUT).expect("a connection");
-    assert!(matches!(&answer, Some(Event::SendAck(ack)) if ack.reason.0 == 1), "{answer:?}");
-    std::fs::write(&broken, "").expect("the disk breaks");
+    let response = client.recv(TIMEOUT).expect("a connection");
+    assert!(matches!(&response, Some(Event::SendAck(ack)) if ack.reason.0 == 1), "{response:?}");
+    std::fs::write(&fail_sync_file, "").expect("the disk breaks");
     client.send("bob", 1, "second", b"{}").expect("sent");
-    let answer = client.recv(TIMEOUT);
-    assert!(matches!(answer, Err(RecvError::Closed(_))), "no promise, no refusal: {answer:?}");
+    let response = client.recv(TIMEOUT);
+    assert!(matches!(response, Err(RecvError::Closed(_))), "no promise, no refusal: {response:?}");
     assert_eq!(server.wait_exit().code(), Some(70), "{}", server.log_tail());
-    assert_says(&server.log(), &["disk failed"]);
+    assert_contains_all(&server.log(), &["disk failed"]);
 
-    std::fs::remove_file(&broken).expect("the disk is mended");
+    std::fs::remove_file(&fail_sync_file).expect("the disk is mended");
     server.launch();
-    let stored = server.api().channel("ann", "bob", 1);
-    let names: Vec<&str> = stored.iter().map(|s| s.client_msg_no.as_str()).collect();
-    assert!(names == ["first"] || names == ["first", "second"], "{names:?}");
+    let stored = server.api().person_messages("ann", "bob", 1);
+    let msg_nos: Vec<&str> = stored.iter().map(|s| s.client_msg_no.as_str()).collect();
+    assert!(msg_nos == ["first"] || msg_nos == ["first", "second"], "{msg_nos:?}");
 }
 
 /// `wukongim chat` between pipes.
-struct Terminal {
+struct ChatTerminal {
     child: Child,
-    keys: Option<ChildStdin>,
+    stdin: Option<ChildStdin>,
     lines: Receiver<String>,
-    seen: Vec<String>,
+    screen: Vec<String>,
 }
 
-impl Terminal {
-    fn open(server: &Server, uid: &str, to: &str) -> Terminal {
+impl ChatTerminal {
+    fn open(server: &Server, uid: &str, to: &str) -> ChatTerminal {
         let (tcp, http) = (server.tcp(), server.http());
         let mut child = wukongim(&["chat", "--uid", uid, "--to", to, "--addr", &tcp, "--http", &http])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .expect("the chat starts");
-        let (tell, lines) = channel();
+        let (line_sender, lines) = channel();
         let out = BufReader::new(child.stdout.take().expect("piped"));
         std::thread::spawn(move || {
             for line in out.lines().map_while(Result::ok) {
-                let _ = tell.send(line);
+                let _ = line_sender.send(line);
             }
         });
-        let keys = child.stdin.take();
-        let mut terminal = Terminal { child, keys, lines, seen: Vec::new() };
-        terminal.see(&format!("you are {uid}, talking to {to}"));
+        let stdin = child.stdin.take();
+        let mut terminal = ChatTerminal { child, stdin, lines, screen: Vec::new() };
+        terminal.wait_for_line(&format!("you are {uid}, talking to {to}"));
         terminal
     }
 
-    fn signal(&self, which: Signal) {
-        kill_process(Pid::from_child(&self.child), which).expect("a child of ours");
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).expect("a child of ours");
     }
 
     fn type_line(&mut self, line: &str) {
-        writeln!(self.keys.as_mut().expect("open"), "{line}").expect("it reads");
+        writeln!(self.stdin.as_mut().expect("open"), "{line}").expect("it reads");
     }
 
     /// Waits for a line that holds `text`.
-    fn see(&mut self, text: &str) -> String {
+    fn wait_for_line(&mut self, text: &str) -> String {
         wait_for(&format!("'{text}' on the screen"), TIMEOUT, || {
-            self.seen.extend(self.lines.try_iter());
-            self.seen.iter().find(|l| l.contains(text)).cloned()
+            self.screen.extend(self.lines.try_iter());
+            self.screen.iter().find(|l| l.contains(text)).cloned()
         })
     }
 
-    fn leave(mut self) -> Option<i32> {
-        self.keys = None;
+    fn quit(mut self) -> Option<i32> {
+        self.stdin = None;
         let child = &mut self.child;
         wait_for("the chat to end", TIMEOUT, || child.try_wait().expect("a child of ours")).code()
     }
 }
 
-impl Drop for Terminal {
+impl Drop for ChatTerminal {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("on the screen: {:#?}", self.seen);
+            eprintln!("on the screen: {:#?}", self.screen);
         }
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -397,16 +416,16 @@ impl Drop for Terminal {
 }
 
 #[test]
-fn two_people_chat_in_two_terminals() {
+fn two_users_chat_in_terminals_across_server_crash() {
     let mut server = Server::start(Options::default());
-    let mut ann = Terminal::open(&server, "ann", "bob");
-    let mut bob = Terminal::open(&server, "bob", "ann");
+    let mut ann = ChatTerminal::open(&server, "ann", "bob");
+    let mut bob = ChatTerminal::open(&server, "bob", "ann");
     ann.type_line("hello bob, 你好");
-    assert!(ann.see("hello bob").contains("seq 1 ✓"), "{:?}", ann.seen);
-    assert!(bob.see("hello bob, 你好").contains("ann (seq 1)"), "{:?}", bob.seen);
+    assert!(ann.wait_for_line("hello bob").contains("seq 1 ✓"), "{:?}", ann.screen);
+    assert!(bob.wait_for_line("hello bob, 你好").contains("ann (seq 1)"), "{:?}", bob.screen);
     bob.type_line("hello ann");
-    assert!(bob.see("hello ann").contains("seq 2 ✓"), "{:?}", bob.seen);
-    ann.see("bob (seq 2): hello ann");
+    assert!(bob.wait_for_line("hello ann").contains("seq 2 ✓"), "{:?}", bob.screen);
+    ann.wait_for_line("bob (seq 2): hello ann");
 
     // Stored commands count their own seqs: they are not taken for the messages 1 and 2, nor is the next message for the third of them.
     for payload in ["Y21kIDE=", "Y21kIDI=", "Y21kIDM="] {
@@ -416,37 +435,37 @@ fn two_people_chat_in_two_terminals() {
         assert_eq!(server.api().post("/message/send", &command).status, 200);
     }
     for n in 1..=3 {
-        bob.see(&format!("ann (command): cmd {n}"));
+        bob.wait_for_line(&format!("ann (command): cmd {n}"));
     }
 
     // A crash of the server: what is typed meanwhile goes out when it is back. Bob comes back only after that.
     bob.signal(Signal::STOP);
     server.kill9();
-    ann.see("the server is gone");
+    ann.wait_for_line("the server is gone");
     ann.type_line("are you still there?");
     server.launch();
-    assert!(ann.see("✓): are you still there?").contains("seq 3"), "{:?}", ann.seen);
+    assert!(ann.wait_for_line("✓): are you still there?").contains("seq 3"), "{:?}", ann.screen);
     bob.signal(Signal::CONT);
-    bob.see("connected again");
-    bob.see("ann (seq 3): are you still there?");
+    bob.wait_for_line("connected again");
+    bob.wait_for_line("ann (seq 3): are you still there?");
     ann.type_line("good");
-    bob.see("ann (seq 4): good");
-    ann.see("✓): good");
-    for screen in [&ann.seen, &bob.seen] {
+    bob.wait_for_line("ann (seq 4): good");
+    ann.wait_for_line("✓): good");
+    for screen in [&ann.screen, &bob.screen] {
         assert_eq!(screen.iter().filter(|line| line.contains("(seq ")).count(), 4, "each once: {screen:?}");
     }
-    assert_eq!((ann.leave(), bob.leave()), (Some(0), Some(0)));
+    assert_eq!((ann.quit(), bob.quit()), (Some(0), Some(0)));
 
-    let mut late = Terminal::open(&server, "bob", "ann");
-    late.see("(seq 3): are you still there?");
-    assert_eq!(late.leave(), Some(0));
+    let mut late = ChatTerminal::open(&server, "bob", "ann");
+    late.wait_for_line("(seq 3): are you still there?");
+    assert_eq!(late.quit(), Some(0));
 }
 
 #[test]
-fn a_chat_without_a_server_says_so() {
+fn chat_without_server_reports_error() {
     let ports = Ports::claim();
     let addr = format!("127.0.0.1:{}", ports.tcp.number());
     let out = wukongim(&["chat", "--uid", "a", "--to", "b", "--addr", &addr]).output().expect("it runs");
     assert!(!out.status.success());
-    assert_says(&printed(&out), &[&addr]);
+    assert_contains_all(&combined_output(&out), &[&addr]);
 }

@@ -6,7 +6,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use wukong_client::{
-    Api, ApiError, Channel, ChannelFlags, Client, Draft, History, Inbox, Login, Message, Notice, SendOptions, Token,
+    Api, ApiError, Channel, ChannelFlags, Client, Draft, HistoryRange, Inbox, Login, Message, Notification,
+    SendOptions, Token,
 };
 use wukong_tests::support::{Options, Server, TIMEOUT};
 
@@ -14,40 +15,40 @@ async fn login(addr: &str, uid: &str) -> (Client, Inbox) {
     Client::connect(addr, Login::new(uid)).await.unwrap_or_else(|e| panic!("{uid}: {e}"))
 }
 
-async fn next(inbox: &mut Inbox) -> Message {
-    timeout(TIMEOUT, inbox.message()).await.expect("a message in time").expect("a client that lives")
+async fn next_message(inbox: &mut Inbox) -> Message {
+    timeout(TIMEOUT, inbox.next_message()).await.expect("a message in time").expect("a client that lives")
 }
 
 /// Stands between a client and the server. When it is told to, it lets the next thing that the client says pass, and cuts
 /// the connection instead of handing on the answer.
-struct Scissors {
+struct AckDroppingProxy {
     addr: String,
-    cuts: Arc<AtomicBool>,
+    drop_next: Arc<AtomicBool>,
 }
 
-impl Scissors {
-    async fn before(server: String) -> Scissors {
+impl AckDroppingProxy {
+    async fn start(server: String) -> AckDroppingProxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let addr = listener.local_addr().expect("an address").to_string();
-        let cuts = Arc::new(AtomicBool::new(false));
-        let told = cuts.clone();
+        let drop_next = Arc::new(AtomicBool::new(false));
+        let shared_flag = drop_next.clone();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let server = TcpStream::connect(&server).await.expect("the server listens");
-                tokio::spawn(pass(client, server, told.clone()));
+                tokio::spawn(relay(client, server, shared_flag.clone()));
             }
         });
-        Scissors { addr, cuts }
+        AckDroppingProxy { addr, drop_next }
     }
 }
 
-async fn pass(mut client: TcpStream, mut server: TcpStream, cuts: Arc<AtomicBool>) {
-    let (mut asked, mut answered) = ([0; 4096], [0; 4096]);
+async fn relay(mut client: TcpStream, mut server: TcpStream, drop_next: Arc<AtomicBool>) {
+    let (mut request, mut response) = ([0; 4096], [0; 4096]);
     loop {
         tokio::select! {
-            Ok(n @ 1..) = client.read(&mut asked) => server.write_all(&asked[..n]).await.expect("the server takes it"),
-            Ok(n @ 1..) = server.read(&mut answered) => {
-                if cuts.swap(false, Ordering::Relaxed) || client.write_all(&answered[..n]).await.is_err() {
+            Ok(n @ 1..) = client.read(&mut request) => server.write_all(&request[..n]).await.expect("the server takes it"),
+            Ok(n @ 1..) = server.read(&mut response) => {
+                if drop_next.swap(false, Ordering::Relaxed) || client.write_all(&response[..n]).await.is_err() {
                     return;
                 }
             }
@@ -57,48 +58,48 @@ async fn pass(mut client: TcpStream, mut server: TcpStream, cuts: Arc<AtomicBool
 }
 
 #[tokio::test]
-async fn a_lost_answer_costs_nothing_and_doubles_nothing() {
+async fn lost_sendack_does_not_lose_or_duplicate_message() {
     let server = Server::start(Options::default());
     for (addr, scheme, name) in [(server.tcp(), "tcp", "ann"), (server.ws(), "ws", "eve")] {
-        let scissors = Scissors::before(addr).await;
-        let (client, mut inbox) = login(&format!("{scheme}://{}", scissors.addr), name).await;
-        let (_bob, mut bobs) = login(&server.tcp(), "bob").await;
+        let proxy = AckDroppingProxy::start(addr).await;
+        let (client, mut inbox) = login(&format!("{scheme}://{}", proxy.addr), name).await;
+        let (_bob, mut bob_inbox) = login(&server.tcp(), "bob").await;
         let bob = Channel::person("bob");
-        assert_eq!(client.say(&bob, "one").await.expect("stored").message_seq, 1);
-        scissors.cuts.store(true, Ordering::Relaxed);
-        assert_eq!(client.say(&bob, "two").await.expect("stored").message_seq, 2);
-        assert!(matches!(inbox.next().await, Some(Notice::Disconnected(_))));
-        assert!(matches!(inbox.next().await, Some(Notice::Connected)));
-        assert_eq!(client.say(&bob, "three").await.expect("stored").message_seq, 3);
+        assert_eq!(client.send_text(&bob, "one").await.expect("stored").message_seq, 1);
+        proxy.drop_next.store(true, Ordering::Relaxed);
+        assert_eq!(client.send_text(&bob, "two").await.expect("stored").message_seq, 2);
+        assert!(matches!(inbox.next().await, Some(Notification::Disconnected(_))));
+        assert!(matches!(inbox.next().await, Some(Notification::Connected)));
+        assert_eq!(client.send_text(&bob, "three").await.expect("stored").message_seq, 3);
         for text in ["one", "two", "three"] {
-            let message = next(&mut bobs).await;
+            let message = next_message(&mut bob_inbox).await;
             assert_eq!((message.text().as_deref(), message.from.as_str()), (Some(text), name));
         }
-        let page = Api::new(&server.http()).history("bob", &Channel::person(name), History::Newest, 10).await;
+        let page = Api::new(&server.http()).history("bob", &Channel::person(name), HistoryRange::Newest, 10).await;
         assert_eq!(page.expect("a page").messages.len(), 3, "each is there once");
     }
 }
 
 #[tokio::test]
-async fn what_is_said_while_the_server_is_away_arrives() {
+async fn message_sent_while_server_is_down_is_stored_after_restart() {
     let mut server = Server::start(Options::default());
     let (ann, mut inbox) = login(&server.tcp(), "ann").await;
     let bob = Channel::person("bob");
-    assert_eq!(ann.say(&bob, "before").await.expect("stored").message_seq, 1);
+    assert_eq!(ann.send_text(&bob, "before").await.expect("stored").message_seq, 1);
     server.kill9();
-    assert!(matches!(inbox.next().await, Some(Notice::Disconnected(_))));
-    let waiting = tokio::spawn(async move { ann.say(&bob, "meanwhile").await });
-    let started = tokio::task::spawn_blocking(move || {
+    assert!(matches!(inbox.next().await, Some(Notification::Disconnected(_))));
+    let pending_send = tokio::spawn(async move { ann.send_text(&bob, "meanwhile").await });
+    let restart = tokio::task::spawn_blocking(move || {
         server.launch();
         server
     });
-    let _server = started.await.expect("it starts again");
-    let receipt = timeout(TIMEOUT, waiting).await.expect("in time").expect("no panic").expect("stored");
+    let _server = restart.await.expect("it starts again");
+    let receipt = timeout(TIMEOUT, pending_send).await.expect("in time").expect("no panic").expect("stored");
     assert_eq!(receipt.message_seq, 2);
 }
 
 #[tokio::test]
-async fn a_back_end_runs_a_group() {
+async fn backend_manages_group_through_api_client() {
     let server = Server::start(Options::default().arg("--token-auth"));
     let (api, team) = (Api::new(&server.http()), Channel::group("team"));
     assert!(Client::connect(&server.tcp(), Login::new("bob")).await.is_err());
@@ -106,54 +107,57 @@ async fn a_back_end_runs_a_group() {
     api.set_token(&token).await.expect("stored");
     let login = Login { token: "secret".into(), ..Login::new("bob") };
     let (bob, mut inbox) = Client::connect(&server.tcp(), login).await.expect("the right token");
-    let online = api.online(&["ann", "bob"]).await.expect("an answer");
+    let online = api.online_devices(&["ann", "bob"]).await.expect("an answer");
     assert_eq!(online.iter().map(|d| d.uid.as_str()).collect::<Vec<_>>(), ["bob"]);
 
     api.create_channel(&team, &["ann"]).await.expect("made");
-    assert!(bob.say(&team, "let me in").await.is_err());
+    assert!(bob.send_text(&team, "let me in").await.is_err());
     api.add_members(&team, &["bob"]).await.expect("added");
     let draft = Draft::text(&team, "welcome");
     let receipt = api.send("ann", &draft).await.expect("stored");
     assert_eq!(api.send("ann", &draft).await.expect("known"), receipt, "sent again it is the same message");
-    let message = next(&mut inbox).await;
+    let message = next_message(&mut inbox).await;
     assert_eq!((message.channel, message.from, message.message_seq), (team.clone(), "ann".to_owned(), 1));
 
-    let chats = api.conversations("bob", 5).await.expect("a list");
-    assert_eq!((chats.len(), &chats[0].channel, chats[0].unread, chats[0].recents.len()), (1, &team, 1, 1));
+    let conversations = api.conversations("bob", 5).await.expect("a list");
+    assert_eq!(
+        (conversations.len(), &conversations[0].channel, conversations[0].unread, conversations[0].recents.len()),
+        (1, &team, 1, 1)
+    );
     api.clear_unread("bob", &team).await.expect("read");
     assert_eq!(api.conversations("bob", 5).await.expect("a list")[0].unread, 0);
-    bob.say(&team, "thanks").await.expect("a member may write");
-    for (which, texts, more) in [
-        (History::Newest, &["welcome", "thanks"][..], false),
-        (History::From(2), &["thanks"], false),
-        (History::UpTo(1), &["welcome"], false),
+    bob.send_text(&team, "thanks").await.expect("a member may write");
+    for (range, texts, more) in [
+        (HistoryRange::Newest, &["welcome", "thanks"][..], false),
+        (HistoryRange::From(2), &["thanks"], false),
+        (HistoryRange::UpTo(1), &["welcome"], false),
     ] {
-        let page = api.history("bob", &team, which, 10).await.expect("a page");
-        let said: Vec<String> = page.messages.iter().filter_map(Message::text).collect();
+        let page = api.history("bob", &team, range, 10).await.expect("a page");
+        let actual: Vec<String> = page.messages.iter().filter_map(Message::text).collect();
         assert_eq!(
-            (said.as_slice(), page.more),
+            (actual.as_slice(), page.more),
             (texts.iter().map(|t| (*t).to_owned()).collect::<Vec<_>>().as_slice(), more)
         );
     }
 
     let for_cid = SendOptions { audience: &["cid"], ..SendOptions::default() };
     api.send_with("ann", &Draft::text(&team, "aside"), for_cid).await.expect("stored");
-    assert_eq!(api.history("bob", &team, History::From(3), 10).await.expect("a page").messages, []);
-    let (cid, checked) = (Channel::person("cid"), SendOptions { check: true, ..SendOptions::default() });
+    assert_eq!(api.history("bob", &team, HistoryRange::From(3), 10).await.expect("a page").messages, []);
+    let (cid, with_check) = (Channel::person("cid"), SendOptions { check: true, ..SendOptions::default() });
     api.set_flags(&cid, ChannelFlags { allow_list_only: true, ..ChannelFlags::default() }).await.expect("set");
     for friends in [&["ann"][..], &[]] {
         api.set_allow_list(&cid, friends).await.expect("set");
-        assert_eq!(api.send_with("ann", &Draft::text(&cid, "hi"), checked).await.is_err(), friends.is_empty());
+        assert_eq!(api.send_with("ann", &Draft::text(&cid, "hi"), with_check).await.is_err(), friends.is_empty());
     }
 
-    api.deny(&team, &["bob"]).await.expect("denied");
-    assert!(bob.say(&team, "?").await.is_err());
-    api.allow(&team, &["bob"]).await.expect("allowed");
-    bob.say(&team, "!").await.expect("allowed again");
+    api.add_to_deny_list(&team, &["bob"]).await.expect("denied");
+    assert!(bob.send_text(&team, "?").await.is_err());
+    api.remove_from_deny_list(&team, &["bob"]).await.expect("allowed");
+    bob.send_text(&team, "!").await.expect("allowed again");
     api.remove_members(&team, &["bob"]).await.expect("removed");
     api.disband(&team).await.expect("disbanded");
     assert!(matches!(api.send("ann", &Draft::text(&team, "late")).await, Err(ApiError::Refused(_))));
     api.sign_out("bob", None).await.expect("signed out");
     let ended = timeout(TIMEOUT, inbox.next()).await.expect("in time");
-    assert!(matches!(ended, Some(Notice::Ended(_))), "{ended:?}");
+    assert!(matches!(ended, Some(Notification::Ended(_))), "{ended:?}");
 }

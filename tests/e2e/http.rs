@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 use wukong_client::blocking::Connection;
-use wukong_client::{Event, Login, fresh};
-use wukong_tests::support::{Answer, Api, Options, Server, TIMEOUT};
+use wukong_client::{Event, Login, sys};
+use wukong_tests::support::{Api, HttpResponse, Options, Server, TIMEOUT};
 
-const CORS: [(&str, &str); 4] = [
+const CORS_HEADERS: [(&str, &str); 4] = [
     ("Access-Control-Allow-Origin", "*"),
     ("Access-Control-Allow-Credentials", "true"),
     (
@@ -16,28 +16,28 @@ const CORS: [(&str, &str); 4] = [
     ("Access-Control-Allow-Methods", "POST, OPTIONS, GET, PUT, DELETE, PATCH"),
 ];
 
-fn assert_cors(answer: &Answer) {
-    for (name, value) in CORS {
-        assert_eq!(answer.header(name), Some(value), "{name} of {answer:?}");
+fn assert_cors(response: &HttpResponse) {
+    for (name, value) in CORS_HEADERS {
+        assert_eq!(response.header(name), Some(value), "{name} of {response:?}");
     }
 }
 
-fn assert_json(answer: &Answer, status: u16, body: &Value) {
-    assert_eq!((answer.status, &answer.json()), (status, body));
-    assert_eq!(answer.header("content-type"), Some("application/json; charset=utf-8"));
-    assert_cors(answer);
+fn assert_json(response: &HttpResponse, status: u16, body: &Value) {
+    assert_eq!((response.status, &response.json()), (status, body));
+    assert_eq!(response.header("content-type"), Some("application/json; charset=utf-8"));
+    assert_cors(response);
 }
 
 /// 400 with the envelope of every failure.
-fn assert_failed(answer: &Answer) {
-    let body = answer.json();
+fn assert_bad_request(response: &HttpResponse) {
+    let body = response.json();
     let message = body["msg"].as_str().unwrap_or_default();
-    assert!(!message.is_empty(), "a message that helps: {answer:?}");
-    assert_json(answer, 400, &json!({"msg": message, "status": 400}));
+    assert!(!message.is_empty(), "a message that helps: {response:?}");
+    assert_json(response, 400, &json!({"msg": message, "status": 400}));
 }
 
 #[test]
-fn probes_answer_and_tell_the_truth() {
+fn health_probes_and_metrics_respond() {
     let server = Server::start(Options::default());
     let api = server.api();
     assert_json(&api.get("/health"), 200, &json!({"status": "ok"}));
@@ -59,81 +59,81 @@ fn probes_answer_and_tell_the_truth() {
 }
 
 #[test]
-fn the_route_has_the_form_that_clients_read() {
+fn route_response_has_upstream_format() {
     let server = Server::start(Options::default());
     let api = server.api();
     let expected = json!({"tcp_addr": server.tcp(), "ws_addr": format!("ws://{}", server.ws()), "wss_addr": ""});
     assert_json(&api.get("/route"), 200, &expected);
     assert_json(&api.get("/route?uid=u1&intranet=0"), 200, &expected);
-    let inside = api.get("/route?intranet=1").json();
-    assert_eq!((&inside["ws_addr"], &inside["wss_addr"]), (&json!(""), &json!("")));
-    assert!(inside["tcp_addr"].is_string());
-    assert_failed(&api.get("/route?node_id=4711"));
+    let intranet = api.get("/route?intranet=1").json();
+    assert_eq!((&intranet["ws_addr"], &intranet["wss_addr"]), (&json!(""), &json!("")));
+    assert!(intranet["tcp_addr"].is_string());
+    assert_bad_request(&api.get("/route?node_id=4711"));
 }
 
 #[test]
-fn unknown_paths_methods_and_preflight() {
+fn unknown_routes_preflight_and_redirects_match_upstream() {
     let server = Server::start(Options::default());
     let api = server.api();
     for (method, path) in
         [("GET", "/nothing"), ("GET", "/user/token"), ("POST", "/route"), ("DELETE", "/health"), ("POST", "/")]
     {
-        let answer = api.raw(method, path, &[], "");
-        assert_eq!((answer.status, answer.body.as_str()), (404, "404 page not found"), "{method} {path}");
-        assert!(answer.header("content-type").is_some_and(|t| t.starts_with("text/plain")));
-        assert_cors(&answer);
+        let response = api.request(method, path, &[], "");
+        assert_eq!((response.status, response.body.as_str()), (404, "404 page not found"), "{method} {path}");
+        assert!(response.header("content-type").is_some_and(|t| t.starts_with("text/plain")));
+        assert_cors(&response);
     }
     for path in ["/user/token", "/nothing", "/"] {
-        let answer = api.raw("OPTIONS", path, &[("Origin", "http://localhost:3000")], "");
-        assert_eq!((answer.status, answer.body.as_str()), (204, ""));
-        assert_cors(&answer);
+        let response = api.request("OPTIONS", path, &[("Origin", "http://localhost:3000")], "");
+        assert_eq!((response.status, response.body.as_str()), (204, ""));
+        assert_cors(&response);
     }
-    let answer = api.get("/route/?uid=u1");
-    assert_eq!((answer.status, answer.header("location")), (301, Some("/route?uid=u1")));
-    let answer = api.raw("POST", "/user/token/", &[], "{}");
-    assert_eq!((answer.status, answer.header("location")), (307, Some("/user/token")));
+    let response = api.get("/route/?uid=u1");
+    assert_eq!((response.status, response.header("location")), (301, Some("/route?uid=u1")));
+    let response = api.request("POST", "/user/token/", &[], "{}");
+    assert_eq!((response.status, response.header("location")), (307, Some("/user/token")));
 }
 
 #[test]
-fn bad_input_is_a_400_that_says_what_is_wrong() {
+fn invalid_input_returns_400_with_message() {
     let server = Server::start(Options::default());
     let api = server.api();
     let token = json!({"uid": "u1", "token": "t", "device_flag": 1, "device_level": 0});
     assert_json(&api.post("/user/token", &token), 200, &json!({"status": 200}));
-    let with = |name: &str, value: Value| {
+    let post_with_field = |name: &str, value: Value| {
         let mut body = token.clone();
         body[name] = value;
         api.post("/user/token", &body)
     };
     for uid in ["", " ", "a@b", "a#b", "a&b", "____system"] {
-        assert_failed(&with("uid", json!(uid)));
+        assert_bad_request(&post_with_field("uid", json!(uid)));
     }
-    assert_failed(&with("token", json!("")));
+    assert_bad_request(&post_with_field("token", json!("")));
     for flag in [json!(300), json!(-1), json!(1.5), json!("1"), json!(true)] {
-        assert_failed(&with("device_flag", flag));
+        assert_bad_request(&post_with_field("device_flag", flag));
     }
-    assert_json(&with("device_flag", Value::Null), 200, &json!({"status": 200}));
-    assert_json(&with("extra", json!([1])), 200, &json!({"status": 200}));
-    let upper = json!({"UID": "u1", "Token": "t"});
-    assert_json(&api.post("/user/token", &upper), 200, &json!({"status": 200}));
+    assert_json(&post_with_field("device_flag", Value::Null), 200, &json!({"status": 200}));
+    assert_json(&post_with_field("extra", json!([1])), 200, &json!({"status": 200}));
+    let upper_case = json!({"UID": "u1", "Token": "t"});
+    assert_json(&api.post("/user/token", &upper_case), 200, &json!({"status": 200}));
     for path in ["/user/token", "/channel/messagesync", "/conversation/sync"] {
         for body in ["", "{", "[]", "\"x\"", "{\"uid\":}"] {
-            assert_failed(&api.raw("POST", path, &[], body));
+            assert_bad_request(&api.request("POST", path, &[], body));
         }
         // The content type of the request does not matter.
-        let answer = api.raw("POST", path, &[("Content-Type", "text/plain")], "{}");
-        assert_failed(&answer);
+        let response = api.request("POST", path, &[("Content-Type", "text/plain")], "{}");
+        assert_bad_request(&response);
     }
     let sync = |body: Value| api.post("/channel/messagesync", &body);
-    assert_failed(&sync(json!({"login_uid": "", "channel_id": "u2", "channel_type": 1})));
-    assert_failed(&sync(json!({"login_uid": "u1", "channel_id": "", "channel_type": 1})));
-    assert_failed(&sync(json!({"login_uid": "u1", "channel_id": "u2", "channel_type": 256})));
-    assert_failed(&sync(json!({"login_uid": "u1", "channel_id": "u2", "channel_type": 1, "limit": "9"})));
-    assert_failed(&api.post("/conversation/sync", &json!({"uid": "", "msg_count": 1})));
+    assert_bad_request(&sync(json!({"login_uid": "", "channel_id": "u2", "channel_type": 1})));
+    assert_bad_request(&sync(json!({"login_uid": "u1", "channel_id": "", "channel_type": 1})));
+    assert_bad_request(&sync(json!({"login_uid": "u1", "channel_id": "u2", "channel_type": 256})));
+    assert_bad_request(&sync(json!({"login_uid": "u1", "channel_id": "u2", "channel_type": 1, "limit": "9"})));
+    assert_bad_request(&api.post("/conversation/sync", &json!({"uid": "", "msg_count": 1})));
 }
 
 #[test]
-fn the_manager_token_guards_all_but_the_probes() {
+fn manager_token_protects_all_routes_except_probes() {
     let server = Server::start(Options::default().env("WK_MANAGERTOKEN", "secret"));
     let api = server.api();
     let body = r#"{"uid":"u1","token":"t"}"#;
@@ -141,51 +141,56 @@ fn the_manager_token_guards_all_but_the_probes() {
         for (method, path) in
             [("POST", "/user/token"), ("GET", "/route"), ("GET", "/nothing"), ("POST", "/channel/messagesync")]
         {
-            let answer = api.raw(method, path, headers, body);
-            let told = answer.json()["msg"].to_string();
-            assert!(answer.status == 401 && told.contains("token") && told.contains("managerToken"), "{answer:?}");
-            assert_cors(&answer);
+            let response = api.request(method, path, headers, body);
+            let message = response.json()["msg"].to_string();
+            assert!(
+                response.status == 401 && message.contains("token") && message.contains("managerToken"),
+                "{response:?}"
+            );
+            assert_cors(&response);
         }
     }
-    let answer = api.raw("POST", "/user/token", &[("Token", "secret")], body);
-    assert_json(&answer, 200, &json!({"status": 200}));
+    let response = api.request("POST", "/user/token", &[("Token", "secret")], body);
+    assert_json(&response, 200, &json!({"status": 200}));
     for path in ["/health", "/healthz", "/readyz"] {
         assert_eq!(api.get(path).status, 200, "{path}");
     }
-    assert_eq!(api.raw("OPTIONS", "/user/token", &[], "").status, 204, "a preflight carries no token");
+    assert_eq!(api.request("OPTIONS", "/user/token", &[], "").status, 204, "a preflight carries no token");
 }
 
 /// Sends texts from one to another and returns the ids that were acknowledged.
-fn send(server: &Server, from: &str, to: &str, texts: &[&str]) -> Vec<(i64, u64)> {
+fn send_texts(server: &Server, from: &str, to: &str, texts: &[&str]) -> Vec<(i64, u64)> {
     let mut client = Connection::connect(&server.tcp(), &Login::new(from)).expect("a login");
-    let mut ack = |text: &&str| {
-        client.send(to, 1, &fresh::msg_no(), text.as_bytes()).expect("sent");
+    let mut send_one = |text: &&str| {
+        client.send(to, 1, &sys::new_msg_no(), text.as_bytes()).expect("sent");
         match client.recv(TIMEOUT) {
             Ok(Some(Event::SendAck(ack))) if ack.reason.0 == 1 => (ack.message_id, ack.message_seq),
             other => panic!("no yes: {other:?}"),
         }
     };
-    texts.iter().map(&mut ack).collect()
+    texts.iter().map(&mut send_one).collect()
 }
 
-fn seqs(api: &Api, more: Value) -> (Vec<u64>, i64, Value) {
+fn sync_messages(api: &Api, extra: Value) -> (Vec<u64>, i64, Value) {
     let mut body = json!({"login_uid": "bob", "channel_id": "ann", "channel_type": 1});
-    body.as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
+    body.as_object_mut().expect("an object").extend(extra.as_object().expect("an object").clone());
     let page = api.post("/channel/messagesync", &body).json();
     let list = page["messages"].as_array().expect("a list").iter().map(|m| m["message_seq"].as_u64().expect("a seq"));
     (list.collect(), page["more"].as_i64().expect("0 or 1"), page.clone())
 }
 
 #[test]
-fn messagesync_gives_the_windows_of_the_reference() {
+fn messagesync_returns_same_ranges_as_upstream() {
     let server = Server::start(Options::default());
     let api = server.api();
-    assert_eq!(seqs(&api, json!({})).0, [0; 0]);
+    assert_eq!(sync_messages(&api, json!({})).0, [0; 0]);
     let texts: Vec<String> = (1..=10).map(|n| format!(r#"{{"type":1,"content":"{n}"}}"#)).collect();
-    let acks = send(&server, "ann", "bob", &texts.iter().map(String::as_str).collect::<Vec<_>>());
+    let acks = send_texts(&server, "ann", "bob", &texts.iter().map(String::as_str).collect::<Vec<_>>());
     let window = |start: u64, end: u64, limit: i64, mode: u8| {
-        let (list, more, page) =
-            seqs(&api, json!({"start_message_seq": start, "end_message_seq": end, "limit": limit, "pull_mode": mode}));
+        let (list, more, page) = sync_messages(
+            &api,
+            json!({"start_message_seq": start, "end_message_seq": end, "limit": limit, "pull_mode": mode}),
+        );
         assert_eq!((&page["start_message_seq"], &page["end_message_seq"]), (&json!(start), &json!(end)), "the echo");
         (list, more)
     };
@@ -200,7 +205,7 @@ fn messagesync_gives_the_windows_of_the_reference() {
     assert_eq!(window(6, 8, 100, 0), (vec![], 0));
     assert_eq!(window(4000, 0, 2, 0), (vec![9, 10], 1), "far above the newest: as from the newest");
 
-    let page = seqs(&api, json!({"limit": 1})).2;
+    let page = sync_messages(&api, json!({"limit": 1})).2;
     let message = &page["messages"][0];
     let (id, seq) = acks[9];
     assert_eq!((&message["message_id"], &message["message_idstr"]), (&json!(id), &json!(id.to_string())));
@@ -213,13 +218,13 @@ fn messagesync_gives_the_windows_of_the_reference() {
 }
 
 #[test]
-fn conversations_count_what_is_unread() {
+fn conversation_sync_counts_unread_messages() {
     let server = Server::start(Options::default());
     let api = server.api();
     let sync = |body: Value| api.post("/conversation/sync", &body).json();
     assert_eq!(sync(json!({"uid": "bob", "msg_count": 5})), json!([]));
-    send(&server, "ann", "bob", &["{}", "{}", "{}"]);
-    send(&server, "cid", "bob", &["{}"]);
+    send_texts(&server, "ann", "bob", &["{}", "{}", "{}"]);
+    send_texts(&server, "cid", "bob", &["{}"]);
     assert_eq!(sync(json!({"uid": "bob"})), json!([]), "without a count of messages the list is empty");
     let list = sync(json!({"uid": "bob", "msg_count": 2}));
     let rows: Vec<(&str, i64, i64)> = list
@@ -241,9 +246,9 @@ fn conversations_count_what_is_unread() {
     assert!(list[0]["version"].as_i64().is_some_and(|v| v > 1_700_000_000_000_000_000), "nanoseconds");
     assert_eq!((&list[1]["readed_to_msg_seq"], &list[1]["offset_msg_seq"]), (&json!(0), &json!(0)));
     // The sender's own message is the newest: nothing is unread.
-    let own = sync(json!({"uid": "ann", "msg_count": 1}));
-    assert_eq!((&own[0]["channel_id"], &own[0]["unread"]), (&json!("bob"), &json!(0)));
-    let known = sync(json!({"uid": "bob", "msg_count": 5, "last_msg_seqs": "ann:1:2|cid:1:1"}));
-    let known: Vec<&Value> = known.as_array().expect("a list").iter().map(|r| &r["channel_id"]).collect();
-    assert_eq!(known, [&json!("ann")], "only what the client lacks");
+    let sender_list = sync(json!({"uid": "ann", "msg_count": 1}));
+    assert_eq!((&sender_list[0]["channel_id"], &sender_list[0]["unread"]), (&json!("bob"), &json!(0)));
+    let changed = sync(json!({"uid": "bob", "msg_count": 5, "last_msg_seqs": "ann:1:2|cid:1:1"}));
+    let changed: Vec<&Value> = changed.as_array().expect("a list").iter().map(|r| &r["channel_id"]).collect();
+    assert_eq!(changed, [&json!("ann")], "only what the client lacks");
 }

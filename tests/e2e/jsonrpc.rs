@@ -5,12 +5,12 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 use wukong_client::blocking::Connection;
-use wukong_client::{ConnectError, Event, Login, Outgoing};
-use wukong_proto::jsonrpc::{Reply, Said};
+use wukong_client::{ConnectError, Event, Login, OutgoingMessage};
+use wukong_proto::jsonrpc::{Reply, ReplyBody};
 use wukong_proto::{Disconnect, Flags, ReasonCode, Recv, Text};
 use wukong_tests::support::{JsonClient, Options, Server, TIMEOUT};
 
-const WHILE: Duration = Duration::from_millis(300);
+const SHORT_WAIT: Duration = Duration::from_millis(300);
 
 fn login(uid: &str, token: &str, device: &str) -> Login {
     Login { token: token.into(), device_id: device.into(), device_flag: 1, ..Login::new(uid) }
@@ -20,137 +20,139 @@ fn connect(server: &Server, uid: &str) -> JsonClient {
     JsonClient::connect(&server.ws(), &login(uid, "", "d")).unwrap_or_else(|e| panic!("{uid}: {e}")).0
 }
 
-fn reply(client: &mut JsonClient) -> Reply {
+fn next_reply(client: &mut JsonClient) -> Reply {
     client.recv(TIMEOUT).unwrap_or_else(|e| panic!("{e}")).expect("an answer")
 }
 
 /// The next text message, read by nobody's code of ours.
-fn document(client: &mut JsonClient) -> Value {
+fn next_json(client: &mut JsonClient) -> Value {
     let text = client.recv_text(TIMEOUT).unwrap_or_else(|e| panic!("{e}")).expect("an answer");
     serde_json::from_slice(&text).unwrap_or_else(|e| panic!("{e}: {text:?}"))
 }
 
-fn received(client: &mut JsonClient) -> Recv {
-    match reply(client) {
-        Reply { id, said: Said::Recv(recv) } if id.is_empty() => recv,
+fn next_recv(client: &mut JsonClient) -> Recv {
+    match next_reply(client) {
+        Reply { id, body: ReplyBody::Recv(recv) } if id.is_empty() => recv,
         other => panic!("{other:?}"),
     }
 }
 
 /// Sends, and returns the seq of the result.
-fn send(client: &mut JsonClient, to: &str, no: &str, payload: &[u8]) -> u64 {
-    let message = Outgoing {
+fn send(client: &mut JsonClient, to: &str, msg_no: &str, payload: &[u8]) -> u64 {
+    let message = OutgoingMessage {
         client_seq: 0,
-        client_msg_no: &no.into(),
+        client_msg_no: &msg_no.into(),
         channel_id: &to.into(),
         channel_type: 1,
         flags: Flags::RED_DOT,
         payload,
     };
-    let asked = client.send(&message).expect("written");
-    match reply(client) {
-        Reply { id, said: Said::Sent(ack) } if id == asked && ack.reason == ReasonCode::SUCCESS => ack.message_seq,
+    let request_id = client.send(&message).expect("written");
+    match next_reply(client) {
+        Reply { id, body: ReplyBody::SendAck(ack) } if id == request_id && ack.reason == ReasonCode::SUCCESS => {
+            ack.message_seq
+        }
         other => panic!("{other:?}"),
     }
 }
 
-fn closed(client: &mut JsonClient) {
+fn assert_closed(client: &mut JsonClient) {
     match client.recv(TIMEOUT) {
         Err(_) => {}
-        Ok(said) => panic!("still open: {said:?}"),
+        Ok(reply) => panic!("still open: {reply:?}"),
     }
 }
 
 #[test]
-fn a_login_needs_its_token() {
+fn login_requires_valid_token() {
     let server = Server::start(Options::default().shorten_timeout("refused-close", 500).env("WK_TOKENAUTHON", "true"));
     server.api().set_token("u1", "tok", 1);
-    let began = Instant::now();
+    let started = Instant::now();
     let (mut client, ack) = JsonClient::connect(&server.ws(), &login("u1", "tok", "d1")).expect("the right token");
     assert_eq!((ack.server_version, ack.reason), (Some(6), ReasonCode::SUCCESS));
     // Both sides read the same clock during the login.
     assert!(
-        ack.node_id != 0 && u128::from(ack.time_diff.unsigned_abs()) < began.elapsed().as_millis() + 1_000,
+        ack.node_id != 0 && u128::from(ack.time_diff.unsigned_abs()) < started.elapsed().as_millis() + 1_000,
         "{ack:?}"
     );
-    let asked = client.ping().expect("written");
-    assert_eq!(reply(&mut client), Reply { id: asked, said: Said::Pong });
+    let request_id = client.ping().expect("written");
+    assert_eq!(next_reply(&mut client), Reply { id: request_id, body: ReplyBody::Pong });
     for token in ["wrong", ""] {
         let refused = JsonClient::connect(&server.ws(), &login("u1", token, "d1")).map(|_| ());
         assert!(matches!(refused, Err(ConnectError::Refused(ReasonCode::AUTH_FAIL))), "{refused:?}");
     }
-    let (began, mut refused) = (Instant::now(), JsonClient::open(&server.ws()).expect("open"));
+    let (started, mut refused) = (Instant::now(), JsonClient::open(&server.ws()).expect("open"));
     refused
         .write_text(br#"{"method":"connect","params":{"uid":"u1","deviceFlag":1,"token":"no"},"id":"r1"}"#)
         .expect("written");
     let error = json!({"jsonrpc": "2.0", "id": "r1", "error": {"code": 2, "message": "ReasonAuthFail"}});
-    assert_eq!(document(&mut refused), error);
+    assert_eq!(next_json(&mut refused), error);
     assert!(refused.recv(TIMEOUT).is_err());
-    assert!(began.elapsed() > WHILE, "a client that is cut off at once is back at once");
+    assert!(started.elapsed() > SHORT_WAIT, "a client that is cut off at once is back at once");
 }
 
 #[test]
-fn messages_go_both_ways_between_the_protocols() {
+fn jsonrpc_and_binary_clients_exchange_messages() {
     let server = Server::start(Options::default());
-    let mut easy = connect(&server, "easy");
-    let mut binary = Connection::connect(&server.tcp(), &Login::new("binary")).expect("connected");
+    let mut json_client = connect(&server, "easy");
+    let mut binary_client = Connection::connect(&server.tcp(), &Login::new("binary")).expect("connected");
     let texts = [r#"{"type":1,"content":"你好 <&>"}"#.as_bytes(), b"", &[0xFF; 300]];
-    for (at, payload) in texts.into_iter().enumerate() {
-        let seq = 2 * at as u64 + 1;
-        assert_eq!(send(&mut easy, "binary", &format!("e{at}"), payload), seq);
-        match binary.recv(TIMEOUT).expect("open") {
+    for (index, payload) in texts.into_iter().enumerate() {
+        let seq = 2 * index as u64 + 1;
+        assert_eq!(send(&mut json_client, "binary", &format!("e{index}"), payload), seq);
+        match binary_client.recv(TIMEOUT).expect("open") {
             Some(Event::Recv(recv)) => {
                 assert_eq!((&*recv.payload, recv.message_seq, &*recv.from_uid), (payload, seq, "easy"));
                 assert_eq!((&*recv.channel_id, recv.flags), ("easy", Flags::RED_DOT));
-                binary.recv_ack(&recv).expect("written");
+                binary_client.recv_ack(&recv).expect("written");
             }
             other => panic!("{other:?}"),
         }
-        binary.send("easy", 1, &format!("b{at}"), payload).expect("written");
-        let recv = received(&mut easy);
+        binary_client.send("easy", 1, &format!("b{index}"), payload).expect("written");
+        let recv = next_recv(&mut json_client);
         assert_eq!((&*recv.payload, recv.message_seq, &*recv.from_uid), (payload, seq + 1, "binary"));
-        assert_eq!((&*recv.channel_id, &*recv.client_msg_no), ("binary", &*format!("b{at}")));
-        assert!(matches!(binary.recv(TIMEOUT), Ok(Some(Event::SendAck(_)))));
-        easy.recv_ack(&recv).expect("written");
+        assert_eq!((&*recv.channel_id, &*recv.client_msg_no), ("binary", &*format!("b{index}")));
+        assert!(matches!(binary_client.recv(TIMEOUT), Ok(Some(Event::SendAck(_)))));
+        json_client.recv_ack(&recv).expect("written");
     }
     // The same number again is the same message.
-    assert_eq!(send(&mut easy, "binary", "e0", texts[0]), 1);
+    assert_eq!(send(&mut json_client, "binary", "e0", texts[0]), 1);
     // What was acknowledged is no longer waited for, which the server tells in its metrics.
-    let acknowledged = |metrics: &str| {
+    let recvack_count = |metrics: &str| {
         let lines = metrics.lines().filter(|l| l.contains("recvacks") && !l.starts_with('#'));
         lines.filter_map(|l| l.rsplit(' ').next()?.parse::<f64>().ok()).sum::<f64>()
     };
     let deadline = Instant::now() + TIMEOUT;
-    while acknowledged(&server.api().get("/metrics").body) < 6.0 {
+    while recvack_count(&server.api().get("/metrics").body) < 6.0 {
         assert!(Instant::now() < deadline, "six RECVACKs: {}", server.api().get("/metrics").body);
         std::thread::sleep(Duration::from_millis(50));
     }
-    assert!(easy.recv(WHILE).expect("open").is_none(), "nothing comes again");
+    assert!(json_client.recv(SHORT_WAIT).expect("open").is_none(), "nothing comes again");
 }
 
 #[test]
-fn documents_are_answered_each_in_a_message_of_its_own() {
+fn each_request_gets_its_own_websocket_message() {
     let server = Server::start(Options::default());
     let mut client = JsonClient::open(&server.ws()).expect("open");
     let text = r#" {"method":"connect","params":{"uid":"u1"},"id":1} {"method":"ping","id":2}
         {"method":"send","params":{"channelId":"u2","channelType":1,"payload":"aGk=","clientMsgNo":"n"},"id":3}"#;
     client.write_text(text.as_bytes()).expect("written");
-    assert_eq!(document(&mut client)["result"]["reasonCode"], 1);
-    assert_eq!(document(&mut client), json!({"jsonrpc": "2.0", "id": 2, "result": null}));
-    let sent = document(&mut client);
+    assert_eq!(next_json(&mut client)["result"]["reasonCode"], 1);
+    assert_eq!(next_json(&mut client), json!({"jsonrpc": "2.0", "id": 2, "result": null}));
+    let sent = next_json(&mut client);
     assert_eq!(
         (&sent["id"], &sent["result"]["messageSeq"], sent["result"].get("header")),
         (&json!(3), &json!(1), None)
     );
     assert!(sent["result"]["messageId"].as_str().is_some_and(|id| id.parse::<i64>().is_ok_and(|id| id > 0)));
     client.write_text(br#"{"method":"ping","id":"a"}{"method":"ping","id":"b"}xyz"#).expect("written");
-    assert_eq!(document(&mut client)["id"], "a");
-    assert_eq!(document(&mut client)["id"], "b");
-    assert_eq!(document(&mut client)["error"]["code"], 0);
+    assert_eq!(next_json(&mut client)["id"], "a");
+    assert_eq!(next_json(&mut client)["id"], "b");
+    assert_eq!(next_json(&mut client)["error"]["code"], 0);
 }
 
 #[test]
-fn what_cannot_be_read_is_answered_and_dropped() {
+fn invalid_requests_get_error_and_are_dropped() {
     let server = Server::start(Options::default().env("WK_LOG", "debug"));
     let mut client = connect(&server, "u1");
     for (text, id) in [
@@ -164,32 +166,32 @@ fn what_cannot_be_read_is_answered_and_dropped() {
         ("\0", Value::Null),
     ] {
         client.write_text(text.as_bytes()).expect("written");
-        let error = document(&mut client);
+        let error = next_json(&mut client);
         assert_eq!((&error["id"], &error["error"]["code"]), (&id, &json!(0)), "{text}");
         assert!(error["error"]["message"].as_str().is_some_and(|m| !m.is_empty()), "{error}");
     }
     for ignored in [r#"{"method":"ping"}"#, r#"{"id":"x","result":{}}"#, " "] {
         client.write_text(ignored.as_bytes()).expect("written");
     }
-    let asked = client.ping().expect("written");
-    assert_eq!(reply(&mut client).id, asked, "after all that");
+    let request_id = client.ping().expect("written");
+    assert_eq!(next_reply(&mut client).id, request_id, "after all that");
     client.write_text(br#"{"method":"disconnect","params":{"reasonCode":0},"id":"bye"}"#).expect("written");
-    closed(&mut client);
-    for (first, answered) in
+    assert_closed(&mut client);
+    for (first, gets_reply) in
         [(r#"{"method":"ping","id":"p"}"#, true), (r#"{"method":"connect","params":{"uid":"u"}}"#, false)]
     {
         let mut client = JsonClient::open(&server.ws()).expect("open");
         client.write_text(first.as_bytes()).expect("written");
-        if answered {
-            assert_eq!(document(&mut client)["id"], "p");
+        if gets_reply {
+            assert_eq!(next_json(&mut client)["id"], "p");
         }
-        closed(&mut client);
+        assert_closed(&mut client);
     }
     server.assert_no_login_timed_out();
 }
 
 #[test]
-fn another_login_ends_the_session() {
+fn second_login_kicks_first_session() {
     let server = Server::start(Options::default().shorten_timeout("kick-close", 100).env("WK_TOKENAUTHON", "true"));
     let token = json!({"uid": "u1", "token": "tok", "device_flag": 1, "device_level": 1});
     assert_eq!(server.api().post("/user/token", &token).status, 200);
@@ -197,14 +199,14 @@ fn another_login_ends_the_session() {
     let (mut second, _) = JsonClient::connect(&server.ws(), &login("u1", "tok", "d2")).expect("connected");
     let kicked =
         Disconnect { reason: ReasonCode::CONNECT_KICK, text: "login in other device".into(), ..Disconnect::default() };
-    assert_eq!(reply(&mut first), Reply { id: Text::EMPTY, said: Said::Disconnect(kicked) });
-    closed(&mut first);
-    let asked = second.ping().expect("written");
-    assert_eq!(reply(&mut second).id, asked);
+    assert_eq!(next_reply(&mut first), Reply { id: Text::EMPTY, body: ReplyBody::Disconnect(kicked) });
+    assert_closed(&mut first);
+    let request_id = second.ping().expect("written");
+    assert_eq!(next_reply(&mut second).id, request_id);
 }
 
 #[test]
-fn over_tcp_documents_follow_each_other() {
+fn concatenated_requests_work_over_tcp() {
     let server = Server::start(Options::default());
     let mut stream = TcpStream::connect(server.tcp()).expect("connected");
     stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
@@ -213,10 +215,11 @@ fn over_tcp_documents_follow_each_other() {
         stream.write_all(std::slice::from_ref(byte)).expect("written");
     }
     stream.write_all(br#"{"method":"nope","id":"n"}"#).expect("written");
-    let mut all = Vec::new();
-    stream.read_to_end(&mut all).expect("the server closes after the error");
-    let read: Vec<Value> = Deserializer::from_slice(&all).into_iter().collect::<Result<_, _>>().expect("documents");
-    let ids: Vec<_> = read.iter().map(|d| d["id"].as_str().unwrap_or_default()).collect();
+    let mut bytes = Vec::new();
+    stream.read_to_end(&mut bytes).expect("the server closes after the error");
+    let replies: Vec<Value> =
+        Deserializer::from_slice(&bytes).into_iter().collect::<Result<_, _>>().expect("documents");
+    let ids: Vec<_> = replies.iter().map(|d| d["id"].as_str().unwrap_or_default()).collect();
     assert_eq!(ids, ["c", "p", "n"]);
-    assert!(read[2]["error"].is_object());
+    assert!(replies[2]["error"].is_object());
 }

@@ -6,24 +6,29 @@ use std::time::{Duration, Instant};
 use wukong_tests::support::{Cluster, Options, Server, TIMEOUT, wait_for};
 
 /// Two nodes, each the other's peer.
-struct Pair {
-    one: Server,
-    two: Server,
+struct NodePair {
+    node1: Server,
+    node2: Server,
     /// Where node 1 dials: strangers come there.
-    at: String,
+    peer_addr: String,
     _ports: Cluster,
 }
 
-impl Pair {
-    fn start(options: &Options) -> Pair {
-        let mut cluster = Cluster::by_list(2, options).launched();
-        Pair { one: cluster.nodes.remove(0), two: cluster.nodes.remove(0), at: cluster.peer_addr(1), _ports: cluster }
+impl NodePair {
+    fn start(options: &Options) -> NodePair {
+        let mut cluster = Cluster::with_node_list(2, options).launched();
+        NodePair {
+            node1: cluster.nodes.remove(0),
+            node2: cluster.nodes.remove(0),
+            peer_addr: cluster.peer_addr(1),
+            _ports: cluster,
+        }
     }
 
-    fn until_linked(&self) {
-        for (server, peer) in [(&self.one, 2), (&self.two, 1)] {
-            let up = format!("peer_link_up{{node=\"{peer}\"}}");
-            wait_for("the link", TIMEOUT, || (server.metric(&up) == 1).then_some(()));
+    fn wait_until_linked(&self) {
+        for (server, peer) in [(&self.node1, 2), (&self.node2, 1)] {
+            let link_up_metric = format!("peer_link_up{{node=\"{peer}\"}}");
+            wait_for("the link", TIMEOUT, || (server.metric(&link_up_metric) == 1).then_some(()));
         }
     }
 }
@@ -37,53 +42,54 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 }
 
 /// A request for the one method there is, whose first message is announced with a length.
-fn announces(length: u32) -> Vec<u8> {
-    let text = |name: u8, value: &str| [&[name, value.len() as u8], value.as_bytes()].concat();
+fn request_with_length(length: u32) -> Vec<u8> {
+    let literal_header = |name: u8, value: &str| [&[name, value.len() as u8], value.as_bytes()].concat();
     // POST, http, then :path and :authority as literals.
-    let headers = [vec![0x83, 0x86], text(0x04, "/wukong.peer.Peer/Link"), text(0x01, "node")].concat();
+    let headers =
+        [vec![0x83, 0x86], literal_header(0x04, "/wukong.peer.Peer/Link"), literal_header(0x01, "node")].concat();
     let message = [&[0][..], &length.to_be_bytes()].concat();
     [PREFACE, &frame(1, 4, 1, &headers), &frame(0, 0, 1, &message)].concat()
 }
 
 /// What a stranger does.
 #[derive(Clone, Copy)]
-enum Manner {
+enum Behavior {
     Silent,
     /// The preface, a byte at a time.
-    Slow,
+    SlowPreface,
     /// Answers to pings that nobody sent, on and on.
-    Talkative,
+    PingFlood,
     /// Announces a message of 16 MB and sends none of it.
-    Boastful,
+    HugeLength,
 }
 
-struct Stranger {
+struct UnauthenticatedConn {
     stream: TcpStream,
-    manner: Manner,
-    said: usize,
+    behavior: Behavior,
+    steps: usize,
 }
 
-impl Stranger {
-    fn connect(at: &str, manner: Manner) -> Stranger {
-        let stream = TcpStream::connect(at).expect("the kernel takes it");
+impl UnauthenticatedConn {
+    fn connect(addr: &str, behavior: Behavior) -> UnauthenticatedConn {
+        let stream = TcpStream::connect(addr).expect("the kernel takes it");
         stream.set_nonblocking(true).expect("a socket");
-        Stranger { stream, manner, said: 0 }
+        UnauthenticatedConn { stream, behavior, steps: 0 }
     }
 
     /// Goes on. False: the node has closed the connection.
     fn step(&mut self) -> bool {
-        let first = self.said == 0;
-        self.said += 1;
-        let words = match self.manner {
-            Manner::Silent => Vec::new(),
-            Manner::Slow => PREFACE[(self.said - 1) % PREFACE.len()..][..1].to_vec(),
-            Manner::Talkative if first => PREFACE.to_vec(),
-            Manner::Talkative => frame(6, 1, 0, &[7; 8]).repeat(20),
-            Manner::Boastful if first => announces(16 << 20),
-            Manner::Boastful => Vec::new(),
+        let first = self.steps == 0;
+        self.steps += 1;
+        let bytes = match self.behavior {
+            Behavior::Silent => Vec::new(),
+            Behavior::SlowPreface => PREFACE[(self.steps - 1) % PREFACE.len()..][..1].to_vec(),
+            Behavior::PingFlood if first => PREFACE.to_vec(),
+            Behavior::PingFlood => frame(6, 1, 0, &[7; 8]).repeat(20),
+            Behavior::HugeLength if first => request_with_length(16 << 20),
+            Behavior::HugeLength => Vec::new(),
         };
-        let refused = |e: std::io::Error| e.kind() != ErrorKind::WouldBlock;
-        if !words.is_empty() && self.stream.write_all(&words).is_err_and(refused) {
+        let is_closed = |e: std::io::Error| e.kind() != ErrorKind::WouldBlock;
+        if !bytes.is_empty() && self.stream.write_all(&bytes).is_err_and(is_closed) {
             return false;
         }
         loop {
@@ -97,86 +103,86 @@ impl Stranger {
 }
 
 #[test]
-fn linked_nodes_go_on_and_find_each_other_among_hundreds_of_strangers() {
-    let began = Instant::now();
-    let mut pair = Pair::start(&Options::default());
-    let files = pair.two.open_files();
-    let manners = [Manner::Silent, Manner::Slow, Manner::Talkative, Manner::Boastful];
-    let mut crowd: Vec<Stranger> = Vec::new();
-    let (mut closed, mut most) = (0, 0);
+fn nodes_stay_linked_and_reconnect_during_unauthenticated_flood() {
+    let started = Instant::now();
+    let mut pair = NodePair::start(&Options::default());
+    let files_before = pair.node2.open_files();
+    let behaviors = [Behavior::Silent, Behavior::SlowPreface, Behavior::PingFlood, Behavior::HugeLength];
+    let mut conns: Vec<UnauthenticatedConn> = Vec::new();
+    let (mut closed, mut files_max) = (0, 0);
     // Whoever is sent away comes again, 50 times a second, for as long as the test wants.
-    let mut crowded = |pair: &Pair, done: &mut dyn FnMut(&Pair, usize) -> bool| {
-        let until = Instant::now() + TIMEOUT;
+    let mut flood_until = |pair: &NodePair, is_done: &mut dyn FnMut(&NodePair, usize) -> bool| {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            let before = crowd.len();
-            crowd.retain_mut(Stranger::step);
-            closed += before - crowd.len();
-            for n in 0..(300 - crowd.len()).min(10) {
-                crowd.push(Stranger::connect(&pair.at, manners[n % manners.len()]));
+            let before = conns.len();
+            conns.retain_mut(UnauthenticatedConn::step);
+            closed += before - conns.len();
+            for n in 0..(300 - conns.len()).min(10) {
+                conns.push(UnauthenticatedConn::connect(&pair.peer_addr, behaviors[n % behaviors.len()]));
             }
-            most = most.max(pair.two.open_files());
-            if done(pair, closed) {
+            files_max = files_max.max(pair.node2.open_files());
+            if is_done(pair, closed) {
                 return;
             }
-            assert!(Instant::now() < until, "it takes too long, and {closed} strangers were closed");
+            assert!(Instant::now() < deadline, "it takes too long, and {closed} strangers were closed");
             std::thread::sleep(Duration::from_millis(20));
         }
     };
-    crowded(&pair, &mut |_, closed| closed >= 1_000);
-    for server in [&pair.one, &pair.two] {
+    flood_until(&pair, &mut |_, closed| closed >= 1_000);
+    for server in [&pair.node1, &pair.node2] {
         assert_eq!(
             (server.metric("peer_links_up_total"), server.metric("peer_links_down_total")),
             (1, 0),
             "the link stays"
         );
     }
-    assert!(pair.two.metric("peer_strangers_closed_total") > 0);
+    assert!(pair.node2.metric("peer_unauthenticated_closed_total") > 0);
 
     // A node that comes back finds its way through the crowd.
-    pair.one.restart();
-    crowded(&pair, &mut |pair, _| pair.two.metric("peer_links_up_total") == 2);
-    pair.until_linked();
-    assert!(most < files + 128 + 16, "{most} files were open, {files} without strangers");
+    pair.node1.restart();
+    flood_until(&pair, &mut |pair, _| pair.node2.metric("peer_links_up_total") == 2);
+    pair.wait_until_linked();
+    assert!(files_max < files_before + 128 + 16, "{files_max} files were open, {files_before} without strangers");
 
     // They all come from one address, which is named once a minute.
-    let log = pair.two.log();
+    let log = pair.node2.log();
     // The founding and the link with node 1 have their own troubles to tell.
-    let founded = log.lines().skip_while(|line| !line.contains("the database is open"));
-    let others = founded.filter(|line| !line.contains("peers::hub"));
-    let lines = others.filter(|line| line.contains("peers' port") || line.contains("h2")).count() as u64;
-    assert!((1..=1 + began.elapsed().as_secs() / 60).contains(&lines), "{lines} lines: {}", pair.two.log_tail());
-    assert_eq!(pair.two.sigterm().code(), Some(0), "{}", pair.two.log_tail());
+    let after_bootstrap = log.lines().skip_while(|line| !line.contains("the database is open"));
+    let relevant = after_bootstrap.filter(|line| !line.contains("peers::hub"));
+    let lines = relevant.filter(|line| line.contains("peers' port") || line.contains("h2")).count() as u64;
+    assert!((1..=1 + started.elapsed().as_secs() / 60).contains(&lines), "{lines} lines: {}", pair.node2.log_tail());
+    assert_eq!(pair.node2.sigterm().code(), Some(0), "{}", pair.node2.log_tail());
 }
 
 #[test]
-fn a_stranger_that_keeps_itself_alive_is_closed_all_the_same() {
-    let pair = Pair::start(&Options::default().shorten_timeout("peer-auth", 1_500));
-    let begin = Instant::now();
-    let mut stranger = Stranger::connect(&pair.at, Manner::Silent);
-    stranger.stream.write_all(PREFACE).expect("it listens");
+fn unauthenticated_conn_is_closed_despite_answering_pings() {
+    let pair = NodePair::start(&Options::default().shorten_timeout("peer-auth", 1_500));
+    let started = Instant::now();
+    let mut conn = UnauthenticatedConn::connect(&pair.peer_addr, Behavior::Silent);
+    conn.stream.write_all(PREFACE).expect("it listens");
     // Pings are answered, and its own are acknowledged: this is a connection in good health.
-    let mut arrived = Vec::new();
-    let pinged = loop {
-        assert!(begin.elapsed() < TIMEOUT, "it is served for ever");
+    let mut received = Vec::new();
+    let lifetime = loop {
+        assert!(started.elapsed() < TIMEOUT, "it is served for ever");
         let mut buffer = [0; 4096];
-        match stranger.stream.read(&mut buffer) {
-            Ok(0) => break begin.elapsed(),
-            Ok(n) => arrived.extend_from_slice(&buffer[..n]),
+        match conn.stream.read(&mut buffer) {
+            Ok(0) => break started.elapsed(),
+            Ok(n) => received.extend_from_slice(&buffer[..n]),
             Err(e) if e.kind() == ErrorKind::WouldBlock => {}
-            Err(_) => break begin.elapsed(),
+            Err(_) => break started.elapsed(),
         }
-        while let Some([a, b, c, kind, flags, ..]) = arrived.first_chunk::<9>() {
+        while let Some([a, b, c, kind, flags, ..]) = received.first_chunk::<9>() {
             let (length, kind, flags) = (u32::from_be_bytes([0, *a, *b, *c]) as usize, *kind, *flags);
-            if arrived.len() < 9 + length {
+            if received.len() < 9 + length {
                 break;
             }
-            let payload: Vec<u8> = arrived.drain(..9 + length).skip(9).collect();
+            let payload: Vec<u8> = received.drain(..9 + length).skip(9).collect();
             if (kind, flags) == (6, 0) {
-                let _ = stranger.stream.write_all(&frame(6, 1, 0, &payload));
+                let _ = conn.stream.write_all(&frame(6, 1, 0, &payload));
             }
         }
         std::thread::sleep(Duration::from_millis(20));
     };
-    assert!(pinged >= Duration::from_millis(1_500), "a node would have had {pinged:?} to greet");
-    assert_eq!(pair.two.metric("peer_links_down_total"), 0);
+    assert!(lifetime >= Duration::from_millis(1_500), "a node would have had {lifetime:?} to greet");
+    assert_eq!(pair.node2.metric("peer_links_down_total"), 0);
 }

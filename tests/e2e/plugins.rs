@@ -4,9 +4,9 @@ use wukong_tests::support::Options;
 use wukong_tests::support::plugins::World;
 
 #[test]
-fn without_plugins_nothing_is_made_and_nothing_fails() {
+fn server_without_plugins_works_and_creates_no_plugin_files() {
     let mut w = World::start(Options::default(), &[]);
-    assert_eq!(w.person("ann").say("hi"), 1);
+    assert_eq!(w.connect("ann").send_to_bob("hi"), 1);
     for name in ["plugins", "data/PLUGINS", "data/plugins.sock"] {
         assert!(!w.server.dir().join(name).exists(), "{name}");
     }
@@ -15,6 +15,6 @@ fn without_plugins_nothing_is_made_and_nothing_fails() {
         Options::default().env("WK_PLUGIN_DIR", "/dev/null/x").env("WK_PLUGIN_SOCKETPATH", "/dev/null/s"),
         &[],
     );
-    w.logs("plugin.socketPath");
-    assert_eq!(w.person("ann").say("hi"), 1);
+    w.wait_for_log("plugin.socketPath");
+    assert_eq!(w.connect("ann").send_to_bob("hi"), 1);
 }

@@ -4,29 +4,29 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use wukong_tests::support::full_disk::fills_up_and_recovers;
+use wukong_tests::support::full_disk::assert_recovers_from_full_disk;
 use wukong_tests::support::process::require;
 use wukong_tests::support::{Options, Server, TempDir};
 
 const MIB: u64 = 1 << 20;
 
 /// A file system of its own in memory.
-struct Mount(PathBuf);
+struct TmpfsMount(PathBuf);
 
-impl Mount {
-    fn new(at: &Path, size: u64) -> Mount {
-        let (size, path) = (format!("size={size}"), at.to_str().expect("a UTF-8 path"));
+impl TmpfsMount {
+    fn new(mount_point: &Path, size: u64) -> TmpfsMount {
+        let (size, path) = (format!("size={size}"), mount_point.to_str().expect("a UTF-8 path"));
         require(&["mount", "-t", "tmpfs", "-o", &size, "tmpfs", path], "run this test as root, with CAP_SYS_ADMIN");
-        Mount(at.to_owned())
+        TmpfsMount(mount_point.to_owned())
     }
 
-    fn free(&self) -> u64 {
-        let now = statvfs(&self.0).expect("it tells");
-        now.f_bavail * now.f_frsize
+    fn free_bytes(&self) -> u64 {
+        let stats = statvfs(&self.0).expect("it tells");
+        stats.f_bavail * stats.f_frsize
     }
 }
 
-impl Drop for Mount {
+impl Drop for TmpfsMount {
     fn drop(&mut self) {
         // Lazily: what still runs there keeps it until it ends.
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
@@ -35,22 +35,20 @@ impl Drop for Mount {
 
 #[test]
 #[ignore = "needs root, to mount a tmpfs"]
-fn a_small_file_system_that_another_program_fills() {
-    let folder = TempDir::new();
-    let mount = Mount::new(folder.path(), 384 * MIB);
+fn server_recovers_from_real_full_file_system() {
+    let dir = TempDir::new();
+    let mount = TmpfsMount::new(dir.path(), 384 * MIB);
     // More than the log takes beforehand, which is free again for a moment after a crash.
     let reserve = 160 * MIB;
-    let options = Options::default()
-        .arg("--storage-reserve")
-        .arg(reserve.to_string())
-        .env("WK_DATADIR", folder.path().join("data"));
+    let options =
+        Options::default().arg("--storage-reserve").arg(reserve.to_string()).env("WK_DATADIR", dir.path().join("data"));
     let mut server = Server::start(options);
-    let other = folder.path().join("other");
+    let filler_file = dir.path().join("other");
     let fill = || {
-        let file = File::create(&other).expect("a file");
-        let size = mount.free() - reserve / 2;
+        let file = File::create(&filler_file).expect("a file");
+        let size = mount.free_bytes() - reserve / 2;
         fallocate(&file, FallocateFlags::empty(), 0, size).expect("space for it");
     };
-    fills_up_and_recovers(&mut server, &fill, &|| fs::remove_file(&other).expect("removed"));
+    assert_recovers_from_full_disk(&mut server, &fill, &|| fs::remove_file(&filler_file).expect("removed"));
     drop(server);
 }

@@ -3,47 +3,47 @@
 use serde_json::json;
 use std::fs;
 use wukong_tests::support::plugins::{World, text};
-use wukong_tests::support::{Options, until};
+use wukong_tests::support::{Options, wait_until};
 use wukong_tests::workspace_root;
 
 #[test]
 #[ignore = "needs hello.wkp and ai-example.wkp in WUKONG_PLUGINS"]
-fn the_published_plugins_run_unchanged() {
-    let remedy = "set WUKONG_PLUGINS to a folder with hello.wkp and ai-example.wkp (docs/plugins.md)";
-    let folder = workspace_root().join(std::env::var_os("WUKONG_PLUGINS").unwrap_or_else(|| panic!("{remedy}")));
+fn published_plugins_run_unchanged() {
+    let hint = "set WUKONG_PLUGINS to a folder with hello.wkp and ai-example.wkp (docs/plugins.md)";
+    let dir = workspace_root().join(std::env::var_os("WUKONG_PLUGINS").unwrap_or_else(|| panic!("{hint}")));
     let (hello, ai) = ("wk.plugin.hello", "wk.plugin.ai-example");
     let mut w = World::start(Options::default(), &[]);
     for name in ["hello", "ai-example"] {
-        let file = folder.join(format!("{name}.wkp"));
-        w.install(name, fs::read(&file).unwrap_or_else(|e| panic!("cannot read {}: {e}; {remedy}", file.display())));
+        let file = dir.join(format!("{name}.wkp"));
+        w.install(name, fs::read(&file).unwrap_or_else(|e| panic!("cannot read {}: {e}; {hint}", file.display())));
     }
-    w.runs(hello);
-    w.runs(ai);
+    w.wait_until_running(hello);
+    w.wait_until_running(ai);
     assert_eq!(w.api.get("/plugins/wk.plugin.hello/hello?name=ann").json(), json!({"say": "hello ann"}));
 
-    let (mut ann, mut bob) = (w.person("ann"), w.person("bob"));
-    assert_eq!(ann.say(&text("good day")), 1);
-    assert_eq!(bob.message(), json!(["ann", "hello"]));
-    w.logs("PersistAfter: [messageId:");
+    let (mut ann, mut bob) = (w.connect("ann"), w.connect("bob"));
+    assert_eq!(ann.send_to_bob(&text("good day")), 1);
+    assert_eq!(bob.next_message(), json!(["ann", "hello"]));
+    w.wait_for_log("PersistAfter: [messageId:");
 
     w.bind(ai, "bot");
-    ann.write("bot", &text("who are you?"));
-    assert_eq!(ann.message(), json!(["bot", "我是AIExample,收到您的消息：hello"]));
+    ann.send_to("bot", &text("who are you?"));
+    assert_eq!(ann.next_message(), json!(["bot", "我是AIExample,收到您的消息：hello"]));
     assert_eq!(
-        w.row(ai)["config_template"],
+        w.plugin_info(ai)["config_template"],
         json!({"fields": [{"name": "name", "type": "string", "label": "AI名字"}]})
     );
     assert_eq!((w.configure(ai, json!({"name": "Ada"})), w.configure(hello, json!({"test": "new"}))), (200, 200));
-    w.logs("config update... new");
+    w.wait_for_log("config update... new");
 
     w.server.restart();
-    let mut ann = w.person("ann");
-    ann.write("bot", &text("and now?"));
-    until("an answer by the new name", || ann.message() == json!(["bot", "我是Ada,收到您的消息：hello"]));
+    let mut ann = w.connect("ann");
+    ann.send_to("bot", &text("and now?"));
+    wait_until("an answer by the new name", || ann.next_message() == json!(["bot", "我是Ada,收到您的消息：hello"]));
     assert!(w.server.sigterm().success());
-    for last in
+    for line in
         ["plugin stop...", "hello.wkp is stopped (exit status: 0)", "ai-example.wkp is stopped (exit status: 0)"]
     {
-        w.logs(last);
+        w.wait_for_log(line);
     }
 }

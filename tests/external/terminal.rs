@@ -8,7 +8,7 @@ use wukong_tests::support::{Ports, TIMEOUT, TempDir, server, wait_for};
 /// `script` gives it a terminal, which goes when `script` does; the shell there tells its jobs, as those of people do.
 #[test]
 #[ignore = "needs script (util-linux)"]
-fn it_stops_well_when_its_terminal_goes() {
+fn server_shuts_down_cleanly_when_terminal_closes() {
     require(&["script", "--version"], "install script of util-linux (apt-get install bsdutils)");
     let dir = TempDir::new();
     let [ready, code] = ["ready", "code"].map(|name| dir.path().join(name));

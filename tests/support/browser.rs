@@ -7,15 +7,15 @@ use std::process::Command;
 ///
 /// # Panics
 /// The script fails; then with what it said, and what its windows showed.
-pub fn run(script: &str, given: &Value) -> String {
+pub fn run(script: &str, params: &Value) -> String {
     let web = crate::workspace_root().join("web");
     assert!(web.join("node_modules").is_dir(), "web/node_modules is missing: `scripts/setup.sh smoke` installs it");
-    let ended = Command::new("node")
+    let output = Command::new("node")
         .arg(web.join("tests").join(script))
-        .env("GIVEN", given.to_string())
+        .env("GIVEN", params.to_string())
         .output()
         .expect("node runs: install Node.js 18 or newer");
-    let printed = String::from_utf8_lossy(&ended.stdout).into_owned();
-    assert!(ended.status.success(), "{script} failed:\n{printed}{}", String::from_utf8_lossy(&ended.stderr));
+    let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{script} failed:\n{printed}{}", String::from_utf8_lossy(&output.stderr));
     printed
 }

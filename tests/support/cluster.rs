@@ -1,15 +1,15 @@
 //! Several real servers that are one cluster.
 
 use super::ports::Port;
-use super::{Answer, Api, Options, Server, Victim, wait_for};
+use super::{Api, HttpResponse, Options, Server, Victim, wait_for};
 use serde_json::{Value, json};
 use std::time::Duration;
 
 /// What the nodes of all tests prove to each other.
 pub const SECRET: &str = "a secret of this test";
-const HEAL_MAX: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const SLOTS: usize = 64;
-const TRANSFERS_AT_ONCE: usize = 16;
+const TRANSFER_CONCURRENCY: usize = 16;
 
 /// Nodes with the ids 1, 2, 3 and so on, in this order. They end with their owner.
 #[derive(Debug)]
@@ -22,12 +22,12 @@ impl Cluster {
     /// Three nodes that serve, each with these options.
     #[must_use]
     pub fn start(options: &Options) -> Cluster {
-        Cluster::by_list(3, options).launched()
+        Cluster::with_node_list(3, options).launched()
     }
 
     /// Each node has the list of all. None runs yet.
     #[must_use]
-    pub fn by_list(size: usize, options: &Options) -> Cluster {
+    pub fn with_node_list(size: usize, options: &Options) -> Cluster {
         Cluster::new(size, |cluster, _| {
             let list: Vec<String> = (0..size).map(|n| format!("{}@{}", n + 1, cluster.peer_addr(n))).collect();
             options.clone().env("WK_CLUSTER_INITNODES", list.join(" "))
@@ -36,7 +36,7 @@ impl Cluster {
 
     /// The first node knows their number, the others its address. None runs yet.
     #[must_use]
-    pub fn by_joining(size: usize, options: &Options) -> Cluster {
+    pub fn with_join(size: usize, options: &Options) -> Cluster {
         Cluster::new(size, |cluster, index| match index {
             0 => options.clone().arg(format!("--nodes={size}")),
             _ => options.clone().arg("--join").arg(cluster.peer_addr(0)),
@@ -48,18 +48,18 @@ impl Cluster {
     pub fn new(size: usize, options: impl Fn(&Cluster, usize) -> Options) -> Cluster {
         let mut cluster = Cluster { nodes: Vec::new(), ports: (0..size).map(|_| Port::claim()).collect() };
         for index in 0..size {
-            let own = options(&cluster, index)
+            let node_options = options(&cluster, index)
                 .env("WK_CLUSTER_NODEID", (index + 1).to_string())
                 .env("WK_CLUSTER_ADDR", cluster.peer_addr(index))
                 .env("WK_CLUSTER_SECRET", SECRET);
-            cluster.nodes.push(Server::new(own));
+            cluster.nodes.push(Server::new(node_options));
         }
         cluster
     }
 
     /// Three nodes in the guise of one server: see [`Server::service`].
-    pub(super) fn behind_one(options: &Options, with_victim: bool) -> Server {
-        let mut cluster = Cluster::by_list(3, options);
+    pub(super) fn start_as_server(options: &Options, with_victim: bool) -> Server {
+        let mut cluster = Cluster::with_node_list(3, options);
         let front = &cluster.nodes[0];
         let routes = Options::default()
             .env("WK_EXTERNAL_TCPADDR", front.tcp())
@@ -71,7 +71,7 @@ impl Cluster {
         cluster.launch();
         let mut front = cluster.nodes.remove(0);
         if with_victim {
-            front.victim = Victim::new(cluster.nodes.remove(1), [Operator::at(&front), cluster.operator(0)]);
+            front.victim = Victim::new(cluster.nodes.remove(1), [Operator::new(&front), cluster.operator(0)]);
         }
         front.others = Some(cluster);
         front
@@ -96,12 +96,12 @@ impl Cluster {
     /// That does not come about.
     pub fn launch(&mut self) {
         for node in &mut self.nodes {
-            if !node.runs() {
+            if !node.is_running() {
                 node.spawn().expect("a process");
             }
         }
-        self.nodes.iter_mut().for_each(|node| node.until_ready().expect("a node that serves"));
-        self.nodes.iter().for_each(|node| Operator::at(node).until_healthy());
+        self.nodes.iter_mut().for_each(|node| node.wait_until_ready().expect("a node that serves"));
+        self.nodes.iter().for_each(|node| Operator::new(node).wait_until_healthy());
     }
 
     /// GET /cluster/status at one node.
@@ -112,7 +112,7 @@ impl Cluster {
 
     #[must_use]
     pub fn operator(&self, index: usize) -> Operator {
-        Operator::at(&self.nodes[index])
+        Operator::new(&self.nodes[index])
     }
 }
 
@@ -125,44 +125,44 @@ pub struct Operator {
 }
 
 impl Operator {
-    pub(super) fn at(node: &Server) -> Operator {
-        let token = node.options.variable("WK_MANAGERTOKEN").map(str::to_owned);
+    pub(super) fn new(node: &Server) -> Operator {
+        let token = node.options.env_var("WK_MANAGERTOKEN").map(str::to_owned);
         Operator { node_id: node.node_id(), http: node.own_http(), token }
     }
 
-    fn call(&self, method: &str, path: &str, body: &str) -> Answer {
-        Api::new(&self.http).raw(method, path, self.token.as_deref().map(|token| ("token", token)).as_slice(), body)
+    fn call(&self, method: &str, path: &str, body: &str) -> HttpResponse {
+        Api::new(&self.http).request(method, path, self.token.as_deref().map(|token| ("token", token)).as_slice(), body)
     }
 
     fn status(&self) -> Value {
         // The API's client has a runtime of its own, which an async test may not drop.
-        let ask = || self.call("GET", "/cluster/status", "").json();
-        std::thread::scope(|scope| scope.spawn(ask).join().expect("an answer"))
+        let get_status = || self.call("GET", "/cluster/status", "").json();
+        std::thread::scope(|scope| scope.spawn(get_status).join().expect("an answer"))
     }
 
-    pub(super) fn until_healthy(&self) {
-        wait_for("a healthy cluster", HEAL_MAX, || (self.status()["healthy"] == true).then_some(()));
+    pub(super) fn wait_until_healthy(&self) {
+        wait_for("a healthy cluster", RECOVERY_TIMEOUT, || (self.status()["healthy"] == true).then_some(()));
     }
 
     /// Waits until this node forwards nothing to a dead one, which would leave the outcome of a write unknown. Not for new leaders.
-    pub(super) fn until_missed(&self, dead: u64) {
-        wait_for("a death to be noticed", HEAL_MAX, || {
+    pub(super) fn wait_until_node_down(&self, dead: u64) {
+        wait_for("a death to be noticed", RECOVERY_TIMEOUT, || {
             self.status()["slots"].as_array()?.iter().all(|slot| slot["leader_id"] != dead).then_some(())
         });
     }
 
     /// This node leads everything from now on, until it ends.
-    pub fn take_all_slots(&self) {
-        let take = |slot: usize| {
+    pub fn lead_all_slots(&self) {
+        let transfer = |slot: usize| {
             let body = json!({"slot": slot, "node_id": self.node_id}).to_string();
             // It is refused while the node catches up.
-            wait_for("a slot", HEAL_MAX, || {
+            wait_for("a slot", RECOVERY_TIMEOUT, || {
                 (self.call("POST", "/cluster/transfer", &body).status == 200).then_some(())
             });
         };
         std::thread::scope(|scope| {
-            for first in 0..TRANSFERS_AT_ONCE {
-                scope.spawn(move || (first..SLOTS).step_by(TRANSFERS_AT_ONCE).for_each(take));
+            for first in 0..TRANSFER_CONCURRENCY {
+                scope.spawn(move || (first..SLOTS).step_by(TRANSFER_CONCURRENCY).for_each(transfer));
             }
         });
     }

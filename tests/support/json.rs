@@ -5,11 +5,11 @@ use std::io::{self, ErrorKind};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 use tungstenite::{Error, Message, WebSocket};
-use wukong_client::{ConnectError, Flags, Login, Outgoing, ReasonCode, Recv, Text};
-use wukong_proto::jsonrpc::{self, Reply, Said};
+use wukong_client::{ConnectError, Flags, Login, OutgoingMessage, ReasonCode, Recv, Text};
+use wukong_proto::jsonrpc::{self, Reply, ReplyBody};
 use wukong_proto::{ConnAck, Connect, RecvAck, Send};
 
-const CONNECT_MAX: Duration = super::TIMEOUT;
+const CONNECT_TIMEOUT: Duration = super::TIMEOUT;
 
 /// A JSON-RPC connection.
 pub struct JsonClient {
@@ -44,18 +44,18 @@ impl JsonClient {
             device_id: login.device_id.as_str().into(),
             uid: login.uid.as_str().into(),
             token: login.token.as_str().into(),
-            client_timestamp: wukong_client::fresh::wall_ms(),
+            client_timestamp: wukong_client::sys::wall_ms(),
             ..Connect::default()
         };
-        let asked = client.request(|id, out| jsonrpc::put_connect(id, &connect, out));
-        let asked = asked.map_err(|_| ConnectError::ClosedSilently)?;
-        match client.recv(CONNECT_MAX) {
-            Ok(Some(Reply { id, said: Said::Connected(ack) })) if id == asked => Ok((client, ack)),
-            Ok(Some(Reply { id, said: Said::Error { code, .. } })) if id == asked => {
+        let request_id = client.request(|id, out| jsonrpc::put_connect(id, &connect, out));
+        let request_id = request_id.map_err(|_| ConnectError::ClosedWithoutResponse)?;
+        match client.recv(CONNECT_TIMEOUT) {
+            Ok(Some(Reply { id, body: ReplyBody::ConnAck(ack) })) if id == request_id => Ok((client, ack)),
+            Ok(Some(Reply { id, body: ReplyBody::Error { code, .. } })) if id == request_id => {
                 Err(ConnectError::Refused(ReasonCode(u8::try_from(code).unwrap_or_default())))
             }
-            Ok(None) => Err(ConnectError::Silent),
-            Err(_) => Err(ConnectError::ClosedSilently),
+            Ok(None) => Err(ConnectError::TimedOut),
+            Err(_) => Err(ConnectError::ClosedWithoutResponse),
             Ok(Some(other)) => panic!("no answer to a login: {other:?}"),
         }
     }
@@ -64,7 +64,7 @@ impl JsonClient {
     ///
     /// # Errors
     /// The connection is gone.
-    pub fn send(&mut self, message: &Outgoing<'_>) -> io::Result<Text> {
+    pub fn send(&mut self, message: &OutgoingMessage<'_>) -> io::Result<Text> {
         let send = Send {
             flags: message.flags,
             client_msg_no: message.client_msg_no.clone(),
@@ -111,10 +111,10 @@ impl JsonClient {
     ///
     /// # Errors
     /// The connection is gone, or what came is no document of a server.
-    pub fn recv(&mut self, most: Duration) -> io::Result<Option<Reply>> {
-        let document = self.recv_text(most)?;
-        let broken = |fault: jsonrpc::Fault| io::Error::new(ErrorKind::InvalidData, fault.to_string());
-        document.map(|d| jsonrpc::reply(&d)).transpose().map_err(broken)
+    pub fn recv(&mut self, timeout: Duration) -> io::Result<Option<Reply>> {
+        let document = self.recv_text(timeout)?;
+        let invalid_data = |fault: jsonrpc::ErrorKind| io::Error::new(ErrorKind::InvalidData, fault.to_string());
+        document.map(|d| jsonrpc::parse_reply(&d)).transpose().map_err(invalid_data)
     }
 
     /// The next text message as it is; none if nothing came within `most`.
@@ -124,18 +124,18 @@ impl JsonClient {
     ///
     /// # Panics
     /// The server sends a binary message.
-    pub fn recv_text(&mut self, most: Duration) -> io::Result<Option<Bytes>> {
-        let deadline = Instant::now() + most;
+    pub fn recv_text(&mut self, timeout: Duration) -> io::Result<Option<Bytes>> {
+        let deadline = Instant::now() + timeout;
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
+            let remaining = deadline.saturating_duration_since(Instant::now());
             // Zero would mean for ever.
-            self.socket.get_ref().set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
+            self.socket.get_ref().set_read_timeout(Some(remaining.max(Duration::from_millis(1))))?;
             match self.socket.read() {
                 Ok(Message::Text(text)) => return Ok(Some(text.into())),
                 Ok(Message::Binary(bytes)) => panic!("a binary message: {bytes:?}"),
                 Ok(_) => {}
                 Err(Error::Io(e)) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-                    if left.is_zero() {
+                    if remaining.is_zero() {
                         return Ok(None);
                     }
                 }

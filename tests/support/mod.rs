@@ -4,10 +4,10 @@ pub mod api;
 pub mod backup;
 pub mod browser;
 pub mod cluster;
+pub mod consistency;
 pub mod full_disk;
 pub mod hooks;
 pub mod json;
-pub mod ledger;
 pub mod monitor;
 pub mod pages;
 pub mod plugins;
@@ -19,10 +19,10 @@ pub mod temp;
 pub mod tls;
 pub mod victim;
 
-pub use api::{Answer, Api, Stored};
+pub use api::{Api, HttpResponse, StoredMessage};
 pub use cluster::Cluster;
+pub use consistency::{ConsistencyReport, SenderLog, SentMessage};
 pub use json::JsonClient;
-pub use ledger::{Account, Sent, Verdict};
 pub use ports::Ports;
 pub use server::{Options, Server};
 pub use temp::TempDir;
@@ -39,21 +39,21 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// # Panics
 /// It does not within [`TIMEOUT`].
-pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    wait_for(what, TIMEOUT, || holds().then_some(()));
+pub fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    wait_for(description, TIMEOUT, || condition().then_some(()));
 }
 
 /// Looks every 20 ms whether `found` gives something.
 ///
 /// # Panics
 /// It does not within `most`.
-pub fn wait_for<T>(what: &str, most: Duration, mut found: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + most;
+pub fn wait_for<T>(description: &str, timeout: Duration, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + timeout;
     loop {
-        if let Some(value) = found() {
+        if let Some(value) = poll() {
             return value;
         }
-        assert!(Instant::now() < deadline, "waited {most:?} for {what}");
+        assert!(Instant::now() < deadline, "waited {timeout:?} for {description}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -15,11 +15,11 @@ use wukong_client::blocking::Connection;
 use wukong_client::{Event, Login, SendAck};
 
 /// What has not happened after this never will.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const MONITOR_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn options() -> Options {
-    let quick = Options::default().env("WK_HISTORY_INTERVAL", "1s").env("WK_WEBHOOK_MAXPAUSE", "100ms");
-    quick.env("WK_SHARDS", "2").env("WK_STORAGE_RESERVE", "64MiB")
+    let fast = Options::default().env("WK_HISTORY_INTERVAL", "1s").env("WK_WEBHOOK_MAXPAUSE", "100ms");
+    fast.env("WK_SHARDS", "2").env("WK_STORAGE_RESERVE", "64MiB")
 }
 
 /// A back end or a collector, until the tests end.
@@ -43,12 +43,12 @@ impl Sink {
     async fn serve(self: Arc<Self>, listener: tokio::net::TcpListener) {
         while let Ok((stream, _)) = listener.accept().await {
             let sink = self.clone();
-            let service = hyper::service::service_fn(move |request| sink.clone().take(request));
+            let service = hyper::service::service_fn(move |request| sink.clone().handle(request));
             tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service));
         }
     }
 
-    async fn take(self: Arc<Self>, request: Request<Incoming>) -> hyper::Result<Response<Empty<Bytes>>> {
+    async fn handle(self: Arc<Self>, request: Request<Incoming>) -> hyper::Result<Response<Empty<Bytes>>> {
         let body = request.into_body().collect().await?.to_bytes();
         self.bodies.lock().unwrap().push(body);
         Ok(Response::builder().status(self.status.load(Relaxed)).body(Empty::new()).unwrap())
@@ -60,33 +60,34 @@ pub fn connect(server: &Server, uid: &str) -> Connection {
 }
 
 /// The group `g`.
-pub fn group(server: &Server, members: Value) {
-    let made = server.api().post("/channel", &json!({"channel_id": "g", "channel_type": 2, "subscribers": members}));
-    assert_eq!(made.status, 200, "{made:?}");
+pub fn create_group(server: &Server, members: Value) {
+    let response =
+        server.api().post("/channel", &json!({"channel_id": "g", "channel_type": 2, "subscribers": members}));
+    assert_eq!(response.status, 200, "{response:?}");
 }
 
 /// Writes to it.
-pub fn say(client: &mut Connection, client_msg_no: &str) -> SendAck {
+pub fn send_to_group(client: &mut Connection, client_msg_no: &str) -> SendAck {
     client.send("g", 2, client_msg_no, &[b'x'; 1_000]).unwrap();
-    match client.recv(PATIENCE).unwrap() {
+    match client.recv(MONITOR_TIMEOUT).unwrap() {
         Some(Event::SendAck(ack)) => ack,
         other => panic!("no SENDACK: {other:?}"),
     }
 }
 
 /// Takes the next message, and acknowledges it.
-pub fn take(client: &mut Connection) {
-    let Some(Event::Recv(recv)) = client.recv(PATIENCE).unwrap() else { panic!("no RECV") };
+pub fn recv_and_ack(client: &mut Connection) {
+    let Some(Event::Recv(recv)) = client.recv(MONITOR_TIMEOUT).unwrap() else { panic!("no RECV") };
     client.recv_ack(&recv).unwrap();
     client.flush().unwrap();
 }
 
 /// The answer of a route, as soon as it is as wanted.
-pub fn until(server: &Server, path: &str, wanted: impl Fn(&Value) -> bool) -> Value {
-    wait_for(path, PATIENCE, || {
+pub fn wait_for_json(server: &Server, path: &str, predicate: impl Fn(&Value) -> bool) -> Value {
+    wait_for(path, MONITOR_TIMEOUT, || {
         // Each question costs all nodes some work.
         std::thread::sleep(Duration::from_millis(100));
-        Some(server.api().get(path).json()).filter(&wanted)
+        Some(server.api().get(path).json()).filter(&predicate)
     })
 }
 
@@ -107,24 +108,24 @@ pub fn metric(server: &Server, name: &str) -> f64 {
 }
 
 /// `/metrics` of a node that has done a little of everything.
-pub static PAGE: LazyLock<String> = LazyLock::new(|| {
-    let back_end = Sink::start(200);
-    let cluster = Cluster::start(&options().env("WK_WEBHOOK_HTTPADDR", &back_end.url));
+pub static SAMPLE_METRICS: LazyLock<String> = LazyLock::new(|| {
+    let backend = Sink::start(200);
+    let cluster = Cluster::start(&options().env("WK_WEBHOOK_HTTPADDR", &backend.url));
     let node = &cluster.nodes[0];
-    group(node, json!(["ann", "bob"]));
+    create_group(node, json!(["ann", "bob"]));
     let mut bob = connect(node, "bob");
-    say(&mut connect(node, "ann"), "n");
-    take(&mut bob);
+    send_to_group(&mut connect(node, "ann"), "n");
+    recv_and_ack(&mut bob);
     assert!(Connection::connect(&node.tcp(), &Login::new(&"x".repeat(200))).is_err());
     // A part that is slow to answer is left out.
     let parts = ["wukongim_recv_seconds", "wukongim_feed_calls", "wukongim_cluster_nodes", "wukongim_data_bytes"];
-    wait_for("a whole page", PATIENCE, || {
+    wait_for("a whole page", MONITOR_TIMEOUT, || {
         Some(node.api().get("/metrics").body).filter(|page| parts.iter().all(|part| page.contains(part)))
     })
 });
 
 /// Names with their types.
-pub fn served() -> BTreeSet<(String, &'static str)> {
-    let types = PAGE.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
+pub fn served_metrics() -> BTreeSet<(String, &'static str)> {
+    let types = SAMPLE_METRICS.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     types.map(|(name, kind)| (name.to_owned(), kind)).collect()
 }

@@ -3,7 +3,7 @@
 use super::{Options, Server};
 
 /// A server with the chat page, on a port that it chooses.
-pub fn with_page() -> Options {
+pub fn with_demo() -> Options {
     Options::default().env("WK_DEMO_ON", "true").env("WK_DEMO_ADDR", "127.0.0.1:0")
 }
 
@@ -13,6 +13,6 @@ pub fn with_console() -> Options {
 }
 
 /// The address of the chat page; `None` if it is not served.
-pub fn page_addr(server: &Server) -> Option<String> {
-    server.ready()["demo"].as_str().map(str::to_owned)
+pub fn demo_addr(server: &Server) -> Option<String> {
+    server.ready_info()["demo"].as_str().map(str::to_owned)
 }

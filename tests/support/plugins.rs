@@ -1,6 +1,6 @@
 //! A server with plugins, and people who talk through it.
 
-use super::{Answer, Api, Options, Server, TIMEOUT, process, until};
+use super::{Api, HttpResponse, Options, Server, TIMEOUT, process, wait_until};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use wukong_client::blocking::Connection;
-use wukong_client::{Event, Login, fresh};
+use wukong_client::{Event, Login, sys};
 use wukong_proto::Frame;
 
 /// Fails the test if plugins that are written in Python cannot run.
@@ -18,7 +18,7 @@ pub fn require_python() {
 }
 
 /// A file that runs probe.py.
-pub fn probe(no: &str, priority: i32) -> String {
+pub fn probe_script(no: &str, priority: i32) -> String {
     require_python();
     let folders = ["docs", "tests/external/plugins"].map(|folder| crate::workspace_root().join(folder));
     format!(
@@ -38,8 +38,8 @@ impl World {
         // On a busy machine a plugin may take longer than the default.
         let server = Server::start(options.env("WK_SHARDS", "2").env("WK_PLUGIN_TIMEOUT", "3s"));
         let world = World { api: server.api(), server };
-        probes.iter().for_each(|(no, priority)| world.install(no, probe(no, *priority)));
-        probes.iter().for_each(|(no, _)| world.runs(no));
+        probes.iter().for_each(|(no, priority)| world.install(no, probe_script(no, *priority)));
+        probes.iter().for_each(|(no, _)| world.wait_until_running(no));
         world
     }
 
@@ -54,21 +54,21 @@ impl World {
     }
 
     /// Its row of GET /plugins, or null.
-    pub fn row(&self, no: &str) -> Value {
+    pub fn plugin_info(&self, no: &str) -> Value {
         let all = self.api.get("/plugins").json();
         all.as_array().unwrap().iter().find(|row| row["no"] == no).cloned().unwrap_or_default()
     }
 
-    pub fn runs(&self, no: &str) {
-        until(&format!("{no} to run"), || self.row(no)["status"] == 1);
+    pub fn wait_until_running(&self, no: &str) {
+        wait_until(&format!("{no} to run"), || self.plugin_info(no)["status"] == 1);
     }
 
-    pub fn logs(&self, text: &str) {
-        until(text, || self.server.log().contains(text));
+    pub fn wait_for_log(&self, text: &str) {
+        wait_until(text, || self.server.log().contains(text));
     }
 
     /// Keeps a probe that ends from coming back, until the result is called.
-    pub fn hold_back(&self, no: &str) -> impl FnOnce() + use<> {
+    pub fn block_restart(&self, no: &str) -> impl FnOnce() + use<> {
         let pids = self.file(no).with_extension("pids");
         fs::remove_file(&pids).unwrap();
         fs::create_dir(&pids).unwrap();
@@ -81,22 +81,22 @@ impl World {
         (pids.lines().count(), pids.lines().filter(|pid| process::is_alive(pid)).count())
     }
 
-    pub fn seen(&self, no: &str, what: &str) -> Value {
-        self.api.get(&format!("/plugins/{no}/seen")).json()[what].clone()
+    pub fn probe_observed(&self, no: &str, key: &str) -> Value {
+        self.api.get(&format!("/plugins/{no}/seen")).json()[key].clone()
     }
 
     /// Has the probe `a` call the server, and picks values from the answer by their field numbers.
-    pub fn call(&self, path: &str, fields: Value, pick: &str) -> Answer {
+    pub fn call(&self, path: &str, fields: Value, pick: &str) -> HttpResponse {
         self.api.post(&format!("/plugins/a/call?path={path}&pick={pick}"), &fields)
     }
 
-    pub fn ok(&self, path: &str, body: Value) {
-        let answer = self.api.post(path, &body);
-        assert_eq!(answer.status, 200, "{path}: {answer:?}");
+    pub fn post_ok(&self, path: &str, body: Value) {
+        let response = self.api.post(path, &body);
+        assert_eq!(response.status, 200, "{path}: {response:?}");
     }
 
     pub fn bind(&self, no: &str, uid: &str) {
-        self.ok("/plugin/bind", json!({"plugin_no": no, "uid": uid}));
+        self.post_ok("/plugin/bind", json!({"plugin_no": no, "uid": uid}));
     }
 
     pub fn configure(&self, no: &str, config: Value) -> u16 {
@@ -104,64 +104,74 @@ impl World {
     }
 
     /// A back end sends for ann to the group `g`, unless `more` says otherwise.
-    pub fn post(&self, payload: &str, more: Value) {
+    pub fn send_via_api(&self, payload: &str, overrides: Value) {
         let mut body =
             json!({"from_uid": "ann", "channel_id": "g", "channel_type": 2, "payload": STANDARD.encode(payload)});
-        body.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-        let answer = self.api.post("/message/send", &body);
-        assert_eq!(answer.json()["reason"], 1, "{answer:?}");
+        body.as_object_mut().unwrap().extend(overrides.as_object().unwrap().clone());
+        let response = self.api.post("/message/send", &body);
+        assert_eq!(response.json()["reason"], 1, "{response:?}");
     }
 
     /// The payloads between ann and bob.
     pub fn history(&self) -> Vec<String> {
-        self.server.api().channel("ann", "bob", 1).into_iter().map(|m| String::from_utf8(m.payload).unwrap()).collect()
+        self.server
+            .api()
+            .person_messages("ann", "bob", 1)
+            .into_iter()
+            .map(|m| String::from_utf8(m.payload).unwrap())
+            .collect()
     }
 
-    pub fn person(&self, uid: &str) -> Person {
-        Person { client: Connection::connect(&self.server.tcp(), &Login::new(uid)).unwrap(), early: VecDeque::new() }
+    pub fn connect(&self, uid: &str) -> ChatClient {
+        ChatClient {
+            client: Connection::connect(&self.server.tcp(), &Login::new(uid)).unwrap(),
+            buffered: VecDeque::new(),
+        }
     }
 }
 
-pub struct Person {
+pub struct ChatClient {
     client: Connection,
     /// What came while something else was waited for.
-    early: VecDeque<Event>,
+    buffered: VecDeque<Event>,
 }
 
-impl Person {
+impl ChatClient {
     fn next<T>(&mut self, pick: impl Fn(&Event) -> Option<T>) -> T {
         loop {
-            if let Some((at, found)) = self.early.iter().enumerate().find_map(|(at, event)| Some((at, pick(event)?))) {
-                self.early.remove(at);
+            if let Some((index, found)) =
+                self.buffered.iter().enumerate().find_map(|(index, event)| Some((index, pick(event)?)))
+            {
+                self.buffered.remove(index);
                 return found;
             }
-            self.early.push_back(self.client.recv(TIMEOUT).unwrap().expect("something comes"));
+            self.buffered.push_back(self.client.recv(TIMEOUT).unwrap().expect("something comes"));
         }
     }
 
-    pub fn write(&mut self, to: &str, payload: &str) {
-        self.client.send(to, 1, &fresh::msg_no(), payload.as_bytes()).unwrap();
+    pub fn send_to(&mut self, to: &str, payload: &str) {
+        self.client.send(to, 1, &sys::new_msg_no(), payload.as_bytes()).unwrap();
     }
 
     /// Of the next SENDACK.
-    pub fn reason(&mut self) -> u8 {
+    pub fn next_ack_reason(&mut self) -> u8 {
         self.next(|event| if let Event::SendAck(ack) = event { Some(ack.reason.0) } else { None })
     }
 
     /// To bob.
-    pub fn say(&mut self, payload: &str) -> u8 {
-        self.write("bob", payload);
-        self.reason()
+    pub fn send_to_bob(&mut self, payload: &str) -> u8 {
+        self.send_to("bob", payload);
+        self.next_ack_reason()
     }
 
     /// Sender and `content` of the next message.
-    pub fn message(&mut self) -> Value {
+    pub fn next_message(&mut self) -> Value {
         let recv = self.next(|event| if let Event::Recv(recv) = event { Some(recv.clone()) } else { None });
         json!([recv.from_uid.as_str(), serde_json::from_slice::<Value>(&recv.payload).unwrap()["content"]])
     }
 
     /// The payload of the next event, which must be of this kind.
-    pub fn event(&mut self, kind: &str) -> Value {
+    pub fn next_event(&mut self, kind: &str) -> Value {
         let event =
             self.next(|event| if let Event::Other(Frame::Event(event)) = event { Some(event.clone()) } else { None });
         assert_eq!(event.kind, kind);

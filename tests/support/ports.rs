@@ -9,8 +9,8 @@ use std::io;
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 
-const FIRST: u16 = 20_000;
-const LAST: u16 = 31_999;
+const PORT_MIN: u16 = 20_000;
+const PORT_MAX: u16 = 31_999;
 
 /// A claimed port of 127.0.0.1.
 #[derive(Debug)]
@@ -28,10 +28,10 @@ impl Port {
     pub fn claim() -> Port {
         let folder = std::env::temp_dir().join("wukongim-test-ports");
         fs::create_dir_all(&folder).unwrap_or_else(|e| panic!("cannot create {}: {e}", folder.display()));
-        let span = LAST - FIRST + 1;
-        let start = u16::from_be_bytes(wukong_client::fresh::random()) % span;
-        for offset in 0..span {
-            let number = FIRST + (start + offset) % span;
+        let count = PORT_MAX - PORT_MIN + 1;
+        let start = u16::from_be_bytes(wukong_client::sys::random()) % count;
+        for offset in 0..count {
+            let number = PORT_MIN + (start + offset) % count;
             let path = folder.join(number.to_string());
             let Ok(claim) = File::options().create(true).append(true).open(&path) else {
                 continue;
@@ -40,7 +40,7 @@ impl Port {
                 return Port { number, _claim: claim };
             }
         }
-        panic!("no free port between {FIRST} and {LAST}");
+        panic!("no free port between {PORT_MIN} and {PORT_MAX}");
     }
 
     #[must_use]
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_is_free_again_although_a_copy_of_its_socket_is_open() {
+    fn port_is_released_while_socket_copy_is_open() {
         let port = Port::claim();
         let listener = Listener::bind(port.number()).unwrap();
         let _copy = listener.handle().unwrap();

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, Once, PoisonError};
 
 /// The standard output of a process, followed by its standard error.
 #[must_use]
-pub fn printed(out: &Output) -> String {
+pub fn combined_output(out: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr))
 }
 
@@ -18,7 +18,7 @@ pub fn printed(out: &Output) -> String {
 pub fn require(command: &[&str], remedy: &str) {
     let failure = match Command::new(command[0]).args(&command[1..]).output() {
         Ok(out) if out.status.success() => return,
-        Ok(out) => printed(&out),
+        Ok(out) => combined_output(&out),
         Err(error) => error.to_string(),
     };
     panic!("missing prerequisite: `{}` failed ({}): {remedy}", command.join(" "), failure.trim());

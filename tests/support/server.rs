@@ -2,7 +2,7 @@
 
 use super::cluster::Operator;
 use super::ports::Port;
-use super::{Api, Cluster, Ports, TIMEOUT, TempDir, Victim, process, until, wait_for};
+use super::{Api, Cluster, Ports, TIMEOUT, TempDir, Victim, process, wait_for, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-const LOG_TAIL: usize = 6_000;
+const LOG_TAIL_BYTES: usize = 6_000;
 
 /// How to start a server, beyond what every test wants.
 #[derive(Clone, Debug, Default)]
@@ -20,7 +20,7 @@ pub struct Options {
     /// More environment.
     pub env: Vec<(String, OsString)>,
     /// What to run the server under: a program and its own arguments, the server's command line follows.
-    pub under: Vec<OsString>,
+    pub wrapper: Vec<OsString>,
 }
 
 impl Options {
@@ -42,25 +42,25 @@ impl Options {
         self.arg(format!("--test-timeout={name}={millis}ms"))
     }
 
-    pub(super) fn variable(&self, name: &str) -> Option<&str> {
-        self.env.iter().rfind(|(known, _)| known == name)?.1.to_str()
+    pub(super) fn env_var(&self, name: &str) -> Option<&str> {
+        self.env.iter().rfind(|(key, _)| key == name)?.1.to_str()
     }
 }
 
 /// What [`Server::service`] starts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    Alone,
-    Three,
-    ThreeAndKill,
+    Standalone,
+    Cluster,
+    ClusterWithKill,
 }
 
 impl Mode {
-    fn chosen() -> Mode {
+    fn from_env() -> Mode {
         match std::env::var("WUKONGIM_TEST_NODES").as_deref() {
-            Err(_) | Ok("1") => Mode::Alone,
-            Ok("3") => Mode::Three,
-            Ok("3+kill") => Mode::ThreeAndKill,
+            Err(_) | Ok("1") => Mode::Standalone,
+            Ok("3") => Mode::Cluster,
+            Ok("3+kill") => Mode::ClusterWithKill,
             Ok(other) => panic!("WUKONGIM_TEST_NODES={other}: give 1, 3 or 3+kill"),
         }
     }
@@ -116,20 +116,20 @@ impl Server {
     /// It does not come up, or the variable has another value.
     #[must_use]
     pub fn service(options: Options) -> Server {
-        match Mode::chosen() {
-            Mode::Alone => Server::start(options),
-            mode => Cluster::behind_one(&options, mode == Mode::ThreeAndKill),
+        match Mode::from_env() {
+            Mode::Standalone => Server::start(options),
+            mode => Cluster::start_as_server(&options, mode == Mode::ClusterWithKill),
         }
     }
 
     /// The same for a test that ends the node of its clients. That one leads all slots, and no other dies.
     #[must_use]
-    pub fn service_to_end(options: Options) -> Server {
-        if Mode::chosen() == Mode::Alone {
+    pub fn service_to_kill(options: Options) -> Server {
+        if Mode::from_env() == Mode::Standalone {
             return Server::start(options);
         }
-        let front = Cluster::behind_one(&options, false);
-        Operator::at(&front).take_all_slots();
+        let front = Cluster::start_as_server(&options, false);
+        Operator::new(&front).lead_all_slots();
         front
     }
 
@@ -138,8 +138,8 @@ impl Server {
     /// # Panics
     /// It still runs, or does not come up.
     pub fn launch(&mut self) {
-        if let Err(why) = self.try_launch() {
-            panic!("{why}\n{}", self.log_tail());
+        if let Err(reason) = self.try_launch() {
+            panic!("{reason}\n{}", self.log_tail());
         }
     }
 
@@ -152,7 +152,7 @@ impl Server {
     /// It still runs.
     pub fn try_launch(&mut self) -> Result<(), String> {
         self.spawn()?;
-        self.until_ready()
+        self.wait_until_ready()
     }
 
     /// Starts it and waits for nothing.
@@ -178,7 +178,7 @@ impl Server {
     ///
     /// # Panics
     /// It was not started.
-    pub fn until_ready(&mut self) -> Result<(), String> {
+    pub fn wait_until_ready(&mut self) -> Result<(), String> {
         let deadline = Instant::now() + TIMEOUT;
         while !self.ready_file().exists() {
             let child = self.child.as_mut().expect("just started");
@@ -192,10 +192,10 @@ impl Server {
             std::thread::sleep(Duration::from_millis(10));
         }
         // Run under another program, the server is not our own child.
-        let said = fs::read_to_string(self.ready_file()).unwrap_or_default();
-        let said: serde_json::Value = serde_json::from_str(&said).unwrap_or_default();
-        let pid = said["pid"].as_u64().and_then(|pid| u32::try_from(pid).ok());
-        self.pid = pid.ok_or_else(|| format!("the ready file names no pid: {said}"))?;
+        let content = fs::read_to_string(self.ready_file()).unwrap_or_default();
+        let content: serde_json::Value = serde_json::from_str(&content).unwrap_or_default();
+        let pid = content["pid"].as_u64().and_then(|pid| u32::try_from(pid).ok());
+        self.pid = pid.ok_or_else(|| format!("the ready file names no pid: {content}"))?;
         Ok(())
     }
 
@@ -204,7 +204,7 @@ impl Server {
         let run = [OsString::from("run"), "--ready-file".into(), self.ready_file().into()];
         let line: Vec<OsString> = self
             .options
-            .under
+            .wrapper
             .iter()
             .cloned()
             .chain([crate::server_binary().into_os_string()])
@@ -233,7 +233,7 @@ impl Server {
     /// # Panics
     /// It does not run.
     pub fn signal(&mut self, which: Signal) {
-        assert!(self.runs(), "the server has ended");
+        assert!(self.is_running(), "the server has ended");
         signal(self.pid, which);
     }
 
@@ -273,7 +273,7 @@ impl Server {
     }
 
     /// Whether the process still runs.
-    pub fn runs(&mut self) -> bool {
+    pub fn is_running(&mut self) -> bool {
         self.child.as_mut().is_some_and(|c| matches!(c.try_wait(), Ok(None)))
     }
 
@@ -291,7 +291,7 @@ impl Server {
     /// The one that its environment gives it, or the default.
     #[must_use]
     pub fn node_id(&self) -> u64 {
-        self.options.variable("WK_CLUSTER_NODEID").and_then(|id| id.parse().ok()).unwrap_or(1001)
+        self.options.env_var("WK_CLUSTER_NODEID").and_then(|id| id.parse().ok()).unwrap_or(1001)
     }
 
     /// Of the server itself, whatever it runs under.
@@ -354,7 +354,7 @@ impl Server {
     /// # Panics
     /// The server is not ready.
     #[must_use]
-    pub fn ready(&self) -> serde_json::Value {
+    pub fn ready_info(&self) -> serde_json::Value {
         serde_json::from_slice(&fs::read(self.ready_file()).expect("a ready file")).expect("JSON")
     }
 
@@ -393,8 +393,9 @@ impl Server {
     /// # Panics
     /// A login timed out, or the log does not show why connections were closed.
     pub fn assert_no_login_timed_out(&self) {
-        let overdue = ["silent_closed_total", "websocket_handshakes_timed_out_total"].map(|name| self.metric(name));
-        assert_eq!(overdue, [0, 0], "connections closed before their first frame");
+        let timed_out =
+            ["proxy_headers_timed_out_total", "websocket_handshakes_timed_out_total"].map(|name| self.metric(name));
+        assert_eq!(timed_out, [0, 0], "connections closed before their first frame");
         let log = self.log();
         assert!(log.contains("Closed { conn: "), "the log names no reason for a close: set WK_LOG=debug");
         let is_timeout = |line: &&str| line.contains("FirstFrameTimeout") || line.contains("AuthTimeout");
@@ -403,7 +404,7 @@ impl Server {
 
     /// Waits until the server has printed `text`.
     pub fn wait_for_log(&self, text: &str) {
-        until(text, || self.log().contains(text));
+        wait_until(text, || self.log().contains(text));
     }
 
     fn log_file(&self) -> PathBuf {
@@ -426,7 +427,7 @@ impl Server {
     #[must_use]
     pub fn log_tail(&self) -> String {
         let log = self.log();
-        let from = (log.len().saturating_sub(LOG_TAIL)..).find(|at| log.is_char_boundary(*at)).unwrap_or(0);
+        let from = (log.len().saturating_sub(LOG_TAIL_BYTES)..).find(|at| log.is_char_boundary(*at)).unwrap_or(0);
         format!("--- the end of what the server printed:\n{}\n---", &log[from..])
     }
 }

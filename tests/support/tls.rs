@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio_rustls::TlsAcceptor;
 use tungstenite::{Message, WebSocket};
 
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub type Stream = StreamOwned<ClientConnection, TcpStream>;
 
@@ -57,27 +57,27 @@ pub fn acceptor(dir: &Path) -> TlsAcceptor {
 }
 
 /// A certificate authority. Its certificate and key are the files `ca.pem` and `ca.key`.
-pub struct Authority {
+pub struct CertAuthority {
     dir: TempDir,
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
-impl Default for Authority {
+impl Default for CertAuthority {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Authority {
+impl CertAuthority {
     pub fn new() -> Self {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "authority");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        let authority = Self { dir: TempDir::new(), issuer };
-        fs::write(authority.file("ca.pem"), authority.issuer.pem()).unwrap();
-        fs::write(authority.file("ca.key"), authority.issuer.key().serialize_pem()).unwrap();
-        authority
+        let ca = Self { dir: TempDir::new(), issuer };
+        fs::write(ca.file("ca.pem"), ca.issuer.pem()).unwrap();
+        fs::write(ca.file("ca.key"), ca.issuer.key().serialize_pem()).unwrap();
+        ca
     }
 
     pub fn file(&self, name: &str) -> PathBuf {
@@ -85,7 +85,7 @@ impl Authority {
     }
 
     /// Makes `cert.pem` and `key.pem` in `dir`.
-    pub fn certify(&self, dir: &Path, params: CertificateParams) {
+    pub fn issue(&self, dir: &Path, params: CertificateParams) {
         let key = KeyPair::generate().unwrap();
         write_pair(dir, &params.signed_by(&key, &self.issuer).unwrap(), &key);
     }
@@ -109,20 +109,20 @@ impl Authority {
     }
 }
 
-pub fn plain(addr: &str) -> TcpStream {
+pub fn connect_plain(addr: &str) -> TcpStream {
     let tcp = TcpStream::connect(addr).unwrap();
-    tcp.set_read_timeout(Some(PATIENCE)).and_then(|()| tcp.set_nodelay(true)).unwrap();
+    tcp.set_read_timeout(Some(READ_TIMEOUT)).and_then(|()| tcp.set_nodelay(true)).unwrap();
     tcp
 }
 
 pub fn connect(config: &Arc<ClientConfig>, addr: &str) -> Stream {
-    let tcp = plain(addr);
+    let tcp = connect_plain(addr);
     StreamOwned::new(ClientConnection::new(config.clone(), tcp.peer_addr().unwrap().ip().into()).unwrap(), tcp)
 }
 
 /// Gives a server that does not run yet a certificate, and TLS for clients and the API.
-pub fn secure(server: &mut Server, authority: &Authority) {
-    authority.certify(server.dir(), certificate());
+pub fn enable_tls(server: &mut Server, ca: &CertAuthority) {
+    ca.issue(server.dir(), certificate());
     server.options = std::mem::take(&mut server.options)
         .env("WK_WSSADDR", "wss://127.0.0.1:0")
         .env("WK_TLS_TCPADDR", "127.0.0.1:0")
@@ -131,16 +131,16 @@ pub fn secure(server: &mut Server, authority: &Authority) {
         .env("WK_WSSCONFIG_KEYFILE", server.dir().join("key.pem"));
 }
 
-pub fn start(options: Options) -> (Server, Authority) {
-    let (mut server, authority) = (Server::new(options), Authority::new());
-    secure(&mut server, &authority);
+pub fn start(options: Options) -> (Server, CertAuthority) {
+    let (mut server, ca) = (Server::new(options), CertAuthority::new());
+    enable_tls(&mut server, &ca);
     server.launch();
-    (server, authority)
+    (server, ca)
 }
 
 /// The address of a port, by its name in the ready file.
-pub fn port(server: &Server, name: &str) -> String {
-    let ready = server.ready();
+pub fn addr_of(server: &Server, name: &str) -> String {
+    let ready = server.ready_info();
     ready[name].as_str().unwrap_or_else(|| panic!("no {name} in {ready}")).to_owned()
 }
 
@@ -157,20 +157,20 @@ pub fn login(uid: &str) -> Value {
 }
 
 /// Somebody who has logged in with JSON-RPC over a WebSocket.
-pub struct Person<S = Stream>(pub WebSocket<S>);
+pub struct WsClient<S = Stream>(pub WebSocket<S>);
 
-impl Person {
-    pub fn at(server: &Server, authority: &Authority, uid: &str) -> Self {
-        Self::new(authority.connect(&port(server, "wss")), uid)
+impl WsClient {
+    pub fn connect(server: &Server, ca: &CertAuthority, uid: &str) -> Self {
+        Self::new(ca.connect(&addr_of(server, "wss")), uid)
     }
 }
 
-impl<S: Read + Write> Person<S> {
+impl<S: Read + Write> WsClient<S> {
     pub fn new(stream: S, uid: &str) -> Self {
         let opened = tungstenite::client("ws://localhost/", stream).unwrap_or_else(|e| panic!("{e}"));
-        let mut person = Self(opened.0);
-        person.ask(&login(uid));
-        person
+        let mut client = Self(opened.0);
+        client.call(&login(uid));
+        client
     }
 
     fn next(&mut self) -> Value {
@@ -181,18 +181,18 @@ impl<S: Read + Write> Person<S> {
         }
     }
 
-    fn ask(&mut self, request: &Value) {
+    fn call(&mut self, request: &Value) {
         self.0.send(Message::text(request.to_string())).unwrap();
-        let answer = self.next();
-        assert_eq!(answer["result"]["reasonCode"], 1, "{answer}");
+        let response = self.next();
+        assert_eq!(response["result"]["reasonCode"], 1, "{response}");
     }
 
-    pub fn say(&mut self, to: &str, text: &str) {
+    pub fn send(&mut self, to: &str, text: &str) {
         let params = json!({"channelId": to, "channelType": 1, "payload": {"content": text}});
-        self.ask(&json!({"method": "send", "id": "2", "params": params}));
+        self.call(&json!({"method": "send", "id": "2", "params": params}));
     }
 
-    pub fn hears(&mut self, text: &str) {
+    pub fn expect_message(&mut self, text: &str) {
         let message = self.next();
         assert!(message["params"]["payload"]["content"] == text, "{:.300}", message.to_string());
         let params =

@@ -9,24 +9,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A handle to that node. In the other modes there is none, and nothing happens.
 #[derive(Clone, Debug, Default)]
-pub struct Victim(Option<Arc<Mutex<State>>>);
+pub struct Victim(Option<Arc<Mutex<VictimState>>>);
 
 #[derive(Debug)]
-struct State {
+struct VictimState {
     node: Server,
     survivors: [Operator; 2],
     steps: u32,
-    deaths: u32,
-    spared: bool,
+    kills: u32,
+    kills_suspended: bool,
 }
 
 impl Victim {
     pub(super) fn new(node: Server, survivors: [Operator; 2]) -> Victim {
-        Operator::at(&node).take_all_slots();
-        Victim(Some(Arc::new(Mutex::new(State { node, survivors, steps: 0, deaths: 0, spared: false }))))
+        Operator::new(&node).lead_all_slots();
+        Victim(Some(Arc::new(Mutex::new(VictimState { node, survivors, steps: 0, kills: 0, kills_suspended: false }))))
     }
 
-    fn state(&self) -> Option<MutexGuard<'_, State>> {
+    fn state(&self) -> Option<MutexGuard<'_, VictimState>> {
         self.0.as_ref().map(|state| state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -37,27 +37,27 @@ impl Victim {
 
     /// The test is about to take a step.
     pub fn step(&self) {
-        let Some(mut state) = self.state().filter(|state| !state.spared) else { return };
+        let Some(mut state) = self.state().filter(|state| !state.kills_suspended) else { return };
         state.steps += 1;
         if state.steps > 1 && state.steps.is_power_of_two() {
             state.kill();
         } else if state.steps.is_multiple_of(3) && (state.steps / 3).is_power_of_two() {
-            state.revive();
+            state.restart();
         }
     }
 
     /// Until [`Self::kill`] it lives and no slot moves: for the part of a test whose outcome a death is meant to change.
-    pub fn spare(&self) {
+    pub fn suspend_kills(&self) {
         if let Some(mut state) = self.state() {
-            state.spared = true;
-            state.revive();
+            state.kills_suspended = true;
+            state.restart();
         }
     }
 
     /// It dies now, unless it is dead.
     pub fn kill(&self) {
         if let Some(mut state) = self.state() {
-            state.spared = false;
+            state.kills_suspended = false;
             state.kill();
         }
     }
@@ -67,30 +67,30 @@ impl Victim {
     }
 }
 
-impl State {
+impl VictimState {
     fn kill(&mut self) {
         if !self.node.is_started() {
             return;
         }
-        assert!(self.node.runs(), "the victim has ended by itself");
+        assert!(self.node.is_running(), "the victim has ended by itself");
         self.node.kill9();
-        self.deaths += 1;
+        self.kills += 1;
         println!("the victim is killed at step {}", self.steps);
-        self.survivors.iter().for_each(|survivor| survivor.until_missed(self.node.node_id()));
+        self.survivors.iter().for_each(|survivor| survivor.wait_until_node_down(self.node.node_id()));
     }
 
-    fn revive(&mut self) {
+    fn restart(&mut self) {
         if !self.node.is_started() {
             println!("the victim comes back at step {}", self.steps);
             self.node.launch();
-            self.survivors.iter().for_each(Operator::until_healthy);
-            Operator::at(&self.node).take_all_slots();
+            self.survivors.iter().for_each(Operator::wait_until_healthy);
+            Operator::new(&self.node).lead_all_slots();
         }
     }
 }
 
-impl Drop for State {
+impl Drop for VictimState {
     fn drop(&mut self) {
-        assert!(self.deaths > 0 || std::thread::panicking(), "no node died in this test: call Victim::kill in it");
+        assert!(self.kills > 0 || std::thread::panicking(), "no node died in this test: call Victim::kill in it");
     }
 }

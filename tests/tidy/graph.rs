@@ -30,18 +30,18 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
 ];
 
 /// Dependencies that are allowed only under `--cfg madsim`.
-const UNDER_MADSIM: &[(&str, &str)] = &[("wukong-sim", "wukong-net"), ("wukong-sim", "wukong-util")];
+const MADSIM_ONLY: &[(&str, &str)] = &[("wukong-sim", "wukong-net"), ("wukong-sim", "wukong-util")];
 
 /// Everything that core and proto may depend on directly, apart from tests. All without default features.
-const LISTS: &[(&str, &[&str])] = &[
+const ALLOWLISTS: &[(&str, &[&str])] = &[
     ("wukong-proto", &["base64", "bytes", "prost", "serde", "serde_json"]),
-    ("wukong-base", CORE_LIST),
-    ("wukong-store", CORE_LIST),
-    ("wukong-raft", CORE_LIST),
-    ("wukong-api", CORE_LIST),
-    ("wukong-core", CORE_LIST),
+    ("wukong-base", CORE_ALLOWLIST),
+    ("wukong-store", CORE_ALLOWLIST),
+    ("wukong-raft", CORE_ALLOWLIST),
+    ("wukong-api", CORE_ALLOWLIST),
+    ("wukong-core", CORE_ALLOWLIST),
 ];
-const CORE_LIST: &[&str] = &[
+const CORE_ALLOWLIST: &[&str] = &[
     "aes",
     "base64",
     "bytes",
@@ -60,7 +60,7 @@ const CORE_LIST: &[&str] = &[
     "x25519-dalek",
 ];
 
-pub const NOT_IN_SIM: &[&str] = &["rocksdb", "librocksdb-sys", "tokio", "madsim-tokio", "madsim"];
+pub const BANNED_IN_SIM: &[&str] = &["rocksdb", "librocksdb-sys", "tokio", "madsim-tokio", "madsim"];
 
 /// Crates that are not to enter by any way.
 const BANNED: &[(&str, &str)] = &[
@@ -82,7 +82,7 @@ fn packages(metadata: &Value) -> &[Value] {
 }
 
 /// Packages of ours: those that come from a path.
-fn ours(metadata: &Value) -> impl Iterator<Item = &Value> {
+fn workspace_packages(metadata: &Value) -> impl Iterator<Item = &Value> {
     packages(metadata).iter().filter(|p| p["source"].is_null())
 }
 
@@ -103,9 +103,9 @@ fn may_depend_on(name: &str, other: &str) -> bool {
         || allowed_dependencies(name).is_some_and(|allowed| allowed.iter().any(|next| may_depend_on(next, other)))
 }
 
-pub fn wrong_way(metadata: &Value) -> Vec<String> {
+pub fn layering_violations(metadata: &Value) -> Vec<String> {
     let mut found = Vec::new();
-    for package in ours(metadata) {
+    for package in workspace_packages(metadata) {
         let name = text(package, "name");
         if allowed_dependencies(name).is_none() {
             found.push(format!(
@@ -116,7 +116,7 @@ pub fn wrong_way(metadata: &Value) -> Vec<String> {
         }
         for dependency in list(package, "dependencies").iter().filter(|d| d["path"].is_string()) {
             let other = text(dependency, "name");
-            let madsim_only = text(dependency, "target").contains("madsim") && UNDER_MADSIM.contains(&(name, other));
+            let madsim_only = text(dependency, "target").contains("madsim") && MADSIM_ONLY.contains(&(name, other));
             if !may_depend_on(name, other) && !madsim_only {
                 found.push(format!("{}: {name} -> {other}", manifest(metadata, package)));
             }
@@ -125,10 +125,10 @@ pub fn wrong_way(metadata: &Value) -> Vec<String> {
     found
 }
 
-pub fn beyond_the_list(metadata: &Value) -> Vec<String> {
+pub fn allowlist_violations(metadata: &Value) -> Vec<String> {
     let mut found = Vec::new();
-    for (name, allowed) in LISTS {
-        let Some(package) = ours(metadata).find(|p| text(p, "name") == *name) else {
+    for (name, allowed) in ALLOWLISTS {
+        let Some(package) = workspace_packages(metadata).find(|p| text(p, "name") == *name) else {
             found.push(format!("{name}: no such crate in the workspace"));
             continue;
         };
@@ -148,34 +148,34 @@ pub fn beyond_the_list(metadata: &Value) -> Vec<String> {
 }
 
 /// The way to each of the names in a tree of what is linked, as `cargo tree --prefix depth` prints it: `2tokio v1.0.0`.
-pub fn reaches(tree: &str, names: &[&str]) -> Vec<String> {
-    let mut way: Vec<&str> = Vec::new();
+pub fn paths_to(tree: &str, names: &[&str]) -> Vec<String> {
+    let mut path: Vec<&str> = Vec::new();
     let mut found = Vec::new();
     for line in tree.lines() {
         let digits = line.bytes().take_while(u8::is_ascii_digit).count();
         let Ok(depth) = line[..digits].parse::<usize>() else { continue };
-        way.truncate(depth);
-        way.extend(line[digits..].split(' ').next());
-        if way.last().is_some_and(|name| names.contains(name)) {
-            found.push(way.join(" -> "));
+        path.truncate(depth);
+        path.extend(line[digits..].split(' ').next());
+        if path.last().is_some_and(|name| names.contains(name)) {
+            found.push(path.join(" -> "));
         }
     }
     found
 }
 
 /// Packages that come from git or from another registry, and banned ones.
-pub fn strangers(metadata: &Value) -> Vec<String> {
-    let public = format!("registry+https://github.com/rust-lang/crates.{}-index", "io");
+pub fn disallowed_packages(metadata: &Value) -> Vec<String> {
+    let registry = format!("registry+https://github.com/rust-lang/crates.{}-index", "io");
     let mut found = Vec::new();
     for package in packages(metadata) {
         let (name, version) = (text(package, "name"), text(package, "version"));
         if let Some(source) = package["source"].as_str()
-            && source != public
+            && source != registry
         {
             found.push(format!("Cargo.lock: {name} {version} comes from {source}"));
         }
-        if let Some((_, why)) = BANNED.iter().find(|(banned, _)| *banned == name) {
-            found.push(format!("Cargo.lock: {name} {version} is banned: {why}"));
+        if let Some((_, reason)) = BANNED.iter().find(|(banned, _)| *banned == name) {
+            found.push(format!("Cargo.lock: {name} {version} is banned: {reason}"));
         }
     }
     found
@@ -184,7 +184,7 @@ pub fn strangers(metadata: &Value) -> Vec<String> {
 /// The root files of our targets of these kinds, relative to the workspace.
 fn target_roots(metadata: &Value, kinds: &[&str]) -> Vec<String> {
     let root = format!("{}/", text(metadata, "workspace_root"));
-    ours(metadata)
+    workspace_packages(metadata)
         .flat_map(|package| list(package, "targets"))
         .filter(|target| list(target, "kind").iter().any(|kind| kinds.iter().any(|wanted| kind == wanted)))
         .map(|target| text(target, "src_path").trim_start_matches(&root).to_owned())
@@ -203,7 +203,7 @@ pub fn integration_tests(metadata: &Value) -> Vec<String> {
     target_roots(metadata, &["test"])
 }
 
-mod bites {
+mod tests {
     use super::*;
     use serde_json::json;
 
@@ -218,38 +218,38 @@ mod bites {
         json!({ "workspace_root": "/w", "packages": packages })
     }
 
-    fn of_ours(name: &str) -> Value {
+    fn path_dependency(name: &str) -> Value {
         json!({ "name": name, "path": "/w/x", "kind": null, "target": null, "uses_default_features": true })
     }
 
     #[test]
-    fn a_dependency_against_the_stream() {
-        let good = workspace(&[("wukong-core", json!([of_ours("wukong-proto")])), ("wukong-proto", json!([]))]);
-        assert!(wrong_way(&good).is_empty());
-        let bad = workspace(&[("wukong-proto", json!([of_ours("wukong-core")])), ("wukong-odd", json!([]))]);
-        assert_eq!(wrong_way(&bad).len(), 2);
-        let mut dev = of_ours("wukong-runtime");
+    fn upward_dependency_is_reported() {
+        let good = workspace(&[("wukong-core", json!([path_dependency("wukong-proto")])), ("wukong-proto", json!([]))]);
+        assert!(layering_violations(&good).is_empty());
+        let bad = workspace(&[("wukong-proto", json!([path_dependency("wukong-core")])), ("wukong-odd", json!([]))]);
+        assert_eq!(layering_violations(&bad).len(), 2);
+        let mut dev = path_dependency("wukong-runtime");
         dev["kind"] = json!("dev");
         assert_eq!(
-            wrong_way(&workspace(&[("wukong-core", json!([dev]))])),
+            layering_violations(&workspace(&[("wukong-core", json!([dev]))])),
             ["wukong-core/Cargo.toml: wukong-core -> wukong-runtime"]
         );
     }
 
     #[test]
-    fn the_simulator_sees_the_runtime_under_madsim_only() {
-        let mut dependency = of_ours("wukong-net");
-        assert_eq!(wrong_way(&workspace(&[("wukong-sim", json!([dependency]))])).len(), 1);
+    fn simulator_may_depend_on_runtime_only_under_madsim() {
+        let mut dependency = path_dependency("wukong-net");
+        assert_eq!(layering_violations(&workspace(&[("wukong-sim", json!([dependency]))])).len(), 1);
         dependency["target"] = json!("cfg(madsim)");
-        assert!(wrong_way(&workspace(&[("wukong-sim", json!([dependency]))])).is_empty());
-        assert_eq!(wrong_way(&workspace(&[("wukong-core", json!([dependency]))])).len(), 1);
+        assert!(layering_violations(&workspace(&[("wukong-sim", json!([dependency]))])).is_empty());
+        assert_eq!(layering_violations(&workspace(&[("wukong-core", json!([dependency]))])).len(), 1);
     }
 
     #[test]
-    fn a_dependency_beyond_the_list() {
+    fn dependency_outside_allowlist_is_reported() {
         let dependency = |name: &str, kind: Value, default: bool| json!({ "name": name, "kind": kind, "uses_default_features": default });
         let core = json!([
-            of_ours("wukong-proto"),
+            path_dependency("wukong-proto"),
             dependency("bytes", Value::Null, false),
             dependency("slab", Value::Null, true),
             dependency("tokio", Value::Null, false),
@@ -257,36 +257,36 @@ mod bites {
             dependency("proptest", json!("dev"), true),
         ]);
         let packages =
-            LISTS.iter().map(|(name, _)| (*name, if *name == "wukong-core" { core.clone() } else { json!([]) }));
-        let found = beyond_the_list(&workspace(&packages.collect::<Vec<_>>()));
+            ALLOWLISTS.iter().map(|(name, _)| (*name, if *name == "wukong-core" { core.clone() } else { json!([]) }));
+        let found = allowlist_violations(&workspace(&packages.collect::<Vec<_>>()));
         assert_eq!(found.len(), 3, "{found:?}");
         assert!(found[0].contains("slab: default features"), "{found:?}");
         assert!(found[1].contains("tokio: not on the list") && found[2].contains("cc: not on the list"), "{found:?}");
     }
 
     #[test]
-    fn a_database_in_the_simulator() {
+    fn database_or_executor_in_simulator_is_reported() {
         let tree =
             "0wukong-sim v0.1.0 (/w/sim)\n1a v1.0.0\n2rocksdb v0.25.0\n2b v1.0.0\n1tokio-not v1.0.0\n1tokio v1.0.0 (*)";
-        assert_eq!(reaches(tree, NOT_IN_SIM), ["wukong-sim -> a -> rocksdb", "wukong-sim -> tokio"]);
-        assert!(reaches("0wukong-sim v0.1.0\n1bytes v1.0.0", NOT_IN_SIM).is_empty());
+        assert_eq!(paths_to(tree, BANNED_IN_SIM), ["wukong-sim -> a -> rocksdb", "wukong-sim -> tokio"]);
+        assert!(paths_to("0wukong-sim v0.1.0\n1bytes v1.0.0", BANNED_IN_SIM).is_empty());
     }
 
     #[test]
-    fn a_stranger() {
+    fn git_and_banned_packages_are_reported() {
         let package = |name: &str, source: Value| json!({ "name": name, "version": "1.0.0", "source": source });
-        let public = format!("registry+https://github.com/rust-lang/crates.{}-index", "io");
+        let registry = format!("registry+https://github.com/rust-lang/crates.{}-index", "io");
         let metadata = json!({ "packages": [
-            package("bytes", json!(public)),
+            package("bytes", json!(registry)),
             package("wukong-core", Value::Null),
             package("fork", json!("git+https://example.com/fork")),
-            package("openssl-sys", json!(public)),
+            package("openssl-sys", json!(registry)),
         ]});
-        assert_eq!(strangers(&metadata).len(), 2);
+        assert_eq!(disallowed_packages(&metadata).len(), 2);
     }
 
     #[test]
-    fn programs_are_crate_roots_too() {
+    fn crate_roots_include_binaries() {
         let metadata = json!({ "workspace_root": "/w", "packages": [{ "name": "wukong-sim", "source": null, "targets": [
             { "kind": ["lib"], "src_path": "/w/sim/src/lib.rs" },
             { "kind": ["bin"], "src_path": "/w/sim/src/main.rs" },

@@ -2,15 +2,15 @@
 //!
 //! They read source text and `cargo metadata`; nothing is compiled or run. `make tidy` runs them alone.
 
-mod cited;
+mod citations;
 mod graph;
-mod licence;
+mod license;
 mod modules;
-mod pages;
-mod planted;
+mod mutants;
 mod source;
 mod text;
 mod tree;
+mod web_builds;
 
 use std::fmt::Display;
 
@@ -21,12 +21,12 @@ fn assert_clean<F: Display>(rule: &str, remedy: &str, findings: &[F]) {
 }
 
 #[test]
-fn files_stay_short() {
+fn source_files_are_within_line_limit() {
     let files = tree::rust_files("");
-    for (path, lines) in text::longer_than(&files, text::LONG) {
+    for (path, lines) in text::longer_than(&files, text::WARN_LINES) {
         println!("long: {path}: {lines} lines");
     }
-    let too_long: Vec<String> = text::longer_than(&files, text::TOO_LONG)
+    let too_long: Vec<String> = text::longer_than(&files, text::LINES_MAX)
         .into_iter()
         .map(|(path, lines)| format!("{path}:{lines}: the last line"))
         .collect();
@@ -38,7 +38,7 @@ fn files_stay_short() {
 }
 
 #[test]
-fn nothing_is_left_open() {
+fn no_unfinished_code_or_unexplained_ignored_tests() {
     assert_clean(
         "Unfinished code, or a test that is ignored without a valid reason.",
         "finish the code. The reason for ignoring a test must begin with `needs ` or `slow: ` (docs/testing.md).",
@@ -47,13 +47,13 @@ fn nothing_is_left_open() {
 }
 
 #[test]
-fn no_machine_is_named() {
-    let patterns = text::machine_patterns(&tree::root());
+fn no_host_specific_paths_or_registry_hosts() {
+    let patterns = text::host_patterns(&tree::root());
     assert_clean(
         "A file names a folder of one machine or the host of a package registry.",
         "use a path relative to the tree, $HOME or a variable; name a package, not the host it comes from \
          (npm: `npm install --omit-lockfile-registry-resolved`).",
-        &tree::text_files().iter().flat_map(|f| text::machine_names(f, &patterns)).collect::<Vec<_>>(),
+        &tree::text_files().iter().flat_map(|f| text::host_specific_names(f, &patterns)).collect::<Vec<_>>(),
     );
 }
 
@@ -69,25 +69,25 @@ fn pure_crates_forbid_unsafe() {
 }
 
 #[test]
-fn core_has_no_map_but_its_own() {
+fn core_uses_only_its_own_hash_maps() {
     assert_clean(
         "Core names a hash map type outside the file that defines its maps.",
         "use crate::map::{Map, Set} (seeded, for lookup) or BTreeMap (ordered, for iteration).",
-        &tree::core_sources().iter().flat_map(text::foreign_maps).collect::<Vec<_>>(),
+        &tree::core_sources().iter().flat_map(text::forbidden_maps).collect::<Vec<_>>(),
     );
 }
 
 #[test]
-fn core_knows_no_std_and_no_clock() {
+fn core_uses_no_std_and_no_clock() {
     assert_clean(
         "Core reaches for std or a clock.",
         "use core:: or alloc::; time, entropy and IO are inputs of the shard (crate::time, crate::rng).",
-        &tree::core_sources().iter().flat_map(text::impure).collect::<Vec<_>>(),
+        &tree::core_sources().iter().flat_map(text::std_or_clock_uses).collect::<Vec<_>>(),
     );
 }
 
 #[test]
-fn imports_of_core_go_down() {
+fn core_imports_respect_layers() {
     assert_clean(
         "A module of the core imports from a higher layer.",
         "move the shared code to the lower module. tests/tidy/modules.rs lists the layers.",
@@ -110,44 +110,44 @@ fn modules_have_no_cycles() {
 }
 
 #[test]
-fn crates_state_their_purpose() {
+fn library_crates_have_crate_docs() {
     let mut roots = graph::crate_roots(tree::metadata(), &[""]);
     roots.retain(|path| path.ends_with("lib.rs") && !tree::read(path).text.starts_with("//! "));
     assert_clean("A lib.rs has no crate documentation.", "begin the file with what the crate is for.", &roots);
 }
 
 #[test]
-fn integration_test_binaries_are_few() {
+fn integration_test_binaries_are_within_limit() {
     let binaries = graph::integration_tests(tree::metadata());
     assert!(binaries.len() <= 20, "cargo links and runs these one by one; add a module to one instead: {binaries:?}");
 }
 
 #[test]
-fn planted_bugs_stand_alone() {
+fn mutants_are_on_their_own_lines() {
     assert_clean(
         "A line of the core holds a planted bug and something of the product.",
         "give the bug a line of its own, in one of the two forms that core/base/src/mutants.rs explains.",
-        &tree::core_sources().iter().flat_map(planted::mixed).collect::<Vec<_>>(),
+        &tree::core_sources().iter().flat_map(mutants::malformed_mutants).collect::<Vec<_>>(),
     );
 }
 
 #[test]
-fn what_is_cited_exists() {
-    let sections = cited::sections(tree::text_files());
+fn cited_spec_sections_exist() {
+    let sections = citations::sections(tree::text_files());
     assert!(sections.len() > 5, "the pages of the contract are there: {:?}", sections.keys());
     assert_clean(
         "A comment cites a section of the contract that does not exist.",
         "look the rule up in docs/spec and name its section; write it down there if it is new.",
-        &tree::text_files().iter().flat_map(|f| cited::unknown(f, &sections)).collect::<Vec<_>>(),
+        &tree::text_files().iter().flat_map(|f| citations::broken_citations(f, &sections)).collect::<Vec<_>>(),
     );
 }
 
 #[test]
-fn built_pages_are_fresh() {
+fn web_builds_are_up_to_date() {
     assert_clean(
         "Something that a page is built from has changed since it was built.",
         "run `make web`, and commit what it writes into the page's dist/.",
-        &pages::stale(),
+        &web_builds::stale(),
     );
 }
 
@@ -160,49 +160,49 @@ fn shell_scripts_parse() {
 }
 
 #[test]
-fn dependencies_run_one_way() {
+fn crate_dependencies_respect_layers() {
     assert_clean(
         "A crate of ours depends on one that it must not know.",
         "move the code to a crate that both may use. tests/tidy/graph.rs lists the allowed dependencies.",
-        &graph::wrong_way(tree::metadata())
+        &graph::layering_violations(tree::metadata())
             .into_iter()
-            .chain(tree::outside_manifests().iter().flat_map(graph::wrong_way))
+            .chain(tree::separate_workspaces().iter().flat_map(graph::layering_violations))
             .collect::<Vec<_>>(),
     );
 }
 
 #[test]
-fn core_and_proto_depend_on_the_list_only() {
+fn core_and_proto_use_only_allowlisted_dependencies() {
     assert_clean(
         "A direct dependency of core or proto is not on the list, or has its default features on.",
         "do without it. If it must be: it needs no_std and default-features = false, a line in tests/tidy/graph.rs and a reason in the commit.",
-        &graph::beyond_the_list(tree::metadata()),
+        &graph::allowlist_violations(tree::metadata()),
     );
 }
 
 #[test]
-fn the_simulator_holds_no_database_and_no_executor() {
+fn simulator_links_no_database_or_executor() {
     assert_clean(
         "rocksdb or tokio is in the simulator's dependency graph.",
         "the simulator drives the pure core; what needs them belongs to runtime, or under cfg(madsim) to sim/src/runtime.",
-        &graph::reaches(&tree::linked_into("wukong-sim"), graph::NOT_IN_SIM),
+        &graph::paths_to(&tree::dependency_tree("wukong-sim"), graph::BANNED_IN_SIM),
     );
 }
 
 #[test]
-fn third_party_licences_are_on_the_list() {
+fn third_party_licenses_are_allowlisted() {
     assert_clean(
         "A dependency's licence is not one we have agreed to.",
-        "choose another crate, or add the licence to tests/tidy/licence.rs and deny.toml after reading it.",
-        &licence::not_allowed(tree::metadata()),
+        "choose another crate, or add the licence to tests/tidy/license.rs and deny.toml after reading it.",
+        &license::violations(tree::metadata()),
     );
 }
 
 #[test]
-fn third_party_crates_come_from_the_registry() {
+fn third_party_crates_come_from_registry() {
     assert_clean(
         "A dependency comes from somewhere else than the package registry, or is banned.",
         "use a published version; what is banned and why stands in tests/tidy/graph.rs and deny.toml.",
-        &graph::strangers(tree::metadata()),
+        &graph::disallowed_packages(tree::metadata()),
     );
 }

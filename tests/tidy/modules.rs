@@ -1,6 +1,6 @@
 //! Rules on imports between the top-level modules of a crate.
 
-use super::source::code_of;
+use super::source::code_only;
 use super::tree::File;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const CORE_LAYERS: &[&[&str]] = &[
     &["ctx", "reclaim", "system"],
     &["conn", "hook", "pusher", "slot", "user"],
-    &["audit", "call", "channel", "flight", "shard"],
+    &["anti_entropy", "call", "channel", "flight", "shard"],
 ];
 
 /// Maps an importing and an imported module to the `file:line` of the first such import.
@@ -47,7 +47,7 @@ pub fn imports(src: &str, files: &[File]) -> Imports {
     let mut found = Imports::new();
     for file in files {
         let Some(from) = module_of(src, file) else { continue };
-        let code = code_of(&file.text);
+        let code = code_only(&file.text);
         let code = code.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
         for (at, prefix) in code.match_indices("crate::") {
             for to in first_segments(&code[at + prefix.len()..]) {

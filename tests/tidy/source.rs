@@ -2,12 +2,12 @@
 
 /// The same text, line for line and column for column (in characters), with everything that is not code replaced by spaces.
 /// The quotes of literals stay.
-pub fn code_of(text: &str) -> String {
+pub fn code_only(text: &str) -> String {
     let chars: Vec<char> = text.chars().collect();
     let mut out: Vec<char> = chars.iter().map(|&c| if c == '\n' { '\n' } else { ' ' }).collect();
     let mut at = 0;
     while at < chars.len() {
-        let end = skip(&chars, at);
+        let end = non_code_end(&chars, at);
         if end == at {
             out[at] = chars[at];
             at += 1;
@@ -23,9 +23,9 @@ pub fn code_of(text: &str) -> String {
 }
 
 /// Where the comment or literal that starts here ends; `at` itself when none starts here.
-fn skip(chars: &[char], at: usize) -> usize {
+fn non_code_end(chars: &[char], at: usize) -> usize {
     let get = |i: usize| chars.get(i).copied().unwrap_or('\0');
-    let in_word = at > 0 && is_word(get(at - 1));
+    let in_word = at > 0 && is_word_char(get(at - 1));
     match get(at) {
         '/' if get(at + 1) == '/' => line_end(chars, at),
         '/' if get(at + 1) == '*' => block_end(chars, at),
@@ -39,7 +39,7 @@ fn skip(chars: &[char], at: usize) -> usize {
     }
 }
 
-fn is_word(c: char) -> bool {
+fn is_word_char(c: char) -> bool {
     c == '_' || c.is_alphanumeric()
 }
 
@@ -99,13 +99,13 @@ fn char_end(chars: &[char], at: usize) -> Option<usize> {
     (chars.get(at + 2) == Some(&'\'')).then_some(at + 3)
 }
 
-mod bites {
-    use super::code_of;
+mod tests {
+    use super::code_only;
 
     /// The needle is code in the first, and not in the others.
     #[test]
-    fn code_is_told_from_what_only_looks_like_it() {
-        assert!(code_of("fn f() { NEEDLE }").contains("NEEDLE"));
+    fn comments_and_literals_are_blanked() {
+        assert!(code_only("fn f() { NEEDLE }").contains("NEEDLE"));
         for text in [
             "// NEEDLE",
             "/// NEEDLE",
@@ -116,12 +116,12 @@ mod bites {
             "let s = br\"NEEDLE\";",
             "let s = b\"NEEDLE\";",
         ] {
-            assert!(!code_of(text).contains("NEEDLE"), "{text}");
+            assert!(!code_only(text).contains("NEEDLE"), "{text}");
         }
     }
 
     #[test]
-    fn code_behind_a_literal_is_still_code() {
+    fn code_after_literal_is_preserved() {
         for text in [
             "let s = \"//\"; NEEDLE",
             "let c = '\"'; NEEDLE; let d = '\"';",
@@ -133,14 +133,14 @@ mod bites {
             "let s = r\"\\\"; NEEDLE",
             "let bar = number\n/* x */ NEEDLE",
         ] {
-            assert!(code_of(text).contains("NEEDLE"), "{text}");
+            assert!(code_only(text).contains("NEEDLE"), "{text}");
         }
     }
 
     #[test]
-    fn lines_and_columns_stay() {
+    fn line_and_column_positions_are_preserved() {
         let text = "a /* x\ny */ b // c\n\"d\ne\" f";
-        let code = code_of(text);
+        let code = code_only(text);
         assert_eq!(code.lines().count(), text.lines().count());
         assert_eq!(code.find('b'), text.find('b'));
         assert_eq!(code.lines().nth(3).and_then(|l| l.find('f')), Some(3));

@@ -1,25 +1,25 @@
 //! Rules on the text of files.
 
-use super::source::code_of;
+use super::source::code_only;
 use super::tree::File;
 use std::fmt;
 use std::path::Path;
 
 /// Listed.
-pub const LONG: usize = 800;
+pub const WARN_LINES: usize = 800;
 /// Refused.
-pub const TOO_LONG: usize = 1_000;
+pub const LINES_MAX: usize = 1_000;
 
 #[derive(Debug)]
 pub struct Finding {
     file: String,
     line: usize,
-    what: String,
+    description: String,
 }
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}: {}", self.file, self.line, self.what)
+        write!(f, "{}:{}: {}", self.file, self.line, self.description)
     }
 }
 
@@ -33,33 +33,36 @@ pub fn longer_than(files: &[File], limit: usize) -> Vec<(String, usize)> {
 
 /// Placeholder macros, and ignored tests that name neither a prerequisite nor their duration as the reason.
 pub fn unfinished(file: &File) -> Vec<Finding> {
-    // `in_code` blanks string literals, so the reason is read from the original line.
+    // `find_in_code` blanks string literals, so the reason is read from the original line.
     let mut originals = file.text.lines();
-    in_code(file, |line| {
+    find_in_code(file, |line| {
         let original = originals.next().unwrap_or_default().trim_start();
         if ["#[ignore = \"needs ", "#[ignore = \"slow: "].iter().any(|valid| original.starts_with(valid)) {
             return None;
         }
         let spaceless: String = line.chars().filter(|c| !c.is_whitespace()).collect();
-        ["todo!(", "unimplemented!(", "#[ignore"].into_iter().find(|mark| spaceless.contains(mark)).map(str::to_owned)
+        ["todo!(", "unimplemented!(", "#[ignore"]
+            .into_iter()
+            .find(|marker| spaceless.contains(marker))
+            .map(str::to_owned)
     })
 }
 
 /// Names of hash map types. The one file that defines the core's maps is exempt.
-pub fn foreign_maps(file: &File) -> Vec<Finding> {
+pub fn forbidden_maps(file: &File) -> Vec<Finding> {
     if file.path == "core/base/src/map.rs" {
         return Vec::new();
     }
-    in_code(file, |line| ["HashMap", "HashSet"].into_iter().find(|name| has_word(line, name)).map(str::to_owned))
+    find_in_code(file, |line| ["HashMap", "HashSet"].into_iter().find(|name| has_word(line, name)).map(str::to_owned))
 }
 
 /// std, or a clock under any name. `extern crate std` is for tests only.
-pub fn impure(file: &File) -> Vec<Finding> {
-    let mut before = String::new();
-    in_code(file, move |line| {
-        let for_tests = line.contains("cfg(test)") || before.contains("cfg(test)");
+pub fn std_or_clock_uses(file: &File) -> Vec<Finding> {
+    let mut previous_line = String::new();
+    find_in_code(file, move |line| {
+        let for_tests = line.contains("cfg(test)") || previous_line.contains("cfg(test)");
         if !line.trim().is_empty() {
-            before = line.to_owned();
+            previous_line = line.to_owned();
         }
         ["std::", "Instant::now", "SystemTime"]
             .into_iter()
@@ -72,16 +75,16 @@ pub fn impure(file: &File) -> Vec<Finding> {
 }
 
 pub fn lacks_forbid_unsafe(file: &File) -> Option<Finding> {
-    let code: String = code_of(&file.text).chars().filter(|c| !c.is_whitespace()).collect();
+    let code: String = code_only(&file.text).chars().filter(|c| !c.is_whitespace()).collect();
     (!code.contains("#![forbid(unsafe_code)]")).then(|| Finding {
         file: file.path.clone(),
         line: 1,
-        what: "no #![forbid(unsafe_code)]".to_owned(),
+        description: "no #![forbid(unsafe_code)]".to_owned(),
     })
 }
 
 /// What no file may contain. Written in pieces, because this file is checked too.
-pub fn machine_patterns(root: &Path) -> Vec<String> {
+pub fn host_patterns(root: &Path) -> Vec<String> {
     let mut patterns: Vec<String> = ["root", "home", "work", "Users"]
         .into_iter()
         .map(|folder| format!("/{folder}/"))
@@ -93,7 +96,7 @@ pub fn machine_patterns(root: &Path) -> Vec<String> {
 }
 
 /// Paths in the container image: they are the same on every machine, and compose files of others name them.
-const IN_THE_IMAGE: [&str; 2] = ["/root/wukongim", "/home/app"];
+const CONTAINER_PATHS: [&str; 2] = ["/root/wukongim", "/home/app"];
 
 fn registry_hosts() -> impl Iterator<Item = String> {
     [
@@ -107,54 +110,56 @@ fn registry_hosts() -> impl Iterator<Item = String> {
         ("deb.debian", "org"),
     ]
     .into_iter()
-    .map(|(host, top)| format!("{host}.{top}"))
+    .map(|(host, tld)| format!("{host}.{tld}"))
 }
 
-pub fn machine_names(file: &File, patterns: &[String]) -> Vec<Finding> {
-    let hit = |line: &str| {
+pub fn host_specific_names(file: &File, patterns: &[String]) -> Vec<Finding> {
+    let matcher = |line: &str| {
         // Cargo writes its registry's name into the lock file; that cannot be turned off.
         if file.path.ends_with("Cargo.lock") && line.starts_with("source = \"registry+") {
             return None;
         }
-        patterns.iter().find(|p| begins_somewhere(line, p)).cloned()
+        patterns.iter().find(|p| contains_at_path_start(line, p)).cloned()
     };
-    in_text(&file.path, &file.text, hit)
+    find_in_text(&file.path, &file.text, matcher)
 }
 
 /// A folder is only meant where the path starts with it, not as a part of a longer path or of an address.
-fn begins_somewhere(line: &str, pattern: &str) -> bool {
-    let continues = |c: char| c.is_alphanumeric() || "_.~-/}*)>]".contains(c);
+fn contains_at_path_start(line: &str, pattern: &str) -> bool {
+    let is_path_char = |c: char| c.is_alphanumeric() || "_.~-/}*)>]".contains(c);
     line.match_indices(pattern).any(|(at, _)| {
         let rest = |path: &&str| line[at..].strip_prefix(path);
-        if IN_THE_IMAGE.iter().filter_map(rest).any(|rest| !rest.starts_with(char::is_alphanumeric)) {
+        if CONTAINER_PATHS.iter().filter_map(rest).any(|rest| !rest.starts_with(char::is_alphanumeric)) {
             return false;
         }
         let before = line[..at].chars().next_back();
-        let alone = !pattern.starts_with('/') || !before.is_some_and(continues);
+        let at_path_start = !pattern.starts_with('/') || !before.is_some_and(is_path_char);
         // `file:` and `//` before a path do not make it another one.
-        alone || line[..at].ends_with("file://")
+        at_path_start || line[..at].ends_with("file://")
     })
 }
 
 /// The word, not as a part of a longer one.
 fn has_word(line: &str, word: &str) -> bool {
-    let part = |c: char| c == '_' || c.is_alphanumeric();
+    let is_word_char = |c: char| c == '_' || c.is_alphanumeric();
     line.match_indices(word).any(|(at, _)| {
-        let behind = line[at + word.len()..].chars().next();
-        !line[..at].chars().next_back().is_some_and(part) && (word.ends_with("::") || !behind.is_some_and(part))
+        let after = line[at + word.len()..].chars().next();
+        !line[..at].chars().next_back().is_some_and(is_word_char)
+            && (word.ends_with("::") || !after.is_some_and(is_word_char))
     })
 }
 
-fn in_code(file: &File, hit: impl FnMut(&str) -> Option<String>) -> Vec<Finding> {
-    in_text(&file.path, &code_of(&file.text), hit)
+fn find_in_code(file: &File, matcher: impl FnMut(&str) -> Option<String>) -> Vec<Finding> {
+    find_in_text(&file.path, &code_only(&file.text), matcher)
 }
 
-fn in_text(path: &str, text: &str, mut hit: impl FnMut(&str) -> Option<String>) -> Vec<Finding> {
-    let found = |(n, line)| hit(line).map(|what| Finding { file: path.to_owned(), line: n + 1, what });
+fn find_in_text(path: &str, text: &str, mut matcher: impl FnMut(&str) -> Option<String>) -> Vec<Finding> {
+    let found =
+        |(n, line)| matcher(line).map(|description| Finding { file: path.to_owned(), line: n + 1, description });
     text.lines().enumerate().filter_map(found).collect()
 }
 
-mod bites {
+mod tests {
     use super::*;
 
     fn file(path: &str, text: &str) -> File {
@@ -166,14 +171,14 @@ mod bites {
     }
 
     #[test]
-    fn length() {
+    fn long_files_are_reported() {
         let files = [file("short.rs", "x\n"), file("a.rs", &"x\n".repeat(801)), file("b.rs", &"x\n".repeat(1_001))];
-        assert_eq!(longer_than(&files, LONG), [("b.rs".to_owned(), 1_001), ("a.rs".to_owned(), 801)]);
-        assert_eq!(longer_than(&files, TOO_LONG).len(), 1);
+        assert_eq!(longer_than(&files, WARN_LINES), [("b.rs".to_owned(), 1_001), ("a.rs".to_owned(), 801)]);
+        assert_eq!(longer_than(&files, LINES_MAX).len(), 1);
     }
 
     #[test]
-    fn open_ends() {
+    fn unfinished_code_is_reported() {
         let bad = "fn a() {\n    todo!()\n}\nfn b() { unimplemented! (\"later\") }\n#[ ignore = \"slow\" ]\nfn c() {}\n#[ignore]";
         assert_eq!(lines(&unfinished(&file("x.rs", bad))), [2, 4, 5, 7]);
         assert!(unfinished(&file("x.rs", "// todo!() was here\nlet s = \"#[ignore]\"; ignored();")).is_empty());
@@ -181,19 +186,21 @@ mod bites {
     }
 
     #[test]
-    fn maps() {
+    fn forbidden_hash_maps_are_reported() {
         let bad = "use hashbrown::HashMap;\ntype T = hashbrown::hash_set::HashSet<u8>;\nfn f(m: std::collections::HashMap<u8, u8>) {}";
-        assert_eq!(lines(&foreign_maps(&file("core/src/x.rs", bad))), [1, 2, 3]);
-        assert!(foreign_maps(&file("core/base/src/map.rs", bad)).is_empty());
-        assert!(foreign_maps(&file("core/src/x.rs", "// a HashMap<\nuse crate::Map; struct HashMapLike;")).is_empty());
+        assert_eq!(lines(&forbidden_maps(&file("core/src/x.rs", bad))), [1, 2, 3]);
+        assert!(forbidden_maps(&file("core/base/src/map.rs", bad)).is_empty());
+        assert!(
+            forbidden_maps(&file("core/src/x.rs", "// a HashMap<\nuse crate::Map; struct HashMapLike;")).is_empty()
+        );
     }
 
     #[test]
-    fn purity() {
+    fn std_and_clock_uses_are_reported() {
         let bad = "use std::fmt;\nlet t = Instant::now();\nlet s: SystemTime;\nfn f() -> ::std::string::String {}\nextern crate std;";
-        assert_eq!(lines(&impure(&file("core/src/x.rs", bad))), [1, 2, 3, 4, 5]);
+        assert_eq!(lines(&std_or_clock_uses(&file("core/src/x.rs", bad))), [1, 2, 3, 4, 5]);
         let good = "use core::fmt;\nlet t = now.Instant;\nmy_std::f();\n//! std::fmt\n#[cfg(test)]\nextern crate std;";
-        assert!(impure(&file("core/src/x.rs", good)).is_empty());
+        assert!(std_or_clock_uses(&file("core/src/x.rs", good)).is_empty());
     }
 
     #[test]
@@ -204,29 +211,29 @@ mod bites {
     }
 
     #[test]
-    fn machines() {
-        let patterns = machine_patterns(Path::new("/srv/checkout"));
-        let place = |folder: &str| format!("/{folder}/me/tree");
+    fn host_specific_paths_are_reported() {
+        let patterns = host_patterns(Path::new("/srv/checkout"));
+        let path_in = |folder: &str| format!("/{folder}/me/tree");
         let bad = [
-            place("home"),
-            format!("let p = \"{}\";", place("work")),
-            format!("cd {} && make", place("root")),
-            format!("file://{}", place("Users")),
+            path_in("home"),
+            format!("let p = \"{}\";", path_in("work")),
+            format!("cd {} && make", path_in("root")),
+            format!("file://{}", path_in("Users")),
             "/srv/checkout/core".to_owned(),
-            format!("{}le", IN_THE_IMAGE[1]),
+            format!("{}le", CONTAINER_PATHS[1]),
             format!("\"resolved\": \"https://registry.npmjs.{}/x.tgz\"", "org"),
             format!("source = \"registry+https://github.com/rust-lang/crates.{}-index\"", "io"),
         ]
         .join("\n");
-        assert_eq!(lines(&machine_names(&file("docs/x.md", &bad), &patterns)), [1, 2, 3, 4, 5, 6, 7, 8]);
-        assert_eq!(lines(&machine_names(&file("fuzz/Cargo.lock", &bad), &patterns)), [1, 2, 3, 4, 5, 6, 7]);
+        assert_eq!(lines(&host_specific_names(&file("docs/x.md", &bad), &patterns)), [1, 2, 3, 4, 5, 6, 7, 8]);
+        assert_eq!(lines(&host_specific_names(&file("fuzz/Cargo.lock", &bad), &patterns)), [1, 2, 3, 4, 5, 6, 7]);
         let good = format!(
             "$HOME/.cache\n~/x\n$DIR{}\nexample.com{}\n#!/usr/bin/env bash\nnet{}\n./data:{}",
-            place("home"),
-            place("work"),
-            place("work"),
-            IN_THE_IMAGE.join(":")
+            path_in("home"),
+            path_in("work"),
+            path_in("work"),
+            CONTAINER_PATHS.join(":")
         );
-        assert!(machine_names(&file("docs/x.md", &good), &patterns).is_empty());
+        assert!(host_specific_names(&file("docs/x.md", &good), &patterns).is_empty());
     }
 }

@@ -28,15 +28,15 @@ pub fn root() -> PathBuf {
 pub fn text_files() -> &'static [File] {
     static FILES: OnceLock<Vec<File>> = OnceLock::new();
     FILES.get_or_init(|| {
-        let files: Vec<File> = listed().iter().filter_map(|path| try_read(path)).collect();
+        let files: Vec<File> = list_files().iter().filter_map(|path| try_read(path)).collect();
         assert!(files.iter().any(|f| f.path == "Cargo.toml"), "the list of files is wrong: Cargo.toml is not in it");
         files
     })
 }
 
 /// The Rust files below a folder ("" for all).
-pub fn rust_files(below: &str) -> Vec<File> {
-    text_files().iter().filter(|f| f.path.starts_with(below) && f.path.ends_with(".rs")).cloned().collect()
+pub fn rust_files(dir: &str) -> Vec<File> {
+    text_files().iter().filter(|f| f.path.starts_with(dir) && f.path.ends_with(".rs")).cloned().collect()
 }
 
 /// The sources of the `no_std` crates below `core/`, without their integration tests and the gate.
@@ -56,7 +56,7 @@ fn try_read(path: &str) -> Option<File> {
 }
 
 /// Asks git; in a tree without git (an unpacked archive) walks it.
-pub fn listed() -> Vec<String> {
+pub fn list_files() -> Vec<String> {
     let git = Command::new("git")
         .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
         .current_dir(root())
@@ -72,12 +72,12 @@ pub fn listed() -> Vec<String> {
     found
 }
 
-fn walk(root: &Path, below: &str, found: &mut Vec<String>) {
-    for entry in fs::read_dir(root.join(below)).into_iter().flatten().flatten() {
+fn walk(root: &Path, dir: &str, found: &mut Vec<String>) {
+    for entry in fs::read_dir(root.join(dir)).into_iter().flatten().flatten() {
         let Ok(name) = entry.file_name().into_string() else {
             continue;
         };
-        let path = if below.is_empty() { name.clone() } else { format!("{below}/{name}") };
+        let path = if dir.is_empty() { name.clone() } else { format!("{dir}/{name}") };
         let Ok(kind) = entry.file_type() else {
             continue;
         };
@@ -103,46 +103,46 @@ pub fn unparsable_scripts(paths: &[String]) -> Vec<String> {
 pub fn metadata() -> &'static Value {
     static METADATA: OnceLock<Value> = OnceLock::new();
     METADATA.get_or_init(|| {
-        let host = host();
+        let host = host_triple();
         let args = ["metadata", "--format-version", "1", "--filter-platform", host.as_str()];
-        cargo(&[&args[..], &["--offline"]].concat())
-            .or_else(|_| cargo(&args))
+        cargo_json(&[&args[..], &["--offline"]].concat())
+            .or_else(|_| cargo_json(&args))
             .unwrap_or_else(|error| panic!("cargo metadata failed; `cargo fetch` downloads what it needs:\n{error}"))
     })
 }
 
 /// The manifests that are workspaces of their own, as far as they exist. Their direct dependencies are known without resolving.
-pub fn outside_manifests() -> Vec<Value> {
+pub fn separate_workspaces() -> Vec<Value> {
     ["core/gate/Cargo.toml"]
         .into_iter()
         .filter(|path| root().join(path).exists())
         .map(|path| {
-            cargo(&["metadata", "--format-version", "1", "--no-deps", "--offline", "--manifest-path", path])
+            cargo_json(&["metadata", "--format-version", "1", "--no-deps", "--offline", "--manifest-path", path])
                 .unwrap_or_else(|error| panic!("cargo cannot read {path}:\n{error}"))
         })
         .collect()
 }
 
 /// What is linked into a package built by itself: `cargo metadata` would add what others switch on in crates they share.
-pub fn linked_into(package: &str) -> String {
+pub fn dependency_tree(package: &str) -> String {
     let args = ["tree", "--offline", "--edges", "normal", "--prefix", "depth", "--package", package];
-    let tree = said(&args).unwrap_or_else(|error| panic!("cargo tree failed:\n{error}"));
+    let tree = cargo_stdout(&args).unwrap_or_else(|error| panic!("cargo tree failed:\n{error}"));
     let tree = String::from_utf8_lossy(&tree).into_owned();
     assert!(tree.starts_with(&format!("0{package} ")), "no tree of {package}: {tree}");
     tree
 }
 
-fn cargo(args: &[&str]) -> Result<Value, String> {
-    serde_json::from_slice(&said(args)?).map_err(|e| e.to_string())
+fn cargo_json(args: &[&str]) -> Result<Value, String> {
+    serde_json::from_slice(&cargo_stdout(args)?).map_err(|e| e.to_string())
 }
 
-fn said(args: &[&str]) -> Result<Vec<u8>, String> {
+fn cargo_stdout(args: &[&str]) -> Result<Vec<u8>, String> {
     let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let out = Command::new(program).args(args).current_dir(root()).output().map_err(|e| e.to_string())?;
     if out.status.success() { Ok(out.stdout) } else { Err(String::from_utf8_lossy(&out.stderr).into_owned()) }
 }
 
-fn host() -> String {
+fn host_triple() -> String {
     let program = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
     let out = Command::new(program).arg("-vV").current_dir(root()).output().expect("rustc runs");
     let text = String::from_utf8_lossy(&out.stdout);

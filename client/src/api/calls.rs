@@ -5,8 +5,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use wukong_proto::ReasonCode;
 
-use super::types::{ConversationRow, PageRow, SentRow};
-use super::{Api, ApiError, ChannelFlags, Conversation, History, OnlineDevice, Page, SendOptions, Token};
+use super::types::{ConversationJson, PageJson, SendResultJson};
+use super::{Api, ApiError, ChannelFlags, Conversation, HistoryRange, OnlineDevice, Page, SendOptions, Token};
 use crate::message::{Channel, Draft, Receipt};
 
 /// Accounts. All errors are those of [`ApiError`].
@@ -20,7 +20,7 @@ impl Api {
         let Token { uid, token, device_flag, master } = token;
         let level = u8::from(*master);
         let body = json!({ "uid": uid, "token": token, "device_flag": device_flag, "device_level": level });
-        self.order("/user/token", &body).await
+        self.post_expect_ok("/user/token", &body).await
     }
 
     /// Takes the tokens of a user away and ends the connections: of one kind of device, or of all.
@@ -29,18 +29,18 @@ impl Api {
     /// The call failed.
     pub async fn sign_out(&self, uid: &str, device_flag: Option<u8>) -> Result<(), ApiError> {
         let flag = device_flag.map_or(-1, i32::from);
-        self.order("/user/device_quit", &json!({ "uid": uid, "device_flag": flag })).await
+        self.post_expect_ok("/user/device_quit", &json!({ "uid": uid, "device_flag": flag })).await
     }
 
     /// Which of these users are connected, device by device.
     ///
     /// # Errors
     /// The call failed.
-    pub async fn online(&self, uids: &[&str]) -> Result<Vec<OnlineDevice>, ApiError> {
+    pub async fn online_devices(&self, uids: &[&str]) -> Result<Vec<OnlineDevice>, ApiError> {
         if uids.is_empty() {
             return Ok(Vec::new());
         }
-        self.ask("/user/onlinestatus", &json!(uids)).await
+        self.post_json("/user/onlinestatus", &json!(uids)).await
     }
 }
 
@@ -51,7 +51,7 @@ impl Api {
     /// # Errors
     /// The channel is a person, its id is impossible, or the call failed.
     pub async fn create_channel(&self, channel: &Channel, members: &[&str]) -> Result<(), ApiError> {
-        self.order("/channel", &named(channel, &json!({ "subscribers": members }))).await
+        self.post_expect_ok("/channel", &with_channel(channel, &json!({ "subscribers": members }))).await
     }
 
     /// Says what holds for everybody in a channel. For a person: what holds for that user.
@@ -66,7 +66,7 @@ impl Api {
             "send_ban": u8::from(send_ban),
             "whitelist_only": u8::from(allow_list_only),
         });
-        self.order("/channel/info", &named(channel, &flags)).await
+        self.post_expect_ok("/channel/info", &with_channel(channel, &flags)).await
     }
 
     /// Disbands a group: nobody can write to it, and its messages can still be read.
@@ -74,7 +74,7 @@ impl Api {
     /// # Errors
     /// The channel is a person, or the call failed.
     pub async fn disband(&self, channel: &Channel) -> Result<(), ApiError> {
-        self.order("/channel/delete", &named(channel, &json!({}))).await
+        self.post_expect_ok("/channel/delete", &with_channel(channel, &json!({}))).await
     }
 
     /// Adds members; who is one already stays as they are.
@@ -82,7 +82,7 @@ impl Api {
     /// # Errors
     /// There is nobody in the list, the channel is a person, or the call failed.
     pub async fn add_members(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
-        self.order("/channel/subscriber_add", &named(channel, &json!({ "subscribers": uids }))).await
+        self.post_expect_ok("/channel/subscriber_add", &with_channel(channel, &json!({ "subscribers": uids }))).await
     }
 
     /// Removes members: from the answer on they receive and send nothing there.
@@ -90,7 +90,7 @@ impl Api {
     /// # Errors
     /// As for [`add_members`](Api::add_members).
     pub async fn remove_members(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
-        self.order("/channel/subscriber_remove", &named(channel, &json!({ "subscribers": uids }))).await
+        self.post_expect_ok("/channel/subscriber_remove", &with_channel(channel, &json!({ "subscribers": uids }))).await
     }
 
     /// Puts these in the place of the allow list of a channel, or of a person: see [`ChannelFlags::allow_list_only`].
@@ -99,23 +99,23 @@ impl Api {
     /// The call failed.
     pub async fn set_allow_list(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
         let route = if uids.is_empty() { "/channel/whitelist_remove_all" } else { "/channel/whitelist_set" };
-        self.order(route, &named(channel, &json!({ "uids": uids }))).await
+        self.post_expect_ok(route, &with_channel(channel, &json!({ "uids": uids }))).await
     }
 
     /// Forbids users to write to a channel or a person.
     ///
     /// # Errors
     /// There is nobody in the list, or the call failed.
-    pub async fn deny(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
-        self.order("/channel/blacklist_add", &named(channel, &json!({ "uids": uids }))).await
+    pub async fn add_to_deny_list(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
+        self.post_expect_ok("/channel/blacklist_add", &with_channel(channel, &json!({ "uids": uids }))).await
     }
 
     /// Takes back what [`deny`](Api::deny) said.
     ///
     /// # Errors
     /// As for [`deny`](Api::deny).
-    pub async fn allow(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
-        self.order("/channel/blacklist_remove", &named(channel, &json!({ "uids": uids }))).await
+    pub async fn remove_from_deny_list(&self, channel: &Channel, uids: &[&str]) -> Result<(), ApiError> {
+        self.post_expect_ok("/channel/blacklist_remove", &with_channel(channel, &json!({ "uids": uids }))).await
     }
 }
 
@@ -148,10 +148,11 @@ impl Api {
             "client_msg_no": draft.client_msg_no,
             "payload": STANDARD.encode(&draft.payload),
         });
-        let answer: Value = self.ask("/message/send", &named(&draft.to, &body)).await?;
+        let response: Value = self.post_json("/message/send", &with_channel(&draft.to, &body)).await?;
         // Some servers answer flat, some within `data`, ours in both ways.
-        let data = if answer["data"].is_object() { &answer["data"] } else { &answer };
-        let sent: SentRow = serde::Deserialize::deserialize(data).map_err(|_| ApiError::Malformed("no message_id"))?;
+        let data = if response["data"].is_object() { &response["data"] } else { &response };
+        let sent: SendResultJson =
+            serde::Deserialize::deserialize(data).map_err(|_| ApiError::Malformed("no message_id"))?;
         match ReasonCode(sent.reason) {
             ReasonCode::SUCCESS => Ok(Receipt {
                 message_id: sent.message_id,
@@ -167,18 +168,24 @@ impl Api {
     ///
     /// # Errors
     /// The call failed.
-    pub async fn history(&self, reader: &str, channel: &Channel, which: History, limit: u32) -> Result<Page, ApiError> {
-        let (start, upwards) = match which {
-            History::Newest => (0, 0),
-            History::From(seq) => (seq.max(1), 1),
-            History::UpTo(0) => return Ok(Page::default()),
-            History::UpTo(seq) => (seq, 0),
+    pub async fn history(
+        &self,
+        reader: &str,
+        channel: &Channel,
+        range: HistoryRange,
+        limit: u32,
+    ) -> Result<Page, ApiError> {
+        let (start, pull_mode) = match range {
+            HistoryRange::Newest => (0, 0),
+            HistoryRange::From(seq) => (seq.max(1), 1),
+            HistoryRange::UpTo(0) => return Ok(Page::default()),
+            HistoryRange::UpTo(seq) => (seq, 0),
         };
         let body = json!({
-            "login_uid": reader, "start_message_seq": start, "end_message_seq": 0, "pull_mode": upwards, "limit": limit,
+            "login_uid": reader, "start_message_seq": start, "end_message_seq": 0, "pull_mode": pull_mode, "limit": limit,
         });
-        let page: PageRow = self.ask("/channel/messagesync", &named(channel, &body)).await?;
-        let messages = page.messages.into_iter().map(|row| row.seen_in(channel)).collect();
+        let page: PageJson = self.post_json("/channel/messagesync", &with_channel(channel, &body)).await?;
+        let messages = page.messages.into_iter().map(|row| row.into_message(channel)).collect();
         Ok(Page { messages, more: page.more == 1 })
     }
 
@@ -186,10 +193,10 @@ impl Api {
     ///
     /// # Errors
     /// The call failed.
-    pub async fn conversations(&self, uid: &str, messages: u32) -> Result<Vec<Conversation>, ApiError> {
+    pub async fn conversations(&self, uid: &str, message_count: u32) -> Result<Vec<Conversation>, ApiError> {
         // Without any message the server would list nothing.
-        let body = json!({ "uid": uid, "msg_count": messages.max(1) });
-        let rows: Vec<ConversationRow> = self.ask("/conversation/sync", &body).await?;
+        let body = json!({ "uid": uid, "msg_count": message_count.max(1) });
+        let rows: Vec<ConversationJson> = self.post_json("/conversation/sync", &body).await?;
         Ok(rows.into_iter().map(Conversation::from).collect())
     }
 
@@ -198,7 +205,7 @@ impl Api {
     /// # Errors
     /// The call failed.
     pub async fn clear_unread(&self, uid: &str, channel: &Channel) -> Result<(), ApiError> {
-        self.order("/conversations/clearUnread", &named(channel, &json!({ "uid": uid }))).await
+        self.post_expect_ok("/conversations/clearUnread", &with_channel(channel, &json!({ "uid": uid }))).await
     }
 
     /// Takes a conversation off a user's list, until the next message in it.
@@ -206,12 +213,12 @@ impl Api {
     /// # Errors
     /// The call failed.
     pub async fn delete_conversation(&self, uid: &str, channel: &Channel) -> Result<(), ApiError> {
-        self.order("/conversations/delete", &named(channel, &json!({ "uid": uid }))).await
+        self.post_expect_ok("/conversations/delete", &with_channel(channel, &json!({ "uid": uid }))).await
     }
 }
 
 /// `body` with the members that name the channel.
-fn named(channel: &Channel, body: &Value) -> Value {
+fn with_channel(channel: &Channel, body: &Value) -> Value {
     let mut body = body.clone();
     body["channel_id"] = json!(channel.id);
     body["channel_type"] = json!(channel.kind);

@@ -3,7 +3,7 @@
 mod calls;
 mod types;
 
-pub use types::{ChannelFlags, Conversation, History, OnlineDevice, Page, SendOptions, Token};
+pub use types::{ChannelFlags, Conversation, HistoryRange, OnlineDevice, Page, SendOptions, Token};
 
 use std::fmt;
 
@@ -23,7 +23,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 use wukong_proto::ReasonCode;
 
-use crate::limits::{ANSWER_BYTES_MAX, ANSWER_PAUSE_MAX};
+use crate::limits::{RESPONSE_BYTES_MAX, RESPONSE_IDLE_TIMEOUT};
 
 /// Why a call has no usable answer.
 #[derive(Debug)]
@@ -44,8 +44,8 @@ pub enum ApiError {
 impl fmt::Display for ApiError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ApiError::Request(what) | ApiError::Unreachable(what) => f.write_str(what),
-            ApiError::Malformed(what) => write!(f, "the answer is not as expected: {what}"),
+            ApiError::Request(message) | ApiError::Unreachable(message) => f.write_str(message),
+            ApiError::Malformed(message) => write!(f, "the answer is not as expected: {message}"),
             ApiError::Status(status, body) => write!(f, "status {status}: {body}"),
             ApiError::Refused(reason) => write!(f, "refused: {reason}"),
         }
@@ -88,7 +88,7 @@ impl Api {
         tcp.set_nodelay(true);
         tcp.enforce_http(false);
         let http =
-            trust(&addr).map(|tls| Client::builder(TokioExecutor::new()).build(HttpsConnector::from((tcp, tls))));
+            tls_config(&addr).map(|tls| Client::builder(TokioExecutor::new()).build(HttpsConnector::from((tcp, tls))));
         Api { http, addr, token: String::new() }
     }
 
@@ -117,14 +117,14 @@ impl Api {
     }
 
     /// The same for a route that answers with data.
-    async fn ask<T: DeserializeOwned>(&self, path: &str, body: &Value) -> Result<T, ApiError> {
-        read(&self.post(path, body).await?)
+    async fn post_json<T: DeserializeOwned>(&self, path: &str, body: &Value) -> Result<T, ApiError> {
+        parse_json(&self.post(path, body).await?)
     }
 
     /// The same for a route that says only whether it did what was asked.
-    async fn order(&self, path: &str, body: &Value) -> Result<(), ApiError> {
-        let answer: Value = self.ask(path, body).await?;
-        match answer["status"].as_u64() {
+    async fn post_expect_ok(&self, path: &str, body: &Value) -> Result<(), ApiError> {
+        let response: Value = self.post_json(path, body).await?;
+        match response["status"].as_u64() {
             Some(200) => Ok(()),
             Some(reason) => Err(ApiError::Refused(ReasonCode(u8::try_from(reason).unwrap_or_default()))),
             None => Err(ApiError::Malformed("no member 'status'")),
@@ -144,9 +144,10 @@ impl Api {
                 token.map_err(|_| ApiError::Request("the manager token cannot stand in a header".to_owned()))?;
             request.headers_mut().insert("token", token);
         }
-        let http = self.http.as_ref().map_err(|why| ApiError::Request(why.clone()))?;
-        let answer = in_time(http.request(request)).await?.map_err(|e| ApiError::Unreachable(causes(&e)))?;
-        let (status, body) = (answer.status(), whole(answer).await?);
+        let http = self.http.as_ref().map_err(|reason| ApiError::Request(reason.clone()))?;
+        let response =
+            with_timeout(http.request(request)).await?.map_err(|e| ApiError::Unreachable(describe_error(&e)))?;
+        let (status, body) = (response.status(), read_body(response).await?);
         if status.as_u16() == 200 {
             return Ok(body);
         }
@@ -156,7 +157,7 @@ impl Api {
 }
 
 /// Whose certificates are believed. Those of the system are read only for an address that needs them.
-fn trust(addr: &str) -> Result<ClientConfig, String> {
+fn tls_config(addr: &str) -> Result<ClientConfig, String> {
     #[allow(deprecated, reason = "ring has no post-quantum key exchange; what has one takes too long to build")]
     let builder = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
     let builder = builder.with_safe_default_protocol_versions().map_err(|e| e.to_string())?;
@@ -168,42 +169,43 @@ fn trust(addr: &str) -> Result<ClientConfig, String> {
     Ok(builder.with_no_client_auth())
 }
 
-async fn in_time<F: Future>(future: F) -> Result<F::Output, ApiError> {
-    let silent = |_| ApiError::Unreachable(format!("the server says nothing for {} s", ANSWER_PAUSE_MAX.as_secs()));
-    timeout(ANSWER_PAUSE_MAX, future).await.map_err(silent)
+async fn with_timeout<F: Future>(future: F) -> Result<F::Output, ApiError> {
+    let timed_out =
+        |_| ApiError::Unreachable(format!("the server says nothing for {} s", RESPONSE_IDLE_TIMEOUT.as_secs()));
+    timeout(RESPONSE_IDLE_TIMEOUT, future).await.map_err(timed_out)
 }
 
-async fn whole(answer: Response<Incoming>) -> Result<Bytes, ApiError> {
-    let mut body = answer.into_body();
-    let mut all = Vec::new();
-    while let Some(frame) = in_time(body.frame()).await? {
-        let Ok(data) = frame.map_err(|e| ApiError::Unreachable(causes(&e)))?.into_data() else { continue };
-        if all.len() + data.len() > ANSWER_BYTES_MAX {
+async fn read_body(response: Response<Incoming>) -> Result<Bytes, ApiError> {
+    let mut body = response.into_body();
+    let mut buffer = Vec::new();
+    while let Some(frame) = with_timeout(body.frame()).await? {
+        let Ok(data) = frame.map_err(|e| ApiError::Unreachable(describe_error(&e)))?.into_data() else { continue };
+        if buffer.len() + data.len() > RESPONSE_BYTES_MAX {
             return Err(ApiError::Malformed("it is longer than 64 MiB"));
         }
-        all.extend_from_slice(&data);
+        buffer.extend_from_slice(&data);
     }
-    Ok(all.into())
+    Ok(buffer.into())
 }
 
-fn read<T: DeserializeOwned>(answer: &[u8]) -> Result<T, ApiError> {
-    serde_json::from_slice(answer).map_err(|_| ApiError::Malformed("it is not the JSON of this route"))
+fn parse_json<T: DeserializeOwned>(response: &[u8]) -> Result<T, ApiError> {
+    serde_json::from_slice(response).map_err(|_| ApiError::Malformed("it is not the JSON of this route"))
 }
 
 /// The innermost cause of an error says what happened, the outer ones where.
-fn causes(error: &dyn std::error::Error) -> String {
+fn describe_error(error: &dyn std::error::Error) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {
         innermost = source;
     }
     let cause = innermost.to_string();
-    let remedies = [
+    let hints = [
         ("UnknownIssuer", " (SSL_CERT_FILE names an authority of your own)"),
         (
             "CaUsedAsEndEntity",
             " (the server shows an authority's own certificate; docs/tls.md shows how to make one for it)",
         ),
     ];
-    let remedy = remedies.iter().find(|(name, _)| cause.contains(name)).map_or("", |(_, remedy)| remedy);
-    cause + remedy
+    let hint = hints.iter().find(|(name, _)| cause.contains(name)).map_or("", |(_, hint)| hint);
+    cause + hint
 }

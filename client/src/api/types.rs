@@ -43,7 +43,7 @@ pub struct SendOptions<'a> {
 
 /// Which messages of a conversation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum History {
+pub enum HistoryRange {
     /// The newest.
     Newest,
     /// Those from this seq on, the oldest first: what a client missed since it saw the one before.
@@ -85,7 +85,7 @@ pub struct OnlineDevice {
 
 /// A message as the API writes it.
 #[derive(Deserialize)]
-pub(super) struct MessageRow {
+pub(super) struct MessageJson {
     message_id: i64,
     message_seq: u64,
     client_msg_no: String,
@@ -95,9 +95,9 @@ pub(super) struct MessageRow {
     payload: Vec<u8>,
 }
 
-impl MessageRow {
+impl MessageJson {
     /// The API names the receiver of a message between two people; a reader wants to see the conversation.
-    pub fn seen_in(self, channel: &Channel) -> Message {
+    pub fn into_message(self, channel: &Channel) -> Message {
         Message {
             channel: channel.clone(),
             from: self.from_uid,
@@ -111,43 +111,43 @@ impl MessageRow {
     }
 }
 
-fn base64<'de, D: Deserializer<'de>>(text: D) -> Result<Vec<u8>, D::Error> {
-    STANDARD.decode(String::deserialize(text)?).map_err(serde::de::Error::custom)
+fn base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+    STANDARD.decode(String::deserialize(deserializer)?).map_err(serde::de::Error::custom)
 }
 
 #[derive(Deserialize)]
-pub(super) struct PageRow {
-    pub messages: Vec<MessageRow>,
+pub(super) struct PageJson {
+    pub messages: Vec<MessageJson>,
     pub more: u8,
 }
 
 #[derive(Deserialize)]
-pub(super) struct ConversationRow {
+pub(super) struct ConversationJson {
     channel_id: String,
     channel_type: u8,
     unread: u64,
     last_msg_seq: u64,
-    recents: Vec<MessageRow>,
+    recents: Vec<MessageJson>,
 }
 
-impl From<ConversationRow> for Conversation {
-    fn from(row: ConversationRow) -> Conversation {
+impl From<ConversationJson> for Conversation {
+    fn from(row: ConversationJson) -> Conversation {
         let channel = Channel { id: row.channel_id, kind: row.channel_type };
-        let recents = row.recents.into_iter().map(|message| message.seen_in(&channel)).collect();
+        let recents = row.recents.into_iter().map(|message| message.into_message(&channel)).collect();
         Conversation { unread: row.unread, last_seq: row.last_msg_seq, recents, channel }
     }
 }
 
 #[derive(Deserialize)]
-pub(super) struct SentRow {
+pub(super) struct SendResultJson {
     pub message_id: i64,
     #[serde(default)]
     pub message_seq: u64,
     /// Other servers than ours answer before they know.
-    #[serde(default = "accepted")]
+    #[serde(default = "default_reason")]
     pub reason: u8,
 }
 
-fn accepted() -> u8 {
+fn default_reason() -> u8 {
     1
 }

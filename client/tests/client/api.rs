@@ -3,43 +3,46 @@
 use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
-use wukong_client::{Api, ApiError, Channel, Draft, History, ReasonCode};
+use wukong_client::{Api, ApiError, Channel, Draft, HistoryRange, ReasonCode};
 
 /// Answers each request of one connection with the next of `answers`, and keeps what was asked.
-async fn server(answers: Vec<String>) -> (String, Arc<Mutex<Vec<String>>>) {
+async fn start_server(responses: Vec<String>) -> (String, Arc<Mutex<Vec<String>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
-    let asked = Arc::new(Mutex::new(Vec::new()));
-    let kept = asked.clone();
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let recorded = requests.clone();
     tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.unwrap();
-        for answer in answers {
+        for response in responses {
             let mut request = vec![0; 64 * 1024];
             // A request of these tests is one packet.
             let len = stream.read(&mut request).await.unwrap();
             request.truncate(len);
-            kept.lock().unwrap().push(String::from_utf8(request).unwrap());
-            stream.write_all(answer.as_bytes()).await.unwrap();
+            recorded.lock().unwrap().push(String::from_utf8(request).unwrap());
+            stream.write_all(response.as_bytes()).await.unwrap();
         }
     });
-    (addr, asked)
+    (addr, requests)
 }
 
-fn json(status: &str, body: &str) -> String {
+fn json_response(status: &str, body: &str) -> String {
     format!("HTTP/1.1 {status}\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 
 #[tokio::test]
-async fn refusals_are_told_apart() {
-    let answers = [
-        json("400 Bad Request", r#"{"msg":"no such thing","status":400}"#),
-        json("200 OK", r#"{"status":19}"#),
-        json("200 OK", r#"{"status":200,"data":{"message_id":5,"message_seq":0,"client_msg_no":"n","reason":24}}"#),
-        json("200 OK", "[]"),
+async fn error_responses_map_to_distinct_errors() {
+    let responses = [
+        json_response("400 Bad Request", r#"{"msg":"no such thing","status":400}"#),
+        json_response("200 OK", r#"{"status":19}"#),
+        json_response(
+            "200 OK",
+            r#"{"status":200,"data":{"message_id":5,"message_seq":0,"client_msg_no":"n","reason":24}}"#,
+        ),
+        json_response("200 OK", "[]"),
         "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\n{\"st\r\n9;x\r\natus\":200\r\n1\r\n}\r\n0\r\n\r\n"
             .to_owned(),
     ];
-    let (addr, asked) = server(answers.into()).await;
+    let (addr, requests) = start_server(responses.into()).await;
     let (api, team) = (Api::new(&format!("http://{addr}/")).with_manager_token("boss"), Channel::group("team"));
     match api.disband(&team).await {
         Err(ApiError::Status(400, text)) => assert!(text.contains("no such thing")),
@@ -50,28 +53,33 @@ async fn refusals_are_told_apart() {
     assert!(matches!(api.disband(&team).await, Err(ApiError::Malformed(_))));
     api.disband(&team).await.expect("an answer in pieces");
 
-    let asked = asked.lock().unwrap();
-    assert_eq!(asked.len(), 5, "all on one connection");
-    assert!(asked[0].starts_with("POST /channel/delete HTTP/1.1\r\n") && asked[0].contains("\r\ntoken: boss\r\n"));
-    assert!(asked[0].ends_with(r#"{"channel_id":"team","channel_type":2}"#), "{}", asked[0]);
+    let requests = requests.lock().unwrap();
+    assert_eq!(requests.len(), 5, "all on one connection");
+    assert!(
+        requests[0].starts_with("POST /channel/delete HTTP/1.1\r\n") && requests[0].contains("\r\ntoken: boss\r\n")
+    );
+    assert!(requests[0].ends_with(r#"{"channel_id":"team","channel_type":2}"#), "{}", requests[0]);
 }
 
 #[tokio::test]
-async fn a_conversation_is_named_as_its_reader_sees_it() {
+async fn history_uses_channel_id_as_seen_by_reader() {
     let row = r#"{"header":{},"message_id":9,"message_seq":3,"client_msg_no":"n","from_uid":"bob","channel_id":"alice",
         "channel_type":1,"timestamp":5,"payload":"aGk="}"#;
-    let (addr, _) = server(vec![json("200 OK", &format!(r#"{{"more":1,"messages":[{row}]}}"#))]).await;
+    let (addr, _) = start_server(vec![json_response("200 OK", &format!(r#"{{"more":1,"messages":[{row}]}}"#))]).await;
     let bob = Channel::person("bob");
-    let page = Api::new(&addr).history("alice", &bob, History::Newest, 1).await.unwrap();
+    let page = Api::new(&addr).history("alice", &bob, HistoryRange::Newest, 1).await.unwrap();
     assert!(page.more && page.messages.len() == 1);
     let message = &page.messages[0];
     assert_eq!((&message.channel, &message.payload[..], message.message_seq), (&bob, &b"hi"[..], 3));
 }
 
 #[tokio::test]
-async fn nobody_there() {
-    let nobody = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
-    let unreachable = Api::new(&nobody).get("/health").await;
-    assert!(matches!(&unreachable, Err(ApiError::Unreachable(why)) if why.contains("refused")), "{unreachable:?}");
+async fn unreachable_or_invalid_address_returns_error() {
+    let closed_addr = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
+    let unreachable = Api::new(&closed_addr).get("/health").await;
+    assert!(
+        matches!(&unreachable, Err(ApiError::Unreachable(reason)) if reason.contains("refused")),
+        "{unreachable:?}"
+    );
     assert!(matches!(Api::new("no host").get("/health").await, Err(ApiError::Request(_))));
 }

@@ -2,4 +2,4 @@
 
 mod api;
 mod chat;
-mod peer;
+mod fake_server;

@@ -1,18 +1,18 @@
 //! Calls that the HTTP edge makes into the core. The edge parses and formats; the core decides.
 
-mod admit;
 mod forward;
 pub mod hooks;
 pub mod retention;
+mod validate;
 
-pub use admit::check_batch;
-pub use forward::Repeat;
+pub use forward::RetryPolicy;
+pub use validate::check_batch;
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use hooks::{HookReport, HookRequest};
-use retention::{RetentionAnswer, RetentionRequest};
+use retention::{RetentionRequest, RetentionResponse};
 use serde::{Deserialize, Serialize};
 use wukong_base::error::Refusal;
 use wukong_base::ids::{ChannelKey, ConnRef, NodeId, ShardId, SlotId, shard_of, slot_of};
@@ -20,8 +20,8 @@ use wukong_base::limits;
 use wukong_base::map::BTreeMap;
 use wukong_proto::{Flags, ReasonCode, Setting, Text};
 use wukong_store::Record;
-use wukong_store::events::{Lane, MessageEvents, Status};
-use wukong_store::lists::{ChannelFlags, ChannelRecord, List};
+use wukong_store::events::{Lane, LaneStatus, MessageEvents};
+use wukong_store::lists::{ChannelFlags, ChannelRecord, ListKind};
 
 /// A call (http-api.md gives the routes). Channel ids are in client form, as the routes take them, where a `login_uid`, `uid` or
 /// `from_uid` stands beside them; in stored form otherwise.
@@ -33,7 +33,7 @@ pub enum ApiRequest {
     QuitDevices { uid: Text, flags: Vec<u8> },
     /// POST /conn/kick (9): DISCONNECT 12, closed after 2 s; /conn/remove: closed at once. To the shard that has it, which may not
     /// have it any more. Node 0 in its address is this process.
-    EndConn { conn: ConnRef, kick: bool },
+    CloseConn { conn: ConnRef, kick: bool },
     /// POST /user/onlinestatus (8.3). Answer: `Online`.
     OnlineStatus { uids: Vec<Text> },
     /// POST /user/systemuids_add and _remove (8.4).
@@ -51,18 +51,18 @@ pub enum ApiRequest {
     /// POST /channel/delete (6.3). A channel without a record stays without.
     Disband { channel: ChannelKey },
     /// POST /channel/subscriber_*, blacklist_*, whitelist_* (6.4 to 6.8).
-    ChangeList { channel: ChannelKey, list: List, change: ListChange },
+    ChangeList { channel: ChannelKey, list: ListKind, change: ListChange },
     /// GET /channel/whitelist (6.9), and the other lists: a page after the uid `after`, in order. Answer: `List`.
-    ReadList { channel: ChannelKey, list: List, after: Text, limit: u32 },
+    ReadList { channel: ChannelKey, list: ListKind, after: Text, limit: u32 },
     /// GET /channel/info: its flags, and how many are on its lists. Answer: `Channel`.
     ReadChannel { channel: ChannelKey },
     /// POST /channel/messagesync (http-api 4.8). Answer: `Messages`.
     MessageSync(MessageSync),
     /// POST /messages (4.5), /message (4.6), GET /message/byclientmsgno (4.7): matches in the order of the three lists, misses left
     /// out. Answer: `Messages`.
-    FindMessages { at: Place, seqs: Vec<u64>, ids: Vec<i64>, client_msg_nos: Vec<Text> },
+    FindMessages { locator: ChannelLocator, seqs: Vec<u64>, ids: Vec<i64>, client_msg_nos: Vec<Text> },
     /// GET /channel/last_message (4.10) and max_message_seq (4.9). Answer: `Messages`, with the last seq as `end`; at most one.
-    LastMessage { at: Place },
+    LastMessage { locator: ChannelLocator },
     /// POST /conversation/sync (http-api 7.1). Answer: `Conversations`.
     ConversationSync(ConversationSync),
     /// POST /conversation/syncByChannels (7.2): one row per channel, in this order. Answer: `Conversations`.
@@ -88,7 +88,7 @@ pub enum ApiRequest {
     /// The routes below /hooks.
     Hooks(HookRequest),
     /// Where a user may search: in all their channels, or `only` in this one, in stored form. Answer: `Readable`.
-    ReadableChannels { uid: Text, only: Option<ChannelKey> },
+    ReadableChannels { uid: Text, only_channel: Option<ChannelKey> },
     /// That node is to lead the slot. Done: it does, and the balance leaves the slot there for as long as it does.
     TransferSlot { slot: SlotId, to: NodeId },
     /// Rules of retention, and what deletes messages and users.
@@ -117,7 +117,7 @@ pub struct SendRequest {
     /// It is judged like a SEND of `from_uid`: by their rights, and by whoever is asked before a message is accepted.
     pub check: bool,
     /// A plugin sends it.
-    pub by_plugin: bool,
+    pub from_plugin: bool,
 }
 
 /// An event of a message (http-api 5.2).
@@ -154,18 +154,18 @@ pub struct EventSync {
     /// Empty: all.
     pub event_key: Text,
     /// Lanes whose last event is above it.
-    pub from: u64,
+    pub after_seq: u64,
     /// 0: 200; at most 2000.
     pub limit: u32,
     /// Lanes whose last event is not for everybody, too.
     pub include_private: bool,
     /// The message with which the lanes will be shown: those of another one that has an audience are not told. 0: the back end asks.
-    pub shown_with: i64,
+    pub for_message_id: i64,
 }
 
 /// A channel as a reader names it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct ChannelLocator {
     /// May be empty where `channel_id` is in stored form.
     pub login_uid: Text,
     pub channel_id: Text,
@@ -202,7 +202,7 @@ pub struct MessageSync {
     /// As given by the caller; 0 or less means 100, above 10,000 means 10,000.
     pub limit: i64,
     /// pull_mode 1.
-    pub up: bool,
+    pub pull_up: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -220,14 +220,14 @@ pub struct ConversationSync {
 
 /// Answer to a call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ApiAnswer {
+pub enum ApiResponse {
     Done,
     Refused(Refusal),
     Messages(MessagePage),
     Conversations(Vec<Conversation>),
     Online(Vec<OnlineDevice>),
     Uids(Vec<Text>),
-    Sent(Sent),
+    Sent(SendResult),
     /// Who was not sent to, and why.
     SentBatch(Vec<(Text, ReasonCode)>),
     List {
@@ -241,11 +241,11 @@ pub enum ApiAnswer {
     Channel(Option<Box<ChannelRecord>>),
     /// Ascending within each channel, whose stored id stands beside each message.
     Commands(Vec<(ChannelKey, Record)>, Events),
-    Event(EventAnswer),
+    Event(EventResponse),
     /// Lanes by the seq of their last event, and whether there are more.
     Events(Vec<Lane>, bool),
     Hooks(Box<HookReport>),
-    Retention(Box<RetentionAnswer>),
+    Retention(Box<RetentionResponse>),
 }
 
 /// Events of messages that have any, or may have, by message id (http-api 5.4). Text that is in memory stands over what is stored.
@@ -253,18 +253,20 @@ pub type Events = BTreeMap<i64, Box<MessageEvents>>;
 
 /// Bytes of messages, with what became of them.
 #[must_use]
-pub fn bytes(records: &[Record], events: &Events) -> usize {
+pub fn total_bytes(records: &[Record], events: &Events) -> usize {
     records.iter().map(Record::size).sum::<usize>() + events.values().map(|e| e.bytes()).sum::<usize>()
 }
 
-impl ApiAnswer {
+impl ApiResponse {
     /// Of the messages in it.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Messages(page) => bytes(&page.messages, &page.events),
-            Self::Conversations(list) => list.iter().map(|c| bytes(&c.recents, &c.events)).sum(),
-            Self::Commands(list, events) => list.iter().map(|(_, r)| r.size()).sum::<usize>() + bytes(&[], events),
+            Self::Messages(page) => total_bytes(&page.messages, &page.events),
+            Self::Conversations(list) => list.iter().map(|c| total_bytes(&c.recents, &c.events)).sum(),
+            Self::Commands(list, events) => {
+                list.iter().map(|(_, r)| r.size()).sum::<usize>() + total_bytes(&[], events)
+            }
             _ => 0,
         }
     }
@@ -272,12 +274,12 @@ impl ApiAnswer {
 
 /// What became of an event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EventAnswer {
+pub struct EventResponse {
     pub from_uid: Text,
     pub event_key: Text,
     /// Its own; of a delta that of the last stored event of its key.
     pub seq: u64,
-    pub status: Status,
+    pub status: LaneStatus,
 }
 
 /// One connection of a user who was asked for.
@@ -289,7 +291,7 @@ pub struct OnlineDevice {
 
 /// What became of a message of the API. A reason other than success: it is not stored, or (SystemError) perhaps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sent {
+pub struct SendResult {
     pub message_id: i64,
     /// 0: not stored, or not waited for.
     pub seq: u64,
@@ -339,7 +341,7 @@ pub struct Conversation {
 impl ApiRequest {
     /// Whether it may change anything that is stored; those that do wait for space on the disk.
     #[must_use]
-    pub fn writes(&self) -> bool {
+    pub fn is_write(&self) -> bool {
         match self {
             Self::OnlineStatus { .. }
             | Self::SystemUids
@@ -356,7 +358,7 @@ impl ApiRequest {
             | Self::ReadableChannels { .. }
             | Self::CommandSync { .. }
             | Self::EventSync(_)
-            | Self::EndConn { .. } => false,
+            | Self::CloseConn { .. } => false,
             Self::Hooks(request) => matches!(request, HookRequest::Replay { .. }),
             // It is the way to more space.
             Self::Retention(_) => false,
@@ -379,17 +381,20 @@ impl ApiRequest {
     /// Bytes of messages that are held for it at most, in its answer and in reads for it.
     #[must_use]
     pub fn bytes_max(&self) -> usize {
-        let all = limits::SYNC_BYTES_MAX as usize + limits::PAYLOAD_MAX;
-        let page = |count: usize| limits::PAYLOAD_MAX.saturating_mul(count).min(all);
+        let page_bytes_max = limits::SYNC_BYTES_MAX as usize + limits::PAYLOAD_MAX;
+        let page_bytes = |count: usize| limits::PAYLOAD_MAX.saturating_mul(count).min(page_bytes_max);
         match self {
             // As much again for what became of them.
-            Self::MessageSync(query) if query.limit > 0 => 2 * page(usize::try_from(query.limit).unwrap_or(usize::MAX)),
-            Self::MessageSync(_) => 2 * all,
-            Self::FindMessages { seqs, ids, client_msg_nos, .. } => {
-                let same = limits::SAME_NUMBER_MAX as usize * client_msg_nos.len();
-                page(seqs.len() + ids.len() + same) + limits::PAYLOAD_MAX * same.min(limits::FIND_AT_ONCE)
+            Self::MessageSync(query) if query.limit > 0 => {
+                2 * page_bytes(usize::try_from(query.limit).unwrap_or(usize::MAX))
             }
-            Self::LastMessage { .. } => page(1),
+            Self::MessageSync(_) => 2 * page_bytes_max,
+            Self::FindMessages { seqs, ids, client_msg_nos, .. } => {
+                let matches_max = limits::SAME_CLIENT_MSG_NO_MAX as usize * client_msg_nos.len();
+                page_bytes(seqs.len() + ids.len() + matches_max)
+                    + limits::PAYLOAD_MAX * matches_max.min(limits::FIND_PAGE)
+            }
+            Self::LastMessage { .. } => page_bytes(1),
             Self::ConversationSync(_) | Self::SyncByChannels { .. } => {
                 limits::CONVERSATION_NEWEST_BYTES + limits::CALL_READS_BYTES
             }
@@ -400,20 +405,21 @@ impl ApiRequest {
 
     /// The shard of this node to hand the call to: the one that owns its key. In a cluster it goes on to the leader of the slot.
     #[must_use]
-    pub fn home(&self, slots: u16, shards: u8) -> ShardId {
+    pub fn target_shard(&self, slots: u16, shards: u8) -> ShardId {
         match self {
-            Self::EndConn { conn, .. } => ShardId(conn.shard.id().0 % shards.max(1)),
+            Self::CloseConn { conn, .. } => ShardId(conn.shard.id().0 % shards.max(1)),
             Self::Hooks(HookRequest::State { shard }) => ShardId(shard.0 % shards.max(1)),
             _ => shard_of(self.slot(slots), shards),
         }
     }
 
     fn slot(&self, slots: u16) -> SlotId {
-        let of = |key: &str| slot_of(key, slots);
-        let stored = |uid: &str, id: &Text, kind: u8| match wukong_base::ids::channel::read_form(uid, id, kind) {
-            Ok(key) => of(&key.id),
-            Err(_) => of(uid),
-        };
+        let key_slot = |key: &str| slot_of(key, slots);
+        let channel_slot =
+            |uid: &str, id: &Text, kind: u8| match wukong_base::ids::channel::stored_key_for_read(uid, id, kind) {
+                Ok(key) => key_slot(&key.id),
+                Err(_) => key_slot(uid),
+            };
         match self {
             Self::SetToken { uid, .. }
             | Self::QuitDevices { uid, .. }
@@ -423,38 +429,38 @@ impl ApiRequest {
             | Self::ReadableChannels { uid, .. }
             | Self::MoveCursor { uid, .. }
             | Self::CommandSync { uid, .. }
-            | Self::CommandAck { uid } => of(uid),
-            Self::ConversationSync(q) => of(&q.uid),
-            Self::OnlineStatus { uids } => uids.first().map_or(SlotId(0), |u| of(u)),
-            Self::ChangeSystemUids { .. } | Self::SystemUids | Self::EndConn { .. } => SlotId(0),
-            Self::Send(s) if s.check && s.from_uid.is_empty() => of(wukong_base::ids::channel::SYSTEM_UID),
-            Self::Send(s) if s.check => of(&s.from_uid),
+            | Self::CommandAck { uid } => key_slot(uid),
+            Self::ConversationSync(q) => key_slot(&q.uid),
+            Self::OnlineStatus { uids } => uids.first().map_or(SlotId(0), |u| key_slot(u)),
+            Self::ChangeSystemUids { .. } | Self::SystemUids | Self::CloseConn { .. } => SlotId(0),
+            Self::Send(s) if s.check && s.from_uid.is_empty() => key_slot(wukong_base::ids::channel::SYSTEM_UID),
+            Self::Send(s) if s.check => key_slot(&s.from_uid),
             Self::Send(s) if !s.channel_id.is_empty() && s.from_uid.is_empty() => {
-                stored(wukong_base::ids::channel::SYSTEM_UID, &s.channel_id, s.channel_type)
+                channel_slot(wukong_base::ids::channel::SYSTEM_UID, &s.channel_id, s.channel_type)
             }
-            Self::Send(s) if !s.channel_id.is_empty() => stored(&s.from_uid, &s.channel_id, s.channel_type),
-            Self::Send(s) => of(&wukong_base::ids::channel::of_list(&s.subscribers)),
-            Self::SendBatch { from_uid, .. } => of(from_uid),
+            Self::Send(s) if !s.channel_id.is_empty() => channel_slot(&s.from_uid, &s.channel_id, s.channel_type),
+            Self::Send(s) => key_slot(&wukong_base::ids::channel::temp_channel_id(&s.subscribers)),
+            Self::SendBatch { from_uid, .. } => key_slot(from_uid),
             Self::SetChannel { channel, .. }
             | Self::Import { channel, .. }
             | Self::Disband { channel }
             | Self::ChangeList { channel, .. }
             | Self::ReadList { channel, .. }
-            | Self::ReadChannel { channel } => of(&channel.id),
-            Self::FindMessages { at, .. } | Self::LastMessage { at } => {
-                stored(&at.login_uid, &at.channel_id, at.channel_type)
+            | Self::ReadChannel { channel } => key_slot(&channel.id),
+            Self::FindMessages { locator, .. } | Self::LastMessage { locator } => {
+                channel_slot(&locator.login_uid, &locator.channel_id, locator.channel_type)
             }
             // Where its session is.
-            Self::AppendEvent(e) => of(&e.channel_id),
-            Self::EventSync(q) => stored(&q.from_uid, &q.channel_id, q.channel_type),
-            Self::MessageSync(q) => stored(&q.login_uid, &q.channel_id, q.channel_type),
+            Self::AppendEvent(e) => key_slot(&e.channel_id),
+            Self::EventSync(q) => channel_slot(&q.from_uid, &q.channel_id, q.channel_type),
+            Self::MessageSync(q) => channel_slot(&q.login_uid, &q.channel_id, q.channel_type),
             Self::TransferSlot { slot, .. } => *slot,
             Self::Retention(request) => request.slot(slots),
-            Self::DeleteChannel { channel_id, .. } => of(channel_id),
+            Self::DeleteChannel { channel_id, .. } => key_slot(channel_id),
             Self::Hooks(HookRequest::State { .. }) => SlotId(0),
-            Self::Hooks(HookRequest::Letters { slot, .. } | HookRequest::Channels { slot, .. }) => *slot,
-            Self::Hooks(HookRequest::Letter(id) | HookRequest::Retry(id) | HookRequest::Drop(id)) => id.slot,
-            Self::Hooks(HookRequest::Replay { channel, .. }) => of(&channel.id),
+            Self::Hooks(HookRequest::DeadLetters { slot, .. } | HookRequest::Channels { slot, .. }) => *slot,
+            Self::Hooks(HookRequest::DeadLetter(id) | HookRequest::Retry(id) | HookRequest::Drop(id)) => id.slot,
+            Self::Hooks(HookRequest::Replay { channel, .. }) => key_slot(&channel.id),
         }
     }
 }

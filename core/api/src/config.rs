@@ -2,7 +2,7 @@
 
 mod hooks;
 
-pub use hooks::{ChannelTypes, Checker, FeedConfig, HookConfig};
+pub use hooks::{ChannelTypes, FeedConfig, HookConfig, Interceptor};
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -11,7 +11,7 @@ use wukong_base::ids::{Incarnation, NodeId, ShardId, SlotId, StoreId, channel, s
 use wukong_base::limits;
 #[cfg(feature = "mutants")]
 use wukong_base::mutants::Mutant;
-use wukong_base::pages::Pages;
+use wukong_base::page_sizes::PageSizes;
 use wukong_proto::Text;
 use wukong_raft::config::Replica;
 use wukong_store::cluster::ClusterState;
@@ -36,9 +36,9 @@ pub struct ShardConfig {
     pub address_limits: AddressLimits,
     /// What one user may cost.
     pub user_limits: UserLimits,
-    /// Bytes waiting to be written to all connections of this shard: beyond it the one with most is closed (`limits::BACKLOG_MAX`).
-    pub backlog_max: usize,
-    /// Payload bytes of RECVs without RECVACK, counted for each connection (`limits::UNACKED_ALL_MAX`).
+    /// Bytes waiting to be written to all connections of this shard: beyond it the one with most is closed (`limits::OUTPUT_BUFFER_TOTAL_MAX`).
+    pub output_buffer_max: usize,
+    /// Payload bytes of RECVs without RECVACK, counted for each connection (`limits::UNACKED_TOTAL_BYTES_MAX`).
     pub unacked_max: usize,
     /// Clean rows each slot keeps in memory; results do not depend on it (decisions A4).
     pub overlay_rows_max: usize,
@@ -53,28 +53,28 @@ pub struct ShardConfig {
     /// What this node expects in the cluster's slot. None: there is no such slot.
     pub state: Option<ClusterState>,
     /// Work mail in flight to one shard, at least `limits::CONNS_PER_UID`; results do not depend on it.
-    pub mail_credit: usize,
-    /// Bytes of mail in one frame (`limits::MAIL_PART_BYTES`); results do not depend on it.
-    pub mail_part: usize,
+    pub shard_msg_credit: usize,
+    /// Bytes of mail in one frame (`limits::SHARD_LINK_FRAGMENT_BYTES`); results do not depend on it.
+    pub fragment_bytes_max: usize,
     /// For the simulator: one in so many near mails is encoded and decoded; 0: none. Results do not depend on it.
-    pub mail_coded: u32,
+    pub shard_msg_encode_every: u32,
     /// For the simulator: each far mail is noted when it leaves and when it arrives.
-    pub mail_traced: bool,
+    pub trace_shard_msgs: bool,
     /// Entries a slot keeps in its log behind the applied one.
     pub slot_log_suffix: u64,
     /// Entries it keeps for members that lack them, beyond those.
     pub slot_log_max: u64,
     /// Bytes of data waiting for a peer from which on it gets no more; results do not depend on it.
-    pub link_pause: usize,
-    /// When settled channels are compared with those of other members (`limits::AUDIT_EVERY`).
-    pub audit_every: Duration,
+    pub link_pause_bytes: usize,
+    /// When settled channels are compared with those of other members (`limits::ANTI_ENTROPY_INTERVAL`).
+    pub anti_entropy_interval: Duration,
     /// The same after something is new (`limits::AUDIT_SOON`).
-    pub audit_soon: Duration,
+    pub anti_entropy_delay: Duration,
     /// Timeouts that tests may shorten.
     pub timeouts: ShardTimeouts,
     /// For so long at least the rows of a deleted message stay, so that a resend finds it. None: they stay for good.
     pub prune_delay: Option<Duration>,
-    /// Bytes waiting to be written from which on a connection is lagging, and beyond which it is closed (`limits::OUTBOUND_LAGGING`,
+    /// Bytes waiting to be written from which on a connection is lagging, and beyond which it is closed (`limits::OUTBOUND_LAGGING_BYTES`,
     /// `limits::OUTBOUND_BYTES_MAX`).
     pub outbound_lagging: usize,
     pub outbound_max: usize,
@@ -83,7 +83,7 @@ pub struct ShardConfig {
     /// Conversations of one answer (`limits::CONVERSATIONS_MAX`).
     pub conversations_max: u32,
     /// How much is done at once where more may follow; results do not depend on it.
-    pub pages: Pages,
+    pub page_sizes: PageSizes,
     /// Who is told and asked, until `Input::Hooks` says otherwise.
     pub hooks: HookConfig,
     /// Changes the seeds of hash tables and nothing else; results do not depend on it.
@@ -108,30 +108,30 @@ impl Default for ShardConfig {
             person_whitelist: false,
             address_limits: AddressLimits::default(),
             user_limits: UserLimits::default(),
-            backlog_max: limits::BACKLOG_MAX,
-            unacked_max: limits::UNACKED_ALL_MAX,
+            output_buffer_max: limits::OUTPUT_BUFFER_TOTAL_MAX,
+            unacked_max: limits::UNACKED_TOTAL_BYTES_MAX,
             overlay_rows_max: limits::OVERLAY_ROWS_MAX,
             channels_max: limits::CHANNELS_MAX,
             dedup_bytes_max: limits::DEDUP_BYTES_MAX,
             replicas: Vec::new(),
             cluster: 0,
             state: None,
-            mail_credit: limits::MAIL_CREDIT,
-            mail_part: limits::MAIL_PART_BYTES,
-            mail_coded: 0,
-            mail_traced: false,
+            shard_msg_credit: limits::SHARD_MSG_CREDIT,
+            fragment_bytes_max: limits::SHARD_LINK_FRAGMENT_BYTES,
+            shard_msg_encode_every: 0,
+            trace_shard_msgs: false,
             slot_log_suffix: limits::SLOT_LOG_SUFFIX,
             slot_log_max: limits::SLOT_LOG_MAX,
-            link_pause: limits::LINK_DATA_PAUSE,
-            audit_every: limits::AUDIT_EVERY,
-            audit_soon: limits::AUDIT_SOON,
+            link_pause_bytes: limits::LINK_DATA_PAUSE_BYTES,
+            anti_entropy_interval: limits::ANTI_ENTROPY_INTERVAL,
+            anti_entropy_delay: limits::ANTI_ENTROPY_INITIAL_DELAY,
             timeouts: ShardTimeouts::default(),
             prune_delay: None,
-            outbound_lagging: limits::OUTBOUND_LAGGING,
+            outbound_lagging: limits::OUTBOUND_LAGGING_BYTES,
             outbound_max: limits::OUTBOUND_BYTES_MAX,
-            missed_max: limits::MISSED_MAX,
+            missed_max: limits::MISSED_MESSAGES_MAX,
             conversations_max: limits::CONVERSATIONS_MAX,
-            pages: Pages::default(),
+            page_sizes: PageSizes::default(),
             hooks: HookConfig::default(),
             hash_salt: 0,
             #[cfg(feature = "mutants")]
@@ -144,8 +144,8 @@ impl ShardConfig {
     /// Whether this shard has a replica of the slot.
     #[must_use]
     pub fn hosts(&self, slot: SlotId) -> bool {
-        let everywhere = self.alone() || self.cluster_slot() == Some(slot);
-        shard_of(slot, self.shards) == self.shard && (everywhere || self.ring(slot).any(|r| r.node == self.node))
+        let on_all_nodes = self.is_standalone() || self.cluster_slot() == Some(slot);
+        shard_of(slot, self.shards) == self.shard && (on_all_nodes || self.ring(slot).any(|r| r.node == self.node))
     }
 
     /// The slot of the cluster's state. It comes after the `slots` that keys hash to, and has no route, user or channel.
@@ -157,13 +157,13 @@ impl ShardConfig {
     /// Who has a replica of a slot and no vote.
     #[must_use]
     pub fn learners(&self, slot: SlotId) -> Vec<Replica> {
-        let learns = |r: &Replica| self.cluster_slot() == Some(slot) && !self.ring(slot).any(|voter| voter == *r);
-        self.replicas.iter().copied().filter(learns).collect()
+        let is_learner = |r: &Replica| self.cluster_slot() == Some(slot) && !self.ring(slot).any(|voter| voter == *r);
+        self.replicas.iter().copied().filter(is_learner).collect()
     }
 
     /// Nobody else may lead its slots: what this process has not applied yet, nobody has.
     #[must_use]
-    pub fn alone(&self) -> bool {
+    pub fn is_standalone(&self) -> bool {
         self.replicas.len() <= 1
     }
 
@@ -180,7 +180,7 @@ impl ShardConfig {
 
     /// Who leads the slot when all is well. None: there is no cluster.
     #[must_use]
-    pub fn preferred(&self, slot: SlotId) -> Option<Replica> {
+    pub fn preferred_leader(&self, slot: SlotId) -> Option<Replica> {
         self.ring(slot).next()
     }
 
@@ -189,8 +189,8 @@ impl ShardConfig {
         let mut nodes = self.replicas.clone();
         nodes.sort_unstable_by_key(|r| r.node);
         if self.cluster_slot() == Some(slot) {
-            let odd = nodes.len().saturating_sub(1) | 1;
-            return nodes.into_iter().take(odd.min(limits::CLUSTER_VOTERS_MAX));
+            let voter_count = nodes.len().saturating_sub(1) | 1;
+            return nodes.into_iter().take(voter_count.min(limits::CLUSTER_VOTERS_MAX));
         }
         nodes.rotate_left(usize::from(slot.0) % self.replicas.len().max(1));
         nodes.into_iter().take(limits::REPLICAS)
@@ -215,18 +215,18 @@ pub struct ShardTimeouts {
 impl Default for ShardTimeouts {
     fn default() -> Self {
         Self {
-            refused_close: limits::REFUSED_CLOSE,
-            kick_close: limits::KICK_CLOSE,
-            token_kick_close: limits::TOKEN_KICK_CLOSE,
-            send: limits::OWED_ACK,
-            rebalance: limits::BALANCE_AFTER,
+            refused_close: limits::REFUSED_CLOSE_DELAY,
+            kick_close: limits::KICK_CLOSE_DELAY,
+            token_kick_close: limits::TOKEN_KICK_CLOSE_DELAY,
+            send: limits::SEND_TIMEOUT,
+            rebalance: limits::BALANCE_DELAY,
         }
     }
 }
 
 /// What the shell knows of the data directory. Everything else is read by the shard itself, with `Load`s.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Boot {
+pub struct BootInfo {
     pub store: StoreId,
     /// Raised and synced by the shell before the shard is made (cluster-and-raft P8).
     pub incarnation: Incarnation,
@@ -244,7 +244,7 @@ pub enum TimerKind {
     /// Frames that wait for credit, or credit that is owed.
     Link,
     Call,
-    Stop,
+    Shutdown,
 }
 
 /// What the operator may change while a shard runs. [`ShardConfig`] has the first values.
@@ -254,8 +254,8 @@ pub struct ShardLimits {
     pub address: AddressLimits,
     /// See [`ShardConfig::user_limits`].
     pub user: UserLimits,
-    /// See [`ShardConfig::backlog_max`].
-    pub backlog_max: usize,
+    /// See [`ShardConfig::output_buffer_max`].
+    pub output_buffer_max: usize,
 }
 
 /// Limits for one IPv4 address, or one /64 of IPv6, at one shard. 0: no limit.
@@ -274,7 +274,7 @@ impl Default for AddressLimits {
         Self {
             connects_per_second: limits::ADDRESS_CONNECTS_PER_SECOND,
             connect_burst: limits::ADDRESS_CONNECT_BURST,
-            unauthenticated: limits::ADDRESS_UNAUTHENTICATED,
+            unauthenticated: limits::ADDRESS_UNAUTHENTICATED_MAX,
         }
     }
 }
@@ -282,12 +282,12 @@ impl Default for AddressLimits {
 impl AddressLimits {
     /// The part of one of `shards` shards: connections spread over all of them.
     #[must_use]
-    pub fn share(self, shards: u8) -> Self {
-        let part = |limit: u32| limit.div_ceil(u32::from(shards.max(1)));
+    pub fn per_shard(self, shards: u8) -> Self {
+        let divide = |limit: u32| limit.div_ceil(u32::from(shards.max(1)));
         Self {
-            connects_per_second: part(self.connects_per_second),
-            connect_burst: part(self.connect_burst),
-            unauthenticated: part(self.unauthenticated),
+            connects_per_second: divide(self.connects_per_second),
+            connect_burst: divide(self.connect_burst),
+            unauthenticated: divide(self.unauthenticated),
         }
     }
 }
@@ -311,7 +311,7 @@ impl Default for UserLimits {
             messages: limits::USER_MESSAGES_PER_SECOND,
             bytes: limits::USER_BYTES_PER_SECOND,
             new_chats: limits::USER_NEW_CHATS_PER_SECOND,
-            burst: limits::USER_BURST,
+            burst: limits::USER_BURST_SECONDS,
         }
     }
 }

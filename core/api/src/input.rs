@@ -1,9 +1,9 @@
 //! Everything that can enter a shard. All values are owned, so a run can be recorded and replayed.
 
 use crate::api::ApiRequest;
-use crate::api::hooks::HookAnswer;
+use crate::api::hooks::HookResult;
 use crate::config::{HookConfig, ShardLimits};
-use crate::mail::Mail;
+use crate::shard_msg::ShardMsg;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use core::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 use wukong_base::error::StoreFault;
 use wukong_base::ids::{CallId, ConnId, HookId, Incarnation, LinkEnd, NodeId, OpId, PeerProcess, ShardId};
-use wukong_store::Found;
+use wukong_store::QueryResult;
 
 /// How the bytes of a connection travel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -27,7 +27,7 @@ pub enum CloseCause {
     /// The peer closed, or the connection broke.
     Peer,
     /// The core asked for it.
-    Asked,
+    Requested,
     /// The peer broke the transport's own protocol (WebSocket).
     Transport,
 }
@@ -79,17 +79,17 @@ pub enum Input {
     },
     /// Space on the disk has become low, or is there again. While it is low nothing new is taken: SENDs get SystemError, calls that
     /// write `StoreFault::Full`. What was taken before, and what the shard keeps for itself, is written all the same.
-    Space {
+    DiskSpace {
         low: bool,
     },
     /// `poll_timeout` has passed. An early one does nothing.
     Deadline,
     /// Graceful stop: finish what is owed, close connections, accept nothing new.
-    Stop,
+    Shutdown,
     /// How a call to the outside ended. One that comes late, or twice, does nothing.
-    HookAnswered {
+    HookCompleted {
         id: HookId,
-        answer: HookAnswer,
+        result: HookResult,
     },
     /// Who is told and asked from now on.
     Hooks(Box<HookConfig>),
@@ -98,9 +98,9 @@ pub enum Input {
     /// Not written to recordings: the sender's replay gives it again. Last, because the numbers of variants
     /// behind a skipped one differ between what serde writes and what it reads.
     #[serde(skip)]
-    Mail {
+    ShardMsg {
         from: ShardId,
-        mail: Mail,
+        msg: ShardMsg,
     },
 }
 
@@ -118,5 +118,5 @@ pub enum Completion {
     /// The batch, and everything this shard persisted before it, is durable (class `Sync`),
     /// or became durable with a later sync (class `Lazy`).
     Persisted(Result<(), StoreFault>),
-    Loaded(Result<Vec<Found>, StoreFault>),
+    Loaded(Result<Vec<QueryResult>, StoreFault>),
 }

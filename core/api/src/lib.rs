@@ -13,19 +13,21 @@ pub mod api;
 pub mod config;
 pub mod input;
 pub mod link;
-pub mod machine;
-pub mod mail;
-pub mod note;
+pub mod observation;
 pub mod output;
 pub mod route;
+pub mod shard_msg;
+pub mod state_machine;
 pub mod status;
 
-pub use wukong_base::{counters, error, ids, limits, map, meters, mutants, network, pages, rng, time, trail};
+pub use wukong_base::{
+    counters, error, histograms, ids, limits, map, mutants, network, page_sizes, rng, time, timeline,
+};
 pub use wukong_raft as raft;
 pub use wukong_store as store;
-pub use wukong_store::{founding, tables};
+pub use wukong_store::{bootstrap, tables};
 
-pub use config::{Boot, ShardConfig, TimerKind};
+pub use config::{BootInfo, ShardConfig, TimerKind};
 pub use error::CloseReason;
 pub use input::{CloseCause, Completion, Input, Transport};
 pub use output::{Destination, Effect, Frames, Output, PersistClass};

@@ -1,9 +1,9 @@
 //! Everything that can leave a shard. FIFO for one destination, no order across destinations.
 
-use crate::api::ApiAnswer;
+use crate::api::ApiResponse;
 use crate::api::hooks::HookCall;
-use crate::mail::Mail;
-use crate::note::Note;
+use crate::observation::Observation;
+use crate::shard_msg::ShardMsg;
 use alloc::boxed::Box;
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -37,22 +37,22 @@ pub enum Output {
         conn: ConnId,
         frames: Frames,
     },
-    /// Write what was handed over before, then close; or close at once (`CloseReason::discards`).
+    /// Write what was handed over before, then close; or close at once (`CloseReason::discards_output`).
     Close {
         conn: ConnId,
         reason: CloseReason,
     },
-    Mail {
+    ShardMsg {
         to: ShardId,
-        mail: Mail,
+        msg: ShardMsg,
     },
     Start {
         op: OpId,
         effect: Effect,
     },
-    Answer {
+    ApiResponse {
         call: CallId,
-        answer: ApiAnswer,
+        response: ApiResponse,
     },
     /// A frame for a shard of another node. May be lost; never told.
     PeerFrame {
@@ -70,19 +70,19 @@ pub enum Output {
         id: HookId,
         call: Box<HookCall>,
     },
-    Note(Note),
+    Observation(Observation),
 }
 
 /// Outputs for one destination keep their order; destinations are independent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Destination {
     Conn(ConnId),
-    Mail(ShardId),
+    ShardMsg(ShardId),
     Persist,
     Load,
-    Answer,
+    ApiResponse,
     Peer(NodeId, LinkClass),
-    Note,
+    Observation,
     Hook,
 }
 
@@ -91,14 +91,14 @@ impl Output {
     pub const fn destination(&self) -> Destination {
         match self {
             Self::Write { conn, .. } | Self::Close { conn, .. } => Destination::Conn(*conn),
-            Self::Mail { to, .. } => Destination::Mail(*to),
+            Self::ShardMsg { to, .. } => Destination::ShardMsg(*to),
             Self::Start { effect: Effect::Persist { .. }, .. } => Destination::Persist,
             Self::Start { effect: Effect::Load(_), .. } => Destination::Load,
-            Self::Answer { .. } => Destination::Answer,
+            Self::ApiResponse { .. } => Destination::ApiResponse,
             Self::PeerFrame { to, class, .. } => Destination::Peer(*to, *class),
             Self::PeerReset { to, .. } => Destination::Peer(*to, LinkClass::Control),
             Self::Hook { .. } => Destination::Hook,
-            Self::Note(_) => Destination::Note,
+            Self::Observation(_) => Destination::Observation,
         }
     }
 }

@@ -10,7 +10,7 @@ use wukong_base::ids::{Epoch, ShardAddr, SlotId, shard_of};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
     pub epoch: Epoch,
-    /// [`ShardAddr::NOWHERE`] when it has ceased to, or cannot be reached.
+    /// [`ShardAddr::NONE`] when it has ceased to, or cannot be reached.
     pub leader: ShardAddr,
 }
 
@@ -24,17 +24,19 @@ pub struct Routes {
     changed: bool,
 }
 
-const fn raise(version: &mut u32) {
+const fn bump_version(version: &mut u32) {
     *version = version.wrapping_add(1);
 }
 
 impl Routes {
     /// A node that is alone knows all of them from the start, and they never change.
     #[must_use]
-    pub fn new(config: &ShardConfig, me: ShardAddr) -> Self {
-        let own = |slot| me.beside(shard_of(SlotId(slot), config.shards));
-        let route =
-            |slot| Route { epoch: Epoch(0), leader: if config.alone() { own(slot) } else { ShardAddr::NOWHERE } };
+    pub fn new(config: &ShardConfig, local_addr: ShardAddr) -> Self {
+        let local_leader = |slot| local_addr.with_shard(shard_of(SlotId(slot), config.shards));
+        let route = |slot| Route {
+            epoch: Epoch(0),
+            leader: if config.is_standalone() { local_leader(slot) } else { ShardAddr::NONE },
+        };
         let versions = alloc::vec![0; usize::from(config.slots)];
         Self { by_slot: (0..config.slots).map(route).collect(), versions, changed: false }
     }
@@ -55,20 +57,20 @@ impl Routes {
     }
 
     /// A shard serves the slot. News of an older epoch than the known one is none.
-    pub fn learn(&mut self, slot: SlotId, new: Route) {
+    pub fn update(&mut self, slot: SlotId, new: Route) {
         if let Some(route) = self.by_slot.get_mut(usize::from(slot.0)).filter(|r| r.epoch <= new.epoch && **r != new) {
             *route = new;
-            raise(&mut self.versions[usize::from(slot.0)]);
+            bump_version(&mut self.versions[usize::from(slot.0)]);
             self.changed = true;
         }
     }
 
     /// Those of which this holds are not served by their leader any more.
-    pub fn vacate(&mut self, which: impl Fn(SlotId, ShardAddr) -> bool) {
+    pub fn clear_leaders_if(&mut self, predicate: impl Fn(SlotId, ShardAddr) -> bool) {
         for (slot, route) in (0..).map(SlotId).zip(&mut self.by_slot) {
-            if route.leader != ShardAddr::NOWHERE && which(slot, route.leader) {
-                route.leader = ShardAddr::NOWHERE;
-                raise(&mut self.versions[usize::from(slot.0)]);
+            if route.leader != ShardAddr::NONE && predicate(slot, route.leader) {
+                route.leader = ShardAddr::NONE;
+                bump_version(&mut self.versions[usize::from(slot.0)]);
                 self.changed = true;
             }
         }

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use wukong_base::ids::{Epoch, NodeId, SlotId};
 use wukong_base::time::Instant;
 use wukong_proto::Text;
+use wukong_store::bootstrap::ClusterJoinError;
 use wukong_store::cluster::ClusterState;
-use wukong_store::founding::Unfit;
 
 /// Counted since the connection was accepted. In is from the client; bytes of messages are those of their payloads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct Traffic {
 
 /// An authenticated connection, at this moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConnFigures {
+pub struct ConnStats {
     pub uid: Text,
     pub device_id: Text,
     pub device_flag: u8,
@@ -59,5 +59,5 @@ pub struct ClusterReport {
     /// As it is applied here.
     pub stored: Option<ClusterState>,
     /// Why the process has to end.
-    pub unfit: Option<Unfit>,
+    pub join_error: Option<ClusterJoinError>,
 }

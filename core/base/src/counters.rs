@@ -27,36 +27,36 @@ counters! {
     connects_refused,
     /// CONNECTs that went to another node; that went to a second leader.
     connects_forwarded,
-    connects_repeated,
+    connects_retried,
     /// Roll calls that were made; registries that were rebuilt from them, those without some linked shard, and their connections.
-    roll_calls,
+    presence_resyncs,
     registries_rebuilt,
-    roll_calls_timed_out,
-    connections_registered_again,
+    presence_resyncs_timed_out,
+    connections_reregistered,
     /// Connections that were closed because a registry had gone on without them; because no leader or majority was reached.
     connections_missed_by_registry,
-    connections_cut_off,
+    connections_partitioned,
     /// Connections closed for want of a place: the shard has enough; their address opened too many in too short a time; too many of it
     /// have not logged in. Where some have not logged in, the one of them that has waited longest goes.
     connections_too_many,
     connections_over_address_rate,
     connections_over_address_unauthenticated,
     /// Wrong logins whose answer waited; connections that were closed because they sent too much before their login.
-    logins_slowed,
-    logins_too_long,
+    logins_delayed,
+    logins_too_large,
     sends,
     /// How often a connection had to ask for its user's send ban again.
-    send_bans_asked,
+    send_ban_lookups,
     /// Messages of clients and calls that set out for their channels; further attempts; attempts that went to another node, which are
     /// never more than those two together.
     sends_routed,
-    sends_repeated,
+    sends_retried,
     sends_forwarded,
     /// Attempts that came back because the channel was not served there; because one before them was not taken.
     sends_moved,
-    sends_behind_gap,
+    sends_after_gap,
     /// SENDs whose outcome stayed unknown; that were refused because too much was kept for their slot.
-    sends_unknown,
+    sends_outcome_unknown,
     forwards_refused,
     sendacks_success,
     sendacks_refused,
@@ -67,16 +67,16 @@ counters! {
     recvs,
     recv_retries,
     /// Events of messages that were written to connections; and those that nobody was told of, because too much waited.
-    events_told,
-    events_untold,
+    events_sent,
+    events_dropped,
     recvacks,
     /// In a cluster. Pushes to other nodes; those that some slot could not be sent at once; that a slot was to be sent once more; that
     /// were read from the log; that were not stored and may be lost to somebody; that this shard did not accept, since a slot had moved.
-    pushes_far,
+    pushes_remote,
     pushes_deferred,
-    pushes_repeated,
+    pushes_retried,
     pushes_from_log,
-    pushes_given_up,
+    pushes_abandoned,
     pushes_refused,
     pings,
     persists,
@@ -85,34 +85,34 @@ counters! {
     appended_entries,
     loads,
     late_completions,
-    mail_out,
-    mail_waits,
+    shard_msgs_out,
+    shard_msgs_credit_waits,
     /// Questions to the leaders of slots in a cluster; attempts that went to another node; calls among these; attempts after the first.
-    questions,
-    questions_forwarded,
+    leader_requests,
+    leader_requests_forwarded,
     calls_forwarded,
-    questions_repeated,
+    leader_requests_retried,
     /// Attempts that were declined by a shard that named another leader; that knew none.
-    questions_moved,
-    questions_without_leader,
+    leader_requests_moved,
+    leader_requests_without_leader,
     /// Questions that were given up: nothing was done; the outcome is unknown.
-    questions_busy,
-    questions_unknown,
+    leader_requests_busy,
+    leader_requests_outcome_unknown,
     queue_refusals,
     /// SENDs and calls that were refused because space was low; because too much waited for the disk.
     space_refusals,
     disk_refusals,
     /// Answers of leaders with entries that were not taken for one of these reasons. They are sent again.
-    entries_put_off,
+    entries_deferred,
     frames_ignored,
     violations,
     channels_activated,
-    channels_settled,
+    channels_quiesced,
     channels_evicted,
     /// Reads in a cluster that rows alone answered; mails that asked other voters for head rows; reads for which these proved nothing.
-    reads_quiet,
-    heads_asked,
-    reads_unproven,
+    reads_quiesced,
+    head_requests,
+    reads_unconfirmed,
     /// Logs of deleted generations that were here.
     generations_ended,
     /// Deleted messages whose rows went; tombstones that followers were given in the place of such messages.
@@ -128,21 +128,21 @@ counters! {
     /// Times that a transfer went on although calls, SENDs or questions of its slot were still under way.
     slot_drains_timed_out,
     /// Changes of lists whose membership rows are all recorded.
-    outbox_paid,
+    outbox_completed,
     /// Leases that were asked for; machines that had to wait for one; questions that a leader in doubt left unanswered.
     lease_renewals,
     lease_waits,
     leases_withheld,
     /// Changes that were answered when the leases were out, because some node did not say that it forgot.
-    leases_waited_out,
+    lease_expiry_waits,
     /// Snapshots of slots that began to be sent.
-    snapshots_begun,
+    snapshots_started,
     /// Snapshots of slots that were put in place.
     snapshots_restored,
     /// Comparisons of a slot's settled channels; members that differed; channels that were woken for it.
-    audits,
-    audits_differ,
-    audits_woken,
+    anti_entropy_scans,
+    anti_entropy_mismatches,
+    anti_entropy_channels_woken,
     untracked_recvs,
     /// Connections to which too much waited to be written; how often one was given all that it had missed, for this reason or because
     /// too much came at once.
@@ -153,9 +153,9 @@ counters! {
     lagging_too_many_messages,
     lagging_unreadable,
     /// Connections at another node that were closed because too much waited for that node.
-    lagging_owner_behind,
+    lagging_owner_queue_full,
     /// Connections that were closed because too much waited to be written to all of them, and most to them.
-    connections_over_backlog,
+    connections_over_output_buffer,
     /// Pauses of connections whose users were beyond their limits.
     connections_paused,
     /// Messages that lagging connections were not given at once; that they were given later; that were not stored, and are lost to them.

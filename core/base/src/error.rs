@@ -14,7 +14,7 @@ pub enum StoreFault {
     /// What was asked for is damaged for good: a block or a row that fails its checksum, a format this version does not know.
     Corrupt,
     /// A limit of the process or the system was reached, such as that of open files; the disk is well.
-    Limit,
+    ResourceLimit,
 }
 
 impl fmt::Display for StoreFault {
@@ -23,7 +23,7 @@ impl fmt::Display for StoreFault {
             Self::Io => "the store reported an IO error",
             Self::Full => "the disk is full",
             Self::Corrupt => "what is stored there is damaged",
-            Self::Limit => "the server may not open more files",
+            Self::ResourceLimit => "the server may not open more files",
         })
     }
 }
@@ -72,20 +72,20 @@ pub enum Refusal {
 impl Refusal {
     /// [`Self::Invalid`] with a constant text.
     #[must_use]
-    pub const fn invalid(why: &'static str) -> Self {
-        Self::Invalid(Text::from_static(why))
+    pub const fn invalid(message: &'static str) -> Self {
+        Self::Invalid(Text::from_static(message))
     }
 }
 
 /// Why a login was refused. The text is for a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LoginFault {
+pub enum LoginError {
     /// The token is not that of the device.
-    Token,
+    WrongToken,
     /// There is a token, but none is registered for this device flag, which the client announces.
-    NoneRegistered(u8),
+    NoTokenRegistered(u8),
     /// The token is that of another device flag of the same user.
-    OtherFlag {
+    WrongDeviceFlag {
         announced: u8,
         registered: u8,
     },
@@ -93,13 +93,13 @@ pub enum LoginFault {
     NoToken,
     Banned,
     /// The uid, the token or the device id is none that can be.
-    Names,
+    InvalidFields,
     NoClientKey,
     /// No secret can be agreed on with the client's key.
-    ClientKey,
+    InvalidClientKey,
 }
 
-impl LoginFault {
+impl LoginError {
     /// What the client is told.
     #[must_use]
     pub const fn reason(self) -> ReasonCode {
@@ -114,34 +114,34 @@ impl LoginFault {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Token | Self::NoneRegistered(_) | Self::OtherFlag { .. } => "wrong_token",
+            Self::WrongToken | Self::NoTokenRegistered(_) | Self::WrongDeviceFlag { .. } => "wrong_token",
             Self::NoToken => "no_token",
             Self::Banned => "banned",
-            Self::Names => "bad_names",
-            Self::NoClientKey | Self::ClientKey => "bad_key",
+            Self::InvalidFields => "bad_names",
+            Self::NoClientKey | Self::InvalidClientKey => "bad_key",
         }
     }
 
     /// Whether somebody who guesses tokens would do the same.
     #[must_use]
     pub const fn is_wrong_token(self) -> bool {
-        matches!(self, Self::Token | Self::NoneRegistered(_) | Self::OtherFlag { .. })
+        matches!(self, Self::WrongToken | Self::NoTokenRegistered(_) | Self::WrongDeviceFlag { .. })
     }
 }
 
-impl fmt::Display for LoginFault {
+impl fmt::Display for LoginError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Token => f.write_str("wrong token"),
-            Self::NoneRegistered(flag) => write!(f, "wrong token: none is registered for device_flag {flag}"),
-            Self::OtherFlag { announced, registered } => {
+            Self::WrongToken => f.write_str("wrong token"),
+            Self::NoTokenRegistered(flag) => write!(f, "wrong token: none is registered for device_flag {flag}"),
+            Self::WrongDeviceFlag { announced, registered } => {
                 write!(f, "wrong token: it is that of device_flag {registered}, and the client announces {announced}")
             }
             Self::NoToken => f.write_str("no token"),
             Self::Banned => f.write_str("banned"),
-            Self::Names => f.write_str("impossible uid, token or device id"),
+            Self::InvalidFields => f.write_str("impossible uid, token or device id"),
             Self::NoClientKey => f.write_str("no client key"),
-            Self::ClientKey => f.write_str("unusable client key"),
+            Self::InvalidClientKey => f.write_str("unusable client key"),
         }
     }
 }
@@ -165,11 +165,11 @@ pub enum CloseReason {
     /// Too many bytes waited to be written.
     SlowReader,
     /// Too many bytes waited to be written to all connections, and most to this one.
-    Backlog,
+    OutputBufferFull,
     /// It missed more messages than it could be given later.
     Lagging,
     /// It was out of reach of the authority of its user, and may have missed messages.
-    CutOff,
+    Partitioned,
     /// Too many connections.
     TooMany,
     Stopping,
@@ -178,7 +178,7 @@ pub enum CloseReason {
 impl CloseReason {
     /// What waits to be written is useless to a client that does not read, and goes at once.
     #[must_use]
-    pub const fn discards(self) -> bool {
-        matches!(self, Self::SlowReader | Self::Backlog)
+    pub const fn discards_output(self) -> bool {
+        matches!(self, Self::SlowReader | Self::OutputBufferFull)
     }
 }

@@ -9,15 +9,15 @@ extern crate alloc;
 
 pub mod counters;
 pub mod error;
+pub mod histograms;
 pub mod ids;
 pub mod limits;
 pub mod map;
-pub mod meters;
 pub mod mutants;
 pub mod network;
-pub mod pages;
+pub mod page_sizes;
 pub mod replica;
 pub mod rng;
 pub mod shared;
 pub mod time;
-pub mod trail;
+pub mod timeline;

@@ -22,11 +22,11 @@ pub enum Mutant {
     /// An append counts as durable when its Persist starts.
     AckOnPersistStart,
     /// The waiters of a batch are completed by the batch before it.
-    TokenCompletesEarlier,
+    WaitersCompletedByPreviousBatch,
     /// Dedup rows of the log are not consulted: after a restart, or eviction, a resend is new.
     DedupTailNotRebuilt,
     /// A key absent from the LRU counts as never seen.
-    DedupLruComplete,
+    DedupCacheMissTreatedAsNew,
     /// A reactivated channel starts at the head row's end and forgets the tail above it.
     SeqReusedAfterRestart,
     /// Message ids are used without a reserved block.
@@ -36,19 +36,19 @@ pub enum Mutant {
     /// The connection that sent a message receives it too.
     RecvToOrigin,
     /// A person's `whitelist_only` holds only where the server asks for allow lists anyway.
-    ClosedBySettingOnly,
+    WhitelistOnlyNeedsGlobalSetting,
     /// A message with `check` passes although its sender is banned.
-    CheckSparesBanned,
+    CheckedSendIgnoresBan,
     /// A message with an audience is pushed together with one for everybody before it.
-    AudienceRidesAlong,
+    AudienceMessagePushedToAll,
     /// The head row learns of a message with an audience only when it is written anyway.
-    AudienceHeadLate,
+    AudienceHeadWriteDelayed,
     /// Events of a message with an audience go to all members.
-    EventsForEverybody,
+    EventsIgnoreAudience,
     /// Behind the first page of the index nothing counts as hidden.
-    HiddenBeyondPage,
+    AudienceIndexFirstPageOnly,
     /// Whoever names a message that is for others is given it.
-    HiddenFound,
+    FindReturnsHidden,
     /// Messages for others are among those that are marked unread.
     SetUnreadCountsHidden,
     /// What a truncation cuts stays in the index of audiences.
@@ -58,297 +58,297 @@ pub enum Mutant {
     /// `distributed` moves when the push is sent, not when it is accepted.
     DistributedOnSend,
     /// A push that finds no credit at its target is dropped.
-    MailLostWhenFull,
+    PushDroppedWithoutCredit,
     /// A loaded row is used although a newer one was applied and evicted meanwhile.
     StaleLoadAfterEviction,
     /// A question that is declined goes back to the shard that declined it, however often.
-    HintLoop,
+    RedirectLoop,
     /// A node that stops keeps its slots to the end.
-    StopWithoutHandover,
+    ShutdownWithoutTransfer,
     /// A link that was reset for its mail counts as broken, and starts elections.
-    MailOverflowElects,
+    LinkResetStartsElection,
     /// A slot's new leader elects all dirty channels at once, and SENDs wait behind them.
-    HerdFirst,
+    DirtyActivationUnthrottled,
     /// A slot's new leader takes up only the channels that are dirty on its own disk.
-    DirtyOfLeaderOnly,
+    OnlyLocalDirtyChannelsRecovered,
     /// The key of an entry that a resend found in the log is remembered although the entry is not committed.
-    UncommittedKeyKept,
+    UncommittedDedupKeyCached,
     /// A channel's leader that does not lead the slot pushes to the members that its own replica of the slot has.
-    StandInPushes,
+    NonColocatedLeaderPushes,
     /// A question whose leader is gone is neither asked again nor refused.
-    AskForgotten,
+    LeaderRequestLost,
     /// A leader answers by its tables without a beat.
     UnconfirmedRead,
     /// A write whose outcome is unknown is asked of the next leader.
-    WriteAskedTwice,
+    UnknownWriteRetried,
     /// What a truncation cuts stays in the index of keys.
     TruncateKeepsDedupRows,
     /// A follower writes no index of keys.
     FollowerIndexMissing,
     /// A replica that is loaded again does not learn who wrote since its head row.
-    SendersForgotten,
+    SendersNotRebuilt,
     /// Promises of a leader that lost office are kept, and given when their index commits.
-    PromiseKeptOverOffice,
+    PendingAckSurvivesLeadershipLoss,
     /// A change of a send ban reaches connections at other nodes only with their next login.
-    BanLate,
+    RemoteSendBanDelayed,
     /// A SEND whose leader is gone is repeated under another `client_msg_no`.
-    ResentUnderNewNumber,
+    ResendChangesClientMsgNo,
     /// A SEND is forwarded twice.
     ForwardTwice,
     /// SENDs are repeated newest first.
-    RepeatsOutOfOrder,
+    RetriesOutOfOrder,
     /// A SEND is taken although its owner may still repeat one before it that was not.
-    TakenBehindGap,
+    SendAcceptedAfterGap,
     /// What waits behind a SEND that got RateLimit is sent again, round after round.
-    RoundsBehindFullChannel,
+    RetryLoopAfterRateLimit,
     /// What was committed before a leader led, and not handed on, is not.
-    ArrearsForgotten,
+    RedeliverySkipped,
     /// An owner takes deliveries from a former leader of the user's slot.
     OldAuthorityDelivers,
     /// A push is accepted before the owners of the connections have it.
     AcceptedBeforeOwner,
     /// While one slot takes nothing, a channel pushes to no other.
-    FarCreditWaits,
+    BlockedSlotStallsAllPushes,
     /// Pushes do not wait for the roll call.
-    ColdRegistrySaysOffline,
+    PushSkipsResyncWait,
     /// A slot that cannot be sent a push at once never gets it.
-    LackingSlotsForgotten,
+    DeferredPushLost,
     /// Only what begins an epoch brings a follower into memory.
-    FollowerForgotten,
+    EvictedFollowerNotReloaded,
     /// A replica that is loaded again numbers its fetches from 1.
-    FetchesNumberedAnew,
+    FetchSeqResetOnReload,
     /// Keys of entries that others made committed are looked up among what is durable here.
-    CommitTakenForDurable,
+    CommitTreatedAsDurable,
     /// A slot's snapshot has rows that are newer than its base.
-    SnapshotOfToday,
+    SnapshotNewerThanBase,
     /// Of a slot's snapshot only the first chunk is kept.
-    SnapshotCutShort,
-    /// A founder takes whoever shows up for pledged. There are no shards yet, so `core/store/tests/store/founding.rs` hunts it.
-    TwoFoundings,
+    SnapshotFirstChunkOnly,
+    /// A founder takes whoever shows up for pledged. There are no shards yet, so `core/store/tests/store/bootstrap.rs` hunts it.
+    BootstrapWithoutJoinPromise,
     /// A later leader of the cluster's slot stores its settings as a new revision.
-    RevisedByNextLeader,
+    NewLeaderOverwritesSettings,
     /// The cluster's slot reaches its voters alone.
-    LearnersLeftOut,
+    ClusterSlotSkipsLearners,
     /// A node serves whatever the cluster has stored.
-    ServesUnadmitted,
+    ServesWithoutAdmission,
     /// A replica goes on with the log that it has when its channel was made anew (M30).
-    OldGenerationKept,
+    OldGenerationLogReused,
     /// A change is answered although a node that has not forgotten still holds a lease.
-    ChangeBeforeLeaseOut,
+    ChangeAckedBeforeLeaseExpiry,
     /// A new leader of a slot does not wait for the leases of the one before.
-    OfficeDoesNotWait,
+    NewLeaderSkipsLeaseWait,
     /// The lease of a pair of nodes counts from the arrival of the answer.
-    PairLeaseFromArrival,
+    NodeLeaseStartsAtResponse,
     /// Settled rows are read although no majority has the same.
-    QuietReadOfMinority,
+    QuiescedReadWithoutQuorum,
     /// A node goes by its own rows of a channel that an earlier process of it led.
-    ColdReadAfterRestart,
+    StaleLocalReadAfterRestart,
     /// Settled channels that differ are not woken.
     AntiEntropySkipped,
     /// Membership rows that are owed count as recorded when they are proposed.
-    OutboxPaidBeforeCommit,
+    OutboxCompletedBeforeCommit,
     /// Clearing the unread count may move a read position back.
-    ClearUnreadLowers,
+    ClearUnreadRewindsCursor,
     /// Acknowledging commands moves every cursor to the highest seq of all channels.
-    CommandAckOfAnother,
+    CommandAckUsesGlobalMaxSeq,
     /// A login kicks connections of every device flag.
-    KickOtherFlag,
+    KickIgnoresDeviceFlag,
     /// What is known of a channel's senders outlives a change of its lists.
-    SendersKeptOverChange,
+    SenderCacheNotInvalidated,
     /// A command is stored among the messages of its channel.
     CommandInChatLog,
     /// Who receives is not asked again when members leave.
-    RecipientsKeptOverChange,
+    RecipientCacheNotInvalidated,
     /// The last member of a page is not pushed to when there are more.
-    PageCutShort,
+    MemberPageSkipsLast,
     /// Own messages count as unread.
     UnreadCountsOwn,
     /// Messages whose lifetime is over are read.
     ExpiredServed,
     /// Commands are taken by channels that are disbanded.
-    DisbandSparesCommands,
+    DisbandedChannelAcceptsCommands,
     /// Members are not looked for on the deny list.
-    DeniedMembersPass,
+    DenyListIgnoredForMembers,
     /// Who joins, or joins again, is told that nothing was there before.
-    JoinForgetsLast,
+    JoinIgnoresLastSeq,
     /// The last of a batch is not sent to, and not named.
-    BatchForgetsOne,
+    BatchSendSkipsLast,
     /// What asks not to be stored is.
-    PassingStored,
+    TransientMessageStored,
     /// The first part of a list that takes another one's place takes it already.
-    SetVisibleHalfWay,
+    ListReplaceNotAtomic,
     /// Who gets their first command has taken it.
     FirstCommandSkipped,
     /// A change of a user's record does not reach those who are online.
     SendBanStale,
     /// What a person's lists say of a sender is not asked again.
-    PersonListsKept,
+    ContactCacheNotInvalidated,
     /// Signing out leaves the token.
-    QuitLeavesToken,
+    LogoutKeepsToken,
     /// A conversation that was deleted shows what it held.
-    DeletedShown,
+    DeletedConversationShowsHistory,
     /// Only the shard of slot 0 learns of new system accounts.
-    SystemUidsOfOneShard,
+    SystemUidsReachOneShard,
     /// A channel in memory goes on appending although space is low.
     LowSpaceIgnored,
     /// What a lagging connection is given later begins one message late.
-    CatchUpLate,
+    CatchUpSkipsFirst,
     /// What is pushed meanwhile overtakes it.
-    CatchUpOvertaken,
+    PushOvertakesCatchUp,
     /// Nobody notices that a lagging connection has room again.
-    DrainUnnoticed,
+    CatchUpNotStartedOnDrain,
     /// Messages are written to a connection however much waits for it.
-    FloodUnbounded,
+    LaggingThresholdIgnored,
     /// A process that stops does not write down what it handed on.
-    HeadsLeftBehind,
+    HeadsNotFlushedOnShutdown,
     /// Whose list of members another one took the place of goes on reading.
     FormerMembersRead,
     /// Nobody is told that a user is beyond their limits.
-    PaceIgnored,
+    RateLimitIgnored,
     /// A pause that has lasted as long as it may at once never ends.
-    PauseEndless,
+    RateLimitPauseNeverEnds,
     /// Word to slow down that comes when a pause has run out ends it, and its connection is not run again.
-    PauseDropped,
+    RateLimitResumeLost,
     /// No connection is closed because of what waits for all of them.
-    BacklogUnbounded,
+    OutputBufferUnbounded,
     /// An event that is repeated is another one.
     EventAppliedTwice,
     /// A delta that is repeated is added again.
     DeltaAddedTwice,
     /// Deltas are taken behind the end of their lane.
-    LaneOutlivesItsEnd,
+    DeltaAcceptedAfterLaneEnd,
     /// A lane whose text is lost ends with an empty one.
-    LostTextStored,
+    LostLaneStoredAsEmpty,
     /// The first delta of a lane is answered before the lane is known to be open.
-    LaneNotAwaited,
+    DeltaAckedBeforeLaneCheck,
     /// Of a user's rows only the first page is read.
-    OnlyFirstPage,
+    UserRowsFirstPageOnly,
     /// Whoever claims to be the manager is.
-    AnybodyIsManager,
+    ManagerNotAuthenticated,
     /// A visitor's token is asked for by the device that it was given to, and by no other.
     VisitorTokenOptional,
     /// The bytes of a SEND that is refused count as unanswered.
-    RefusedBytesOwed,
+    RejectedSendBytesLeak,
     /// Whoever had too much unanswered is not listened to when there is room again.
-    FullConnectionSleeps,
+    FullConnectionNotResumed,
     /// What is written in the turn in which a connection closes is lost.
-    LastWordsLost,
+    OutputLostOnClose,
     /// Whoever has to go has no time to hear it.
-    KickedAtOnce,
+    KickSkipsCloseDelay,
     /// Of those who wait for a message id one goes on when there are some.
-    OnlyOneGetsAnId,
+    OnlyOneIdWaiterWoken,
     /// What a connection sent beyond a batch is decoded when more comes.
-    FramesLeftBehind,
+    BufferedFramesNotDecoded,
     /// Who hangs up during the login counts as a stranger of their address for ever.
-    LoginsCountedForEver,
+    UnauthenticatedCountLeak,
     /// A login is finished although its client has gone.
-    GhostLogin,
+    LoginCompletesAfterClose,
     /// A new leader reports the connections that it finds as ended, and then as new.
-    GoneAndBackAtFailover,
+    StatusFlapsOnFailover,
     /// A new leader is told of no connections.
-    RollCallSkipped,
+    PresenceResyncSkipped,
     /// Of connections that exclude each other a rebuilt registry keeps the older.
-    LowerStampWins,
+    OlderLoginWins,
     /// A connection that a registry went on without is registered again as if it had missed nothing.
-    RollIgnored,
+    PresenceWatermarksIgnored,
     /// A login is judged by a leader that no majority has confirmed.
     UnconfirmedToken,
     /// A node that is cut off keeps its clients.
-    ClientsKeptWithoutMajority,
+    PartitionedNodeKeepsClients,
     /// Of a connection's SENDs that waited, only the first goes on.
-    UserQueueSleeps,
+    UserQueueStalls,
     /// What a connection had not acknowledged that was kicked counts on.
-    UnackedOfTheKicked,
+    UnackedBytesLeakOnKick,
     /// The timer for repetitions is not armed when one connection alone waits for one.
-    LastRepeatForgotten,
+    RecvRetryTimerNotArmed,
     /// Whoever missed a page of messages whose lifetime is over is given nothing more.
     CatchUpStopsAtExpired,
     /// A row that a login could not read is kept in memory for ever.
-    RowsKeptOfUnreadable,
+    UnreadableLoginRowLeak,
     /// A look-up of message keys that fails counts as under way.
-    FailedLookupCounted,
+    FailedDedupLookupLeak,
     /// The key of a message that is refused counts as on its way.
-    KeyKeptWhenRefused,
+    RejectedDedupKeyLeak,
     /// Bytes of messages that a channel refuses because it cannot serve count as waiting.
-    ReadyBytesKept,
+    ReadyBytesLeak,
     /// A repetition of what is in the log and not committed yet is looked at once, and forgotten.
-    LateHitLost,
+    UncommittedDuplicateLost,
     /// What one append cannot take waits for the next message.
-    RestOfAppendWaits,
+    AppendRemainderStalls,
     /// A read that the store cannot answer is forgotten.
-    UnreadableNotAnswered,
+    FailedReadGetsNoResponse,
     /// Of messages that are named only the first page is looked for.
-    FindStopsAtPage,
+    FindFirstPageOnly,
     /// Members that could not be read are not read again.
-    MembersReadForEver,
+    FailedMemberReadNotRetried,
     /// A page of recipients for which there is no credit is passed over.
     PageLostWithoutCredit,
     /// Of what was not handed on before a crash each page begins one message late.
-    ArrearsSkipOne,
+    RedeliveryPageSkipsFirst,
     /// A question about a person that came too early is not asked again.
-    AskedAgainByNobody,
+    ContactCheckNotRetried,
     /// A stop leaves out the first channel behind a batch.
-    SealSkipsOne,
+    ShutdownFlushSkipsChannel,
     /// The last message of a page is told without what became of it.
-    EventsPageShort,
+    EventsPageSkipsLast,
     /// The room of text that nobody adds to any more is not given back.
-    StreamRoomKept,
+    StreamBytesLeak,
     /// Nobody looks again for text that nobody adds to.
-    IdleTextKept,
+    IdleStreamNotSwept,
     /// Of the rows that a slot owes after a start only the first page is read.
-    OwedSecondPage,
+    OutboxFirstPageOnly,
     /// A list that goes is forgotten when its rows cannot be read.
-    SweepGivesUp,
+    SweepAbandonedOnReadError,
     /// Of channels that may owe something the first one of each further page is left out.
-    DirtyPageEnd,
+    DirtyPageSkipsFirst,
     /// The timer of calls is armed by those that come, and not for those that are left.
     CallTimerNotRearmed,
     /// Between two commands of a change of a list one uid is left out.
     ListEditSkipsOne,
     /// Pages of conversations behind the first one begin one too late.
-    ConversationsPageLate,
+    ConversationsPageSkipsFirst,
     /// Whoever asks who is online is told what the first shard says.
-    OnlineOfOneShard,
+    OnlineQueryFirstShardOnly,
     /// Of the system accounts those of the last page count.
-    SystemAccountsLastPage,
+    SystemUidsLastPageOnly,
     /// The credit of a push to people who are not there is not given back.
-    CreditOfNobody,
+    OfflinePushCreditLeak,
     /// A load that fails counts as under way.
-    FailedLoadCounted,
+    FailedLoadLeak,
     /// A stop closes connections whose SENDs are not answered.
-    StopCutsOff,
+    ShutdownDropsPendingAcks,
     /// A channel stops when what it has to hand on after a crash cannot be read at the first try.
-    UnreadArrearsStop,
+    RedeliveryReadErrorStopsChannel,
     /// The credit of a snapshot's chunks is never given back.
-    BulkCreditKept,
+    BulkCreditLeak,
     /// Mail for a process that is over goes to the one that its node has now.
-    AnswerToNextLife,
+    ShardMsgToWrongIncarnation,
     /// Credit for work that was under way when a link ended is still missing on the next one.
-    CreditKeptOverLink,
+    CreditLeakOnReconnect,
     /// Of mail that travels in parts only the last one is kept.
-    PartLost,
+    FragmentLost,
     /// What a call carries is recorded as told when the call begins.
-    CursorBeforeAnswer,
+    HookCursorAdvancedBeforeResult,
     /// The half of a failed call that is accepted stays owed with the rest.
-    BatchRepeatedWhole,
+    AcceptedHookItemsRetried,
     /// A checker's answer goes to the oldest message that waits for one.
-    VerdictForAnother,
+    VerdictAppliedToWrongMessage,
     /// The head row says that messages were handed on whose debts are not recorded.
-    DistributedBeforeOwed,
+    DistributedBeforeHookTasks,
     /// Nobody remembers how far a log was owed, so its arrears are owed again.
-    OwedAgainAfterCrash,
+    HookTasksDuplicatedAfterCrash,
     /// Failures alone count although the receiver accepts nothing else.
     OutageMakesDeadLetters,
     /// While an item is a suspect, nothing else is told.
     PoisonBlocksFeed,
     /// Of the debts on disk only the first page is read.
-    DebtPageForgotten,
+    HookTasksFirstPageOnly,
     /// Connections that ended with an earlier leader are not looked for.
     OnlineAfterCrash,
     /// The sender of a message is among those who were offline for it.
-    SenderCalledOffline,
+    SenderReportedOffline,
     /// A message whose verdict comes first passes earlier ones of its sender.
-    CheckOvertaken,
+    InterceptorReordersMessages,
     /// A resend is compared with the payload that a checker made.
     ChangedPayloadConflicts,
     /// A checker whose circuit breaker is open is never asked again.
@@ -358,63 +358,63 @@ pub enum Mutant {
     /// A channel goes on before its dead letter is recorded.
     DeadLetterNotAwaited,
     /// Bots are told of messages before the shard knows which senders are system accounts.
-    BotsBeforeSystemAccounts,
+    BotsNotifiedBeforeSystemUids,
     /// A channel in memory does not hear that some of it is deleted.
-    WarmChannelShowsDeleted,
+    ActiveChannelShowsDeleted,
     /// A quiet read does not ask what is deleted.
-    QuietReadShowsDeleted,
+    QuiescedReadShowsDeleted,
     /// Whoever names a deleted message is given it.
-    DeletedFound,
+    FindReturnsDeleted,
     /// Deleted messages between two others are returned with them.
-    DeletedReadAlong,
+    RangeReadReturnsDeleted,
     /// Deleted messages count towards the limit of a page.
-    HolesFillPages,
+    DeletedCountTowardPageLimit,
     /// A rule counts deleted messages among those that it keeps.
-    HolesCountAsKept,
+    DeletedCountAsRetained,
     /// The rule for all holds also where a channel has its own.
-    OwnRuleIgnored,
+    ChannelRetentionRuleIgnored,
     /// A clock that jumps ahead makes messages old.
-    AgeByCalendarAlone,
+    AgeUsesWallClockOnly,
     /// A message that has not expired when it is looked at is never looked at again.
-    ExpiringForgotten,
+    ExpiryNotRechecked,
     /// The events of a deleted message stay.
     EventsOutliveMessage,
     /// Rows go without their delay.
-    PrunedAtOnce,
+    PruneSkipsDelay,
     /// A replica prunes, or notes as pruned, what it has not handed on or does not have yet.
-    PrunedAheadOfReplica,
+    PruneBeyondDistributed,
     /// Rows between two deleted messages go with them.
-    PrunedBetweenHoles,
+    PruneRemovesLiveRows,
     /// A dedup row goes although it names a newer message by now.
-    PruneTakesNewerKey,
+    PruneRemovesNewerDedupKey,
     /// A process does not look for what the one before left unpruned.
-    PruningEndsWithProcess,
+    PruneNotResumedAfterRestart,
     /// Deletions that come in a snapshot are not pruned.
     SnapshotNotPruned,
     /// A follower that lacks pruned messages is given nothing.
-    HolesNotFilled,
+    TombstonesNotSent,
 }
 
 impl Mutant {
     /// Those that worlds of three nodes notice in which messages are deleted.
     pub const RETENTION: [Self; 17] = [
-        Self::WarmChannelShowsDeleted,
-        Self::QuietReadShowsDeleted,
-        Self::DeletedFound,
-        Self::DeletedReadAlong,
-        Self::HolesFillPages,
-        Self::HolesCountAsKept,
-        Self::OwnRuleIgnored,
-        Self::AgeByCalendarAlone,
-        Self::ExpiringForgotten,
+        Self::ActiveChannelShowsDeleted,
+        Self::QuiescedReadShowsDeleted,
+        Self::FindReturnsDeleted,
+        Self::RangeReadReturnsDeleted,
+        Self::DeletedCountTowardPageLimit,
+        Self::DeletedCountAsRetained,
+        Self::ChannelRetentionRuleIgnored,
+        Self::AgeUsesWallClockOnly,
+        Self::ExpiryNotRechecked,
         Self::EventsOutliveMessage,
-        Self::PrunedAtOnce,
-        Self::PrunedAheadOfReplica,
-        Self::PrunedBetweenHoles,
-        Self::PruneTakesNewerKey,
-        Self::PruningEndsWithProcess,
+        Self::PruneSkipsDelay,
+        Self::PruneBeyondDistributed,
+        Self::PruneRemovesLiveRows,
+        Self::PruneRemovesNewerDedupKey,
+        Self::PruneNotResumedAfterRestart,
         Self::SnapshotNotPruned,
-        Self::HolesNotFilled,
+        Self::TombstonesNotSent,
     ];
 
     /// Those that several nodes are needed to notice, except those that tests in `core/tests/` catch.
@@ -422,149 +422,149 @@ impl Mutant {
         Self::TruncateKeepsDedupRows,
         Self::TruncateKeepsAudience,
         Self::FollowerIndexMissing,
-        Self::SendersForgotten,
-        Self::PromiseKeptOverOffice,
-        Self::BanLate,
-        Self::ResentUnderNewNumber,
+        Self::SendersNotRebuilt,
+        Self::PendingAckSurvivesLeadershipLoss,
+        Self::RemoteSendBanDelayed,
+        Self::ResendChangesClientMsgNo,
         Self::ForwardTwice,
-        Self::RepeatsOutOfOrder,
-        Self::TakenBehindGap,
-        Self::GoneAndBackAtFailover,
-        Self::ArrearsForgotten,
-        Self::StandInPushes,
-        Self::FollowerForgotten,
-        Self::FetchesNumberedAnew,
-        Self::CommitTakenForDurable,
-        Self::SnapshotOfToday,
-        Self::SnapshotCutShort,
-        Self::RevisedByNextLeader,
-        Self::OldGenerationKept,
+        Self::RetriesOutOfOrder,
+        Self::SendAcceptedAfterGap,
+        Self::StatusFlapsOnFailover,
+        Self::RedeliverySkipped,
+        Self::NonColocatedLeaderPushes,
+        Self::EvictedFollowerNotReloaded,
+        Self::FetchSeqResetOnReload,
+        Self::CommitTreatedAsDurable,
+        Self::SnapshotNewerThanBase,
+        Self::SnapshotFirstChunkOnly,
+        Self::NewLeaderOverwritesSettings,
+        Self::OldGenerationLogReused,
         Self::AntiEntropySkipped,
-        Self::BulkCreditKept,
-        Self::AnswerToNextLife,
-        Self::CreditKeptOverLink,
-        Self::PartLost,
+        Self::BulkCreditLeak,
+        Self::ShardMsgToWrongIncarnation,
+        Self::CreditLeakOnReconnect,
+        Self::FragmentLost,
     ];
 
     /// Those that one node is enough for.
-    pub const ALL: [Self; 117] = [
+    pub const SINGLE_NODE: [Self; 117] = [
         Self::AckOnPersistStart,
-        Self::TokenCompletesEarlier,
+        Self::WaitersCompletedByPreviousBatch,
         Self::DedupTailNotRebuilt,
-        Self::DedupLruComplete,
+        Self::DedupCacheMissTreatedAsNew,
         Self::SeqReusedAfterRestart,
         Self::IdBlockNotReserved,
         Self::SendackDroppedOnPark,
         Self::RecvToOrigin,
-        Self::ClosedBySettingOnly,
-        Self::CheckSparesBanned,
-        Self::AudienceRidesAlong,
-        Self::AudienceHeadLate,
-        Self::EventsForEverybody,
-        Self::HiddenBeyondPage,
-        Self::HiddenFound,
+        Self::WhitelistOnlyNeedsGlobalSetting,
+        Self::CheckedSendIgnoresBan,
+        Self::AudienceMessagePushedToAll,
+        Self::AudienceHeadWriteDelayed,
+        Self::EventsIgnoreAudience,
+        Self::AudienceIndexFirstPageOnly,
+        Self::FindReturnsHidden,
         Self::SetUnreadCountsHidden,
         Self::RecvackIgnored,
         Self::DistributedOnSend,
-        Self::MailLostWhenFull,
+        Self::PushDroppedWithoutCredit,
         Self::StaleLoadAfterEviction,
-        Self::OutboxPaidBeforeCommit,
-        Self::ClearUnreadLowers,
-        Self::CommandAckOfAnother,
-        Self::SystemUidsOfOneShard,
-        Self::KickOtherFlag,
-        Self::SendersKeptOverChange,
+        Self::OutboxCompletedBeforeCommit,
+        Self::ClearUnreadRewindsCursor,
+        Self::CommandAckUsesGlobalMaxSeq,
+        Self::SystemUidsReachOneShard,
+        Self::KickIgnoresDeviceFlag,
+        Self::SenderCacheNotInvalidated,
         Self::CommandInChatLog,
-        Self::RecipientsKeptOverChange,
-        Self::PageCutShort,
+        Self::RecipientCacheNotInvalidated,
+        Self::MemberPageSkipsLast,
         Self::UnreadCountsOwn,
         Self::ExpiredServed,
-        Self::DisbandSparesCommands,
-        Self::DeniedMembersPass,
-        Self::JoinForgetsLast,
-        Self::BatchForgetsOne,
-        Self::PassingStored,
-        Self::SetVisibleHalfWay,
+        Self::DisbandedChannelAcceptsCommands,
+        Self::DenyListIgnoredForMembers,
+        Self::JoinIgnoresLastSeq,
+        Self::BatchSendSkipsLast,
+        Self::TransientMessageStored,
+        Self::ListReplaceNotAtomic,
         Self::FirstCommandSkipped,
         Self::SendBanStale,
-        Self::PersonListsKept,
-        Self::QuitLeavesToken,
-        Self::DeletedShown,
+        Self::ContactCacheNotInvalidated,
+        Self::LogoutKeepsToken,
+        Self::DeletedConversationShowsHistory,
         Self::LowSpaceIgnored,
-        Self::CatchUpLate,
-        Self::CatchUpOvertaken,
-        Self::DrainUnnoticed,
-        Self::FloodUnbounded,
-        Self::HeadsLeftBehind,
+        Self::CatchUpSkipsFirst,
+        Self::PushOvertakesCatchUp,
+        Self::CatchUpNotStartedOnDrain,
+        Self::LaggingThresholdIgnored,
+        Self::HeadsNotFlushedOnShutdown,
         Self::FormerMembersRead,
-        Self::PaceIgnored,
-        Self::PauseEndless,
-        Self::PauseDropped,
-        Self::BacklogUnbounded,
+        Self::RateLimitIgnored,
+        Self::RateLimitPauseNeverEnds,
+        Self::RateLimitResumeLost,
+        Self::OutputBufferUnbounded,
         Self::EventAppliedTwice,
         Self::DeltaAddedTwice,
-        Self::LaneOutlivesItsEnd,
-        Self::LostTextStored,
-        Self::LaneNotAwaited,
-        Self::OnlyFirstPage,
-        Self::AnybodyIsManager,
+        Self::DeltaAcceptedAfterLaneEnd,
+        Self::LostLaneStoredAsEmpty,
+        Self::DeltaAckedBeforeLaneCheck,
+        Self::UserRowsFirstPageOnly,
+        Self::ManagerNotAuthenticated,
         Self::VisitorTokenOptional,
-        Self::RefusedBytesOwed,
-        Self::FullConnectionSleeps,
-        Self::LastWordsLost,
-        Self::KickedAtOnce,
-        Self::OnlyOneGetsAnId,
-        Self::FramesLeftBehind,
-        Self::LoginsCountedForEver,
-        Self::GhostLogin,
-        Self::UserQueueSleeps,
-        Self::UnackedOfTheKicked,
-        Self::LastRepeatForgotten,
+        Self::RejectedSendBytesLeak,
+        Self::FullConnectionNotResumed,
+        Self::OutputLostOnClose,
+        Self::KickSkipsCloseDelay,
+        Self::OnlyOneIdWaiterWoken,
+        Self::BufferedFramesNotDecoded,
+        Self::UnauthenticatedCountLeak,
+        Self::LoginCompletesAfterClose,
+        Self::UserQueueStalls,
+        Self::UnackedBytesLeakOnKick,
+        Self::RecvRetryTimerNotArmed,
         Self::CatchUpStopsAtExpired,
-        Self::RowsKeptOfUnreadable,
-        Self::FailedLookupCounted,
-        Self::KeyKeptWhenRefused,
-        Self::ReadyBytesKept,
-        Self::RestOfAppendWaits,
-        Self::UnreadableNotAnswered,
-        Self::FindStopsAtPage,
-        Self::ArrearsSkipOne,
-        Self::SealSkipsOne,
-        Self::StreamRoomKept,
-        Self::IdleTextKept,
+        Self::UnreadableLoginRowLeak,
+        Self::FailedDedupLookupLeak,
+        Self::RejectedDedupKeyLeak,
+        Self::ReadyBytesLeak,
+        Self::AppendRemainderStalls,
+        Self::FailedReadGetsNoResponse,
+        Self::FindFirstPageOnly,
+        Self::RedeliveryPageSkipsFirst,
+        Self::ShutdownFlushSkipsChannel,
+        Self::StreamBytesLeak,
+        Self::IdleStreamNotSwept,
         Self::CallTimerNotRearmed,
         Self::ListEditSkipsOne,
-        Self::ConversationsPageLate,
-        Self::OnlineOfOneShard,
-        Self::SystemAccountsLastPage,
-        Self::CreditOfNobody,
-        Self::FailedLoadCounted,
-        Self::StopCutsOff,
-        Self::LateHitLost,
-        Self::MembersReadForEver,
+        Self::ConversationsPageSkipsFirst,
+        Self::OnlineQueryFirstShardOnly,
+        Self::SystemUidsLastPageOnly,
+        Self::OfflinePushCreditLeak,
+        Self::FailedLoadLeak,
+        Self::ShutdownDropsPendingAcks,
+        Self::UncommittedDuplicateLost,
+        Self::FailedMemberReadNotRetried,
         Self::PageLostWithoutCredit,
-        Self::AskedAgainByNobody,
-        Self::EventsPageShort,
-        Self::OwedSecondPage,
-        Self::SweepGivesUp,
-        Self::DirtyPageEnd,
-        Self::UnreadArrearsStop,
-        Self::CursorBeforeAnswer,
-        Self::BatchRepeatedWhole,
-        Self::VerdictForAnother,
-        Self::DistributedBeforeOwed,
-        Self::OwedAgainAfterCrash,
+        Self::ContactCheckNotRetried,
+        Self::EventsPageSkipsLast,
+        Self::OutboxFirstPageOnly,
+        Self::SweepAbandonedOnReadError,
+        Self::DirtyPageSkipsFirst,
+        Self::RedeliveryReadErrorStopsChannel,
+        Self::HookCursorAdvancedBeforeResult,
+        Self::AcceptedHookItemsRetried,
+        Self::VerdictAppliedToWrongMessage,
+        Self::DistributedBeforeHookTasks,
+        Self::HookTasksDuplicatedAfterCrash,
         Self::OutageMakesDeadLetters,
         Self::PoisonBlocksFeed,
-        Self::DebtPageForgotten,
+        Self::HookTasksFirstPageOnly,
         Self::OnlineAfterCrash,
-        Self::SenderCalledOffline,
-        Self::CheckOvertaken,
+        Self::SenderReportedOffline,
+        Self::InterceptorReordersMessages,
         Self::ChangedPayloadConflicts,
         Self::BreakerNeverCloses,
         Self::DeadLetterNotStored,
         Self::DeadLetterNotAwaited,
-        Self::BotsBeforeSystemAccounts,
+        Self::BotsNotifiedBeforeSystemUids,
     ];
 }
 
@@ -572,13 +572,13 @@ impl Mutant {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RaftMutant {
     /// M1: a vote leaves before it is durable.
-    VoteBeforeHard,
+    VoteSentBeforeDurable,
     /// M2: the vote of an epoch is forgotten.
-    VoteForgotten,
+    VoteLost,
     /// M3: copies are counted without looking at the epoch.
     CommitByCount,
     /// M4: a position is counted before the logs were compared.
-    AckBeforeCheck,
+    AckBeforeLogMatch,
     /// M5: learners count.
     LearnerCounted,
     /// M6: a follower believes a commit index without knowing that its log matches.
@@ -592,7 +592,7 @@ pub enum RaftMutant {
     /// M10: a leader that hands over goes on writing.
     HandoverKeepsWriting,
     /// M11: voters are replaced in one step.
-    OneStepSwap,
+    JointConsensusSkipped,
     /// M12: a learner that lags is promoted.
     EagerPromote,
     /// M13: a waiter is content with any entry at its index.
@@ -602,7 +602,7 @@ pub enum RaftMutant {
     /// M15: a restarted process leads the epoch it led before.
     SameEpochRestart,
     /// M16: everything in memory counts as durable.
-    DurableIsEnd,
+    LogEndTreatedAsDurable,
     /// M17: a late completion of overwritten items counts.
     LateCompletion,
     /// M18: only indexes are compared in elections.
@@ -638,7 +638,7 @@ pub enum RaftMutant {
     /// M31: a snapshot below the commit index is installed.
     SnapshotBelowHw,
     /// M34: settled while an append is not durable.
-    SettleEarly,
+    QuiesceBeforeDurable,
     /// M35: the return of a node wakes everything.
     WakeStorm,
     /// M38: a failed sync is taken for a good one.
@@ -649,22 +649,22 @@ pub enum RaftMutant {
 
 impl RaftMutant {
     pub const ALL: [Self; 37] = [
-        Self::VoteBeforeHard,
-        Self::VoteForgotten,
+        Self::VoteSentBeforeDurable,
+        Self::VoteLost,
         Self::CommitByCount,
-        Self::AckBeforeCheck,
+        Self::AckBeforeLogMatch,
         Self::LearnerCounted,
         Self::HwUnvalidated,
         Self::SingleRoundRepair,
         Self::EpochStale,
         Self::LostEpoch,
         Self::HandoverKeepsWriting,
-        Self::OneStepSwap,
+        Self::JointConsensusSkipped,
         Self::EagerPromote,
         Self::WaiterByIndex,
         Self::ReadUnconfirmed,
         Self::SameEpochRestart,
-        Self::DurableIsEnd,
+        Self::LogEndTreatedAsDurable,
         Self::LateCompletion,
         Self::ElectionByIndex,
         Self::PromiseVolatile,
@@ -682,7 +682,7 @@ impl RaftMutant {
         Self::RemovedNotServed,
         Self::GenerationShared,
         Self::SnapshotBelowHw,
-        Self::SettleEarly,
+        Self::QuiesceBeforeDurable,
         Self::WakeStorm,
         Self::SyncErrorIgnored,
         Self::PreVoteRefusalIgnored,

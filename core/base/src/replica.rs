@@ -39,7 +39,7 @@ impl Assignment {
 
     /// The newest generation that is void.
     #[must_use]
-    pub const fn void(&self) -> u64 {
+    pub const fn last_stale_generation(&self) -> u64 {
         if self.deleted { self.generation } else { self.generation.saturating_sub(1) }
     }
 }

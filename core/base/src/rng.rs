@@ -18,9 +18,9 @@ impl core::fmt::Debug for Seed {
 
 /// One named stream of random numbers.
 #[derive(Clone, Debug)]
-pub struct Stream(ChaCha12Rng);
+pub struct RngStream(ChaCha12Rng);
 
-impl Stream {
+impl RngStream {
     /// A stream of its own for each name: a new draw in one never shifts another.
     #[must_use]
     pub fn fork(root: &[u8; 32], name: &str) -> Self {

@@ -10,62 +10,62 @@ use smallvec::{Array, SmallVec};
 pub trait Shared {
     /// The same without `Arc`.
     type Plain: DeserializeOwned;
-    fn write<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error>;
-    fn share(plain: Self::Plain) -> Self;
+    fn write<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error>;
+    fn from_plain(plain: Self::Plain) -> Self;
 }
 
-pub fn serialize<T: Shared, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
-    value.write(to)
+pub fn serialize<T: Shared, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
+    value.write(serializer)
 }
 
-pub fn deserialize<'de, T: Shared, D: Deserializer<'de>>(from: D) -> Result<T, D::Error> {
-    T::Plain::deserialize(from).map(T::share)
+pub fn deserialize<'de, T: Shared, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
+    T::Plain::deserialize(deserializer).map(T::from_plain)
 }
 
-struct Written<'a, T>(&'a T);
+struct SerializeShared<'a, T>(&'a T);
 
-impl<T: Shared> Serialize for Written<'_, T> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        self.0.write(to)
+impl<T: Shared> Serialize for SerializeShared<'_, T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.write(serializer)
     }
 }
 
 impl<T: Serialize + DeserializeOwned> Shared for Arc<T> {
     type Plain = T;
-    fn write<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        T::serialize(self, to)
+    fn write<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        T::serialize(self, serializer)
     }
-    fn share(plain: T) -> Self {
+    fn from_plain(plain: T) -> Self {
         Self::new(plain)
     }
 }
 
 impl<T: Serialize + DeserializeOwned> Shared for Arc<[T]> {
     type Plain = Vec<T>;
-    fn write<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_seq(self.iter())
+    fn write<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.iter())
     }
-    fn share(plain: Vec<T>) -> Self {
+    fn from_plain(plain: Vec<T>) -> Self {
         plain.into()
     }
 }
 
 impl<T: Shared> Shared for Option<T> {
     type Plain = Option<T::Plain>;
-    fn write<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        self.as_ref().map(Written).serialize(to)
+    fn write<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.as_ref().map(SerializeShared).serialize(serializer)
     }
-    fn share(plain: Self::Plain) -> Self {
-        plain.map(T::share)
+    fn from_plain(plain: Self::Plain) -> Self {
+        plain.map(T::from_plain)
     }
 }
 
 impl<A: Array<Item: Shared>> Shared for SmallVec<A> {
     type Plain = Vec<<A::Item as Shared>::Plain>;
-    fn write<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_seq(self.iter().map(Written))
+    fn write<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.iter().map(SerializeShared))
     }
-    fn share(plain: Self::Plain) -> Self {
-        plain.into_iter().map(Shared::share).collect()
+    fn from_plain(plain: Self::Plain) -> Self {
+        plain.into_iter().map(Shared::from_plain).collect()
     }
 }

@@ -56,25 +56,25 @@ impl WallTime {
 /// more of them. They begin at the time of day, or where those of an earlier process ended; then they rise at half their speed until the
 /// time of day has caught up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Steady {
+pub struct SteadyClock {
     /// The time of day when the process started.
-    pub started: u64,
+    pub start_wall_ms: u64,
     /// How far the process before was ahead of it.
-    pub ahead: u64,
+    pub ahead_ms: u64,
 }
 
-impl Steady {
+impl SteadyClock {
     /// They begin, and none of earlier processes was above `before`.
     #[must_use]
-    pub const fn begin(now: Now, before: u64) -> Self {
-        let started = now.wall.0.saturating_sub(now.mono.0 / 1_000_000);
-        Self { started, ahead: before.saturating_sub(started) }
+    pub const fn start(now: Now, previous_max_ms: u64) -> Self {
+        let start_wall_ms = now.wall.0.saturating_sub(now.mono.0 / 1_000_000);
+        Self { start_wall_ms, ahead_ms: previous_max_ms.saturating_sub(start_wall_ms) }
     }
 
     #[must_use]
     pub const fn at(self, mono: Instant) -> u64 {
         let ms = mono.0 / 1_000_000;
-        self.started.saturating_add(ms).saturating_add(self.ahead.saturating_sub(ms / 2))
+        self.start_wall_ms.saturating_add(ms).saturating_add(self.ahead_ms.saturating_sub(ms / 2))
     }
 }
 
@@ -83,13 +83,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steady_time_rises_and_meets_the_time_of_day() {
+    fn steady_clock_is_monotonic_and_converges_to_wall_clock() {
         let at = |ms: u64| Instant(ms * 1_000_000);
         let now = Now { mono: at(5), wall: WallTime(1_005) };
-        assert_eq!(Steady::begin(now, 900).at(at(7)), 1_007);
+        assert_eq!(SteadyClock::start(now, 900).at(at(7)), 1_007);
         // The clock was an hour ahead, and is right again.
         let hour = 3_600_000;
-        let steady = Steady::begin(now, 1_000 + hour);
+        let steady = SteadyClock::start(now, 1_000 + hour);
         assert_eq!(steady.at(at(0)), 1_000 + hour);
         assert!((0..3 * hour).step_by(1_000).all(|ms| steady.at(at(ms)) < steady.at(at(ms + 1_000))));
         assert_eq!(steady.at(at(2 * hour)), 1_000 + 2 * hour);

@@ -1,8 +1,8 @@
 //! Assigned mode: channel groups, whose epochs and leaders come from the slot (cluster-and-raft 4.18, 4.19).
 
 use super::config::{Config, Replica};
-use super::group::{GroupCore, Mode, Op, Output, Report, Role};
-use super::lead::Progress;
+use super::group::{Mode, Op, Output, RaftGroup, Report, Role};
+use super::leader::Progress;
 use super::message::Message;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -16,8 +16,8 @@ use wukong_base::time::Instant;
 pub struct Handover {
     pub target: Replica,
     /// What was heard of the target before is not enough: it may have restarted, and lost something, since.
-    pub heard: (Incarnation, u64),
-    pub until: Instant,
+    pub fetch_at_start: (Incarnation, u64),
+    pub deadline: Instant,
     /// It told the slot that it is done, and never resumes this epoch.
     pub fenced: bool,
     /// The link to the target broke afterwards.
@@ -25,58 +25,72 @@ pub struct Handover {
 }
 
 /// `Settle`s without an answer before a peer counts as unreachable.
-const SETTLE_TRIES: u32 = 5;
+const QUIESCE_ATTEMPTS_MAX: u32 = 5;
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub struct Assigned {
+pub struct AssignedState {
     pub assignment: Option<Arc<Assignment>>,
     pub config: Arc<Config>,
     /// Newest epoch that this process led.
-    pub led: Epoch,
+    pub last_led_epoch: Epoch,
     pub handover: Option<Handover>,
-    pub settled: bool,
+    pub quiesced: bool,
 }
 
-impl Default for Assigned {
+impl Default for AssignedState {
     fn default() -> Self {
-        Self { assignment: None, config: Arc::new(Config::default()), led: Epoch(0), handover: None, settled: false }
+        Self {
+            assignment: None,
+            config: Arc::new(Config::default()),
+            last_led_epoch: Epoch(0),
+            handover: None,
+            quiesced: false,
+        }
     }
 }
 
-impl GroupCore {
+impl RaftGroup {
     /// The slot decided. Only committed assignments are ever sent.
     pub(super) fn on_assign(&mut self, a: Arc<Assignment>) {
         if self.config.mode != Mode::Assigned || a.epoch < self.epoch {
             return;
         }
         let me = self.config.me;
-        let mine = a.leader == Some((me, self.config.incarnation));
-        let mine = self.config.plant(RaftMutant::SameEpochRestart, mine, a.leader.is_some_and(|(r, _)| r == me));
+        let assigned_to_me = a.leader == Some((me, self.config.incarnation));
+        let assigned_to_me =
+            self.config.mutate(RaftMutant::SameEpochRestart, assigned_to_me, a.leader.is_some_and(|(r, _)| r == me));
         if a.epoch > self.epoch {
-            if mine && self.role == Role::Leader && self.assigned.handover.is_none() {
+            if assigned_to_me && self.role == Role::Leader && self.assigned.handover.is_none() {
                 self.install_assignment(&a);
                 self.advance_epoch(&a);
                 return self.refresh_peers();
             }
-            self.adopt(a.epoch);
+            self.adopt_epoch(a.epoch);
         }
         self.install_assignment(&a);
-        let unled = self.assigned.led < a.epoch && self.log.end().epoch < a.epoch;
-        let unled = self.config.plant(RaftMutant::SameEpochRestart, unled, self.assigned.led < a.epoch);
+        let is_new_epoch = self.assigned.last_led_epoch < a.epoch && self.log.end().epoch < a.epoch;
+        let is_new_epoch =
+            self.config.mutate(RaftMutant::SameEpochRestart, is_new_epoch, self.assigned.last_led_epoch < a.epoch);
         match a.leader {
-            Some(_) if mine && unled && self.role == Role::Follower => {
+            Some(_) if assigned_to_me && is_new_epoch && self.role == Role::Follower => {
                 self.assigned.handover = None;
                 self.become_leader();
             }
-            Some(_) if mine && self.role == Role::Leader => self.restate(),
+            Some(_) if assigned_to_me && self.role == Role::Leader => self.resend_reports(),
             // It led this epoch, and its owner forgot it when there was still something to do.
-            Some(_) if mine && self.role == Role::Follower && self.assigned.led < a.epoch => {
+            Some(_) if assigned_to_me && self.role == Role::Follower && self.assigned.last_led_epoch < a.epoch => {
                 self.report(Report::NeedElect { epoch: a.epoch });
             }
-            Some(_) if mine && self.is_fenced_in_vain() => self.report(Report::NeedElect { epoch: a.epoch }),
-            Some(_) if mine && self.role == Role::Damaged => self.report(Report::NeedElect { epoch: a.epoch }),
-            Some((leader, _)) if leader != me && self.role != Role::Leader && self.hear(leader) => self.fetch(),
+            Some(_) if assigned_to_me && self.is_fenced_for_lost_target() => {
+                self.report(Report::NeedElect { epoch: a.epoch })
+            }
+            Some(_) if assigned_to_me && self.role == Role::Corrupt => {
+                self.report(Report::NeedElect { epoch: a.epoch })
+            }
+            Some((leader, _)) if leader != me && self.role != Role::Leader && self.accept_leader(leader) => {
+                self.fetch()
+            }
             _ => {}
         }
     }
@@ -84,43 +98,43 @@ impl GroupCore {
     /// Settled, forgotten and loaded again by the same process: its epoch goes on, without another mark.
     pub(super) fn on_resume(&mut self, a: Arc<Assignment>) {
         let me = (self.config.me, self.config.incarnation);
-        let fit = self.config.mode == Mode::Assigned
+        let can_resume = self.config.mode == Mode::Assigned
             && self.role == Role::Follower
             // Whoever led it in this memory and stopped did so for good: it may have told the slot.
-            && self.assigned.led < a.epoch
+            && self.assigned.last_led_epoch < a.epoch
             && a.leader == Some(me)
             && a.epoch == self.epoch
             && self.log.end().epoch == a.epoch
             && self.hw == self.log.end().index;
         self.install_assignment(&a);
-        if fit {
+        if can_resume {
             self.become_leader();
             self.try_commit();
-        } else if self.is_fenced_in_vain() {
+        } else if self.is_fenced_for_lost_target() {
             self.report(Report::NeedElect { epoch: self.epoch });
         }
     }
 
     /// It has stepped down for a target that is lost. The slot's next leader knows nothing of that, and takes this one for the leader.
-    fn is_fenced_in_vain(&self) -> bool {
-        self.assigned.led == self.epoch && self.assigned.handover.is_some_and(|h| h.target_lost)
+    fn is_fenced_for_lost_target(&self) -> bool {
+        self.assigned.last_led_epoch == self.epoch && self.assigned.handover.is_some_and(|h| h.target_lost)
     }
 
     /// The owner of a leader handed on the committed entries up to here: what followers hear, and what settling waits for.
-    pub fn distribute(&mut self, upto: u64) {
+    pub fn advance_distributed(&mut self, upto: u64) {
         self.distributed = self.distributed.max(upto.min(self.hw));
     }
 
     /// The slot asks: everything that it may have missed is reported again.
-    fn restate(&mut self) {
-        if self.epoch_committed() {
-            self.epoch_stable();
+    fn resend_reports(&mut self) {
+        if self.is_epoch_committed() {
+            self.report_epoch_committed();
         }
-        self.handover_progress();
+        self.maybe_finish_handover();
         let epoch = self.epoch;
-        let learners = self.members().learners.clone();
+        let learners = self.membership().learners.clone();
         for learner in learners {
-            if self.caught_up(learner) {
+            if self.is_caught_up(learner) {
                 self.report(Report::CaughtUp { epoch, learner });
             }
         }
@@ -150,36 +164,43 @@ impl GroupCore {
 
     /// The promise of this epoch is durable before the answer leaves; from then on nothing older is acknowledged (P3).
     pub(super) fn on_fence(&mut self, from: Replica) {
-        self.send(from, Message::FenceResp { durable: Position::default(), hw: 0, damaged: false });
+        self.send(from, Message::FenceResp { durable: Position::default(), hw: 0, corrupt: false });
     }
 
     pub(super) fn on_handover(&mut self, target: Replica) {
-        let fit = self.members().voters.contains(&target) && target != self.config.me;
-        if self.config.mode != Mode::Assigned || self.role != Role::Leader || !fit || self.assigned.handover.is_some() {
+        let valid_target = self.membership().voters.contains(&target) && target != self.config.me;
+        if self.config.mode != Mode::Assigned
+            || self.role != Role::Leader
+            || !valid_target
+            || self.assigned.handover.is_some()
+        {
             return;
         }
-        let until = self.now + self.config.timing.t_min;
-        let heard =
-            self.lead.as_ref().and_then(|l| l.peer_ref(target)).map_or_else(Default::default, Progress::last_heard);
-        self.assigned.handover = Some(Handover { target, heard, until, fenced: false, target_lost: false });
+        let deadline = self.now + self.config.timing.election_timeout;
+        let fetch_at_start = self
+            .leader_state
+            .as_ref()
+            .and_then(|l| l.progress(target))
+            .map_or_else(Default::default, Progress::last_fetch);
+        self.assigned.handover = Some(Handover { target, fetch_at_start, deadline, fenced: false, target_lost: false });
         // Its answer says what it has now.
         self.wake_peer(target);
     }
 
     /// Once the target holds everything, this leader fences itself and says so.
-    pub(super) fn handover_progress(&mut self) {
+    pub(super) fn maybe_finish_handover(&mut self) {
         let end = self.log.end();
-        let until = self.now + self.config.timing.t_min;
+        let deadline = self.now + self.config.timing.election_timeout;
         let Some(h) = self.assigned.handover.filter(|h| !h.fenced) else { return };
-        let holds = self
-            .lead
+        let target_caught_up = self
+            .leader_state
             .as_ref()
-            .and_then(|l| l.peer_ref(h.target))
-            .is_some_and(|p| p.durable == end && !p.suspect && p.last_heard() > h.heard);
-        if holds && end.epoch == self.epoch {
+            .and_then(|l| l.progress(h.target))
+            .is_some_and(|p| p.durable == end && !p.lost_acked_entries && p.last_fetch() > h.fetch_at_start);
+        if target_caught_up && end.epoch == self.epoch {
             self.report(Report::HandoverReady { epoch: self.epoch, end, target: h.target });
-            self.assigned.handover = Some(Handover { until, fenced: true, ..h });
-            if self.config.mutant(RaftMutant::HandoverKeepsWriting) {
+            self.assigned.handover = Some(Handover { deadline, fenced: true, ..h });
+            if self.config.has_mutant(RaftMutant::HandoverKeepsWriting) {
                 return;
             }
             self.step_down();
@@ -187,140 +208,140 @@ impl GroupCore {
     }
 
     /// A handover to a peer whose link broke is given up now, as it would be after T_min.
-    pub(super) fn give_up_handover(&mut self, lost: Replica) {
-        if let Some(h) = self.assigned.handover.as_mut().filter(|h| h.target == lost) {
-            (h.until, h.target_lost) = (self.now, true);
-            self.handover_time();
+    pub(super) fn abort_handover(&mut self, lost_peer: Replica) {
+        if let Some(h) = self.assigned.handover.as_mut().filter(|h| h.target == lost_peer) {
+            (h.deadline, h.target_lost) = (self.now, true);
+            self.tick_handover();
         }
     }
 
     pub(super) fn handover_deadline(&self) -> Instant {
-        self.assigned.handover.map_or(Instant::NEVER, |h| h.until)
+        self.assigned.handover.map_or(Instant::NEVER, |h| h.deadline)
     }
 
-    pub(super) fn handover_time(&mut self) {
-        let Some(h) = self.assigned.handover.filter(|h| self.now >= h.until) else { return };
+    pub(super) fn tick_handover(&mut self) {
+        let Some(h) = self.assigned.handover.filter(|h| self.now >= h.deadline) else { return };
         let epoch = self.epoch;
         if h.fenced {
             // Nothing came of it. It does not resume; the slot has to elect.
-            let until = self.now + self.config.timing.retry_max;
-            self.assigned.handover = (self.assigned.led == epoch).then_some(Handover { until, ..h });
-            if self.assigned.led == epoch {
+            let deadline = self.now + self.config.timing.retry_max;
+            self.assigned.handover = (self.assigned.last_led_epoch == epoch).then_some(Handover { deadline, ..h });
+            if self.assigned.last_led_epoch == epoch {
                 self.report(Report::NeedElect { epoch });
             }
         } else {
             self.assigned.handover = None;
-            if self.config.mutant(RaftMutant::TransferStuck) {
-                self.assigned.handover = Some(Handover { until: Instant::NEVER, ..h });
+            if self.config.has_mutant(RaftMutant::TransferStuck) {
+                self.assigned.handover = Some(Handover { deadline: Instant::NEVER, ..h });
             }
         }
     }
 
-    /// The process is about to end: if everything is done, the group settles with the next [`super::group::Input::Time`].
-    pub fn settle_soon(&mut self) {
-        if let Some(lead) = &mut self.lead {
-            lead.settle_at = lead.settle_at.min(self.now);
+    /// The process is about to end: if everything is done, the group settles with the next [`super::group::Input::Tick`].
+    pub fn quiesce_soon(&mut self) {
+        if let Some(lead) = &mut self.leader_state {
+            lead.quiesce_at = lead.quiesce_at.min(self.now);
         }
     }
 
     /// Idle for long enough, everything committed: says so to those that have everything, and falls silent when they know.
-    pub(super) fn settle_time(&mut self) {
+    pub(super) fn tick_quiesce(&mut self) {
         let timing = self.config.timing;
         let (now, end) = (self.now, self.log.end());
-        if self.config.mode != Mode::Assigned || self.assigned.settled {
+        if self.config.mode != Mode::Assigned || self.assigned.quiesced {
             return;
         }
-        if self.lead.as_ref().is_none_or(|l| now < l.settle_at) {
+        if self.leader_state.as_ref().is_none_or(|l| now < l.quiesce_at) {
             return;
         }
         // Who left does not keep anybody awake.
-        let members = Arc::clone(self.members());
-        self.lead_mut().peers.retain(|p| members.is_member(p.peer));
-        let ready = self.may_settle();
-        let lead = self.lead_mut();
+        let members = Arc::clone(self.membership());
+        self.leader_state_mut().peers.retain(|p| members.is_member(p.peer));
+        let ready = self.can_quiesce();
+        let lead = self.leader_state_mut();
         if !ready {
-            lead.settle_tries = 0;
-            lead.settle_at = now + timing.settle_idle;
+            lead.quiesce_attempts = 0;
+            lead.quiesce_at = now + timing.quiesce_after;
             return;
         }
-        let unaware = |p: &&super::lead::Progress| p.durable == end && !p.settle_acked;
-        let ask: Vec<Replica> = lead.peers.iter().filter(unaware).map(|p| p.peer).collect();
-        if ask.is_empty() || lead.settle_tries >= SETTLE_TRIES {
-            return self.settled();
+        let needs_quiesce_msg = |p: &&super::leader::Progress| p.durable == end && !p.quiesce_acked;
+        let targets: Vec<Replica> = lead.peers.iter().filter(needs_quiesce_msg).map(|p| p.peer).collect();
+        if targets.is_empty() || lead.quiesce_attempts >= QUIESCE_ATTEMPTS_MAX {
+            return self.finish_quiesce();
         }
-        lead.settle_tries += 1;
-        lead.settle_at = now + timing.retry_max.min(timing.retry * lead.settle_tries);
+        lead.quiesce_attempts += 1;
+        lead.quiesce_at = now + timing.retry_max.min(timing.retry * lead.quiesce_attempts);
         let hw = self.hw;
-        for r in ask {
-            self.send(r, Message::Settle { pos: end, hw });
+        for r in targets {
+            self.send(r, Message::Quiesce { pos: end, hw });
         }
     }
 
     /// Nothing is open, and no voter that can be reached lacks anything.
-    fn may_settle(&self) -> bool {
-        if self.config.mutant(RaftMutant::SettleEarly) {
+    fn can_quiesce(&self) -> bool {
+        if self.config.has_mutant(RaftMutant::QuiesceBeforeDurable) {
             return true;
         }
         let end = self.log.end();
-        let Some(lead) = self.lead.as_ref() else { return false };
-        let window = self.config.timing.settle_idle.max(self.config.timing.retry_max * 3);
-        let behind =
-            |p: &super::lead::Progress| p.durable != end && p.seen.is_some_and(|at| self.now.since(at) < window);
+        let Some(lead) = self.leader_state.as_ref() else { return false };
+        let window = self.config.timing.quiesce_after.max(self.config.timing.retry_max * 3);
+        let is_lagging =
+            |p: &super::leader::Progress| p.durable != end && p.last_seen.is_some_and(|at| self.now.since(at) < window);
         self.assigned.handover.is_none()
             && lead.epoch_committed
             && self.hw == end.index
             && self.distributed == self.hw
-            && self.claimed() == end
+            && self.reported_durable() == end
             && lead.reads.is_empty()
-            && !lead.peers.iter().any(behind)
+            && !lead.peers.iter().any(is_lagging)
     }
 
-    fn settled(&mut self) {
+    fn finish_quiesce(&mut self) {
         let (hw, end) = (self.hw, self.log.end());
-        let Some(lead) = self.lead.as_mut() else { return };
-        lead.hw_news_at = Instant::NEVER;
+        let Some(lead) = self.leader_state.as_mut() else { return };
+        lead.hw_update_at = Instant::NEVER;
         for p in &mut lead.peers {
-            p.begin_at = Instant::NEVER;
-            p.flight = None;
+            p.begin_epoch_at = Instant::NEVER;
+            p.in_flight = None;
             if p.durable != end {
                 // Not served while the group sleeps; its return, or the next entry, wakes it.
                 p.pos = None;
             }
         }
-        let lagging = lead.peers.iter().filter(|p| !p.settle_acked).map(|p| p.peer).collect();
-        self.persist([Op::Hint { hw }]);
-        self.assigned.settled = true;
-        self.out.push_back(Output::Settled { lagging });
+        let lagging = lead.peers.iter().filter(|p| !p.quiesce_acked).map(|p| p.peer).collect();
+        self.persist([Op::CommitHint { hw }]);
+        self.assigned.quiesced = true;
+        self.out.push_back(Output::Quiesced { lagging });
     }
 
-    pub(super) fn on_settle(&mut self, from: Replica, pos: Position, hw: u64) {
-        if !self.hear(from) || pos != self.log.end() {
+    pub(super) fn on_quiesce(&mut self, from: Replica, pos: Position, hw: u64) {
+        if !self.accept_leader(from) || pos != self.log.end() {
             return;
         }
-        self.follow.validated = Some(pos);
-        self.raise_hw(hw.min(pos.index));
+        self.follower_state.validated = Some(pos);
+        self.advance_hw(hw.min(pos.index));
         // Only what was handed on to the last entry settles.
-        self.distribute(self.hw);
-        self.follow.retry_at = Instant::NEVER;
-        self.persist([Op::Hint { hw: self.hw }]);
-        self.assigned.settled = true;
-        self.send(from, Message::SettleAck { pos });
+        self.advance_distributed(self.hw);
+        self.follower_state.retry_at = Instant::NEVER;
+        self.persist([Op::CommitHint { hw: self.hw }]);
+        self.assigned.quiesced = true;
+        self.send(from, Message::QuiesceAck { pos });
     }
 
-    pub(super) fn on_settle_ack(&mut self, from: Replica, pos: Position) {
+    pub(super) fn on_quiesce_ack(&mut self, from: Replica, pos: Position) {
         let end = self.log.end();
-        let Some(lead) = self.lead.as_mut() else { return };
-        if let Some(p) = lead.peer(from) {
-            p.settle_acked = pos == end;
+        let Some(lead) = self.leader_state.as_mut() else { return };
+        if let Some(p) = lead.progress_mut(from) {
+            p.quiesce_acked = pos == end;
         }
-        if lead.settle_tries > 0 && lead.peers.iter().all(|p| p.settle_acked || p.durable != end) {
-            lead.settle_at = self.now;
-            self.settle_time();
+        if lead.quiesce_attempts > 0 && lead.peers.iter().all(|p| p.quiesce_acked || p.durable != end) {
+            lead.quiesce_at = self.now;
+            self.tick_quiesce();
         }
     }
 
     pub(super) fn on_wake(&mut self, from: Replica) {
-        self.assigned.settled = false;
+        self.assigned.quiesced = false;
         if self.role == Role::Leader {
             self.wake_peer(from);
         } else {
@@ -334,15 +355,18 @@ impl GroupCore {
             return;
         }
         let end = self.log.end();
-        let lags =
-            self.lead.as_ref().and_then(|l| l.peer_ref(peer)).is_some_and(|p| p.durable != end || !p.settle_acked);
-        let lags = self.config.plant(RaftMutant::WakeStorm, lags, true);
+        let lags = self
+            .leader_state
+            .as_ref()
+            .and_then(|l| l.progress(peer))
+            .is_some_and(|p| p.durable != end || !p.quiesce_acked);
+        let lags = self.config.mutate(RaftMutant::WakeStorm, lags, true);
         if lags {
             self.wake_peer(peer);
         }
     }
 
-    pub(super) fn on_rouse(&mut self, peer: Replica) {
+    pub(super) fn on_wake_for_repair(&mut self, peer: Replica) {
         if self.config.mode == Mode::Assigned && self.role == Role::Leader {
             self.wake_peer(peer);
         }
@@ -350,29 +374,29 @@ impl GroupCore {
 
     /// A leader has something to do: not settled any more, and not before another idle while. Those that lagged when it settled
     /// have not heard of it since, and are called.
-    pub(super) fn stir(&mut self) {
+    pub(super) fn unquiesce(&mut self) {
         let (now, retry) = (self.now, self.config.timing.retry);
-        let settled = core::mem::take(&mut self.assigned.settled);
-        let at = now + self.config.timing.settle_idle;
-        let Some(lead) = self.lead.as_mut() else { return };
-        lead.settle_at = at;
-        lead.settle_tries = 0;
+        let was_quiesced = core::mem::take(&mut self.assigned.quiesced);
+        let quiesce_at = now + self.config.timing.quiesce_after;
+        let Some(lead) = self.leader_state.as_mut() else { return };
+        lead.quiesce_at = quiesce_at;
+        lead.quiesce_attempts = 0;
         for p in &mut lead.peers {
-            p.settle_acked = false;
-            if settled && p.pos.is_none() {
-                p.begin_at = p.begin_at.min(now);
-                p.begin_wait = retry;
+            p.quiesce_acked = false;
+            if was_quiesced && p.pos.is_none() {
+                p.begin_epoch_at = p.begin_epoch_at.min(now);
+                p.begin_epoch_backoff = retry;
             }
         }
     }
 
     fn wake_peer(&mut self, peer: Replica) {
         let (now, retry) = (self.now, self.config.timing.retry);
-        self.stir();
-        let Some(lead) = self.lead.as_mut() else { return };
-        if let Some(p) = lead.peer(peer) {
-            p.begin_at = now;
-            p.begin_wait = retry;
+        self.unquiesce();
+        let Some(lead) = self.leader_state.as_mut() else { return };
+        if let Some(p) = lead.progress_mut(peer) {
+            p.begin_epoch_at = now;
+            p.begin_epoch_backoff = retry;
         }
     }
 }

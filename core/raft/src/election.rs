@@ -1,68 +1,73 @@
 //! Votes: pre-vote, election, stickiness (cluster-and-raft 4.7, 4.8).
 
 use super::config::Replica;
-use super::group::{GroupCore, Mode, Op, Role};
+use super::group::{Mode, Op, RaftGroup, Role};
 use super::message::{Message, RefuseKind, TransferToken};
 use wukong_base::ids::{Epoch, Position};
 use wukong_base::mutants::RaftMutant;
 use wukong_base::time::Instant;
 
-impl GroupCore {
+impl RaftGroup {
     /// Only voters campaign, of the config in force or of one that may yet turn out to be. A replica whose own removal is not
     /// committed can be the only one with a log that wins: who never stands would leave the others without a leader.
-    pub(super) fn may_campaign(&self) -> bool {
+    pub(super) fn can_campaign(&self) -> bool {
         self.config.mode == Mode::Elected
             && matches!(self.role, Role::Follower | Role::PreCandidate | Role::Candidate)
             && self.install.is_none()
-            && !self.retired
-            && self.history.all().iter().any(|(_, c)| c.is_voter(self.config.me))
+            && !self.campaigning_stopped
+            && self.config_history.all().iter().any(|(_, c)| c.is_voter(self.config.me))
     }
 
-    pub(super) fn reset_election(&mut self) {
-        let t_min = self.config.timing.t_min;
-        let span = t_min.as_nanos() as u64 / if self.config.preferred { 2 } else { 1 };
+    pub(super) fn reset_election_timer(&mut self) {
+        let election_timeout = self.config.timing.election_timeout;
+        let span = election_timeout.as_nanos() as u64 / if self.config.preferred { 2 } else { 1 };
         let jitter = self.random() % span.max(1);
-        self.election_at = self.now + t_min + core::time::Duration::from_nanos(jitter);
+        self.election_at = self.now + election_timeout + core::time::Duration::from_nanos(jitter);
     }
 
     /// Whether a live leader is known, so that nobody else should be helped into office.
-    pub(super) fn sticky(&self) -> bool {
-        let t_min = self.config.timing.t_min;
-        let heard = match self.role {
-            Role::Leader => self.quorum_active(),
-            _ => self.leader.is_some() && self.follow.contact.is_some_and(|at| self.now.since(at) < t_min),
+    pub(super) fn has_live_leader(&self) -> bool {
+        let election_timeout = self.config.timing.election_timeout;
+        let leader_alive = match self.role {
+            Role::Leader => self.is_quorum_active(),
+            _ => {
+                self.leader.is_some()
+                    && self.follower_state.last_contact.is_some_and(|at| self.now.since(at) < election_timeout)
+            }
         };
         // Before the restart this replica may have helped a lease that still runs.
-        let booting = self.config.lease && self.now.since(self.booted) < t_min && self.members().voters.len() > 1;
-        let booting = self.config.plant(RaftMutant::NoBootStickiness, booting, false);
-        heard || booting
+        let booting = self.config.lease
+            && self.now.since(self.started_at) < election_timeout
+            && self.membership().voters.len() > 1;
+        let booting = self.config.mutate(RaftMutant::NoBootStickiness, booting, false);
+        leader_alive || booting
     }
 
-    fn behind(&self, pos: Position) -> bool {
-        if self.config.mutant(RaftMutant::ElectionByIndex) {
+    fn is_up_to_date(&self, pos: Position) -> bool {
+        if self.config.has_mutant(RaftMutant::ElectionByIndex) {
             return pos.index >= self.log.end().index;
         }
         pos >= self.log.end()
     }
 
     pub(super) fn pre_campaign(&mut self) {
-        if self.self_vote.is_some() && self.role == Role::Candidate {
+        if self.self_vote_write.is_some() && self.role == Role::Candidate {
             // A disk slower than an election: another epoch would only wait behind this one.
-            return self.reset_election();
+            return self.reset_election_timer();
         }
         self.role = Role::PreCandidate;
         self.leader = None;
         self.votes.clear();
         self.votes.push((self.config.me, true));
-        self.reset_election();
-        self.note_role();
-        let ask = Message::PreVoteReq { next_epoch: Epoch(self.epoch.0 + 1), pos: self.log.end() };
-        self.ask_voters(&ask);
+        self.reset_election_timer();
+        self.emit_role();
+        let request = Message::PreVoteReq { next_epoch: Epoch(self.epoch.0 + 1), pos: self.log.end() };
+        self.send_to_voters(&request);
         self.count_votes();
     }
 
-    fn ask_voters(&mut self, message: &Message) {
-        for r in self.members().all_voters() {
+    fn send_to_voters(&mut self, message: &Message) {
+        for r in self.membership().all_voters() {
             if r != self.config.me {
                 self.send(r, message.clone());
             }
@@ -70,17 +75,17 @@ impl GroupCore {
     }
 
     pub(super) fn on_pre_vote_req(&mut self, from: Replica, next_epoch: Epoch, pos: Position) {
-        if matches!(self.role, Role::Damaged | Role::Failed) {
+        if matches!(self.role, Role::Corrupt | Role::Failed) {
             return;
         }
-        if self.role == Role::Leader && !self.members().is_member(from) && self.removal_committed() {
+        if self.role == Role::Leader && !self.membership().is_member(from) && self.is_config_committed() {
             return self.send(from, Message::Refuse { kind: RefuseKind::Removed, leader: self.leader });
         }
-        if next_epoch > self.epoch && self.goes_first(from, pos) {
+        if next_epoch > self.epoch && self.try_campaign_first(from, pos) {
             self.send(from, Message::PreVoteResp { next_epoch, granted: false, leader: None });
             return self.pre_campaign();
         }
-        let granted = next_epoch > self.epoch && self.behind(pos) && !self.sticky();
+        let granted = next_epoch > self.epoch && self.is_up_to_date(pos) && !self.has_live_leader();
         self.send(from, Message::PreVoteResp { next_epoch, granted, leader: self.leader });
     }
 
@@ -98,9 +103,9 @@ impl GroupCore {
     }
 
     fn count_votes(&mut self) {
-        let voted = |r: Replica, yes: bool| self.votes.iter().any(|(v, granted)| *v == r && *granted == yes);
-        let won = self.members().quorum(|r| voted(r, true));
-        let lost = !self.members().can_win(|r| voted(r, false));
+        let voted = |r: Replica, expected: bool| self.votes.iter().any(|(v, granted)| *v == r && *granted == expected);
+        let won = self.membership().has_quorum(|r| voted(r, true));
+        let lost = !self.membership().can_win(|r| voted(r, false));
         match self.role {
             Role::PreCandidate if won => self.campaign(None),
             Role::Candidate if won => self.become_leader(),
@@ -122,19 +127,19 @@ impl GroupCore {
         self.voted_for = Some(self.config.me);
         self.votes.clear();
         self.transfer = None;
-        self.follow.new_epoch();
-        self.reset_election();
-        self.note_role();
-        let hard = Op::Hard { epoch: self.epoch, voted_for: self.voted_for };
-        self.self_vote = Some(self.persist([hard]));
-        let ask = Message::VoteReq { pos: self.log.end(), transfer };
-        self.ask_voters(&ask);
+        self.follower_state.reset_for_new_epoch();
+        self.reset_election_timer();
+        self.emit_role();
+        let hard_state = Op::HardState { epoch: self.epoch, voted_for: self.voted_for };
+        self.self_vote_write = Some(self.persist([hard_state]));
+        let request = Message::VoteReq { pos: self.log.end(), transfer };
+        self.send_to_voters(&request);
     }
 
     /// A write completed: perhaps the one of my own vote.
-    pub(super) fn vote_persisted(&mut self) {
-        if self.self_vote.is_some_and(|token| self.journal.is_done(token)) {
-            self.self_vote = None;
+    pub(super) fn maybe_record_self_vote(&mut self) {
+        if self.self_vote_write.is_some_and(|token| self.journal.is_done(token)) {
+            self.self_vote_write = None;
             if self.role == Role::Candidate {
                 self.record_vote(self.config.me, true);
             }
@@ -143,18 +148,18 @@ impl GroupCore {
 
     /// A request of my own epoch.
     pub(super) fn on_vote_req(&mut self, from: Replica, pos: Position) {
-        if matches!(self.role, Role::Damaged | Role::Failed) {
+        if matches!(self.role, Role::Corrupt | Role::Failed) {
             return;
         }
-        let free = self.voted_for == Some(from) || (self.voted_for.is_none() && self.leader.is_none());
-        let free = self.config.plant(RaftMutant::VoteForgotten, free, true);
-        let granted = self.role == Role::Follower && self.behind(pos) && free;
+        let can_vote = self.voted_for == Some(from) || (self.voted_for.is_none() && self.leader.is_none());
+        let can_vote = self.config.mutate(RaftMutant::VoteLost, can_vote, true);
+        let granted = self.role == Role::Follower && self.is_up_to_date(pos) && can_vote;
         if granted {
             if self.voted_for != Some(from) {
                 self.voted_for = Some(from);
-                self.persist([Op::Hard { epoch: self.epoch, voted_for: self.voted_for }]);
+                self.persist([Op::HardState { epoch: self.epoch, voted_for: self.voted_for }]);
             }
-            self.reset_election();
+            self.reset_election_timer();
         }
         self.send(from, Message::VoteResp { granted });
     }
@@ -171,19 +176,19 @@ impl GroupCore {
             return;
         }
         self.leader = None;
-        self.follow.contact = None;
-        self.note_role();
-        self.reset_election();
+        self.follower_state.last_contact = None;
+        self.emit_role();
+        self.reset_election_timer();
         if self.config.mode == Mode::Elected && successors.first() == Some(&self.config.me) {
             self.election_at = self.now;
-            if self.may_campaign() {
+            if self.can_campaign() {
                 self.pre_campaign();
             }
         }
     }
 
     /// Something of the current leader arrived.
-    pub(super) fn hear(&mut self, leader: Replica) -> bool {
+    pub(super) fn accept_leader(&mut self, leader: Replica) -> bool {
         match self.role {
             Role::Leader => {
                 if leader != self.config.me {
@@ -192,27 +197,27 @@ impl GroupCore {
                 return false;
             }
             Role::Candidate | Role::PreCandidate => {
-                if self.config.mutant(RaftMutant::CandidateIgnoresWinner) && self.role == Role::Candidate {
+                if self.config.has_mutant(RaftMutant::CandidateIgnoresWinner) && self.role == Role::Candidate {
                     return false;
                 }
                 self.role = Role::Follower;
                 self.votes.clear();
             }
-            Role::Follower | Role::Damaged => {}
+            Role::Follower | Role::Corrupt => {}
             Role::Failed => return false,
         }
         if self.leader != Some(leader) {
             self.leader = Some(leader);
-            self.note_role();
+            self.emit_role();
         }
-        self.follow.contact = Some(self.now);
-        self.follow.succession = None;
+        self.follower_state.last_contact = Some(self.now);
+        self.follower_state.campaign_order = None;
         if self.config.mode == Mode::Elected {
-            self.reset_election();
+            self.reset_election_timer();
         } else {
             self.election_at = Instant::NEVER;
         }
-        self.assigned.settled = false;
+        self.assigned.quiesced = false;
         true
     }
 }

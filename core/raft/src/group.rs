@@ -2,17 +2,17 @@
 //! room of its own beside it.
 
 pub use super::io::{Alarm, Batch, Input, Items, Op, Ops, Outcome, Output, Report};
-pub use super::setup::{Bounds, GroupConfig, Stored, Timing};
+pub use super::setup::{Bounds, GroupConfig, StoredState, Timing};
 
-use super::assigned::Assigned;
-use super::config::{Config, History, Replica};
-use super::follow::Follow;
-use super::journal::{Journal, Token};
-use super::lead::Lead;
+use super::assigned::AssignedState;
+use super::config::{Config, ConfigHistory, Replica};
+use super::follower::FollowerState;
+use super::journal::{Journal, WriteToken};
+use super::leader::LeaderState;
 use super::log::Log;
 use super::message::{Entry, Envelope, Message, RefuseKind, Snapshot};
-use super::read::Forwarded;
-use super::snapshot::Install;
+use super::read::ForwardedReads;
+use super::snapshot::SnapshotInstall;
 use super::tail::Tail;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -37,7 +37,7 @@ pub enum Role {
     Candidate,
     Leader,
     /// Lost what it had acknowledged: neither votes nor counts until it is repaired (4.25).
-    Damaged,
+    Corrupt,
     /// A write failed: nothing is said any more, the process has to end (P9).
     Failed,
 }
@@ -47,78 +47,78 @@ pub enum Role {
 /// Fields lie in memory as they stand here: what a leader's every step touches first, so that it is few cache lines.
 #[repr(C)]
 #[derive(Clone, Debug)]
-pub struct GroupCore {
+pub struct RaftGroup {
     pub(super) role: Role,
     /// It stands no more.
-    pub(super) retired: bool,
+    pub(super) campaigning_stopped: bool,
     pub(super) config: Arc<GroupConfig>,
     pub(super) epoch: Epoch,
     pub(super) now: Instant,
     pub(super) hw: u64,
     pub(super) distributed: u64,
-    pub(super) lead: Option<alloc::boxed::Box<Lead>>,
+    pub(super) leader_state: Option<alloc::boxed::Box<LeaderState>>,
     pub(super) log: Log,
     pub(super) journal: Journal,
     pub(super) tail: Tail,
     /// The write of my own vote.
-    pub(super) self_vote: Option<Token>,
+    pub(super) self_vote_write: Option<WriteToken>,
     pub(super) election_at: Instant,
-    pub(super) assigned: Assigned,
-    pub(super) forwarded: Forwarded,
+    pub(super) assigned: AssignedState,
+    pub(super) forwarded_reads: ForwardedReads,
     pub(super) out: VecDeque<Output>,
-    pub(super) install: Option<Install>,
+    pub(super) install: Option<SnapshotInstall>,
     pub(super) voted_for: Option<Replica>,
     pub(super) leader: Option<Replica>,
     /// Entries that a truncation took, until the owner asks.
-    pub(super) cut: Vec<Entry>,
-    pub(super) history: History,
+    pub(super) truncated: Vec<Entry>,
+    pub(super) config_history: ConfigHistory,
     pub(super) snapshot: Option<Arc<Snapshot>>,
-    pub(super) follow: Follow,
+    pub(super) follower_state: FollowerState,
     /// Answers to my vote or pre-vote requests.
     pub(super) votes: Vec<(Replica, bool)>,
     pub(super) transfer: Option<super::message::TransferToken>,
-    pub(super) booted: Instant,
+    pub(super) started_at: Instant,
     pub(super) rng: u64,
     /// Newest incarnation seen of each store.
     pub(super) incarnations: Vec<(Replica, Incarnation)>,
     pub(super) next_request: u64,
 }
 
-impl GroupCore {
+impl RaftGroup {
     /// A replica never starts as leader (D6), whatever it led before.
     ///
     /// # Panics
     /// `stored` contradicts itself.
     #[must_use]
-    pub fn new(config: impl Into<Arc<GroupConfig>>, stored: Stored, now: Instant) -> Self {
+    pub fn new(config: impl Into<Arc<GroupConfig>>, stored: StoredState, now: Instant) -> Self {
         let config = config.into();
         let end = stored.log.end();
-        assert!(stored.hw <= end.index || stored.damaged, "commit hint beyond the log's end");
+        assert!(stored.hw <= end.index || stored.corrupt, "commit hint beyond the log's end");
         let rng = config.seed;
         let mut group = Self {
-            role: if stored.damaged { Role::Damaged } else { Role::Follower },
-            retired: false,
+            role: if stored.corrupt { Role::Corrupt } else { Role::Follower },
+            campaigning_stopped: false,
             epoch: stored.epoch,
             voted_for: stored.voted_for,
             leader: None,
             hw: stored.hw.min(end.index).max(stored.log.base.index),
             distributed: stored.distributed,
-            cut: Vec::new(),
-            journal: Journal::recovered(end),
+            truncated: Vec::new(),
+            journal: Journal::recover(end),
             log: stored.log,
-            tail: Tail::of(stored.tail, end.index),
-            history: History::new(stored.configs),
+            tail: Tail::new(stored.tail, end.index),
+            config_history: ConfigHistory::new(stored.configs),
             snapshot: stored.snapshot,
-            follow: Follow::default(),
-            lead: None,
-            assigned: Assigned::default(),
+            follower_state: FollowerState::default(),
+            leader_state: None,
+            assigned: AssignedState::default(),
             install: None,
-            forwarded: Forwarded::default(),
+            forwarded_reads: ForwardedReads::default(),
             votes: Vec::new(),
-            self_vote: None,
+            self_vote_write: None,
             transfer: None,
             election_at: Instant::NEVER,
-            booted: now,
+            started_at: now,
             now,
             rng,
             incarnations: Vec::new(),
@@ -126,25 +126,25 @@ impl GroupCore {
             out: VecDeque::new(),
             config,
         };
-        group.follow.quoted_epoch_floor = group.epoch;
+        group.follower_state.repair_epoch_min = group.epoch;
         group.boot();
         group
     }
 
     /// An owner that forgets a replica and loads it again in the same process: leaders take its fetches for old ones unless their
     /// numbers go on. `from` is at least the number of fetches of this process so far.
-    pub fn number_fetches(&mut self, from: u64) {
-        self.follow.fetch_seq = from;
+    pub fn set_fetch_seq(&mut self, seq: u64) {
+        self.follower_state.fetch_seq = seq;
     }
 
     fn boot(&mut self) {
         if self.config.mode == Mode::Elected {
-            self.reset_election();
-            if self.members().voters == [self.config.me] {
+            self.reset_election_timer();
+            if self.membership().voters == [self.config.me] {
                 // Nobody to wait for.
                 self.election_at = self.now;
             }
-            if self.config.mutant(RaftMutant::SameEpochRestart)
+            if self.config.has_mutant(RaftMutant::SameEpochRestart)
                 && self.voted_for == Some(self.config.me)
                 && self.epoch.0 > 0
             {
@@ -157,11 +157,11 @@ impl GroupCore {
     pub fn step(&mut self, now: Instant, input: Input) {
         self.now = self.now.max(now);
         if self.role == Role::Failed {
-            return self.turn_away(&input);
+            return self.refuse_after_failure(&input);
         }
         match input {
             Input::Message(m) => self.on_message(m),
-            Input::Time => self.on_time(),
+            Input::Tick => self.on_tick(),
             Input::Persisted(token) => self.on_persisted(token),
             Input::PersistFailed(token) => self.on_persist_failed(token),
             Input::LogRead { request, entries } => self.on_log_read(request, entries),
@@ -170,9 +170,9 @@ impl GroupCore {
             Input::Transfer { ctx, target } => self.on_transfer(ctx, target),
             Input::Read { ctx } => self.on_read(ctx),
             Input::LeaseRead { ctx } => self.on_lease_read(ctx),
-            Input::Snapshot { snapshot, keep } => self.on_snapshot_taken(snapshot, keep),
+            Input::SnapshotTaken { snapshot, keep } => self.on_snapshot_taken(snapshot, keep),
             Input::Compact { upto, keep } => self.on_compact(upto, keep),
-            Input::SnapshotPart { to, id, offset, part } => self.on_snapshot_part(to, id, offset, part),
+            Input::SnapshotRead { to, id, offset, chunk } => self.on_snapshot_read(to, id, offset, chunk),
             Input::SnapshotWritten { id, outcome } => self.on_snapshot_written(id, outcome),
             Input::Restored => self.on_restored(),
             Input::Assign(a) => self.on_assign(a),
@@ -180,19 +180,19 @@ impl GroupCore {
             Input::Handover { target } => self.on_handover(target),
             Input::PeerUp(peer) => self.on_peer_up(peer),
             Input::PeerDown { peer, order } => self.on_peer_down(peer, order),
-            Input::Rouse(peer) => self.on_rouse(peer),
+            Input::WakeForRepair(peer) => self.on_wake_for_repair(peer),
         }
-        self.pump();
-        self.release_held();
+        self.flush_to_peers();
+        self.send_held_messages();
     }
 
     /// After a failed write: only those who ask are answered.
-    fn turn_away(&mut self, input: &Input) {
+    fn refuse_after_failure(&mut self, input: &Input) {
         match *input {
             Input::Propose { ctx, .. } | Input::ProposeConfig { ctx, .. } | Input::Transfer { ctx, .. } => {
                 self.refuse_proposal(ctx, RefuseKind::NotLeader);
             }
-            Input::Read { ctx } | Input::LeaseRead { ctx } => self.refuse(ctx, RefuseKind::NotLeader),
+            Input::Read { ctx } | Input::LeaseRead { ctx } => self.refuse_local_read(ctx, RefuseKind::NotLeader),
             _ => {}
         }
     }
@@ -209,29 +209,29 @@ impl GroupCore {
         self.out.pop_front()
     }
 
-    /// When it next wants [`Input::Time`]; NEVER while nothing is outstanding.
+    /// When it next wants [`Input::Tick`]; NEVER while nothing is outstanding.
     #[must_use]
     pub fn deadline(&self) -> Instant {
-        let election = if self.may_campaign() { self.election_at } else { Instant::NEVER };
-        let own = match self.role {
-            Role::Leader => self.lead_deadline(),
+        let election_deadline = if self.can_campaign() { self.election_at } else { Instant::NEVER };
+        let role_deadline = match self.role {
+            Role::Leader => self.leader_deadline(),
             Role::Failed => return Instant::NEVER,
-            _ => election.min(self.follow.retry_at),
+            _ => election_deadline.min(self.follower_state.retry_at),
         };
-        own.min(self.forwarded.deadline()).min(self.handover_deadline())
+        role_deadline.min(self.forwarded_reads.deadline()).min(self.handover_deadline())
     }
 
     /// The config in force here.
     #[must_use]
-    pub fn members(&self) -> &Arc<Config> {
+    pub fn membership(&self) -> &Arc<Config> {
         match self.config.mode {
-            Mode::Elected => self.history.current(),
+            Mode::Elected => self.config_history.current(),
             Mode::Assigned => &self.assigned.config,
         }
     }
 
     fn on_message(&mut self, m: Envelope) {
-        if m.to != self.config.me || !self.current_incarnation(m.from, m.from_incarnation) {
+        if m.to != self.config.me || !self.accept_incarnation(m.from, m.from_incarnation) {
             return;
         }
         match m.message {
@@ -244,20 +244,21 @@ impl GroupCore {
             }
             _ => {}
         }
-        if self.config.mutant(RaftMutant::PreVoteRefusalIgnored) && matches!(m.message, Message::PreVoteResp { .. }) {
+        if self.config.has_mutant(RaftMutant::PreVoteRefusalIgnored) && matches!(m.message, Message::PreVoteResp { .. })
+        {
             return;
         }
         if m.epoch > self.epoch {
             if let Message::VoteReq { transfer, .. } = m.message
-                && self.sticky()
-                && !self.valid_transfer(m.epoch, transfer)
+                && self.has_live_leader()
+                && !self.is_valid_transfer(m.epoch, transfer)
             {
                 return self.send(m.from, Message::VoteResp { granted: false });
             }
-            self.adopt(m.epoch);
+            self.adopt_epoch(m.epoch);
         }
         if m.epoch < self.epoch {
-            if m.message.expects_answer() {
+            if m.message.expects_response() {
                 self.send(m.from, Message::Refuse { kind: RefuseKind::Fenced, leader: self.leader });
             }
             return;
@@ -271,31 +272,31 @@ impl GroupCore {
             Message::PreVoteReq { .. } | Message::PreVoteResp { .. } => {}
             Message::VoteReq { pos, .. } => self.on_vote_req(from, pos),
             Message::VoteResp { granted } => self.on_vote_resp(from, granted),
-            Message::Begin { mark_at: _, hw, assignment } => self.on_begin(from, hw, assignment),
-            Message::Beat { seq, hw } => self.on_beat(from, seq, hw),
+            Message::BeginEpoch { marker_index: _, hw, assignment } => self.on_begin_epoch(from, hw, assignment),
+            Message::Heartbeat { seq, hw } => self.on_heartbeat(from, seq, hw),
             Message::Fetch(f) => self.on_fetch(from, m.from_incarnation, &f),
-            Message::Items { prev, items, hw, distributed, leader_last, fetch_seq } => {
-                self.on_items(from, prev, items, hw, leader_last, fetch_seq);
-                self.distribute(distributed);
+            Message::Items { prev, items, hw, distributed, leader_last_index, fetch_seq } => {
+                self.on_items(from, prev, items, hw, leader_last_index, fetch_seq);
+                self.advance_distributed(distributed);
             }
             Message::Diverged { req_pos, keep } => self.on_diverged(from, req_pos, keep),
-            Message::NeedBase { snapshot } => self.on_need_base(from, snapshot),
+            Message::NeedSnapshot { snapshot } => self.on_need_snapshot(from, snapshot),
             Message::SnapshotFetch { id, offset } => self.on_snapshot_fetch(from, id, offset),
             Message::SnapshotChunk { id, offset, bytes, last } => self.on_snapshot_chunk(from, id, offset, bytes, last),
             Message::Refuse { kind, .. } => self.on_refuse(from, kind),
             Message::EndEpoch { successors } => self.on_end_epoch(from, &successors),
-            Message::TransferNow { token } => self.on_transfer_now(from, token),
+            Message::TimeoutNow { token } => self.on_timeout_now(from, token),
             Message::ReadReq { ctx } => self.on_read_req(from, ctx),
             Message::ReadResp { ctx, index } => self.on_read_resp(ctx, index),
             Message::Fence => self.on_fence(from),
             Message::FenceResp { .. } => {}
-            Message::Settle { pos, hw } => self.on_settle(from, pos, hw),
-            Message::SettleAck { pos } => self.on_settle_ack(from, pos),
+            Message::Quiesce { pos, hw } => self.on_quiesce(from, pos, hw),
+            Message::QuiesceAck { pos } => self.on_quiesce_ack(from, pos),
             Message::Wake => self.on_wake(from),
         }
     }
 
-    fn current_incarnation(&mut self, from: Replica, incarnation: Incarnation) -> bool {
+    fn accept_incarnation(&mut self, from: Replica, incarnation: Incarnation) -> bool {
         match self.incarnations.iter_mut().find(|(r, _)| *r == from) {
             Some((_, known)) if *known > incarnation => false,
             Some((_, known)) => {
@@ -310,49 +311,49 @@ impl GroupCore {
         }
     }
 
-    fn on_time(&mut self) {
+    fn on_tick(&mut self) {
         match self.role {
-            Role::Leader => self.lead_time(),
+            Role::Leader => self.tick_leader(),
             Role::Failed => {}
             _ => {
-                if self.may_campaign() && self.now >= self.election_at {
+                if self.can_campaign() && self.now >= self.election_at {
                     self.pre_campaign();
                 }
-                self.follow_time();
+                self.tick_follower();
             }
         }
-        self.forwarded_time();
-        self.handover_time();
+        self.tick_reads();
+        self.tick_handover();
     }
 
-    fn on_persisted(&mut self, token: Token) {
-        let followed = (self.role != Role::Leader).then(|| self.journal.durable());
+    fn on_persisted(&mut self, token: WriteToken) {
+        let durable_before = (self.role != Role::Leader).then(|| self.journal.durable());
         self.journal.complete(token);
-        self.vote_persisted();
-        self.install_persisted(token);
+        self.maybe_record_self_vote();
+        self.maybe_start_restore(token);
         if self.role == Role::Leader {
             self.try_commit();
-        } else if Some(self.journal.durable()) != followed {
-            self.follow_durable();
+        } else if Some(self.journal.durable()) != durable_before {
+            self.on_follower_durable();
         }
     }
 
     /// Nothing is claimed any more, ever: what the disk has is unknown.
-    fn on_persist_failed(&mut self, token: Token) {
-        if self.config.mutant(RaftMutant::SyncErrorIgnored) {
+    fn on_persist_failed(&mut self, token: WriteToken) {
+        if self.config.has_mutant(RaftMutant::SyncErrorIgnored) {
             return self.on_persisted(token);
         }
-        self.abandon_promises();
-        self.forwarded_lost();
+        self.abandon_pending_requests();
+        self.abandon_forwarded_reads();
         self.role = Role::Failed;
         self.leader = None;
         self.journal.discard(|_| true);
-        self.lead = None;
-        self.note_role();
+        self.leader_state = None;
+        self.emit_role();
     }
 
     /// A higher epoch: promised before anything of it leaves (P6).
-    pub(super) fn adopt(&mut self, epoch: Epoch) {
+    pub(super) fn adopt_epoch(&mut self, epoch: Epoch) {
         debug_assert!(epoch > self.epoch, "epochs rise");
         self.journal.discard(|m| m.epoch < epoch);
         if self.role == Role::Leader {
@@ -360,27 +361,27 @@ impl GroupCore {
         }
         self.epoch = epoch;
         self.voted_for = None;
-        self.self_vote = None;
+        self.self_vote_write = None;
         self.votes.clear();
-        if self.role != Role::Damaged {
+        if self.role != Role::Corrupt {
             self.role = Role::Follower;
         }
         self.leader = None;
         self.transfer = None;
-        self.forwarded_lost();
-        self.assigned.settled = false;
-        self.follow.new_epoch();
-        self.persist([Op::Hard { epoch, voted_for: None }]);
+        self.abandon_forwarded_reads();
+        self.assigned.quiesced = false;
+        self.follower_state.reset_for_new_epoch();
+        self.persist([Op::HardState { epoch, voted_for: None }]);
         if self.election_at == Instant::NEVER {
-            self.reset_election();
+            self.reset_election_timer();
         }
-        self.note_role();
+        self.emit_role();
     }
 
-    pub(super) fn persist(&mut self, ops: impl IntoIterator<Item = Op>) -> Token {
+    pub(super) fn persist(&mut self, ops: impl IntoIterator<Item = Op>) -> WriteToken {
         let ops: Ops = ops.into_iter().collect();
-        let hard = ops.iter().any(|op| matches!(op, Op::Hard { .. }));
-        let token = self.journal.begin(self.log.end(), hard);
+        let has_hard_state = ops.iter().any(|op| matches!(op, Op::HardState { .. }));
+        let token = self.journal.start_write(self.log.end(), has_hard_state);
         self.out.push_back(Output::Persist { token, ops });
         token
     }
@@ -394,47 +395,50 @@ impl GroupCore {
             epoch: self.epoch,
             message,
         };
-        if self.config.mutant(RaftMutant::VoteBeforeHard) && matches!(envelope.message, Message::VoteResp { .. }) {
-            return self.out.push_back(Output::Send(self.stamped(envelope)));
+        if self.config.has_mutant(RaftMutant::VoteSentBeforeDurable)
+            && matches!(envelope.message, Message::VoteResp { .. })
+        {
+            return self.out.push_back(Output::Send(self.with_fence_state(envelope)));
         }
-        if self.config.mutant(RaftMutant::PromiseVolatile) && matches!(envelope.message, Message::FenceResp { .. }) {
-            return self.out.push_back(Output::Send(self.stamped(envelope)));
+        if self.config.has_mutant(RaftMutant::PromiseVolatile) && matches!(envelope.message, Message::FenceResp { .. })
+        {
+            return self.out.push_back(Output::Send(self.with_fence_state(envelope)));
         }
-        if self.journal.promised() && self.journal.held() == 0 {
-            self.out.push_back(Output::Send(self.stamped(envelope)));
+        if self.journal.is_hard_state_durable() && self.journal.held_count() == 0 {
+            self.out.push_back(Output::Send(self.with_fence_state(envelope)));
         } else {
             self.journal.hold(envelope);
         }
     }
 
-    pub(super) fn release_held(&mut self) {
+    pub(super) fn send_held_messages(&mut self) {
         while let Some(m) = self.journal.release() {
-            let m = self.stamped(m);
+            let m = self.with_fence_state(m);
             self.out.push_back(Output::Send(m));
         }
     }
 
     /// What a fence is told is true at the moment it leaves (P3).
-    fn stamped(&self, mut m: Envelope) -> Envelope {
-        if let Message::FenceResp { durable, hw, damaged } = &mut m.message {
-            (*durable, *hw) = (self.claimed(), self.hw);
-            *damaged = self.role == Role::Damaged;
+    fn with_fence_state(&self, mut m: Envelope) -> Envelope {
+        if let Message::FenceResp { durable, hw, corrupt } = &mut m.message {
+            (*durable, *hw) = (self.reported_durable(), self.hw);
+            *corrupt = self.role == Role::Corrupt;
         }
         m
     }
 
     /// The durable end that this replica claims (P4).
-    pub(super) fn claimed(&self) -> Position {
-        if self.config.mutant(RaftMutant::DurableIsEnd) {
+    pub(super) fn reported_durable(&self) -> Position {
+        if self.config.has_mutant(RaftMutant::LogEndTreatedAsDurable) {
             return self.log.end();
         }
-        if self.config.mutant(RaftMutant::LateCompletion) {
-            return self.journal.last_completed().min(self.log.end());
+        if self.config.has_mutant(RaftMutant::LateCompletion) {
+            return self.journal.last_completed_end().min(self.log.end());
         }
         self.journal.durable()
     }
 
-    pub(super) fn note_role(&mut self) {
+    pub(super) fn emit_role(&mut self) {
         self.out.push_back(Output::Role { epoch: self.epoch, role: self.role, leader: self.leader });
     }
 
@@ -443,17 +447,17 @@ impl GroupCore {
     }
 
     /// The commit index moves; it never moves back.
-    pub(super) fn raise_hw(&mut self, hw: u64) -> bool {
+    pub(super) fn advance_hw(&mut self, hw: u64) -> bool {
         if hw <= self.hw {
             return false;
         }
         self.hw = hw;
         if self.config.mode == Mode::Elected {
-            self.history.committed(hw);
+            self.config_history.commit_to(hw);
         }
         // Who has nobody to serve keeps nothing: entries may hold the whole frame in memory that they came in.
-        let serves = self.lead.as_ref().is_some_and(|l| !l.peers.is_empty());
-        self.tail.trim(hw, if serves { self.config.bounds.tail } else { 0 });
+        let has_peers = self.leader_state.as_ref().is_some_and(|l| !l.peers.is_empty());
+        self.tail.trim(hw, if has_peers { self.config.bounds.tail_bytes } else { 0 });
         self.out.push_back(Output::Committed { hw });
         true
     }

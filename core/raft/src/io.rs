@@ -2,7 +2,7 @@
 
 use super::config::{Config, Replica};
 use super::group::Role;
-use super::journal::Token;
+use super::journal::WriteToken;
 use super::message::{Entry, Envelope, Item, RefuseKind, Snapshot};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -16,10 +16,10 @@ use wukong_base::replica::Assignment;
 pub enum Input {
     Message(Envelope),
     /// `deadline` has passed. An early one does nothing.
-    Time,
+    Tick,
     /// This write is durable, and all before it: a sync that took several is reported once.
-    Persisted(Token),
-    PersistFailed(Token),
+    Persisted(WriteToken),
+    PersistFailed(WriteToken),
     /// Answer to [`Output::ReadLog`]; None: the disk could not.
     LogRead {
         request: u64,
@@ -31,7 +31,7 @@ pub enum Input {
     },
     ProposeConfig {
         ctx: u64,
-        change: super::config::Change,
+        change: super::config::ConfChange,
     },
     Transfer {
         ctx: u64,
@@ -46,22 +46,22 @@ pub enum Input {
         ctx: u64,
     },
     /// The owner made a snapshot; what is before it may be dropped from the log, except `keep` entries.
-    Snapshot {
+    SnapshotTaken {
         snapshot: Arc<Snapshot>,
         keep: u64,
     },
     /// The owner needs no entry up to here, and drops them. Of those that a member may lack the last `keep` stay: who lacks more
-    /// begins at a snapshot. For who has taken one, more stay (`limits::SNAPSHOT_CATCH_UP`).
+    /// begins at a snapshot. For who has taken one, more stay (`limits::SNAPSHOT_CATCH_UP_FACTOR`).
     Compact {
         upto: u64,
         keep: u64,
     },
     /// Answer to [`Output::ReadSnapshot`]; None: there is no such snapshot any more.
-    SnapshotPart {
+    SnapshotRead {
         to: Replica,
         id: u64,
         offset: u64,
-        part: Option<(Bytes, bool)>,
+        chunk: Option<(Bytes, bool)>,
     },
     /// A chunk was written (`Ok(false)`), the whole snapshot is there and whole (`Ok(true)`), or it is not (`Err`).
     SnapshotWritten {
@@ -84,10 +84,10 @@ pub enum Input {
     /// a handover to it is given up.
     PeerDown {
         peer: Replica,
-        order: super::succession::Order,
+        order: super::fast_election::CampaignOrder,
     },
     /// Assigned mode: a peer was found to lack something that this leader may not know of (4.19).
-    Rouse(Replica),
+    WakeForRepair(Replica),
 }
 
 /// Entries of one proposal.
@@ -102,7 +102,7 @@ pub type Items = SmallVec<[Item; 1]>;
 /// A part of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
-    Hard {
+    HardState {
         epoch: Epoch,
         voted_for: Option<Replica>,
     },
@@ -110,7 +110,7 @@ pub enum Op {
     /// Keep the log up to here.
     Truncate(Position),
     /// The log begins after the snapshot; everything else is gone, unless it continues it (`keep_log`).
-    Rebase {
+    ApplySnapshot {
         snapshot: Arc<Snapshot>,
         keep_log: bool,
     },
@@ -120,7 +120,7 @@ pub enum Op {
         config: Arc<Config>,
         config_index: u64,
     },
-    Hint {
+    CommitHint {
         hw: u64,
     },
 }
@@ -146,13 +146,13 @@ pub enum Outcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Alarm {
     /// A follower claims more of this epoch than its leader has.
-    ForeignTail,
+    FollowerAhead,
     /// A store acknowledged items and lost them.
-    LostAck,
+    AckedEntriesLost,
     /// A leader's answer would cut what is committed.
     TruncateBelowCommit,
     TwoLeaders,
-    BadItems,
+    InvalidItems,
 }
 
 /// What an assigned leader tells the slot leader.
@@ -188,7 +188,7 @@ pub enum Report {
 pub enum Output {
     Send(Envelope),
     Persist {
-        token: Token,
+        token: WriteToken,
         ops: Ops,
     },
     ReadLog {
@@ -216,7 +216,7 @@ pub enum Output {
         leader: Option<Replica>,
     },
     /// A follower must begin at a snapshot, and there is none.
-    SnapshotWanted {
+    SnapshotNeeded {
         to: Replica,
     },
     ReadSnapshot {
@@ -236,7 +236,7 @@ pub enum Output {
     },
     Report(Report),
     /// Nothing is outstanding; the owner may forget this replica after writing the head row. `lagging` voters lack something.
-    Settled {
+    Quiesced {
         lagging: Vec<Replica>,
     },
     Alarm(Alarm),

@@ -1,6 +1,6 @@
 //! Raft for slots and channels, as a sans-IO state machine (cluster-and-raft 4).
 //!
-//! [`group::GroupCore`] is one replica of one group. It implements elections, pull-based replication, membership
+//! [`group::RaftGroup`] is one replica of one group. It implements elections, pull-based replication, membership
 //! changes, leadership transfer, snapshots and linearizable reads. A standalone node runs the same code with one voter.
 //! The group tracks log positions and uncommitted entries; its owner writes the entries to the store.
 //!
@@ -14,25 +14,25 @@ extern crate alloc;
 
 pub mod assigned;
 mod commit;
+pub mod commit_waiters;
 pub mod config;
 mod election;
-pub mod follow;
+pub mod fast_election;
+pub mod follower;
 pub mod group;
-pub mod held;
 mod io;
 pub mod journal;
-pub mod lead;
+pub mod leader;
 pub mod log;
-mod member;
+mod membership;
 pub mod message;
 pub mod read;
-mod serve;
+mod replicate;
 mod setup;
 pub mod snapshot;
-pub mod succession;
+mod status;
 pub mod tail;
 pub mod transfer;
-mod view;
 
-pub use held::Held;
+pub use commit_waiters::CommitWaiters;
 pub use log::Log;

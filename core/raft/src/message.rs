@@ -11,7 +11,7 @@ use wukong_base::replica::Assignment;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
     /// Start of an epoch; `at` is the last index before it. Takes no index itself.
-    Mark {
+    EpochMarker {
         epoch: Epoch,
         at: u64,
     },
@@ -108,12 +108,12 @@ pub enum Message {
         granted: bool,
     },
     /// "I lead this epoch." Repeated until the first `Fetch` of the epoch.
-    Begin {
-        mark_at: u64,
+    BeginEpoch {
+        marker_index: u64,
         hw: u64,
         assignment: Option<Arc<Assignment>>,
     },
-    Beat {
+    Heartbeat {
         seq: u64,
         hw: u64,
     },
@@ -124,14 +124,14 @@ pub enum Message {
         hw: u64,
         /// What the leader's owner has handed on of what is committed.
         distributed: u64,
-        leader_last: u64,
+        leader_last_index: u64,
         fetch_seq: u64,
     },
     Diverged {
         req_pos: Position,
         keep: Position,
     },
-    NeedBase {
+    NeedSnapshot {
         snapshot: Arc<Snapshot>,
     },
     SnapshotFetch {
@@ -152,7 +152,7 @@ pub enum Message {
     EndEpoch {
         successors: Vec<Replica>,
     },
-    TransferNow {
+    TimeoutNow {
         token: TransferToken,
     },
     ReadReq {
@@ -168,13 +168,13 @@ pub enum Message {
     FenceResp {
         durable: Position,
         hw: u64,
-        damaged: bool,
+        corrupt: bool,
     },
-    Settle {
+    Quiesce {
         pos: Position,
         hw: u64,
     },
-    SettleAck {
+    QuiesceAck {
         pos: Position,
     },
     Wake,
@@ -191,27 +191,27 @@ pub struct Fetch {
     pub durable: Position,
     pub hw: u64,
     /// Newest beat that was heard.
-    pub beat: u64,
+    pub heartbeat_seq: u64,
     /// Answer even if there is nothing: the position is not confirmed in this epoch yet.
-    pub answer_now: bool,
+    pub respond_now: bool,
     /// The sender lost what it had acknowledged; it is served, not counted.
-    pub damaged: bool,
+    pub corrupt: bool,
 }
 
 impl Message {
     /// Whether a stale sender is told that its epoch is over.
     #[must_use]
-    pub const fn expects_answer(&self) -> bool {
+    pub const fn expects_response(&self) -> bool {
         matches!(
             self,
             Self::VoteReq { .. }
-                | Self::Begin { .. }
-                | Self::Beat { .. }
+                | Self::BeginEpoch { .. }
+                | Self::Heartbeat { .. }
                 | Self::Fetch(_)
                 | Self::SnapshotFetch { .. }
                 | Self::ReadReq { .. }
                 | Self::Fence
-                | Self::Settle { .. }
+                | Self::Quiesce { .. }
         )
     }
 
@@ -223,23 +223,23 @@ impl Message {
             Self::PreVoteResp { .. } => "PreVoteResp",
             Self::VoteReq { .. } => "VoteReq",
             Self::VoteResp { .. } => "VoteResp",
-            Self::Begin { .. } => "Begin",
-            Self::Beat { .. } => "Beat",
+            Self::BeginEpoch { .. } => "Begin",
+            Self::Heartbeat { .. } => "Beat",
             Self::Fetch(_) => "Fetch",
             Self::Items { .. } => "Items",
             Self::Diverged { .. } => "Diverged",
-            Self::NeedBase { .. } => "NeedBase",
+            Self::NeedSnapshot { .. } => "NeedBase",
             Self::SnapshotFetch { .. } => "SnapshotFetch",
             Self::SnapshotChunk { .. } => "SnapshotChunk",
             Self::Refuse { .. } => "Refuse",
             Self::EndEpoch { .. } => "EndEpoch",
-            Self::TransferNow { .. } => "TransferNow",
+            Self::TimeoutNow { .. } => "TransferNow",
             Self::ReadReq { .. } => "ReadReq",
             Self::ReadResp { .. } => "ReadResp",
             Self::Fence => "Fence",
             Self::FenceResp { .. } => "FenceResp",
-            Self::Settle { .. } => "Settle",
-            Self::SettleAck { .. } => "SettleAck",
+            Self::Quiesce { .. } => "Settle",
+            Self::QuiesceAck { .. } => "SettleAck",
             Self::Wake => "Wake",
         }
     }

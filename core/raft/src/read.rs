@@ -1,7 +1,7 @@
 //! Confirmed reads: by a beat that a quorum echoes, or by lease (cluster-and-raft 4.14).
 
 use super::config::Replica;
-use super::group::{GroupCore, Mode, Output, Role};
+use super::group::{Mode, Output, RaftGroup, Role};
 use super::message::{Message, RefuseKind};
 use alloc::vec::Vec;
 use wukong_base::mutants::RaftMutant;
@@ -9,23 +9,23 @@ use wukong_base::time::Instant;
 
 /// A read that waits for its beat.
 #[derive(Clone, Copy, Debug)]
-pub struct Read {
+pub struct PendingRead {
     pub ctx: u64,
     /// Commit index when it arrived.
     pub index: u64,
     /// Beat that a quorum must echo.
-    pub need: u64,
+    pub heartbeat_seq: u64,
     /// The follower that asked, if it was not the owner.
     pub from: Option<Replica>,
     /// When it is given up.
-    pub until: Instant,
+    pub deadline: Instant,
 }
 
 /// Reads of this replica's owner that the leader answers.
 #[derive(Clone, Debug, Default)]
-pub struct Forwarded(Vec<(u64, Instant)>);
+pub struct ForwardedReads(Vec<(u64, Instant)>);
 
-impl Forwarded {
+impl ForwardedReads {
     #[must_use]
     pub fn deadline(&self) -> Instant {
         self.0.first().map_or(Instant::NEVER, |(_, at)| *at)
@@ -42,137 +42,142 @@ impl Forwarded {
     }
 }
 
-impl GroupCore {
+impl RaftGroup {
     pub(super) fn on_read(&mut self, ctx: u64) {
         match (self.role, self.leader) {
-            (Role::Leader, _) => self.begin_read(ctx, None),
-            (Role::Follower, Some(leader)) if self.forwarded.0.len() < self.config.bounds.reads => {
-                self.forwarded.0.push((ctx, self.now + self.config.timing.t_min));
+            (Role::Leader, _) => self.start_read(ctx, None),
+            (Role::Follower, Some(leader)) if self.forwarded_reads.0.len() < self.config.bounds.pending_reads => {
+                self.forwarded_reads.0.push((ctx, self.now + self.config.timing.election_timeout));
                 self.send(leader, Message::ReadReq { ctx });
             }
-            (Role::Follower, Some(_)) => self.refuse(ctx, RefuseKind::Busy),
-            _ => self.refuse(ctx, RefuseKind::NotLeader),
+            (Role::Follower, Some(_)) => self.refuse_local_read(ctx, RefuseKind::Busy),
+            _ => self.refuse_local_read(ctx, RefuseKind::NotLeader),
         }
     }
 
-    pub(super) fn refuse(&mut self, ctx: u64, kind: RefuseKind) {
+    pub(super) fn refuse_local_read(&mut self, ctx: u64, kind: RefuseKind) {
         self.out.push_back(Output::ReadReady { ctx, index: Err(kind) });
     }
 
     pub(super) fn on_read_req(&mut self, from: Replica, ctx: u64) {
         if self.role == Role::Leader {
-            self.begin_read(ctx, Some(from));
+            self.start_read(ctx, Some(from));
         } else {
             self.send(from, Message::ReadResp { ctx, index: None });
         }
     }
 
-    fn begin_read(&mut self, ctx: u64, from: Option<Replica>) {
-        let (index, until) = (self.hw, self.now + self.config.timing.t_min);
-        let bound = self.config.bounds.reads;
-        let alone = self.members().quorum(|r| r == self.config.me);
-        let alone = self.config.plant(RaftMutant::ReadUnconfirmed, alone, true);
-        let lead = self.lead_mut();
-        let need = lead.beat_seq + 1;
-        let read = Read { ctx, index, need, from, until };
+    fn start_read(&mut self, ctx: u64, from: Option<Replica>) {
+        let (index, deadline) = (self.hw, self.now + self.config.timing.election_timeout);
+        let limit = self.config.bounds.pending_reads;
+        let sole_voter = self.membership().has_quorum(|r| r == self.config.me);
+        let sole_voter = self.config.mutate(RaftMutant::ReadUnconfirmed, sole_voter, true);
+        let lead = self.leader_state_mut();
+        let heartbeat_seq = lead.heartbeat_seq + 1;
+        let read = PendingRead { ctx, index, heartbeat_seq, from, deadline };
         if !lead.epoch_committed {
             // What older epochs committed is not known yet.
             return self.refuse_read(&read, RefuseKind::Busy);
         }
-        if lead.reads.len() >= bound {
+        if lead.reads.len() >= limit {
             return self.refuse_read(&read, RefuseKind::Busy);
         }
-        if alone {
+        if sole_voter {
             return self.serve_read(&read);
         }
-        lead.beat_wanted = true;
+        lead.heartbeat_pending = true;
         lead.reads.push_back(read);
-        self.stir();
+        self.unquiesce();
     }
 
-    fn serve_read(&mut self, read: &Read) {
+    fn serve_read(&mut self, read: &PendingRead) {
         match read.from {
             Some(from) => self.send(from, Message::ReadResp { ctx: read.ctx, index: Some(read.index) }),
             None => self.out.push_back(Output::ReadReady { ctx: read.ctx, index: Ok(read.index) }),
         }
     }
 
-    pub(super) fn refuse_read(&mut self, read: &Read, kind: RefuseKind) {
+    pub(super) fn refuse_read(&mut self, read: &PendingRead, kind: RefuseKind) {
         match read.from {
             Some(from) => self.send(from, Message::ReadResp { ctx: read.ctx, index: None }),
-            None => self.refuse(read.ctx, kind),
+            None => self.refuse_local_read(read.ctx, kind),
         }
     }
 
     pub(super) fn on_read_resp(&mut self, ctx: u64, index: Option<u64>) {
-        if let Some(i) = self.forwarded.0.iter().position(|(c, _)| *c == ctx) {
-            self.forwarded.0.remove(i);
+        if let Some(i) = self.forwarded_reads.0.iter().position(|(c, _)| *c == ctx) {
+            self.forwarded_reads.0.remove(i);
             self.out.push_back(Output::ReadReady { ctx, index: index.ok_or(RefuseKind::NotLeader) });
         }
     }
 
-    pub(super) fn forwarded_time(&mut self) {
-        while self.forwarded.deadline() <= self.now {
-            let (ctx, _) = self.forwarded.0.remove(0);
-            self.refuse(ctx, RefuseKind::Busy);
+    pub(super) fn tick_reads(&mut self) {
+        while self.forwarded_reads.deadline() <= self.now {
+            let (ctx, _) = self.forwarded_reads.0.remove(0);
+            self.refuse_local_read(ctx, RefuseKind::Busy);
         }
         let now = self.now;
-        let Some(lead) = self.lead.as_mut() else { return };
-        let late: Vec<Read> = lead.reads.iter().filter(|r| now >= r.until).copied().collect();
-        lead.reads.retain(|r| now < r.until);
-        for read in late {
+        let Some(lead) = self.leader_state.as_mut() else { return };
+        let expired: Vec<PendingRead> = lead.reads.iter().filter(|r| now >= r.deadline).copied().collect();
+        lead.reads.retain(|r| now < r.deadline);
+        for read in expired {
             self.refuse_read(&read, RefuseKind::Busy);
         }
     }
 
     /// The leader they were sent to is gone.
-    pub(super) fn forwarded_lost(&mut self) {
-        for (ctx, _) in core::mem::take(&mut self.forwarded.0) {
-            self.refuse(ctx, RefuseKind::NotLeader);
+    pub(super) fn abandon_forwarded_reads(&mut self) {
+        for (ctx, _) in core::mem::take(&mut self.forwarded_reads.0) {
+            self.refuse_local_read(ctx, RefuseKind::NotLeader);
         }
     }
 
     /// A beat was echoed: serves the reads that a quorum has now confirmed, and extends the lease.
-    pub(super) fn reads_echoed(&mut self) {
+    pub(super) fn advance_reads(&mut self) {
         let me = self.config.me;
-        let Some(lead) = self.lead.as_ref().filter(|l| !l.reads.is_empty() || !l.beats.is_empty()) else { return };
-        let newest = lead.beat_seq;
-        let echo = |r| if r == me { Some(newest) } else { lead.peer_ref(r).map(|p| p.beat) };
-        let Some(echoed) = self.members().quorum_value(echo) else { return };
-        self.extend_lease(echoed);
-        while let Some(read) = self.lead_mut().reads.front().copied().filter(|r| r.need <= echoed) {
-            self.lead_mut().reads.pop_front();
+        let Some(lead) = self.leader_state.as_ref().filter(|l| !l.reads.is_empty() || !l.unacked_heartbeats.is_empty())
+        else {
+            return;
+        };
+        let latest_seq = lead.heartbeat_seq;
+        let acked_seq_of = |r| if r == me { Some(latest_seq) } else { lead.progress(r).map(|p| p.heartbeat_seq) };
+        let Some(acked_seq) = self.membership().quorum_value(acked_seq_of) else { return };
+        self.extend_lease(acked_seq);
+        while let Some(read) = self.leader_state_mut().reads.front().copied().filter(|r| r.heartbeat_seq <= acked_seq) {
+            self.leader_state_mut().reads.pop_front();
             self.serve_read(&read);
         }
     }
 
-    /// The voters that echoed refuse other candidates for `t_min` after hearing the beat, and they heard it after it was sent.
-    fn extend_lease(&mut self, echoed: u64) {
-        let t_min = self.config.timing.t_min;
-        let Some(lead) = self.lead.as_mut() else { return };
-        while let Some((_, sent)) = lead.beats.pop_front_if(|(seq, _)| *seq <= echoed) {
-            lead.followed_at = sent;
-            let sent = self.config.plant(RaftMutant::LeaseFromArrival, sent, self.now);
+    /// The voters that echoed refuse other candidates for `election_timeout` after hearing the beat, and they heard it after it was sent.
+    fn extend_lease(&mut self, acked_seq: u64) {
+        let election_timeout = self.config.timing.election_timeout;
+        let Some(lead) = self.leader_state.as_mut() else { return };
+        while let Some((_, sent_at)) = lead.unacked_heartbeats.pop_front_if(|(seq, _)| *seq <= acked_seq) {
+            lead.confirmed_at = sent_at;
+            let sent_at = self.config.mutate(RaftMutant::LeaseFromArrival, sent_at, self.now);
             // Clocks drift apart by two in a hundred at most.
-            lead.lease_until = lead.lease_until.max(sent + t_min * 49 / 50);
+            lead.lease_until = lead.lease_until.max(sent_at + election_timeout * 49 / 50);
         }
     }
 
     /// Of a leader whose epoch is committed: a quorum was still in that epoch after this instant, so nobody had succeeded it by then.
     #[must_use]
-    pub fn followed_at(&self) -> Option<Instant> {
-        self.lead.as_ref().filter(|lead| lead.epoch_committed).map(|lead| lead.followed_at)
+    pub fn confirmed_at(&self) -> Option<Instant> {
+        self.leader_state.as_ref().filter(|lead| lead.epoch_committed).map(|lead| lead.confirmed_at)
     }
 
     pub(super) fn on_lease_read(&mut self, ctx: u64) {
-        let lease = self.config.lease && self.config.mode == Mode::Elected;
+        let lease_enabled = self.config.lease && self.config.mode == Mode::Elected;
         // Nobody else can be elected while a sole voter is alive.
-        let alone = self.members().quorum(|r| r == self.config.me);
-        let Some(lead) = self.lead.as_ref().filter(|_| lease) else { return self.refuse(ctx, RefuseKind::NotLeader) };
-        let held = alone || self.now < lead.lease_until;
-        let off = lead.office_offered;
-        let off = self.config.plant(RaftMutant::LeaseAfterTransfer, off, false);
-        let valid = lead.epoch_committed && held && !off;
+        let sole_voter = self.membership().has_quorum(|r| r == self.config.me);
+        let Some(lead) = self.leader_state.as_ref().filter(|_| lease_enabled) else {
+            return self.refuse_local_read(ctx, RefuseKind::NotLeader);
+        };
+        let lease_held = sole_voter || self.now < lead.lease_until;
+        let lease_revoked = lead.transfer_requested;
+        let lease_revoked = self.config.mutate(RaftMutant::LeaseAfterTransfer, lease_revoked, false);
+        let valid = lead.epoch_committed && lease_held && !lease_revoked;
         let index = if valid { Ok(self.hw) } else { Err(RefuseKind::Busy) };
         self.out.push_back(Output::ReadReady { ctx, index });
     }

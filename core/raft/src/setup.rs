@@ -14,34 +14,34 @@ use wukong_base::mutants::RaftMutant;
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     /// Shortest time without a leader before an election; the window of every quorum check.
-    pub t_min: Duration,
-    pub beat_every: Duration,
+    pub election_timeout: Duration,
+    pub heartbeat_interval: Duration,
     /// First repetition of an unanswered request; doubles up to `retry_max`.
     pub retry: Duration,
     pub retry_max: Duration,
     /// How long news of the commit index may wait for company.
-    pub hw_news: Duration,
+    pub hw_update_delay: Duration,
     /// An assigned leader that is idle this long settles.
-    pub settle_idle: Duration,
+    pub quiesce_after: Duration,
 }
 
 impl Timing {
-    /// The longest wait before entries are sent again: a follower that is reachable again has everything within about `t_min`.
+    /// The longest wait before entries are sent again: a follower that is reachable again has everything within about `election_timeout`.
     #[must_use]
-    pub fn flight_max(&self) -> Duration {
-        self.t_min.min(self.retry_max)
+    pub fn resend_backoff_max(&self) -> Duration {
+        self.election_timeout.min(self.retry_max)
     }
 }
 
 impl Default for Timing {
     fn default() -> Self {
         Self {
-            t_min: Duration::from_secs(1),
-            beat_every: Duration::from_millis(100),
+            election_timeout: Duration::from_secs(1),
+            heartbeat_interval: Duration::from_millis(100),
             retry: Duration::from_millis(200),
             retry_max: Duration::from_secs(2),
-            hw_news: Duration::from_millis(50),
-            settle_idle: Duration::from_secs(10),
+            hw_update_delay: Duration::from_millis(50),
+            quiesce_after: Duration::from_secs(10),
         }
     }
 }
@@ -50,22 +50,29 @@ impl Default for Timing {
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     /// One answer to a fetch; one entry always fits.
-    pub fetch: usize,
+    pub fetch_bytes: usize,
     /// Entries not committed yet.
-    pub uncommitted: usize,
+    pub uncommitted_bytes: usize,
     /// Committed entries kept in memory for followers.
-    pub tail: usize,
+    pub tail_bytes: usize,
     /// What a follower received and has not synced.
-    pub unsynced: usize,
+    pub unsynced_bytes: usize,
     /// Reads waiting for their quorum, a count.
-    pub reads: usize,
+    pub pending_reads: usize,
     /// How many entries a learner may be behind when it is promoted.
-    pub catch_up: u64,
+    pub catch_up_entries: u64,
 }
 
 impl Default for Bounds {
     fn default() -> Self {
-        Self { fetch: 1 << 20, uncommitted: 64 << 20, tail: 4 << 20, unsynced: 16 << 20, reads: 1024, catch_up: 64 }
+        Self {
+            fetch_bytes: 1 << 20,
+            uncommitted_bytes: 64 << 20,
+            tail_bytes: 4 << 20,
+            unsynced_bytes: 16 << 20,
+            pending_reads: 1024,
+            catch_up_entries: 64,
+        }
     }
 }
 
@@ -89,20 +96,20 @@ pub struct GroupConfig {
 impl GroupConfig {
     /// Whether this bug is planted: see [`wukong_base::mutants`].
     #[inline]
-    pub(super) fn mutant(&self, m: RaftMutant) -> bool {
+    pub(super) fn has_mutant(&self, m: RaftMutant) -> bool {
         cfg!(feature = "mutants") && self.mutant == Some(m)
     }
 
     /// What is right, unless this bug is planted: see [`wukong_base::mutants`].
     #[inline]
-    pub(super) fn plant<T>(&self, m: RaftMutant, right: T, wrong: T) -> T {
-        if self.mutant(m) { wrong } else { right }
+    pub(super) fn mutate<T>(&self, m: RaftMutant, correct: T, mutated: T) -> T {
+        if self.has_mutant(m) { mutated } else { correct }
     }
 }
 
 /// What a replica finds on its disk.
 #[derive(Clone, Debug)]
-pub struct Stored {
+pub struct StoredState {
     /// Durable promise and vote.
     pub epoch: Epoch,
     pub voted_for: Option<Replica>,
@@ -119,5 +126,5 @@ pub struct Stored {
     /// The snapshot below the log's base, if there is one.
     pub snapshot: Option<Arc<Snapshot>>,
     /// What was acknowledged is not all there: the log is what is left of it.
-    pub damaged: bool,
+    pub corrupt: bool,
 }

@@ -17,7 +17,7 @@ impl Tail {
     /// # Panics
     /// A gap, or another end.
     #[must_use]
-    pub fn of(entries: Vec<Entry>, end: u64) -> Self {
+    pub fn new(entries: Vec<Entry>, end: u64) -> Self {
         assert!(entries.last().is_none_or(|last| last.index == end), "the tail ends where the log ends");
         let mut tail = Self::default();
         entries.into_iter().for_each(|e| tail.push(e));
@@ -26,7 +26,7 @@ impl Tail {
 
     /// Index of the oldest entry in memory, if there is one.
     #[must_use]
-    pub fn first(&self) -> Option<u64> {
+    pub fn first_index(&self) -> Option<u64> {
         self.entries.front().map(|e| e.index)
     }
 
@@ -46,7 +46,7 @@ impl Tail {
     /// Entries from `from` on, as many as fit into `max_bytes`, at least one. None: they are not in memory.
     #[must_use]
     pub fn from(&self, from: u64, max_bytes: usize) -> Option<Vec<Entry>> {
-        let first = self.first().filter(|first| *first <= from)?;
+        let first = self.first_index().filter(|first| *first <= from)?;
         let mut bytes = 0;
         let entries = self.entries.iter().skip((from - first) as usize);
         Some(
@@ -63,16 +63,16 @@ impl Tail {
 
     #[must_use]
     pub fn get(&self, index: u64) -> Option<&Entry> {
-        let first = self.first()?;
+        let first = self.first_index()?;
         self.entries.get(index.checked_sub(first)? as usize)
     }
 
     /// Removes entries above `index`, and gives them to `into`, last first.
-    pub fn cut(&mut self, index: u64, into: &mut Vec<Entry>) {
+    pub fn truncate(&mut self, index: u64, removed: &mut Vec<Entry>) {
         while self.entries.back().is_some_and(|e| e.index > index) {
             let entry = self.entries.pop_back().expect("just seen");
             self.bytes -= entry.size();
-            into.push(entry);
+            removed.push(entry);
         }
     }
 

@@ -1,20 +1,20 @@
 //! Commands that a user has not taken (semantics 6.5). Nothing is written per command: every channel that a user is in may have some
 //! above their cursor, which only moves when they say that they dealt with them.
 
-use super::several::{Several, last_key, page};
-use super::{DAMAGED, Machines, Next, Step, Task, pages, points};
-use crate::api::{ApiAnswer, Events};
+use super::user_scan::{ParallelReads, next_page_key, user_page_query};
+use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, into_pages, into_rows};
+use crate::api::{ApiResponse, Events};
 use crate::error::{Refusal, StoreFault};
 use crate::ids::{ChannelKey, channel, channel_type, kind};
 use crate::limits;
-use crate::mail::{ReadAnswer, Want};
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
+use crate::shard_msg::{ReadKind, ReadResponse};
 use crate::store::events::MessageEvents;
 use crate::store::keys::{self, table};
-use crate::store::lists::{CommandCursor, HandOut};
-use crate::store::rows::{Format, Membership};
-use crate::store::{Family, Found, Query, Record};
+use crate::store::lists::{CommandCursor, UnackedCommands};
+use crate::store::rows::{Membership, RowFormat};
+use crate::store::{Family, Query, QueryResult, Record};
 use crate::tables::Command;
 use crate::tables::user::UserCommand;
 use alloc::boxed::Box;
@@ -23,18 +23,18 @@ use bytes::Bytes;
 use wukong_proto::Text;
 
 #[derive(Clone, Debug)]
-pub(super) struct CommandSync {
+pub(super) struct CommandSyncCall {
     uid: Text,
     /// Channels of this page of rows that may have commands, and how far they have taken them.
     channels: Vec<(ChannelKey, u64)>,
     /// The last row of that page, if there are more.
-    behind: Option<Bytes>,
-    reads: Several,
-    oldest: Oldest,
+    after_key: Option<Bytes>,
+    reads: ParallelReads,
+    oldest: OldestCommands,
     /// Something was handed out before.
-    handed: bool,
+    has_unacked: bool,
     /// The answer, while what it hands out is being recorded.
-    answer: Vec<(ChannelKey, Record)>,
+    selected: Vec<(ChannelKey, Record)>,
     events: Events,
 }
 
@@ -45,257 +45,261 @@ pub(super) struct NewestSyncs(BTreeMap<Text, u64>);
 
 impl NewestSyncs {
     /// Forgets those that have overtaken none of the calls that still wait.
-    pub fn prune(&mut self, oldest_waiting: Option<u64>) {
-        self.0.retain(|_, call| oldest_waiting.is_some_and(|oldest| oldest < *call));
+    pub fn prune(&mut self, oldest_pending: Option<u64>) {
+        self.0.retain(|_, call| oldest_pending.is_some_and(|oldest| oldest < *call));
     }
 
-    fn overtook(&self, uid: &Text, call: u64) -> bool {
-        self.0.get(uid).is_some_and(|newest| *newest > call)
+    fn has_newer_sync(&self, uid: &Text, call: u64) -> bool {
+        self.0.get(uid).is_some_and(|newest_call| *newest_call > call)
     }
 }
 
-pub(super) fn sync(m: &mut Machines<'_>, call: u64, uid: Text, limit: u32) -> Step {
+pub(super) fn start_sync(env: &mut CallEnv<'_>, call: u64, uid: Text, limit: u32) -> StepResult {
     channel::check_uid(&uid).map_err(Refusal::invalid)?;
     let limit = if limit == 0 { limits::COMMANDS_DEFAULT } else { limit.min(limits::COMMANDS_MAX) } as usize;
-    let sync = CommandSync {
+    let sync = CommandSyncCall {
         uid,
         channels: Vec::new(),
-        behind: None,
-        reads: Several::default(),
-        oldest: Oldest { limit, ..Oldest::default() },
-        handed: false,
-        answer: Vec::new(),
+        after_key: None,
+        reads: ParallelReads::default(),
+        oldest: OldestCommands { limit, ..OldestCommands::default() },
+        has_unacked: false,
+        selected: Vec::new(),
         events: Events::new(),
     };
-    Box::new(sync).load(m, call)
+    Box::new(sync).load_page(env, call)
 }
 
-impl CommandSync {
+impl CommandSyncCall {
     /// The next page of what they are in, and of what they have taken; with the first one, what they were handed out last.
-    fn load(self: Box<Self>, m: &mut Machines<'_>, call: u64) -> Step {
-        let rows = |table| page(m, table, &self.uid, self.behind.as_ref());
-        let mut queries = alloc::vec![rows(table::MEMBERSHIP)?, rows(table::COMMAND_CURSOR)?];
-        if self.behind.is_none() {
-            queries.push(Query::Get { family: Family::Meta, key: keys::hand_out(m.slot_of(&self.uid), &self.uid) });
+    fn load_page(self: Box<Self>, env: &mut CallEnv<'_>, call: u64) -> StepResult {
+        let page_query = |table| user_page_query(env, table, &self.uid, self.after_key.as_ref());
+        let mut queries = alloc::vec![page_query(table::MEMBERSHIP)?, page_query(table::COMMAND_CURSOR)?];
+        if self.after_key.is_none() {
+            queries.push(Query::Get {
+                family: Family::Meta,
+                key: keys::unacked_commands(env.slot_of(&self.uid), &self.uid),
+            });
         }
-        m.load(call, queries);
-        Ok(Next::Wait(Task::Commands(self)))
+        env.load(call, queries);
+        Ok(NextAction::Wait(CallState::CommandSync(self)))
     }
 
     pub fn on_rows(
         mut self: Box<Self>,
-        m: &mut Machines<'_>,
-        newest: &mut NewestSyncs,
+        env: &mut CallEnv<'_>,
+        newest_syncs: &mut NewestSyncs,
         call: u64,
-        found: Option<Vec<Found>>,
-    ) -> Step {
-        let mut found = found.ok_or(Refusal::Store(StoreFault::Io))?;
-        if self.behind.is_none() {
-            self.handed = points(Some(found.pop().into_iter().collect()))?.pop().flatten().is_some();
+        results: Option<Vec<QueryResult>>,
+    ) -> StepResult {
+        let mut results = results.ok_or(Refusal::Store(StoreFault::Io))?;
+        if self.after_key.is_none() {
+            self.has_unacked = into_rows(Some(results.pop().into_iter().collect()))?.pop().flatten().is_some();
         }
-        let mut pages = pages(Some(found))?.into_iter();
+        let mut pages = into_pages(Some(results))?.into_iter();
         let (Some((memberships, more)), Some((cursors, more_cursors))) = (pages.next(), pages.next()) else {
-            return Err(DAMAGED);
+            return Err(CORRUPT);
         };
         // Both tables have one order. What lies behind the end of the shorter page is read again with the next one.
-        let ends = [last_key(m, &memberships, more)?, last_key(m, &cursors, more_cursors)?];
-        self.behind = ends.into_iter().flatten().min_by(|a, b| a[3..].cmp(&b[3..]));
-        let behind = self.behind.clone();
-        let here = |(key, _): &(Bytes, Bytes)| behind.as_ref().is_none_or(|end| key[3..] <= end[3..]);
-        let mut taken: BTreeMap<ChannelKey, u64> = BTreeMap::new();
-        for (key, row) in cursors.into_iter().filter(here) {
-            let channel = keys::parse_membership(&key, &self.uid).ok_or(DAMAGED)?;
-            taken.insert(channel, CommandCursor::decode(&row).map_err(|_| DAMAGED)?.taken);
+        let page_ends = [next_page_key(env, &memberships, more)?, next_page_key(env, &cursors, more_cursors)?];
+        self.after_key = page_ends.into_iter().flatten().min_by(|a, b| a[3..].cmp(&b[3..]));
+        let after_key = self.after_key.clone();
+        let is_in_page = |(key, _): &(Bytes, Bytes)| after_key.as_ref().is_none_or(|end| key[3..] <= end[3..]);
+        let mut acked_seqs: BTreeMap<ChannelKey, u64> = BTreeMap::new();
+        for (key, row) in cursors.into_iter().filter(is_in_page) {
+            let channel = keys::parse_membership(&key, &self.uid).ok_or(CORRUPT)?;
+            acked_seqs.insert(channel, CommandCursor::decode(&row).map_err(|_| CORRUPT)?.acked_seq);
         }
         let mut candidates: BTreeMap<ChannelKey, u64> = BTreeMap::new();
-        for (key, row) in memberships.into_iter().filter(here) {
-            let channel = keys::parse_membership(&key, &self.uid).ok_or(DAMAGED)?;
-            if Membership::decode(&row).map_err(|_| DAMAGED)?.live && channel.kind != channel_type::LIVE {
-                candidates.insert(channel.clone(), taken.get(&channel).copied().unwrap_or(0));
+        for (key, row) in memberships.into_iter().filter(is_in_page) {
+            let channel = keys::parse_membership(&key, &self.uid).ok_or(CORRUPT)?;
+            if Membership::decode(&row).map_err(|_| CORRUPT)?.live && channel.kind != channel_type::LIVE {
+                candidates.insert(channel.clone(), acked_seqs.get(&channel).copied().unwrap_or(0));
             }
         }
         // Who needs no membership may have got commands before anything else.
-        let own = |c: &ChannelKey| kind::participants(c, false).any(|p| *p == *self.uid);
-        candidates.extend(taken.into_iter().filter(|(c, _)| own(c)));
+        let is_participant = |c: &ChannelKey| kind::participants(c, false).any(|p| *p == *self.uid);
+        candidates.extend(acked_seqs.into_iter().filter(|(c, _)| is_participant(c)));
         self.channels = candidates.into_iter().collect();
-        self.reads = Several::default();
-        self.go_on(m, newest, call)
+        self.reads = ParallelReads::default();
+        self.resume(env, newest_syncs, call)
     }
 
     /// Reads what is left of this page, then the next one.
-    fn go_on(mut self: Box<Self>, m: &mut Machines<'_>, newest: &mut NewestSyncs, call: u64) -> Step {
-        while let Some(at) = self.reads.next(&m.ctx.config.pages, self.channels.len()) {
-            let (channel, taken) = &self.channels[at];
-            let command = ChannelKey { id: channel::command(&channel.id), kind: channel.kind };
+    fn resume(mut self: Box<Self>, env: &mut CallEnv<'_>, newest_syncs: &mut NewestSyncs, call: u64) -> StepResult {
+        while let Some(index) = self.reads.start_next(&env.ctx.config.page_sizes, self.channels.len()) {
+            let (channel, acked_seq) = &self.channels[index];
+            let command_channel = ChannelKey { id: channel::command_id(&channel.id), kind: channel.kind };
             let (limit, bytes) = (self.oldest.limit as u64, limits::COMMAND_READ_BYTES);
-            let want = Want::Window { start: taken + 1, end: 0, limit, up: true, bytes };
-            m.read_with_events(call, at as u32, command, &self.uid, want);
+            let kind = ReadKind::Window { start: acked_seq + 1, end: 0, limit, pull_up: true, bytes };
+            env.read_with_events(call, index as u32, command_channel, &self.uid, kind);
         }
-        if !self.reads.done(self.channels.len()) {
-            return Ok(Next::Wait(Task::Commands(self)));
+        if !self.reads.is_done(self.channels.len()) {
+            return Ok(NextAction::Wait(CallState::CommandSync(self)));
         }
-        if self.behind.is_some() {
-            return self.load(m, call);
+        if self.after_key.is_some() {
+            return self.load_page(env, call);
         }
-        let upto = core::mem::take(&mut self.oldest).hand_out(&mut self.answer, &mut self.events);
-        if newest.overtook(&self.uid, call) {
+        let up_to = core::mem::take(&mut self.oldest).finish(&mut self.selected, &mut self.events);
+        if newest_syncs.has_newer_sync(&self.uid, call) {
             // As if it had been first, and the later one had replaced what it recorded.
-            return Ok(self.recorded());
+            return Ok(self.respond());
         }
         let uid = self.uid.detached();
-        let next = self.hand_out(m, call, HandOut { upto })?;
-        newest.0.insert(uid, call);
+        let next = self.record_unacked(env, call, UnackedCommands { up_to })?;
+        newest_syncs.0.insert(uid, call);
         Ok(next)
     }
 
     pub fn on_read(
         mut self: Box<Self>,
-        m: &mut Machines<'_>,
-        newest: &mut NewestSyncs,
+        env: &mut CallEnv<'_>,
+        newest_syncs: &mut NewestSyncs,
         call: u64,
         part: u32,
-        answer: ReadAnswer,
-    ) -> Step {
+        response: ReadResponse,
+    ) -> StepResult {
         // A part that cannot be read would look like a channel without commands.
-        answer.result.clone()?;
-        self.reads.answered(answer.bytes());
+        response.result.clone()?;
+        self.reads.on_response(response.bytes());
         if let Some((channel, _)) = self.channels.get(part as usize) {
-            self.oldest.add(channel, answer);
+            self.oldest.add(channel, response);
         }
-        self.go_on(m, newest, call)
+        self.resume(env, newest_syncs, call)
     }
 
     /// What is handed out is recorded before it is, so that its acknowledgement means something after a crash, too.
-    fn hand_out(self: Box<Self>, m: &mut Machines<'_>, call: u64, handed: HandOut) -> Step {
-        if handed.upto.is_empty() && !self.handed {
-            return Ok(self.recorded());
+    fn record_unacked(self: Box<Self>, env: &mut CallEnv<'_>, call: u64, unacked: UnackedCommands) -> StepResult {
+        if unacked.up_to.is_empty() && !self.has_unacked {
+            return Ok(self.respond());
         }
         let uid = self.uid.clone();
-        m.propose(call, m.slot_of(&uid), Command::User(UserCommand::HandOut { uid, handed }))?;
-        Ok(Next::Wait(Task::Commands(self)))
+        env.propose(call, env.slot_of(&uid), Command::User(UserCommand::SetUnackedCommands { uid, unacked }))?;
+        Ok(NextAction::Wait(CallState::CommandSync(self)))
     }
 
-    pub fn recorded(self) -> Next {
-        Next::Answer(ApiAnswer::Commands(self.answer, self.events))
+    pub fn respond(self) -> NextAction {
+        NextAction::Respond(ApiResponse::Commands(self.selected, self.events))
     }
 }
 
 /// A command that may be handed out.
 #[derive(Clone, Debug)]
-struct Waiting {
+struct CandidateCommand {
     /// When it came, or a younger one before it in its channel: no channel is handed out with gaps.
-    came: (u64, i64),
-    /// Its channel in `Oldest::channels`.
-    of: usize,
+    order_key: (u64, i64),
+    /// Its channel in `OldestCommands::channels`.
+    channel_index: usize,
     record: Record,
     events: Option<Box<MessageEvents>>,
 }
 
 /// The oldest commands of all that were read so far. Those of a busy channel hold up others until they are dealt with, not for ever.
 #[derive(Clone, Debug, Default)]
-struct Oldest {
+struct OldestCommands {
     limit: usize,
-    commands: Vec<Waiting>,
+    commands: Vec<CandidateCommand>,
     bytes: usize,
     /// A channel has more than was read at once: what is younger than the last of these waits for the others.
-    until: Option<(u64, i64)>,
+    cutoff: Option<(u64, i64)>,
     /// Where something was read: how many commands, and up to which seq all was looked at.
     channels: Vec<(ChannelKey, usize, u64)>,
 }
 
-impl Oldest {
-    fn add(&mut self, channel: &ChannelKey, mut read: ReadAnswer) {
-        if read.scanned.1 == 0 {
+impl OldestCommands {
+    fn add(&mut self, channel: &ChannelKey, mut response: ReadResponse) {
+        if response.scanned.1 == 0 {
             return;
         }
-        let (of, mut came) = (self.channels.len(), (0, i64::MIN));
-        self.channels.push((channel.clone(), read.records.len(), read.scanned.1));
-        let cut_short = read.full && read.scanned.1 - read.scanned.0 + 1 < self.limit as u64;
-        for record in read.records {
-            came = came.max(record.came());
+        let (channel_index, mut order_key) = (self.channels.len(), (0, i64::MIN));
+        self.channels.push((channel.clone(), response.records.len(), response.scanned.1));
+        let is_truncated = response.full && response.scanned.1 - response.scanned.0 + 1 < self.limit as u64;
+        for record in response.records {
+            order_key = order_key.max(record.order_key());
             self.bytes += record.size();
-            let events = read.events.remove(&record.message_id);
-            self.commands.push(Waiting { came, of, record, events });
+            let events = response.events.remove(&record.message_id);
+            self.commands.push(CandidateCommand { order_key, channel_index, record, events });
         }
-        if cut_short && came.0 > 0 {
-            self.until = Some(self.until.map_or(came, |until| until.min(came)));
+        if is_truncated && order_key.0 > 0 {
+            self.cutoff = Some(self.cutoff.map_or(order_key, |cutoff| cutoff.min(order_key)));
         }
         // Now and then, so that each is moved a few times at most.
         if self.commands.len() >= 2 * self.limit || self.bytes > 2 * limits::SYNC_BYTES_MAX as usize {
-            self.cut();
+            self.trim();
         }
     }
 
     /// Younger ones go that the answer has no room for; at least one stays.
-    fn cut(&mut self) {
-        self.commands.sort_unstable_by_key(|c| (c.came, c.record.seq));
+    fn trim(&mut self) {
+        self.commands.sort_unstable_by_key(|c| (c.order_key, c.record.seq));
         self.bytes = 0;
-        let mut stay = 0;
-        let until = self.until;
-        for c in self.commands.iter().take(self.limit).take_while(|c| until.is_none_or(|until| c.came <= until)) {
+        let mut keep_count = 0;
+        let cutoff = self.cutoff;
+        for c in self.commands.iter().take(self.limit).take_while(|c| cutoff.is_none_or(|cutoff| c.order_key <= cutoff))
+        {
             self.bytes += c.record.size();
-            if stay > 0 && self.bytes > limits::SYNC_BYTES_MAX as usize {
+            if keep_count > 0 && self.bytes > limits::SYNC_BYTES_MAX as usize {
                 self.bytes -= c.record.size();
                 break;
             }
-            stay += 1;
+            keep_count += 1;
         }
-        self.commands.truncate(stay);
+        self.commands.truncate(keep_count);
     }
 
     /// The answer, and how far it goes in each channel.
-    fn hand_out(mut self, answer: &mut Vec<(ChannelKey, Record)>, events: &mut Events) -> Vec<(ChannelKey, u64)> {
-        self.cut();
-        let mut told = alloc::vec![(0, 0); self.channels.len()];
+    fn finish(mut self, selected: &mut Vec<(ChannelKey, Record)>, events: &mut Events) -> Vec<(ChannelKey, u64)> {
+        self.trim();
+        let mut selected_by_channel = alloc::vec![(0, 0); self.channels.len()];
         for c in self.commands {
-            told[c.of] = (told[c.of].0 + 1, c.record.seq);
+            selected_by_channel[c.channel_index] = (selected_by_channel[c.channel_index].0 + 1, c.record.seq);
             events.extend(c.events.map(|e| (c.record.message_id, e)));
-            let channel = &self.channels[c.of].0;
-            answer.push((ChannelKey { id: channel::command(&channel.id), kind: channel.kind }, c.record));
+            let channel = &self.channels[c.channel_index].0;
+            selected.push((ChannelKey { id: channel::command_id(&channel.id), kind: channel.kind }, c.record));
         }
-        let upto = |((channel, read, looked), (told, last))| {
+        let to_position = |((channel, read_count, scanned_to), (selected_count, last_seq))| {
             // Hidden ones before the first that is left over are dealt with, too.
-            let last = if told == read { looked } else { last };
-            (last > 0).then_some((told == 0, channel, last))
+            let last_seq = if selected_count == read_count { scanned_to } else { last_seq };
+            (last_seq > 0).then_some((selected_count == 0, channel, last_seq))
         };
-        let mut upto: Vec<_> = self.channels.into_iter().zip(told).filter_map(upto).collect();
+        let mut up_to: Vec<_> = self.channels.into_iter().zip(selected_by_channel).filter_map(to_position).collect();
         // Where all were hidden can wait.
-        upto.sort_unstable();
-        upto.truncate(limits::HAND_OUT_MAX);
-        upto.into_iter().map(|(_, channel, last)| (channel, last)).collect()
+        up_to.sort_unstable();
+        up_to.truncate(limits::COMMAND_SYNC_CHANNELS_MAX);
+        up_to.into_iter().map(|(_, channel, last_seq)| (channel, last_seq)).collect()
     }
 }
 
-pub(super) fn ack(m: &mut Machines<'_>, call: u64, uid: Text) -> Step {
+pub(super) fn start_ack(env: &mut CallEnv<'_>, call: u64, uid: Text) -> StepResult {
     channel::check_uid(&uid).map_err(Refusal::invalid)?;
-    let slot = m.slot_of(&uid);
-    if !m.slots.leads(slot) {
+    let slot = env.slot_of(&uid);
+    if !env.slots.leads(slot) {
         return Err(Refusal::Busy);
     }
-    m.load(call, [Query::Get { family: Family::Meta, key: keys::hand_out(slot, &uid) }]);
-    Ok(Next::Wait(Task::CommandAck(uid)))
+    env.load(call, [Query::Get { family: Family::Meta, key: keys::unacked_commands(slot, &uid) }]);
+    Ok(NextAction::Wait(CallState::CommandAck(uid)))
 }
 
 /// What was handed out was read: it is taken.
-pub(super) fn on_handed(
-    m: &mut Machines<'_>,
-    newest: &NewestSyncs,
+pub(super) fn on_unacked_loaded(
+    env: &mut CallEnv<'_>,
+    newest_syncs: &NewestSyncs,
     call: u64,
     uid: Text,
-    found: Option<Vec<Found>>,
-) -> Step {
-    if newest.overtook(&uid, call) {
+    results: Option<Vec<QueryResult>>,
+) -> StepResult {
+    if newest_syncs.has_newer_sync(&uid, call) {
         return Err(Refusal::Busy);
     }
-    let row = points(found)?.pop().flatten();
-    let Some(handed) = row.map(|r| HandOut::decode(&r)).transpose().map_err(|_| DAMAGED)? else {
-        return Ok(Next::Answer(ApiAnswer::Done));
+    let row = into_rows(results)?.pop().flatten();
+    let Some(unacked) = row.map(|r| UnackedCommands::decode(&r)).transpose().map_err(|_| CORRUPT)? else {
+        return Ok(NextAction::Respond(ApiResponse::Done));
     };
-    let mut upto = handed.upto;
-    if m.ctx.mutant(Mutant::CommandAckOfAnother) {
-        let most = upto.iter().map(|(_, seq)| *seq).max().unwrap_or(0);
-        upto.iter_mut().for_each(|(_, seq)| *seq = most);
+    let mut up_to = unacked.up_to;
+    if env.ctx.mutant(Mutant::CommandAckUsesGlobalMaxSeq) {
+        let max_seq = up_to.iter().map(|(_, seq)| *seq).max().unwrap_or(0);
+        up_to.iter_mut().for_each(|(_, seq)| *seq = max_seq);
     }
-    m.propose(call, m.slot_of(&uid), Command::User(UserCommand::Taken { uid, upto, handed: true }))?;
-    Ok(Next::Wait(Task::Command))
+    env.propose(call, env.slot_of(&uid), Command::User(UserCommand::AckCommands { uid, up_to, clear_unacked: true }))?;
+    Ok(NextAction::Wait(CallState::AwaitResult))
 }

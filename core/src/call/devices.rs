@@ -1,13 +1,13 @@
 //! Tokens, devices, and who is online (http-api 8.1 to 8.3, semantics 3.3).
 
-use super::{Machines, Next, Step, Task};
-use crate::api::{ApiAnswer, OnlineDevice};
+use super::{CallEnv, CallState, NextAction, StepResult};
+use crate::api::{ApiResponse, OnlineDevice};
 use crate::error::Refusal;
 use crate::ids::{ConnRef, SlotId, channel};
 use crate::limits;
-use crate::mail::{Notice, Question};
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
+use crate::shard_msg::{Notification, ShardRequest};
 use crate::store::rows::Device;
 use crate::tables::Command;
 use crate::tables::user::UserCommand;
@@ -16,118 +16,133 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use wukong_proto::Text;
 
-const TOKEN_TEXT: &str = "the token of this device was replaced";
-const QUIT_TEXT: &str = "this device was signed out";
+const TOKEN_REPLACED_REASON: &str = "the token of this device was replaced";
+const SIGNED_OUT_REASON: &str = "this device was signed out";
 
 #[derive(Clone, Debug)]
-pub(super) struct SetToken {
+pub(super) struct SetTokenCall {
     uid: Text,
-    flag: u8,
-    level: u8,
+    device_flag: u8,
+    device_level: u8,
 }
 
 /// Proposed at once, so that tokens given one after the other are stored in this order.
-pub(super) fn set_token(m: &mut Machines<'_>, call: u64, uid: Text, token: Text, flag: u8, level: u8) -> Step {
+pub(super) fn set_token(
+    env: &mut CallEnv<'_>,
+    call: u64,
+    uid: Text,
+    token: Text,
+    device_flag: u8,
+    device_level: u8,
+) -> StepResult {
     channel::check_uid(&uid).map_err(Refusal::invalid)?;
     if token.is_empty() || token.len() > limits::TOKEN_MAX {
         return Err(Refusal::invalid("token must be 1 to 2560 bytes"));
     }
-    let level = u8::from(level == 1);
-    let command = Command::UpsertDevice { uid: uid.clone(), flag, device: Device { token, level } };
-    m.propose(call, m.slot_of(&uid), command)?;
-    Ok(Next::Wait(Task::SetToken(SetToken { uid, flag, level })))
+    let device_level = u8::from(device_level == 1);
+    let command =
+        Command::UpsertDevice { uid: uid.clone(), flag: device_flag, device: Device { token, level: device_level } };
+    env.propose(call, env.slot_of(&uid), command)?;
+    Ok(NextAction::Wait(CallState::SetToken(SetTokenCall { uid, device_flag, device_level })))
 }
 
-impl SetToken {
+impl SetTokenCall {
     /// A master's token puts out who used the one before.
-    pub fn stored(self, m: &mut Machines<'_>, call: u64) -> Next {
-        if self.level == 1 {
+    pub fn on_stored(self, env: &mut CallEnv<'_>, call: u64) -> NextAction {
+        if self.device_level == 1 {
             let kick = Kick {
-                flags: Some(alloc::vec![self.flag]),
-                text: TOKEN_TEXT,
-                after: m.ctx.config.timeouts.token_kick_close,
+                flags: Some(alloc::vec![self.device_flag]),
+                text: TOKEN_REPLACED_REASON,
+                close_delay: env.ctx.config.timeouts.token_kick_close,
             };
-            m.users.kick_for(m.ctx, m.slots, call, self.uid, kick);
-            return Next::Wait(Task::Command);
+            env.users.kick_for_call(env.ctx, env.slots, call, self.uid, kick);
+            return NextAction::Wait(CallState::AwaitResult);
         }
-        Next::Answer(ApiAnswer::Done)
+        NextAction::Respond(ApiResponse::Done)
     }
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Quit {
+pub(super) struct QuitDevicesCall {
     uid: Text,
     flags: Vec<u8>,
 }
 
-pub(super) fn quit(m: &mut Machines<'_>, call: u64, uid: Text, mut flags: Vec<u8>) -> Step {
+pub(super) fn quit(env: &mut CallEnv<'_>, call: u64, uid: Text, mut flags: Vec<u8>) -> StepResult {
     channel::check_uid(&uid).map_err(Refusal::invalid)?;
     flags.sort_unstable();
     flags.dedup();
-    let cleared = flags.clone();
-    let cleared = m.ctx.plant(Mutant::QuitLeavesToken, cleared, Vec::new());
-    let command = UserCommand::ClearTokens { uid: uid.clone(), flags: cleared };
-    m.propose(call, m.slot_of(&uid), Command::User(command))?;
-    Ok(Next::Wait(Task::Quit(Quit { uid, flags })))
+    let flags_to_clear = flags.clone();
+    let flags_to_clear = env.ctx.mutate(Mutant::LogoutKeepsToken, flags_to_clear, Vec::new());
+    let command = UserCommand::ClearTokens { uid: uid.clone(), flags: flags_to_clear };
+    env.propose(call, env.slot_of(&uid), Command::User(command))?;
+    Ok(NextAction::Wait(CallState::QuitDevices(QuitDevicesCall { uid, flags })))
 }
 
-impl Quit {
-    pub fn cleared(self, m: &mut Machines<'_>, call: u64) -> Next {
-        let kick = Kick { flags: Some(self.flags), text: QUIT_TEXT, after: m.ctx.config.timeouts.kick_close };
-        m.users.kick_for(m.ctx, m.slots, call, self.uid, kick);
-        Next::Wait(Task::Command)
+impl QuitDevicesCall {
+    pub fn on_cleared(self, env: &mut CallEnv<'_>, call: u64) -> NextAction {
+        let kick =
+            Kick { flags: Some(self.flags), text: SIGNED_OUT_REASON, close_delay: env.ctx.config.timeouts.kick_close };
+        env.users.kick_for_call(env.ctx, env.slots, call, self.uid, kick);
+        NextAction::Wait(CallState::AwaitResult)
     }
 }
 
 /// One connection goes: its owner is told. One of an earlier process of its node is gone already.
-pub(super) fn end(m: &mut Machines<'_>, conn: ConnRef, kick: bool) -> Step {
-    let (disconnect, after) =
-        if kick { (Some(QUIT_TEXT), m.ctx.config.timeouts.kick_close) } else { (None, Duration::ZERO) };
-    let me = m.ctx.me();
-    let shard = if conn.shard.node().0 == 0 { me.beside(conn.shard.id()) } else { conn.shard };
-    if shard.node() != me.node() && m.ctx.linked(shard.node()).is_none() {
+pub(super) fn close_conn(env: &mut CallEnv<'_>, conn: ConnRef, kick: bool) -> StepResult {
+    let (disconnect, close_after) =
+        if kick { (Some(SIGNED_OUT_REASON), env.ctx.config.timeouts.kick_close) } else { (None, Duration::ZERO) };
+    let me = env.ctx.me();
+    let shard = if conn.shard.node().0 == 0 { me.with_shard(conn.shard.id()) } else { conn.shard };
+    if shard.node() != me.node() && env.ctx.linked_process(shard.node()).is_none() {
         return Err(Refusal::Busy);
     }
     let conn = ConnRef { shard, ..conn };
-    m.ctx.tell(shard, Notice::End { conn, disconnect: disconnect.map(Text::from_static), after });
-    Ok(Next::Answer(ApiAnswer::Done))
+    env.ctx.notify(
+        shard,
+        Notification::CloseConn { conn, disconnect: disconnect.map(Text::from_static), after: close_after },
+    );
+    Ok(NextAction::Respond(ApiResponse::Done))
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Online {
-    missing: usize,
+pub(super) struct OnlineStatusCall {
+    pending_slots: usize,
     devices: Vec<OnlineDevice>,
 }
 
-pub(super) fn online(m: &mut Machines<'_>, call: u64, uids: Vec<Text>) -> Step {
+pub(super) fn query_online(env: &mut CallEnv<'_>, call: u64, uids: Vec<Text>) -> StepResult {
     if uids.len() > limits::ONLINE_UIDS_MAX {
         return Err(Refusal::invalid("at most 10000 uids may be asked for at once"));
     }
     let mut by_slot: BTreeMap<SlotId, Vec<Text>> = BTreeMap::new();
     for uid in uids {
-        by_slot.entry(m.slot_of(&uid)).or_default().push(uid);
+        by_slot.entry(env.slot_of(&uid)).or_default().push(uid);
     }
     if by_slot.is_empty() {
-        return Ok(Next::Answer(ApiAnswer::Online(Vec::new())));
+        return Ok(NextAction::Respond(ApiResponse::Online(Vec::new())));
     }
-    let missing = by_slot.len();
-    let missing = m.ctx.plant(Mutant::OnlineOfOneShard, missing, 1);
+    let pending_slots = by_slot.len();
+    let pending_slots = env.ctx.mutate(Mutant::OnlineQueryFirstShardOnly, pending_slots, 1);
     for (slot, mut uids) in by_slot {
         uids.sort_unstable();
         uids.dedup();
-        m.ctx.ask(m.ctx.home_of(slot), Question::Online { back: m.ctx.here(call), uids });
+        env.ctx.send_to_leader(
+            env.ctx.slot_leader(slot),
+            ShardRequest::Online { reply_to: env.ctx.local_address(call), uids },
+        );
     }
-    Ok(Next::Wait(Task::Online(Online { missing, devices: Vec::new() })))
+    Ok(NextAction::Wait(CallState::OnlineStatus(OnlineStatusCall { pending_slots, devices: Vec::new() })))
 }
 
-impl Online {
-    pub fn told(mut self, devices: Vec<OnlineDevice>) -> Next {
+impl OnlineStatusCall {
+    pub fn on_response(mut self, devices: Vec<OnlineDevice>) -> NextAction {
         self.devices.extend(devices);
-        self.missing -= 1;
-        if self.missing > 0 {
-            return Next::Wait(Task::Online(self));
+        self.pending_slots -= 1;
+        if self.pending_slots > 0 {
+            return NextAction::Wait(CallState::OnlineStatus(self));
         }
         self.devices.sort_unstable();
-        Next::Answer(ApiAnswer::Online(self.devices))
+        NextAction::Respond(ApiResponse::Online(self.devices))
     }
 }

@@ -1,168 +1,199 @@
 //! What operators ask about hooks (docs/hooks.md).
 
-use super::{DAMAGED, Machines, Next, Step, Task, points, settled};
-use crate::api::ApiAnswer;
+use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, check_outcome, into_rows};
+use crate::api::ApiResponse;
 use crate::api::hooks::{HookReport, HookRequest};
 use crate::config::FeedConfig;
 use crate::error::Refusal;
-use crate::hook::items_of;
-use crate::ids::{ChannelKey, Feed, FeedKind, LetterId, SlotId};
+use crate::hook::task_items;
+use crate::ids::{ChannelKey, DeadLetterId, Feed, FeedKind, SlotId};
 use crate::limits;
-use crate::mail::{ReadAnswer, Want};
-use crate::store::hooks::{DeadLetter, Debt, Subject};
+use crate::shard_msg::{ReadKind, ReadResponse};
+use crate::store::hooks::{DeadLetter, HookTask, TaskSubject};
 use crate::store::keys::{self, table};
-use crate::store::rows::Format;
-use crate::store::{Family, Found, Query, Record};
-use crate::tables::hooks::{Change, HookCommand};
+use crate::store::rows::RowFormat;
+use crate::store::{Family, Query, QueryResult, Record};
+use crate::tables::hooks::{HookChange, HookCommand};
 use crate::tables::{Command, Outcome};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_proto::Text;
 
-const NO_LETTER: Refusal =
+const NO_SUCH_DEAD_LETTER: Refusal =
     Refusal::invalid("there is no such dead letter: `wukongim hooks list` shows those that there are");
 
 /// What such a call waits for.
 #[derive(Clone, Debug)]
-pub(super) enum Waiting {
-    Letters,
-    Channels,
-    Letter,
-    Retry(LetterId),
+pub(super) enum HookAdminStage {
+    ListDeadLetters,
+    ListChannels,
+    ShowDeadLetter,
+    RetryDeadLetter(DeadLetterId),
     /// The messages of a letter.
-    Messages(DeadLetter),
+    ReadMessages(DeadLetter),
     /// Where the log ends that is owed once more.
-    End(Feed, ChannelKey),
-    Command,
+    ReadLogEnd(Feed, ChannelKey),
+    AwaitApplied,
 }
 
-fn wait(waiting: Waiting) -> Step {
-    Ok(Next::Wait(Task::Hooks(Box::new(waiting))))
+fn wait(stage: HookAdminStage) -> StepResult {
+    Ok(NextAction::Wait(CallState::HookAdmin(Box::new(stage))))
 }
 
-fn report(report: HookReport) -> Step {
-    Ok(Next::Answer(ApiAnswer::Hooks(Box::new(report))))
+fn respond(report: HookReport) -> StepResult {
+    Ok(NextAction::Respond(ApiResponse::Hooks(Box::new(report))))
 }
 
-fn led(m: &Machines<'_>, slot: SlotId) -> Result<(), Refusal> {
-    if slot.0 >= m.ctx.config.slots {
-        return Err(NO_LETTER);
+fn check_leader(env: &CallEnv<'_>, slot: SlotId) -> Result<(), Refusal> {
+    if slot.0 >= env.ctx.config.slots {
+        return Err(NO_SUCH_DEAD_LETTER);
     }
-    if m.slots.leads(slot) { Ok(()) } else { Err(Refusal::Busy) }
+    if env.slots.leads(slot) { Ok(()) } else { Err(Refusal::Busy) }
 }
 
-const fn removal(id: LetterId, retry: bool) -> Change {
-    Change::Letter { index: id.index, part: id.part, retry }
+const fn removal_change(id: DeadLetterId, retry: bool) -> HookChange {
+    HookChange::RemoveDeadLetter { index: id.index, part: id.part, retry }
 }
 
-pub(super) fn begin(m: &mut Machines<'_>, call: u64, request: HookRequest) -> Step {
+pub(super) fn start(env: &mut CallEnv<'_>, call: u64, request: HookRequest) -> StepResult {
     match request {
         HookRequest::State { .. } => {
-            report(HookReport::State { feeds: m.feeds.states(), checkers: m.checks.states(m.ctx) })
+            respond(HookReport::State { feeds: env.feeds.states(), interceptors: env.interceptors.states(env.ctx) })
         }
-        HookRequest::Letters { slot, after } => {
-            page(m, call, slot, table::LETTER, after.map(|id| keys::hook::letter(LetterId { slot, ..id })))?;
-            wait(Waiting::Letters)
+        HookRequest::DeadLetters { slot, after } => {
+            load_page(
+                env,
+                call,
+                slot,
+                table::DEAD_LETTER,
+                after.map(|id| keys::hook::dead_letter(DeadLetterId { slot, ..id })),
+            )?;
+            wait(HookAdminStage::ListDeadLetters)
         }
         HookRequest::Channels { slot, after } => {
-            page(m, call, slot, table::ASSIGNMENT, after.map(|channel| keys::assignment(slot, &channel)))?;
-            wait(Waiting::Channels)
+            load_page(env, call, slot, table::ASSIGNMENT, after.map(|channel| keys::assignment(slot, &channel)))?;
+            wait(HookAdminStage::ListChannels)
         }
-        HookRequest::Letter(id) | HookRequest::Retry(id) => {
-            led(m, id.slot)?;
-            m.load(call, [Query::Get { family: Family::Meta, key: keys::hook::letter(id) }]);
-            wait(if request == HookRequest::Retry(id) { Waiting::Retry(id) } else { Waiting::Letter })
+        HookRequest::DeadLetter(id) | HookRequest::Retry(id) => {
+            check_leader(env, id.slot)?;
+            env.load(call, [Query::Get { family: Family::Meta, key: keys::hook::dead_letter(id) }]);
+            wait(if request == HookRequest::Retry(id) {
+                HookAdminStage::RetryDeadLetter(id)
+            } else {
+                HookAdminStage::ShowDeadLetter
+            })
         }
-        HookRequest::Drop(id) => propose(m, call, id.slot, [removal(id, false)]),
+        HookRequest::Drop(id) => propose(env, call, id.slot, [removal_change(id, false)]),
         HookRequest::Replay { to, channel } => {
-            let config = m.ctx.config.hooks.feeds_of(FeedKind::Stored).find(|config| config.feed.to == to);
+            let config = env.ctx.config.hooks.feeds_of(FeedKind::Stored).find(|config| config.feed.to == to);
             let config = config.ok_or(Refusal::invalid("this receiver is not told of stored messages"))?;
-            if !config.takes_channel(&channel) {
-                return Ok(Next::Answer(ApiAnswer::Done));
+            if !config.accepts_channel(&channel) {
+                return Ok(NextAction::Respond(ApiResponse::Done));
             }
             let feed = config.feed;
-            m.read(call, 0, channel.clone(), &Text::EMPTY, Want::END);
-            wait(Waiting::End(feed, channel))
+            env.read(call, 0, channel.clone(), &Text::EMPTY, ReadKind::END);
+            wait(HookAdminStage::ReadLogEnd(feed, channel))
         }
     }
 }
 
-fn page(m: &mut Machines<'_>, call: u64, slot: SlotId, table: u8, after: Option<Bytes>) -> Result<(), Refusal> {
-    led(m, slot)?;
+fn load_page(env: &mut CallEnv<'_>, call: u64, slot: SlotId, table: u8, after: Option<Bytes>) -> Result<(), Refusal> {
+    check_leader(env, slot)?;
     let (from, to) =
-        (after.as_ref().map_or_else(|| keys::single(slot, table), keys::after), keys::table_end(slot, table));
-    let (rows_max, bytes_max) = (m.ctx.config.pages.hook_rows, limits::HOOK_ROWS_BYTES as u32);
-    m.load(call, [Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false }]);
+        (after.as_ref().map_or_else(|| keys::singleton(slot, table), keys::after), keys::table_end(slot, table));
+    let (rows_max, bytes_max) = (env.ctx.config.page_sizes.hook_rows, limits::HOOK_ROWS_BYTES as u32);
+    env.load(call, [Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false }]);
     Ok(())
 }
 
-fn propose(m: &mut Machines<'_>, call: u64, slot: SlotId, changes: impl Into<Vec<Change>>) -> Step {
-    led(m, slot)?;
-    let command = HookCommand { now_ms: m.ctx.steady_ms(), changes: changes.into() };
-    m.propose(call, slot, Command::Hooks(command))?;
-    wait(Waiting::Command)
+fn propose(env: &mut CallEnv<'_>, call: u64, slot: SlotId, changes: impl Into<Vec<HookChange>>) -> StepResult {
+    check_leader(env, slot)?;
+    let command = HookCommand { now_ms: env.ctx.steady_ms(), changes: changes.into() };
+    env.propose(call, slot, Command::Hooks(command))?;
+    wait(HookAdminStage::AwaitApplied)
 }
 
-pub(super) fn applied(outcome: &Outcome) -> Step {
-    if *outcome == Outcome::Stale { Err(NO_LETTER) } else { settled(outcome).map(|()| Next::Answer(ApiAnswer::Done)) }
+pub(super) fn on_applied(outcome: &Outcome) -> StepResult {
+    if *outcome == Outcome::Stale {
+        Err(NO_SUCH_DEAD_LETTER)
+    } else {
+        check_outcome(outcome).map(|()| NextAction::Respond(ApiResponse::Done))
+    }
 }
 
-fn show(m: &Machines<'_>, letter: DeadLetter, records: Vec<Record>) -> Step {
-    let feed = letter.debt.feed;
-    let plain = FeedConfig::new(feed.to, feed.kind);
-    let config = m.ctx.config.hooks.feeds.iter().find(|config| config.feed == feed).unwrap_or(&plain);
-    let items = items_of(m.ctx, config, &letter.debt, records).into_iter().map(|(_, item)| item).collect();
-    report(HookReport::Letter(letter, items))
+fn show_dead_letter(env: &CallEnv<'_>, dead_letter: DeadLetter, records: Vec<Record>) -> StepResult {
+    let feed = dead_letter.task.feed;
+    let default_config = FeedConfig::new(feed.to, feed.kind);
+    let config = env.ctx.config.hooks.feeds.iter().find(|config| config.feed == feed).unwrap_or(&default_config);
+    let items = task_items(env.ctx, config, &dead_letter.task, records).into_iter().map(|(_, item)| item).collect();
+    respond(HookReport::DeadLetter(dead_letter, items))
 }
 
-impl Waiting {
-    pub fn on_rows(&self, m: &mut Machines<'_>, call: u64, found: Option<Vec<Found>>) -> Step {
-        if matches!(self, Self::Letter | Self::Retry(_)) {
-            let letter = DeadLetter::decode(&points(found)?.pop().flatten().ok_or(NO_LETTER)?).map_err(|_| DAMAGED)?;
-            match (self, letter.debt.feed.kind) {
+impl HookAdminStage {
+    pub fn on_rows(&self, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
+        if matches!(self, Self::ShowDeadLetter | Self::RetryDeadLetter(_)) {
+            let dead_letter = DeadLetter::decode(&into_rows(results)?.pop().flatten().ok_or(NO_SUCH_DEAD_LETTER)?)
+                .map_err(|_| CORRUPT)?;
+            match (self, dead_letter.task.feed.kind) {
                 // An old line that came last would leave its user online for ever.
-                (Self::Retry(id), FeedKind::Status) => {
-                    return propose(m, call, id.slot, [removal(*id, false), Change::Restate(letter.debt)]);
+                (Self::RetryDeadLetter(id), FeedKind::Status) => {
+                    return propose(
+                        env,
+                        call,
+                        id.slot,
+                        [removal_change(*id, false), HookChange::ReplayStatus(dead_letter.task)],
+                    );
                 }
-                (Self::Retry(id), _) => return propose(m, call, id.slot, [removal(*id, true)]),
+                (Self::RetryDeadLetter(id), _) => return propose(env, call, id.slot, [removal_change(*id, true)]),
                 _ => {}
             }
-            let Debt { told, owed, subject: Subject::Log { channel, generation, .. }, .. } = &letter.debt else {
-                return show(m, letter, Vec::new());
+            let HookTask { delivered_to, pending_to, subject: TaskSubject::Log { channel, generation, .. }, .. } =
+                &dead_letter.task
+            else {
+                return show_dead_letter(env, dead_letter, Vec::new());
             };
-            m.read(
+            env.read(
                 call,
                 0,
                 channel.clone(),
                 &Text::EMPTY,
-                Want::Log { generation: *generation, from: told + 1, to: *owed },
+                ReadKind::Log { generation: *generation, from: delivered_to + 1, to: *pending_to },
             );
-            return wait(Self::Messages(letter));
+            return wait(Self::ReadMessages(dead_letter));
         }
-        let (rows, _) = Found::page(found).map_err(Refusal::Store)?;
-        if matches!(self, Self::Channels) {
+        let (rows, _) = QueryResult::page(results).map_err(Refusal::Store)?;
+        if matches!(self, Self::ListChannels) {
             let channels = rows.iter().map(|(key, _)| keys::parse_channel(key)).collect::<Option<_>>();
-            return Ok(Next::Answer(ApiAnswer::Channels(channels.ok_or(DAMAGED)?)));
+            return Ok(NextAction::Respond(ApiResponse::Channels(channels.ok_or(CORRUPT)?)));
         }
-        let letters = rows.iter().map(|(key, row)| keys::hook::parse_letter(key).zip(DeadLetter::decode(row).ok()));
-        report(HookReport::Letters(letters.collect::<Option<_>>().ok_or(DAMAGED)?))
+        let dead_letters =
+            rows.iter().map(|(key, row)| keys::hook::parse_dead_letter(key).zip(DeadLetter::decode(row).ok()));
+        respond(HookReport::DeadLetters(dead_letters.collect::<Option<_>>().ok_or(CORRUPT)?))
     }
 
-    pub fn on_read(self, m: &mut Machines<'_>, call: u64, answer: ReadAnswer) -> Step {
-        match (self, answer.result) {
-            (Self::Messages(letter), Ok(()) | Err(DAMAGED)) => show(m, letter, answer.records),
-            (Self::End(feed, channel), Ok(())) if answer.last > 0 => {
-                let slot = m.slot_of(&channel.id);
-                let subject = Subject::Log { channel, generation: 0, absent: Vec::new() };
+    pub fn on_read(self, env: &mut CallEnv<'_>, call: u64, response: ReadResponse) -> StepResult {
+        match (self, response.result) {
+            (Self::ReadMessages(dead_letter), Ok(()) | Err(CORRUPT)) => {
+                show_dead_letter(env, dead_letter, response.records)
+            }
+            (Self::ReadLogEnd(feed, channel), Ok(())) if response.last > 0 => {
+                let slot = env.slot_of(&channel.id);
+                let subject = TaskSubject::Log { channel, generation: 0, offline: Vec::new() };
                 propose(
-                    m,
+                    env,
                     call,
                     slot,
-                    [Change::Replay(Debt { feed, told: 0, owed: answer.last, since_ms: 0, subject })],
+                    [HookChange::Replay(HookTask {
+                        feed,
+                        delivered_to: 0,
+                        pending_to: response.last,
+                        since_ms: 0,
+                        subject,
+                    })],
                 )
             }
-            (_, result) => result.map(|()| Next::Answer(ApiAnswer::Done)),
+            (_, result) => result.map(|()| NextAction::Respond(ApiResponse::Done)),
         }
     }
 }

@@ -1,95 +1,113 @@
 //! Reads of a channel's messages (http-api 4.5 to 4.10).
 
-use super::{Machines, Next, Step, Task, not_served};
-use crate::api::{ApiAnswer, MessagePage, MessageSync, Place};
+use super::{CallEnv, CallState, NextAction, StepResult, invalid_channel};
+use crate::api::{ApiResponse, ChannelLocator, MessagePage, MessageSync};
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, channel};
 use crate::limits;
-use crate::mail::{ReadAnswer, Want};
 use crate::mutants::Mutant;
+use crate::shard_msg::{ReadKind, ReadResponse};
 use wukong_proto::Text;
 
 /// What the answer is made of.
 #[derive(Clone, Debug)]
-enum Shape {
+enum ResponseKind {
     Window(MessageSync),
-    Found,
+    Find,
     Last,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Messages {
+pub(super) struct ReadMessagesCall {
     channel: ChannelKey,
-    shape: Shape,
+    response_kind: ResponseKind,
 }
 
-pub(super) fn sync(m: &mut Machines<'_>, call: u64, query: MessageSync) -> Step {
+pub(super) fn start_sync(env: &mut CallEnv<'_>, call: u64, query: MessageSync) -> StepResult {
     // A back end may read what the system wrote to somebody.
     if *query.login_uid != *channel::SYSTEM_UID {
         channel::check_uid(&query.login_uid).map_err(Refusal::invalid)?;
     }
-    let channel =
-        channel::read_form(&query.login_uid, &query.channel_id, query.channel_type).map_err(|_| not_served())?;
+    let channel = channel::stored_key_for_read(&query.login_uid, &query.channel_id, query.channel_type)
+        .map_err(|_| invalid_channel())?;
     let limit = match query.limit {
         n if n <= 0 => limits::SYNC_MESSAGES_DEFAULT,
         n => n.min(limits::SYNC_MESSAGES_MAX),
     } as u64;
-    let want = Want::Window { start: query.start, end: query.end, limit, up: query.up, bytes: limits::SYNC_BYTES_MAX };
-    m.read_with_events(call, 0, channel.clone(), &query.login_uid, want);
-    Ok(Next::Wait(Task::Messages(Messages { channel, shape: Shape::Window(query) })))
+    let kind = ReadKind::Window {
+        start: query.start,
+        end: query.end,
+        limit,
+        pull_up: query.pull_up,
+        bytes: limits::SYNC_BYTES_MAX,
+    };
+    env.read_with_events(call, 0, channel.clone(), &query.login_uid, kind);
+    Ok(NextAction::Wait(CallState::ReadMessages(ReadMessagesCall {
+        channel,
+        response_kind: ResponseKind::Window(query),
+    })))
 }
 
-pub(super) fn find(m: &mut Machines<'_>, call: u64, at: &Place, want: Want) -> Step {
-    if let Want::Find { seqs, ids, client_msg_nos } = &want
-        && seqs.len() + ids.len() + client_msg_nos.len() > limits::FIND_MAX
+pub(super) fn find(env: &mut CallEnv<'_>, call: u64, locator: &ChannelLocator, kind: ReadKind) -> StepResult {
+    if let ReadKind::Find { seqs, ids, client_msg_nos } = &kind
+        && seqs.len() + ids.len() + client_msg_nos.len() > limits::FIND_MESSAGES_MAX
     {
         return Err(Refusal::invalid("at most 1000 messages may be named at once"));
     }
-    let channel = channel::read_form(&at.login_uid, &at.channel_id, at.channel_type).map_err(|_| not_served())?;
-    let viewer = at.login_uid.clone();
-    let viewer = m.ctx.plant(Mutant::HiddenFound, viewer, Text::EMPTY);
-    read(m, call, channel, &viewer, Shape::Found, want)
+    let channel = channel::stored_key_for_read(&locator.login_uid, &locator.channel_id, locator.channel_type)
+        .map_err(|_| invalid_channel())?;
+    let viewer = locator.login_uid.clone();
+    let viewer = env.ctx.mutate(Mutant::FindReturnsHidden, viewer, Text::EMPTY);
+    start_read(env, call, channel, &viewer, ResponseKind::Find, kind)
 }
 
-pub(super) fn last(m: &mut Machines<'_>, call: u64, at: &Place) -> Step {
-    let channel = channel::read_form(&at.login_uid, &at.channel_id, at.channel_type).map_err(|_| not_served())?;
-    let want = Want::Newest { from: 0, count: 1, read_to: u64::MAX, bytes: 0 };
-    read(m, call, channel, &at.login_uid, Shape::Last, want)
+pub(super) fn read_last(env: &mut CallEnv<'_>, call: u64, locator: &ChannelLocator) -> StepResult {
+    let channel = channel::stored_key_for_read(&locator.login_uid, &locator.channel_id, locator.channel_type)
+        .map_err(|_| invalid_channel())?;
+    let kind = ReadKind::Newest { from: 0, count: 1, read_to: u64::MAX, bytes: 0 };
+    start_read(env, call, channel, &locator.login_uid, ResponseKind::Last, kind)
 }
 
-fn read(m: &mut Machines<'_>, call: u64, channel: ChannelKey, viewer: &Text, shape: Shape, want: Want) -> Step {
-    m.read(call, 0, channel.clone(), viewer, want);
-    Ok(Next::Wait(Task::Messages(Messages { channel, shape })))
+fn start_read(
+    env: &mut CallEnv<'_>,
+    call: u64,
+    channel: ChannelKey,
+    viewer: &Text,
+    response_kind: ResponseKind,
+    kind: ReadKind,
+) -> StepResult {
+    env.read(call, 0, channel.clone(), viewer, kind);
+    Ok(NextAction::Wait(CallState::ReadMessages(ReadMessagesCall { channel, response_kind })))
 }
 
-impl Messages {
-    pub fn on_read(self, answer: ReadAnswer) -> Step {
-        answer.result.clone()?;
-        let (start, end, more) = match &self.shape {
-            Shape::Window(query) => (query.start, query.end, more(query, &answer)),
-            Shape::Found => (0, 0, answer.full),
-            Shape::Last => (0, answer.last, false),
+impl ReadMessagesCall {
+    pub fn on_read(self, response: ReadResponse) -> StepResult {
+        response.result.clone()?;
+        let (start, end, more) = match &self.response_kind {
+            ResponseKind::Window(query) => (query.start, query.end, has_more(query, &response)),
+            ResponseKind::Find => (0, 0, response.full),
+            ResponseKind::Last => (0, response.last, false),
         };
         let (channel_id, channel_type) = (self.channel.id, self.channel.kind);
         let page = MessagePage {
             start,
             end,
             more,
-            deleted_to: answer.deleted_to,
+            deleted_to: response.deleted_to,
             channel_id,
             channel_type,
-            messages: answer.records,
-            events: answer.events,
+            messages: response.records,
+            events: response.events,
         };
-        Ok(Next::Answer(ApiAnswer::Messages(page)))
+        Ok(NextAction::Respond(ApiResponse::Messages(page)))
     }
 }
 
-fn more(query: &MessageSync, answer: &ReadAnswer) -> bool {
-    let (first, last) = answer.scanned;
-    let bound = if query.up { last + 1 } else { first.saturating_sub(1) };
+fn has_more(query: &MessageSync, response: &ReadResponse) -> bool {
+    let (first, last) = response.scanned;
+    let bound = if query.pull_up { last + 1 } else { first.saturating_sub(1) };
     // The window ended at the bound that the caller gave: there is nothing more inside it.
-    let at_bound = query.end != 0 && bound == query.end;
-    let at_first = !query.up && bound <= answer.deleted_to;
-    answer.full && !at_bound && !at_first
+    let reached_end = query.end != 0 && bound == query.end;
+    let reached_start = !query.pull_up && bound <= response.deleted_to;
+    response.full && !reached_end && !reached_start
 }

@@ -1,15 +1,18 @@
 //! Calls about rules of retention, and about what is left of a user (docs/retention.md). Messages are deleted in `deletion.rs`.
 
-use super::{DAMAGED, Machines, Next, Step, Task, deletion, not_served, pages, points, settled};
-use crate::api::ApiAnswer;
-use crate::api::retention::{RetentionAnswer as Answer, RetentionRequest as Request, Selection};
+use super::{
+    CORRUPT, CallEnv, CallState, NextAction, StepResult, check_outcome, deletion, into_pages, into_rows,
+    invalid_channel,
+};
+use crate::api::ApiResponse;
+use crate::api::retention::{RetentionRequest as Request, RetentionResponse as Response, Selection};
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, SlotId, channel, kind};
 use crate::limits;
 use crate::store::keys::{self, table};
-use crate::store::lists::{ChannelRecord, List};
-use crate::store::rows::Format;
-use crate::store::{Family, Found, Page, Query};
+use crate::store::lists::{ChannelRecord, ListKind};
+use crate::store::rows::RowFormat;
+use crate::store::{Family, Page, Query, QueryResult};
 use crate::tables::retention::RetentionCommand;
 use crate::tables::{Command, Outcome};
 use alloc::boxed::Box;
@@ -19,52 +22,52 @@ use wukong_proto::Text;
 
 /// What such a call waits for.
 #[derive(Clone, Debug)]
-pub(super) enum Waiting {
-    Rules,
-    Deletions,
-    Records(SlotId, Text),
+pub(super) enum RetentionStage {
+    ReadRules,
+    ReadDeletions,
+    ReadRecords(SlotId, Text),
     /// Whether the user is on these lists.
-    Listed(Vec<(ChannelKey, List)>, Option<ChannelKey>),
-    User {
+    ReadListEntries(Vec<(ChannelKey, ListKind)>, Option<ChannelKey>),
+    ReadUserRows {
         uid: Text,
         dry_run: bool,
-        first: bool,
+        is_first_page: bool,
     },
-    Command(Box<Answer>),
+    AwaitApplied(Box<Response>),
 }
 
-fn wait(waiting: Waiting) -> Step {
-    Ok(Next::Wait(Task::Retention(waiting)))
+fn wait(stage: RetentionStage) -> StepResult {
+    Ok(NextAction::Wait(CallState::Retention(stage)))
 }
 
-pub(super) fn report(answer: Answer) -> Step {
-    Ok(Next::Answer(ApiAnswer::Retention(Box::new(answer))))
+pub(super) fn respond(response: Response) -> StepResult {
+    Ok(NextAction::Respond(ApiResponse::Retention(Box::new(response))))
 }
 
-pub(super) fn page(m: &Machines<'_>, from: Bytes, to: Bytes) -> Query {
-    let (rows_max, bytes_max) = (m.ctx.config.pages.delete, limits::LOOK_BYTES);
+pub(super) fn page_query(env: &CallEnv<'_>, from: Bytes, to: Bytes) -> Query {
+    let (rows_max, bytes_max) = (env.ctx.config.page_sizes.delete, limits::SCAN_PAGE_BYTES);
     Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false }
 }
 
 /// All rows of a range whose keys differ in one byte.
-fn all((from, to): (Bytes, Bytes)) -> Query {
+fn single_page_query((from, to): (Bytes, Bytes)) -> Query {
     Query::Range { family: Family::Meta, from, to, rows_max: 256, bytes_max: limits::SYNC_BYTES_MAX, reverse: false }
 }
 
-fn check(request: &Request) -> Result<(), Refusal> {
-    let id = |id: &Text| if id.len() > limits::LINK_CHANNEL_ID_MAX { Err(not_served()) } else { Ok(()) };
-    let user = |uid: &Text| channel::check_uid(uid).map_err(Refusal::invalid);
+fn check_request(request: &Request) -> Result<(), Refusal> {
+    let id = |id: &Text| if id.len() > limits::LINK_CHANNEL_ID_MAX { Err(invalid_channel()) } else { Ok(()) };
+    let check_uid = |uid: &Text| channel::check_uid(uid).map_err(Refusal::invalid);
     match request {
         Request::SetRule { scope: ChannelKey { id: name, .. }, .. } | Request::Rules { id: name } => id(name),
-        Request::Lists { uid, after, .. } | Request::Forget { uid, after, .. } => {
-            user(uid).and(after.iter().try_for_each(|after| id(&after.id)))
+        Request::Lists { uid, after, .. } | Request::EraseUser { uid, after, .. } => {
+            check_uid(uid).and(after.iter().try_for_each(|after| id(&after.id)))
         }
-        Request::Local { .. } | Request::Deletions { .. } => Ok(()),
+        Request::LocalStatus { .. } | Request::Deletions { .. } => Ok(()),
         Request::Delete(deletion) => id(&deletion.channel.id).and(match &deletion.selection {
-            Selection::Sender(uid) => user(uid),
-            Selection::Named { seqs, ids, client_msg_nos: numbers }
-                if seqs.len() + ids.len() + numbers.len() > limits::FIND_MAX
-                    || numbers.iter().any(|number| number.len() > limits::CLIENT_MSG_NO_MAX) =>
+            Selection::Sender(uid) => check_uid(uid),
+            Selection::Explicit { seqs, ids, client_msg_nos }
+                if seqs.len() + ids.len() + client_msg_nos.len() > limits::FIND_MESSAGES_MAX
+                    || client_msg_nos.iter().any(|client_msg_no| client_msg_no.len() > limits::CLIENT_MSG_NO_MAX) =>
             {
                 Err(Refusal::invalid("name at most 1000 messages at once, and no client_msg_no of more than 255 bytes"))
             }
@@ -73,101 +76,116 @@ fn check(request: &Request) -> Result<(), Refusal> {
     }
 }
 
-pub(super) fn begin(m: &mut Machines<'_>, call: u64, request: Request) -> Step {
-    check(&request)?;
-    let slot = request.slot(m.ctx.config.slots);
-    let leads = m.slots.leads(slot);
-    let (rows, waiting) = match request {
-        Request::Local { .. } => return report(Answer::Local { leads, unpruned: m.unpruned as u64 }),
-        _ if !leads => return Err(Refusal::Busy),
-        Request::Delete(deletion) => return deletion::begin(m, call, slot, deletion),
+pub(super) fn start(env: &mut CallEnv<'_>, call: u64, request: Request) -> StepResult {
+    check_request(&request)?;
+    let slot = request.slot(env.ctx.config.slots);
+    let is_leader = env.slots.leads(slot);
+    let (query, stage) = match request {
+        Request::LocalStatus { .. } => {
+            return respond(Response::LocalStatus { is_leader, unpruned: env.unpruned_logs as u64 });
+        }
+        _ if !is_leader => return Err(Refusal::Busy),
+        Request::Delete(deletion) => return deletion::start(env, call, slot, deletion),
         Request::SetRule { scope, rule } => {
-            m.propose(call, slot, Command::Retention(RetentionCommand::SetRule { scope, rule }))?;
-            return Ok(Next::Wait(Task::Command));
+            env.propose(call, slot, Command::Retention(RetentionCommand::SetRule { scope, rule }))?;
+            return Ok(NextAction::Wait(CallState::AwaitResult));
         }
         Request::Rules { id } => {
-            let key = |kind| keys::rule(slot, &ChannelKey { id: id.clone(), kind });
-            (all((key(0), keys::after(&key(u8::MAX)))), Waiting::Rules)
+            let key = |kind| keys::retention_rule(slot, &ChannelKey { id: id.clone(), kind });
+            (single_page_query((key(0), keys::after(&key(u8::MAX)))), RetentionStage::ReadRules)
         }
-        Request::Deletions { from, .. } => {
-            (page(m, keys::deletions(slot, from), keys::table_end(slot, table::DELETIONS)), Waiting::Deletions)
-        }
+        Request::Deletions { from, .. } => (
+            page_query(env, keys::deletions(slot, from), keys::table_end(slot, table::DELETIONS)),
+            RetentionStage::ReadDeletions,
+        ),
         Request::Lists { uid, after, .. } => {
-            let from = after.map_or(keys::single(slot, table::RECORD), |key| keys::after(&keys::record(slot, &key)));
-            (page(m, from, keys::table_end(slot, table::RECORD)), Waiting::Records(slot, uid))
+            let from = after.map_or(keys::singleton(slot, table::RECORD), |key| keys::after(&keys::record(slot, &key)));
+            (page_query(env, from, keys::table_end(slot, table::RECORD)), RetentionStage::ReadRecords(slot, uid))
         }
-        Request::Forget { uid, after, dry_run } => {
-            let (first, to) = keys::rows_of_user(slot, table::MEMBERSHIP, &uid);
-            let from = after.as_ref().map_or(first, |key| keys::after(&keys::membership(slot, &uid, key)));
-            let rows = [all(keys::devices_range(slot, &uid)), page(m, from, to)];
-            m.load(call, rows);
-            return wait(Waiting::User { uid, dry_run, first: after.is_none() });
+        Request::EraseUser { uid, after, dry_run } => {
+            let (range_start, to) = keys::user_rows_range(slot, table::MEMBERSHIP, &uid);
+            let from = after.as_ref().map_or(range_start, |key| keys::after(&keys::membership(slot, &uid, key)));
+            let queries = [single_page_query(keys::devices_range(slot, &uid)), page_query(env, from, to)];
+            env.load(call, queries);
+            return wait(RetentionStage::ReadUserRows { uid, dry_run, is_first_page: after.is_none() });
         }
     };
-    m.load(call, [rows]);
-    wait(waiting)
+    env.load(call, [query]);
+    wait(stage)
 }
 
 /// The rows of a load of one page, each with what its key says, and whether more follow.
-fn rows<K, R: Format>(found: Option<Vec<Found>>, key: fn(&Bytes) -> Option<K>) -> Result<(Vec<(K, R)>, bool), Refusal> {
-    let (rows, more) = Found::page(found).map_err(Refusal::Store)?;
-    let rows: Option<_> = rows.iter().map(|(k, row)| key(k).zip(R::decode(row).ok())).collect();
-    Ok((rows.ok_or(DAMAGED)?, more))
+fn decode_page<K, R: RowFormat>(
+    results: Option<Vec<QueryResult>>,
+    parse_key: fn(&Bytes) -> Option<K>,
+) -> Result<(Vec<(K, R)>, bool), Refusal> {
+    let (rows, more) = QueryResult::page(results).map_err(Refusal::Store)?;
+    let rows: Option<_> = rows.iter().map(|(k, row)| parse_key(k).zip(R::decode(row).ok())).collect();
+    Ok((rows.ok_or(CORRUPT)?, more))
 }
 
-impl Waiting {
-    pub fn on_rows(self, m: &mut Machines<'_>, call: u64, found: Option<Vec<Found>>) -> Step {
+impl RetentionStage {
+    pub fn on_rows(self, env: &mut CallEnv<'_>, call: u64, results: Option<Vec<QueryResult>>) -> StepResult {
         match self {
-            Self::Rules => report(Answer::Rules(rows(found, |key| key.last().copied())?.0)),
-            Self::Deletions => {
-                let (rows, more) = rows(found, keys::parse_owed)?;
+            Self::ReadRules => respond(Response::Rules(decode_page(results, |key| key.last().copied())?.0)),
+            Self::ReadDeletions => {
+                let (rows, more) = decode_page(results, keys::parse_numbered)?;
                 let next = rows.last().filter(|_| more).map(|(generation, _)| generation + 1);
-                report(Answer::Deletions { page: rows.into_iter().map(|(_, row)| row).collect(), next })
+                respond(Response::Deletions { page: rows.into_iter().map(|(_, row)| row).collect(), next })
             }
-            Self::Records(slot, uid) => {
-                let (records, more) = rows::<_, ChannelRecord>(found, keys::parse_channel)?;
+            Self::ReadRecords(slot, uid) => {
+                let (records, more) = decode_page::<_, ChannelRecord>(results, keys::parse_channel)?;
                 let next = records.last().filter(|_| more).map(|(channel, _)| channel.clone());
-                let (mut on, mut queries) = (Vec::new(), Vec::new());
+                let (mut lists, mut queries) = (Vec::new(), Vec::new());
                 for (channel, record) in &records {
-                    for list in List::ALL.into_iter().filter(|list| record.list(*list).count > 0) {
-                        let key = keys::listed(slot, channel, list, record.list(list).generation, &uid);
+                    for list in ListKind::ALL.into_iter().filter(|list| record.list(*list).count > 0) {
+                        let key = keys::list_entry(slot, channel, list, record.list(list).generation, &uid);
                         queries.push(Query::Get { family: Family::Meta, key });
-                        on.push((channel.clone(), list));
+                        lists.push((channel.clone(), list));
                     }
                 }
-                if on.is_empty() {
-                    return report(Answer::Lists { on, next });
+                if lists.is_empty() {
+                    return respond(Response::Lists { lists, next });
                 }
-                m.load(call, queries);
-                wait(Self::Listed(on, next))
+                env.load(call, queries);
+                wait(Self::ReadListEntries(lists, next))
             }
-            Self::Listed(lists, next) => {
-                let on = lists.into_iter().zip(points(found)?).filter_map(|(list, row)| row.and(Some(list))).collect();
-                report(Answer::Lists { on, next })
+            Self::ReadListEntries(lists, next) => {
+                let lists =
+                    lists.into_iter().zip(into_rows(results)?).filter_map(|(list, row)| row.and(Some(list))).collect();
+                respond(Response::Lists { lists, next })
             }
-            Self::User { uid, dry_run, first } => forget(m, call, uid, (dry_run, first), &pages(found)?),
-            Self::Command(_) => wait(self),
+            Self::ReadUserRows { uid, dry_run, is_first_page } => {
+                erase_user(env, call, uid, (dry_run, is_first_page), &into_pages(results)?)
+            }
+            Self::AwaitApplied(_) => wait(self),
         }
     }
 
-    pub fn applied(self, outcome: &Outcome) -> Step {
-        settled(outcome)?;
-        if let Self::Command(answer) = self { report(*answer) } else { wait(self) }
+    pub fn on_applied(self, outcome: &Outcome) -> StepResult {
+        check_outcome(outcome)?;
+        if let Self::AwaitApplied(response) = self { respond(*response) } else { wait(self) }
     }
 }
 
-fn forget(m: &mut Machines<'_>, call: u64, uid: Text, (dry_run, first): (bool, bool), pages: &[Page]) -> Step {
-    let [(devices, _), (rows, more)] = pages else { return Err(DAMAGED) };
-    let flags: Vec<u8> = devices.iter().filter(|_| first).filter_map(|(key, _)| key.last().copied()).collect();
+fn erase_user(
+    env: &mut CallEnv<'_>,
+    call: u64,
+    uid: Text,
+    (dry_run, is_first_page): (bool, bool),
+    pages: &[Page],
+) -> StepResult {
+    let [(devices, _), (rows, more)] = pages else { return Err(CORRUPT) };
+    let flags: Vec<u8> = devices.iter().filter(|_| is_first_page).filter_map(|(key, _)| key.last().copied()).collect();
     let channels: Option<Vec<_>> = rows.iter().map(|(key, _)| keys::parse_membership(key, &uid)).collect();
-    let mut channels = channels.ok_or(DAMAGED)?;
+    let mut channels = channels.ok_or(CORRUPT)?;
     let next = channels.last().filter(|_| *more).cloned();
     // Such a channel makes its rows once: if the uid were used again, the chat would be in no list of conversations.
-    channels.retain(|channel| !kind::participants(channel, false).any(|named| named == &*uid));
-    let answer = Answer::Forget { devices: flags.len() as u64, conversations: channels.len() as u64, next };
+    channels.retain(|channel| !kind::participants(channel, false).any(|participant| participant == &*uid));
+    let response = Response::EraseUser { devices: flags.len() as u64, conversations: channels.len() as u64, next };
     if dry_run {
-        return report(answer);
+        return respond(response);
     }
-    m.propose(call, m.slot_of(&uid), Command::Retention(RetentionCommand::Forget { uid, flags, channels }))?;
-    wait(Waiting::Command(Box::new(answer)))
+    env.propose(call, env.slot_of(&uid), Command::Retention(RetentionCommand::EraseUser { uid, flags, channels }))?;
+    wait(RetentionStage::AwaitApplied(Box::new(response)))
 }

@@ -1,21 +1,21 @@
 //! Messages that a back end sends (http-api 4.1, 4.2, semantics 4.11). They take the way of everybody's, with a call in the place of
 //! the connection.
 
-use super::lists::ListTask;
-use super::{DAMAGED, Machines, Next, Step, Task, events, points};
-use crate::api::{ApiAnswer, SendRequest, Sent, check_batch};
+use super::lists::ChangeListCall;
+use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, events, into_rows};
+use crate::api::{ApiResponse, SendRequest, SendResult, check_batch};
 use crate::channel::distribute;
-use crate::conn::chain::{Flow, run_chain};
+use crate::conn::chain::{StageResult, run_chain};
 use crate::error::Refusal;
 use crate::ids::{ChannelKey, ConnId, channel, channel_type};
-use crate::mail::SendEvent;
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
+use crate::shard_msg::SendEvent;
 use crate::store::events::StreamSession;
 use crate::store::lists::ChannelRecord;
 use crate::store::record::Extras;
-use crate::store::rows::Format;
-use crate::store::{Family, Found, Query, keys};
+use crate::store::rows::RowFormat;
+use crate::store::{Family, Query, QueryResult, keys};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
@@ -26,7 +26,7 @@ use wukong_proto::{Flags, ReasonCode, Setting, Text};
 #[derive(Clone, Copy, Debug)]
 pub struct Ack {
     /// Given at the call.
-    pub owed_id: i64,
+    pub ack_id: i64,
     /// That of the stored message.
     pub message_id: i64,
     pub seq: u64,
@@ -34,113 +34,134 @@ pub struct Ack {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Sending {
+pub(super) struct SendCall {
     client_msg_no: Text,
     /// Events may follow: the channel as its sender named it, and what is remembered for them.
     stream: Option<(ChannelKey, StreamSession)>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Batch {
+pub(super) struct SendBatchCall {
     /// By the ids that the messages were given.
-    waiting: BTreeMap<i64, Text>,
+    pending: BTreeMap<i64, Text>,
     failed: Vec<(Text, ReasonCode)>,
 }
 
-pub(super) fn send(m: &mut Machines<'_>, call: u64, send: SendRequest) -> Step {
+pub(super) fn send(env: &mut CallEnv<'_>, call: u64, send: SendRequest) -> StepResult {
     send.check()?;
     if send.check {
-        return read_sender(m, call, send);
+        return load_sender(env, call, send);
     }
     if !send.channel_id.is_empty() {
-        return one(m, call, log_of(&send)?, send);
+        return send_to_channel(env, call, target_channel(&send)?, send);
     }
     if send.flags.no_persist() {
-        let mut event = event(m, call, None, &send)?;
+        let mut event = build_event(env, call, None, &send)?;
         let (message_id, client_msg_no) = (event.message_id, event.client_msg_no.clone());
-        let reason = distribute::push_to(m.ctx, &send.subscribers, &mut event);
-        m.ctx.answered(message_id, (message_id, 0), reason, None);
-        return Ok(Next::Answer(ApiAnswer::Sent(Sent { message_id, seq: 0, client_msg_no, reason })));
+        let reason = distribute::push_to_users(env.ctx, &send.subscribers, &mut event);
+        env.ctx.record_send_ack(message_id, (message_id, 0), reason, None);
+        return Ok(NextAction::Respond(ApiResponse::Sent(SendResult { message_id, seq: 0, client_msg_no, reason })));
     }
-    let channel = ChannelKey { id: channel::of_list(&send.subscribers), kind: channel_type::TEMP };
+    let channel = ChannelKey { id: channel::temp_channel_id(&send.subscribers), kind: channel_type::TEMP };
     let uids = send.subscribers.clone();
-    ListTask::then_send(channel, uids, SendRequest { subscribers: Vec::new(), ..send })?.begin(m, call)
+    ChangeListCall::with_send(channel, uids, SendRequest { subscribers: Vec::new(), ..send })?.start(env, call)
 }
 
 /// The channel in whose log it belongs.
-fn log_of(send: &SendRequest) -> Result<ChannelKey, Refusal> {
-    let stored = channel::stored(&sender(send), &send.channel_id, send.channel_type);
+fn target_channel(send: &SendRequest) -> Result<ChannelKey, Refusal> {
+    let stored = channel::stored_key(&sender_uid(send), &send.channel_id, send.channel_type);
     let mut channel = stored.map_err(|_| Refusal::invalid("channel_id or channel_type is not valid"))?;
     if send.flags.sync_once() && send.channel_type != channel_type::TEMP {
-        channel.id = channel::command(&channel.id);
+        channel.id = channel::command_id(&channel.id);
     }
     Ok(channel)
 }
 
 /// A message with `check` begins where a client's does: at the home of its sender (semantics 4.11.8).
-fn read_sender(m: &mut Machines<'_>, call: u64, send: SendRequest) -> Step {
-    let from = sender(&send);
-    let slot = m.slot_of(&from);
-    if !m.slots.leads(slot) {
+fn load_sender(env: &mut CallEnv<'_>, call: u64, send: SendRequest) -> StepResult {
+    let from = sender_uid(&send);
+    let slot = env.slot_of(&from);
+    if !env.slots.leads(slot) {
         return Err(Refusal::Busy);
     }
-    m.load(call, [Query::Get { family: Family::Meta, key: keys::record(slot, &channel::person(&from)) }]);
-    Ok(Next::Wait(Task::Check(Box::new(send))))
+    env.load(call, [Query::Get { family: Family::Meta, key: keys::record(slot, &channel::person_key(&from)) }]);
+    Ok(NextAction::Wait(CallState::CheckSender(Box::new(send))))
 }
 
 /// The sender's own record was read.
-pub(super) fn on_sender(m: &mut Machines<'_>, call: u64, send: SendRequest, found: Option<Vec<Found>>) -> Step {
-    let record = points(found)?.pop().flatten().map(|row| ChannelRecord::decode(&row));
-    let flags = record.transpose().map_err(|_| DAMAGED)?.unwrap_or_default().flags;
-    let mut event = event(m, call, Some(log_of(&send)?), &send)?;
+pub(super) fn on_sender_loaded(
+    env: &mut CallEnv<'_>,
+    call: u64,
+    send: SendRequest,
+    results: Option<Vec<QueryResult>>,
+) -> StepResult {
+    let record = into_rows(results)?.pop().flatten().map(|row| ChannelRecord::decode(&row));
+    let flags = record.transpose().map_err(|_| CORRUPT)?.unwrap_or_default().flags;
+    let mut event = build_event(env, call, Some(target_channel(&send)?), &send)?;
     // No stage asks for it: who is banned has no connection to send on.
     let banned = flags.ban;
-    let banned = m.ctx.plant(Mutant::CheckSparesBanned, banned, false);
-    let flow = if banned { Flow::Stop(ReasonCode::BAN) } else { run_chain(m.ctx, flags.send_ban, &mut event) };
-    let Flow::Stop(reason) = flow else { return hand_on(m, event, &send) };
+    let banned = env.ctx.mutate(Mutant::CheckedSendIgnoresBan, banned, false);
+    let flow =
+        if banned { StageResult::Reject(ReasonCode::BAN) } else { run_chain(env.ctx, flags.send_ban, &mut event) };
+    let StageResult::Reject(reason) = flow else { return submit(env, event, &send) };
     let SendEvent { message_id, client_msg_no, .. } = event;
-    m.ctx.answered(message_id, (message_id, 0), reason, None);
-    Ok(Next::Answer(ApiAnswer::Sent(Sent { message_id, seq: 0, client_msg_no, reason })))
+    env.ctx.record_send_ack(message_id, (message_id, 0), reason, None);
+    Ok(NextAction::Respond(ApiResponse::Sent(SendResult { message_id, seq: 0, client_msg_no, reason })))
 }
 
 /// The members of the temporary channel are there: the command follows.
-pub(super) fn to_list(m: &mut Machines<'_>, call: u64, channel: ChannelKey, send: SendRequest) -> Step {
-    let id = channel::command(&channel.id);
+pub(super) fn send_to_temp_channel(
+    env: &mut CallEnv<'_>,
+    call: u64,
+    channel: ChannelKey,
+    send: SendRequest,
+) -> StepResult {
+    let id = channel::command_id(&channel.id);
     let send = SendRequest { channel_id: channel.id, channel_type: channel.kind, ..send };
-    one(m, call, ChannelKey { id, kind: channel.kind }, send)
+    send_to_channel(env, call, ChannelKey { id, kind: channel.kind }, send)
 }
 
-fn one(m: &mut Machines<'_>, call: u64, channel: ChannelKey, send: SendRequest) -> Step {
-    let event = event(m, call, Some(channel), &send)?;
-    hand_on(m, event, &send)
+fn send_to_channel(env: &mut CallEnv<'_>, call: u64, channel: ChannelKey, send: SendRequest) -> StepResult {
+    let event = build_event(env, call, Some(channel), &send)?;
+    submit(env, event, &send)
 }
 
-fn hand_on(m: &mut Machines<'_>, event: SendEvent, send: &SendRequest) -> Step {
+fn submit(env: &mut CallEnv<'_>, event: SendEvent, send: &SendRequest) -> StepResult {
     let (message_id, client_msg_no) = (event.message_id, event.client_msg_no.clone());
-    route(m, event)?;
-    let named = ChannelKey { id: send.channel_id.clone(), kind: send.channel_type };
-    let session =
-        || StreamSession { from_uid: sender(send), message_id, audience: audience(send), ..StreamSession::default() };
+    route(env, event)?;
+    let client_channel = ChannelKey { id: send.channel_id.clone(), kind: send.channel_type };
+    let session = || StreamSession {
+        from_uid: sender_uid(send),
+        message_id,
+        audience: audience(send),
+        ..StreamSession::default()
+    };
     // Events are taken for any message, and without a session they go to everybody.
-    let stream = (send.setting.stream() || !send.subscribers.is_empty()).then(|| (named, session()));
+    let stream = (send.setting.stream() || !send.subscribers.is_empty()).then(|| (client_channel, session()));
     if send.wait || send.check || stream.is_some() {
-        return Ok(Next::Wait(Task::Send(Sending { client_msg_no, stream })));
+        return Ok(NextAction::Wait(CallState::Send(SendCall { client_msg_no, stream })));
     }
-    Ok(Next::Answer(ApiAnswer::Sent(Sent { message_id, seq: 0, client_msg_no, reason: ReasonCode::SUCCESS })))
+    Ok(NextAction::Respond(ApiResponse::Sent(SendResult {
+        message_id,
+        seq: 0,
+        client_msg_no,
+        reason: ReasonCode::SUCCESS,
+    })))
 }
 
-pub(super) fn batch(
-    m: &mut Machines<'_>,
+pub(super) fn send_batch(
+    env: &mut CallEnv<'_>,
     call: u64,
     from_uid: &Text,
     subscribers: &[Text],
     flags: Flags,
     payload: &Bytes,
-) -> Step {
+) -> StepResult {
     check_batch(from_uid, subscribers, payload)?;
-    let mut batch = Batch { waiting: BTreeMap::new(), failed: Vec::new() };
+    let mut batch = SendBatchCall { pending: BTreeMap::new(), failed: Vec::new() };
     for uid in subscribers {
-        if m.ctx.mutant(Mutant::BatchForgetsOne) && subscribers[1..].last().is_some_and(|u| core::ptr::eq(u, uid)) {
+        if env.ctx.mutant(Mutant::BatchSendSkipsLast) && subscribers[1..].last().is_some_and(|u| core::ptr::eq(u, uid))
+        {
             break;
         }
         let send = SendRequest {
@@ -151,29 +172,29 @@ pub(super) fn batch(
             payload: payload.clone(),
             ..SendRequest::default()
         };
-        match channel::stored(&sender(&send), uid, channel_type::PERSON) {
+        match channel::stored_key(&sender_uid(&send), uid, channel_type::PERSON) {
             Err(reason) => batch.failed.push((uid.clone(), reason)),
             Ok(mut channel) => {
                 if flags.sync_once() {
-                    channel.id = channel::command(&channel.id);
+                    channel.id = channel::command_id(&channel.id);
                 }
-                let sent = event(m, call, Some(channel), &send).and_then(|e| {
+                let result = build_event(env, call, Some(channel), &send).and_then(|e| {
                     let id = e.message_id;
-                    route(m, e).map(|()| id)
+                    route(env, e).map(|()| id)
                 });
-                match sent {
+                match result {
                     Ok(id) => {
-                        batch.waiting.insert(id, uid.clone());
+                        batch.pending.insert(id, uid.clone());
                     }
                     Err(_) => batch.failed.push((uid.clone(), ReasonCode::RATE_LIMIT)),
                 }
             }
         }
     }
-    Ok(batch.next())
+    Ok(batch.next_action())
 }
 
-fn sender(send: &SendRequest) -> Text {
+fn sender_uid(send: &SendRequest) -> Text {
     if send.from_uid.is_empty() { Text::from(channel::SYSTEM_UID) } else { send.from_uid.clone() }
 }
 
@@ -186,23 +207,23 @@ fn audience(send: &SendRequest) -> Vec<Text> {
 }
 
 /// The message as its channel's authority takes it.
-pub(super) fn event(
-    m: &mut Machines<'_>,
+pub(super) fn build_event(
+    env: &mut CallEnv<'_>,
     call: u64,
     channel: Option<ChannelKey>,
     send: &SendRequest,
 ) -> Result<SendEvent, Refusal> {
-    let message_id = m.ids.next(m.ctx).ok_or(Refusal::Busy)?;
+    let message_id = env.ids.next_id(env.ctx).ok_or(Refusal::Busy)?;
     let client_msg_no = if send.client_msg_no.trim().is_empty() {
         Text::from(format!("{message_id:032x}0"))
     } else {
         send.client_msg_no.clone()
     };
     let event = SendEvent {
-        conn: m.ctx.here(ConnId::of_call(call)),
+        conn: env.ctx.local_address(ConnId::for_call(call)),
         message_id,
-        deadline: m.ctx.now.mono + m.ctx.config.timeouts.send,
-        from_uid: sender(send),
+        deadline: env.ctx.now.mono + env.ctx.config.timeouts.send,
+        from_uid: sender_uid(send),
         channel_id: send.channel_id.clone(),
         channel_type: send.channel_type,
         channel,
@@ -215,48 +236,49 @@ pub(super) fn event(
         topic: send.topic.clone(),
         payload: send.payload.clone(),
         system: !send.check,
-        extras: Extras { audience: audience(send), by_plugin: send.by_plugin, ..Extras::default() }.if_any(),
+        extras: Extras { audience: audience(send), by_plugin: send.from_plugin, ..Extras::default() }.into_non_empty(),
         device: None,
         forward: None,
     };
-    m.ctx.trail_step(|| event.step());
+    env.ctx.record_step(|| event.timeline_step());
     Ok(event)
 }
 
-fn route(m: &mut Machines<'_>, event: SendEvent) -> Result<(), Refusal> {
-    let home = event.channel.as_ref().map(|c| m.ctx.home(&c.id)).filter(|home| m.ctx.may_forward(*home));
-    if home.is_none() {
-        m.ctx.answered(event.message_id, (event.message_id, 0), ReasonCode::RATE_LIMIT, None);
+fn route(env: &mut CallEnv<'_>, event: SendEvent) -> Result<(), Refusal> {
+    let leader =
+        event.channel.as_ref().map(|c| env.ctx.leader_for_key(&c.id)).filter(|leader| env.ctx.can_forward(*leader));
+    if leader.is_none() {
+        env.ctx.record_send_ack(event.message_id, (event.message_id, 0), ReasonCode::RATE_LIMIT, None);
     }
-    m.ctx.forward(home.ok_or(Refusal::Busy)?, event.into());
+    env.ctx.forward(leader.ok_or(Refusal::Busy)?, event.into());
     Ok(())
 }
 
-impl Sending {
-    pub fn acked(self, m: &mut Machines<'_>, call: u64, ack: Ack) -> Next {
+impl SendCall {
+    pub fn on_ack(self, env: &mut CallEnv<'_>, call: u64, ack: Ack) -> NextAction {
         let Ack { message_id, seq, reason, .. } = ack;
-        let sent = Sent { message_id, seq, client_msg_no: self.client_msg_no, reason };
+        let sent = SendResult { message_id, seq, client_msg_no: self.client_msg_no, reason };
         match self.stream.filter(|_| reason == ReasonCode::SUCCESS) {
-            Some((channel, session)) => events::register(m, call, channel, session, sent),
-            None => Next::Answer(ApiAnswer::Sent(sent)),
+            Some((channel, session)) => events::register_stream(env, call, channel, session, sent),
+            None => NextAction::Respond(ApiResponse::Sent(sent)),
         }
     }
 }
 
-impl Batch {
-    pub fn acked(mut self, ack: Ack) -> Next {
-        if let Some(uid) = self.waiting.remove(&ack.owed_id)
+impl SendBatchCall {
+    pub fn on_ack(mut self, ack: Ack) -> NextAction {
+        if let Some(uid) = self.pending.remove(&ack.ack_id)
             && ack.reason != ReasonCode::SUCCESS
         {
             self.failed.push((uid, ack.reason));
         }
-        self.next()
+        self.next_action()
     }
 
-    fn next(self) -> Next {
-        if self.waiting.is_empty() {
-            return Next::Answer(ApiAnswer::SentBatch(self.failed));
+    fn next_action(self) -> NextAction {
+        if self.pending.is_empty() {
+            return NextAction::Respond(ApiResponse::SentBatch(self.failed));
         }
-        Next::Wait(Task::Batch(self))
+        NextAction::Wait(CallState::SendBatch(self))
     }
 }

@@ -3,16 +3,16 @@
 //! An event that is parked, or set aside until the system accounts are known, holds back later events of its own sender; others pass.
 //! So per sender the order of the log is the order of arrival (INV-42).
 
-use super::admission::{Admitted, Lookup, Parked};
-use super::append::Promise;
-use super::dedup::{Fingerprint, Known, Stored};
-use super::policy::Ruling;
+use super::admission::{AdmittedSend, DedupLookup, ParkedSend};
+use super::append::PendingAck;
+use super::dedup::{DedupEntry, Fingerprint, KeyState};
+use super::policy::SendDecision;
 use super::{Channel, Channels};
-use crate::ctx::{Ctx, LoadWaiter, answer_unstored};
-use crate::mail::{Delivery, SendEvent, SendOutcome};
+use crate::ctx::{Ctx, LoadWaiter, ack_unstored};
 use crate::mutants::Mutant;
+use crate::shard_msg::{Delivery, SendEvent, SendOutcome};
 use crate::store::record::payload_hash;
-use crate::store::{Family, Found, Query, keys};
+use crate::store::{Family, Query, QueryResult, keys};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -20,13 +20,13 @@ use bytes::Bytes;
 use wukong_proto::{ReasonCode, Text};
 
 /// What became of an event at the dedup step.
-enum Verdict {
+enum DedupDecision {
     /// Fresh: append it.
-    Append(Admitted),
+    Append(AdmittedSend),
     /// Memory cannot tell: look at this row.
-    Look(Admitted, Bytes),
+    Load(AdmittedSend, Bytes),
     /// Answered, attached to an entry in flight, or refused.
-    Dealt,
+    Handled,
 }
 
 impl Channels {
@@ -34,13 +34,13 @@ impl Channels {
     pub(super) fn admit_queue(&mut self, ctx: &mut Ctx, index: u32) -> usize {
         let mut handled = 0;
         let mut queries = Vec::new();
-        self.slab[index as usize].admission.review_aside(ctx, index);
+        self.slab[index as usize].admission.recheck_deferred(ctx, index);
         loop {
             let channel = &mut self.slab[index as usize];
-            if channel.admission.waits_for_loads(ctx) {
+            if channel.admission.is_at_load_limit(ctx) {
                 break;
             }
-            if handled >= ctx.config.pages.drain as usize {
+            if handled >= ctx.config.page_sizes.drain as usize {
                 channel.schedule(ctx, index);
                 break;
             }
@@ -50,233 +50,245 @@ impl Channels {
             handled += 1;
             if event.deadline <= ctx.now.mono {
                 // Its owner has answered already; not storing it keeps the outcome definite.
-                answer_unstored(ctx, &event, ReasonCode::SYSTEM_ERROR);
+                ack_unstored(ctx, &event, ReasonCode::SYSTEM_ERROR);
                 continue;
             }
             if event.original().is_some() {
                 self.admit_imported(ctx, index, event);
                 continue;
             }
-            if channel.admission.has_aside(&event.from_uid) {
-                channel.admission.set_aside(ctx, event);
+            if channel.admission.has_deferred(&event.from_uid) {
+                channel.admission.defer(ctx, event);
                 continue;
             }
-            let (at, queued) = (channel.at(index), channel.admission.queued());
-            match channel.policy.judge(ctx, (channel.slot, &channel.key), at, &event, queued) {
-                Ruling::Pass => {}
-                Ruling::Refuse(reason) => {
-                    answer_unstored(ctx, &event, reason);
+            let (channel_ref, queued) = (channel.to_ref(index), channel.admission.queued());
+            match channel.policy.authorize(ctx, (channel.slot, &channel.key), channel_ref, &event, queued) {
+                SendDecision::Allow => {}
+                SendDecision::Reject(reason) => {
+                    ack_unstored(ctx, &event, reason);
                     continue;
                 }
-                Ruling::WaitForAccounts => {
-                    channel.admission.set_aside(ctx, event);
+                SendDecision::WaitForSystemUids => {
+                    channel.admission.defer(ctx, event);
                     continue;
                 }
                 // What was asked for is on its way; nothing overtakes the event that waits for it.
-                Ruling::Wait => {
-                    self.slab[index as usize].admission.put_back(event);
+                SendDecision::Wait => {
+                    self.slab[index as usize].admission.requeue(event);
                     break;
                 }
             }
             if is_transient(ctx, &event) {
-                self.ask_and_take(ctx, index, Admitted { event, key: None, payload_hash: 0 });
+                self.intercept_and_accept(ctx, index, AdmittedSend { event, key: None, payload_hash: 0 });
                 continue;
             }
-            let admitted = self.prepare(index, event);
-            self.pass(ctx, index, admitted, &mut queries);
+            let admitted = self.prepare_send(index, event);
+            self.deduplicate(ctx, index, admitted, &mut queries);
         }
-        self.start_load(ctx, index, queries);
+        self.start_dedup_load(ctx, index, queries);
         handled
     }
 
-    pub(super) fn prepare(&self, index: u32, event: Box<SendEvent>) -> Admitted {
+    pub(super) fn prepare_send(&self, index: u32, event: Box<SendEvent>) -> AdmittedSend {
         let channel = &self.slab[index as usize];
-        let id = (channel.slot.0, channel.no().0);
+        let log_id = (channel.slot.0, channel.channel_no().0);
         let key = (!event.client_msg_no.is_empty())
-            .then(|| self.dedup.fingerprint(id, &event.from_uid, &event.client_msg_no));
+            .then(|| self.dedup.fingerprint(log_id, &event.from_uid, &event.client_msg_no));
         let payload_hash = payload_hash(&event.payload);
-        Admitted { event, key, payload_hash }
+        AdmittedSend { event, key, payload_hash }
     }
 
     /// Sends one event on, or parks it: on the load being gathered, or behind its sender's earlier ones.
-    fn pass(&mut self, ctx: &mut Ctx, index: u32, admitted: Admitted, queries: &mut Vec<Query>) {
-        match self.dedup_step(ctx, index, admitted) {
-            Verdict::Append(admitted) => {
+    fn deduplicate(&mut self, ctx: &mut Ctx, index: u32, admitted: AdmittedSend, queries: &mut Vec<Query>) {
+        match self.check_dedup(ctx, index, admitted) {
+            DedupDecision::Append(admitted) => {
                 let channel = &mut self.slab[index as usize];
-                if let Some(admitted) = channel.admission.line_up(admitted) {
-                    self.ask_and_take(ctx, index, admitted);
+                if let Some(admitted) = channel.admission.park_if_blocked(admitted) {
+                    self.intercept_and_accept(ctx, index, admitted);
                 }
             }
-            Verdict::Look(admitted, key) => {
+            DedupDecision::Load(admitted, key) => {
                 if ctx.mutant(Mutant::SendackDroppedOnPark) {
                     if let Some(key) = admitted.key {
-                        self.dedup.abandon(key);
+                        self.dedup.remove_pending(key);
                     }
                     return;
                 }
                 queries.push(Query::Get { family: Family::Index, key });
                 self.slab[index as usize].admission.park(admitted);
             }
-            Verdict::Dealt => {}
+            DedupDecision::Handled => {}
         }
     }
 
-    fn start_load(&mut self, ctx: &mut Ctx, index: u32, mut queries: Vec<Query>) {
+    fn start_dedup_load(&mut self, ctx: &mut Ctx, index: u32, mut queries: Vec<Query>) {
         if queries.is_empty() {
             return;
         }
         ctx.counters.dedup_loads += queries.len() as u64;
         let channel = &mut self.slab[index as usize];
-        let behind = channel.group.as_ref().is_some_and(|g| g.durable().index < g.hw());
-        let behind = ctx.plant(Mutant::CommitTakenForDurable, behind, false);
-        if behind {
+        let commit_not_durable = channel.group.as_ref().is_some_and(|g| g.durable().index < g.hw());
+        let commit_not_durable = ctx.mutate(Mutant::CommitTreatedAsDurable, commit_not_durable, false);
+        if commit_not_durable {
             // Others made entries committed that are not durable here, and memory may have forgotten their keys: the load has to
             // see writes in flight, which one of index rows alone need not. This answer is not looked at.
             queries.push(Query::Get { family: Family::Raft, key: keys::dirty(channel.slot, &channel.key) });
         }
-        let load = channel.admission.begin_load();
-        ctx.load(LoadWaiter::ChannelDedup(index, channel.activation, load), queries);
+        let load_id = channel.admission.start_load();
+        ctx.load(LoadWaiter::ChannelDedup(index, channel.activation, load_id), queries);
     }
 
-    fn dedup_step(&mut self, ctx: &mut Ctx, index: u32, a: Admitted) -> Verdict {
-        let Some(key) = a.key else {
-            return Verdict::Append(a);
+    fn check_dedup(&mut self, ctx: &mut Ctx, index: u32, admitted: AdmittedSend) -> DedupDecision {
+        let Some(key) = admitted.key else {
+            return DedupDecision::Append(admitted);
         };
         match self.dedup.get(key) {
-            Some(Known::Pending { payload_hash }) if payload_hash == a.payload_hash => {
+            Some(KeyState::Pending { payload_hash }) if payload_hash == admitted.payload_hash => {
                 ctx.counters.dedup_hits += 1;
-                self.slab[index as usize].admission.attach(key, a.event);
-                return Verdict::Dealt;
+                self.slab[index as usize].admission.attach_duplicate(key, admitted.event);
+                return DedupDecision::Handled;
             }
-            Some(Known::Pending { .. }) => {
-                answer_unstored(ctx, &a.event, ReasonCode::IDEMPOTENCY_CONFLICT);
-                return Verdict::Dealt;
+            Some(KeyState::Pending { .. }) => {
+                ack_unstored(ctx, &admitted.event, ReasonCode::IDEMPOTENCY_CONFLICT);
+                return DedupDecision::Handled;
             }
-            Some(Known::Committed(stored)) => {
-                self.answer_repeat(ctx, index, a.event, a.payload_hash, stored);
-                return Verdict::Dealt;
+            Some(KeyState::Committed(stored)) => {
+                self.ack_duplicate(ctx, index, admitted.event, admitted.payload_hash, stored);
+                return DedupDecision::Handled;
             }
             None => {}
         }
         let channel = &self.slab[index as usize];
-        let believed = channel.admission.is_new(ctx, &self.dedup, key);
-        self.dedup.begin(key, a.payload_hash);
-        if believed {
-            return Verdict::Append(a);
+        let known_new = channel.admission.is_known_new(ctx, &self.dedup, key);
+        self.dedup.insert_pending(key, admitted.payload_hash);
+        if known_new {
+            return DedupDecision::Append(admitted);
         }
-        let row = keys::dedup(channel.slot, channel.no(), &a.event.from_uid, &a.event.client_msg_no);
-        Verdict::Look(a, row)
+        let row_key =
+            keys::dedup(channel.slot, channel.channel_no(), &admitted.event.from_uid, &admitted.event.client_msg_no);
+        DedupDecision::Load(admitted, row_key)
     }
 
     /// A resend of what is already in the log: the stored id and seq, and nothing else happens (4.8.3).
-    fn answer_repeat(&mut self, ctx: &mut Ctx, index: u32, event: Box<SendEvent>, hash: u64, stored: Stored) {
+    fn ack_duplicate(&mut self, ctx: &mut Ctx, index: u32, event: Box<SendEvent>, hash: u64, stored: DedupEntry) {
         if hash != stored.payload_hash {
-            return answer_unstored(ctx, &event, ReasonCode::IDEMPOTENCY_CONFLICT);
+            return ack_unstored(ctx, &event, ReasonCode::IDEMPOTENCY_CONFLICT);
         }
         ctx.counters.dedup_hits += 1;
-        let promise = Promise::of(&event, stored.message_id, stored.seq);
+        let ack = PendingAck::for_send(&event, stored.message_id, stored.seq);
         let channel = &mut self.slab[index as usize];
         if stored.seq > channel.hw() {
-            channel.appended.hold_late(promise);
+            channel.append_state.defer_duplicate_ack(ack);
         } else {
-            channel.directory.promise(ctx, promise);
+            channel.directory.send_or_defer_ack(ctx, ack);
         }
     }
 
     /// Dedup rows were read; `None` = the store could not.
-    pub fn on_dedup_rows(&mut self, ctx: &mut Ctx, index: u32, activation: u64, load: u64, found: Option<Vec<Found>>) {
+    pub fn on_dedup_loaded(
+        &mut self,
+        ctx: &mut Ctx,
+        index: u32,
+        activation: u64,
+        load_id: u64,
+        results: Option<Vec<QueryResult>>,
+    ) {
         let Some(channel) = self.get(index, activation) else { return };
-        if ctx.mutant(Mutant::FailedLookupCounted) && found.iter().flatten().any(|f| !f.is_readable()) {
-            channel.admission.begin_load();
+        if ctx.mutant(Mutant::FailedDedupLookupLeak) && results.iter().flatten().any(|f| !f.is_readable()) {
+            channel.admission.start_load();
         }
-        let mut blocked: Vec<Text> = Vec::new();
-        for p in channel.admission.end_load(load, found) {
-            if let Some(p) = self.slab[index as usize].admission.park_again(p, &mut blocked) {
-                self.release(ctx, index, p);
+        let mut blocked_senders: Vec<Text> = Vec::new();
+        for parked in channel.admission.finish_load(load_id, results) {
+            if let Some(parked) = self.slab[index as usize].admission.repark_if_blocked(parked, &mut blocked_senders) {
+                self.resume_parked(ctx, index, parked);
             }
         }
         self.slab[index as usize].schedule(ctx, index);
     }
 
     /// One parked event of which everything is known.
-    fn release(&mut self, ctx: &mut Ctx, index: u32, p: Parked) {
-        let Parked { admitted: a, lookup } = p;
-        match (lookup, a.key) {
-            (Lookup::Fresh, _) if a.event.deadline > ctx.now.mono => self.ask_and_take(ctx, index, a),
-            (Lookup::InLog(stored), Some(key)) => {
+    fn resume_parked(&mut self, ctx: &mut Ctx, index: u32, parked: ParkedSend) {
+        let ParkedSend { admitted, lookup } = parked;
+        match (lookup, admitted.key) {
+            (DedupLookup::New, _) if admitted.event.deadline > ctx.now.mono => {
+                self.intercept_and_accept(ctx, index, admitted)
+            }
+            (DedupLookup::InLog(stored), Some(key)) => {
                 // What is not committed may yet be cut off the log, and memory would not hear of that.
                 let committed = stored.seq <= self.slab[index as usize].hw();
-                let committed = ctx.plant(Mutant::UncommittedKeyKept, committed, true);
+                let committed = ctx.mutate(Mutant::UncommittedDedupKeyCached, committed, true);
                 if committed {
-                    self.remember(key, stored);
+                    self.cache_dedup_key(key, stored);
                 } else {
-                    self.dedup.abandon(key);
+                    self.dedup.remove_pending(key);
                 }
                 // Repetitions attached to this one meanwhile.
-                let same: Vec<_> = self.slab[index as usize].admission.take_attached(key).collect();
-                let hash = a.payload_hash;
-                self.answer_repeat(ctx, index, a.event, hash, stored);
-                for event in same {
-                    self.answer_repeat(ctx, index, event, hash, stored);
+                let duplicates: Vec<_> = self.slab[index as usize].admission.take_duplicates(key).collect();
+                let hash = admitted.payload_hash;
+                self.ack_duplicate(ctx, index, admitted.event, hash, stored);
+                for event in duplicates {
+                    self.ack_duplicate(ctx, index, event, hash, stored);
                 }
             }
             // Unreadable, or its owner has answered already: a definite no is better than a late store.
-            _ => self.refuse(ctx, index, a, ReasonCode::SYSTEM_ERROR),
+            _ => self.refuse_send(ctx, index, admitted, ReasonCode::SYSTEM_ERROR),
         }
     }
 
     /// A message that is new, and is appended; or not, because there is no space for it, or too much waits for the disk.
-    pub(super) fn take(&mut self, ctx: &mut Ctx, index: u32, a: Admitted) {
+    pub(super) fn accept_send(&mut self, ctx: &mut Ctx, index: u32, admitted: AdmittedSend) {
         // What would be refused anyway is not sent back to come again: each round would get rid of one SEND, and repeat all the others.
-        if ctx.is_behind_gap(&a.event) && (is_transient(ctx, &a.event) || !(ctx.space_low || ctx.is_disk_behind())) {
-            return self.give_back(ctx, index, a, SendOutcome::Behind);
+        if ctx.is_after_gap(&admitted.event)
+            && (is_transient(ctx, &admitted.event) || !(ctx.space_low || ctx.is_write_queue_full()))
+        {
+            return self.fail_send(ctx, index, admitted, SendOutcome::OutOfOrder);
         }
-        if is_transient(ctx, &a.event) {
-            return self.slab[index as usize].pass_through(ctx, a.event);
+        if is_transient(ctx, &admitted.event) {
+            return self.slab[index as usize].accept_transient(ctx, admitted.event);
         }
         let space_low = ctx.space_low;
-        let space_low = ctx.plant(Mutant::LowSpaceIgnored, space_low, false);
+        let space_low = ctx.mutate(Mutant::LowSpaceIgnored, space_low, false);
         let reason = if space_low {
             ctx.counters.space_refusals += 1;
             ReasonCode::SYSTEM_ERROR
-        } else if ctx.is_disk_behind() {
+        } else if ctx.is_write_queue_full() {
             ctx.counters.disk_refusals += 1;
             ReasonCode::RATE_LIMIT
         } else {
-            return self.slab[index as usize].make_ready(ctx, index, a);
+            return self.slab[index as usize].enqueue_ready(ctx, index, admitted);
         };
-        self.refuse(ctx, index, a, reason);
+        self.refuse_send(ctx, index, admitted, reason);
     }
 
     /// With its repetitions.
-    pub(super) fn refuse(&mut self, ctx: &mut Ctx, index: u32, a: Admitted, reason: ReasonCode) {
-        self.give_back(ctx, index, a, SendOutcome::Refused(reason));
+    pub(super) fn refuse_send(&mut self, ctx: &mut Ctx, index: u32, admitted: AdmittedSend, reason: ReasonCode) {
+        self.fail_send(ctx, index, admitted, SendOutcome::Refused(reason));
     }
 
-    fn give_back(&mut self, ctx: &mut Ctx, index: u32, a: Admitted, outcome: SendOutcome) {
-        let Some(key) = a.key else { return ctx.end_send(&a.event, outcome) };
-        self.dedup.abandon(key);
-        if ctx.mutant(Mutant::KeyKeptWhenRefused) {
-            self.dedup.begin(key, a.payload_hash);
+    fn fail_send(&mut self, ctx: &mut Ctx, index: u32, admitted: AdmittedSend, outcome: SendOutcome) {
+        let Some(key) = admitted.key else { return ctx.finish_send(&admitted.event, outcome) };
+        self.dedup.remove_pending(key);
+        if ctx.mutant(Mutant::RejectedDedupKeyLeak) {
+            self.dedup.insert_pending(key, admitted.payload_hash);
         }
-        ctx.end_send(&a.event, outcome);
-        for event in self.slab[index as usize].admission.take_attached(key) {
-            ctx.end_send(&event, outcome);
+        ctx.finish_send(&admitted.event, outcome);
+        for event in self.slab[index as usize].admission.take_duplicates(key) {
+            ctx.finish_send(&event, outcome);
         }
     }
 
     /// Keeps a committed key in memory. When memory had to forget, all channels look on disk from now on.
-    pub(super) fn remember(&mut self, key: Fingerprint, stored: Stored) {
+    pub(super) fn cache_dedup_key(&mut self, key: Fingerprint, stored: DedupEntry) {
         if self.dedup.commit(key, stored) {
             for (_, channel) in &mut self.slab {
-                channel.admission.doubt_keys();
+                channel.admission.mark_keys_incomplete();
             }
         }
     }
 }
 
 fn is_transient(ctx: &Ctx, event: &SendEvent) -> bool {
-    if ctx.mutant(Mutant::PassingStored) {
+    if ctx.mutant(Mutant::TransientMessageStored) {
         return false;
     }
     event.flags.no_persist()
@@ -284,20 +296,20 @@ fn is_transient(ctx: &Ctx, event: &SendEvent) -> bool {
 
 impl Channel {
     /// A transient message: acknowledged with seq 0 and handed on at once, never stored (semantics 4.7).
-    fn pass_through(&mut self, ctx: &mut Ctx, mut event: Box<SendEvent>) {
+    fn accept_transient(&mut self, ctx: &mut Ctx, mut event: Box<SendEvent>) {
         let record = event.take_record(ctx.now.wall, ctx.steady_ms());
-        let delivery = Delivery::of_send(self.key.clone(), record, &event);
+        let delivery = Delivery::from_send(self.key.clone(), record, &event);
         self.outgoing.push(Arc::new(delivery));
-        answer_unstored(ctx, &event, ReasonCode::SUCCESS);
+        ack_unstored(ctx, &event, ReasonCode::SUCCESS);
     }
 
-    fn make_ready(&mut self, ctx: &mut Ctx, index: u32, a: Admitted) {
-        self.admission.push_ready(ctx, a);
-        self.want_flush(ctx, index);
+    fn enqueue_ready(&mut self, ctx: &mut Ctx, index: u32, admitted: AdmittedSend) {
+        self.admission.push_ready(ctx, admitted);
+        self.request_flush(ctx, index);
     }
 
     /// Appends at the end of the turn, with whatever else is ready by then.
-    pub(super) fn want_flush(&mut self, ctx: &mut Ctx, index: u32) {
+    pub(super) fn request_flush(&mut self, ctx: &mut Ctx, index: u32) {
         if !self.in_flush_list {
             self.in_flush_list = true;
             ctx.flush_channels.push(index);

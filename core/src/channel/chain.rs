@@ -1,31 +1,31 @@
 //! What a SEND passes at its channel's authority before it is appended (semantics 2.6, 4.6), in order. The first reason counts.
 
-use super::policy::{Policy, SenderFacts};
+use super::policy::{PolicyCache, SenderMetadata};
 use crate::ctx::Ctx;
-use crate::ids::kind::{self, Rule};
+use crate::ids::kind::{self, SendPermission};
 use crate::ids::{ChannelKey, channel};
 use crate::mutants::Mutant;
-use crate::store::lists::List;
+use crate::store::lists::ListKind;
 use wukong_proto::{ReasonCode, Text};
 
 /// What a stage decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Flow {
+pub(super) enum StageResult {
     Continue,
     /// It may be appended; no later stage is asked.
-    Pass,
-    Stop(ReasonCode),
+    Allow,
+    Reject(ReasonCode),
     /// Something has to be read first.
-    Ask,
+    NeedsData,
 }
 
 /// A SEND and what is known of its channel.
-pub(super) struct Judged<'a> {
+pub(super) struct SendContext<'a> {
     pub key: &'a ChannelKey,
     pub from_uid: &'a Text,
     /// From the server itself or a system account.
-    pub system: bool,
-    pub policy: &'a Policy,
+    pub is_system: bool,
+    pub policy: &'a PolicyCache,
     pub person_whitelist: bool,
     pub ctx: &'a Ctx,
 }
@@ -33,114 +33,127 @@ pub(super) struct Judged<'a> {
 /// A named step of the chain.
 pub(super) struct Stage {
     pub name: &'static str,
-    pub run: fn(&Judged<'_>) -> Flow,
+    pub run: fn(&SendContext<'_>) -> StageResult,
 }
 
 /// The chain. What follows it is not a choice: dedup, append.
 pub(super) const CHANNEL_SEND_CHAIN: &[Stage] = &[
-    Stage { name: "record", run: record },
-    Stage { name: "flags", run: flags },
-    Stage { name: "system", run: system },
-    Stage { name: "mute", run: mute },
-    Stage { name: "sender", run: sender },
+    Stage { name: "record", run: check_record_loaded },
+    Stage { name: "flags", run: check_flags },
+    Stage { name: "system", run: check_system },
+    Stage { name: "mute", run: check_send_ban },
+    Stage { name: "sender", run: check_sender },
 ];
 
 /// Names of the stages, in order.
-pub fn stages() -> impl Iterator<Item = &'static str> {
+pub fn stage_names() -> impl Iterator<Item = &'static str> {
     CHANNEL_SEND_CHAIN.iter().map(|stage| stage.name)
 }
 
-pub(super) fn judge(j: &Judged<'_>) -> Flow {
-    let decided = CHANNEL_SEND_CHAIN.iter().map(|stage| (stage.run)(j)).find(|flow| *flow != Flow::Continue);
-    decided.unwrap_or(Flow::Stop(ReasonCode::SYSTEM_ERROR))
+pub(super) fn authorize(send: &SendContext<'_>) -> StageResult {
+    let decision =
+        CHANNEL_SEND_CHAIN.iter().map(|stage| (stage.run)(send)).find(|result| *result != StageResult::Continue);
+    decision.unwrap_or(StageResult::Reject(ReasonCode::SYSTEM_ERROR))
 }
 
 /// The record is in memory.
-fn record(j: &Judged<'_>) -> Flow {
-    if j.policy.is_known() { Flow::Continue } else { Flow::Ask }
+fn check_record_loaded(send: &SendContext<'_>) -> StageResult {
+    if send.policy.is_loaded() { StageResult::Continue } else { StageResult::NeedsData }
 }
 
 /// Ban and disband hold for everyone (4.6.1).
-fn flags(j: &Judged<'_>) -> Flow {
-    let (kind, flags) = (kind::of(j.key.kind), j.policy.flags());
-    if kind.flags && flags.ban {
-        return Flow::Stop(ReasonCode::BAN);
+fn check_flags(send: &SendContext<'_>) -> StageResult {
+    let (rules, flags) = (kind::rules(send.key.kind), send.policy.flags());
+    if rules.enforces_flags && flags.ban {
+        return StageResult::Reject(ReasonCode::BAN);
     }
-    if j.ctx.mutant(Mutant::DisbandSparesCommands) && j.key.id.ends_with(channel::CMD_SUFFIX) {
-        return Flow::Continue;
+    if send.ctx.mutant(Mutant::DisbandedChannelAcceptsCommands) && send.key.id.ends_with(channel::CMD_SUFFIX) {
+        return StageResult::Continue;
     }
-    if kind.flags && flags.disband {
-        return Flow::Stop(ReasonCode::DISBAND);
+    if rules.enforces_flags && flags.disband {
+        return StageResult::Reject(ReasonCode::DISBAND);
     }
-    Flow::Continue
+    StageResult::Continue
 }
 
 /// The server and system accounts pass (4.6.2).
-fn system(j: &Judged<'_>) -> Flow {
-    if j.system { Flow::Pass } else { Flow::Continue }
+fn check_system(send: &SendContext<'_>) -> StageResult {
+    if send.is_system { StageResult::Allow } else { StageResult::Continue }
 }
 
 /// A channel in which nobody else may speak (4.6.6). A person's own record is asked at their own authority.
-fn mute(j: &Judged<'_>) -> Flow {
-    if j.policy.flags().send_ban && kind::of(j.key.kind).rule != Rule::Person {
-        return Flow::Stop(ReasonCode::SEND_BAN);
+fn check_send_ban(send: &SendContext<'_>) -> StageResult {
+    if send.policy.flags().send_ban && kind::rules(send.key.kind).permission != SendPermission::Person {
+        return StageResult::Reject(ReasonCode::SEND_BAN);
     }
-    Flow::Continue
+    StageResult::Continue
 }
 
-fn sender(j: &Judged<'_>) -> Flow {
-    match kind::of(j.key.kind).rule {
-        Rule::Everyone => Flow::Pass,
-        Rule::Members => members(j),
-        Rule::Person => person(j),
-        Rule::Pair => match kind::pair(j.key) {
-            Some((a, b)) if a == &**j.from_uid || b == &**j.from_uid => Flow::Pass,
-            _ => Flow::Stop(ReasonCode::NOT_ALLOW_SEND),
+fn check_sender(send: &SendContext<'_>) -> StageResult {
+    match kind::rules(send.key.kind).permission {
+        SendPermission::Everyone => StageResult::Allow,
+        SendPermission::Members => check_member(send),
+        SendPermission::Person => check_contact(send),
+        SendPermission::Pair => match kind::pair(send.key) {
+            Some((a, b)) if a == &**send.from_uid || b == &**send.from_uid => StageResult::Allow,
+            _ => StageResult::Reject(ReasonCode::NOT_ALLOW_SEND),
         },
-        Rule::Visitors if kind::visitor(j.key) == Some(j.from_uid) => Flow::Pass,
-        Rule::Visitors => members(j),
+        SendPermission::Visitors if kind::visitor(send.key) == Some(send.from_uid) => StageResult::Allow,
+        SendPermission::Visitors => check_member(send),
     }
 }
 
 /// The members rule (4.6.3).
-fn members(j: &Judged<'_>) -> Flow {
-    if !j.policy.exists() {
-        let missing = kind::of(j.key.kind).record;
-        return Flow::Stop(if missing { ReasonCode::CHANNEL_NOT_EXIST } else { ReasonCode::SUBSCRIBER_NOT_EXIST });
+fn check_member(send: &SendContext<'_>) -> StageResult {
+    if !send.policy.exists() {
+        let requires_record = kind::rules(send.key.kind).requires_record;
+        return StageResult::Reject(if requires_record {
+            ReasonCode::CHANNEL_NOT_EXIST
+        } else {
+            ReasonCode::SUBSCRIBER_NOT_EXIST
+        });
     }
-    let Some(&SenderFacts { member, denied, allowed }) = j.policy.sender(j.from_uid) else { return Flow::Ask };
-    let denied = j.ctx.plant(Mutant::DeniedMembersPass, denied, false);
+    let Some(&SenderMetadata { member, denied, allowed }) = send.policy.sender(send.from_uid) else {
+        return StageResult::NeedsData;
+    };
+    let denied = send.ctx.mutate(Mutant::DenyListIgnoredForMembers, denied, false);
     if denied {
-        Flow::Stop(ReasonCode::IN_BLACKLIST)
+        StageResult::Reject(ReasonCode::IN_BLACKLIST)
     } else if !member {
-        Flow::Stop(ReasonCode::SUBSCRIBER_NOT_EXIST)
-    } else if j.policy.list(List::Allowed).count > 0 && !allowed {
-        Flow::Stop(ReasonCode::NOT_IN_WHITELIST)
+        StageResult::Reject(ReasonCode::SUBSCRIBER_NOT_EXIST)
+    } else if send.policy.list(ListKind::Allowed).count > 0 && !allowed {
+        StageResult::Reject(ReasonCode::NOT_IN_WHITELIST)
     } else {
-        Flow::Pass
+        StageResult::Allow
     }
 }
 
 /// The lists of who is written to (4.6.4).
-fn person(j: &Judged<'_>) -> Flow {
-    let Some((a, b)) = kind::pair(j.key) else { return Flow::Stop(ReasonCode::CHANNEL_ID_ERROR) };
-    let (at, receiver) = if a == &**j.from_uid { (0, b) } else { (1, a) };
-    if at == 1 && b != &**j.from_uid {
-        return Flow::Stop(ReasonCode::CHANNEL_ID_ERROR);
+fn check_contact(send: &SendContext<'_>) -> StageResult {
+    let Some((a, b)) = kind::pair(send.key) else { return StageResult::Reject(ReasonCode::CHANNEL_ID_ERROR) };
+    let (party, recipient) = if a == &**send.from_uid { (0, b) } else { (1, a) };
+    if party == 1 && b != &**send.from_uid {
+        return StageResult::Reject(ReasonCode::CHANNEL_ID_ERROR);
     }
-    if j.ctx.is_system(receiver) {
-        return Flow::Pass;
+    if send.ctx.is_system_uid(recipient) {
+        return StageResult::Allow;
     }
-    let pair = j.policy.pair(at).filter(|p| p.stamp == j.ctx.person_stamp(receiver));
-    let pair = j.ctx.plant(Mutant::PersonListsKept, pair, j.policy.pair(at));
+    let contact = send.policy.contact(party).filter(|p| p.cache_version == send.ctx.contact_version(recipient));
+    let contact = send.ctx.mutate(Mutant::ContactCacheNotInvalidated, contact, send.policy.contact(party));
     // Nobody has to be on their own list to write notes to themselves.
-    let closed = pair.is_some_and(|p| p.whitelist_only) && a != b;
-    let closed = j.ctx.plant(Mutant::ClosedBySettingOnly, closed, closed && j.person_whitelist);
-    match pair {
-        None => Flow::Ask,
-        Some(p) if p.denied => Flow::Stop(ReasonCode::IN_BLACKLIST),
-        Some(p) if closed && !p.allowed => Flow::Stop(ReasonCode::NOT_IN_WHITELIST),
-        Some(p) if j.person_whitelist && !p.allowed && !p.allow_stranger => Flow::Stop(ReasonCode::NOT_IN_WHITELIST),
-        Some(_) => Flow::Pass,
+    let whitelist_only = contact.is_some_and(|p| p.whitelist_only) && a != b;
+    let whitelist_only = send.ctx.mutate(
+        Mutant::WhitelistOnlyNeedsGlobalSetting,
+        whitelist_only,
+        whitelist_only && send.person_whitelist,
+    );
+    match contact {
+        None => StageResult::NeedsData,
+        Some(p) if p.denied => StageResult::Reject(ReasonCode::IN_BLACKLIST),
+        Some(p) if whitelist_only && !p.allowed => StageResult::Reject(ReasonCode::NOT_IN_WHITELIST),
+        Some(p) if send.person_whitelist && !p.allowed && !p.allow_stranger => {
+            StageResult::Reject(ReasonCode::NOT_IN_WHITELIST)
+        }
+        Some(_) => StageResult::Allow,
     }
 }

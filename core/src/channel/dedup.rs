@@ -2,7 +2,7 @@
 //! decisions D1). Keys that fell out of the LRU leave a trace in a filter; of a channel that was created here, a key
 //! that is in none of the three is not in the log. For all others its row on disk decides.
 
-use super::filter::Filter;
+use super::bloom::BloomFilter;
 use crate::limits;
 use crate::map::{Map, hasher};
 use core::hash::{BuildHasher, Hasher};
@@ -15,7 +15,7 @@ pub struct Fingerprint(u128);
 
 /// Where the message with a key is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stored {
+pub struct DedupEntry {
     pub seq: u64,
     pub message_id: i64,
     pub payload_hash: u64,
@@ -23,18 +23,18 @@ pub struct Stored {
 
 /// What memory knows of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Known {
+pub enum KeyState {
     /// In a queue or an append in flight.
     Pending {
         payload_hash: u64,
     },
-    Committed(Stored),
+    Committed(DedupEntry),
 }
 
 #[derive(Clone, Debug)]
-struct Node {
+struct LruNode {
     key: Fingerprint,
-    stored: Stored,
+    entry: DedupEntry,
     newer: u32,
     older: u32,
 }
@@ -43,34 +43,34 @@ const NONE: u32 = u32::MAX;
 /// Memory of one committed key, map entry included.
 const NODE_BYTES: usize = 112;
 /// Share of the memory that the filter adds.
-const FILTER_PART: usize = 4;
+const FILTER_DIVISOR: usize = 4;
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub struct Dedup {
-    keys: [foldhash::fast::FixedState; 2],
+pub struct DedupCache {
+    hashers: [foldhash::fast::FixedState; 2],
     pending: Map<Fingerprint, u64>,
     map: Map<Fingerprint, u32>,
-    nodes: Slab<Node>,
+    nodes: Slab<LruNode>,
     newest: u32,
     oldest: u32,
     nodes_max: usize,
     /// Keys that fell out of the LRU since the filter was last emptied.
-    evicted: Filter,
+    evicted: BloomFilter,
 }
 
-impl Dedup {
+impl DedupCache {
     #[must_use]
     pub fn new(seeds: [u64; 2], bytes_max: usize) -> Self {
         Self {
-            keys: [hasher(0), hasher(seeds[0])],
+            hashers: [hasher(0), hasher(seeds[0])],
             pending: Map::with_hasher(hasher(seeds[1])),
             map: Map::with_hasher(hasher(seeds[1])),
             nodes: Slab::new(),
             newest: NONE,
             oldest: NONE,
             nodes_max: bytes_max.min(limits::DEDUP_BYTES_MAX * 16) / NODE_BYTES,
-            evicted: Filter::new(bytes_max.min(limits::DEDUP_BYTES_MAX * 16) / FILTER_PART),
+            evicted: BloomFilter::new(bytes_max.min(limits::DEDUP_BYTES_MAX * 16) / FILTER_DIVISOR),
         }
     }
 
@@ -83,7 +83,7 @@ impl Dedup {
         client_msg_no: impl AsRef<[u8]>,
     ) -> Fingerprint {
         let (sender, client_msg_no) = (sender.as_ref(), client_msg_no.as_ref());
-        let half = |state: &foldhash::fast::FixedState| {
+        let hash_with = |state: &foldhash::fast::FixedState| {
             let mut h = state.build_hasher();
             h.write_u16(channel.0);
             h.write_u64(channel.1);
@@ -92,33 +92,33 @@ impl Dedup {
             h.write(client_msg_no);
             h.finish()
         };
-        Fingerprint((u128::from(half(&self.keys[0])) << 64) | u128::from(half(&self.keys[1])))
+        Fingerprint((u128::from(hash_with(&self.hashers[0])) << 64) | u128::from(hash_with(&self.hashers[1])))
     }
 
     #[must_use]
-    pub fn get(&mut self, key: Fingerprint) -> Option<Known> {
+    pub fn get(&mut self, key: Fingerprint) -> Option<KeyState> {
         if let Some(hash) = self.pending.get(&key) {
-            return Some(Known::Pending { payload_hash: *hash });
+            return Some(KeyState::Pending { payload_hash: *hash });
         }
-        let at = *self.map.get(&key)?;
-        self.unlink(at);
-        self.link(at);
-        Some(Known::Committed(self.nodes[at as usize].stored))
+        let node_index = *self.map.get(&key)?;
+        self.unlink(node_index);
+        self.link_newest(node_index);
+        Some(KeyState::Committed(self.nodes[node_index as usize].entry))
     }
 
     /// The key is in a queue from now on.
-    pub fn begin(&mut self, key: Fingerprint, payload_hash: u64) {
+    pub fn insert_pending(&mut self, key: Fingerprint, payload_hash: u64) {
         self.pending.insert(key, payload_hash);
     }
 
     /// Keys that are in a queue.
     #[must_use]
-    pub fn pending(&self) -> usize {
+    pub fn pending_count(&self) -> usize {
         self.pending.len()
     }
 
     /// The entry will not be appended.
-    pub fn abandon(&mut self, key: Fingerprint) {
+    pub fn remove_pending(&mut self, key: Fingerprint) {
         self.pending.remove(&key);
     }
 
@@ -131,43 +131,43 @@ impl Dedup {
     /// The entry is committed, or was found on disk. True: the traces of evicted keys are gone, so from now on memory holds
     /// all keys of no channel that has any.
     #[must_use]
-    pub fn commit(&mut self, key: Fingerprint, stored: Stored) -> bool {
+    pub fn commit(&mut self, key: Fingerprint, entry: DedupEntry) -> bool {
         self.pending.remove(&key);
-        if let Some(at) = self.map.get(&key).copied() {
-            self.nodes[at as usize].stored = stored;
-            self.unlink(at);
-            self.link(at);
+        if let Some(node_index) = self.map.get(&key).copied() {
+            self.nodes[node_index as usize].entry = entry;
+            self.unlink(node_index);
+            self.link_newest(node_index);
         } else {
-            let at = self.nodes.insert(Node { key, stored, newer: NONE, older: NONE }) as u32;
-            self.map.insert(key, at);
-            self.link(at);
+            let node_index = self.nodes.insert(LruNode { key, entry, newer: NONE, older: NONE }) as u32;
+            self.map.insert(key, node_index);
+            self.link_newest(node_index);
         }
-        let mut forgot = false;
+        let mut filter_cleared = false;
         while self.nodes.len() > self.nodes_max {
-            let at = self.oldest;
-            self.unlink(at);
-            let node = self.nodes.remove(at as usize);
+            let node_index = self.oldest;
+            self.unlink(node_index);
+            let node = self.nodes.remove(node_index as usize);
             self.map.remove(&node.key);
-            forgot |= self.evicted.insert((node.key.0 >> 64) as u64);
+            filter_cleared |= self.evicted.insert((node.key.0 >> 64) as u64);
         }
-        forgot
+        filter_cleared
     }
 
-    fn link(&mut self, at: u32) {
+    fn link_newest(&mut self, node_index: u32) {
         let newest = self.newest;
-        let node = &mut self.nodes[at as usize];
+        let node = &mut self.nodes[node_index as usize];
         node.newer = NONE;
         node.older = newest;
         if newest == NONE {
-            self.oldest = at;
+            self.oldest = node_index;
         } else {
-            self.nodes[newest as usize].newer = at;
+            self.nodes[newest as usize].newer = node_index;
         }
-        self.newest = at;
+        self.newest = node_index;
     }
 
-    fn unlink(&mut self, at: u32) {
-        let Node { newer, older, .. } = self.nodes[at as usize];
+    fn unlink(&mut self, node_index: u32) {
+        let LruNode { newer, older, .. } = self.nodes[node_index as usize];
         if newer == NONE {
             self.newest = older;
         } else {
@@ -185,41 +185,46 @@ impl Dedup {
 mod tests {
     use super::*;
 
-    fn stored(seq: u64) -> Stored {
-        Stored { seq, message_id: seq as i64, payload_hash: 0 }
+    fn entry_at(seq: u64) -> DedupEntry {
+        DedupEntry { seq, message_id: seq as i64, payload_hash: 0 }
     }
 
     #[test]
-    fn the_least_recently_used_key_is_evicted_and_leaves_a_trace() {
-        let mut d = Dedup::new([1, 2], 1000 * NODE_BYTES);
-        d.nodes_max = 2;
-        let key = |n: &str| Dedup::new([1, 2], 0).fingerprint((1, 1), "u", n);
-        assert!(!d.commit(key("a"), stored(1)));
-        assert!(!d.commit(key("b"), stored(2)));
-        assert_eq!(d.get(key("a")), Some(Known::Committed(stored(1))));
-        assert!(!d.commit(key("c"), stored(3)));
-        assert_eq!((d.get(key("b")), d.maybe_evicted(key("b")), d.maybe_evicted(key("a"))), (None, true, false));
-        d.begin(key("d"), 9);
-        assert_eq!(d.get(key("d")), Some(Known::Pending { payload_hash: 9 }));
-        d.abandon(key("d"));
-        assert_eq!(d.get(key("d")), None);
+    fn lru_key_is_evicted_and_added_to_filter() {
+        let mut cache = DedupCache::new([1, 2], 1000 * NODE_BYTES);
+        cache.nodes_max = 2;
+        let key = |n: &str| DedupCache::new([1, 2], 0).fingerprint((1, 1), "u", n);
+        assert!(!cache.commit(key("a"), entry_at(1)));
+        assert!(!cache.commit(key("b"), entry_at(2)));
+        assert_eq!(cache.get(key("a")), Some(KeyState::Committed(entry_at(1))));
+        assert!(!cache.commit(key("c"), entry_at(3)));
+        assert_eq!(
+            (cache.get(key("b")), cache.maybe_evicted(key("b")), cache.maybe_evicted(key("a"))),
+            (None, true, false)
+        );
+        cache.insert_pending(key("d"), 9);
+        assert_eq!(cache.get(key("d")), Some(KeyState::Pending { payload_hash: 9 }));
+        cache.remove_pending(key("d"));
+        assert_eq!(cache.get(key("d")), None);
     }
 
     #[test]
-    fn without_memory_every_commit_says_that_it_forgot() {
-        let mut d = Dedup::new([1, 2], 0);
-        let key = d.fingerprint((1, 1), "u", "a");
-        assert!(d.commit(key, stored(1)));
-        assert_eq!(d.get(key), None);
+    fn zero_capacity_commit_reports_filter_cleared() {
+        let mut cache = DedupCache::new([1, 2], 0);
+        let key = cache.fingerprint((1, 1), "u", "a");
+        assert!(cache.commit(key, entry_at(1)));
+        assert_eq!(cache.get(key), None);
     }
 
     #[test]
-    fn keys_differ_by_each_part() {
-        let d = Dedup::new([1, 2], 0);
-        let base = d.fingerprint((1, 1), "ab", "c");
-        for other in
-            [d.fingerprint((1, 2), "ab", "c"), d.fingerprint((1, 1), "a", "bc"), d.fingerprint((2, 1), "ab", "c")]
-        {
+    fn fingerprint_depends_on_every_field() {
+        let cache = DedupCache::new([1, 2], 0);
+        let base = cache.fingerprint((1, 1), "ab", "c");
+        for other in [
+            cache.fingerprint((1, 2), "ab", "c"),
+            cache.fingerprint((1, 1), "a", "bc"),
+            cache.fingerprint((2, 1), "ab", "c"),
+        ] {
             assert_ne!(base, other);
         }
     }

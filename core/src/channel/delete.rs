@@ -4,15 +4,15 @@
 //! and only then the record says that the generation is over. Every node applies that entry of the slot's log, and ends what it
 //! has. One that was away hears of it by the slot's log, too, or from a replica of a newer generation.
 
-use super::purge::Doomed;
+use super::purge::ObsoleteLog;
 use super::{Channel, Channels, Phase};
 use crate::ctx::{Ctx, PersistWaiter};
 use crate::error::Refusal;
 use crate::ids::{Address, ChannelKey, slot_of};
-use crate::mail::Answer;
 use crate::output::PersistClass;
-use crate::slot::control::Wish;
-use crate::slot::{Slots, Waiter};
+use crate::shard_msg::ShardResponse;
+use crate::slot::control::DesiredState;
+use crate::slot::{SlotWaiter, Slots};
 use crate::store::rows::{Assignment, ChannelHead};
 use crate::store::{Family, keys};
 use crate::tables::Command;
@@ -21,111 +21,112 @@ use alloc::sync::Arc;
 
 impl Channels {
     /// A call wants the channel deleted.
-    pub fn on_delete(&mut self, ctx: &mut Ctx, slots: &mut Slots, back: Address<u64>, key: &ChannelKey) {
-        let leads = slots.leads(slot_of(&key.id, ctx.config.slots));
-        let index = if leads { self.want(ctx, slots, key) } else { None };
+    pub fn on_delete_request(&mut self, ctx: &mut Ctx, slots: &mut Slots, reply_to: Address<u64>, key: &ChannelKey) {
+        let is_slot_leader = slots.leads(slot_of(&key.id, ctx.config.slots));
+        let index = if is_slot_leader { self.ensure_leader(ctx, slots, key) } else { None };
         let index = index.filter(|i| self.slab[*i as usize].phase != Phase::Stopped);
         let Some(index) = index else {
-            return ctx.answer(back.shard, Answer::Deleted { call: back.who, result: Err(Refusal::Busy) });
+            return ctx
+                .respond(reply_to.shard, ShardResponse::Deleted { call: reply_to.id, result: Err(Refusal::Busy) });
         };
-        self.slab[index as usize].control.delete(back);
-        self.decide(ctx, slots, index);
+        self.slab[index as usize].control.add_delete_request(reply_to);
+        self.reconcile(ctx, slots, index);
     }
 
     /// What the slot's tables say is known, and the channel has to go.
-    pub(super) fn decide_deletion(
+    pub(super) fn reconcile_deletion(
         &mut self,
         ctx: &mut Ctx,
         slots: &mut Slots,
         index: u32,
         assignment: Option<Arc<Assignment>>,
     ) {
-        let Some(a) = assignment else { return self.gone(ctx, slots, index) };
+        let Some(assignment) = assignment else { return self.on_no_assignment(ctx, slots, index) };
         let channel = &mut self.slab[index as usize];
-        if a.voters == [ctx.replica()] && a.voters_out.is_empty() {
+        if assignment.voters == [ctx.replica()] && assignment.voters_out.is_empty() {
             // Its own entry is the fence: what is applied here ends the only replica.
-            let last_seq = channel.last().max(channel.head.row().end.index);
-            let command = AssignCommand::Delete { generation: a.generation, last_seq };
+            let last_seq = channel.last_seq().max(channel.head.row().end.index);
+            let command = AssignCommand::Delete { generation: assignment.generation, last_seq };
             let (slot, channel, waiter) = (channel.slot, channel.key.clone(), channel.waiter(index));
             if !slots.propose(ctx, slot, Command::Assign { channel, command }, waiter) {
-                self.slab[index as usize].control.answer_deletions(ctx, Err(Refusal::Busy));
+                self.slab[index as usize].control.finish_delete_requests(ctx, Err(Refusal::Busy));
             }
             return;
         }
         if channel.control.controller().is_none() {
-            self.take_charge(ctx, slots, index, a);
+            self.start_controller(ctx, slots, index, assignment);
         }
         if let Some(controller) = self.slab[index as usize].control.controller() {
-            controller.on_wish(ctx.now.mono, Wish::Gone);
+            controller.set_desired(ctx.now.mono, DesiredState::Deleted);
         }
-        self.drive(ctx, slots, index);
+        self.drive_controller(ctx, slots, index);
     }
 
     /// The slot's record says that there is no such channel.
-    pub(super) fn gone(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
+    pub(super) fn on_no_assignment(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let channel = &mut self.slab[index as usize];
-        channel.control.dismiss();
-        channel.control.answer_deletions(ctx, Ok(()));
-        if !channel.admission.has_queued() && !channel.readers.are_waiting() {
+        channel.control.drop_controller();
+        channel.control.finish_delete_requests(ctx, Ok(()));
+        if !channel.admission.has_queued() && !channel.read_queue.has_waiting() {
             // News of streams that came meanwhile: nobody will lead the channel and hand them on.
-            ctx.counters.events_untold += channel.outgoing.len() as u64;
+            ctx.counters.events_dropped += channel.outgoing.len() as u64;
             channel.outgoing.clear();
-            channel.control.release();
+            channel.control.stop_managing();
             return channel.arm(ctx, index);
         }
         // Somebody waits for what comes next.
-        self.decide(ctx, slots, index);
+        self.reconcile(ctx, slots, index);
     }
 
     /// The slot applied that generations up to this one are over: what this node has of them goes.
-    pub fn on_deleted(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey, generation: u64) {
+    pub fn on_delete_applied(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey, generation: u64) {
         // Without room it stays until somebody looks at it: whoever does learns first that it is void.
-        let Some(index) = self.ensure(ctx, slots, key) else { return };
-        self.void(ctx, index, generation);
+        let Some(index) = self.ensure_loaded(ctx, slots, key) else { return };
+        self.mark_stale(ctx, index, generation);
     }
 
     /// Generations up to this one are over.
-    pub(super) fn void(&mut self, ctx: &mut Ctx, index: u32, generation: u64) {
+    pub(super) fn mark_stale(&mut self, ctx: &mut Ctx, index: u32, generation: u64) {
         let channel = &mut self.slab[index as usize];
-        channel.head.void(generation);
+        channel.head.mark_stale(generation);
         if channel.phase == Phase::Running {
-            self.end_if_void(ctx, index);
+            self.end_generation_if_stale(ctx, index);
         }
     }
 
-    pub(super) fn end_if_void(&mut self, ctx: &mut Ctx, index: u32) {
+    pub(super) fn end_generation_if_stale(&mut self, ctx: &mut Ctx, index: u32) {
         let channel = &self.slab[index as usize];
         let has_log = channel.head.exists() || channel.group.is_some();
-        if has_log && channel.head.is_void(channel.head.row().generation) {
+        if has_log && channel.head.is_stale(channel.head.row().generation) {
             self.end_generation(ctx, index);
         }
     }
 
     /// The log in memory is nobody's any more: promises are refused, and its rows go.
     pub(super) fn end_generation(&mut self, ctx: &mut Ctx, index: u32) {
-        self.lose_office(ctx, index);
-        let replica = self.next_activation;
+        self.step_down(ctx, index);
+        let replica_instance = self.next_activation;
         self.next_activation += 1;
         let channel = &mut self.slab[index as usize];
-        (channel.replica, channel.writes, channel.group) = (replica, 0, None);
-        channel.loading.forget_log();
+        (channel.replica_instance, channel.writes_in_flight, channel.group) = (replica_instance, 0, None);
+        channel.load_state.clear_tail();
         let slot = channel.slot;
-        if let Some(old) = channel.head.end(ctx, slot, &channel.key) {
+        if let Some(old_head) = channel.head.end_log(ctx, slot, &channel.key) {
             ctx.counters.generations_ended += 1;
-            self.doom(ctx, slot, old);
+            self.mark_log_obsolete(ctx, slot, old_head);
         }
     }
 
     /// The rows of a log that no head row names any more.
-    fn doom(&mut self, ctx: &mut Ctx, slot: crate::ids::SlotId, old: ChannelHead) {
-        ctx.batch().put(Family::Raft, &keys::doomed(slot, old.channel_no), &[]);
+    fn mark_log_obsolete(&mut self, ctx: &mut Ctx, slot: crate::ids::SlotId, old_head: ChannelHead) {
+        ctx.batch().put(Family::Raft, &keys::obsolete_log(slot, old_head.channel_no), &[]);
         ctx.persist(PersistWaiter::SyncOnly, PersistClass::Lazy);
-        self.doomed.add(ctx, Doomed::new(slot, old.channel_no));
+        self.obsolete_logs.add(ctx, ObsoleteLog::new(slot, old_head.channel_no));
     }
 }
 
 impl Channel {
-    const fn waiter(&self, index: u32) -> Waiter {
-        Waiter::Channel { index, activation: self.activation }
+    const fn waiter(&self, index: u32) -> SlotWaiter {
+        SlotWaiter::Channel { index, activation: self.activation }
     }
 }

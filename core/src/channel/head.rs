@@ -6,8 +6,8 @@ use crate::ids::{ChannelKey, ChannelNo, SlotId};
 use crate::limits;
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
-use crate::raft::group::GroupCore;
-use crate::store::rows::{Assignment, ChannelHead, Counter, Damaged, Format};
+use crate::raft::group::RaftGroup;
+use crate::store::rows::{Assignment, ChannelHead, CorruptRow, Counter, RowFormat};
 use crate::store::{Family, keys};
 use crate::time::Instant;
 use bytes::Bytes;
@@ -17,57 +17,57 @@ use wukong_proto::Text;
 /// See the module.
 #[repr(C)]
 #[derive(Clone, Debug)]
-pub(super) struct Head {
+pub(super) struct HeadState {
     /// It was read.
-    known: bool,
+    loaded: bool,
     /// There is one on disk, or in a batch.
     exists: bool,
     /// It has to follow with this write.
-    due: bool,
+    write_needed: bool,
     /// The dirty row is on disk or in a batch.
     dirty: bool,
     /// Some of the log may be deleted: readers have to ask what, and rows may be missing.
     has_deletions: bool,
     /// End of the log when it was last written.
-    written_at: u64,
+    written_end: u64,
     /// Who wrote since then: of each the last own seq that is committed, and those above it, which may still be cut. Only a committed
     /// one becomes a row, with the head row.
     senders: BTreeMap<Text, SmallVec<[u64; 2]>>,
     /// When it follows what was handed on.
-    hint_at: Instant,
+    flush_at: Instant,
     row: ChannelHead,
     /// Generations up to this one were deleted.
-    void: u64,
+    last_stale_generation: u64,
 }
 
-impl Default for Head {
+impl Default for HeadState {
     fn default() -> Self {
         Self {
-            known: false,
+            loaded: false,
             exists: false,
-            due: false,
+            write_needed: false,
             dirty: false,
             has_deletions: false,
-            written_at: 0,
+            written_end: 0,
             senders: BTreeMap::new(),
-            hint_at: Instant::NEVER,
+            flush_at: Instant::NEVER,
             row: ChannelHead::default(),
-            void: 0,
+            last_stale_generation: 0,
         }
     }
 }
 
-impl Head {
-    pub const fn is_known(&self) -> bool {
-        self.known
+impl HeadState {
+    pub const fn is_loaded(&self) -> bool {
+        self.loaded
     }
 
     pub const fn exists(&self) -> bool {
         self.exists
     }
 
-    pub const fn is_due(&self) -> bool {
-        self.due
+    pub const fn needs_write(&self) -> bool {
+        self.write_needed
     }
 
     pub const fn is_dirty(&self) -> bool {
@@ -84,41 +84,41 @@ impl Head {
         &mut self,
         head: Option<&Bytes>,
         dirty: &Option<Bytes>,
-        record: Option<&Bytes>,
-    ) -> Result<(), Damaged> {
-        let record = record.map(Assignment::decode).transpose()?.unwrap_or_default();
-        self.void(record.void());
-        self.note_deletions(record.has_deletions);
+        assignment: Option<&Bytes>,
+    ) -> Result<(), CorruptRow> {
+        let assignment = assignment.map(Assignment::decode).transpose()?.unwrap_or_default();
+        self.mark_stale(assignment.last_stale_generation());
+        self.record_deletions(assignment.has_deletions);
         self.dirty = dirty.is_some();
         match head {
             Some(row) => {
                 self.row = ChannelHead::decode(row)?;
                 self.exists = true;
-                self.written_at = self.row.end.index;
+                self.written_end = self.row.end.index;
             }
-            None if self.dirty => return Err(Damaged),
+            None if self.dirty => return Err(CorruptRow),
             None => {}
         }
-        self.known = true;
+        self.loaded = true;
         Ok(())
     }
 
     /// A log begins.
-    pub fn begin(&mut self, channel_no: ChannelNo, generation: u64) {
+    pub fn start_log(&mut self, channel_no: ChannelNo, generation: u64) {
         self.row = ChannelHead { channel_no, generation, ..ChannelHead::default() };
     }
 
     /// What no log does, unless a bug is planted: it goes on as that of another generation.
-    pub const fn rename(&mut self, generation: u64) {
+    pub const fn set_generation(&mut self, generation: u64) {
         self.row.generation = generation;
     }
 
     /// The log is nobody's any more. Returns what its row said, if there was one.
-    pub fn end(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey) -> Option<ChannelHead> {
+    pub fn end_log(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey) -> Option<ChannelHead> {
         let old = core::mem::take(&mut self.row);
-        (self.due, self.written_at, self.hint_at) = (false, 0, Instant::NEVER);
+        (self.write_needed, self.written_end, self.flush_at) = (false, 0, Instant::NEVER);
         self.senders.clear();
-        self.clean(ctx, slot, key);
+        self.clear_dirty(ctx, slot, key);
         core::mem::take(&mut self.exists).then(|| {
             ctx.batch().delete(Family::Raft, &keys::head(slot, key));
             old
@@ -126,47 +126,47 @@ impl Head {
     }
 
     /// Generations up to this one were deleted.
-    pub fn void(&mut self, generation: u64) {
-        self.void = self.void.max(generation);
+    pub fn mark_stale(&mut self, generation: u64) {
+        self.last_stale_generation = self.last_stale_generation.max(generation);
     }
 
-    pub const fn is_void(&self, generation: u64) -> bool {
-        generation <= self.void
+    pub const fn is_stale(&self, generation: u64) -> bool {
+        generation <= self.last_stale_generation
     }
 
     /// It has to follow with this write.
-    pub const fn set_due(&mut self) {
-        self.due = true;
+    pub const fn request_write(&mut self) {
+        self.write_needed = true;
     }
 
     /// The log grows to `end`: now and then the row follows, else in a while.
-    pub fn grow(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey, end: u64) {
+    pub fn on_append(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey, end: u64) {
         if !self.dirty {
             self.dirty = true;
             ctx.batch().put(Family::Raft, &keys::dirty(slot, key), &[]);
         }
-        self.due |= !self.exists || end - self.written_at >= u64::from(ctx.config.pages.head);
-        self.follow(ctx.now.mono);
+        self.write_needed |= !self.exists || end - self.written_end >= u64::from(ctx.config.page_sizes.head);
+        self.schedule_flush(ctx.now.mono);
     }
 
     /// In a while the row follows what was handed on.
-    pub fn follow(&mut self, now: Instant) {
-        if self.hint_at == Instant::NEVER {
-            self.hint_at = now + limits::HEAD_HINT;
+    pub fn schedule_flush(&mut self, now: Instant) {
+        if self.flush_at == Instant::NEVER {
+            self.flush_at = now + limits::HEAD_FLUSH_INTERVAL;
         }
     }
 
     /// The message of this seq has an audience. Readers go by the row, so it is written with the message.
-    pub fn note_audience(&mut self, ctx: &Ctx, seq: u64) {
+    pub fn record_audience(&mut self, ctx: &Ctx, seq: u64) {
         self.row.audience_to = self.row.audience_to.max(seq);
-        if ctx.mutant(Mutant::AudienceHeadLate) {
+        if ctx.mutant(Mutant::AudienceHeadWriteDelayed) {
             return;
         }
-        self.due = true;
+        self.write_needed = true;
     }
 
     /// The message of this seq has a lifetime of so many seconds, or none.
-    pub fn note_lifetime(&mut self, seq: u64, expire: u32) {
+    pub fn record_expiry(&mut self, seq: u64, expire: u32) {
         if expire > 0 {
             self.row.expiring_to = self.row.expiring_to.max(seq);
         }
@@ -176,37 +176,37 @@ impl Head {
         self.has_deletions
     }
 
-    pub const fn note_deletions(&mut self, some: bool) {
-        self.has_deletions |= some;
+    pub const fn record_deletions(&mut self, has_deletions: bool) {
+        self.has_deletions |= has_deletions;
     }
 
     /// Nothing is behind the row any more.
-    pub fn clean(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey) {
+    pub fn clear_dirty(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey) {
         if core::mem::take(&mut self.dirty) {
             ctx.batch().delete(Family::Raft, &keys::dirty(slot, key));
         }
     }
 
-    pub const fn hint_at(&self) -> Instant {
-        self.hint_at
+    pub const fn flush_at(&self) -> Instant {
+        self.flush_at
     }
 
     /// Whether it is time for the row to follow what was handed on.
-    pub fn take_hint(&mut self, now: Instant) -> bool {
-        let due = self.hint_at <= now;
+    pub fn take_flush_due(&mut self, now: Instant) -> bool {
+        let due = self.flush_at <= now;
         if due {
-            self.hint_at = Instant::NEVER;
+            self.flush_at = Instant::NEVER;
         }
         due
     }
 
     /// The row on disk is behind what the recipients' push queues accepted.
-    pub const fn lags(&self, distributed: u64) -> bool {
+    pub const fn is_behind(&self, distributed: u64) -> bool {
         self.exists && self.dirty && distributed > self.row.distributed
     }
 
     /// Notes a sender's last own seq; the log is committed up to `hw`.
-    pub fn sent(&mut self, uid: &Text, seq: u64, hw: u64) {
+    pub fn record_sender_seq(&mut self, uid: &Text, seq: u64, hw: u64) {
         let Some(seqs) = self.senders.get_mut(uid) else {
             self.senders.insert(uid.detached(), smallvec![seq]);
             return;
@@ -221,37 +221,37 @@ impl Head {
     }
 
     /// The log was cut behind `keep`.
-    pub fn cut(&mut self, keep: u64) {
-        self.senders.values_mut().for_each(|seqs| seqs.retain(|seq| *seq <= keep));
+    pub fn truncate(&mut self, last_kept: u64) {
+        self.senders.values_mut().for_each(|seqs| seqs.retain(|seq| *seq <= last_kept));
     }
 
-    pub fn forget_senders(&mut self) {
+    pub fn clear_senders(&mut self) {
         self.senders.clear();
     }
 
     /// A sender's last own seq, if it is above that on disk.
-    pub fn last_of(&self, uid: &Text) -> Option<u64> {
+    pub fn last_seq_of(&self, uid: &Text) -> Option<u64> {
         self.senders.get(uid)?.last().copied()
     }
 
     /// Writes the row, with the log's end as of this batch, and the last seqs of those who wrote since the one before.
-    pub fn write(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey, group: Option<&GroupCore>) {
-        self.due = false;
+    pub fn write(&mut self, ctx: &mut Ctx, slot: SlotId, key: &ChannelKey, group: Option<&RaftGroup>) {
+        self.write_needed = false;
         let Some(group) = group else { return };
         self.row.epoch = group.epoch();
         self.row.end = group.log().end();
         self.row.hw = group.hw();
         self.row.distributed = group.distributed();
         self.exists = true;
-        self.written_at = self.row.end.index;
+        self.written_end = self.row.end.index;
         // Of a dirty channel what is above the commit index is read again by whoever loads it.
-        let exact = if self.dirty { self.row.hw } else { self.row.end.index };
+        let final_up_to = if self.dirty { self.row.hw } else { self.row.end.index };
         for (uid, mut seqs) in core::mem::take(&mut self.senders) {
-            if let Some(value) = seqs.iter().copied().rfind(|seq| *seq <= exact) {
+            if let Some(value) = seqs.iter().copied().rfind(|seq| *seq <= final_up_to) {
                 let key = keys::sender(slot, self.row.channel_no, &uid);
                 ctx.batch().put_with(Family::Index, &key, |out| Counter { value }.encode(out));
             }
-            seqs.retain(|seq| *seq > exact);
+            seqs.retain(|seq| *seq > final_up_to);
             if !seqs.is_empty() {
                 self.senders.insert(uid, seqs);
             }
@@ -260,13 +260,14 @@ impl Head {
     }
 
     /// A settled channel evicted and loaded again by the same process goes on in its epoch.
-    pub fn may_resume(&self, ctx: &Ctx, a: &Assignment) -> bool {
-        self.exists && !self.dirty && is_led_here(ctx, &self.row, a)
+    pub fn can_resume(&self, ctx: &Ctx, assignment: &Assignment) -> bool {
+        self.exists && !self.dirty && is_led_locally(ctx, &self.row, assignment)
     }
 }
 
 /// The record names this very process as the leader, and the row is of that epoch.
-pub(super) fn is_led_here(ctx: &Ctx, row: &ChannelHead, a: &Assignment) -> bool {
-    let same = row.generation == a.generation && row.epoch == a.epoch && row.end.epoch == a.epoch;
-    same && !a.deleted && a.leader == Some((ctx.replica(), ctx.incarnation))
+pub(super) fn is_led_locally(ctx: &Ctx, row: &ChannelHead, assignment: &Assignment) -> bool {
+    let same_epoch =
+        row.generation == assignment.generation && row.epoch == assignment.epoch && row.end.epoch == assignment.epoch;
+    same_epoch && !assignment.deleted && assignment.leader == Some((ctx.replica(), ctx.incarnation))
 }

@@ -8,85 +8,102 @@ use crate::mutants::Mutant;
 use crate::raft::group::Input;
 use crate::raft::message::{Body, Entry};
 use crate::slot::Slots;
-use crate::store::{Found, Query, Record, keys};
+use crate::store::{Query, QueryResult, Record, keys};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
 /// Index of a channel, the number of its replica, and that one's number of the request.
-pub type LogRead = (u32, u64, u64);
+pub type LogReadId = (u32, u64, u64);
 
 /// See the module.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LogReads {
+pub(super) struct FollowerReads {
     /// With the seqs that each asks for.
-    open: BTreeMap<LogRead, RangeInclusive<u64>>,
-    waiting: VecDeque<LogRead>,
+    in_flight: BTreeMap<LogReadId, RangeInclusive<u64>>,
+    waiting: VecDeque<LogReadId>,
 }
 
-impl LogReads {
+impl FollowerReads {
     /// Reads the page, or lets the request wait.
-    pub fn begin(&mut self, ctx: &mut Ctx, read: LogRead, seqs: RangeInclusive<u64>, page: Query) {
-        if self.open.len() >= ctx.config.pages.log_reads as usize {
-            return self.waiting.push_back(read);
+    pub fn start(&mut self, ctx: &mut Ctx, read_id: LogReadId, seqs: RangeInclusive<u64>, query: Query) {
+        if self.in_flight.len() >= ctx.config.page_sizes.log_reads as usize {
+            return self.waiting.push_back(read_id);
         }
-        self.open.insert(read, seqs);
-        ctx.load(LoadWaiter::ChannelEntries(read.0, read.1, read.2), [page]);
+        self.in_flight.insert(read_id, seqs);
+        ctx.load(LoadWaiter::ChannelEntries(read_id.0, read_id.1, read_id.2), [query]);
     }
 
     /// Those that the store has, and those that wait for their turn.
-    pub fn under_way(&self) -> (usize, usize) {
-        (self.open.len(), self.waiting.len())
+    pub fn in_flight_counts(&self) -> (usize, usize) {
+        (self.in_flight.len(), self.waiting.len())
     }
 }
 
 impl Channels {
     /// Entries for a follower were read; `None` = the store could not.
-    pub fn on_entries(&mut self, ctx: &mut Ctx, slots: &mut Slots, read: LogRead, found: Option<Vec<Found>>) {
-        let entry = |(key, row): (bytes::Bytes, bytes::Bytes)| {
+    pub fn on_entries_loaded(
+        &mut self,
+        ctx: &mut Ctx,
+        slots: &mut Slots,
+        read_id: LogReadId,
+        results: Option<Vec<QueryResult>>,
+    ) {
+        let decode_entry = |(key, row): (bytes::Bytes, bytes::Bytes)| {
             let index = keys::parse_log_seq(&key)?;
             let epoch = Record::decode(index, &row).ok()?.epoch;
             Some(Entry { index, epoch, body: Body::Data(row) })
         };
-        let entries = Found::page(found).ok().and_then(|(rows, more)| {
-            let entries = rows.into_iter().map(entry).collect::<Option<_>>()?;
-            self.with_tombstones(ctx, read, entries, more)
+        let entries = QueryResult::page(results).ok().and_then(|(rows, more)| {
+            let entries = rows.into_iter().map(decode_entry).collect::<Option<_>>()?;
+            self.fill_tombstones(ctx, read_id, entries, more)
         });
-        self.answer_log_read(ctx, slots, read, entries);
-        self.log_reads.open.remove(&read);
+        self.complete_log_read(ctx, slots, read_id, entries);
+        self.log_reads.in_flight.remove(&read_id);
         // Given nothing, a replica asks again for what its follower lacks by now, unless the link to that one has filled meanwhile.
-        while self.log_reads.open.len() < ctx.config.pages.log_reads as usize
+        while self.log_reads.in_flight.len() < ctx.config.page_sizes.log_reads as usize
             && let Some(next) = self.log_reads.waiting.pop_front()
         {
-            self.answer_log_read(ctx, slots, next, Some(Vec::new()));
+            self.complete_log_read(ctx, slots, next, Some(Vec::new()));
         }
     }
 
     /// Fills the holes that pruning has left, so that replication never meets one. `more`: the page ended before the seqs did.
-    fn with_tombstones(&mut self, ctx: &mut Ctx, read: LogRead, found: Vec<Entry>, more: bool) -> Option<Vec<Entry>> {
-        let channel = self.slab.get(read.0 as usize).filter(|c| c.replica == read.1 && c.head.has_deletions());
-        let Some(group) = channel.and_then(|channel| channel.group.as_ref()) else { return Some(found) };
-        let (mut found, mut all) = (found.into_iter().peekable(), Vec::new());
-        for index in self.log_reads.open.get(&read)?.clone() {
-            if let Some(entry) = found.next_if(|entry| entry.index == index) {
-                all.push(entry);
-            } else if (more && found.peek().is_none()) || index > group.distributed() {
+    fn fill_tombstones(
+        &mut self,
+        ctx: &mut Ctx,
+        read_id: LogReadId,
+        stored: Vec<Entry>,
+        more: bool,
+    ) -> Option<Vec<Entry>> {
+        let channel =
+            self.slab.get(read_id.0 as usize).filter(|c| c.replica_instance == read_id.1 && c.head.has_deletions());
+        let Some(group) = channel.and_then(|channel| channel.group.as_ref()) else { return Some(stored) };
+        let (mut stored, mut entries) = (stored.into_iter().peekable(), Vec::new());
+        for index in self.log_reads.in_flight.get(&read_id)?.clone() {
+            if let Some(entry) = stored.next_if(|entry| entry.index == index) {
+                entries.push(entry);
+            } else if (more && stored.peek().is_none()) || index > group.distributed() {
                 break;
             } else {
-                if ctx.mutant(Mutant::HolesNotFilled) {
+                if ctx.mutant(Mutant::TombstonesNotSent) {
                     return None;
                 }
                 let epoch = group.log().epoch_of(index);
-                all.push(Entry { index, epoch, body: Body::Data(self.rows.encode(&Record::tombstone(index, epoch))) });
+                entries.push(Entry {
+                    index,
+                    epoch,
+                    body: Body::Data(self.row_encoder.encode(&Record::tombstone(index, epoch))),
+                });
                 ctx.counters.tombstones_sent += 1;
             }
         }
-        Some(all)
+        Some(entries)
     }
 
-    fn answer_log_read(&mut self, ctx: &mut Ctx, slots: &mut Slots, read: LogRead, entries: Option<Vec<Entry>>) {
-        let (index, replica, request) = read;
-        if self.get_replica(index, replica).is_some() {
+    fn complete_log_read(&mut self, ctx: &mut Ctx, slots: &mut Slots, read_id: LogReadId, entries: Option<Vec<Entry>>) {
+        let (index, replica_instance, request) = read_id;
+        if self.get_by_instance(index, replica_instance).is_some() {
             self.step(ctx, slots, index, Input::LogRead { request, entries });
         }
     }

@@ -4,7 +4,7 @@
 //! indexes at every replica, and at the leader a queue of admitted SENDs, at most one append in flight, promises held until
 //! committed, pushes until accepted.
 //!
-//! Its parts keep their fields to their own files: `Admission` (SENDs that wait), `Policy` (who may send), `Appended` (promises that are
+//! Its parts keep their fields to their own files: `Admission` (SENDs that wait), `PolicyCache` (who may send), `Appended` (promises that are
 //! held), `Head` (the head row), `Outgoing` and `Members` (what is handed on, and to whom), `Readers`, `Directory` (rows of participants),
 //! `Control` (governance: assignment and deletion) and `Loading`. An `impl Channel` joins parts by their methods; an `impl Channels` takes
 //! what the shard hands in.
@@ -13,9 +13,9 @@ mod activate;
 mod admission;
 mod admit;
 mod append;
-mod ask;
-mod audience;
+pub mod bloom;
 pub mod chain;
+pub mod contact_check;
 mod control;
 pub mod dedup;
 mod delete;
@@ -23,60 +23,60 @@ mod directory;
 pub mod dirty;
 mod dispatch;
 pub mod distribute;
-pub mod filter;
+mod event_summary;
+mod filtered_read;
 mod head;
+mod hook_tasks;
 mod import;
+mod intercept;
 mod log_reads;
-mod opening;
-mod owe;
-pub mod pair;
+mod open_limiter;
+mod peer_up;
 mod pending;
 mod policy;
 mod prune;
 mod purge;
-mod quiet;
+mod quiesce;
+mod quiesced_read;
 pub mod read;
-mod readers;
-mod recent;
+mod read_queue;
+mod read_range;
+mod recent_cache;
 mod recipients;
 mod replica;
-mod returned;
 mod rows;
-mod settle;
-mod span;
+mod slot_transfer;
 pub mod stream;
-mod succession;
-mod summary;
 
-use crate::ctx::{Ctx, RunKey, answer_unstored};
+use crate::ctx::{Ctx, RunKey, ack_unstored};
 use crate::error::StoreFault;
 use crate::ids::{ChannelKey, ChannelNo, SlotId, channel, slot_of};
 use crate::limits;
-use crate::mail::{ChannelRef, PairFacts, SendEvent, SendOutcome};
 use crate::map::{BTreeSet, Map, hasher};
 use crate::mutants::Mutant;
-use crate::raft::group::{GroupConfig, GroupCore, Input};
+use crate::raft::group::{GroupConfig, Input, RaftGroup};
 use crate::reclaim::Reclaimer;
+use crate::shard_msg::{ChannelRef, ContactMetadata, SendEvent, SendOutcome};
 use crate::slot::Slots;
-use crate::store::Found;
+use crate::store::QueryResult;
 use crate::store::lists::ChannelRecord;
 use crate::time::Instant;
-use activate::Loading;
+use activate::LoadState;
 use admission::Admission;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use append::Appended;
-use control::Control;
-use dedup::Dedup;
+use append::AppendState;
+use control::ControlState;
+use dedup::DedupCache;
 use directory::Directory;
-use distribute::Outgoing;
-use head::Head;
-use opening::Opening;
-use policy::Policy;
-use readers::Readers;
-use recipients::Members;
+use distribute::OutgoingQueue;
+use head::HeadState;
+use open_limiter::OpenState;
+use policy::PolicyCache;
+use read_queue::ReadQueue;
+use recipients::MemberCache;
 use slab::Slab;
 use wukong_proto::{ReasonCode, Text};
 
@@ -98,14 +98,14 @@ enum Phase {
 #[derive(Clone, Debug)]
 struct Channel {
     /// None until its log is read, and while it has none.
-    group: Option<Box<GroupCore>>,
+    group: Option<Box<RaftGroup>>,
     activation: u64,
     /// Number of the replica in memory: what was begun for another one is not for it.
-    replica: u64,
+    replica_instance: u64,
     last_active: Instant,
     timer_at: Instant,
     /// When SENDs that could not be judged yet, and arrears that could not be read, are looked at again.
-    ask_at: Instant,
+    retry_at: Instant,
     slot: SlotId,
     phase: Phase,
     /// Why it is stopped, if the store is to blame.
@@ -113,28 +113,28 @@ struct Channel {
     /// This replica leads.
     leading: bool,
     /// It began to lead while the slot was led elsewhere, and that has not changed.
-    stands_in: bool,
+    non_colocated: bool,
     /// It was taken up as a dirty one, so it is again if the store could not read it just then.
-    may_owe: bool,
+    from_dirty_list: bool,
     scheduled: bool,
     in_flush_list: bool,
-    opening: Opening,
+    open_state: OpenState,
     /// Writes in flight. What is read of a log counts as durable, so it is not read again before they are.
-    writes: u32,
+    writes_in_flight: u32,
     /// Loads under way that keep rows of the slot in memory.
-    reading: u8,
+    loads_in_flight: u8,
     admission: Admission,
-    appended: Appended,
-    outgoing: Outgoing,
+    append_state: AppendState,
+    outgoing: OutgoingQueue,
     /// The record and lists, as far as SENDs were judged by them.
-    policy: Box<Policy>,
+    policy: Box<PolicyCache>,
     key: ChannelKey,
-    head: Head,
-    members: Members,
-    control: Control,
-    readers: Readers,
+    head: HeadState,
+    members: MemberCache,
+    control: ControlState,
+    read_queue: ReadQueue,
     directory: Directory,
-    loading: Loading,
+    load_state: LoadState,
 }
 
 /// All channels of one shard that are in memory.
@@ -142,38 +142,38 @@ struct Channel {
 pub struct Channels {
     by_key: Map<ChannelKey, u32>,
     slab: Slab<Channel>,
-    dedup: Dedup,
+    dedup: DedupCache,
     next_activation: u64,
     /// What all replicas of channels share.
     group_config: Option<Arc<GroupConfig>>,
     /// Inputs that handling outputs gave; handled after them.
-    local: VecDeque<(u32, Input)>,
+    deferred_inputs: VecDeque<(u32, Input)>,
     /// Entries of the proposal that is being made, in order.
-    staged: VecDeque<append::Staged>,
-    rows: rows::RowChunk,
+    staged: VecDeque<append::StagedEntry>,
+    row_encoder: rows::RowEncoder,
     /// A step is being carried out.
     stepping: bool,
     pub reads: read::Reads,
     streams: stream::Streams,
-    doomed: Reclaimer<purge::Doomed>,
+    obsolete_logs: Reclaimer<purge::ObsoleteLog>,
     pruner: prune::Pruner,
     /// For keys that are made per entry.
     scratch: bytes::BytesMut,
     /// Led here, and stepped while a link was full.
     paused: BTreeSet<u32>,
-    openings: opening::Openings,
-    recent: recent::Recent,
-    recording: owe::Recording,
-    dispatch: dispatch::Dispatch,
+    open_limiter: open_limiter::OpenLimiter,
+    recent_cache: recent_cache::RecentCache,
+    hook_batcher: hook_tasks::HookTaskBatcher,
+    push_scheduler: dispatch::PushScheduler,
     /// Where room was looked for last.
-    hand: usize,
+    evict_cursor: usize,
     /// Channels found dirty at boot and waiting for room.
-    pub backlog: VecDeque<ChannelKey>,
+    pub activation_backlog: VecDeque<ChannelKey>,
     /// In a cluster they wait for their turn first.
-    dirty: VecDeque<dirty::Due>,
-    dirty_at: Instant,
-    returned: returned::Returned,
-    log_reads: log_reads::LogReads,
+    dirty_queue: VecDeque<dirty::DirtyTask>,
+    dirty_timer_at: Instant,
+    peer_up: peer_up::PeerUpNotifier,
+    log_reads: log_reads::FollowerReads,
 }
 
 impl Channels {
@@ -181,29 +181,29 @@ impl Channels {
         Self {
             by_key: Map::with_hasher(hasher(seeds[2])),
             slab: Slab::new(),
-            dedup: Dedup::new([seeds[0], seeds[1]], config.dedup_bytes_max),
+            dedup: DedupCache::new([seeds[0], seeds[1]], config.dedup_bytes_max),
             next_activation: 1,
             group_config: None,
-            local: VecDeque::new(),
+            deferred_inputs: VecDeque::new(),
             staged: VecDeque::new(),
-            rows: rows::RowChunk::default(),
+            row_encoder: rows::RowEncoder::default(),
             stepping: false,
             reads: read::Reads::default(),
             streams: stream::Streams::default(),
-            doomed: Reclaimer::default(),
+            obsolete_logs: Reclaimer::default(),
             pruner: prune::Pruner::default(),
             scratch: bytes::BytesMut::new(),
             paused: BTreeSet::new(),
-            openings: opening::Openings::default(),
-            recording: owe::Recording::default(),
-            recent: recent::Recent::default(),
-            dispatch: dispatch::Dispatch::default(),
-            hand: 0,
-            backlog: VecDeque::new(),
-            dirty: VecDeque::new(),
-            dirty_at: Instant::NEVER,
-            returned: returned::Returned::new(),
-            log_reads: log_reads::LogReads::default(),
+            open_limiter: open_limiter::OpenLimiter::default(),
+            hook_batcher: hook_tasks::HookTaskBatcher::default(),
+            recent_cache: recent_cache::RecentCache::default(),
+            push_scheduler: dispatch::PushScheduler::default(),
+            evict_cursor: 0,
+            activation_backlog: VecDeque::new(),
+            dirty_queue: VecDeque::new(),
+            dirty_timer_at: Instant::NEVER,
+            peer_up: peer_up::PeerUpNotifier::new(),
+            log_reads: log_reads::FollowerReads::default(),
         }
     }
 
@@ -218,20 +218,20 @@ impl Channels {
     }
 
     /// What channels have under way, or wait for.
-    pub fn under_way(&self) -> [(&'static str, usize); 11] {
-        let (events, astray) = self.streams.under_way();
-        let (read, unread) = self.log_reads.under_way();
+    pub fn in_flight_counts(&self) -> [(&'static str, usize); 11] {
+        let (events, leaked_bytes) = self.streams.in_flight_counts();
+        let (log_reads_in_flight, log_reads_waiting) = self.log_reads.in_flight_counts();
         [
-            ("message keys of what is on its way", self.dedup.pending()),
+            ("message keys of what is on its way", self.dedup.pending_count()),
             ("reads", self.reads.len()),
-            ("channels that somebody opens", self.openings.len()),
-            ("channels that wait for room or their turn", self.backlog.len() + self.dirty.len()),
-            ("nodes of whose return not all channels know", self.returned.len()),
-            ("logs that are read for followers", read),
-            ("logs that wait to be read for followers", unread),
+            ("channels that somebody opens", self.open_limiter.len()),
+            ("channels that wait for room or their turn", self.activation_backlog.len() + self.dirty_queue.len()),
+            ("nodes of whose return not all channels know", self.peer_up.len()),
+            ("logs that are read for followers", log_reads_in_flight),
+            ("logs that wait to be read for followers", log_reads_waiting),
             ("events of messages", events),
-            ("bytes of text that is nowhere", astray),
-            ("logs that go", self.doomed.len()),
+            ("bytes of text that is nowhere", leaked_bytes),
+            ("logs that go", self.obsolete_logs.len()),
             ("logs that are pruned", self.pruner.len()),
         ]
     }
@@ -244,7 +244,7 @@ impl Channels {
 
     /// The channel's (committed seq, distributed seq), if it is in memory and serves.
     #[must_use]
-    pub fn look(&self, key: &ChannelKey) -> Option<(u64, u64)> {
+    pub fn watermarks(&self, key: &ChannelKey) -> Option<(u64, u64)> {
         let group = self.slab[*self.by_key.get(key)? as usize].group.as_ref()?;
         Some((group.hw(), group.distributed()))
     }
@@ -258,7 +258,7 @@ impl Channels {
 
     /// Whether this replica leads the channel.
     #[must_use]
-    pub fn leads(&self, key: &ChannelKey) -> bool {
+    pub fn is_leader(&self, key: &ChannelKey) -> bool {
         self.by_key.get(key).is_some_and(|i| self.slab[*i as usize].leading)
     }
 
@@ -266,103 +266,109 @@ impl Channels {
         self.slab.get_mut(index as usize).filter(|c| c.activation == activation)
     }
 
-    fn get_replica(&mut self, index: u32, replica: u64) -> Option<&mut Channel> {
-        self.slab.get_mut(index as usize).filter(|c| c.replica == replica)
+    fn get_by_instance(&mut self, index: u32, replica_instance: u64) -> Option<&mut Channel> {
+        self.slab.get_mut(index as usize).filter(|c| c.replica_instance == replica_instance)
     }
 
     /// A SEND arrived at its channel's authority.
     pub fn on_send(&mut self, ctx: &mut Ctx, slots: &mut Slots, mut event: Box<SendEvent>) {
         let Some(key) = &event.channel else {
-            return answer_unstored(ctx, &event, ReasonCode::CHANNEL_ID_ERROR);
+            return ack_unstored(ctx, &event, ReasonCode::CHANNEL_ID_ERROR);
         };
         if let Some(forward) = event.forward {
             event.message_id = forward.message_id;
-            let home = ctx.home(&key.id);
-            if home.shard != ctx.me()
-                || slots.epoch_led(home.slot) != Some(forward.epoch)
-                || slots.returns_sends(home.slot)
+            let leader = ctx.leader_for_key(&key.id);
+            if leader.shard != ctx.me()
+                || slots.leader_epoch(leader.slot) != Some(forward.epoch)
+                || slots.is_redirecting_sends(leader.slot)
             {
-                return ctx.end_send(&event, SendOutcome::Moved);
+                return ctx.finish_send(&event, SendOutcome::Moved);
             }
         }
         // Taking it up would write, too. Where it is served a repetition still finds its message.
-        if ctx.space_low && !self.leads(key) {
+        if ctx.space_low && !self.is_leader(key) {
             ctx.counters.space_refusals += 1;
-            return answer_unstored(ctx, &event, ReasonCode::SYSTEM_ERROR);
+            return ack_unstored(ctx, &event, ReasonCode::SYSTEM_ERROR);
         }
-        if ctx.is_disk_behind() && !self.leads(key) {
+        if ctx.is_write_queue_full() && !self.is_leader(key) {
             ctx.counters.disk_refusals += 1;
-            return answer_unstored(ctx, &event, ReasonCode::RATE_LIMIT);
+            return ack_unstored(ctx, &event, ReasonCode::RATE_LIMIT);
         }
-        let Some(index) = self.want(ctx, slots, key) else {
+        let Some(index) = self.ensure_leader(ctx, slots, key) else {
             ctx.counters.queue_refusals += 1;
-            let starting = !slots.leads(slot_of(&key.id, ctx.config.slots));
-            let reason = if starting { ReasonCode::SYSTEM_ERROR } else { ReasonCode::RATE_LIMIT };
-            return answer_unstored(ctx, &event, reason);
+            let slot_not_led = !slots.leads(slot_of(&key.id, ctx.config.slots));
+            let reason = if slot_not_led { ReasonCode::SYSTEM_ERROR } else { ReasonCode::RATE_LIMIT };
+            return ack_unstored(ctx, &event, reason);
         };
         let channel = &mut self.slab[index as usize];
-        let owed = channel.directory.owed() + channel.appended.late_hits();
-        let behind = channel.outgoing.len() >= limits::OUTGOING_MAX;
-        if behind || channel.admission.is_full(owed) {
+        let pending_acks = channel.directory.pending_ack_count() + channel.append_state.duplicate_ack_count();
+        let outgoing_full = channel.outgoing.len() >= limits::OUTGOING_ENTRIES_MAX;
+        if outgoing_full || channel.admission.is_full(pending_acks) {
             ctx.counters.queue_refusals += 1;
-            return answer_unstored(ctx, &event, ReasonCode::RATE_LIMIT);
+            return ack_unstored(ctx, &event, ReasonCode::RATE_LIMIT);
         }
         channel.admission.push(event);
         channel.schedule(ctx, index);
     }
 
     /// A channel's record or a list changed, and so what holds for its commands.
-    pub fn on_touched(&mut self, ctx: &Ctx, key: &ChannelKey, record: &ChannelRecord) {
-        let command = ChannelKey { id: channel::command(&key.id), kind: key.kind };
-        for key in [key, &command] {
+    pub fn on_record_changed(&mut self, ctx: &Ctx, key: &ChannelKey, record: &ChannelRecord) {
+        let command_key = ChannelKey { id: channel::command_id(&key.id), kind: key.kind };
+        for key in [key, &command_key] {
             if let Some(index) = self.by_key.get(key) {
                 let channel = &mut self.slab[*index as usize];
-                channel.policy.touched(ctx, record);
-                channel.members.touched(ctx, record);
+                channel.policy.on_record_changed(ctx, record);
+                channel.members.on_record_changed(ctx, record);
             }
         }
     }
 
     /// The rows of a slot were replaced by those of a snapshot: nothing that was read of them holds.
-    pub fn on_replaced(&mut self, ctx: &mut Ctx, slot: SlotId) {
+    pub fn on_slot_restored(&mut self, ctx: &mut Ctx, slot: SlotId) {
         for (_, channel) in &mut self.slab {
             if channel.slot == slot {
-                channel.policy.forget();
-                channel.members.forget();
+                channel.policy.invalidate();
+                channel.members.invalidate();
             }
         }
         if ctx.mutant(Mutant::SnapshotNotPruned) {
             return;
         }
-        self.pruner.look(ctx, &[slot]);
+        self.pruner.scan(ctx, &[slot]);
     }
 
     /// What judging SENDs needs was read; `None` = the store could not.
-    pub fn on_senders(&mut self, ctx: &mut Ctx, index: u32, activation: u64, found: Option<Vec<Found>>) {
+    pub fn on_policy_loaded(&mut self, ctx: &mut Ctx, index: u32, activation: u64, results: Option<Vec<QueryResult>>) {
         let Some(channel) = self.get(index, activation) else { return };
-        let result = channel.policy.on_senders(ctx, found);
-        self.judged(ctx, index, result);
+        let result = channel.policy.on_loaded(ctx, results);
+        self.resume_admission(ctx, index, result);
     }
 
     /// The same of a person's lists.
-    pub fn on_pair(&mut self, ctx: &mut Ctx, at: ChannelRef, sender: &Text, facts: PairFacts) {
-        let index = at.index;
-        let Some(channel) = self.get(index, at.activation) else { return };
-        let result = channel.policy.on_pair(&channel.key, sender, facts);
-        if ctx.mutant(Mutant::AskedAgainByNobody) && facts.later {
+    pub fn on_contact_checked(
+        &mut self,
+        ctx: &mut Ctx,
+        channel_ref: ChannelRef,
+        sender: &Text,
+        metadata: ContactMetadata,
+    ) {
+        let index = channel_ref.index;
+        let Some(channel) = self.get(index, channel_ref.activation) else { return };
+        let result = channel.policy.on_contact_checked(&channel.key, sender, metadata);
+        if ctx.mutant(Mutant::ContactCheckNotRetried) && metadata.retry_later {
             return;
         }
-        if facts.later && !ctx.config.alone() {
-            return ctx.wait_lease(RunKey::Channel(index));
+        if metadata.retry_later && !ctx.config.is_standalone() {
+            return ctx.wait_for_lease(RunKey::Channel(index));
         }
-        if facts.later {
-            channel.ask_at = channel.ask_at.min(ctx.now.mono + limits::READ_RETRY);
+        if metadata.retry_later {
+            channel.retry_at = channel.retry_at.min(ctx.now.mono + limits::READ_RETRY_INTERVAL);
             return channel.arm(ctx, index);
         }
-        self.judged(ctx, index, result);
+        self.resume_admission(ctx, index, result);
     }
 
-    fn judged(&mut self, ctx: &mut Ctx, index: u32, result: Result<(), ()>) {
+    fn resume_admission(&mut self, ctx: &mut Ctx, index: u32, result: Result<(), ()>) {
         let channel = &mut self.slab[index as usize];
         if result.is_err() {
             channel.admission.refuse_queued(ctx);
@@ -380,7 +386,7 @@ impl Channels {
             channel.admission.refuse_all(ctx, &mut self.dedup, channel.fault);
             return 1;
         }
-        if !channel.serves() {
+        if !channel.is_serving() {
             return 0;
         }
         let handled = self.admit_queue(ctx, index);
@@ -396,48 +402,48 @@ impl Channel {
         Self {
             group: None,
             activation,
-            replica: activation,
+            replica_instance: activation,
             last_active: ctx.now.mono,
             timer_at: Instant::NEVER,
-            ask_at: Instant::NEVER,
+            retry_at: Instant::NEVER,
             slot,
             phase: Phase::Loading,
             fault: None,
             leading: false,
-            stands_in: false,
-            may_owe: false,
+            non_colocated: false,
+            from_dirty_list: false,
             scheduled: false,
             in_flush_list: false,
-            opening: Opening::Not,
-            writes: 0,
-            reading: 0,
+            open_state: OpenState::Idle,
+            writes_in_flight: 0,
+            loads_in_flight: 0,
             admission: Admission::default(),
-            appended: Appended::default(),
-            outgoing: Outgoing::default(),
+            append_state: AppendState::default(),
+            outgoing: OutgoingQueue::default(),
             policy: Box::default(),
-            members: Members::new(ctx, &key, activation),
+            members: MemberCache::new(ctx, &key, activation),
             key,
-            head: Head::default(),
-            control: Control::default(),
-            readers: Readers::default(),
+            head: HeadState::default(),
+            control: ControlState::default(),
+            read_queue: ReadQueue::default(),
             directory,
-            loading: Loading::default(),
+            load_state: LoadState::default(),
         }
     }
 
     fn schedule(&mut self, ctx: &mut Ctx, index: u32) {
         if !self.scheduled {
             self.scheduled = true;
-            ctx.run.push_back(RunKey::Channel(index));
+            ctx.run_queue.push_back(RunKey::Channel(index));
         }
     }
 
     /// How others address it; `index` is its own.
-    const fn at(&self, index: u32) -> ChannelRef {
+    const fn to_ref(&self, index: u32) -> ChannelRef {
         ChannelRef { index, activation: self.activation }
     }
 
-    fn no(&self) -> ChannelNo {
+    fn channel_no(&self) -> ChannelNo {
         self.head.row().channel_no
     }
 
@@ -447,7 +453,7 @@ impl Channel {
     }
 
     /// End of its log.
-    fn last(&self) -> u64 {
+    fn last_seq(&self) -> u64 {
         self.group.as_ref().map_or(0, |g| g.log().end().index)
     }
 
@@ -456,13 +462,13 @@ impl Channel {
     }
 
     /// An append of this leader is not committed.
-    fn appending(&self) -> bool {
-        self.appended.last() > self.hw()
+    fn is_appending(&self) -> bool {
+        self.append_state.last_seq() > self.hw()
     }
 
     /// Takes SENDs. What came from another leader must be durable first: keys are looked up on disk.
-    fn serves(&self) -> bool {
-        let caught_up = |g: &GroupCore| !self.admission.has_followed() || g.durable().epoch == g.epoch();
+    fn is_serving(&self) -> bool {
+        let caught_up = |g: &RaftGroup| !self.admission.was_follower() || g.durable().epoch == g.epoch();
         self.phase == Phase::Running && self.leading && self.group.as_deref().is_some_and(caught_up)
     }
 }

@@ -1,24 +1,24 @@
 //! What a channel's authority keeps of its record and lists, so that most SENDs are judged without a read (semantics 4.6.9). All of
 //! it is void with the change that touches it, before that change is answered.
 
-use super::chain::{self, Flow};
+use super::chain::{self, StageResult};
 use crate::ctx::{Ctx, LoadWaiter, RunKey};
-use crate::hook::check::is_asked;
-use crate::ids::channel::original;
+use crate::hook::intercept::is_intercepted;
+use crate::ids::channel::base_key;
 use crate::ids::{ChannelKey, SlotId, channel, kind};
-use crate::mail::{AskPair, ChannelRef, PairFacts, Question, SendEvent};
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
-use crate::store::lists::{ChannelFlags, ChannelRecord, List, ListHead};
-use crate::store::rows::{Damaged, Format};
-use crate::store::{Family, Found, Query, keys};
+use crate::shard_msg::{ChannelRef, ContactCheckRequest, ContactMetadata, SendEvent, ShardRequest};
+use crate::store::lists::{ChannelFlags, ChannelRecord, ListHead, ListKind};
+use crate::store::rows::{CorruptRow, RowFormat};
+use crate::store::{Family, Query, QueryResult, keys};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wukong_proto::{ReasonCode, Text};
 
 /// What the lists of a channel say of one sender.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SenderFacts {
+pub struct SenderMetadata {
     pub member: bool,
     pub denied: bool,
     pub allowed: bool,
@@ -26,61 +26,61 @@ pub struct SenderFacts {
 
 /// What becomes of a SEND, as far as the channel's rules go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ruling {
-    Pass,
-    Refuse(ReasonCode),
+pub(super) enum SendDecision {
+    Allow,
+    Reject(ReasonCode),
     /// Something has to be read or renewed first, which was asked for.
     Wait,
     /// Only the lease of the system accounts is missing, which other senders may not need.
-    WaitForAccounts,
+    WaitForSystemUids,
 }
 
 /// See the module.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Policy {
+pub(super) struct PolicyCache {
     /// The record was read.
-    known: bool,
+    loaded: bool,
     exists: bool,
     flags: ChannelFlags,
     lists: [ListHead; 3],
     /// Of types with lists.
-    senders: BTreeMap<Text, SenderFacts>,
+    senders: BTreeMap<Text, SenderMetadata>,
     /// Of person channels: about the first party of the id as a sender, and about the second.
-    pair: [Option<PairFacts>; 2],
+    contacts: [Option<ContactMetadata>; 2],
     /// Something is being read: the senders, in the order of the load.
-    asking: Option<Vec<Text>>,
+    loading: Option<Vec<Text>>,
     /// Raised by every change: what was read before is not kept.
-    round: u64,
-    asked_in: u64,
+    version: u64,
+    load_version: u64,
 }
 
-impl Policy {
-    pub fn learn(&mut self, record: Option<&ChannelRecord>) {
-        self.known = true;
+impl PolicyCache {
+    pub fn set_record(&mut self, record: Option<&ChannelRecord>) {
+        self.loaded = true;
         self.exists = record.is_some();
         self.flags = record.map_or_else(ChannelFlags::default, |r| r.flags);
         self.lists = record.map_or_else(Default::default, |r| r.lists);
     }
 
     /// The record or a list changed.
-    pub fn touched(&mut self, ctx: &Ctx, record: &ChannelRecord) {
-        self.learn(Some(record));
-        if ctx.mutant(Mutant::SendersKeptOverChange) {
+    pub fn on_record_changed(&mut self, ctx: &Ctx, record: &ChannelRecord) {
+        self.set_record(Some(record));
+        if ctx.mutant(Mutant::SenderCacheNotInvalidated) {
             return;
         }
         self.senders.clear();
-        self.round += 1;
+        self.version += 1;
     }
 
     /// All of it may be otherwise now.
-    pub fn forget(&mut self) {
-        self.known = false;
+    pub fn invalidate(&mut self) {
+        self.loaded = false;
         self.senders.clear();
-        self.round += 1;
+        self.version += 1;
     }
 
-    pub const fn is_known(&self) -> bool {
-        self.known
+    pub const fn is_loaded(&self) -> bool {
+        self.loaded
     }
 
     /// There is a record.
@@ -92,148 +92,161 @@ impl Policy {
         &self.flags
     }
 
-    pub const fn list(&self, list: List) -> &ListHead {
+    pub const fn list(&self, list: ListKind) -> &ListHead {
         &self.lists[list as usize]
     }
 
-    pub fn sender(&self, uid: &Text) -> Option<&SenderFacts> {
+    pub fn sender(&self, uid: &Text) -> Option<&SenderMetadata> {
         self.senders.get(uid)
     }
 
     /// About a party of a person channel as a sender.
-    pub const fn pair(&self, party: usize) -> Option<PairFacts> {
-        self.pair[party]
+    pub const fn contact(&self, party: usize) -> Option<ContactMetadata> {
+        self.contacts[party]
     }
 
     /// Judges a SEND with what is known.
-    pub fn judge<'a>(
+    pub fn authorize<'a>(
         &mut self,
         ctx: &mut Ctx,
         (slot, key): (SlotId, &ChannelKey),
-        at: ChannelRef,
+        channel_ref: ChannelRef,
         event: &SendEvent,
         queued: impl Iterator<Item = &'a SendEvent>,
-    ) -> Ruling {
-        let judged = chain::Judged {
+    ) -> SendDecision {
+        let send = chain::SendContext {
             key,
             from_uid: &event.from_uid,
-            system: event.system || ctx.is_system(&event.from_uid),
+            is_system: event.system || ctx.is_system_uid(&event.from_uid),
             policy: self,
             person_whitelist: ctx.config.person_whitelist,
             ctx,
         };
-        let flow = chain::judge(&judged);
+        let stage_result = chain::authorize(&send);
         // Also before a question, so that both share a round trip.
-        let unleased = if ctx.config.alone() { None } else { wait_for_leases(ctx, (slot, key), event, flow) };
-        match (flow, unleased) {
-            (Flow::Ask, _) => {
-                self.ask(ctx, (slot, key), at, &event.from_uid, queued);
-                Ruling::Wait
+        let lease_wait =
+            if ctx.config.is_standalone() { None } else { check_leases(ctx, (slot, key), event, stage_result) };
+        match (stage_result, lease_wait) {
+            (StageResult::NeedsData, _) => {
+                self.load_metadata(ctx, (slot, key), channel_ref, &event.from_uid, queued);
+                SendDecision::Wait
             }
             (_, Some(wait)) => {
-                ctx.wait_lease(RunKey::Channel(at.index));
+                ctx.wait_for_lease(RunKey::Channel(channel_ref.index));
                 wait
             }
-            (Flow::Pass | Flow::Continue, None) => Ruling::Pass,
-            (Flow::Stop(reason), None) => Ruling::Refuse(reason),
+            (StageResult::Allow | StageResult::Continue, None) => SendDecision::Allow,
+            (StageResult::Reject(reason), None) => SendDecision::Reject(reason),
         }
     }
 
     /// Reads what judging `first`, and whoever else is queued, needs.
-    fn ask<'a>(
+    fn load_metadata<'a>(
         &mut self,
         ctx: &mut Ctx,
         (slot, key): (SlotId, &ChannelKey),
-        at: ChannelRef,
-        first: &Text,
+        channel_ref: ChannelRef,
+        first_sender: &Text,
         queued: impl Iterator<Item = &'a SendEvent>,
     ) {
-        if self.asking.is_some() {
+        if self.loading.is_some() {
             return;
         }
-        self.asked_in = self.round;
-        let own = original(key);
-        if !self.known {
-            self.asking = Some(Vec::new());
-            let record = Query::Get { family: Family::Meta, key: keys::record(slot, &own) };
-            return ctx.load(LoadWaiter::ChannelSenders(at.index, at.activation), [record]);
+        self.load_version = self.version;
+        let base = base_key(key);
+        if !self.loaded {
+            self.loading = Some(Vec::new());
+            let record = Query::Get { family: Family::Meta, key: keys::record(slot, &base) };
+            return ctx.load(LoadWaiter::ChannelSenders(channel_ref.index, channel_ref.activation), [record]);
         }
-        if kind::of(key.kind).rule == kind::Rule::Person {
-            return self.ask_pair(ctx, key, at, first);
+        if kind::rules(key.kind).permission == kind::SendPermission::Person {
+            return self.request_contact_check(ctx, key, channel_ref, first_sender);
         }
-        let mut senders = alloc::vec![first.clone()];
-        for event in queued.take(ctx.config.pages.drain as usize) {
+        let mut senders = alloc::vec![first_sender.clone()];
+        for event in queued.take(ctx.config.page_sizes.drain as usize) {
             if !self.senders.contains_key(&event.from_uid) && !senders.contains(&event.from_uid) {
                 senders.push(event.from_uid.clone());
             }
         }
-        let row = |uid: &Text, list| {
-            let key = keys::listed(slot, &own, list, self.list(list).generation, uid);
+        let list_query = |uid: &Text, list| {
+            let key = keys::list_entry(slot, &base, list, self.list(list).generation, uid);
             Query::Get { family: Family::Meta, key }
         };
-        let rows: Vec<Query> = senders.iter().flat_map(|u| List::ALL.map(|list| row(u, list))).collect();
-        ctx.load(LoadWaiter::ChannelSenders(at.index, at.activation), rows);
-        self.asking = Some(senders);
+        let queries: Vec<Query> = senders.iter().flat_map(|u| ListKind::ALL.map(|list| list_query(u, list))).collect();
+        ctx.load(LoadWaiter::ChannelSenders(channel_ref.index, channel_ref.activation), queries);
+        self.loading = Some(senders);
     }
 
-    fn ask_pair(&mut self, ctx: &mut Ctx, key: &ChannelKey, at: ChannelRef, sender: &Text) {
-        let Some(person) = channel::peer(channel::origin(&key.id), sender) else { return };
-        let (home, stamp) = (ctx.home(person), ctx.person_stamp(person));
-        let back = ctx.here(at);
-        let ask = AskPair { back, person: Text::from(person), sender: sender.detached(), stamp };
-        self.asking = Some(Vec::new());
-        ctx.ask(home, Question::Pair(Box::new(ask)));
+    fn request_contact_check(&mut self, ctx: &mut Ctx, key: &ChannelKey, channel_ref: ChannelRef, sender: &Text) {
+        let Some(recipient) = channel::peer(channel::base_id(&key.id), sender) else { return };
+        let (leader, cache_version) = (ctx.leader_for_key(recipient), ctx.contact_version(recipient));
+        let reply_to = ctx.local_address(channel_ref);
+        let request = ContactCheckRequest {
+            reply_to,
+            recipient: Text::from(recipient),
+            sender: sender.detached(),
+            cache_version,
+        };
+        self.loading = Some(Vec::new());
+        ctx.send_to_leader(leader, ShardRequest::ContactCheck(Box::new(request)));
     }
 
     /// The rows were read; `None` = the store could not: judged SENDs are refused, and asked about again with the next one.
-    pub fn on_senders(&mut self, ctx: &Ctx, found: Option<Vec<Found>>) -> Result<(), ()> {
-        let Some(senders) = self.asking.take() else { return Ok(()) };
-        let Ok(rows) = Found::rows(found) else { return Err(()) };
-        if self.asked_in != self.round {
+    pub fn on_loaded(&mut self, ctx: &Ctx, results: Option<Vec<QueryResult>>) -> Result<(), ()> {
+        let Some(senders) = self.loading.take() else { return Ok(()) };
+        let Ok(rows) = QueryResult::rows(results) else { return Err(()) };
+        if self.load_version != self.version {
             // Void meanwhile: asked again by whoever waits.
             return Ok(());
         }
-        if !self.known {
+        if !self.loaded {
             let record = rows.first().cloned().flatten().map(|r| ChannelRecord::decode(&r)).transpose();
-            return record.map(|r| self.learn(r.as_ref())).map_err(|Damaged| ());
+            return record.map(|r| self.set_record(r.as_ref())).map_err(|CorruptRow| ());
         }
-        if self.senders.len() + senders.len() > ctx.config.pages.senders as usize {
+        if self.senders.len() + senders.len() > ctx.config.page_sizes.senders as usize {
             self.senders.clear();
         }
         for (uid, row) in senders.into_iter().zip(rows.chunks_exact(3)) {
-            let facts = SenderFacts { member: row[0].is_some(), denied: row[1].is_some(), allowed: row[2].is_some() };
-            self.senders.insert(uid.detached(), facts);
+            let metadata =
+                SenderMetadata { member: row[0].is_some(), denied: row[1].is_some(), allowed: row[2].is_some() };
+            self.senders.insert(uid.detached(), metadata);
         }
         Ok(())
     }
 
     /// What a person's lists say of the sender.
-    pub fn on_pair(&mut self, key: &ChannelKey, sender: &Text, pair: PairFacts) -> Result<(), ()> {
-        self.asking = None;
-        if pair.unreadable {
+    pub fn on_contact_checked(&mut self, key: &ChannelKey, sender: &Text, contact: ContactMetadata) -> Result<(), ()> {
+        self.loading = None;
+        if contact.unreadable {
             return Err(());
         }
-        if let Some((a, _)) = kind::pair(key).filter(|_| !pair.later) {
-            self.pair[usize::from(a != &**sender)] = Some(pair);
+        if let Some((a, _)) = kind::pair(key).filter(|_| !contact.retry_later) {
+            self.contacts[usize::from(a != &**sender)] = Some(contact);
         }
         Ok(())
     }
 }
 
 /// `None`: all that a verdict rests on still holds. Every lease that it needs is renewed, also when an earlier one is cold.
-fn wait_for_leases(ctx: &mut Ctx, (slot, key): (SlotId, &ChannelKey), event: &SendEvent, flow: Flow) -> Option<Ruling> {
+fn check_leases(
+    ctx: &mut Ctx,
+    (slot, key): (SlotId, &ChannelKey),
+    event: &SendEvent,
+    stage_result: StageResult,
+) -> Option<SendDecision> {
     // The channel's own record and lists are old, too, once its slot has another leader.
-    let mut holds = ctx.lease_holds(ctx.config.node) && ctx.home_of(slot).shard == ctx.me();
+    let mut leases_valid = ctx.check_lease(ctx.config.node) && ctx.slot_leader(slot).shard == ctx.me();
     if event.system {
-        return (!holds).then_some(Ruling::Wait);
+        return (!leases_valid).then_some(SendDecision::Wait);
     }
-    let is_person = kind::of(key.kind).rule == kind::Rule::Person;
-    let person = is_person.then(|| channel::peer(channel::origin(&key.id), &event.from_uid)).flatten();
-    let exempt = ctx.is_system(&event.from_uid) || person.is_some_and(|uid| ctx.is_system(uid));
-    if let Some(person) = person.filter(|_| !exempt) {
-        holds &= ctx.lease_holds(ctx.home(person).shard.node());
+    let is_person = kind::rules(key.kind).permission == kind::SendPermission::Person;
+    let recipient = is_person.then(|| channel::peer(channel::base_id(&key.id), &event.from_uid)).flatten();
+    let exempt = ctx.is_system_uid(&event.from_uid) || recipient.is_some_and(|uid| ctx.is_system_uid(uid));
+    if let Some(recipient) = recipient.filter(|_| !exempt) {
+        leases_valid &= ctx.check_lease(ctx.leader_for_key(recipient).shard.node());
     }
     // What passes anyway does not depend on who is a system account, so the leader of slot 0 does not hold up everybody.
-    let lacks_accounts = (exempt || matches!(flow, Flow::Stop(_)) || is_asked(ctx, event)) && !ctx.system_holds();
-    if holds { lacks_accounts.then_some(Ruling::WaitForAccounts) } else { Some(Ruling::Wait) }
+    let needs_system_uids = (exempt || matches!(stage_result, StageResult::Reject(_)) || is_intercepted(ctx, event))
+        && !ctx.check_system_lease();
+    if leases_valid { needs_system_uids.then_some(SendDecision::WaitForSystemUids) } else { Some(SendDecision::Wait) }
 }

@@ -8,55 +8,55 @@ use crate::limits;
 use crate::mutants::Mutant;
 use crate::output::PersistClass;
 use crate::reclaim::{Job, JobId};
-use crate::store::{Family, Found, Query, Record, keys};
+use crate::store::{Family, Query, QueryResult, Record, keys};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
 /// A log that has to go.
 #[derive(Clone, Debug)]
-pub(super) struct Doomed {
+pub(super) struct ObsoleteLog {
     slot: SlotId,
-    no: ChannelNo,
+    channel_no: ChannelNo,
     /// All of it below this seq was looked at.
-    seq: u64,
+    next_seq: u64,
 }
 
-impl Doomed {
-    pub const fn new(slot: SlotId, no: ChannelNo) -> Self {
-        Self { slot, no, seq: 0 }
+impl ObsoleteLog {
+    pub const fn new(slot: SlotId, channel_no: ChannelNo) -> Self {
+        Self { slot, channel_no, next_seq: 0 }
     }
 }
 
-impl Job for Doomed {
-    const TIMER: Timer = Timer::Doomed;
+impl Job for ObsoleteLog {
+    const TIMER: Timer = Timer::ObsoleteLogs;
 
     fn id(&self) -> JobId {
-        (self.slot, self.no.0)
+        (self.slot, self.channel_no.0)
     }
 
     fn read(&self, ctx: &mut Ctx) {
-        let bound = |seq| Bytes::copy_from_slice(&keys::log(self.slot, self.no, seq));
-        let page = page(ctx, Family::Log, bound(self.seq), bound(u64::MAX));
-        ctx.load(LoadWaiter::DoomedRows(self.slot.0, self.no.0), [page]);
+        let bound = |seq| Bytes::copy_from_slice(&keys::log(self.slot, self.channel_no, seq));
+        let query = range_query(ctx, Family::Log, bound(self.next_seq), bound(u64::MAX));
+        ctx.load(LoadWaiter::ObsoleteLogRows(self.slot.0, self.channel_no.0), [query]);
     }
 
     fn read_list(ctx: &mut Ctx, slot: SlotId, from: u64) {
-        let (from, to) = (keys::doomed(slot, ChannelNo(from)), keys::table_end(slot, keys::table::DOOMED));
-        ctx.load(LoadWaiter::Doomed, [page(ctx, Family::Raft, from, to)]);
+        let (from, to) = (keys::obsolete_log(slot, ChannelNo(from)), keys::table_end(slot, keys::table::OBSOLETE_LOG));
+        ctx.load(LoadWaiter::ObsoleteLogs, [range_query(ctx, Family::Raft, from, to)]);
     }
 
-    fn listed((slot, no): JobId, _: &Bytes) -> Option<Self> {
-        Some(Self::new(slot, ChannelNo(no)))
+    fn from_list_row((slot, channel_no): JobId, _: &Bytes) -> Option<Self> {
+        Some(Self::new(slot, ChannelNo(channel_no)))
     }
 }
 
-fn page(ctx: &Ctx, family: Family, from: Bytes, to: Bytes) -> Query {
-    let (rows_max, bytes_max) = (ctx.config.pages.purge, limits::APPEND_BYTES_MAX as u32);
+fn range_query(ctx: &Ctx, family: Family, from: Bytes, to: Bytes) -> Query {
+    let (rows_max, bytes_max) = (ctx.config.page_sizes.purge, limits::APPEND_BYTES_MAX as u32);
     Query::Range { family, from, to, rows_max, bytes_max, reverse: false }
 }
 
 /// What finds these rows of a log by their message ids.
-fn delete_found(ctx: &mut Ctx, slot: SlotId, rows: &[(Bytes, Bytes)]) {
+fn delete_message_id_rows(ctx: &mut Ctx, slot: SlotId, rows: &[(Bytes, Bytes)]) {
     let batch = ctx.batch();
     for (key, row) in rows {
         // Of a damaged row the id is not known: what finds it finds nothing.
@@ -67,48 +67,58 @@ fn delete_found(ctx: &mut Ctx, slot: SlotId, rows: &[(Bytes, Bytes)]) {
 }
 
 /// A log, and all that is keyed by its number.
-fn delete_log(ctx: &mut Ctx, slot: SlotId, no: ChannelNo) {
+fn delete_log(ctx: &mut Ctx, slot: SlotId, channel_no: ChannelNo) {
     let batch = ctx.batch();
-    batch.delete_range(Family::Log, &keys::log(slot, no, 0), &keys::log(slot, no, u64::MAX));
-    batch.delete_range(Family::Marks, &keys::mark(slot, no, Epoch(0)), &keys::mark(slot, no, Epoch(u64::MAX)));
+    batch.delete_range(Family::Log, &keys::log(slot, channel_no, 0), &keys::log(slot, channel_no, u64::MAX));
+    batch.delete_range(
+        Family::EpochMarkers,
+        &keys::epoch_marker(slot, channel_no, Epoch(0)),
+        &keys::epoch_marker(slot, channel_no, Epoch(u64::MAX)),
+    );
     for table in [keys::table::DEDUP, keys::table::SENDER, keys::table::AUDIENCE] {
-        let (from, to) = keys::index_of(slot, table, no);
+        let (from, to) = keys::index_range(slot, table, channel_no);
         batch.delete_range(Family::Index, &from, &to);
     }
-    batch.delete(Family::Raft, &keys::doomed(slot, no));
+    batch.delete(Family::Raft, &keys::obsolete_log(slot, channel_no));
 }
 
 impl Channels {
     /// Looks for what an earlier process left.
     pub fn boot(&mut self, ctx: &mut Ctx) {
-        let mine = (0..ctx.config.slots).map(SlotId).filter(|s| ctx.config.hosts(*s));
-        let mine: Vec<SlotId> = mine.collect();
-        self.doomed.look(ctx, &mine);
-        if ctx.mutant(Mutant::PruningEndsWithProcess) {
+        let hosted_slots = (0..ctx.config.slots).map(SlotId).filter(|s| ctx.config.hosts(*s));
+        let hosted_slots: Vec<SlotId> = hosted_slots.collect();
+        self.obsolete_logs.scan_lists(ctx, &hosted_slots);
+        if ctx.mutant(Mutant::PruneNotResumedAfterRestart) {
             return;
         }
-        self.pruner.look(ctx, &mine);
+        self.pruner.scan(ctx, &hosted_slots);
     }
 
     /// The list of a slot was read; `None` = the store could not.
-    pub fn on_doomed(&mut self, ctx: &mut Ctx, found: Option<Vec<Found>>) {
-        self.doomed.on_list(ctx, found);
+    pub fn on_obsolete_list_loaded(&mut self, ctx: &mut Ctx, results: Option<Vec<QueryResult>>) {
+        self.obsolete_logs.on_list(ctx, results);
     }
 
     /// A page of a log was read; `None` = the store could not.
-    pub fn on_doomed_rows(&mut self, ctx: &mut Ctx, slot: SlotId, no: ChannelNo, found: Option<Vec<Found>>) {
-        let id = (slot, no.0);
-        let Some((log, (rows, more), _)) = self.doomed.on_page(ctx, id, found) else { return };
-        delete_found(ctx, slot, &rows);
+    pub fn on_obsolete_rows_loaded(
+        &mut self,
+        ctx: &mut Ctx,
+        slot: SlotId,
+        channel_no: ChannelNo,
+        results: Option<Vec<QueryResult>>,
+    ) {
+        let id = (slot, channel_no.0);
+        let Some((log, (rows, more), _)) = self.obsolete_logs.on_page(ctx, id, results) else { return };
+        delete_message_id_rows(ctx, slot, &rows);
         if !more {
-            delete_log(ctx, slot, no);
+            delete_log(ctx, slot, channel_no);
         }
         ctx.persist(PersistWaiter::SyncOnly, PersistClass::Lazy);
-        log.seq = rows.last().and_then(|(key, _)| keys::parse_log_seq(key)).map_or(0, |last| last + 1);
-        self.doomed.gone(ctx, id, !more);
+        log.next_seq = rows.last().and_then(|(key, _)| keys::parse_log_seq(key)).map_or(0, |last| last + 1);
+        self.obsolete_logs.finish_page(ctx, id, !more);
     }
 
-    pub fn on_doomed_timer(&mut self, ctx: &mut Ctx) {
-        self.doomed.on_timer(ctx);
+    pub fn on_obsolete_timer(&mut self, ctx: &mut Ctx) {
+        self.obsolete_logs.on_timer(ctx);
     }
 }

@@ -6,15 +6,15 @@ use crate::error::{Refusal, StoreFault};
 use crate::ids::ChannelKey;
 use crate::limits;
 use crate::mutants::Mutant;
-use crate::note::Note;
+use crate::observation::Observation;
 use crate::output::PersistClass;
 use crate::raft::config::Replica;
+use crate::raft::fast_election::CampaignOrder;
 use crate::raft::group::{Input, Op, Ops, Output, Role};
-use crate::raft::journal::Token;
+use crate::raft::journal::WriteToken;
 use crate::raft::message::Message;
-use crate::raft::succession::Order;
 use crate::slot::Slots;
-use crate::slot::control::FenceAnswer;
+use crate::slot::control::FenceResponse;
 use crate::store::{Family, Query, keys};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -24,11 +24,11 @@ impl Channels {
     pub(super) fn step(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, input: Input) {
         // Whoever is within a step already goes on with this one when its own outputs are dealt with.
         if self.stepping {
-            return self.local.push_back((index, input));
+            return self.deferred_inputs.push_back((index, input));
         }
         self.stepping = true;
         self.step_one(ctx, slots, index, input);
-        while let Some((index, input)) = self.local.pop_front() {
+        while let Some((index, input)) = self.deferred_inputs.pop_front() {
             self.step_one(ctx, slots, index, input);
         }
         self.stepping = false;
@@ -37,136 +37,138 @@ impl Channels {
     fn step_one(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, input: Input) {
         let Some(group) = self.slab.get_mut(index as usize).and_then(|c| c.group.as_mut()) else { return };
         let mut out = core::mem::take(&mut ctx.raft_out);
-        group.pause(ctx.links.full());
-        if !ctx.links.full().is_empty() && group.is_leader() {
+        group.set_paused_nodes(ctx.links.full_peers());
+        if !ctx.links.full_peers().is_empty() && group.is_leader() {
             self.paused.insert(index);
         }
         group.step_into(ctx.now.mono, input, &mut out);
         while let Some(output) = out.pop_front() {
-            self.output(ctx, slots, index, output);
+            self.handle_output(ctx, slots, index, output);
         }
         ctx.raft_out = out;
         self.after_step(ctx, index);
     }
 
     /// Hands the newest record to the replica of this node, if that takes part.
-    pub(super) fn install(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
+    pub(super) fn install_assignment(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
         let channel = &mut self.slab[index as usize];
-        let Some(a) = channel.control.assignment().cloned() else { return };
-        if channel.phase != Phase::Running || a.deleted || !a.is_member(ctx.replica()) {
+        let Some(assignment) = channel.control.assignment().cloned() else { return };
+        if channel.phase != Phase::Running || assignment.deleted || !assignment.is_member(ctx.replica()) {
             return;
         }
-        self.enter(ctx, slots, index, a.generation, Input::Assign(a));
+        self.step_generation(ctx, slots, index, assignment.generation, Input::Assign(assignment));
     }
 
     /// An input of the replica of `generation`; what is of an older one is void, a newer one begins a log.
-    fn enter(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, generation: u64, input: Input) {
+    fn step_generation(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, generation: u64, input: Input) {
         let channel = &self.slab[index as usize];
-        if channel.head.is_void(generation) {
+        if channel.head.is_stale(generation) {
             return;
         }
         // Wherever the slot is led, who settled and left memory goes on in its epoch.
         let input = match input {
-            Input::Assign(a) if !channel.leading && channel.head.may_resume(ctx, &a) => Input::Resume(a),
+            Input::Assign(assignment) if !channel.leading && channel.head.can_resume(ctx, &assignment) => {
+                Input::Resume(assignment)
+            }
             other => other,
         };
-        let known = if channel.group.is_some() { channel.head.row().generation } else { 0 };
-        let begins = matches!(&input, Input::Assign(_) | Input::Resume(_))
-            || matches!(&input, Input::Message(m) if matches!(m.message, Message::Fence | Message::Begin { .. }));
-        if generation > known && begins && slots.hydrated(channel.slot) {
-            self.begin_generation(ctx, slots, index, generation);
-        } else if generation != known {
+        let current_generation = if channel.group.is_some() { channel.head.row().generation } else { 0 };
+        let can_start_log = matches!(&input, Input::Assign(_) | Input::Resume(_))
+            || matches!(&input, Input::Message(envelope) if matches!(envelope.message, Message::Fence | Message::BeginEpoch { .. }));
+        if generation > current_generation && can_start_log && slots.is_loaded(channel.slot) {
+            self.start_generation(ctx, slots, index, generation);
+        } else if generation != current_generation {
             return;
         }
         self.step(ctx, slots, index, input);
     }
 
     /// Something for the replica of this node: from another node, or from this one as the slot's leader.
-    pub(super) fn peer_input(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, generation: u64, input: Input) {
+    pub(super) fn route_input(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, generation: u64, input: Input) {
         let channel = &mut self.slab[index as usize];
-        if let Input::Message(m) = &input
-            && let Message::FenceResp { durable, damaged, .. } = m.message
+        if let Input::Message(envelope) = &input
+            && let Message::FenceResp { durable, corrupt, .. } = envelope.message
         {
-            let (from, incarnation, epoch) = (m.from, m.from_incarnation, m.epoch);
-            let answer = FenceAnswer { from, incarnation, epoch, durable, damaged };
-            if let Some(c) = channel.control.controller_of(generation) {
-                c.on_fence_answer(answer);
-                self.drive(ctx, slots, index);
+            let (from, incarnation, epoch) = (envelope.from, envelope.from_incarnation, envelope.epoch);
+            let response = FenceResponse { from, incarnation, epoch, durable, corrupt };
+            if let Some(controller) = channel.control.controller_for(generation) {
+                controller.on_fence_response(response);
+                self.drive_controller(ctx, slots, index);
             }
             return;
         }
         match channel.phase {
-            Phase::Loading => channel.loading.keep(generation, input),
+            Phase::Loading => channel.load_state.buffer_input(generation, input),
             Phase::Stopped => {}
-            Phase::Running => self.enter(ctx, slots, index, generation, input),
+            Phase::Running => self.step_generation(ctx, slots, index, generation, input),
         }
     }
 
     /// The same from another node. A fence, a leader or the slot brings a replica into memory: a leader that settled does not
     /// know that a follower restarted, or left memory, and goes on where it was. It may have nothing to say but the beat that
     /// confirms a read.
-    pub fn on_peer(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey, generation: u64, input: Input) {
-        if ctx.mutant(Mutant::FollowerForgotten)
+    pub fn on_peer_input(&mut self, ctx: &mut Ctx, slots: &mut Slots, key: &ChannelKey, generation: u64, input: Input) {
+        if ctx.mutant(Mutant::EvictedFollowerNotReloaded)
             && !self.by_key.contains_key(key)
-            && let Input::Message(m) = &input
-            && !matches!(m.message, Message::Fence | Message::Begin { .. } | Message::Wake)
+            && let Input::Message(envelope) = &input
+            && !matches!(envelope.message, Message::Fence | Message::BeginEpoch { .. } | Message::Wake)
         {
             return;
         }
-        let calls = match &input {
-            Input::Message(m) => matches!(
-                m.message,
+        let activates = match &input {
+            Input::Message(envelope) => matches!(
+                envelope.message,
                 Message::Fence
-                    | Message::Begin { .. }
+                    | Message::BeginEpoch { .. }
                     | Message::Wake
                     | Message::Items { .. }
-                    | Message::Settle { .. }
-                    | Message::Beat { .. }
+                    | Message::Quiesce { .. }
+                    | Message::Heartbeat { .. }
             ),
             Input::Assign(_) => true,
             _ => false,
         };
-        let index = if calls { self.ensure(ctx, slots, key) } else { self.by_key.get(key).copied() };
+        let index = if activates { self.ensure_loaded(ctx, slots, key) } else { self.by_key.get(key).copied() };
         if let Some(index) = index {
-            self.peer_input(ctx, slots, index, generation, input);
+            self.route_input(ctx, slots, index, generation, input);
         }
     }
 
     /// The link to a process broke: no channel waits any longer to be handed over to it.
     pub fn on_peer_down(&mut self, ctx: &mut Ctx, slots: &mut Slots, peer: Replica) {
-        let gives_way = |c: &Channel| c.group.as_ref().is_some_and(|g| g.gives_way());
-        let waiting: Vec<u32> = self.slab.iter().filter(|(_, c)| gives_way(c)).map(|(i, _)| i as u32).collect();
+        let is_handing_over = |c: &Channel| c.group.as_ref().is_some_and(|g| g.is_handing_over());
+        let waiting: Vec<u32> = self.slab.iter().filter(|(_, c)| is_handing_over(c)).map(|(i, _)| i as u32).collect();
         for index in waiting {
-            self.step(ctx, slots, index, Input::PeerDown { peer, order: Order::Ascending });
+            self.step(ctx, slots, index, Input::PeerDown { peer, order: CampaignOrder::Ascending });
         }
     }
 
     /// Leads, and has something to do; or it is being loaded, and will be seen to.
     #[must_use]
-    pub fn is_awake(&self, key: &ChannelKey) -> bool {
+    pub fn is_active(&self, key: &ChannelKey) -> bool {
         let channel = self.by_key.get(key).map(|i| &self.slab[*i as usize]);
         channel.is_some_and(|c| {
-            c.phase == Phase::Loading || (c.leading && c.group.as_ref().is_some_and(|g| !g.is_settled()))
+            c.phase == Phase::Loading || (c.leading && c.group.as_ref().is_some_and(|g| !g.is_quiesced()))
         })
     }
 
     /// A link that was full is not any more: leaders give their followers what they lack.
-    pub fn resume(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
+    pub fn resume_paused(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         for index in core::mem::take(&mut self.paused) {
-            self.step(ctx, slots, index, Input::Time);
+            self.step(ctx, slots, index, Input::Tick);
         }
     }
 
     fn after_step(&mut self, ctx: &mut Ctx, index: u32) {
         let Some(channel) = self.slab.get_mut(index as usize) else { return };
-        if channel.head.is_due() {
+        if channel.head.needs_write() {
             // Alone: the epoch's promise, or nothing; rows of a write bring it along.
             channel.write_head(ctx);
         }
-        if channel.admission.has_ready() && channel.serves() && !channel.appending() {
-            channel.want_flush(ctx, index);
+        if channel.admission.has_ready() && channel.is_serving() && !channel.is_appending() {
+            channel.request_flush(ctx, index);
         }
-        if ctx.mutant(Mutant::RestOfAppendWaits) && channel.in_flush_list {
+        if ctx.mutant(Mutant::AppendRemainderStalls) && channel.in_flush_list {
             channel.in_flush_list = false;
             ctx.flush_channels.retain(|i| *i != index);
         }
@@ -176,117 +178,131 @@ impl Channels {
         channel.arm(ctx, index);
     }
 
-    fn output(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, output: Output) {
+    fn handle_output(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, output: Output) {
         let channel = &mut self.slab[index as usize];
         match output {
-            Output::Send(m) if m.to == ctx.replica() => {
+            Output::Send(envelope) if envelope.to == ctx.replica() => {
                 let generation = channel.head.row().generation;
-                self.peer_input(ctx, slots, index, generation, Input::Message(m));
+                self.route_input(ctx, slots, index, generation, Input::Message(envelope));
             }
-            Output::Send(m) => ctx.post(channel.slot, Some((&channel.key, channel.head.row().generation)), m),
+            Output::Send(envelope) => {
+                ctx.send_raft(channel.slot, Some((&channel.key, channel.head.row().generation)), envelope)
+            }
             Output::Persist { token, ops } => self.persist(ctx, index, token, ops),
             Output::ReadLog { request, from, to, max_bytes } => {
-                let to = to.min(from + u64::from(ctx.config.pages.append) - 1);
-                let page = channel.log_range(from, to, ctx.config.pages.append, max_bytes);
-                self.log_reads.begin(ctx, (index, channel.replica, request), from..=to, page);
+                let to = to.min(from + u64::from(ctx.config.page_sizes.append) - 1);
+                let query = channel.log_query(from, to, ctx.config.page_sizes.append, max_bytes);
+                self.log_reads.start(ctx, (index, channel.replica_instance, request), from..=to, query);
             }
             Output::Committed { .. } => self.commit(ctx, index),
-            Output::ReadReady { ctx: number, index: at } => self.on_confirmed(ctx, index, number, at.is_ok()),
-            Output::Role { role: Role::Leader, .. } => {
-                self.take_office(ctx, index);
-                self.opened(ctx, slots, index);
+            Output::ReadReady { ctx: read_id, index: read_index } => {
+                self.on_read_index(ctx, index, read_id, read_index.is_ok())
             }
-            Output::Role { .. } => self.lose_office(ctx, index),
+            Output::Role { role: Role::Leader, .. } => {
+                self.become_leader(ctx, index);
+                self.check_open_done(ctx, slots, index);
+            }
+            Output::Role { .. } => self.step_down(ctx, index),
             Output::Report(report) => {
                 let (slot, key, generation) = (channel.slot, channel.key.clone(), channel.head.row().generation);
-                let me = ctx.replica();
+                let local = ctx.replica();
                 if slots.leads(slot) {
-                    self.on_report(ctx, slots, &key, generation, me, report);
+                    self.on_report(ctx, slots, &key, generation, local, report);
                 } else if let Some(to) = slots.leader(slot) {
-                    ctx.post_report(to, &key, generation, report);
+                    ctx.send_report(to, &key, generation, report);
                 }
                 // Perhaps the epoch is committed now: reads that waited for that are confirmed.
-                self.wake_readers(ctx, slots, index);
+                self.retry_reads(ctx, slots, index);
             }
-            Output::Settled { .. } => ctx.counters.channels_settled += 1,
-            Output::Alarm(alarm) => ctx.note(Note::RaftAlarm { slot: channel.slot, alarm }),
+            Output::Quiesced { .. } => ctx.counters.channels_quiesced += 1,
+            Output::Alarm(alarm) => ctx.observe(Observation::RaftAlarm { slot: channel.slot, alarm }),
             // What became of a proposal is seen in the same step, by the commit index, or by the role. There are no snapshots.
             Output::Outcome { .. }
             | Output::ReadSnapshot { .. }
             | Output::WriteSnapshot { .. }
-            | Output::SnapshotWanted { .. }
+            | Output::SnapshotNeeded { .. }
             | Output::Restore { .. } => {}
         }
     }
 
-    fn persist(&mut self, ctx: &mut Ctx, index: u32, token: Token, ops: Ops) {
-        let class =
-            if ops.iter().all(|op| matches!(op, Op::Hint { .. })) { PersistClass::Lazy } else { PersistClass::Sync };
+    fn persist(&mut self, ctx: &mut Ctx, index: u32, token: WriteToken, ops: Ops) {
+        let class = if ops.iter().all(|op| matches!(op, Op::CommitHint { .. })) {
+            PersistClass::Lazy
+        } else {
+            PersistClass::Sync
+        };
         for op in ops {
-            if self.write(ctx, index, op).is_err() {
+            if self.write_op(ctx, index, op).is_err() {
                 return self.stop(ctx, index, Some(StoreFault::Corrupt));
             }
         }
         let channel = &mut self.slab[index as usize];
-        if channel.head.is_due() {
+        if channel.head.needs_write() {
             channel.write_head(ctx);
         }
         if ctx.mutant(Mutant::AckOnPersistStart) {
-            self.local.push_back((index, Input::Persisted(token)));
+            self.deferred_inputs.push_back((index, Input::Persisted(token)));
         }
         let channel = &mut self.slab[index as usize];
-        channel.writes += 1;
-        ctx.persist(PersistWaiter::ChannelGroup(index, channel.replica, token), class);
+        channel.writes_in_flight += 1;
+        ctx.persist(PersistWaiter::ChannelGroup(index, channel.replica_instance, token), class);
     }
 
     /// A write of the replica is durable.
-    pub fn on_persisted(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32, replica: u64, token: Token) {
-        let Some(channel) = self.get_replica(index, replica) else { return };
-        channel.writes -= 1;
+    pub fn on_persisted(
+        &mut self,
+        ctx: &mut Ctx,
+        slots: &mut Slots,
+        index: u32,
+        replica_instance: u64,
+        token: WriteToken,
+    ) {
+        let Some(channel) = self.get_by_instance(index, replica_instance) else { return };
+        channel.writes_in_flight -= 1;
         if ctx.mutant(Mutant::AckOnPersistStart) {
-            return self.wake_readers(ctx, slots, index);
+            return self.retry_reads(ctx, slots, index);
         }
         self.step(ctx, slots, index, Input::Persisted(token));
         if self.slab.contains(index as usize) {
-            self.wake_readers(ctx, slots, index);
+            self.retry_reads(ctx, slots, index);
         }
     }
 
     /// This replica leads.
-    fn take_office(&mut self, ctx: &mut Ctx, index: u32) {
+    fn become_leader(&mut self, ctx: &mut Ctx, index: u32) {
         let channel = &mut self.slab[index as usize];
         if core::mem::replace(&mut channel.leading, true) {
             return;
         }
         channel.last_active = ctx.now.mono;
-        channel.stands_in = !channel.control.is_wanted();
-        channel.appended.begin();
-        channel.begin_arrears(ctx, index);
+        channel.non_colocated = !channel.control.is_managed();
+        channel.append_state.on_become_leader();
+        channel.start_redelivery(ctx, index);
         channel.schedule(ctx, index);
     }
 
     /// This replica does not lead, or not any more: what was promised to nobody yet is refused, or of unknown outcome.
-    pub(super) fn lose_office(&mut self, ctx: &mut Ctx, index: u32) {
+    pub(super) fn step_down(&mut self, ctx: &mut Ctx, index: u32) {
         let channel = &mut self.slab[index as usize];
         if !core::mem::replace(&mut channel.leading, false) {
             return;
         }
-        channel.appended.abandon(ctx, &mut self.dedup);
+        channel.append_state.abandon(ctx, &mut self.dedup);
         channel.directory.abandon(ctx);
         channel.admission.refuse_all(ctx, &mut self.dedup, None);
         channel.outgoing.clear();
-        channel.members.end_walk();
-        channel.admission.doubt_keys();
-        self.fail_readers(ctx, index);
+        channel.members.end_scan();
+        channel.admission.mark_keys_incomplete();
+        self.fail_reads(ctx, index);
     }
 }
 
 impl Channel {
-    pub(super) fn log_range(&self, from: u64, to: u64, rows_max: u32, bytes_max: usize) -> Query {
+    pub(super) fn log_query(&self, from: u64, to: u64, rows_max: u32, bytes_max: usize) -> Query {
         Query::Range {
             family: Family::Log,
-            from: Bytes::copy_from_slice(&keys::log(self.slot, self.no(), from)),
-            to: Bytes::copy_from_slice(&keys::log(self.slot, self.no(), to.saturating_add(1))),
+            from: Bytes::copy_from_slice(&keys::log(self.slot, self.channel_no(), from)),
+            to: Bytes::copy_from_slice(&keys::log(self.slot, self.channel_no(), to.saturating_add(1))),
             rows_max,
             bytes_max: bytes_max.min(limits::APPEND_BYTES_MAX) as u32,
             reverse: false,

@@ -1,32 +1,32 @@
 //! What a write of the replica means in rows: the log, its indexes, marks, the head row and the dirty row (docs/storage.md).
 
-use super::{Channel, Channels, recent};
+use super::{Channel, Channels, recent_cache};
 use crate::ctx::Ctx;
 use crate::ids::Epoch;
 use crate::limits;
 use crate::mutants::Mutant;
 use crate::raft::group::Op;
 use crate::raft::message::{Body, Entry, Item};
-use crate::store::rows::{Damaged, DedupRow, Format, Mark, Place};
+use crate::store::rows::{CorruptRow, DedupRow, EpochMarkerRow, MessageLocation, RowFormat};
 use crate::store::{Family, Record, keys};
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 
 /// Rows of entries, cut from chunks that they share.
 #[derive(Clone, Debug, Default)]
-pub(super) struct RowChunk {
-    row: Vec<u8>,
+pub(super) struct RowEncoder {
+    scratch: Vec<u8>,
     chunk: BytesMut,
 }
 
-impl RowChunk {
+impl RowEncoder {
     pub fn encode(&mut self, record: &Record) -> Bytes {
-        self.row.clear();
-        record.encode(&mut self.row);
-        if self.chunk.capacity() < self.row.len() {
-            self.chunk = BytesMut::with_capacity(limits::FRAME_CHUNK.max(self.row.len()));
+        self.scratch.clear();
+        record.encode(&mut self.scratch);
+        if self.chunk.capacity() < self.scratch.len() {
+            self.chunk = BytesMut::with_capacity(limits::FRAME_CHUNK_BYTES.max(self.scratch.len()));
         }
-        self.chunk.extend_from_slice(&self.row);
+        self.chunk.extend_from_slice(&self.scratch);
         self.chunk.split().freeze()
     }
 }
@@ -34,80 +34,84 @@ impl RowChunk {
 impl Channels {
     /// # Errors
     /// The leader sent what cannot be a message of this channel, or asks for what this version does not do.
-    pub(super) fn write(&mut self, ctx: &mut Ctx, index: u32, op: Op) -> Result<(), Damaged> {
+    pub(super) fn write_op(&mut self, ctx: &mut Ctx, index: u32, op: Op) -> Result<(), CorruptRow> {
         let channel = &mut self.slab[index as usize];
         match op {
-            Op::Hard { .. } => channel.head.set_due(),
+            Op::HardState { .. } => channel.head.request_write(),
             Op::Append(items) => {
                 for item in items {
                     self.append_item(ctx, index, item)?;
                 }
             }
-            Op::Truncate(keep) => {
-                let cut = channel.group.as_mut().map(|g| g.take_cut()).unwrap_or_default();
-                for entry in &cut {
-                    channel.unwrite(ctx, &mut self.scratch, entry)?;
+            Op::Truncate(last_kept) => {
+                let truncated = channel.group.as_mut().map(|g| g.take_truncated()).unwrap_or_default();
+                for entry in &truncated {
+                    channel.delete_index_rows(ctx, &mut self.scratch, entry)?;
                 }
-                channel.head.cut(keep.index);
-                let (slot, no) = (channel.slot, channel.no());
-                let (from, to) = (keys::log(slot, no, keep.index + 1), keys::log(slot, no, u64::MAX));
+                channel.head.truncate(last_kept.index);
+                let (slot, channel_no) = (channel.slot, channel.channel_no());
+                let (from, to) =
+                    (keys::log(slot, channel_no, last_kept.index + 1), keys::log(slot, channel_no, u64::MAX));
                 ctx.batch().delete_range(Family::Log, &from, &to);
-                let (from, to) = (keys::mark(slot, no, Epoch(keep.epoch.0 + 1)), keys::mark(slot, no, Epoch(u64::MAX)));
-                ctx.batch().delete_range(Family::Marks, &from, &to);
-                channel.head.set_due();
+                let (from, to) = (
+                    keys::epoch_marker(slot, channel_no, Epoch(last_kept.epoch.0 + 1)),
+                    keys::epoch_marker(slot, channel_no, Epoch(u64::MAX)),
+                );
+                ctx.batch().delete_range(Family::EpochMarkers, &from, &to);
+                channel.head.request_write();
             }
-            Op::Hint { .. } => {
-                channel.head.set_due();
-                channel.head.clean(ctx, channel.slot, &channel.key);
+            Op::CommitHint { .. } => {
+                channel.head.request_write();
+                channel.head.clear_dirty(ctx, channel.slot, &channel.key);
             }
-            Op::Rebase { .. } | Op::Compact { .. } => return Err(Damaged),
+            Op::ApplySnapshot { .. } | Op::Compact { .. } => return Err(CorruptRow),
         }
         Ok(())
     }
 
-    fn append_item(&mut self, ctx: &mut Ctx, index: u32, item: Item) -> Result<(), Damaged> {
+    fn append_item(&mut self, ctx: &mut Ctx, index: u32, item: Item) -> Result<(), CorruptRow> {
         let channel = &mut self.slab[index as usize];
         let entry = match item {
-            Item::Mark { epoch, at } => {
-                let key = keys::mark(channel.slot, channel.no(), epoch);
-                ctx.batch().put_with(Family::Marks, &key, |out| Mark { at }.encode(out));
-                channel.head.set_due();
+            Item::EpochMarker { epoch, at } => {
+                let key = keys::epoch_marker(channel.slot, channel.channel_no(), epoch);
+                ctx.batch().put_with(Family::EpochMarkers, &key, |out| EpochMarkerRow { at }.encode(out));
+                channel.head.request_write();
                 return Ok(());
             }
             Item::Entry(entry) => entry,
         };
-        let Body::Data(row) = &entry.body else { return Err(Damaged) };
-        channel.head.grow(ctx, channel.slot, &channel.key, entry.index);
+        let Body::Data(row) = &entry.body else { return Err(CorruptRow) };
+        channel.head.on_append(ctx, channel.slot, &channel.key, entry.index);
         match self.staged.pop_front() {
             Some(staged) => {
                 let hash = staged.key.is_some().then_some(staged.payload_hash);
-                channel.index_rows(ctx, &mut self.scratch, entry.index, row, &staged.record, hash);
-                if let readers @ 1.. = recent::readers(ctx) {
-                    let numbers = &mut channel.outgoing.owing.get_or_insert_default().recent;
-                    self.recent.add(ctx, numbers, entry.index, row, readers);
+                channel.write_entry_rows(ctx, &mut self.scratch, entry.index, row, &staged.record, hash);
+                if let readers @ 1.. = recent_cache::reader_count(ctx) {
+                    let cached = &mut channel.outgoing.hook_tasks.get_or_insert_default().cached_rows;
+                    self.recent_cache.add(ctx, cached, entry.index, row, readers);
                 }
-                channel.appended.hold(channel.key.clone(), entry.epoch, entry.index, staged);
+                channel.append_state.await_commit(channel.key.clone(), entry.epoch, entry.index, staged);
             }
             None => {
                 let record = Record::decode(entry.index, row)?;
                 if record.epoch != entry.epoch {
-                    return Err(Damaged);
+                    return Err(CorruptRow);
                 }
                 if record.is_tombstone() {
-                    ctx.batch().put(Family::Log, &keys::log(channel.slot, channel.no(), entry.index), row);
+                    ctx.batch().put(Family::Log, &keys::log(channel.slot, channel.channel_no(), entry.index), row);
                     // It is committed and handed on, and no restart may think otherwise.
-                    channel.head.set_due();
+                    channel.head.request_write();
                     channel.last_active = ctx.now.mono;
                     return Ok(());
                 }
-                let keyed = !record.client_msg_no.is_empty();
-                let keyed = ctx.plant(Mutant::FollowerIndexMissing, keyed, false);
-                let hash = keyed.then(|| record.sent_hash());
-                channel.index_rows(ctx, &mut self.scratch, entry.index, row, &record, hash);
-                if keyed {
-                    self.pruner.spare(&self.scratch);
+                let has_dedup_key = !record.client_msg_no.is_empty();
+                let has_dedup_key = ctx.mutate(Mutant::FollowerIndexMissing, has_dedup_key, false);
+                let hash = has_dedup_key.then(|| record.sent_hash());
+                channel.write_entry_rows(ctx, &mut self.scratch, entry.index, row, &record, hash);
+                if has_dedup_key {
+                    self.pruner.preserve_dedup_key(&self.scratch);
                 }
-                channel.admission.follow();
+                channel.admission.mark_follower();
                 channel.last_active = ctx.now.mono;
             }
         }
@@ -117,7 +121,7 @@ impl Channels {
 
 impl Channel {
     /// The log row and what is found by it. `hash` is that of the payload, for entries that can be repeated.
-    fn index_rows(
+    fn write_entry_rows(
         &mut self,
         ctx: &mut Ctx,
         scratch: &mut BytesMut,
@@ -126,43 +130,44 @@ impl Channel {
         record: &Record,
         hash: Option<u64>,
     ) {
-        let (slot, no) = (self.slot, self.no());
+        let (slot, channel_no) = (self.slot, self.channel_no());
         let batch = ctx.batch();
-        batch.put(Family::Log, &keys::log(slot, no, seq), row);
+        batch.put(Family::Log, &keys::log(slot, channel_no, seq), row);
         if let Some(payload_hash) = hash {
-            keys::dedup_into(scratch, slot, no, &record.from_uid, &record.client_msg_no);
+            keys::dedup_into(scratch, slot, channel_no, &record.from_uid, &record.client_msg_no);
             let row = DedupRow { seq, message_id: record.message_id, payload_hash };
             batch.put_with(Family::Index, scratch, |out| row.encode(out));
         }
-        let place = Place { channel_no: no, seq };
-        batch.put_with(Family::Index, &keys::message_id(slot, record.message_id), |out| place.encode(out));
+        let location = MessageLocation { channel_no, seq };
+        batch.put_with(Family::Index, &keys::message_id(slot, record.message_id), |out| location.encode(out));
         if !record.audience().is_empty() {
-            keys::audience_of(slot, no, record).for_each(|key| batch.put(Family::Index, &key, &[]));
-            self.head.note_audience(ctx, seq);
+            keys::audience_keys(slot, channel_no, record).for_each(|key| batch.put(Family::Index, &key, &[]));
+            self.head.record_audience(ctx, seq);
         }
-        self.appended.note_time(record);
-        self.head.note_lifetime(seq, record.expire);
-        self.head.sent(&record.from_uid, seq, self.hw());
+        self.append_state.record_timestamp(record);
+        self.head.record_expiry(seq, record.expire);
+        self.head.record_sender_seq(&record.from_uid, seq, self.hw());
     }
 
     /// Takes back what [`Self::index_rows`] wrote of an entry that was cut.
-    fn unwrite(&self, ctx: &mut Ctx, scratch: &mut BytesMut, entry: &Entry) -> Result<(), Damaged> {
-        let Body::Data(row) = &entry.body else { return Err(Damaged) };
+    fn delete_index_rows(&self, ctx: &mut Ctx, scratch: &mut BytesMut, entry: &Entry) -> Result<(), CorruptRow> {
+        let Body::Data(row) = &entry.body else { return Err(CorruptRow) };
         let record = Record::decode(entry.index, row)?;
-        self.unwrite_key(ctx, scratch, &record);
+        self.delete_dedup_row(ctx, scratch, &record);
         ctx.batch().delete(Family::Index, &keys::message_id(self.slot, record.message_id));
         if ctx.mutant(Mutant::TruncateKeepsAudience) {
             return Ok(());
         }
-        keys::audience_of(self.slot, self.no(), &record).for_each(|key| ctx.batch().delete(Family::Index, &key));
+        keys::audience_keys(self.slot, self.channel_no(), &record)
+            .for_each(|key| ctx.batch().delete(Family::Index, &key));
         Ok(())
     }
 
-    fn unwrite_key(&self, ctx: &mut Ctx, scratch: &mut BytesMut, record: &Record) {
+    fn delete_dedup_row(&self, ctx: &mut Ctx, scratch: &mut BytesMut, record: &Record) {
         if ctx.mutant(Mutant::TruncateKeepsDedupRows) {
             return;
         }
-        keys::dedup_into(scratch, self.slot, self.no(), &record.from_uid, &record.client_msg_no);
+        keys::dedup_into(scratch, self.slot, self.channel_no(), &record.from_uid, &record.client_msg_no);
         ctx.batch().delete(Family::Index, scratch);
     }
 

@@ -5,8 +5,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 /// Bytes of a group, and characters of its text: no padding, and one block of MD5.
-pub const GROUP: usize = 48;
-pub const TEXT: usize = text_len(GROUP);
+pub const GROUP_BYTES: usize = 48;
+pub const GROUP_CHARS: usize = text_len(GROUP_BYTES);
 
 /// Length of the padded base64 of `len` bytes.
 #[must_use]
@@ -16,18 +16,18 @@ pub const fn text_len(len: usize) -> usize {
 
 /// The text of a group.
 #[must_use]
-pub fn encode(group: &[u8; GROUP]) -> [u8; TEXT] {
-    let mut text = [0; TEXT];
-    for (&[a, b, c, d, e, f], eight) in group.as_chunks().0.iter().zip(text.as_chunks_mut().0) {
+pub fn encode(group: &[u8; GROUP_BYTES]) -> [u8; GROUP_CHARS] {
+    let mut text = [0; GROUP_CHARS];
+    for (&[a, b, c, d, e, f], word) in group.as_chunks().0.iter().zip(text.as_chunks_mut().0) {
         let (high, low) = (u32::from_be_bytes([a, b, c, d]), u16::from_be_bytes([e, f]));
-        *eight = spread(u64::from(high) << 16 | u64::from(low)).to_le_bytes();
+        *word = unpack_sextets(u64::from(high) << 16 | u64::from(low)).to_le_bytes();
     }
-    text.iter_mut().for_each(|c| *c = letter(*c));
+    text.iter_mut().for_each(|c| *c = encode_char(*c));
     text
 }
 
 /// The text of the first `len` bytes of a group, padded. The rest of it has to be zeros.
-pub fn encode_last(group: &[u8; GROUP], len: usize, text: &mut [u8; TEXT]) -> usize {
+pub fn encode_last(group: &[u8; GROUP_BYTES], len: usize, text: &mut [u8; GROUP_CHARS]) -> usize {
     *text = encode(group);
     let end = text_len(len);
     text[end - (3 - len % 3) % 3..end].fill(b'=');
@@ -38,47 +38,47 @@ pub fn encode_last(group: &[u8; GROUP], len: usize, text: &mut [u8; TEXT]) -> us
 /// not base64.
 pub fn decode(text: &[u8], out: &mut [u8]) -> Option<usize> {
     // The last group may have padding.
-    let whole = text.len().saturating_sub(1) / TEXT;
-    let (groups, rest) = text.split_at(whole * TEXT);
-    let (bytes, last) = out.split_at_mut(whole * GROUP);
-    let mut clean = true;
+    let full_groups = text.len().saturating_sub(1) / GROUP_CHARS;
+    let (groups, rest) = text.split_at(full_groups * GROUP_CHARS);
+    let (bytes, tail) = out.split_at_mut(full_groups * GROUP_BYTES);
+    let mut valid = true;
     for (group, bytes) in groups.as_chunks().0.iter().zip(bytes.as_chunks_mut().0) {
-        clean &= decode_group(group, bytes);
+        valid &= decode_group(group, bytes);
     }
-    if !clean {
+    if !valid {
         return None;
     }
-    STANDARD.decode_slice(rest, last).ok().map(|len| whole * GROUP + len)
+    STANDARD.decode_slice(rest, tail).ok().map(|len| full_groups * GROUP_BYTES + len)
 }
 
 /// False: it is not base64, or padded.
-fn decode_group(text: &[u8; TEXT], bytes: &mut [u8; GROUP]) -> bool {
+fn decode_group(text: &[u8; GROUP_CHARS], bytes: &mut [u8; GROUP_BYTES]) -> bool {
     let mut values = *text;
-    values.iter_mut().for_each(|c| *c = value(*c));
-    for (eight, six) in values.as_chunks().0.iter().zip(bytes.as_chunks_mut().0) {
-        let bits = gather(u64::from_le_bytes(*eight));
+    values.iter_mut().for_each(|c| *c = decode_char(*c));
+    for (word, chunk) in values.as_chunks().0.iter().zip(bytes.as_chunks_mut().0) {
+        let bits = pack_sextets(u64::from_le_bytes(*word));
         let ([a, b, c, d], [e, f]) = (((bits >> 16) as u32).to_be_bytes(), (bits as u16).to_be_bytes());
-        *six = [a, b, c, d, e, f];
+        *chunk = [a, b, c, d, e, f];
     }
-    values.iter().fold(0, |all, v| all | v) < 64
+    values.iter().fold(0, |acc, v| acc | v) < 64
 }
 
 /// Eight times six bits, each in a byte of its own, the first in the lowest.
-const fn spread(bits: u64) -> u64 {
+const fn unpack_sextets(bits: u64) -> u64 {
     let halves = bits >> 24 | (bits & 0x00FF_FFFF) << 32;
     let quarters = (halves >> 12) & 0x0FFF_0000_0FFF | (halves & 0x0FFF_0000_0FFF) << 16;
     (quarters >> 6) & 0x003F_003F_003F_003F | (quarters & 0x003F_003F_003F_003F) << 8
 }
 
 /// The opposite of [`spread`].
-const fn gather(bytes: u64) -> u64 {
+const fn pack_sextets(bytes: u64) -> u64 {
     let quarters = (bytes & 0x003F_003F_003F_003F) << 6 | (bytes >> 8) & 0x003F_003F_003F_003F;
     let halves = (quarters & 0x0FFF_0000_0FFF) << 12 | (quarters >> 16) & 0x0FFF_0000_0FFF;
     (halves & 0x00FF_FFFF) << 24 | halves >> 32
 }
 
 /// The character of a number below 64.
-const fn letter(n: u8) -> u8 {
+const fn encode_char(n: u8) -> u8 {
     // From one range of characters to the next: A to Z, a to z, 0 to 9, + and /.
     let mut c = n + b'A';
     c += if n >= 26 { b'a' - b'Z' - 1 } else { 0 };
@@ -89,7 +89,7 @@ const fn letter(n: u8) -> u8 {
 }
 
 /// The opposite of [`letter`]; of any other character 255.
-const fn value(c: u8) -> u8 {
+const fn decode_char(c: u8) -> u8 {
     let mut n = 255;
     n = if c.wrapping_sub(b'A') < 26 { c.wrapping_sub(b'A') } else { n };
     n = if c.wrapping_sub(b'a') < 26 { c.wrapping_sub(b'a' - 26) } else { n };
@@ -104,53 +104,57 @@ mod tests {
     use alloc::string::String;
     use alloc::vec::Vec;
 
-    fn some_bytes(len: usize) -> Vec<u8> {
+    fn sample_bytes(len: usize) -> Vec<u8> {
         (0..len).map(|i| (i.wrapping_mul(i) >> 3) as u8 ^ i as u8).collect()
     }
 
     #[test]
-    fn every_number_has_the_letter_of_the_standard() {
-        const ALL: &[u8; TEXT] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-        let mut group = [0; GROUP];
-        assert!(decode_group(ALL, &mut group));
-        assert_eq!(encode(&group), *ALL);
-        assert_eq!(STANDARD.encode(group).as_bytes(), ALL);
+    fn alphabet_matches_standard_base64() {
+        const ALPHABET: &[u8; GROUP_CHARS] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+        let mut group = [0; GROUP_BYTES];
+        assert!(decode_group(ALPHABET, &mut group));
+        assert_eq!(encode(&group), *ALPHABET);
+        assert_eq!(STANDARD.encode(group).as_bytes(), ALPHABET);
         for c in 0..=255 {
-            let n = value(c);
-            assert!(if n < 64 { letter(n) == c } else { n == 255 && !encode(&group).contains(&c) }, "{c}");
+            let n = decode_char(c);
+            assert!(if n < 64 { encode_char(n) == c } else { n == 255 && !encode(&group).contains(&c) }, "{c}");
         }
     }
 
     #[test]
-    fn texts_are_those_of_the_crate() {
+    fn encoding_and_decoding_match_base64_crate() {
         for len in 0..300 {
-            let bytes = some_bytes(len);
+            let bytes = sample_bytes(len);
             let text = STANDARD.encode(&bytes);
             let mut out = alloc::vec![0; base64::decoded_len_estimate(text.len())];
             assert_eq!(decode(text.as_bytes(), &mut out), Some(len));
             assert_eq!(out[..len], bytes);
             if let Some(group) = bytes.first_chunk() {
-                assert_eq!(encode(group), text.as_bytes()[..TEXT]);
+                assert_eq!(encode(group), text.as_bytes()[..GROUP_CHARS]);
             }
-            if (1..=GROUP).contains(&len) {
-                let (mut group, mut last) = ([0; GROUP], [0; TEXT]);
+            if (1..=GROUP_BYTES).contains(&len) {
+                let (mut group, mut last_text) = ([0; GROUP_BYTES], [0; GROUP_CHARS]);
                 group[..len].copy_from_slice(&bytes);
-                let end = encode_last(&group, len, &mut last);
-                assert_eq!(&last[..end], text.as_bytes());
+                let end = encode_last(&group, len, &mut last_text);
+                assert_eq!(&last_text[..end], text.as_bytes());
             }
         }
     }
 
     #[test]
-    fn a_character_that_does_not_belong_is_noticed_anywhere() {
-        let text = STANDARD.encode(some_bytes(200));
+    fn invalid_character_is_detected_at_any_position() {
+        let text = STANDARD.encode(sample_bytes(200));
         let mut out = alloc::vec![0; base64::decoded_len_estimate(text.len())];
         for at in 0..text.len() {
-            for wrong in ["=", "-", "_", "\n", "\u{7f}"] {
-                let mut bad = String::from(&text);
-                bad.replace_range(at..=at, wrong);
-                if bad != text {
-                    assert_eq!(decode(bad.as_bytes(), &mut out), STANDARD.decode(&bad).ok().map(|b| b.len()), "{bad}");
+            for replacement in ["=", "-", "_", "\n", "\u{7f}"] {
+                let mut modified = String::from(&text);
+                modified.replace_range(at..=at, replacement);
+                if modified != text {
+                    assert_eq!(
+                        decode(modified.as_bytes(), &mut out),
+                        STANDARD.decode(&modified).ok().map(|b| b.len()),
+                        "{modified}"
+                    );
                 }
             }
         }

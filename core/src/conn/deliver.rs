@@ -1,48 +1,65 @@
 //! RECV: the view of one recipient, encrypted and encoded for its connection (semantics 5.6).
 
-use super::lagging::Fate;
-use super::{Conns, State, crypto};
+use super::lagging::DeliveryDecision;
+use super::{ConnState, Conns, crypto};
 use crate::ctx::Ctx;
 use crate::error::CloseReason;
-use crate::ids::channel::{SYSTEM_UID, origin, peer};
+use crate::histograms::since_send;
+use crate::ids::channel::{SYSTEM_UID, base_id, peer};
 use crate::ids::{ConnId, ConnRef, channel_type};
-use crate::mail::Delivery;
-use crate::meters::since_send;
-use crate::trail::{What, Withheld};
+use crate::shard_msg::Delivery;
+use crate::timeline::{StepKind, WithholdReason};
 use alloc::sync::Arc;
 use wukong_proto::{Flags, Recv, Text};
 
 impl Conns {
     /// A message was pushed to a connection of this shard.
     pub fn deliver(&mut self, ctx: &mut Ctx, conn: ConnRef, delivery: &Arc<Delivery>) {
-        self.give(ctx, conn.who, delivery, false);
+        self.deliver_or_withhold(ctx, conn.id, delivery, false);
     }
 
     /// Writes a message and keeps it for retry, or notes it for later. `missed`: it was noted before, and now is its turn.
-    pub(super) fn give(&mut self, ctx: &mut Ctx, id: ConnId, delivery: &Arc<Delivery>, missed: bool) {
-        let sessions = self.map.len().saturating_sub(self.strangers.len() + self.turned_away.len());
+    pub(super) fn deliver_or_withhold(
+        &mut self,
+        ctx: &mut Ctx,
+        id: ConnId,
+        delivery: &Arc<Delivery>,
+        is_catch_up: bool,
+    ) {
+        let sessions = self.map.len().saturating_sub(self.unauthenticated.len() + self.refused.len());
         let Some(conn) = self.map.get_mut(&id) else { return };
         if delivery.record.is_imported() {
             return;
         }
         // An expired message is not pushed (semantics 4.7).
-        if conn.state != State::Active || delivery.record.expired(ctx.now.wall.0) {
-            let why = if conn.state == State::Active { Withheld::Expired } else { Withheld::Closing };
-            return ctx.trail_delivery(delivery, || conn.step(id, What::Withheld(why)));
+        if conn.state != ConnState::Active || delivery.record.is_expired(ctx.now.wall.0) {
+            let reason =
+                if conn.state == ConnState::Active { WithholdReason::Expired } else { WithholdReason::Closing };
+            return ctx.record_delivery_step(delivery, || conn.timeline_step(id, StepKind::Withheld(reason)));
         }
-        let maybe_own = delivery.origin.is_none() && delivery.event.is_none() && delivery.record.from_uid == conn.uid;
-        if maybe_own && self.origins.has(delivery.record.message_id, id) {
+        let may_be_origin =
+            delivery.origin.is_none() && delivery.event.is_none() && delivery.record.from_uid == conn.uid;
+        if may_be_origin && self.origins.contains(delivery.record.message_id, id) {
             return;
         }
         // It was written, and will be repeated (semantics 5.7.5).
-        if delivery.again && conn.unacked.position(delivery.record.message_id).is_some() {
+        if delivery.redelivered && conn.unacked.position(delivery.record.message_id).is_some() {
             return;
         }
-        match conn.lag.as_mut().filter(|_| !missed).map_or(Fate::Written, |lag| lag.judge(ctx, delivery)) {
-            Fate::Written => {}
-            Fate::Missed => return ctx.trail_delivery(delivery, || conn.step(id, What::Withheld(Withheld::Lagging))),
+        match conn
+            .lag
+            .as_mut()
+            .filter(|_| !is_catch_up)
+            .map_or(DeliveryDecision::Write, |lag| lag.on_delivery(ctx, delivery))
+        {
+            DeliveryDecision::Write => {}
+            DeliveryDecision::Withhold => {
+                return ctx.record_delivery_step(delivery, || {
+                    conn.timeline_step(id, StepKind::Withheld(WithholdReason::Lagging))
+                });
+            }
             // Without DISCONNECT: SDKs take any for a kick, and stay away.
-            Fate::GivenUp => return self.close(ctx, id, CloseReason::Lagging),
+            DeliveryDecision::Close => return self.close(ctx, id, CloseReason::Lagging),
         }
         if let Some(event) = &delivery.event {
             return self.put_event(ctx, id, event);
@@ -50,60 +67,62 @@ impl Conns {
         if !delivery.record.flags.no_persist() {
             self.retries.track(ctx, id, &mut conn.unacked, delivery, sessions);
         }
-        self.write_recv(ctx, id, delivery, delivery.again);
+        self.write_recv(ctx, id, delivery, delivery.redelivered);
     }
 
     pub(super) fn write_recv(&mut self, ctx: &mut Ctx, id: ConnId, delivery: &Delivery, dup: bool) {
         let Some(conn) = self.map.get_mut(&id) else { return };
-        let mut recv = view(delivery, &conn.uid, conn.version, dup);
+        let mut recv = build_recv(delivery, &conn.uid, conn.version, dup);
         if let Some(keys) = &conn.keys {
-            crypto::seal_recv(keys, &mut recv, &mut self.scratch);
+            crypto::encrypt_recv(keys, &mut recv, &mut self.crypto_buffers);
         }
         conn.traffic.out_msgs += 1;
         conn.traffic.out_msg_bytes += delivery.record.payload.len() as u64;
-        let dialect = conn.dialect();
+        let format = conn.wire_format();
         ctx.counters.recvs += 1;
         ctx.counters.recv_retries += u64::from(dup);
         if let Some(deadline) = delivery.deadline.filter(|_| !dup) {
-            ctx.meters.recv.record(since_send(ctx.now.mono, deadline, ctx.config.timeouts.send));
+            ctx.histograms.recv.record(since_send(ctx.now.mono, deadline, ctx.config.timeouts.send));
         }
-        ctx.trail_delivery(delivery, || conn.step(id, What::Pushed { seq: delivery.record.seq, again: dup }));
-        self.put_recv(ctx, id, &recv, dialect);
+        ctx.record_delivery_step(delivery, || {
+            conn.timeline_step(id, StepKind::Pushed { seq: delivery.record.seq, is_retry: dup })
+        });
+        self.put_recv(ctx, id, &recv, format);
     }
 }
 
 /// What `uid` sees of a message (wire-protocol 8.4).
-fn view(delivery: &Delivery, uid: &Text, version: u8, dup: bool) -> Recv {
-    let r = &delivery.record;
-    let own = r.from_uid == *uid;
-    let mut flags = if own { r.flags.without(Flags::RED_DOT) } else { r.flags }.without(Flags::DUP);
+fn build_recv(delivery: &Delivery, uid: &Text, version: u8, dup: bool) -> Recv {
+    let record = &delivery.record;
+    let is_sender = record.from_uid == *uid;
+    let mut flags = if is_sender { record.flags.without(Flags::RED_DOT) } else { record.flags }.without(Flags::DUP);
     if dup {
         flags = flags.with(Flags::DUP);
     }
-    let from_uid = if r.from_uid == SYSTEM_UID { Text::default() } else { r.from_uid.clone() };
-    let pair = matches!(delivery.channel.kind, channel_type::PERSON | channel_type::AGENT);
-    let channel_id = if !pair {
-        Text::from(origin(&delivery.channel.id))
-    } else if own || delivery.channel.kind == channel_type::AGENT {
-        peer(origin(&delivery.channel.id), uid).map_or_else(Text::default, Text::from)
+    let from_uid = if record.from_uid == SYSTEM_UID { Text::default() } else { record.from_uid.clone() };
+    let is_two_party = matches!(delivery.channel.kind, channel_type::PERSON | channel_type::AGENT);
+    let channel_id = if !is_two_party {
+        Text::from(base_id(&delivery.channel.id))
+    } else if is_sender || delivery.channel.kind == channel_type::AGENT {
+        peer(base_id(&delivery.channel.id), uid).map_or_else(Text::default, Text::from)
     } else {
         // The peer of a recipient is the sender, the system uid included (INV-20).
-        r.from_uid.clone()
+        record.from_uid.clone()
     };
     Recv {
         flags,
-        setting: r.setting.for_recv(version),
+        setting: record.setting.for_recv(version),
         msg_key: Text::default(),
         from_uid,
         channel_id,
         channel_type: delivery.channel.kind,
-        expire: r.expire,
-        client_msg_no: r.client_msg_no.clone(),
+        expire: record.expire,
+        client_msg_no: record.client_msg_no.clone(),
         stream: None,
-        message_id: r.message_id,
-        message_seq: r.seq,
-        timestamp: r.timestamp(),
-        topic: r.topic.clone(),
-        payload: r.payload.clone(),
+        message_id: record.message_id,
+        message_seq: record.seq,
+        timestamp: record.timestamp(),
+        topic: record.topic.clone(),
+        payload: record.payload.clone(),
     }
 }

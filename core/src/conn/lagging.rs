@@ -2,14 +2,14 @@
 //! gone, stored messages are only noted; then they are read from the log, page by page. What is pushed meanwhile in such a channel is
 //! noted behind them. Nobody who reads is closed for what was pushed to them.
 
-use super::{Conns, State};
+use super::{ConnState, Conns};
 use crate::ctx::Ctx;
 use crate::error::CloseReason;
 use crate::ids::{ChannelKey, ConnId};
 use crate::limits;
-use crate::mail::{Deliveries, Delivery, Question, ReadAnswer, ReadJob, Reader, Want};
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
+use crate::shard_msg::{Deliveries, Delivery, ReadJob, ReadKind, ReadResponse, Reader, ShardRequest};
 use crate::store::Record;
 use crate::time::Instant;
 use alloc::boxed::Box;
@@ -19,135 +19,135 @@ use alloc::vec::Vec;
 
 /// A stored message that a connection was not given.
 #[derive(Clone, Copy, Debug)]
-struct Missed {
+struct MissedMessage {
     seq: u64,
     /// The seq may mean another message when the channel was made anew.
     message_id: i64,
     bytes: u32,
     /// As in [`Delivery`].
-    again: bool,
+    redelivered: bool,
 }
 
 /// What a connection has missed.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Lag {
+pub(super) struct LagState {
     /// Since when too much waits to be written to it.
-    behind: Option<Instant>,
+    lagging_since: Option<Instant>,
     /// In the order in which the messages were pushed.
-    missed: BTreeMap<ChannelKey, VecDeque<Missed>>,
+    missed: BTreeMap<ChannelKey, VecDeque<MissedMessage>>,
     /// Whose turn it is to be read; the first one's page is under way, if any is.
-    turns: VecDeque<ChannelKey>,
+    channel_queue: VecDeque<ChannelKey>,
     /// Messages, of all channels.
     count: usize,
     /// So many of the first channel's are being read.
-    page: usize,
+    page_len: usize,
     /// Reads in a row that nobody could answer yet, and when the next may begin.
-    refused: u8,
-    again_at: Option<Instant>,
+    failed_reads: u8,
+    retry_at: Option<Instant>,
 }
 
 /// What becomes of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum DeliveryDecision {
     /// It is written now: nothing of its channel was missed.
-    Written,
+    Write,
     /// It is noted, or lost if it was never stored.
-    Missed,
+    Withhold,
     /// The connection has missed too much.
-    GivenUp,
+    Close,
 }
 
-impl Lag {
-    pub const fn awaits_page(&self) -> bool {
-        self.page > 0
+impl LagState {
+    pub const fn is_awaiting_page(&self) -> bool {
+        self.page_len > 0
     }
 
     /// Whether the client counts as one that reads: it has not been behind for long.
-    pub fn reads(&self, now: Instant) -> bool {
-        self.behind.is_none_or(|since| now < since + limits::LAGGING_PATIENCE)
+    pub fn is_reading(&self, now: Instant) -> bool {
+        self.lagging_since.is_none_or(|since| now < since + limits::LAGGING_TIMEOUT)
     }
 
     /// A message was pushed to the connection.
-    pub fn judge(&mut self, ctx: &mut Ctx, delivery: &Delivery) -> Fate {
-        if ctx.mutant(Mutant::FloodUnbounded) {
-            return Fate::Written;
+    pub fn on_delivery(&mut self, ctx: &mut Ctx, delivery: &Delivery) -> DeliveryDecision {
+        if ctx.mutant(Mutant::LaggingThresholdIgnored) {
+            return DeliveryDecision::Write;
         }
         // The page may be one long message, and there may be no room for two.
-        let room = !self.awaits_page() || delivery.size() as usize <= ctx.config.outbound_lagging / 4;
+        let fits = !self.is_awaiting_page() || delivery.size() as usize <= ctx.config.outbound_lagging / 4;
         let record = &delivery.record;
-        let behind = self.behind.is_some();
+        let lagging = self.lagging_since.is_some();
         if record.flags.no_persist() {
-            ctx.counters.recvs_dropped += u64::from(behind);
-            return if behind { Fate::Missed } else { Fate::Written };
+            ctx.counters.recvs_dropped += u64::from(lagging);
+            return if lagging { DeliveryDecision::Withhold } else { DeliveryDecision::Write };
         }
-        let known = self.missed.contains_key(&delivery.channel);
-        if ctx.mutant(Mutant::CatchUpOvertaken) && !behind && room {
-            return Fate::Written;
+        let has_missed = self.missed.contains_key(&delivery.channel);
+        if ctx.mutant(Mutant::PushOvertakesCatchUp) && !lagging && fits {
+            return DeliveryDecision::Write;
         }
-        if !behind && room && !known {
-            return Fate::Written;
+        if !lagging && fits && !has_missed {
+            return DeliveryDecision::Write;
         }
-        let reads = self.reads(ctx.now.mono);
-        let most = ctx.config.missed_max * if reads { limits::MISSED_READING } else { 1 };
-        if !known {
-            if self.missed.len() >= most {
+        let is_reading = self.is_reading(ctx.now.mono);
+        let missed_max = ctx.config.missed_max * if is_reading { limits::MISSED_READING_FACTOR } else { 1 };
+        if !has_missed {
+            if self.missed.len() >= missed_max {
                 ctx.counters.lagging_too_many_channels += 1;
-                return Fate::GivenUp;
+                return DeliveryDecision::Close;
             }
-            self.turns.push_back(delivery.channel.clone());
+            self.channel_queue.push_back(delivery.channel.clone());
         }
-        if self.count >= most {
+        if self.count >= missed_max {
             ctx.counters.lagging_too_many_messages += 1;
-            return Fate::GivenUp;
+            return DeliveryDecision::Close;
         }
         ctx.counters.recvs_missed += 1;
         self.count += 1;
-        let (seq, message_id, again) = (record.seq, record.message_id, delivery.again);
+        let (seq, message_id, redelivered) = (record.seq, record.message_id, delivery.redelivered);
         let missed = self.missed.entry(delivery.channel.clone()).or_default();
-        missed.push_back(Missed { seq, message_id, bytes: record.payload.len() as u32, again });
-        Fate::Missed
+        missed.push_back(MissedMessage { seq, message_id, bytes: record.payload.len() as u32, redelivered });
+        DeliveryDecision::Withhold
     }
 
     /// What to read next: messages of one channel, at most so many, and of so many bytes or one. Channels take turns.
-    fn next_page(&mut self, most: usize, bytes_max: usize) -> Option<(ChannelKey, Want)> {
-        let last = self.turns.pop_front()?;
-        if self.missed.get(&last).is_some_and(|missed| !missed.is_empty()) {
-            self.turns.push_back(last);
+    fn next_page(&mut self, count_max: usize, bytes_max: usize) -> Option<(ChannelKey, ReadKind)> {
+        let previous = self.channel_queue.pop_front()?;
+        if self.missed.get(&previous).is_some_and(|missed| !missed.is_empty()) {
+            self.channel_queue.push_back(previous);
         } else {
-            self.missed.remove(&last);
+            self.missed.remove(&previous);
         }
-        let channel = self.turns.front()?;
+        let channel = self.channel_queue.front()?;
         let missed = self.missed.get(channel)?;
         let mut bytes = 0;
-        let fits = |m: &&Missed| {
+        let fits = |m: &&MissedMessage| {
             bytes += m.bytes as usize;
             bytes <= bytes_max
         };
-        self.page = missed.iter().take(most).take_while(fits).count().max(1);
-        let seqs = missed.iter().take(self.page).map(|m| m.seq).collect();
-        Some((channel.clone(), Want::Find { seqs, ids: Vec::new(), client_msg_nos: Vec::new() }))
+        self.page_len = missed.iter().take(count_max).take_while(fits).count().max(1);
+        let seqs = missed.iter().take(self.page_len).map(|m| m.seq).collect();
+        Some((channel.clone(), ReadKind::Find { seqs, ids: Vec::new(), client_msg_nos: Vec::new() }))
     }
 
     /// Those of the channel whose page is under way.
-    fn first(&mut self) -> Option<(&ChannelKey, &mut VecDeque<Missed>)> {
-        let channel = self.turns.front()?;
+    fn current_channel(&mut self) -> Option<(&ChannelKey, &mut VecDeque<MissedMessage>)> {
+        let channel = self.channel_queue.front()?;
         Some((channel, self.missed.get_mut(channel)?))
     }
 
     /// The page was read. What is not there any more, or expired, is missed for good.
-    fn found(&mut self, records: Vec<Record>) -> Deliveries {
+    fn complete_page(&mut self, records: Vec<Record>) -> Deliveries {
         let mut records = records.into_iter().peekable();
         let mut deliveries = Deliveries::new();
-        let page = core::mem::take(&mut self.page);
-        let Some((channel, missed)) = self.first() else { return deliveries };
-        let page = page.min(missed.len());
-        for m in missed.drain(..page) {
+        let page_len = core::mem::take(&mut self.page_len);
+        let Some((channel, missed)) = self.current_channel() else { return deliveries };
+        let page_len = page_len.min(missed.len());
+        for m in missed.drain(..page_len) {
             if let Some(record) = records.next_if(|r| r.seq == m.seq).filter(|r| r.message_id == m.message_id) {
                 let message = Delivery::message(channel.clone(), record, None);
-                deliveries.push(Arc::new(Delivery { again: m.again, ..message }));
+                deliveries.push(Arc::new(Delivery { redelivered: m.redelivered, ..message }));
             }
         }
-        self.count -= page;
+        self.count -= page_len;
         deliveries
     }
 }
@@ -156,28 +156,28 @@ impl Conns {
     /// Connections that have missed something and will still get it. Looks at all of them.
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "a count has no order")]
-    pub fn catching_up(&self) -> usize {
+    pub fn catching_up_count(&self) -> usize {
         self.map.values().filter(|conn| conn.lag.is_some()).count()
     }
 
     /// Too much waits to be written to the connection (`behind`), or no longer.
-    pub(super) fn lag(&mut self, ctx: &mut Ctx, id: ConnId, behind: bool) {
-        if behind && self.lagging >= limits::LAGGING_MAX {
+    pub(super) fn set_lagging(&mut self, ctx: &mut Ctx, id: ConnId, lagging: bool) {
+        if lagging && self.lagging_count >= limits::LAGGING_CONNS_MAX {
             return self.close(ctx, id, CloseReason::SlowReader);
         }
         let Some(conn) = self.map.get_mut(&id) else { return };
-        conn.lagging = behind;
-        if behind {
-            self.lagging += 1;
+        conn.lagging = lagging;
+        if lagging {
+            self.lagging_count += 1;
             ctx.counters.connections_lagged += 1;
         } else {
-            self.lagging -= 1;
+            self.lagging_count -= 1;
         }
-        if ctx.mutant(Mutant::DrainUnnoticed) && !behind {
+        if ctx.mutant(Mutant::CatchUpNotStartedOnDrain) && !lagging {
             return;
         }
-        if conn.state == State::Active {
-            conn.lag.get_or_insert_default().behind = behind.then_some(ctx.now.mono);
+        if conn.state == ConnState::Active {
+            conn.lag.get_or_insert_default().lagging_since = lagging.then_some(ctx.now.mono);
             self.catch_up(ctx, id);
         }
     }
@@ -186,36 +186,39 @@ impl Conns {
     pub(super) fn catch_up(&mut self, ctx: &mut Ctx, id: ConnId) {
         let Some(conn) = self.map.get_mut(&id) else { return };
         let now = ctx.now.mono;
-        let ready = |lag: &Lag| lag.behind.is_none() && lag.page == 0 && lag.again_at.is_none_or(|at| at <= now);
+        let ready = |lag: &LagState| {
+            lag.lagging_since.is_none() && lag.page_len == 0 && lag.retry_at.is_none_or(|at| at <= now)
+        };
         let Some(lag) = conn.lag.as_mut().filter(|lag| ready(lag)) else { return };
-        let Some((channel, want)) = lag.next_page(ctx.config.pages.catch_up as usize, ctx.config.outbound_lagging / 4)
+        let Some((channel, kind)) =
+            lag.next_page(ctx.config.page_sizes.catch_up as usize, ctx.config.outbound_lagging / 4)
         else {
             conn.lag = None;
             ctx.counters.connections_caught_up += 1;
             return;
         };
-        let back = ctx.here(Reader::Lagging { conn: id });
-        let job = ReadJob { back, channel, want, events: false, viewer: conn.uid.clone() };
-        ctx.ask(ctx.home(&job.channel.id), Question::Read(Box::new(job)));
+        let reply_to = ctx.local_address(Reader::Lagging { conn: id });
+        let job = ReadJob { reply_to, channel, kind, events: false, viewer: conn.uid.clone() };
+        ctx.send_to_leader(ctx.leader_for_key(&job.channel.id), ShardRequest::Read(Box::new(job)));
     }
 
     /// A page of what the connection missed was read.
-    pub fn on_missed(&mut self, ctx: &mut Ctx, id: ConnId, answer: ReadAnswer) {
+    pub fn on_catch_up_page(&mut self, ctx: &mut Ctx, id: ConnId, response: ReadResponse) {
         let Some(lag) = self.map.get_mut(&id).and_then(|conn| conn.lag.as_mut()) else { return };
-        if answer.result.is_err() {
-            lag.refused += 1;
-            if lag.refused >= limits::CATCH_UP_TRIES {
+        if response.result.is_err() {
+            lag.failed_reads += 1;
+            if lag.failed_reads >= limits::CATCH_UP_ATTEMPTS_MAX {
                 ctx.counters.lagging_unreadable += 1;
                 return self.close(ctx, id, CloseReason::Lagging);
             }
             // The channel begins to be served, or changes its leader, or the disk has a bad moment.
-            let again = ctx.now.mono + limits::READ_RETRY;
-            (lag.page, lag.again_at) = (0, Some(again));
-            return self.retries.look_at(ctx, id, again);
+            let retry_at = ctx.now.mono + limits::READ_RETRY_INTERVAL;
+            (lag.page_len, lag.retry_at) = (0, Some(retry_at));
+            return self.retries.schedule(ctx, id, retry_at);
         }
-        (lag.refused, lag.again_at) = (0, None);
-        let mut deliveries = lag.found(answer.records);
-        if ctx.mutant(Mutant::CatchUpLate) && !deliveries.is_empty() {
+        (lag.failed_reads, lag.retry_at) = (0, None);
+        let mut deliveries = lag.complete_page(response.records);
+        if ctx.mutant(Mutant::CatchUpSkipsFirst) && !deliveries.is_empty() {
             deliveries.remove(0);
         }
         if ctx.mutant(Mutant::CatchUpStopsAtExpired) && deliveries.is_empty() {
@@ -223,7 +226,7 @@ impl Conns {
         }
         for delivery in &deliveries {
             ctx.counters.recvs_caught_up += 1;
-            self.give(ctx, id, delivery, true);
+            self.deliver_or_withhold(ctx, id, delivery, true);
         }
         self.catch_up(ctx, id);
     }

@@ -1,65 +1,65 @@
 //! Logins that are refused. The answer comes at once, unless its address was wrong too often; the connection ends some seconds later,
 //! for there are clients that are back within half a second of that, again and again.
 
-use super::{Conn, Conns, State};
+use super::{Conn, ConnState, Conns};
 use crate::ctx::Ctx;
-use crate::error::{CloseReason, LoginFault};
+use crate::error::{CloseReason, LoginError};
 use crate::ids::ConnId;
 use crate::limits;
 use crate::map::BTreeSet;
-use crate::note::Note;
+use crate::observation::Observation;
 use crate::time::Instant;
-use crate::trail::What;
+use crate::timeline::StepKind;
 use core::time::Duration;
 use wukong_proto::{ConnAck, ReasonCode, Text};
 
 /// Connections that were told that they may not log in, by when they end.
-pub(super) type TurnedAway = BTreeSet<(Instant, ConnId)>;
+pub(super) type RefusedConns = BTreeSet<(Instant, ConnId)>;
 
 /// For the log, the metrics and the trail.
-fn report(ctx: &mut Ctx, id: ConnId, conn: &Conn, fault: LoginFault) {
-    ctx.note(Note::ConnectRefused { conn: id, uid: conn.uid.clone(), fault });
+fn record_refusal(ctx: &mut Ctx, id: ConnId, conn: &Conn, error: LoginError) {
+    ctx.observe(Observation::ConnectRefused { conn: id, uid: conn.uid.clone(), fault: error });
     ctx.counters.connects_refused += 1;
-    *ctx.meters.logins_refused.entry(fault.name()).or_default() += 1;
-    ctx.trail_step(|| conn.step(id, What::LoginRefused(fault)));
+    *ctx.histograms.logins_refused.entry(error.name()).or_default() += 1;
+    ctx.record_step(|| conn.timeline_step(id, StepKind::LoginRefused(error)));
 }
 
 impl Conns {
     /// The user authority refused a login. Whoever is wrong often waits for the answer; what else arrives is thrown away.
-    pub(super) fn on_refused(&mut self, ctx: &mut Ctx, id: ConnId, fault: LoginFault) {
+    pub(super) fn on_login_refused(&mut self, ctx: &mut Ctx, id: ConnId, error: LoginError) {
         let now = ctx.now.mono;
-        let Some(conn) = self.map.get_mut(&id).filter(|c| c.state == State::Authenticating) else {
+        let Some(conn) = self.map.get_mut(&id).filter(|c| c.state == ConnState::Authenticating) else {
             return;
         };
-        let reason = fault.reason();
-        conn.state = State::Refused(reason);
-        conn.wire.clear();
+        let reason = error.reason();
+        conn.state = ConnState::RefusalDelayed(reason);
+        conn.decoder.clear();
         let network = conn.handshake.as_ref().and_then(|h| h.network).filter(|_| reason == ReasonCode::AUTH_FAIL);
-        let wait = network.map_or(Duration::ZERO, |network| self.addresses.wrong_login(now, network));
-        if wait.is_zero() {
-            return self.refuse(ctx, id, fault);
+        let delay = network.map_or(Duration::ZERO, |network| self.address_limiter.on_failed_login(now, network));
+        if delay.is_zero() {
+            return self.refuse(ctx, id, error);
         }
         // Whoever does not wait for the answer was wrong all the same.
-        report(ctx, id, conn, fault);
-        ctx.counters.logins_slowed += 1;
-        conn.deadline = now + wait;
+        record_refusal(ctx, id, conn, error);
+        ctx.counters.logins_delayed += 1;
+        conn.deadline = now + delay;
         self.rearm(ctx, id);
     }
 
-    pub(super) fn refuse(&mut self, ctx: &mut Ctx, id: ConnId, fault: LoginFault) {
+    pub(super) fn refuse(&mut self, ctx: &mut Ctx, id: ConnId, error: LoginError) {
         if let Some(conn) = self.map.get(&id) {
-            report(ctx, id, conn, fault);
-            self.tell_refused(ctx, id, fault.reason());
+            record_refusal(ctx, id, conn, error);
+            self.send_refusal(ctx, id, error.reason());
         }
     }
 
     /// CONNACK with the reason (wire-protocol 8.1).
-    pub(super) fn tell_refused(&mut self, ctx: &mut Ctx, id: ConnId, reason: ReasonCode) {
+    pub(super) fn send_refusal(&mut self, ctx: &mut Ctx, id: ConnId, reason: ReasonCode) {
         let Some(conn) = self.map.get(&id) else {
             return;
         };
         let ack = ConnAck {
-            server_version: conn.handshake.as_ref().filter(|h| h.announced > 3).map(|_| conn.version),
+            server_version: conn.handshake.as_ref().filter(|h| h.client_version > 3).map(|_| conn.version),
             time_diff: 0,
             reason,
             server_key: Text::default(),
@@ -67,23 +67,23 @@ impl Conns {
             node_id: u64::from(ctx.config.node.0),
         };
         self.put_conn_ack(ctx, id, &ack);
-        self.turn_away(ctx, id);
+        self.close_after_refusal(ctx, id);
     }
 
     /// Leaves it to the client to go, for a while. It is no stranger any more: it takes nobody's place who may still log in.
-    fn turn_away(&mut self, ctx: &mut Ctx, id: ConnId) {
+    fn close_after_refusal(&mut self, ctx: &mut Ctx, id: ConnId) {
         self.end_session(ctx, id);
         let deadline = ctx.now.mono + ctx.config.timeouts.refused_close;
-        let Some(conn) = self.map.get_mut(&id).filter(|c| c.state != State::Closing) else { return };
-        conn.state = State::TurnedAway;
-        conn.wire.clear();
+        let Some(conn) = self.map.get_mut(&id).filter(|c| c.state != ConnState::Closing) else { return };
+        conn.state = ConnState::Refused;
+        conn.decoder.clear();
         conn.deadline = deadline;
-        self.turned_away.insert((deadline, id));
+        self.refused.insert((deadline, id));
         self.rearm(ctx, id);
-        if self.turned_away.len() > limits::REFUSED_MAX
-            && let Some((_, first)) = self.turned_away.first().copied()
+        if self.refused.len() > limits::REFUSED_CONNS_MAX
+            && let Some((_, oldest)) = self.refused.first().copied()
         {
-            self.close(ctx, first, CloseReason::ConnectRefused);
+            self.close(ctx, oldest, CloseReason::ConnectRefused);
         }
     }
 }

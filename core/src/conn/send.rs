@@ -4,138 +4,147 @@
 //! the connection is still registered, and is asked for again by the first SEND that finds it void.
 
 use super::Conns;
-use super::chain::{Flow, run_chain};
-use crate::ctx::{Ctx, RunKey, answer_unstored};
+use super::chain::{StageResult, run_chain};
+use crate::ctx::{Ctx, RunKey, ack_unstored};
 use crate::ids::{ConnId, ShardAddr};
 use crate::limits;
-use crate::mail::{Question, SendEvent, WorkClass};
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
+use crate::shard_msg::{SendEvent, ShardRequest, WorkClass};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use wukong_proto::{ReasonCode, Text};
 
 /// What a connection knows of its user's send ban.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct SendBan {
-    /// [`Ctx::person_stamp`] before it was asked for.
-    stamp: u32,
+pub(super) struct CachedSendBan {
+    /// [`Ctx::contact_version`] before it was asked for.
+    cache_version: u32,
     pub banned: Option<bool>,
 }
 
-impl SendBan {
+impl CachedSendBan {
     /// It is asked for now.
-    pub fn asked(ctx: &Ctx, uid: &Text) -> Self {
-        Self { stamp: ctx.person_stamp(uid), banned: None }
+    pub fn pending(ctx: &Ctx, uid: &Text) -> Self {
+        Self { cache_version: ctx.contact_version(uid), banned: None }
     }
 
     /// None: the connection's waiting SENDs are run when more is known.
     fn get(&mut self, ctx: &mut Ctx, id: ConnId, uid: &Text) -> Option<bool> {
-        let known = self.banned.filter(|_| self.stamp == ctx.person_stamp(uid));
-        let known = ctx.plant(Mutant::SendBanStale, known, self.banned);
-        if known.is_some() && ctx.config.alone() {
-            return known;
+        let cached = self.banned.filter(|_| self.cache_version == ctx.contact_version(uid));
+        let cached = ctx.mutate(Mutant::SendBanStale, cached, self.banned);
+        if cached.is_some() && ctx.config.is_standalone() {
+            return cached;
         }
-        let home = ctx.home(uid);
-        if ctx.mutant(Mutant::BanLate) && self.banned.is_some() && !ctx.is_near(home.shard) {
+        let leader = ctx.leader_for_key(uid);
+        if ctx.mutant(Mutant::RemoteSendBanDelayed) && self.banned.is_some() && !ctx.is_local(leader.shard) {
             return self.banned;
         }
-        let leased = ctx.lease_holds(home.shard.node());
-        if known.is_none() && home.shard != ShardAddr::NOWHERE {
-            *self = Self::asked(ctx, uid);
-            ctx.counters.send_bans_asked += 1;
-            ctx.ask(home, Question::SendBan { back: ctx.here(id), uid: uid.clone() });
-        } else if !leased {
-            ctx.wait_lease(RunKey::Sends(id));
+        let lease_valid = ctx.check_lease(leader.shard.node());
+        if cached.is_none() && leader.shard != ShardAddr::NONE {
+            *self = Self::pending(ctx, uid);
+            ctx.counters.send_ban_lookups += 1;
+            ctx.send_to_leader(leader, ShardRequest::SendBan { reply_to: ctx.local_address(id), uid: uid.clone() });
+        } else if !lease_valid {
+            ctx.wait_for_lease(RunKey::Sends(id));
         }
-        known.filter(|_| leased)
+        cached.filter(|_| lease_valid)
     }
 }
 
 /// SENDs of one connection, of which the first waits for exactly one thing: the send ban, a lease, or credit. They outlive the connection.
 #[derive(Clone, Debug)]
-struct Queue {
-    ban: SendBan,
+struct SendQueue {
+    ban: CachedSendBan,
     events: VecDeque<Box<SendEvent>>,
 }
 
 /// SENDs that have not passed their sender's chain.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Waiting {
-    queues: BTreeMap<ConnId, Queue>,
+pub(super) struct SendQueues {
+    queues: BTreeMap<ConnId, SendQueue>,
     pub bytes: usize,
 }
 
 /// The connections that the newest messages came from, by rising id. A new leader hands messages on from its log, which names no origin.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Origins(VecDeque<(i64, ConnId)>);
+pub(super) struct MessageOrigins(VecDeque<(i64, ConnId)>);
 
-impl Origins {
-    fn note(&mut self, message_id: i64, conn: ConnId) {
+impl MessageOrigins {
+    fn record(&mut self, message_id: i64, conn: ConnId) {
         if self.0.len() >= limits::ORIGINS_MAX {
             self.0.pop_front();
         }
         self.0.push_back((message_id, conn));
     }
 
-    pub fn has(&self, message_id: i64, conn: ConnId) -> bool {
+    pub fn contains(&self, message_id: i64, conn: ConnId) -> bool {
         self.0.binary_search(&(message_id, conn)).is_ok()
     }
 }
 
 impl Conns {
     /// An id for the repeat of a SEND. Its connection knows the message as its own by this one, too (INV-16).
-    pub fn repeat_id(&mut self, ctx: &mut Ctx, conn: ConnId) -> Option<i64> {
-        let message_id = self.ids.next(ctx)?;
+    pub fn next_retry_id(&mut self, ctx: &mut Ctx, conn: ConnId) -> Option<i64> {
+        let message_id = self.ids.next_id(ctx)?;
         if conn.call().is_none() {
-            self.origins.note(message_id, conn);
+            self.origins.record(message_id, conn);
         }
         Some(message_id)
     }
 
     /// A SEND goes its way, behind those of its connection that wait.
-    pub(super) fn send(&mut self, ctx: &mut Ctx, mut ban: SendBan, event: Box<SendEvent>) {
-        let id = event.conn.who;
-        if !ctx.config.alone() {
-            self.origins.note(event.message_id, id);
+    pub(super) fn send(&mut self, ctx: &mut Ctx, mut ban: CachedSendBan, event: Box<SendEvent>) {
+        let id = event.conn.id;
+        if !ctx.config.is_standalone() {
+            self.origins.record(event.message_id, id);
         }
-        let waits = if self.waiting.queues.contains_key(&id) { Some(event) } else { self.pass(ctx, &mut ban, event) };
-        let Some(event) = waits else { return };
-        let queue = self.waiting.queues.entry(id).or_insert(Queue { ban, events: VecDeque::new() });
-        if self.waiting.bytes >= limits::SENDS_KEPT_BYTES_MAX {
+        let blocked = if self.send_queues.queues.contains_key(&id) {
+            Some(event)
+        } else {
+            self.try_forward(ctx, &mut ban, event)
+        };
+        let Some(event) = blocked else { return };
+        let queue = self.send_queues.queues.entry(id).or_insert(SendQueue { ban, events: VecDeque::new() });
+        if self.send_queues.bytes >= limits::SENDS_BUFFERED_BYTES_MAX {
             ctx.counters.queue_refusals += 1;
-            return answer_unstored(ctx, &event, ReasonCode::RATE_LIMIT);
+            return ack_unstored(ctx, &event, ReasonCode::RATE_LIMIT);
         }
-        self.waiting.bytes += event.size();
+        self.send_queues.bytes += event.size();
         queue.events.push_back(event);
     }
 
     /// Runs the chain. Gives the SEND back if it has to wait.
-    fn pass(&mut self, ctx: &mut Ctx, ban: &mut SendBan, mut event: Box<SendEvent>) -> Option<Box<SendEvent>> {
-        let id = event.conn.who;
+    fn try_forward(
+        &mut self,
+        ctx: &mut Ctx,
+        ban: &mut CachedSendBan,
+        mut event: Box<SendEvent>,
+    ) -> Option<Box<SendEvent>> {
+        let id = event.conn.id;
         let Some(banned) = ban.get(ctx, id, &event.from_uid) else { return Some(event) };
         match run_chain(ctx, banned, &mut event) {
-            Flow::Route(home) => ctx.forward(home, event),
-            Flow::Wait(to) => {
+            StageResult::Route(leader) => ctx.forward(leader, event),
+            StageResult::Wait(to) => {
                 if let Some(conn) = self.map.get_mut(&id) {
-                    conn.waits_credit = true;
+                    conn.waits_for_credit = true;
                 }
-                ctx.wait_credit(to, WorkClass::Route, RunKey::Sends(id));
+                ctx.wait_for_credit(to, WorkClass::Route, RunKey::Sends(id));
                 return Some(event);
             }
-            Flow::Stop(reason) => answer_unstored(ctx, &event, reason),
-            Flow::Continue => unreachable!("the chain ends with a decision"),
+            StageResult::Reject(reason) => ack_unstored(ctx, &event, reason),
+            StageResult::Continue => unreachable!("the chain ends with a decision"),
         }
         None
     }
 
     /// What the SENDs of a connection waited for may have come. Returns how many went on.
     pub fn run_sends(&mut self, ctx: &mut Ctx, id: ConnId) -> usize {
-        let Some(mut queue) = self.waiting.queues.remove(&id) else { return 0 };
+        let Some(mut queue) = self.send_queues.queues.remove(&id) else { return 0 };
         if let Some(conn) = self.map.get_mut(&id) {
-            conn.ban = queue.ban;
-            if core::mem::take(&mut conn.waits_credit) {
-                ctx.run.push_back(RunKey::Conn(id));
+            conn.send_ban = queue.ban;
+            if core::mem::take(&mut conn.waits_for_credit) {
+                ctx.run_queue.push_back(RunKey::Conn(id));
             }
         }
         let mut handled = 0;
@@ -144,31 +153,31 @@ impl Conns {
             if event.deadline <= ctx.now.mono {
                 // The connection's timer answers it.
                 ctx.fail_unforwarded(&event);
-            } else if let Some(event) = self.pass(ctx, &mut queue.ban, event) {
+            } else if let Some(event) = self.try_forward(ctx, &mut queue.ban, event) {
                 queue.events.push_front(event);
                 break;
             }
-            self.waiting.bytes -= size;
+            self.send_queues.bytes -= size;
             handled += 1;
-            if ctx.mutant(Mutant::UserQueueSleeps) {
+            if ctx.mutant(Mutant::UserQueueStalls) {
                 break;
             }
         }
         if !queue.events.is_empty() {
-            self.waiting.queues.insert(id, queue);
+            self.send_queues.queues.insert(id, queue);
         }
         handled
     }
 
     /// The user's slot answered. None: nobody could say, and the SEND that asked is refused.
     pub fn on_send_ban(&mut self, ctx: &mut Ctx, id: ConnId, banned: Option<bool>) {
-        let Some(queue) = self.waiting.queues.get_mut(&id) else { return };
+        let Some(queue) = self.send_queues.queues.get_mut(&id) else { return };
         queue.ban.banned = banned;
         if let Some(event) = queue.events.pop_front_if(|_| banned.is_none()) {
-            self.waiting.bytes -= event.size();
+            self.send_queues.bytes -= event.size();
             ctx.fail_unforwarded(&event);
-            answer_unstored(ctx, &event, ReasonCode::SYSTEM_ERROR);
+            ack_unstored(ctx, &event, ReasonCode::SYSTEM_ERROR);
         }
-        ctx.run.push_back(RunKey::Sends(id));
+        ctx.run_queue.push_back(RunKey::Sends(id));
     }
 }

@@ -1,6 +1,6 @@
 //! Deadlines of a connection: one timer, armed for the earliest of what it waits for.
 
-use super::{Conns, State};
+use super::{ConnState, Conns};
 use crate::ctx::{Ctx, RunKey, Timer};
 use crate::error::CloseReason;
 use crate::ids::ConnId;
@@ -15,18 +15,19 @@ impl Conns {
         let Some(conn) = self.map.get_mut(&id) else {
             return;
         };
-        let idle = match conn.state {
-            State::Active | State::Draining(_) => conn.last_active + limits::IDLE,
+        let idle_deadline = match conn.state {
+            ConnState::Active | ConnState::Draining(_) => conn.last_active + limits::IDLE_TIMEOUT,
             _ => Instant::NEVER,
         };
-        let owed = conn.owed.iter().find(|o| !o.answered).map_or(Instant::NEVER, |o| o.deadline);
-        let pause = conn.pause.as_ref().map_or(Instant::NEVER, |p| p.next());
-        let at = conn.deadline.min(owed).min(idle).min(conn.pending_until).min(pause);
+        let ack_deadline =
+            conn.pending_acks.iter().find(|pending| !pending.acked).map_or(Instant::NEVER, |pending| pending.deadline);
+        let resume_at = conn.pause.as_ref().map_or(Instant::NEVER, |p| p.resume_at());
+        let at = conn.deadline.min(ack_deadline).min(idle_deadline).min(conn.blocked_send_deadline).min(resume_at);
         ctx.arm(Timer::Conn(id), &mut conn.timer_at, at);
     }
 
     /// Arms the timer earlier if need be; cheap when it already is.
-    pub(super) fn arm_by(&mut self, ctx: &mut Ctx, id: ConnId, at: Instant) {
+    pub(super) fn arm_if_earlier(&mut self, ctx: &mut Ctx, id: ConnId, at: Instant) {
         if let Some(conn) = self.map.get_mut(&id)
             && at < conn.timer_at
         {
@@ -41,69 +42,71 @@ impl Conns {
         };
         conn.timer_at = Instant::NEVER;
         debug_assert!(
-            conn.decoded || conn.blocked() || self.stopping || ctx.run.contains(RunKey::Conn(id)),
+            conn.fully_decoded || conn.is_blocked() || self.shutting_down || ctx.run_queue.contains(RunKey::Conn(id)),
             "frames of a connection wait for nothing, and nobody runs it"
         );
         if conn.deadline <= now {
             let reason = match conn.state {
-                State::AwaitConnect => CloseReason::FirstFrameTimeout,
-                State::Authenticating => CloseReason::AuthTimeout,
-                State::Refused(reason) => return self.tell_refused(ctx, id, reason),
-                State::TurnedAway => CloseReason::ConnectRefused,
-                State::Draining(reason) => reason,
-                State::Active | State::Closing => return,
+                ConnState::AwaitConnect => CloseReason::FirstFrameTimeout,
+                ConnState::Authenticating => CloseReason::AuthTimeout,
+                ConnState::RefusalDelayed(reason) => return self.send_refusal(ctx, id, reason),
+                ConnState::Refused => CloseReason::ConnectRefused,
+                ConnState::Draining(reason) => reason,
+                ConnState::Active | ConnState::Closing => return,
             };
             return self.close(ctx, id, reason);
         }
         if conn.pause.is_some() {
-            self.breathe(ctx, id);
+            self.resume_if_due(ctx, id);
         }
         let Some(conn) = self.map.get_mut(&id) else { return };
-        if matches!(conn.state, State::Active | State::Draining(_)) && conn.last_active + limits::IDLE <= now {
+        if matches!(conn.state, ConnState::Active | ConnState::Draining(_))
+            && conn.last_active + limits::IDLE_TIMEOUT <= now
+        {
             return self.close(ctx, id, CloseReason::Idle);
         }
-        if conn.pending_until <= now {
-            self.give_up_pending(ctx, id);
+        if conn.blocked_send_deadline <= now {
+            self.time_out_blocked_send(ctx, id);
         }
-        while let Some(overdue) = self.overdue(id, now) {
+        while let Some(ack_id) = self.first_overdue_ack(id, now) {
             // The outcome is unknown: the client resends with the same client_msg_no (semantics 3.1.5).
             ctx.counters.sendacks_timed_out += 1;
-            self.on_send_ack(ctx, id, overdue, overdue, 0, ReasonCode::SYSTEM_ERROR);
+            self.on_send_ack(ctx, id, ack_id, ack_id, 0, ReasonCode::SYSTEM_ERROR);
         }
         self.rearm(ctx, id);
     }
 
     /// A SEND got no message id in time. What came behind it has waited, too, and goes on.
-    fn give_up_pending(&mut self, ctx: &mut Ctx, id: ConnId) {
+    fn time_out_blocked_send(&mut self, ctx: &mut Ctx, id: ConnId) {
         let Some(conn) = self.map.get_mut(&id) else { return };
-        conn.pending_until = Instant::NEVER;
-        let Some((send, request)) = conn.pending.take().map(|p| *p) else { return };
-        if conn.starved {
-            (conn.starved, conn.without_ids) = (false, true);
-            ctx.run.push_back(RunKey::Conn(id));
+        conn.blocked_send_deadline = Instant::NEVER;
+        let Some((send, request_id)) = conn.blocked_send.take().map(|p| *p) else { return };
+        if conn.waits_for_id {
+            (conn.waits_for_id, conn.id_wait_timed_out) = (false, true);
+            ctx.run_queue.push_back(RunKey::Conn(id));
         }
-        self.refuse_without_id(ctx, id, send, request);
+        self.refuse_without_id(ctx, id, send, request_id);
     }
 
     /// A SEND is answered without a message id; it was never passed on.
-    pub(super) fn refuse_without_id(&mut self, ctx: &mut Ctx, id: ConnId, send: Send, request: Text) {
+    pub(super) fn refuse_without_id(&mut self, ctx: &mut Ctx, id: ConnId, send: Send, request_id: Text) {
         let Some(conn) = self.map.get_mut(&id) else { return };
-        let dialect = conn.dialect();
-        ctx.trail_step(|| conn.sent(id, 0, &send));
-        ctx.answered(0, (0, 0), ReasonCode::SYSTEM_ERROR, None);
+        let format = conn.wire_format();
+        ctx.record_step(|| conn.sent_timeline_step(id, 0, &send));
+        ctx.record_send_ack(0, (0, 0), ReasonCode::SYSTEM_ERROR, None);
         let ack = SendAck {
             flags: send.flags,
             client_seq: send.client_seq,
             reason: ReasonCode::SYSTEM_ERROR,
-            client_msg_no: if conn.wire.is_json() { request } else { send.client_msg_no },
+            client_msg_no: if conn.decoder.is_json() { request_id } else { send.client_msg_no },
             ..SendAck::default()
         };
         ctx.counters.sendacks_timed_out += 1;
-        self.put_send_ack(ctx, id, &ack, dialect);
+        self.put_send_ack(ctx, id, &ack, format);
     }
 
-    fn overdue(&self, id: ConnId, now: Instant) -> Option<i64> {
-        let owed = self.map.get(&id)?.owed.iter().find(|o| !o.answered)?;
-        (owed.deadline <= now).then_some(owed.message_id)
+    fn first_overdue_ack(&self, id: ConnId, now: Instant) -> Option<i64> {
+        let pending = self.map.get(&id)?.pending_acks.iter().find(|pending| !pending.acked)?;
+        (pending.deadline <= now).then_some(pending.message_id)
     }
 }

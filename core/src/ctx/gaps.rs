@@ -6,79 +6,82 @@
 use super::Ctx;
 use crate::ids::{ConnRef, ShardAddr};
 use crate::limits;
-use crate::mail::{Answer, Forward, SendEvent, SendOutcome};
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
+use crate::shard_msg::{Forward, SendEvent, SendOutcome, ShardResponse};
 use crate::time::Instant;
 use wukong_proto::ReasonCode;
 
 /// The gaps of one span of time.
 #[derive(Clone, Debug, Default)]
-struct Span {
+struct GapBucket {
     /// The first place that was not taken, by owner, series and round.
-    first: BTreeMap<(ShardAddr, u64, u32), u64>,
+    first_gap: BTreeMap<(ShardAddr, u64, u32), u64>,
     /// Some were not noted: every round counts as having one behind its first SEND.
     overflowed: bool,
 }
 
-/// Each is remembered for [`limits::GAP_KEPT`] at least.
+/// Each is remembered for [`limits::SEND_GAP_TTL`] at least.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Gaps {
-    spans: [Span; 2],
-    turn_at: Instant,
+pub(super) struct SendGaps {
+    buckets: [GapBucket; 2],
+    rotate_at: Instant,
 }
 
-impl Gaps {
-    fn age(&mut self, now: Instant) {
-        if now >= self.turn_at {
-            self.spans[1] = core::mem::take(&mut self.spans[0]);
-            self.turn_at = now + limits::GAP_KEPT;
+impl SendGaps {
+    fn rotate(&mut self, now: Instant) {
+        if now >= self.rotate_at {
+            self.buckets[1] = core::mem::take(&mut self.buckets[0]);
+            self.rotate_at = now + limits::SEND_GAP_TTL;
         }
     }
 
-    fn note(&mut self, owner: ShardAddr, forward: Forward) {
-        let span = &mut self.spans[0];
-        span.overflowed |= span.first.len() >= limits::GAPS_MAX;
-        if !span.overflowed {
-            let first = span.first.entry((owner, forward.series, forward.round)).or_insert(forward.place);
-            *first = forward.place.min(*first);
+    fn record(&mut self, owner: ShardAddr, forward: Forward) {
+        let bucket = &mut self.buckets[0];
+        bucket.overflowed |= bucket.first_gap.len() >= limits::SEND_GAPS_MAX;
+        if !bucket.overflowed {
+            let first = bucket.first_gap.entry((owner, forward.window, forward.attempt)).or_insert(forward.position);
+            *first = forward.position.min(*first);
         }
     }
 }
 
 impl Ctx {
     /// Whether an earlier SEND of its round was not taken.
-    pub fn is_behind_gap(&mut self, event: &SendEvent) -> bool {
-        let Some(Forward { series, round, place, .. }) = event.forward else { return false };
-        if self.mutant(Mutant::TakenBehindGap) {
+    pub fn is_after_gap(&mut self, event: &SendEvent) -> bool {
+        let Some(Forward { window, attempt, position, .. }) = event.forward else { return false };
+        if self.mutant(Mutant::SendAcceptedAfterGap) {
             return false;
         }
-        self.gaps.age(self.now.mono);
-        let key = (event.conn.shard, series, round);
-        let before = |span: &Span| span.overflowed || span.first.get(&key).is_some_and(|first| *first < place);
-        place > 0 && self.gaps.spans.iter().any(before)
+        self.gaps.rotate(self.now.mono);
+        let key = (event.conn.shard, window, attempt);
+        let has_earlier_gap =
+            |bucket: &GapBucket| bucket.overflowed || bucket.first_gap.get(&key).is_some_and(|first| *first < position);
+        position > 0 && self.gaps.buckets.iter().any(has_earlier_gap)
     }
 
     /// Says what became of a SEND.
-    pub fn end_send(&mut self, event: &SendEvent, outcome: SendOutcome) {
-        self.answer_send(event.conn, event.message_id, event.forward, outcome);
+    pub fn finish_send(&mut self, event: &SendEvent, outcome: SendOutcome) {
+        self.respond_to_send(event.conn, event.message_id, event.forward, outcome);
     }
 
     /// The same by its parts. Without a forward nobody keeps the SEND, and this is its terminal answer.
-    pub fn answer_send(&mut self, conn: ConnRef, owed_id: i64, forward: Option<Forward>, outcome: SendOutcome) {
+    pub fn respond_to_send(&mut self, conn: ConnRef, ack_id: i64, forward: Option<Forward>, outcome: SendOutcome) {
         if let Some(forward) = forward {
-            if !matches!(outcome, SendOutcome::Taken { .. }) {
-                self.gaps.age(self.now.mono);
-                self.gaps.note(conn.shard, forward);
+            if !matches!(outcome, SendOutcome::Accepted { .. }) {
+                self.gaps.rotate(self.now.mono);
+                self.gaps.record(conn.shard, forward);
             }
-            let Forward { series, round, place, .. } = forward;
-            return self.answer(conn.shard, Answer::Forwarded { series, round, place, outcome });
+            let Forward { window, attempt, position, .. } = forward;
+            return self.respond(conn.shard, ShardResponse::Forwarded { window, attempt, position, outcome });
         }
         let (message_id, seq, reason) = match outcome {
-            SendOutcome::Taken { message_id, seq } => (message_id, seq, ReasonCode::SUCCESS),
-            SendOutcome::Refused(reason) => (owed_id, 0, reason),
-            SendOutcome::Moved | SendOutcome::Behind | SendOutcome::Unknown => (owed_id, 0, ReasonCode::SYSTEM_ERROR),
+            SendOutcome::Accepted { message_id, seq } => (message_id, seq, ReasonCode::SUCCESS),
+            SendOutcome::Refused(reason) => (ack_id, 0, reason),
+            SendOutcome::Moved | SendOutcome::OutOfOrder | SendOutcome::Unknown => {
+                (ack_id, 0, ReasonCode::SYSTEM_ERROR)
+            }
         };
-        self.answer(conn.shard, Answer::SendAck { conn, owed_id, message_id, seq, reason });
+        self.respond(conn.shard, ShardResponse::SendAck { conn, ack_id, message_id, seq, reason });
     }
 }

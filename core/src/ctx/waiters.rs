@@ -2,7 +2,7 @@
 
 use crate::config::TimerKind;
 use crate::ids::{ConnId, ConnRef, Feed, ShardAddr, SlotId};
-use crate::raft::journal::Token;
+use crate::raft::journal::WriteToken;
 use alloc::collections::VecDeque;
 use bytes::Bytes;
 
@@ -10,7 +10,7 @@ use bytes::Bytes;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PersistWaiter {
     /// A write of the slot's group.
-    SlotGroup(u16, Token),
+    SlotGroup(u16, WriteToken),
     /// Rows a slot machine applied.
     SlotApplied(u16),
     /// A chunk of a slot's snapshot was put aside: the snapshot's id, and whether it is whole now.
@@ -20,7 +20,7 @@ pub enum PersistWaiter {
     /// Nobody: only the sync matters.
     SyncOnly,
     /// A write of the channel's group: index of the channel, and number of its replica.
-    ChannelGroup(u32, u64, Token),
+    ChannelGroup(u32, u64, WriteToken),
     IdBlock,
 }
 
@@ -33,14 +33,14 @@ pub enum LoadWaiter {
     /// A page of dirty channels, after this key.
     SlotDirty(u16, Option<Bytes>),
     /// The same for the slot's leader, which is that shard of another node.
-    DirtyFor(ShardAddr, SlotId),
+    DirtyForLeader(ShardAddr, SlotId),
     /// What the slot owes to users.
-    SlotOwed(u16),
+    SlotOutbox(u16),
     /// Lists of the slot that came to their end; then rows of one, by its generation.
-    SlotDead(u16),
-    DeadRows(u16, u64),
+    ObsoleteLists(u16),
+    ObsoleteListRows(u16, u64),
     /// The system accounts.
-    System,
+    SystemAccounts,
     /// The state of the cluster.
     Cluster,
     /// Entries for a follower: the group's number of the request.
@@ -50,7 +50,7 @@ pub enum LoadWaiter {
     /// A page of the snapshot that a slot sends: the snapshot's id, and the offset of the chunk.
     SlotSnapshot(u16, u64, u64),
     /// Rows of a snapshot that wait aside.
-    SlotAside(u16),
+    SlotStagedRows(u16),
     /// A device row for a CONNECT or an API call: user machine's ticket.
     UserAuth(u64),
     /// The record of a user whose connection asks for their send ban.
@@ -58,24 +58,24 @@ pub enum LoadWaiter {
     /// Index and activation of the channel.
     ChannelHead(u32, u64),
     /// What the slot's tables say of it.
-    ChannelFacts(u32, u64),
+    ChannelMetadata(u32, u64),
     ChannelLog(u32, u64),
     /// What recipients may lack: index of the channel, and number of its replica.
-    ChannelArrears(u32, u64),
+    ChannelRedelivery(u32, u64),
     /// The same, and the group's number of the request: entries for a follower.
     ChannelEntries(u32, u64, u64),
     /// What a slot lacks: index of the channel, and the ticket of the read.
-    ChannelLacking(u32, u64),
+    ChannelMissedPushes(u32, u64),
     /// Index and activation of the channel, and its number of the load.
     ChannelDedup(u32, u64, u64),
     /// Logs that belong to nobody any more; then rows of one, by its number.
-    Doomed,
-    DoomedRows(u16, u64),
+    ObsoleteLogs,
+    ObsoleteLogRows(u16, u64),
     /// Logs with deleted messages; then rows of one, by its generation.
     Prune,
     PruneRows(SlotId, u64),
     /// Head rows that are compared: the number of the read.
-    Audit(u64),
+    AntiEntropy(u64),
     Read(u64),
     /// Head rows that another node asked for.
     Heads(u64),
@@ -88,10 +88,10 @@ pub enum LoadWaiter {
     /// A page of its members: its index, and the number of the read.
     ChannelMembers(u32, u64),
     /// What a person's lists say of a sender: the number of the question.
-    Pair(u64),
+    ContactCheck(u64),
     IdBlock,
     /// The newest message id of each slot, because that row is damaged.
-    IdsStored,
+    NewestMessageIds,
 }
 
 /// A machine that has something to do.
@@ -102,18 +102,18 @@ pub enum RunKey {
     Sends(ConnId),
     Channel(u32),
     /// The credit it waited for came.
-    ChannelCredited(u32),
+    ChannelCredit(u32),
     PushQueue(u32),
     /// In a cluster: the push queue for an owner; pushes of other nodes; those that waited for a roll call; those of no channel.
     OwnerQueue(ShardAddr),
     Relay,
-    ColdPushes,
+    ParkedPushes,
     PushesWithoutChannel,
     /// A series of SENDs whose repeats need message ids.
-    RepeatIds(u64),
+    RetryMessageIds(u64),
     Feeds,
-    Retry,
-    Offices,
+    RecvRetry,
+    SlotPresence,
 }
 
 /// Machines that have something to do, first come, first served. Push queues stand apart and take turns with all others: whoever sends
@@ -121,40 +121,40 @@ pub enum RunKey {
 #[derive(Clone, Debug, Default)]
 pub struct RunQueue {
     machines: VecDeque<RunKey>,
-    queues: VecDeque<RunKey>,
-    queue_was_last: bool,
+    push_queues: VecDeque<RunKey>,
+    last_was_push_queue: bool,
 }
 
 impl RunQueue {
     pub fn push_back(&mut self, key: RunKey) {
         if matches!(key, RunKey::PushQueue(_) | RunKey::OwnerQueue(_)) {
-            self.queues.push_back(key)
+            self.push_queues.push_back(key)
         } else {
             self.machines.push_back(key)
         }
     }
 
     pub fn pop_front(&mut self) -> Option<RunKey> {
-        let (first, second) = match self.queue_was_last {
-            true => (&mut self.machines, &mut self.queues),
-            false => (&mut self.queues, &mut self.machines),
+        let (first, second) = match self.last_was_push_queue {
+            true => (&mut self.machines, &mut self.push_queues),
+            false => (&mut self.push_queues, &mut self.machines),
         };
         let key = first.pop_front().or_else(|| second.pop_front());
-        self.queue_was_last = matches!(key, Some(RunKey::PushQueue(_) | RunKey::OwnerQueue(_)));
+        self.last_was_push_queue = matches!(key, Some(RunKey::PushQueue(_) | RunKey::OwnerQueue(_)));
         key
     }
 
     /// Looks at every entry: for assertions.
     pub fn contains(&self, key: RunKey) -> bool {
-        self.machines.contains(&key) || self.queues.contains(&key)
+        self.machines.contains(&key) || self.push_queues.contains(&key)
     }
 
     pub fn len(&self) -> usize {
-        self.machines.len() + self.queues.len()
+        self.machines.len() + self.push_queues.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.machines.is_empty() && self.queues.is_empty()
+        self.machines.is_empty() && self.push_queues.is_empty()
     }
 }
 
@@ -164,66 +164,72 @@ pub enum Timer {
     Conn(ConnId),
     /// SENDs that are kept for a repeat.
     Forwards,
-    Retry,
+    RecvRetry,
     /// Connections without a leader or a majority.
-    CutOff,
+    Partition,
     /// Roll calls that are waited for.
-    Offices,
+    SlotPresence,
     Channel(u32),
     /// A slot's reads that are tried again.
     Slot(u16),
     Calls,
     /// Questions to the leaders of slots.
-    Asks,
+    LeaderRequests,
     /// Rows that belong to nobody any more, and could not be read.
-    Doomed,
+    ObsoleteLogs,
     /// The same of deleted messages; the end of their delay.
     Prune,
     PruneDelay,
-    Audit,
+    AntiEntropy,
     /// Reads that wait for the head rows of other nodes.
     Heads,
     Outbox,
     Sweep,
     /// System accounts that could not be read.
-    System,
+    SystemAccounts,
     /// The same of the state of the cluster.
     Cluster,
     /// Machines that wait for a lease; changes that wait until leases are out.
     Leases,
-    Grants,
+    LeaseGrants,
     /// Text of messages that nobody adds to any more.
     Streams,
     /// Channels that have debts to record.
-    Debts,
+    HookTasks,
     /// Channels whose pushes some slot lacks.
-    Pushes,
+    PendingPushes,
     /// Pushes that are delivered and not accepted.
-    Acceptance,
+    PushAccept,
     Feeds,
-    Checks,
+    Interceptors,
     /// Dirty channels that wait for their turn.
     Dirty,
     /// Channels that have not heard yet that a node is back.
-    Returned,
+    PeerUp,
     /// Slots that are given to other nodes.
     Transfers,
-    Stop,
+    Shutdown,
 }
 
 impl Timer {
     pub(super) const fn kind(self) -> TimerKind {
         match self {
-            Self::Conn(_) | Self::Forwards | Self::CutOff | Self::Offices => TimerKind::Conn,
-            Self::Retry => TimerKind::Retry,
-            Self::Pushes | Self::Acceptance | Self::Heads | Self::Prune | Self::PruneDelay => TimerKind::Channel,
-            Self::Channel(_) | Self::Doomed | Self::Audit | Self::Streams | Self::Debts => TimerKind::Channel,
-            Self::Slot(_) | Self::Outbox | Self::Sweep | Self::System | Self::Cluster | Self::Leases | Self::Grants => {
-                TimerKind::Slot
+            Self::Conn(_) | Self::Forwards | Self::Partition | Self::SlotPresence => TimerKind::Conn,
+            Self::RecvRetry => TimerKind::Retry,
+            Self::PendingPushes | Self::PushAccept | Self::Heads | Self::Prune | Self::PruneDelay => TimerKind::Channel,
+            Self::Channel(_) | Self::ObsoleteLogs | Self::AntiEntropy | Self::Streams | Self::HookTasks => {
+                TimerKind::Channel
             }
-            Self::Calls | Self::Asks | Self::Feeds | Self::Checks => TimerKind::Call,
-            Self::Dirty | Self::Returned | Self::Transfers => TimerKind::Slot,
-            Self::Stop => TimerKind::Stop,
+            Self::Slot(_)
+            | Self::Outbox
+            | Self::Sweep
+            | Self::SystemAccounts
+            | Self::Cluster
+            | Self::Leases
+            | Self::LeaseGrants => TimerKind::Slot,
+            Self::Calls | Self::LeaderRequests | Self::Feeds | Self::Interceptors => TimerKind::Call,
+            Self::Dirty | Self::PeerUp | Self::Transfers => TimerKind::Slot,
+            Self::Shutdown => TimerKind::Shutdown,
         }
     }
 }

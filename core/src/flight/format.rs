@@ -1,7 +1,7 @@
 //! Recordings as bytes: written by a shell, read by a replay. What is read is not believed: a damaged file gives an error, never a panic.
 
-use super::{Header, SealKey, cipher};
-use crate::config::{Boot, ShardConfig};
+use super::{Header, RecorderKey, apply_keystream};
+use crate::config::{BootInfo, ShardConfig};
 use crate::ids::ShardId;
 use crate::input::Input;
 use crate::rng::Seed;
@@ -20,27 +20,27 @@ const FORMAT: u8 = 16;
 
 /// The header without its secrets.
 #[derive(Serialize, Deserialize)]
-struct Open {
+struct StoredHeader {
     config: ShardConfig,
-    boot: Boot,
+    boot: BootInfo,
     jitter: [u8; 32],
-    started: Now,
+    started_at: Now,
     /// [`Secret`] and its CRC-32, encrypted.
-    sealed: Vec<u8>,
+    encrypted_secrets: Vec<u8>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Secret {
+struct Secrets {
     keys: [u8; 32],
     manager_token: Option<Text>,
 }
 
 /// An input as recorded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Recorded<I = Input> {
+pub enum RecordedInput<I = Input> {
     Input(I),
     /// The mail itself is taken from the sender's replay.
-    Mail {
+    ShardMsg {
         from: ShardId,
         ordinal: u64,
     },
@@ -48,181 +48,192 @@ pub enum Recorded<I = Input> {
 
 /// An item as it is written: times are what they differ from those of the item before.
 #[derive(Serialize, Deserialize)]
-enum Written<I> {
+enum StoredItem<I> {
     Drained { hash: u64 },
-    Handled { mono: u64, wall: i64, input: Recorded<I> },
+    Handled { mono: u64, wall: i64, input: RecordedInput<I> },
 }
 
 /// One item of a recording.
 #[derive(Clone, Debug)]
-pub enum Item {
-    Handled { now: Now, input: Recorded },
+pub enum RecordingItem {
+    Handled { now: Now, input: RecordedInput },
     Drained { hash: u64 },
 }
 
-fn put(out: &mut Vec<u8>, value: &impl Serialize) {
+fn write_value(out: &mut Vec<u8>, value: &impl Serialize) {
     *out = postcard::to_extend(value, take(out)).expect("all of it can be written");
 }
 
 /// Encodes one shard's recording, item by item.
 #[derive(Clone, Debug, Default)]
 pub struct Encoder {
-    last: Now,
+    last_time: Now,
     /// Mail received so far, by sender.
-    mail: BTreeMap<ShardId, u64>,
+    msgs_received: BTreeMap<ShardId, u64>,
 }
 
 impl Encoder {
     /// Begins a recording: appends the header to `out`.
     #[must_use]
-    pub fn begin(header: &Header, key: &SealKey, out: &mut Vec<u8>) -> Self {
-        let Header { config, boot, seed, started } = header;
-        let mut sealed = Vec::new();
-        put(&mut sealed, &Secret { keys: seed.keys, manager_token: config.manager_token.clone() });
-        let crc = crc32fast::hash(&sealed);
-        sealed.extend_from_slice(&crc.to_be_bytes());
-        cipher(key, config.shard.0, &mut sealed);
+    pub fn start(header: &Header, key: &RecorderKey, out: &mut Vec<u8>) -> Self {
+        let Header { config, boot, seed, started_at } = header;
+        let mut encrypted_secrets = Vec::new();
+        write_value(&mut encrypted_secrets, &Secrets { keys: seed.keys, manager_token: config.manager_token.clone() });
+        let crc = crc32fast::hash(&encrypted_secrets);
+        encrypted_secrets.extend_from_slice(&crc.to_be_bytes());
+        apply_keystream(key, config.shard.0, &mut encrypted_secrets);
         out.extend_from_slice(MAGIC);
         out.push(FORMAT);
-        put(out, &Open { config: config.clone(), boot: *boot, jitter: seed.jitter, started: *started, sealed });
-        Self { last: *started, mail: BTreeMap::new() }
+        write_value(
+            out,
+            &StoredHeader {
+                config: config.clone(),
+                boot: *boot,
+                jitter: seed.jitter,
+                started_at: *started_at,
+                encrypted_secrets,
+            },
+        );
+        Self { last_time: *started_at, msgs_received: BTreeMap::new() }
     }
 
     /// Appends an input, before it is handed to the shard.
-    pub fn input(&mut self, now: Now, input: &Input, out: &mut Vec<u8>) {
-        let mono = now.mono.0.wrapping_sub(self.last.mono.0);
-        let wall = now.wall.0.wrapping_sub(self.last.wall.0) as i64;
-        self.last = now;
-        let input = if let Input::Mail { from, .. } = input {
-            let next = self.mail.entry(*from).or_default();
+    pub fn encode_input(&mut self, now: Now, input: &Input, out: &mut Vec<u8>) {
+        let mono = now.mono.0.wrapping_sub(self.last_time.mono.0);
+        let wall = now.wall.0.wrapping_sub(self.last_time.wall.0) as i64;
+        self.last_time = now;
+        let input = if let Input::ShardMsg { from, .. } = input {
+            let next = self.msgs_received.entry(*from).or_default();
             let ordinal = *next;
             *next += 1;
-            Recorded::Mail { from: *from, ordinal }
+            RecordedInput::ShardMsg { from: *from, ordinal }
         } else {
-            Recorded::Input(input)
+            RecordedInput::Input(input)
         };
-        put(out, &Written::Handled { mono, wall, input });
+        write_value(out, &StoredItem::Handled { mono, wall, input });
     }
 
     /// Appends the end of a drain.
-    pub fn drained(&mut self, hash: u64, out: &mut Vec<u8>) {
-        put(out, &Written::<&Input>::Drained { hash });
+    pub fn encode_drain(&mut self, hash: u64, out: &mut Vec<u8>) {
+        write_value(out, &StoredItem::<&Input>::Drained { hash });
     }
 }
 
 /// Why a recording cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bad {
+pub enum RecordingError {
     NotARecording,
-    OtherFormat(u8),
+    UnsupportedFormat(u8),
     WrongKey,
     /// The bytes end within the header.
-    Short,
+    TruncatedHeader,
     /// What stands at this place cannot be.
-    Damaged {
+    Corrupt {
         at: usize,
     },
 }
 
-impl fmt::Display for Bad {
+impl fmt::Display for RecordingError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotARecording => f.write_str("this is not a flight recording"),
-            Self::OtherFormat(n) => {
+            Self::UnsupportedFormat(n) => {
                 write!(f, "the recording has format {n}, this version reads {FORMAT}: use the version that wrote it")
             }
             Self::WrongKey => f.write_str(
                 "recorder.key is not the key of this recording: it must lie beside the files it was made with",
             ),
-            Self::Short => f.write_str("the recording ends within its header"),
-            Self::Damaged { at } => write!(f, "the recording is damaged at byte {at}"),
+            Self::TruncatedHeader => f.write_str("the recording ends within its header"),
+            Self::Corrupt { at } => write!(f, "the recording is damaged at byte {at}"),
         }
     }
 }
 
 /// The items of one recording, in order. A process that was killed leaves a torn last item, which is left out.
 #[derive(Clone, Debug)]
-pub struct Items {
+pub struct ItemReader {
     rest: Bytes,
     /// Length of the file.
-    size: usize,
-    last: Now,
+    file_size: usize,
+    last_time: Now,
 }
 
-impl Items {
+impl ItemReader {
     /// Reads the header; the items follow.
     ///
     /// # Errors
     /// This is not a recording of this format, or the key is another's.
-    pub fn open(file: Bytes, key: &SealKey) -> Result<(Header, Self), Bad> {
-        let size = file.len();
+    pub fn open(file: Bytes, key: &RecorderKey) -> Result<(Header, Self), RecordingError> {
+        let file_size = file.len();
         let mut rest = file;
         if !rest.starts_with(MAGIC) {
-            return Err(Bad::NotARecording);
+            return Err(RecordingError::NotARecording);
         }
         rest.advance(MAGIC.len());
-        let format = rest.first().copied().ok_or(Bad::Short)?;
+        let format = rest.first().copied().ok_or(RecordingError::TruncatedHeader)?;
         if format != FORMAT {
-            return Err(Bad::OtherFormat(format));
+            return Err(RecordingError::UnsupportedFormat(format));
         }
         rest.advance(1);
-        let open: Open = next(&mut rest).map_err(|e| if e.is_end() { Bad::Short } else { Bad::Damaged { at: 9 } })?;
-        let header = open.unseal(key).ok_or(Bad::WrongKey)?;
-        let last = header.started;
-        Ok((header, Self { rest, size, last }))
+        let stored: StoredHeader = read_value(&mut rest).map_err(|e| {
+            if e.is_eof() { RecordingError::TruncatedHeader } else { RecordingError::Corrupt { at: 9 } }
+        })?;
+        let header = stored.decrypt(key).ok_or(RecordingError::WrongKey)?;
+        let last_time = header.started_at;
+        Ok((header, Self { rest, file_size, last_time }))
     }
 }
 
-impl Open {
-    fn unseal(self, key: &SealKey) -> Option<Header> {
-        let Self { mut config, boot, jitter, started, mut sealed } = self;
-        cipher(key, config.shard.0, &mut sealed);
-        let (secret, crc) = sealed.split_last_chunk::<4>()?;
-        if *crc != crc32fast::hash(secret).to_be_bytes() {
+impl StoredHeader {
+    fn decrypt(self, key: &RecorderKey) -> Option<Header> {
+        let Self { mut config, boot, jitter, started_at, mut encrypted_secrets } = self;
+        apply_keystream(key, config.shard.0, &mut encrypted_secrets);
+        let (secrets, crc) = encrypted_secrets.split_last_chunk::<4>()?;
+        if *crc != crc32fast::hash(secrets).to_be_bytes() {
             return None;
         }
-        let secret: Secret = postcard::from_bytes(secret).ok()?;
-        config.manager_token = secret.manager_token;
-        Some(Header { config, boot, seed: Seed { keys: secret.keys, jitter }, started })
+        let secrets: Secrets = postcard::from_bytes(secrets).ok()?;
+        config.manager_token = secrets.manager_token;
+        Some(Header { config, boot, seed: Seed { keys: secrets.keys, jitter }, started_at })
     }
 }
 
-trait IsEnd {
+trait IsEof {
     /// The bytes end too early.
-    fn is_end(&self) -> bool;
+    fn is_eof(&self) -> bool;
 }
 
-impl IsEnd for postcard::Error {
-    fn is_end(&self) -> bool {
+impl IsEof for postcard::Error {
+    fn is_eof(&self) -> bool {
         matches!(self, Self::DeserializeUnexpectedEnd)
     }
 }
 
 /// Takes one value off the front.
-fn next<T: DeserializeOwned>(rest: &mut Bytes) -> postcard::Result<T> {
-    let (value, behind) = postcard::take_from_bytes(rest)?;
-    let taken = rest.len() - behind.len();
-    rest.advance(taken);
+fn read_value<T: DeserializeOwned>(rest: &mut Bytes) -> postcard::Result<T> {
+    let (value, remaining) = postcard::take_from_bytes(rest)?;
+    let consumed = rest.len() - remaining.len();
+    rest.advance(consumed);
     Ok(value)
 }
 
-impl Iterator for Items {
-    type Item = Result<Item, Bad>;
+impl Iterator for ItemReader {
+    type Item = Result<RecordingItem, RecordingError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let at = self.size - self.rest.len();
-        match next(&mut self.rest) {
-            Ok(Written::Drained { hash }) => Some(Ok(Item::Drained { hash })),
-            Ok(Written::Handled { mono, wall, input }) => {
-                let mono = Instant(self.last.mono.0.wrapping_add(mono));
-                let wall = WallTime(self.last.wall.0.wrapping_add(wall as u64));
-                self.last = Now { mono, wall };
-                Some(Ok(Item::Handled { now: self.last, input }))
+        let at = self.file_size - self.rest.len();
+        match read_value(&mut self.rest) {
+            Ok(StoredItem::Drained { hash }) => Some(Ok(RecordingItem::Drained { hash })),
+            Ok(StoredItem::Handled { mono, wall, input }) => {
+                let mono = Instant(self.last_time.mono.0.wrapping_add(mono));
+                let wall = WallTime(self.last_time.wall.0.wrapping_add(wall as u64));
+                self.last_time = Now { mono, wall };
+                Some(Ok(RecordingItem::Handled { now: self.last_time, input }))
             }
             // The torn end, or the proper one; or the end after damage, which is reported once.
             Err(error) => {
                 self.rest.clear();
-                (!error.is_end()).then_some(Err(Bad::Damaged { at }))
+                (!error.is_eof()).then_some(Err(RecordingError::Corrupt { at }))
             }
         }
     }

@@ -4,8 +4,8 @@ use crate::output::{Effect, Output};
 use crate::store::Write;
 use core::fmt::{self, Write as _};
 
-const OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
-const PRIME: u64 = 0x0000_0100_0000_01b3;
+const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
+const FNV_PRIME: u64 = 0x0000_0100_0000_01b3;
 
 /// FNV-1a over the outputs, in order. Bytes that leave for sockets and disk are hashed as they are, the rest as its
 /// debug text.
@@ -14,7 +14,7 @@ pub struct OutputHash(u64);
 
 impl Default for OutputHash {
     fn default() -> Self {
-        Self(OFFSET)
+        Self(FNV_OFFSET)
     }
 }
 
@@ -24,69 +24,69 @@ impl OutputHash {
         self.0
     }
 
-    fn bytes(&mut self, bytes: &[u8]) {
+    fn add_bytes(&mut self, bytes: &[u8]) {
         for byte in bytes {
-            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(PRIME);
+            self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(FNV_PRIME);
         }
     }
 
-    fn number(&mut self, n: u64) {
-        self.bytes(&n.to_be_bytes());
+    fn add_u64(&mut self, n: u64) {
+        self.add_bytes(&n.to_be_bytes());
     }
 
-    fn sized(&mut self, bytes: &[u8]) {
-        self.number(bytes.len() as u64);
-        self.bytes(bytes);
+    fn add_with_len(&mut self, bytes: &[u8]) {
+        self.add_u64(bytes.len() as u64);
+        self.add_bytes(bytes);
     }
 
     pub fn add(&mut self, output: &Output) {
         match output {
             Output::Write { conn, frames } => {
-                self.number(1);
-                self.number(conn.0);
-                self.number(frames.len() as u64);
+                self.add_u64(1);
+                self.add_u64(conn.0);
+                self.add_u64(frames.len() as u64);
                 for frame in frames {
-                    self.sized(frame);
+                    self.add_with_len(frame);
                 }
             }
             Output::Start { op, effect: Effect::Persist { batch, class } } => {
-                self.number(2);
-                self.number(op.0);
-                self.debug(class);
-                self.number(u64::from(batch.len()));
+                self.add_u64(2);
+                self.add_u64(op.0);
+                self.add_debug(class);
+                self.add_u64(u64::from(batch.len()));
                 for write in batch {
-                    self.write(write);
+                    self.add_write(write);
                 }
             }
             other => {
-                self.number(3);
-                self.debug(other);
+                self.add_u64(3);
+                self.add_debug(other);
             }
         }
     }
 
-    fn write(&mut self, write: Write<'_>) {
+    fn add_write(&mut self, write: Write<'_>) {
         let (kind, family, a, b) = match write {
             Write::Put { family, key, value } => (0, family, key, value),
             Write::Delete { family, key } => (1, family, key, &[][..]),
             Write::DeleteRange { family, from, to } => (2, family, from, to),
         };
-        self.number(kind);
-        self.number(family as u64);
-        self.sized(a);
-        self.sized(b);
+        self.add_u64(kind);
+        self.add_u64(family as u64);
+        self.add_with_len(a);
+        self.add_with_len(b);
     }
 
-    fn debug(&mut self, value: &dyn fmt::Debug) {
+    fn add_debug(&mut self, value: &dyn fmt::Debug) {
         // Hashing does not fail.
         let _ = write!(self, "{value:?}");
-        self.number(0);
+        self.add_u64(0);
     }
 }
 
 impl fmt::Write for OutputHash {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        self.bytes(text.as_bytes());
+        self.add_bytes(text.as_bytes());
         Ok(())
     }
 }

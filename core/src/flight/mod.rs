@@ -19,11 +19,11 @@ mod format;
 mod hash;
 mod replay;
 
-pub use format::{Bad, Encoder, Item, Items, Recorded};
+pub use format::{Encoder, ItemReader, RecordedInput, RecordingError, RecordingItem};
 pub use hash::OutputHash;
-pub use replay::{Difference, Recording, Seen, Summary, replay};
+pub use replay::{Recording, ReplayError, ReplayEvent, ReplaySummary, replay};
 
-use crate::config::{Boot, ShardConfig};
+use crate::config::{BootInfo, ShardConfig};
 use crate::rng::Seed;
 use crate::time::Now;
 use rand_chacha::ChaCha20Rng;
@@ -31,9 +31,9 @@ use rand_chacha::rand_core::{RngCore, SeedableRng};
 
 /// The key that a recording's secrets are sealed with.
 #[derive(Clone)]
-pub struct SealKey(pub [u8; 32]);
+pub struct RecorderKey(pub [u8; 32]);
 
-impl SealKey {
+impl RecorderKey {
     /// The key as `recorder.key` holds it: 64 hexadecimal digits.
     #[must_use]
     pub fn from_hex(text: &str) -> Option<Self> {
@@ -54,14 +54,14 @@ impl SealKey {
 #[derive(Clone, Debug)]
 pub struct Header {
     pub config: ShardConfig,
-    pub boot: Boot,
+    pub boot: BootInfo,
     pub seed: Seed,
     /// The time that was given to `Shard::new`.
-    pub started: Now,
+    pub started_at: Now,
 }
 
 /// Seals and opens. A key is used for one run only, and each shard of it has a stream of its own.
-fn cipher(key: &SealKey, shard: u8, bytes: &mut [u8]) {
+fn apply_keystream(key: &RecorderKey, shard: u8, bytes: &mut [u8]) {
     let mut stream = ChaCha20Rng::from_seed(key.0);
     stream.set_stream(u64::from(shard));
     for chunk in bytes.chunks_mut(4) {

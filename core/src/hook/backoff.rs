@@ -7,18 +7,18 @@ use core::time::Duration;
 
 /// A pause that doubles with each failure in a row.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Pause {
+pub(super) struct ExponentialBackoff {
     failures: u8,
     failed_at: Instant,
-    pub until: Instant,
+    pub retry_at: Instant,
 }
 
-impl Pause {
+impl ExponentialBackoff {
     /// A call failed. Calls that were under way together count as one.
-    pub fn failed(&mut self, config: &FeedConfig, began: Instant, now: Instant) {
-        if began >= self.failed_at {
-            let until = now + doubled(limits::HOOK_PAUSE, self.failures, config);
-            *self = Self { failures: self.failures.saturating_add(1), failed_at: now, until };
+    pub fn on_failure(&mut self, config: &FeedConfig, started_at: Instant, now: Instant) {
+        if started_at >= self.failed_at {
+            let retry_at = now + exponential_delay(limits::HOOK_BACKOFF_MIN, self.failures, config);
+            *self = Self { failures: self.failures.saturating_add(1), failed_at: now, retry_at };
         }
     }
 
@@ -27,54 +27,54 @@ impl Pause {
     }
 }
 
-pub(super) fn doubled(pause: Duration, times: u8, config: &FeedConfig) -> Duration {
-    pause.saturating_mul(1 << times.min(24)).min(config.pause_max).max(limits::HOOK_LINGER)
+pub(super) fn exponential_delay(base: Duration, doublings: u8, config: &FeedConfig) -> Duration {
+    base.saturating_mul(1 << doublings.min(24)).min(config.max_backoff).max(limits::HOOK_LINGER)
 }
 
 /// See the module.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Backoff {
+pub(super) struct CallThrottle {
     /// Of ordinary calls, and of those with a suspect: what the receiver cannot digest makes nothing else wait.
-    pub calls: Pause,
-    pub trials: Pause,
+    pub call_backoff: ExponentialBackoff,
+    pub probe_backoff: ExponentialBackoff,
     /// Items of the next call, while that is less than a batch.
-    size: Option<usize>,
+    reduced_batch_size: Option<usize>,
     /// An item failed alone, and its neighbours are likely to be of its kind.
     pub newest_first: bool,
     /// When the receiver last accepted anything of this process.
     pub accepted_at: Instant,
 }
 
-impl Backoff {
+impl CallThrottle {
     /// Items of the next call.
-    pub fn size(&self, config: &FeedConfig) -> usize {
-        self.size.unwrap_or(usize::MAX).min(config.batch as usize).max(1)
+    pub fn batch_size(&self, config: &FeedConfig) -> usize {
+        self.reduced_batch_size.unwrap_or(usize::MAX).min(config.batch_size as usize).max(1)
     }
 
     /// Ordinary calls that may be under way.
-    pub fn at_once(&self, config: &FeedConfig) -> usize {
-        if self.calls.is_failing() { 1 } else { config.calls.max(1) as usize }
+    pub fn concurrency(&self, config: &FeedConfig) -> usize {
+        if self.call_backoff.is_failing() { 1 } else { config.concurrency.max(1) as usize }
     }
 
     /// A call of so many items failed, and they may be to blame.
-    pub fn halve(&mut self, items: usize) {
-        self.size = Some(items / 2);
-        self.newest_first |= items == 1;
+    pub fn halve_batch_size(&mut self, item_count: usize) {
+        self.reduced_batch_size = Some(item_count / 2);
+        self.newest_first |= item_count == 1;
     }
 
     /// A call of this shard succeeded.
-    pub fn accepted(&mut self, config: &FeedConfig, now: Instant) {
-        self.size = Some(2 * self.size(config)).filter(|size| *size < config.batch as usize);
+    pub fn on_accepted(&mut self, config: &FeedConfig, now: Instant) {
+        self.reduced_batch_size = Some(2 * self.batch_size(config)).filter(|size| *size < config.batch_size as usize);
         self.newest_first = false;
-        self.accepting(now);
+        self.on_receiver_healthy(now);
     }
 
     /// The receiver was well at this time.
-    pub fn accepting(&mut self, at: Instant) {
+    pub fn on_receiver_healthy(&mut self, at: Instant) {
         self.accepted_at = self.accepted_at.max(at);
-        for pause in [&mut self.calls, &mut self.trials] {
-            if at >= pause.failed_at {
-                *pause = Pause::default();
+        for backoff in [&mut self.call_backoff, &mut self.probe_backoff] {
+            if at >= backoff.failed_at {
+                *backoff = ExponentialBackoff::default();
             }
         }
     }

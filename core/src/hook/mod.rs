@@ -1,148 +1,162 @@
 //! Back ends are told, and asked (docs/hooks.md).
 //!
 //! What is owed to a receiver is a *debt*: a row of a slot that names places, such as seqs of a log. Channels, events and this room
-//! propose debts; a [`Courier`] for each feed learns of them when they are applied, or from the disk when a slot begins to be led here.
+//! propose debts; a [`HookDispatcher`] for each feed learns of them when they are applied, or from the disk when a slot begins to be led here.
 //! So nothing is told that the next leader would not know of, and nothing is forgotten before the receiver has accepted it.
 
-mod account;
 mod backoff;
-pub mod check;
-mod courier;
-mod ledger;
+mod dispatcher;
+pub mod intercept;
 pub mod offline;
 mod outcome;
 mod scan;
+mod task_state;
+mod task_updates;
 
-pub use account::items_of;
+pub use task_state::task_items;
 
-use crate::api::hooks::{FeedState, HookAnswer, Item};
+use crate::api::hooks::{FeedState, HookItem, HookResult};
 use crate::ctx::{Ctx, RunKey, Timer};
 use crate::ids::{ChannelKey, ConnRef, Feed, FeedKind, HookId, SlotId};
 use crate::limits;
-use crate::mail::ReadAnswer;
 use crate::map::BTreeMap;
+use crate::shard_msg::ReadResponse;
 use crate::slot::Slots;
-use crate::store::Found;
-use crate::tables::hooks::ChangedDebt;
+use crate::store::QueryResult;
+use crate::tables::hooks::ChangedHookTask;
 use crate::time::Instant;
 use crate::user::Users;
 use alloc::vec::Vec;
-use courier::Courier;
-use ledger::Ledger;
+use dispatcher::HookDispatcher;
+use task_updates::TaskUpdates;
 use wukong_proto::Text;
 
 /// The feeds of one shard.
 #[derive(Clone, Debug)]
 pub struct Feeds {
-    couriers: BTreeMap<Feed, Courier>,
-    ledger: Ledger,
+    dispatchers: BTreeMap<Feed, HookDispatcher>,
+    updates: TaskUpdates,
     scheduled: bool,
-    stopping: bool,
+    shutting_down: bool,
     timer_at: Instant,
 }
 
 impl Feeds {
     pub fn new(ctx: &Ctx) -> Self {
-        let couriers = ctx.config.hooks.feeds.iter().map(|config| (config.feed, Courier::new(ctx, config))).collect();
-        Self { couriers, ledger: Ledger::default(), scheduled: false, stopping: false, timer_at: Instant::NEVER }
+        let dispatchers =
+            ctx.config.hooks.feeds.iter().map(|config| (config.feed, HookDispatcher::new(ctx, config))).collect();
+        Self {
+            dispatchers,
+            updates: TaskUpdates::default(),
+            scheduled: false,
+            shutting_down: false,
+            timer_at: Instant::NEVER,
+        }
     }
 
     /// `ctx` has another configuration.
     pub fn on_config(&mut self, ctx: &mut Ctx, users: &Users) {
         // A courier whose feed has gone stays, and rests: it knows what was accepted and is not recorded yet.
-        self.couriers.values_mut().for_each(|courier| courier.on = false);
+        self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.enabled = false);
         for config in &ctx.config.hooks.feeds {
-            let courier = self.couriers.entry(config.feed).or_insert_with(|| {
-                let mut new = Courier::new(ctx, config);
-                self.ledger.led().into_iter().for_each(|slot| new.on_won(ctx, &mut self.ledger, users, slot));
-                new
+            let dispatcher = self.dispatchers.entry(config.feed).or_insert_with(|| {
+                let mut dispatcher = HookDispatcher::new(ctx, config);
+                self.updates
+                    .led_slots()
+                    .into_iter()
+                    .for_each(|slot| dispatcher.on_leadership_won(ctx, &mut self.updates, users, slot));
+                dispatcher
             });
-            (courier.config, courier.on) = (config.clone(), true);
+            (dispatcher.config, dispatcher.enabled) = (config.clone(), true);
         }
         self.schedule(ctx);
     }
 
-    pub fn on_won(&mut self, ctx: &mut Ctx, slots: &Slots, users: &Users, slot: SlotId) {
-        let Some(epoch) = slots.epoch_led(slot) else { return };
-        self.ledger.on_won(slot, epoch);
-        self.couriers.values_mut().for_each(|courier| courier.on_won(ctx, &mut self.ledger, users, slot));
+    pub fn on_leadership_won(&mut self, ctx: &mut Ctx, slots: &Slots, users: &Users, slot: SlotId) {
+        let Some(epoch) = slots.leader_epoch(slot) else { return };
+        self.updates.on_leadership_won(slot, epoch);
+        self.dispatchers
+            .values_mut()
+            .for_each(|dispatcher| dispatcher.on_leadership_won(ctx, &mut self.updates, users, slot));
         self.schedule(ctx);
     }
 
     /// The registry of a slot that is led here says who is online.
-    pub fn on_rebuilt(&mut self, ctx: &mut Ctx, users: &Users, slot: SlotId) {
-        self.couriers.values_mut().for_each(|courier| courier.on_rebuilt(ctx, &mut self.ledger, users, slot));
+    pub fn on_presence_rebuilt(&mut self, ctx: &mut Ctx, users: &Users, slot: SlotId) {
+        self.dispatchers
+            .values_mut()
+            .for_each(|dispatcher| dispatcher.on_presence_rebuilt(ctx, &mut self.updates, users, slot));
         self.schedule(ctx);
     }
 
     /// Its next leader goes on from what is recorded.
-    pub fn on_lost(&mut self, ctx: &mut Ctx, slot: SlotId) {
-        self.ledger.on_lost(slot);
-        self.couriers.values_mut().for_each(|courier| courier.on_lost(slot));
+    pub fn on_leadership_lost(&mut self, ctx: &mut Ctx, slot: SlotId) {
+        self.updates.on_leadership_lost(slot);
+        self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.on_leadership_lost(slot));
         self.schedule(ctx);
     }
 
     /// A slot applied changes of debts.
-    pub fn on_debts(&mut self, ctx: &mut Ctx, slot: SlotId, changed: Vec<ChangedDebt>) {
-        if !self.ledger.leads(slot) {
+    pub fn on_tasks_changed(&mut self, ctx: &mut Ctx, slot: SlotId, changed: Vec<ChangedHookTask>) {
+        if !self.updates.is_leader(slot) {
             return;
         }
-        for ChangedDebt { feed, key, debt } in changed {
-            self.with(ctx, feed, |courier, ctx, _| courier.on_debt(ctx, slot, key, debt));
+        for ChangedHookTask { feed, key, task } in changed {
+            self.with_dispatcher(ctx, feed, |dispatcher, ctx, _| dispatcher.on_task_changed(ctx, slot, key, task));
         }
     }
 
     /// Messages of this channel were deleted: no call that begins from now on has them.
     pub fn on_deletions(&mut self, channel: &ChannelKey) {
-        self.couriers.values_mut().for_each(|courier| courier.accounts.outdate(channel));
+        self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.tasks.mark_stale(channel));
     }
 
     /// A command that this room proposed has its outcome.
-    pub fn on_recorded(&mut self, ctx: &mut Ctx) {
-        self.ledger.on_recorded();
+    pub fn on_applied(&mut self, ctx: &mut Ctx) {
+        self.updates.on_applied();
         self.schedule(ctx);
     }
 
     /// A connection with its device flag came or went.
     pub fn on_status(&mut self, ctx: &mut Ctx, uid: &Text, conn: (ConnRef, u8), online: bool) {
         for config in ctx.config.hooks.feeds_of(FeedKind::Status) {
-            self.ledger.status(ctx, config.feed.to, uid.clone(), Some((conn, online)));
+            self.updates.add_status(ctx, config.feed.to, uid.clone(), Some((conn, online)));
         }
         self.schedule(ctx);
     }
 
     /// Something is to be told that is not stored.
-    pub fn on_transient(&mut self, ctx: &mut Ctx, feed: Feed, item: Item) {
-        self.with(ctx, feed, |courier, ctx, _| courier.accounts.add_transient(ctx, item));
+    pub fn on_transient(&mut self, ctx: &mut Ctx, feed: Feed, item: HookItem) {
+        self.with_dispatcher(ctx, feed, |dispatcher, ctx, _| dispatcher.tasks.add_transient(ctx, item));
     }
 
-    pub fn on_read(&mut self, ctx: &mut Ctx, feed: Feed, ticket: u64, answer: ReadAnswer) {
-        self.with(ctx, feed, |courier, ctx, ledger| courier.on_read(ctx, ledger, ticket, answer));
+    pub fn on_read(&mut self, ctx: &mut Ctx, feed: Feed, read_id: u64, response: ReadResponse) {
+        self.with_dispatcher(ctx, feed, |dispatcher, ctx, updates| dispatcher.on_read(ctx, updates, read_id, response));
     }
 
     /// A page of a feed's rows of this table was read; `None` = the store could not.
-    pub fn on_rows(&mut self, ctx: &mut Ctx, feed: Feed, table: u8, found: Option<Vec<Found>>) {
-        self.with(ctx, feed, |courier, ctx, ledger| courier.on_rows(ctx, ledger, table, found));
+    pub fn on_rows(&mut self, ctx: &mut Ctx, feed: Feed, table: u8, results: Option<Vec<QueryResult>>) {
+        self.with_dispatcher(ctx, feed, |dispatcher, ctx, updates| dispatcher.on_rows(ctx, updates, table, results));
     }
 
-    pub fn on_answer(&mut self, ctx: &mut Ctx, id: HookId, answer: &HookAnswer) {
-        self.couriers.values_mut().for_each(|courier| courier.on_answer(ctx, &mut self.ledger, id, answer));
+    pub fn on_result(&mut self, ctx: &mut Ctx, id: HookId, result: &HookResult) {
+        self.dispatchers.values_mut().for_each(|dispatcher| dispatcher.on_result(ctx, &mut self.updates, id, result));
         self.schedule(ctx);
     }
 
     /// The receiver accepted something of another shard.
-    pub fn on_accepting(&mut self, ctx: &mut Ctx, feed: Feed, at: Instant) {
-        self.with(ctx, feed, |courier, _, _| courier.backoff.accepting(at));
+    pub fn on_receiver_healthy(&mut self, ctx: &mut Ctx, feed: Feed, at: Instant) {
+        self.with_dispatcher(ctx, feed, |dispatcher, _, _| dispatcher.throttle.on_receiver_healthy(at));
     }
 
-    /// Calls that are under way are waited for within `STOP_GRACE`, so that the next process does not repeat them.
-    pub fn stop(&mut self, ctx: &mut Ctx) {
-        self.stopping = true;
+    /// Calls that are under way are waited for within `SHUTDOWN_GRACE`, so that the next process does not repeat them.
+    pub fn shutdown(&mut self, ctx: &mut Ctx) {
+        self.shutting_down = true;
         self.schedule(ctx);
     }
 
-    pub fn has_stopped(&self) -> bool {
-        !self.scheduled && self.ledger.under_way() == 0 && self.couriers.values().all(Courier::has_stopped)
+    pub fn is_shut_down(&self) -> bool {
+        !self.scheduled && self.updates.in_flight() == 0 && self.dispatchers.values().all(HookDispatcher::is_shut_down)
     }
 
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
@@ -153,46 +167,52 @@ impl Feeds {
     /// Does what is due.
     pub fn run(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
         self.scheduled = false;
-        let mut next = Instant::NEVER;
-        for courier in self.couriers.values_mut() {
-            next = next.min(courier.run(ctx, &mut self.ledger, self.stopping));
+        let mut next_run_at = Instant::NEVER;
+        for dispatcher in self.dispatchers.values_mut() {
+            next_run_at = next_run_at.min(dispatcher.run(ctx, &mut self.updates, self.shutting_down));
         }
-        next = next.min(self.ledger.record(ctx, slots, self.stopping));
-        ctx.arm(Timer::Feeds, &mut self.timer_at, next);
+        next_run_at = next_run_at.min(self.updates.flush(ctx, slots, self.shutting_down));
+        ctx.arm(Timer::Feeds, &mut self.timer_at, next_run_at);
     }
 
     pub fn states(&self) -> Vec<FeedState> {
-        self.couriers.values().filter(|courier| courier.on).map(Courier::state).collect()
+        self.dispatchers.values().filter(|dispatcher| dispatcher.enabled).map(HookDispatcher::state).collect()
     }
 
     /// What feeds have under way, or wait for.
-    pub fn under_way(&self) -> [(&'static str, usize); 2] {
-        let owed = self.couriers.values().filter(|courier| courier.on).map(Courier::under_way).sum();
-        [("debts to receivers", owed), ("changes of debts that are not recorded", self.ledger.under_way())]
+    pub fn in_flight(&self) -> [(&'static str, usize); 2] {
+        let pending =
+            self.dispatchers.values().filter(|dispatcher| dispatcher.enabled).map(HookDispatcher::in_flight).sum();
+        [("debts to receivers", pending), ("changes of debts that are not recorded", self.updates.in_flight())]
     }
 
-    fn with(&mut self, ctx: &mut Ctx, feed: Feed, step: impl FnOnce(&mut Courier, &mut Ctx, &mut Ledger)) {
-        if let Some(courier) = self.couriers.get_mut(&feed) {
-            step(courier, ctx, &mut self.ledger);
+    fn with_dispatcher(
+        &mut self,
+        ctx: &mut Ctx,
+        feed: Feed,
+        action: impl FnOnce(&mut HookDispatcher, &mut Ctx, &mut TaskUpdates),
+    ) {
+        if let Some(dispatcher) = self.dispatchers.get_mut(&feed) {
+            action(dispatcher, ctx, &mut self.updates);
             self.schedule(ctx);
         }
     }
 
     fn schedule(&mut self, ctx: &mut Ctx) {
-        if !self.couriers.is_empty() && !core::mem::replace(&mut self.scheduled, true) {
-            ctx.run.push_back(RunKey::Feeds);
+        if !self.dispatchers.is_empty() && !core::mem::replace(&mut self.scheduled, true) {
+            ctx.run_queue.push_back(RunKey::Feeds);
         }
     }
 }
 
-const NO_ANSWER: HookAnswer = HookAnswer::Failed(Text::from_static("no answer in time"));
+const TIMED_OUT: HookResult = HookResult::Failed(Text::from_static("no answer in time"));
 
 /// Why a call that did not succeed failed, for operators. Never empty.
-fn error_of(answer: &HookAnswer) -> Text {
-    match answer {
-        HookAnswer::Failed(why) | HookAnswer::Unavailable(why) if !why.is_empty() => {
-            let end = (0..=why.len().min(limits::HOOK_ERROR_MAX)).rfind(|at| why.is_char_boundary(*at));
-            Text::from(&why[..end.unwrap_or(0)])
+fn error_text(result: &HookResult) -> Text {
+    match result {
+        HookResult::Failed(message) | HookResult::Unavailable(message) if !message.is_empty() => {
+            let end = (0..=message.len().min(limits::HOOK_ERROR_MAX)).rfind(|offset| message.is_char_boundary(*offset));
+            Text::from(&message[..end.unwrap_or(0)])
         }
         _ => Text::from_static("the answer does not fit the call"),
     }

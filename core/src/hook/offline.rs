@@ -1,17 +1,17 @@
 //! Who is not online for a message (semantics 5.10). The authority of the recipients says so when it accepts a push; the channel
 //! gathers what all of them said, so that a receiver hears once of a message.
 
-use crate::api::hooks::Item;
+use crate::api::hooks::HookItem;
 use crate::config::FeedConfig;
 use crate::ctx::Ctx;
 use crate::ids::channel::SYSTEM_UID;
 use crate::ids::{ChannelKey, Feed, FeedKind};
 use crate::limits;
-use crate::mail::{Absences, Deliveries, Notice, Push};
 use crate::mutants::Mutant;
+use crate::shard_msg::{Deliveries, Notification, OfflineRecipients, Push};
 use crate::store::Record;
-use crate::store::hooks::{Absent, Debt, Subject};
-use crate::tables::hooks::Change;
+use crate::store::hooks::{HookTask, OfflineRecipient, TaskSubject};
+use crate::tables::hooks::HookChange;
 use crate::user::Users;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -19,109 +19,131 @@ use core::ops::Range;
 use smallvec::SmallVec;
 use wukong_proto::Text;
 
-fn is_told(ctx: &Ctx, config: &FeedConfig, record: &Record) -> bool {
+fn is_reportable(ctx: &Ctx, config: &FeedConfig, record: &Record) -> bool {
     // Bots that answered machines would never stop.
-    let of_machine = || record.extras.as_ref().is_some_and(|e| e.by_plugin) || ctx.is_system(&record.from_uid);
-    config.takes(record) && !(config.bots.is_some() && of_machine())
+    let is_automated = || record.extras.as_ref().is_some_and(|e| e.by_plugin) || ctx.is_system_uid(&record.from_uid);
+    config.accepts_record(record) && !(config.bots.is_some() && is_automated())
 }
 
-fn is_for(ctx: &Ctx, record: &Record, uid: &Text) -> bool {
-    let own = record.from_uid == *uid;
-    let own = ctx.plant(Mutant::SenderCalledOffline, own, false);
-    !own && record.is_visible_to(uid)
+fn is_recipient(ctx: &Ctx, record: &Record, uid: &Text) -> bool {
+    let is_sender = record.from_uid == *uid;
+    let is_sender = ctx.mutate(Mutant::SenderReportedOffline, is_sender, false);
+    !is_sender && record.is_visible_to(uid)
 }
 
 /// Who of a push's users is absent for any of its messages.
-pub fn absences(ctx: &Ctx, users: &Users, push: &Push) -> Option<Box<Absences>> {
-    let who = absent(ctx, users, &push.uids, &push.deliveries);
-    (!who.is_empty()).then(|| Box::new(Absences { deliveries: push.deliveries.clone(), who }))
+pub fn find_in_push(ctx: &Ctx, users: &Users, push: &Push) -> Option<Box<OfflineRecipients>> {
+    let recipients = find_recipients(ctx, users, &push.uids, &push.deliveries);
+    (!recipients.is_empty()).then(|| Box::new(OfflineRecipients { deliveries: push.deliveries.clone(), recipients }))
 }
 
 /// The same of these users and messages.
-pub fn absent(ctx: &Ctx, users: &Users, uids: &[Text], deliveries: &Deliveries) -> Vec<(Feed, Absent)> {
-    let mut who = Vec::new();
+pub fn find_recipients(
+    ctx: &Ctx,
+    users: &Users,
+    uids: &[Text],
+    deliveries: &Deliveries,
+) -> Vec<(Feed, OfflineRecipient)> {
+    let mut recipients = Vec::new();
     for config in ctx.config.hooks.feeds_of(FeedKind::Offline) {
-        let messages = deliveries.iter().filter(|d| d.event.is_none() && config.takes_channel(&d.channel));
-        let told: SmallVec<[&Record; 4]> = messages.map(|d| &d.record).filter(|r| is_told(ctx, config, r)).collect();
-        let watched =
+        let messages = deliveries.iter().filter(|d| d.event.is_none() && config.accepts_channel(&d.channel));
+        let reportable: SmallVec<[&Record; 4]> =
+            messages.map(|d| &d.record).filter(|r| is_reportable(ctx, config, r)).collect();
+        let is_watched =
             |uid: &&Text| config.bots.as_ref().map_or(**uid != SYSTEM_UID, |bots| bots.binary_search(uid).is_ok());
-        for uid in uids.iter().filter(watched).filter(|uid| told.iter().any(|record| is_for(ctx, record, uid))) {
-            let conns = users.presences(uid);
+        for uid in
+            uids.iter().filter(is_watched).filter(|uid| reportable.iter().any(|record| is_recipient(ctx, record, uid)))
+        {
+            let conns = users.online_conns(uid);
             if !conns.clone().any(|p| config.any_connection || p.level == 1) {
                 let mut devices: Vec<u8> = conns.map(|p| p.device_flag).collect();
                 devices.sort_unstable();
                 devices.dedup();
-                who.push((config.feed, Absent { uid: uid.clone(), devices }));
+                recipients.push((config.feed, OfflineRecipient { uid: uid.clone(), devices }));
             }
         }
     }
-    who
+    recipients
 }
 
 /// What a receiver is told of one message, for which these were absent.
-pub(super) fn item(
+pub(super) fn build_item(
     ctx: &Ctx,
     config: &FeedConfig,
     channel: &ChannelKey,
     record: &Record,
-    absent: &[Absent],
-) -> Option<Item> {
-    let to: Vec<Absent> = absent.iter().filter(|a| is_for(ctx, record, &a.uid)).cloned().collect();
-    let told = !to.is_empty() && is_told(ctx, config, record);
-    told.then(|| Item::Offline { channel: channel.clone(), record: record.clone(), to })
+    offline: &[OfflineRecipient],
+) -> Option<HookItem> {
+    let recipients: Vec<OfflineRecipient> =
+        offline.iter().filter(|recipient| is_recipient(ctx, record, &recipient.uid)).cloned().collect();
+    let should_report = !recipients.is_empty() && is_reportable(ctx, config, record);
+    should_report.then(|| HookItem::Offline { channel: channel.clone(), record: record.clone(), to: recipients })
 }
 
 /// All authorities have accepted a push. What is not stored of it goes to the feeds at once; the debts for the rest are returned.
-pub fn owe(ctx: &mut Ctx, absences: &Absences, generation: u64) -> Vec<Change> {
-    let Absences { deliveries, who } = absences;
-    tell_transient(ctx, deliveries, who);
+pub fn report(ctx: &mut Ctx, offline: &OfflineRecipients, generation: u64) -> Vec<HookChange> {
+    let OfflineRecipients { deliveries, recipients } = offline;
+    report_transient(ctx, deliveries, recipients);
     let stored = || deliveries.iter().filter(|d| d.record.seq > 0);
     let (Some(first), Some(last)) = (stored().next(), stored().next_back()) else { return Vec::new() };
-    debts(ctx, (&first.channel, generation), &(first.record.seq..last.record.seq + 1), who)
+    build_task_changes(ctx, (&first.channel, generation), &(first.record.seq..last.record.seq + 1), recipients)
 }
 
 /// The lists that feeds are told, and whether each is the last of its feed.
-fn lists<'a>(ctx: &'a Ctx, who: &[(Feed, Absent)]) -> Vec<(&'a FeedConfig, Vec<Absent>, bool)> {
-    let mut lists = Vec::new();
+fn chunk_by_feed<'a>(
+    ctx: &'a Ctx,
+    recipients: &[(Feed, OfflineRecipient)],
+) -> Vec<(&'a FeedConfig, Vec<OfflineRecipient>, bool)> {
+    let mut chunks = Vec::new();
     for config in ctx.config.hooks.feeds_of(FeedKind::Offline) {
-        let mut rest = who.iter().filter(|(of, _)| *of == config.feed).map(|(_, absent)| absent.clone()).peekable();
-        while rest.peek().is_some() {
-            let mut absent: Vec<Absent> = rest.by_ref().take(limits::ABSENT_MAX).collect();
-            absent.sort_unstable();
-            lists.push((config, absent, rest.peek().is_none()));
+        let mut remaining = recipients
+            .iter()
+            .filter(|(feed, _)| *feed == config.feed)
+            .map(|(_, recipient)| recipient.clone())
+            .peekable();
+        while remaining.peek().is_some() {
+            let mut offline: Vec<OfflineRecipient> = remaining.by_ref().take(limits::OFFLINE_RECIPIENTS_MAX).collect();
+            offline.sort_unstable();
+            chunks.push((config, offline, remaining.peek().is_none()));
         }
     }
-    lists
+    chunks
 }
 
 /// Tells the feeds who was absent for those of the messages that are not stored.
-pub fn tell_transient(ctx: &mut Ctx, deliveries: &Deliveries, who: &[(Feed, Absent)]) {
+pub fn report_transient(ctx: &mut Ctx, deliveries: &Deliveries, recipients: &[(Feed, OfflineRecipient)]) {
     let transient = || deliveries.iter().filter(|d| d.record.seq == 0 && d.event.is_none());
     if transient().next().is_none() {
         return;
     }
-    let mut notices = Vec::new();
-    for (config, absent, _) in lists(ctx, who) {
-        let items = transient().filter_map(|d| item(ctx, config, &d.channel, &d.record, &absent));
-        notices.extend(items.map(|item| Notice::Transient { feed: config.feed, item: Box::new(item) }));
+    let mut notifications = Vec::new();
+    for (config, offline, _) in chunk_by_feed(ctx, recipients) {
+        let items = transient().filter_map(|d| build_item(ctx, config, &d.channel, &d.record, &offline));
+        notifications.extend(items.map(|item| Notification::Transient { feed: config.feed, item: Box::new(item) }));
     }
-    notices.into_iter().for_each(|notice| ctx.tell(ctx.me(), notice));
+    notifications.into_iter().for_each(|notification| ctx.notify(ctx.me(), notification));
 }
 
 /// What is owed to the feeds for these seqs of a channel's generation.
-pub fn debts(
+pub fn build_task_changes(
     ctx: &Ctx,
     (channel, generation): (&ChannelKey, u64),
     seqs: &Range<u64>,
-    who: &[(Feed, Absent)],
-) -> Vec<Change> {
+    recipients: &[(Feed, OfflineRecipient)],
+) -> Vec<HookChange> {
     if seqs.is_empty() {
         return Vec::new();
     }
-    let change = |(config, absent, last): (&FeedConfig, Vec<Absent>, bool)| {
-        let subject = Subject::Log { channel: channel.clone(), generation, absent };
-        let debt = Debt { feed: config.feed, told: seqs.start - 1, owed: seqs.end - 1, since_ms: 0, subject };
-        Change::Owe { debt, last }
+    let to_change = |(config, offline, is_last): (&FeedConfig, Vec<OfflineRecipient>, bool)| {
+        let subject = TaskSubject::Log { channel: channel.clone(), generation, offline };
+        let task = HookTask {
+            feed: config.feed,
+            delivered_to: seqs.start - 1,
+            pending_to: seqs.end - 1,
+            since_ms: 0,
+            subject,
+        };
+        HookChange::Enqueue { task, last: is_last }
     };
-    lists(ctx, who).into_iter().map(change).collect()
+    chunk_by_feed(ctx, recipients).into_iter().map(to_change).collect()
 }

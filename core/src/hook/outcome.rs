@@ -1,157 +1,175 @@
 //! What follows from how a call ended: debts are paid, calls are halved, an item becomes a suspect, and at last a dead letter.
 
-use super::account::{Account, Source};
-use super::backoff::{Pause, doubled};
-use super::courier::{Call, Courier};
-use super::ledger::Ledger;
-use crate::api::hooks::{HookAnswer, Item};
+use super::backoff::{ExponentialBackoff, exponential_delay};
+use super::dispatcher::{HookDispatcher, NotifyCall};
+use super::task_state::{TaskSource, TaskState};
+use super::task_updates::TaskUpdates;
+use crate::api::hooks::{HookItem, HookResult};
 use crate::ctx::Ctx;
 use crate::ids::HookId;
 use crate::limits;
-use crate::mail::Notice;
 use crate::mutants::Mutant;
-use crate::note::Note;
-use crate::store::hooks::Cause;
-use crate::tables::hooks::Change;
-use crate::trail::HookOutcome;
+use crate::observation::Observation;
+use crate::shard_msg::Notification;
+use crate::store::hooks::DeadLetterCause;
+use crate::tables::hooks::HookChange;
+use crate::timeline::HookOutcome;
 use core::time::Duration;
 use wukong_proto::Text;
 
-impl Courier {
-    pub fn on_answer(&mut self, ctx: &mut Ctx, ledger: &mut Ledger, id: HookId, answer: &HookAnswer) {
+impl HookDispatcher {
+    pub fn on_result(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates, id: HookId, result: &HookResult) {
         let Some(call) = self.calls.remove(&id) else { return };
-        let error = if *answer == HookAnswer::Accepted { Text::EMPTY } else { super::error_of(answer) };
+        let error = if *result == HookResult::Accepted { Text::EMPTY } else { super::error_text(result) };
         if error.is_empty() != self.error.is_empty() {
-            ctx.note(Note::FeedTurned { feed: self.config.feed, error: error.clone() });
-            ctx.debtors.failing.retain(|feed| *feed != self.config.feed);
-            ctx.debtors.failing.extend((!error.is_empty()).then_some(self.config.feed));
+            ctx.observe(Observation::FeedHealthChanged { feed: self.config.feed, error: error.clone() });
+            ctx.hook_sources.failing_feeds.retain(|feed| *feed != self.config.feed);
+            ctx.hook_sources.failing_feeds.extend((!error.is_empty()).then_some(self.config.feed));
         }
         self.error = error;
         let outcome = if self.error.is_empty() { HookOutcome::Accepted } else { HookOutcome::Failed };
-        let parts = call.parts.iter().filter_map(|(number, count)| Some(first(self.accounts.all.get(number)?, *count)));
-        ctx.trail_hook(self.config.feed, outcome, &self.error, parts.flatten());
-        match answer {
-            HookAnswer::Accepted => self.accepted(ctx, ledger, &call),
-            HookAnswer::Unavailable(_) => self.failed(ctx, ledger, &call, false),
-            _ => self.failed(ctx, ledger, &call, true),
+        let parts =
+            call.parts.iter().filter_map(|(task_id, count)| Some(first_items(self.tasks.by_id.get(task_id)?, *count)));
+        ctx.record_hook_steps(self.config.feed, outcome, &self.error, parts.flatten());
+        match result {
+            HookResult::Accepted => self.on_accepted(ctx, updates, &call),
+            HookResult::Unavailable(_) => self.on_failed(ctx, updates, &call, false),
+            _ => self.on_failed(ctx, updates, &call, true),
         }
     }
 
-    fn accepted(&mut self, ctx: &mut Ctx, ledger: &mut Ledger, call: &Call) {
-        for (number, count) in call.parts.iter().copied() {
-            self.accounts.counts.accepted += count as u64;
-            let Some(account) = self.accounts.all.get_mut(&number) else { continue };
-            (account.in_call, account.strikes) = (false, None);
-            if ctx.mutant(Mutant::BatchRepeatedWhole) && self.backoff.calls.is_failing() && !call.trial {
-                self.accounts.file(number);
+    fn on_accepted(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates, call: &NotifyCall) {
+        for (task_id, count) in call.parts.iter().copied() {
+            self.tasks.counts.accepted += count as u64;
+            let Some(state) = self.tasks.by_id.get_mut(&task_id) else { continue };
+            (state.in_call, state.poison_failures) = (false, None);
+            if ctx.mutant(Mutant::AcceptedHookItemsRetried) && self.throttle.call_backoff.is_failing() && !call.is_probe
+            {
+                self.tasks.requeue(task_id);
                 continue;
             }
-            let upto = account.take(count);
-            account.advance(ctx, ledger, upto);
-            self.accounts.file(number);
+            let up_to = state.remove_first(count);
+            state.advance(ctx, updates, up_to);
+            self.tasks.requeue(task_id);
         }
         let (at, me) = (ctx.now.mono, ctx.me());
-        self.backoff.accepted(&self.config, at);
+        self.throttle.on_accepted(&self.config, at);
         // A suspect may be all that another shard has for this receiver.
-        if at >= self.news_at {
-            self.news_at = at + limits::HOOK_NEWS;
-            for shard in ctx.near_shards().filter(|shard| *shard != me) {
-                ctx.tell(shard, Notice::Accepting { feed: self.config.feed, at });
+        if at >= self.next_health_report_at {
+            self.next_health_report_at = at + limits::HOOK_HEALTHY_REPORT_INTERVAL;
+            for shard in ctx.local_shards().filter(|shard| *shard != me) {
+                ctx.notify(shard, Notification::ReceiverHealthy { feed: self.config.feed, at });
             }
         }
     }
 
     /// `blamed`: its items may be the cause.
-    fn failed(&mut self, ctx: &mut Ctx, ledger: &mut Ledger, call: &Call, blamed: bool) {
-        let (now, dead) = (ctx.now.mono, self.accounts.counts.dead);
-        let items: usize = call.parts.iter().map(|(_, count)| count).sum();
-        self.accounts.counts.failed_calls += 1;
+    fn on_failed(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates, call: &NotifyCall, may_be_poison: bool) {
+        let (now, dead_lettered_before) = (ctx.now.mono, self.tasks.counts.dead_lettered);
+        let item_count: usize = call.parts.iter().map(|(_, count)| count).sum();
+        self.tasks.counts.failed_calls += 1;
         // Or each try of an outage would read one more debt into memory.
-        self.backoff.newest_first &= blamed;
-        if blamed && !call.trial {
-            self.backoff.halve(items);
+        self.throttle.newest_first &= may_be_poison;
+        if may_be_poison && !call.is_probe {
+            self.throttle.halve_batch_size(item_count);
         }
-        for (number, _) in call.parts.iter().rev() {
-            let Some(account) = self.accounts.all.get_mut(number) else { continue };
-            account.in_call = false;
-            if blamed && items == 1 {
-                let others_pass = call.accepted_at > account.failed_at;
-                let others_pass = ctx.plant(Mutant::OutageMakesDeadLetters, others_pass, true);
-                account.strike(others_pass);
-                account.failed_at = now;
+        for (task_id, _) in call.parts.iter().rev() {
+            let Some(state) = self.tasks.by_id.get_mut(task_id) else { continue };
+            state.in_call = false;
+            if may_be_poison && item_count == 1 {
+                let others_succeeded = call.accepted_at > state.failed_at;
+                let others_succeeded = ctx.mutate(Mutant::OutageMakesDeadLetters, others_succeeded, true);
+                state.record_poison_failure(others_succeeded);
+                state.failed_at = now;
             }
-            self.after_failure(ctx, ledger, *number);
+            self.retry_or_abandon(ctx, updates, *task_id);
         }
-        let pause = if call.trial { &mut self.backoff.trials } else { &mut self.backoff.calls };
+        let backoff = if call.is_probe { &mut self.throttle.probe_backoff } else { &mut self.throttle.call_backoff };
         // Others may be beyond the horizon, too, and each needs a try that fails.
-        if self.accounts.counts.dead > dead {
-            *pause = Pause::default();
+        if self.tasks.counts.dead_lettered > dead_lettered_before {
+            *backoff = ExponentialBackoff::default();
         }
-        pause.failed(&self.config, call.began, now);
+        backoff.on_failure(&self.config, call.started_at, now);
     }
 
-    fn after_failure(&mut self, ctx: &mut Ctx, ledger: &mut Ledger, number: u64) {
-        let (now, horizon) = (ctx.now.mono, self.config.horizon);
-        let Some(account) = self.accounts.all.get_mut(&number) else { return };
-        let patient = now.since(self.began) < horizon.min(limits::HOOK_PATIENCE);
-        let (count, cause) =
-            match (beyond(ctx, account, if patient { Duration::MAX } else { horizon }), account.strikes) {
-                // First again: the halves of a call are tried before others join them.
-                (0, None) => return self.accounts.ready.push(number, account, true),
-                (0, Some(strikes)) if strikes < limits::HOOK_STRIKES => {
-                    return self
-                        .accounts
-                        .rest(number, now + doubled(limits::HOOK_SUSPECT_PAUSE, strikes, &self.config));
-                }
-                (0, Some(_)) => (1, Cause::Rejected),
-                (count, _) => (count, Cause::Horizon),
-            };
-        ctx.trail_hook(self.config.feed, HookOutcome::GivenUp, &self.error, first(account, count));
-        let (last, done) = (account.items[count - 1].0, account.take(count));
-        self.give_up(ctx, ledger, number, last, cause);
-        if let Some(account) = self.accounts.all.get_mut(&number) {
-            account.advance(ctx, ledger, done);
+    fn retry_or_abandon(&mut self, ctx: &mut Ctx, updates: &mut TaskUpdates, task_id: u64) {
+        let (now, max_retry_age) = (ctx.now.mono, self.config.max_retry_age);
+        let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return };
+        let in_startup_grace = now.since(self.started_at) < max_retry_age.min(limits::HOOK_STARTUP_GRACE);
+        let (count, cause) = match (
+            count_over_age(ctx, state, if in_startup_grace { Duration::MAX } else { max_retry_age }),
+            state.poison_failures,
+        ) {
+            // First again: the halves of a call are tried before others join them.
+            (0, None) => return self.tasks.ready.push(task_id, state, true),
+            (0, Some(poison_failures)) if poison_failures < limits::HOOK_POISON_FAILURES_MAX => {
+                return self.tasks.delay(
+                    task_id,
+                    now + exponential_delay(limits::HOOK_POISON_BACKOFF, poison_failures, &self.config),
+                );
+            }
+            (0, Some(_)) => (1, DeadLetterCause::Rejected),
+            (count, _) => (count, DeadLetterCause::MaxRetryAge),
+        };
+        ctx.record_hook_steps(self.config.feed, HookOutcome::Abandoned, &self.error, first_items(state, count));
+        let (last_position, done_to) = (state.items[count - 1].0, state.remove_first(count));
+        self.abandon(ctx, updates, task_id, last_position, cause);
+        if let Some(state) = self.tasks.by_id.get_mut(&task_id) {
+            state.advance(ctx, updates, done_to);
         }
-        self.accounts.file(number);
+        self.tasks.requeue(task_id);
     }
 
     /// Places up to this one are not tried any more: they become a dead letter, or are lost if they are not stored.
-    pub fn give_up(&mut self, ctx: &mut Ctx, ledger: &mut Ledger, number: u64, upto: u64, cause: Cause) {
-        let Some(account) = self.accounts.all.get_mut(&number) else { return };
-        let items = upto.saturating_sub(account.told);
-        (account.told, account.strikes, account.damaged) = (account.told + items, None, 0);
-        if matches!(account.source, Source::Memory { .. }) {
-            self.accounts.counts.lost += items;
+    pub fn abandon(
+        &mut self,
+        ctx: &mut Ctx,
+        updates: &mut TaskUpdates,
+        task_id: u64,
+        up_to: u64,
+        cause: DeadLetterCause,
+    ) {
+        let Some(state) = self.tasks.by_id.get_mut(&task_id) else { return };
+        let item_count = up_to.saturating_sub(state.delivered_to);
+        (state.delivered_to, state.poison_failures, state.corrupt_reads) = (state.delivered_to + item_count, None, 0);
+        if matches!(state.source, TaskSource::Transient { .. }) {
+            self.tasks.counts.lost += item_count;
             return;
         }
-        account.given_up = upto;
+        state.dead_lettered_to = up_to;
         if ctx.mutant(Mutant::DeadLetterNotAwaited) {
-            account.given_up = 0;
+            state.dead_lettered_to = 0;
         }
         if ctx.mutant(Mutant::DeadLetterNotStored) {
-            account.record(ctx, ledger, |name| Change::Told { name, upto });
+            state.record_change(ctx, updates, |name| HookChange::MarkDelivered { name, up_to });
         }
-        let damage = Text::from_static("it is damaged on disk: `wukongim check-data` tells more");
-        let error = if cause == Cause::Unreadable { damage } else { self.error.clone() };
-        account.record(ctx, ledger, |name| Change::Dead { name, upto, cause, at_ms: ctx.now.wall.0, error });
-        self.accounts.counts.dead += items;
-        ctx.note(Note::DeadLetter { feed: self.config.feed, cause, items });
+        let corruption_error = Text::from_static("it is damaged on disk: `wukongim check-data` tells more");
+        let error = if cause == DeadLetterCause::Unreadable { corruption_error } else { self.error.clone() };
+        state.record_change(ctx, updates, |name| HookChange::MoveToDeadLetter {
+            name,
+            up_to,
+            cause,
+            at_ms: ctx.now.wall.0,
+            error,
+        });
+        self.tasks.counts.dead_lettered += item_count;
+        ctx.observe(Observation::DeadLetter { feed: self.config.feed, cause, items: item_count });
     }
 }
 
-fn first(account: &Account, count: usize) -> impl Iterator<Item = &Item> {
-    account.items.iter().take(count).map(|(_, item)| item)
+fn first_items(state: &TaskState, count: usize) -> impl Iterator<Item = &HookItem> {
+    state.items.iter().take(count).map(|(_, item)| item)
 }
 
 /// How many of an account's first items are beyond their horizon.
-fn beyond(ctx: &Ctx, account: &Account, horizon: Duration) -> usize {
-    let since_ms = match &account.source {
-        Source::Row { debt, .. } => debt.since_ms,
-        Source::Memory { until, .. } => return usize::from(*until <= ctx.now.mono),
+fn count_over_age(ctx: &Ctx, state: &TaskState, max_retry_age: Duration) -> usize {
+    let since_ms = match &state.source {
+        TaskSource::Stored { task, .. } => task.since_ms,
+        TaskSource::Transient { expires_at, .. } => return usize::from(*expires_at <= ctx.now.mono),
     };
-    let age = |item: &Item| {
-        let came = if let Item::Stored { record, .. } = item { record.steady_ms() } else { 0 };
-        Duration::from_millis(ctx.steady_ms().saturating_sub(came.max(since_ms)))
+    let age = |item: &HookItem| {
+        let stored_ms = if let HookItem::Stored { record, .. } = item { record.steady_ms() } else { 0 };
+        Duration::from_millis(ctx.steady_ms().saturating_sub(stored_ms.max(since_ms)))
     };
-    account.items.iter().take_while(|(_, item)| age(item) >= horizon).count()
+    state.items.iter().take_while(|(_, item)| age(item) >= max_retry_age).count()
 }

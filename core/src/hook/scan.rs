@@ -5,98 +5,98 @@ use crate::ids::{Feed, SlotId};
 use crate::limits;
 use crate::map::BTreeSet;
 use crate::mutants::Mutant;
-use crate::store::{Family, Found, Query, keys};
+use crate::store::{Family, Query, QueryResult, keys};
 use crate::time::Instant;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
 #[derive(Clone, Debug)]
-struct Pass {
+struct SlotScan {
     slot: SlotId,
     /// Where it goes on; `None`: at the beginning.
     from: Option<Bytes>,
     /// Another one follows, for a row that this one may have gone by.
-    again: bool,
+    rescan: bool,
 }
 
 /// See the module.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Scan {
-    waiting: VecDeque<Pass>,
+pub(super) struct TableScanner {
+    queue: VecDeque<SlotScan>,
     loading: bool,
     /// Whose page is being read, unless the slot was lost meanwhile.
-    current: Option<Pass>,
+    current: Option<SlotScan>,
     /// Rows that changed since that page was asked for: it has them as they were.
-    changed: BTreeSet<Bytes>,
+    changed_keys: BTreeSet<Bytes>,
     not_before: Instant,
 }
 
-impl Scan {
+impl TableScanner {
     /// The slot has a row that memory has not.
-    pub fn want(&mut self, slot: SlotId) {
-        if let Some(pass) = self.current.as_mut().filter(|pass| pass.slot == slot) {
-            pass.again = true;
-        } else if let Some(pass) = self.waiting.iter_mut().find(|pass| pass.slot == slot) {
-            pass.again |= pass.from.is_some();
+    pub fn request_scan(&mut self, slot: SlotId) {
+        if let Some(scan) = self.current.as_mut().filter(|scan| scan.slot == slot) {
+            scan.rescan = true;
+        } else if let Some(scan) = self.queue.iter_mut().find(|scan| scan.slot == slot) {
+            scan.rescan |= scan.from.is_some();
         } else {
-            self.waiting.push_back(Pass { slot, from: None, again: false });
+            self.queue.push_back(SlotScan { slot, from: None, rescan: false });
         }
     }
 
-    pub fn on_lost(&mut self, slot: SlotId) {
-        self.waiting.retain(|pass| pass.slot != slot);
-        self.current.take_if(|pass| pass.slot == slot);
+    pub fn on_leadership_lost(&mut self, slot: SlotId) {
+        self.queue.retain(|scan| scan.slot != slot);
+        self.current.take_if(|scan| scan.slot == slot);
     }
 
     pub fn on_changed(&mut self, key: &Bytes) {
         if self.loading {
-            self.changed.insert(key.clone());
+            self.changed_keys.insert(key.clone());
         }
     }
 
     pub fn is_done(&self) -> bool {
-        self.waiting.is_empty() && !self.loading
+        self.queue.is_empty() && !self.loading
     }
 
     /// Asks for the next page, or says when it may.
-    pub fn step(&mut self, ctx: &mut Ctx, feed: Feed, table: u8) -> Instant {
-        let Some(pass) = self.waiting.front().filter(|_| !self.loading) else { return Instant::NEVER };
+    pub fn load_next_page(&mut self, ctx: &mut Ctx, feed: Feed, table: u8) -> Instant {
+        let Some(scan) = self.queue.front().filter(|_| !self.loading) else { return Instant::NEVER };
         if ctx.now.mono < self.not_before {
             return self.not_before;
         }
-        let (first, to) = keys::hook::range(pass.slot, table, feed);
-        let from = pass.from.clone().unwrap_or(first);
-        let (rows_max, bytes_max) = (ctx.config.pages.hook_rows, limits::HOOK_ROWS_BYTES as u32);
-        let page = Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false };
-        ctx.load(LoadWaiter::Feed(feed, table), [page]);
-        (self.loading, self.current) = (true, self.waiting.pop_front());
+        let (range_start, to) = keys::hook::range(scan.slot, table, feed);
+        let from = scan.from.clone().unwrap_or(range_start);
+        let (rows_max, bytes_max) = (ctx.config.page_sizes.hook_rows, limits::HOOK_ROWS_BYTES as u32);
+        let query = Query::Range { family: Family::Meta, from, to, rows_max, bytes_max, reverse: false };
+        ctx.load(LoadWaiter::Feed(feed, table), [query]);
+        (self.loading, self.current) = (true, self.queue.pop_front());
         Instant::NEVER
     }
 
     /// The rows of the page that are still as it has them.
-    pub fn on_page(&mut self, ctx: &Ctx, found: Option<Vec<Found>>) -> Option<(SlotId, Vec<(Bytes, Bytes)>)> {
+    pub fn on_page(&mut self, ctx: &Ctx, results: Option<Vec<QueryResult>>) -> Option<(SlotId, Vec<(Bytes, Bytes)>)> {
         self.loading = false;
-        let changed = core::mem::take(&mut self.changed);
-        let pass = self.current.take()?;
-        let slot = pass.slot;
-        let Ok((mut rows, more)) = Found::page(found) else {
-            self.not_before = ctx.now.mono + limits::READ_RETRY;
-            self.waiting.push_back(pass);
+        let changed_keys = core::mem::take(&mut self.changed_keys);
+        let scan = self.current.take()?;
+        let slot = scan.slot;
+        let Ok((mut rows, more)) = QueryResult::page(results) else {
+            self.not_before = ctx.now.mono + limits::READ_RETRY_INTERVAL;
+            self.queue.push_back(scan);
             return None;
         };
-        let more = ctx.plant(Mutant::DebtPageForgotten, more, false);
-        if let Some((last, _)) = rows.last() {
+        let more = ctx.mutate(Mutant::HookTasksFirstPageOnly, more, false);
+        if let Some((last_key, _)) = rows.last() {
             // Most of them may be in memory already, and reading them again and again would keep the shard busy.
             self.not_before = ctx.now.mono + limits::HOOK_LINGER;
             if more {
-                self.waiting.push_back(Pass { from: Some(keys::after(last)), ..pass });
+                self.queue.push_back(SlotScan { from: Some(keys::after(last_key)), ..scan });
             }
         }
-        if pass.again {
-            self.want(slot);
+        if scan.rescan {
+            self.request_scan(slot);
         }
-        rows.retain(|(key, _)| !changed.contains(key));
+        rows.retain(|(key, _)| !changed_keys.contains(key));
         Some((slot, rows))
     }
 }

@@ -2,19 +2,21 @@
 //! owners have taken them and a majority has said that the slot was still led here: a leader that was replaced does not know who has logged
 //! in since. Both are asked in rounds, so that their cost does not grow with the messages.
 
-use super::owner::{Batch, OwnerQueue, Readers};
+use super::owner_queue::{OwnerBatch, OwnerQueue, RecipientConns};
 use super::relay::Relay;
-use super::tell_senders;
+use super::report_fan_out;
 use crate::ctx::{Ctx, RunKey, Timer};
 use crate::hook::offline;
 use crate::ids::channel::SYSTEM_UID;
 use crate::ids::{Epoch, Feed, ShardAddr, SlotId, SlotSet};
 use crate::limits;
-use crate::mail::{Answer, Delivery, Notice, PushId, PushOutcome, Receipt, Share, SlotPush, WorkClass};
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
-use crate::slot::{Slots, Waiter};
-use crate::store::hooks::Absent;
+use crate::shard_msg::{
+    Delivery, Notification, PushAck, PushId, PushOutcome, ShardResponse, SlotPush, SlotRecipients, WorkClass,
+};
+use crate::slot::{SlotWaiter, Slots};
+use crate::store::hooks::OfflineRecipient;
 use crate::time::Instant;
 use crate::user::Users;
 use alloc::boxed::Box;
@@ -25,31 +27,31 @@ use smallvec::SmallVec;
 
 /// Shares of a push that are delivered and not accepted yet.
 #[derive(Clone, Debug)]
-struct Unaccepted {
-    ticket: u64,
+struct UnackedPush {
+    push_seq: u64,
     from: ShardAddr,
     id: PushId,
     slots: SmallVec<[(SlotId, Epoch); 2]>,
     owners: SmallVec<[ShardAddr; 2]>,
-    absent: Vec<(Feed, Absent)>,
+    offline: Vec<(Feed, OfflineRecipient)>,
 }
 
 /// A share that waits for the roll call of its slot.
 #[derive(Clone, Debug)]
-struct Cold {
+struct ParkedPush {
     from: ShardAddr,
     push: SlotPush,
     /// It holds the credit of its push.
-    credit: bool,
+    holds_credit: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct SlotState {
+struct SlotPushState {
     /// The newest epoch that an owner or a channel has named. They may know of a new leader before the routes do.
-    heard: Epoch,
+    highest_epoch: Epoch,
     /// Tickets: of the last push for the slot, and up to which it is confirmed that it was led here.
-    used: u64,
-    confirmed: u64,
+    last_push_seq: u64,
+    confirmed_push_seq: u64,
     confirming: bool,
 }
 
@@ -57,35 +59,35 @@ struct SlotState {
 #[derive(Clone, Debug)]
 pub struct ClusterPusher {
     pub relay: Relay,
-    by_slot: Vec<SlotState>,
-    cold: BTreeMap<SlotId, VecDeque<Cold>>,
-    cold_bytes: usize,
+    by_slot: Vec<SlotPushState>,
+    parked: BTreeMap<SlotId, VecDeque<ParkedPush>>,
+    parked_bytes: usize,
     owners: BTreeMap<ShardAddr, OwnerQueue>,
-    unaccepted: Vec<Unaccepted>,
+    unacked: Vec<UnackedPush>,
     /// By ticket: whose credit goes back when so many near owners have been sent everything.
-    credits: BTreeMap<u64, (ShardAddr, usize)>,
-    last_ticket: u64,
-    round_at: Instant,
+    held_credits: BTreeMap<u64, (ShardAddr, usize)>,
+    last_push_seq: u64,
+    timer_at: Instant,
     /// Something came that `unaccepted` may wait for.
-    news: bool,
+    needs_ack_check: bool,
 }
 
-fn answer(
+fn send_push_ack(
     ctx: &mut Ctx,
     to: ShardAddr,
     id: PushId,
     slots: Vec<SlotId>,
     outcome: PushOutcome,
-    absent: Vec<(Feed, Absent)>,
+    offline: Vec<(Feed, OfflineRecipient)>,
 ) {
     if !slots.is_empty() {
         ctx.counters.pushes_refused += u64::from(outcome != PushOutcome::Accepted);
-        ctx.answer(to, Answer::Pushed(Box::new(Receipt { id, slots, outcome, absent })));
+        ctx.respond(to, ShardResponse::PushAck(Box::new(PushAck { id, slots, outcome, offline })));
     }
 }
 
-fn bytes_of(push: &SlotPush) -> usize {
-    let uids = push.shares.iter().map(|share| size_of_val(&*share.uids));
+fn push_size(push: &SlotPush) -> usize {
+    let uids = push.recipients.iter().map(|entry| size_of_val(&*entry.uids));
     push.deliveries.iter().map(|d| d.size() as usize).chain(uids).sum()
 }
 
@@ -99,9 +101,9 @@ pub fn is_outdated(ctx: &Ctx, delivery: &Delivery, slot: SlotId, epoch: Epoch) -
 }
 
 /// At the owner: all deliveries up to this ticket have arrived. Epochs only rise, so the authority sees by them if any was outdated.
-pub fn on_delivered(ctx: &mut Ctx, from: ShardAddr, ticket: u64) {
+pub fn on_delivery_barrier(ctx: &mut Ctx, from: ShardAddr, push_seq: u64) {
     let epochs = ctx.routes.iter().map(|(_, route)| route.epoch).collect();
-    ctx.tell(from, Notice::DeliveriesTaken { ticket, epochs });
+    ctx.notify(from, Notification::DeliveryBarrierAck { push_seq, epochs });
 }
 
 impl ClusterPusher {
@@ -109,149 +111,157 @@ impl ClusterPusher {
     pub fn new(slots: u16) -> Self {
         Self {
             relay: Relay::default(),
-            by_slot: alloc::vec![SlotState::default(); usize::from(slots)],
-            cold: BTreeMap::new(),
-            cold_bytes: 0,
+            by_slot: alloc::vec![SlotPushState::default(); usize::from(slots)],
+            parked: BTreeMap::new(),
+            parked_bytes: 0,
             owners: BTreeMap::new(),
-            unaccepted: Vec::new(),
-            credits: BTreeMap::new(),
-            last_ticket: 0,
-            round_at: Instant::NEVER,
-            news: false,
+            unacked: Vec::new(),
+            held_credits: BTreeMap::new(),
+            last_push_seq: 0,
+            timer_at: Instant::NEVER,
+            needs_ack_check: false,
         }
     }
 
     /// What waits here.
     #[must_use]
-    pub fn under_way(&self) -> [(&'static str, usize); 4] {
+    pub fn in_flight(&self) -> [(&'static str, usize); 4] {
         [
             ("pushes of other nodes that wait for a shard", self.relay.len()),
-            ("bytes of pushes that wait for a roll call", self.cold_bytes),
+            ("bytes of pushes that wait for a roll call", self.parked_bytes),
             ("pushes that wait for an owner", self.owners.values().map(OwnerQueue::len).sum()),
-            ("pushes that are delivered and not accepted", self.unaccepted.len()),
+            ("pushes that are delivered and not accepted", self.unacked.len()),
         ]
     }
 
-    fn hear(&mut self, slot: SlotId, epoch: Epoch) {
+    fn observe_epoch(&mut self, slot: SlotId, epoch: Epoch) {
         if let Some(state) = self.by_slot.get_mut(usize::from(slot.0)) {
-            state.heard = state.heard.max(epoch);
+            state.highest_epoch = state.highest_epoch.max(epoch);
         }
     }
 
-    fn is_newest(&self, ctx: &Ctx, slot: SlotId, epoch: Epoch) -> bool {
-        self.by_slot.get(usize::from(slot.0)).is_some_and(|state| epoch >= state.heard.max(ctx.routes.get(slot).epoch))
+    fn is_current_epoch(&self, ctx: &Ctx, slot: SlotId, epoch: Epoch) -> bool {
+        self.by_slot
+            .get(usize::from(slot.0))
+            .is_some_and(|state| epoch >= state.highest_epoch.max(ctx.routes.get(slot).epoch))
     }
 
-    fn leads(&self, ctx: &Ctx, slots: &Slots, slot: SlotId, epoch: Epoch) -> bool {
-        self.is_newest(ctx, slot, epoch) && slots.epoch_led(slot) == Some(epoch)
+    fn is_leader(&self, ctx: &Ctx, slots: &Slots, slot: SlotId, epoch: Epoch) -> bool {
+        self.is_current_epoch(ctx, slot, epoch) && slots.leader_epoch(slot) == Some(epoch)
     }
 
     /// A push from a channel of this node, or from its relay.
     pub fn on_push(&mut self, ctx: &mut Ctx, slots: &Slots, users: &Users, from: ShardAddr, mut push: SlotPush) {
         let (source, epoch) = push.source;
-        self.hear(source, epoch);
-        if !self.is_newest(ctx, source, epoch) {
+        self.observe_epoch(source, epoch);
+        if !self.is_current_epoch(ctx, source, epoch) {
             // The channel's next leader may have been faster.
-            push.shares.iter_mut().for_each(|share| share.again = true);
+            push.recipients.iter_mut().for_each(|entry| entry.redelivered = true);
         }
         self.refuse_moved(ctx, slots, from, &mut push);
-        let is_cold = |share: &mut Share| {
-            let warm = users.is_warm(share.slot);
-            let warm = ctx.plant(Mutant::ColdRegistrySaysOffline, warm, true);
-            !warm || self.cold.contains_key(&share.slot)
+        let must_park = |entry: &mut SlotRecipients| {
+            let synced = users.is_synced(entry.slot);
+            let synced = ctx.mutate(Mutant::PushSkipsResyncWait, synced, true);
+            !synced || self.parked.contains_key(&entry.slot)
         };
-        let mut credit = true;
-        for share in push.shares.extract_if(.., is_cold).collect::<Vec<_>>() {
-            let queue = self.cold.entry(share.slot).or_default();
-            let push = SlotPush { shares: alloc::vec![share], deliveries: push.deliveries.clone(), ..push };
-            self.cold_bytes += bytes_of(&push);
+        let mut holds_credit = true;
+        for entry in push.recipients.extract_if(.., must_park).collect::<Vec<_>>() {
+            let queue = self.parked.entry(entry.slot).or_default();
+            let push = SlotPush { recipients: alloc::vec![entry], deliveries: push.deliveries.clone(), ..push };
+            self.parked_bytes += push_size(&push);
             // While there is room, a cold slot does not use up the credit that the warm ones share with it.
-            let credit = self.cold_bytes > limits::COLD_PUSH_BYTES && core::mem::take(&mut credit);
-            queue.push_back(Cold { from, push, credit });
+            let holds_credit = self.parked_bytes > limits::RESYNC_PUSH_BYTES_MAX && core::mem::take(&mut holds_credit);
+            queue.push_back(ParkedPush { from, push, holds_credit });
         }
-        self.deliver(ctx, users, from, push, credit);
+        self.deliver(ctx, users, from, push, holds_credit);
     }
 
     fn refuse_moved(&self, ctx: &mut Ctx, slots: &Slots, from: ShardAddr, push: &mut SlotPush) {
-        let moved = push.shares.extract_if(.., |share| !self.leads(ctx, slots, share.slot, share.epoch));
-        let moved = moved.map(|share| share.slot).collect();
-        answer(ctx, from, push.id, moved, PushOutcome::Moved, Vec::new());
+        let moved = push.recipients.extract_if(.., |entry| !self.is_leader(ctx, slots, entry.slot, entry.epoch));
+        let moved = moved.map(|entry| entry.slot).collect();
+        send_push_ack(ctx, from, push.id, moved, PushOutcome::Moved, Vec::new());
     }
 
     /// `credit`: that of the push is still to be returned.
-    fn deliver(&mut self, ctx: &mut Ctx, users: &Users, from: ShardAddr, mut push: SlotPush, credit: bool) {
-        let shares: Vec<Share> = push.shares.extract_if(.., |share| share.again).collect();
-        let mut near = 0;
-        if !shares.is_empty() {
-            let again = |d: &Arc<Delivery>| Arc::new(Delivery { again: d.record.seq > 0, ..Delivery::clone(d) });
-            let deliveries = push.deliveries.iter().map(again).collect();
-            near = self.enqueue(ctx, users, from, &SlotPush { shares, deliveries, ..push });
+    fn deliver(&mut self, ctx: &mut Ctx, users: &Users, from: ShardAddr, mut push: SlotPush, holds_credit: bool) {
+        let recipients: Vec<SlotRecipients> = push.recipients.extract_if(.., |entry| entry.redelivered).collect();
+        let mut local_owners = 0;
+        if !recipients.is_empty() {
+            let mark_redelivered =
+                |d: &Arc<Delivery>| Arc::new(Delivery { redelivered: d.record.seq > 0, ..Delivery::clone(d) });
+            let deliveries = push.deliveries.iter().map(mark_redelivered).collect();
+            local_owners = self.enqueue(ctx, users, from, &SlotPush { recipients, deliveries, ..push });
         }
-        if !push.shares.is_empty() {
-            near = self.enqueue(ctx, users, from, &push);
+        if !push.recipients.is_empty() {
+            local_owners = self.enqueue(ctx, users, from, &push);
         }
-        if credit && near > 0 {
-            self.credits.insert(self.last_ticket, (from, near));
-        } else if credit {
-            ctx.work_done(from, WorkClass::Push);
+        if holds_credit && local_owners > 0 {
+            self.held_credits.insert(self.last_push_seq, (from, local_owners));
+        } else if holds_credit {
+            ctx.finish_work(from, WorkClass::Push);
         }
     }
 
     /// Queues a push for the connections that are registered now, under the next ticket. Returns how many of their owners are near.
     fn enqueue(&mut self, ctx: &mut Ctx, users: &Users, from: ShardAddr, push: &SlotPush) -> usize {
-        self.last_ticket += 1;
-        let (ticket, mut online, mut absent) = (self.last_ticket, 0, Vec::new());
-        let mut by_owner: SmallVec<[(ShardAddr, Readers); 2]> = SmallVec::new();
-        for share in &push.shares {
-            self.by_slot[usize::from(share.slot.0)].used = ticket;
-            absent.append(&mut offline::absent(ctx, users, &share.uids, &push.deliveries));
-            for conns in share.uids.iter().filter(|uid| **uid != SYSTEM_UID).map(|uid| users.entries(uid).iter()) {
+        self.last_push_seq += 1;
+        let (push_seq, mut online, mut offline_recipients) = (self.last_push_seq, 0, Vec::new());
+        let mut by_owner: SmallVec<[(ShardAddr, RecipientConns); 2]> = SmallVec::new();
+        for entry in &push.recipients {
+            self.by_slot[usize::from(entry.slot.0)].last_push_seq = push_seq;
+            offline_recipients.append(&mut offline::find_recipients(ctx, users, &entry.uids, &push.deliveries));
+            for conns in
+                entry.uids.iter().filter(|uid| **uid != SYSTEM_UID).map(|uid| users.registered_conns(uid).iter())
+            {
                 online += u32::from(conns.clone().next().is_some());
                 for p in conns.filter(|p| push.deliveries.iter().any(|d| d.origin != Some(p.conn))) {
-                    let reader = (p.conn.who, share.slot, share.epoch);
+                    let conn = (p.conn.id, entry.slot, entry.epoch);
                     match by_owner.iter_mut().find(|(owner, _)| *owner == p.conn.shard) {
-                        Some((_, readers)) => readers.push(reader),
-                        None => by_owner.push((p.conn.shard, smallvec::smallvec![reader])),
+                        Some((_, conns)) => conns.push(conn),
+                        None => by_owner.push((p.conn.shard, smallvec::smallvec![conn])),
                     }
                 }
             }
         }
-        let recipients = push.shares.iter().map(|share| share.uids.len()).sum();
-        let offline = push.shares.iter().flat_map(|share| &*share.uids).filter(|uid| !users.is_online(uid));
-        ctx.trail_offline(&push.deliveries, (recipients, online), offline);
-        if online >= limits::READERS_PER_MESSAGE {
-            tell_senders(ctx, &push.deliveries, online);
+        let recipients = push.recipients.iter().map(|entry| entry.uids.len()).sum();
+        let offline = push.recipients.iter().flat_map(|entry| &*entry.uids).filter(|uid| !users.is_online(uid));
+        ctx.record_offline_steps(&push.deliveries, (recipients, online), offline);
+        if online >= limits::RECIPIENTS_PER_RATE_UNIT {
+            report_fan_out(ctx, &push.deliveries, online);
         }
         let mut owners = SmallVec::new();
-        for (owner, readers) in by_owner {
-            let batch = Batch { ticket, readers, deliveries: push.deliveries.clone() };
-            if ctx.reaches(owner) {
+        for (owner, conns) in by_owner {
+            let batch = OwnerBatch { push_seq, conns, deliveries: push.deliveries.clone() };
+            if ctx.is_reachable(owner) {
                 self.owners.entry(owner).or_default().push(ctx, owner, batch);
                 owners.push(owner);
             }
         }
-        let near = owners.iter().filter(|owner| ctx.is_near(**owner)).count();
+        let local_owners = owners.iter().filter(|owner| ctx.is_local(**owner)).count();
         if ctx.mutant(Mutant::AcceptedBeforeOwner) {
-            let slots = push.shares.iter().map(|share| share.slot).collect();
-            answer(ctx, from, push.id, slots, PushOutcome::Accepted, absent);
-            return near;
+            let slots = push.recipients.iter().map(|entry| entry.slot).collect();
+            send_push_ack(ctx, from, push.id, slots, PushOutcome::Accepted, offline_recipients);
+            return local_owners;
         }
-        let slots = push.shares.iter().map(|share| (share.slot, share.epoch)).collect();
-        self.unaccepted.push(Unaccepted { ticket, from, id: push.id, slots, owners, absent });
-        self.arm(ctx);
-        near
+        let slots = push.recipients.iter().map(|entry| (entry.slot, entry.epoch)).collect();
+        self.unacked.push(UnackedPush { push_seq, from, id: push.id, slots, owners, offline: offline_recipients });
+        self.arm_timer(ctx);
+        local_owners
     }
 
     /// Serves the queue of one owner up to a batch. Returns the deliveries made.
     pub fn run_owner(&mut self, ctx: &mut Ctx, owner: ShardAddr) -> usize {
-        let mut left = Vec::new();
-        let handled = self.owners.get_mut(&owner).map_or(0, |queue| queue.run(ctx, owner, &mut left));
-        for ticket in left {
-            let Some((from, near)) = self.credits.get_mut(&ticket).filter(|_| ctx.is_near(owner)) else { continue };
-            *near -= 1;
-            if *near == 0 {
-                ctx.work_done(*from, WorkClass::Push);
-                self.credits.remove(&ticket);
+        let mut sent_seqs = Vec::new();
+        let handled = self.owners.get_mut(&owner).map_or(0, |queue| queue.run(ctx, owner, &mut sent_seqs));
+        for push_seq in sent_seqs {
+            let Some((from, local_owners)) = self.held_credits.get_mut(&push_seq).filter(|_| ctx.is_local(owner))
+            else {
+                continue;
+            };
+            *local_owners -= 1;
+            if *local_owners == 0 {
+                ctx.finish_work(*from, WorkClass::Push);
+                self.held_credits.remove(&push_seq);
             }
         }
         handled
@@ -264,118 +274,129 @@ impl ClusterPusher {
         }
     }
 
-    fn arm(&mut self, ctx: &mut Ctx) {
-        let at = self.round_at.min(ctx.now.mono + limits::ACCEPT_ROUND);
-        ctx.arm(Timer::Acceptance, &mut self.round_at, at);
+    fn arm_timer(&mut self, ctx: &mut Ctx) {
+        let at = self.timer_at.min(ctx.now.mono + limits::PUSH_ACCEPT_INTERVAL);
+        ctx.arm(Timer::PushAccept, &mut self.timer_at, at);
     }
 
     /// A round: asks owners and voters about what was delivered since they were last asked.
     pub fn on_timer(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
-        self.round_at = Instant::NEVER;
-        if self.unaccepted.is_empty() && self.owners.values().all(|queue| queue.len() == 0) {
+        self.timer_at = Instant::NEVER;
+        if self.unacked.is_empty() && self.owners.values().all(|queue| queue.len() == 0) {
             return;
         }
         // Slots become warm without a word.
-        self.news = true;
+        self.needs_ack_check = true;
         for (owner, queue) in &mut self.owners {
-            queue.ask(ctx, *owner);
+            queue.send_barrier(ctx, *owner);
             queue.schedule(ctx, *owner);
         }
         for (slot, state) in (0..).map(SlotId).zip(&mut self.by_slot) {
-            if state.used > state.confirmed && slots.leads(slot) && !core::mem::replace(&mut state.confirming, true) {
-                slots.confirm(ctx, slot, Waiter::Pushes { slot, ticket: state.used });
+            if state.last_push_seq > state.confirmed_push_seq
+                && slots.leads(slot)
+                && !core::mem::replace(&mut state.confirming, true)
+            {
+                slots.confirm(ctx, slot, SlotWaiter::Pushes { slot, push_seq: state.last_push_seq });
             }
         }
-        self.arm(ctx);
+        self.arm_timer(ctx);
     }
 
     /// `led`: the slot was led here after the push of this ticket came. If that is not known, the next round asks again.
-    pub fn on_confirmed(&mut self, slot: SlotId, ticket: u64, led: bool) {
+    pub fn on_confirmed(&mut self, slot: SlotId, push_seq: u64, still_leader: bool) {
         let state = &mut self.by_slot[usize::from(slot.0)];
         state.confirming = false;
-        if led {
-            state.confirmed = ticket;
+        if still_leader {
+            state.confirmed_push_seq = push_seq;
         }
-        self.on_answered();
+        self.check_acks_eagerly();
     }
 
     /// Pushes pile up behind an owner that stands still, and all the others go on answering: then the next round looks at them.
-    const fn on_answered(&mut self) {
-        self.news |= self.unaccepted.len() <= limits::ACCEPT_PROMPT_MAX;
+    const fn check_acks_eagerly(&mut self) {
+        self.needs_ack_check |= self.unacked.len() <= limits::PUSH_ACCEPT_EAGER_MAX;
     }
 
-    /// The answer of [`on_delivered`].
-    pub fn on_taken(&mut self, owner: ShardAddr, ticket: u64, epochs: &[Epoch]) {
-        self.by_slot.iter_mut().zip(epochs).for_each(|(state, epoch)| state.heard = state.heard.max(*epoch));
+    /// The answer of [`on_delivery_barrier`].
+    pub fn on_barrier_ack(&mut self, owner: ShardAddr, push_seq: u64, epochs: &[Epoch]) {
+        self.by_slot
+            .iter_mut()
+            .zip(epochs)
+            .for_each(|(state, epoch)| state.highest_epoch = state.highest_epoch.max(*epoch));
         if let Some(queue) = self.owners.get_mut(&owner) {
-            queue.on_taken(ticket);
+            queue.on_barrier_ack(push_seq);
         }
-        self.on_answered();
+        self.check_acks_eagerly();
     }
 
     /// Its connections have left the registry, and nothing waits for them any more.
-    pub fn on_unlinked(&mut self, process: ShardAddr) {
-        self.relay.on_unlinked(process);
-        self.owners.retain(|owner, _| !owner.is_beside(process));
-        self.unaccepted.iter_mut().for_each(|push| push.owners.retain(|owner| !owner.is_beside(process)));
-        self.news = true;
+    pub fn on_link_down(&mut self, process: ShardAddr) {
+        self.relay.on_link_down(process);
+        self.owners.retain(|owner, _| !owner.is_same_process(process));
+        self.unacked.iter_mut().for_each(|push| push.owners.retain(|owner| !owner.is_same_process(process)));
+        self.needs_ack_check = true;
     }
 
     /// A slot may not be led here any more.
-    pub const fn on_routes(&mut self) {
-        self.news = true;
+    pub const fn on_routes_changed(&mut self) {
+        self.needs_ack_check = true;
     }
 
     /// Slots whose first cold share can be delivered, or refused.
-    fn thawed(&self, ctx: &Ctx, slots: &Slots, users: &Users) -> SlotSet {
-        let firsts = self.cold.values().filter_map(|queue| queue.front()?.push.shares.first());
-        firsts.filter(|s| users.is_warm(s.slot) || !self.leads(ctx, slots, s.slot, s.epoch)).map(|s| s.slot).collect()
+    fn ready_parked_slots(&self, ctx: &Ctx, slots: &Slots, users: &Users) -> SlotSet {
+        let heads = self.parked.values().filter_map(|queue| queue.front()?.push.recipients.first());
+        heads
+            .filter(|s| users.is_synced(s.slot) || !self.is_leader(ctx, slots, s.slot, s.epoch))
+            .map(|s| s.slot)
+            .collect()
     }
 
     /// End of a drain: sends the receipts that are due, and has pushes go on whose roll call is over.
     pub fn flush(&mut self, ctx: &mut Ctx, slots: &Slots, users: &Users) {
-        if core::mem::take(&mut self.news) {
-            let mut all = core::mem::take(&mut self.unaccepted);
-            all.retain_mut(|push| !self.conclude(ctx, slots, users, push));
-            self.unaccepted = all;
+        if core::mem::take(&mut self.needs_ack_check) {
+            let mut unacked = core::mem::take(&mut self.unacked);
+            unacked.retain_mut(|push| !self.try_ack(ctx, slots, users, push));
+            self.unacked = unacked;
         }
-        if !self.cold.is_empty() && !self.thawed(ctx, slots, users).is_empty() {
-            ctx.run.push_back(RunKey::ColdPushes);
+        if !self.parked.is_empty() && !self.ready_parked_slots(ctx, slots, users).is_empty() {
+            ctx.run_queue.push_back(RunKey::ParkedPushes);
         }
     }
 
     /// True: all of it is answered.
-    fn conclude(&self, ctx: &mut Ctx, slots: &Slots, users: &Users, push: &mut Unaccepted) -> bool {
-        let lost = push.slots.iter().filter(|(slot, epoch)| !self.leads(ctx, slots, *slot, *epoch));
+    fn try_ack(&self, ctx: &mut Ctx, slots: &Slots, users: &Users, push: &mut UnackedPush) -> bool {
+        let lost = push.slots.iter().filter(|(slot, epoch)| !self.is_leader(ctx, slots, *slot, *epoch));
         let lost: Vec<SlotId> = lost.map(|(slot, _)| *slot).collect();
         push.slots.retain(|(slot, _)| !lost.contains(slot));
-        answer(ctx, push.from, push.id, lost, PushOutcome::Unknown, Vec::new());
-        let taken = push.owners.iter().all(|owner| self.owners.get(owner).is_some_and(|q| q.has_taken(push.ticket)));
-        let confirmed = push.slots.iter().all(|(slot, _)| self.by_slot[usize::from(slot.0)].confirmed >= push.ticket);
+        send_push_ack(ctx, push.from, push.id, lost, PushOutcome::Unknown, Vec::new());
+        let owners_acked =
+            push.owners.iter().all(|owner| self.owners.get(owner).is_some_and(|q| q.is_acked(push.push_seq)));
+        let confirmed =
+            push.slots.iter().all(|(slot, _)| self.by_slot[usize::from(slot.0)].confirmed_push_seq >= push.push_seq);
         // After an owner is unlinked the slot is cold until it is recorded that its connections have to sync.
-        if taken && confirmed && push.slots.iter().all(|(slot, _)| users.is_warm(*slot)) {
+        if owners_acked && confirmed && push.slots.iter().all(|(slot, _)| users.is_synced(*slot)) {
             let accepted = push.slots.drain(..).map(|(slot, _)| slot).collect();
-            answer(ctx, push.from, push.id, accepted, PushOutcome::Accepted, core::mem::take(&mut push.absent));
+            send_push_ack(ctx, push.from, push.id, accepted, PushOutcome::Accepted, core::mem::take(&mut push.offline));
         }
         push.slots.is_empty()
     }
 
     /// Goes on with the pushes that waited for a roll call. Returns how many.
-    pub fn run_cold(&mut self, ctx: &mut Ctx, slots: &Slots, users: &Users) -> usize {
+    pub fn run_parked(&mut self, ctx: &mut Ctx, slots: &Slots, users: &Users) -> usize {
         let mut handled = 0;
-        for slot in self.thawed(ctx, slots, users).iter() {
-            let mut queue = self.cold.remove(&slot).unwrap_or_default();
-            let warm = users.is_warm(slot);
-            while let Some(Cold { from, mut push, credit }) = queue
-                .pop_front_if(|cold| warm || !cold.push.shares.iter().any(|s| self.leads(ctx, slots, slot, s.epoch)))
-            {
-                self.cold_bytes -= bytes_of(&push);
+        for slot in self.ready_parked_slots(ctx, slots, users).iter() {
+            let mut queue = self.parked.remove(&slot).unwrap_or_default();
+            let synced = users.is_synced(slot);
+            while let Some(ParkedPush { from, mut push, holds_credit }) = queue.pop_front_if(|parked| {
+                synced || !parked.push.recipients.iter().any(|s| self.is_leader(ctx, slots, slot, s.epoch))
+            }) {
+                self.parked_bytes -= push_size(&push);
                 self.refuse_moved(ctx, slots, from, &mut push);
-                self.deliver(ctx, users, from, push, credit);
+                self.deliver(ctx, users, from, push, holds_credit);
                 handled += 1;
             }
             if !queue.is_empty() {
-                self.cold.insert(slot, queue);
+                self.parked.insert(slot, queue);
             }
         }
         handled

@@ -4,15 +4,15 @@
 //! [`Pusher`] serves a node that is alone, which accepts a push at once: queues and connections end together. See [`cluster`] for the rest.
 
 pub mod cluster;
-mod owner;
+mod owner_queue;
 mod relay;
 
 use crate::ctx::{Ctx, RunKey};
 use crate::hook::offline;
 use crate::ids::channel::SYSTEM_UID;
 use crate::limits;
-use crate::mail::{Answer, Deliveries, Delivery, Notice, Push, WorkClass};
 use crate::mutants::Mutant;
+use crate::shard_msg::{Deliveries, Delivery, Notification, Push, ShardResponse, WorkClass};
 use crate::user::Users;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -20,19 +20,19 @@ use alloc::vec::Vec;
 use wukong_proto::Text;
 
 #[derive(Clone, Debug)]
-struct Item {
+struct QueuedPush {
     push: Arc<Push>,
     /// Whose turn it is, among its users.
-    at: u32,
+    uid_index: u32,
     /// Deliveries made.
-    served: u32,
+    delivered: u32,
     /// The push's credit, returned with its last item.
-    credit: bool,
+    holds_credit: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 struct PushQueue {
-    items: VecDeque<Item>,
+    items: VecDeque<QueuedPush>,
     scheduled: bool,
 }
 
@@ -52,30 +52,40 @@ impl Pusher {
     /// Takes a push into its push queues and says so: from here on this shard owes the deliveries. Who is not connected gets none: what was
     /// committed before they came is theirs to read.
     pub fn accept(&mut self, ctx: &mut Ctx, users: &Users, push: Push) {
-        let (back, number) = (push.back, push.number);
-        let absences = offline::absences(ctx, users, &push);
+        let (reply_to, number) = (push.reply_to, push.number);
+        let offline_recipients = offline::find_in_push(ctx, users, &push);
         let push = Arc::new(push);
-        let (mut credit, mut readers) = (None, 0);
-        for (at, uid) in push.uids.iter().enumerate() {
+        let (mut last_queue, mut online) = (None, 0);
+        for (uid_index, uid) in push.uids.iter().enumerate() {
             if *uid == SYSTEM_UID || !users.is_online(uid) {
                 continue;
             }
-            credit = Some(self.queue(ctx, uid, Item { push: push.clone(), at: at as u32, served: 0, credit: false }));
-            readers += 1;
+            last_queue = Some(self.enqueue(
+                ctx,
+                uid,
+                QueuedPush { push: push.clone(), uid_index: uid_index as u32, delivered: 0, holds_credit: false },
+            ));
+            online += 1;
         }
         let offline = push.uids.iter().filter(|uid| !users.is_online(uid));
-        ctx.trail_offline(&push.deliveries, (push.uids.len(), readers), offline);
-        if readers >= limits::READERS_PER_MESSAGE {
-            tell_senders(ctx, &push.deliveries, readers);
+        ctx.record_offline_steps(&push.deliveries, (push.uids.len(), online), offline);
+        if online >= limits::RECIPIENTS_PER_RATE_UNIT {
+            report_fan_out(ctx, &push.deliveries, online);
         }
-        if ctx.mutant(Mutant::CreditOfNobody) && credit.is_none() {
-            return ctx.answer(back.shard, Answer::PushAccepted { channel: back.who, number, absences });
+        if ctx.mutant(Mutant::OfflinePushCreditLeak) && last_queue.is_none() {
+            return ctx.respond(
+                reply_to.shard,
+                ShardResponse::PushAccepted { channel: reply_to.id, number, offline: offline_recipients },
+            );
         }
-        match credit.and_then(|queue| self.queues[queue].items.back_mut()) {
-            Some(last) => last.credit = true,
-            None => ctx.work_done(back.shard, WorkClass::Push),
+        match last_queue.and_then(|queue| self.queues[queue].items.back_mut()) {
+            Some(last) => last.holds_credit = true,
+            None => ctx.finish_work(reply_to.shard, WorkClass::Push),
         }
-        ctx.answer(back.shard, Answer::PushAccepted { channel: back.who, number, absences });
+        ctx.respond(
+            reply_to.shard,
+            ShardResponse::PushAccepted { channel: reply_to.id, number, offline: offline_recipients },
+        );
     }
 
     /// Items in all push queues.
@@ -90,13 +100,13 @@ impl Pusher {
     }
 
     /// Queues an item in the push queue of its user, which is returned.
-    fn queue(&mut self, ctx: &mut Ctx, uid: &Text, item: Item) -> usize {
+    fn enqueue(&mut self, ctx: &mut Ctx, uid: &Text, item: QueuedPush) -> usize {
         let index = crc32fast::hash(uid.as_bytes()) as usize % limits::PUSH_QUEUES;
         let queue = &mut self.queues[index];
         queue.items.push_back(item);
         if !queue.scheduled {
             queue.scheduled = true;
-            ctx.run.push_back(RunKey::PushQueue(index as u32));
+            ctx.run_queue.push_back(RunKey::PushQueue(index as u32));
         }
         index
     }
@@ -106,20 +116,20 @@ impl Pusher {
         let queue = &mut self.queues[index as usize];
         let mut handled = 0;
         while let Some(item) = queue.items.front_mut() {
-            while let Some(delivery) = item.push.deliveries.get(item.served as usize) {
-                if handled >= ctx.config.pages.drain as usize {
-                    ctx.run.push_back(RunKey::PushQueue(index));
+            while let Some(delivery) = item.push.deliveries.get(item.delivered as usize) {
+                if handled >= ctx.config.page_sizes.drain as usize {
+                    ctx.run_queue.push_back(RunKey::PushQueue(index));
                     return handled;
                 }
-                if let Some(short_of) = users.deliver(ctx, &item.push.uids[item.at as usize], delivery) {
-                    ctx.wait_credit(short_of, WorkClass::Deliver, RunKey::PushQueue(index));
+                if let Some(blocked_shard) = users.deliver(ctx, &item.push.uids[item.uid_index as usize], delivery) {
+                    ctx.wait_for_credit(blocked_shard, WorkClass::Deliver, RunKey::PushQueue(index));
                     return handled;
                 }
-                item.served += 1;
+                item.delivered += 1;
                 handled += 1;
             }
-            if item.credit {
-                ctx.work_done(item.push.back.shard, WorkClass::Push);
+            if item.holds_credit {
+                ctx.finish_work(item.push.reply_to.shard, WorkClass::Push);
             }
             queue.items.pop_front();
         }
@@ -129,12 +139,12 @@ impl Pusher {
 }
 
 /// Whoever writes to many is charged for it, unless it was a back end.
-fn tell_senders(ctx: &mut Ctx, deliveries: &Deliveries, readers: u32) {
-    let of =
-        |d: &Delivery| d.origin.filter(|conn| conn.who.call().is_none()).map(|conn| (conn, d.record.from_uid.clone()));
-    for run in deliveries.chunk_by(|a, b| a.origin == b.origin) {
-        let Some((conn, uid)) = run.first().and_then(|d| of(d)) else { continue };
-        let to = ctx.home(&uid).shard;
-        ctx.tell(to, Notice::Readers { conn, uid, count: readers.saturating_mul(run.len() as u32) });
+fn report_fan_out(ctx: &mut Ctx, deliveries: &Deliveries, online: u32) {
+    let sender_of =
+        |d: &Delivery| d.origin.filter(|conn| conn.id.call().is_none()).map(|conn| (conn, d.record.from_uid.clone()));
+    for same_origin in deliveries.chunk_by(|a, b| a.origin == b.origin) {
+        let Some((conn, uid)) = same_origin.first().and_then(|d| sender_of(d)) else { continue };
+        let to = ctx.leader_for_key(&uid).shard;
+        ctx.notify(to, Notification::FanOut { conn, uid, count: online.saturating_mul(same_origin.len() as u32) });
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::ctx::{Ctx, RunKey};
 use crate::ids::{ShardAddr, shard_of};
-use crate::mail::{Share, SlotPush, Work, WorkClass};
+use crate::shard_msg::{SlotPush, SlotRecipients, Work, WorkClass};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 
@@ -11,7 +11,7 @@ use alloc::collections::VecDeque;
 #[derive(Clone, Debug, Default)]
 pub struct Relay {
     queue: VecDeque<(ShardAddr, SlotPush)>,
-    waits_credit: bool,
+    waits_for_credit: bool,
 }
 
 impl Relay {
@@ -21,34 +21,34 @@ impl Relay {
 
     pub fn on_push(&mut self, ctx: &mut Ctx, from: ShardAddr, push: SlotPush) {
         self.queue.push_back((from, push));
-        if !self.waits_credit {
+        if !self.waits_for_credit {
             self.run(ctx);
         }
     }
 
     /// Its channels push these again.
-    pub(super) fn on_unlinked(&mut self, process: ShardAddr) {
-        self.queue.retain(|(from, _)| !from.is_beside(process));
+    pub(super) fn on_link_down(&mut self, process: ShardAddr) {
+        self.queue.retain(|(from, _)| !from.is_same_process(process));
     }
 
     /// Passes on what there is credit for. Returns the mails sent.
     pub fn run(&mut self, ctx: &mut Ctx) -> usize {
-        let (me, shards, mut sent) = (ctx.me(), ctx.config.shards, 0);
-        let home = |share: &Share| me.beside(shard_of(share.slot, shards));
-        self.waits_credit = false;
+        let (local_addr, shards, mut sent) = (ctx.me(), ctx.config.shards, 0);
+        let leader_shard = |entry: &SlotRecipients| local_addr.with_shard(shard_of(entry.slot, shards));
+        self.waits_for_credit = false;
         while let Some((from, push)) = self.queue.front_mut() {
-            while let Some(to) = push.shares.first().map(home) {
+            while let Some(to) = push.recipients.first().map(leader_shard) {
                 if !ctx.has_credit(to, WorkClass::Push) {
-                    self.waits_credit = true;
-                    ctx.wait_credit(to, WorkClass::Push, RunKey::Relay);
+                    self.waits_for_credit = true;
+                    ctx.wait_for_credit(to, WorkClass::Push, RunKey::Relay);
                     return sent;
                 }
-                let shares = push.shares.extract_if(.., |share| home(share) == to).collect();
-                let part = SlotPush { shares, deliveries: push.deliveries.clone(), ..*push };
-                ctx.work(to, Work::SlotPush(Box::new(part)));
+                let recipients = push.recipients.extract_if(.., |entry| leader_shard(entry) == to).collect();
+                let shard_push = SlotPush { recipients, deliveries: push.deliveries.clone(), ..*push };
+                ctx.send_work(to, Work::SlotPush(Box::new(shard_push)));
                 sent += 1;
             }
-            ctx.work_done(*from, WorkClass::Push);
+            ctx.finish_work(*from, WorkClass::Push);
             self.queue.pop_front();
         }
         sent

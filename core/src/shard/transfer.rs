@@ -4,36 +4,36 @@
 //! it goes to the next leader, or is served here after all if the transfer fails.
 
 use super::Shard;
-use crate::api::{ApiAnswer, ApiRequest};
+use crate::api::{ApiRequest, ApiResponse};
 use crate::ctx::Timer;
 use crate::error::Refusal;
 use crate::ids::{CallId, Epoch, NodeId, ShardAddr, SlotId};
 use crate::limits;
-use crate::mail::{Answer, Ask, Declined, Notice, Question};
 use crate::map::{BTreeMap, BTreeSet};
 use crate::raft::config::Replica;
+use crate::shard_msg::{LeaderRequest, Notification, RejectReason, ShardRequest, ShardResponse};
 use crate::slot::Slots;
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-const UNFIT: Refusal =
+const TARGET_NOT_READY: Refusal =
     Refusal::invalid("that node is unreachable, stopping or catching up: try again when it is ready");
-const FAILED: Refusal =
+const TRANSFER_TIMED_OUT: Refusal =
     Refusal::invalid("that node has not taken the slot over in time: see who leads it, and try again");
 
 /// What is waited for. In this order, because calls need SENDs, and both need questions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Step {
-    Calls,
-    Sends,
-    Questions,
+enum TransferPhase {
+    DrainCalls,
+    DrainSends,
+    DrainRequests,
     Election,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Cause {
-    Stop,
+enum TransferCause {
+    Shutdown,
     Balance,
     /// The number of the question, and its call.
     Operator(u64, CallId),
@@ -42,87 +42,97 @@ enum Cause {
 #[derive(Clone, Copy, Debug)]
 struct Transfer {
     to: Replica,
-    cause: Cause,
+    cause: TransferCause,
     epoch: Epoch,
-    step: Step,
-    until: Instant,
+    phase: TransferPhase,
+    deadline: Instant,
 }
 
 /// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct Transfers {
-    open: BTreeMap<SlotId, Transfer>,
+    active: BTreeMap<SlotId, Transfer>,
     /// Linked nodes that do not stop, and how many links each has.
-    willing: BTreeMap<NodeId, usize>,
+    available_nodes: BTreeMap<NodeId, usize>,
     /// When slots go back to their preferred nodes, if these keep up until then.
-    due: BTreeMap<SlotId, Instant>,
+    rebalance_at: BTreeMap<SlotId, Instant>,
     /// Who has not taken a slot over, and until when that is held against it.
-    failed: BTreeMap<(SlotId, NodeId), Instant>,
+    backoff: BTreeMap<(SlotId, NodeId), Instant>,
     /// An operator wants them here.
     pinned: BTreeSet<SlotId>,
     /// A stop keeps its clients until its slots are gone, or until then.
-    leave_by: Option<Instant>,
+    shutdown_deadline: Option<Instant>,
     timer_at: Instant,
 }
 
 impl Default for Transfers {
     fn default() -> Self {
-        let (open, willing, due, failed, pinned) = Default::default();
-        Self { open, willing, due, failed, pinned, leave_by: None, timer_at: Instant::NEVER }
+        let (active, available_nodes, rebalance_at, backoff, pinned) = Default::default();
+        Self {
+            active,
+            available_nodes,
+            rebalance_at,
+            backoff,
+            pinned,
+            shutdown_deadline: None,
+            timer_at: Instant::NEVER,
+        }
     }
 }
 
 impl Transfers {
-    pub fn under_way(&self) -> usize {
-        self.open.len()
+    pub fn in_flight(&self) -> usize {
+        self.active.len()
     }
 
     /// Whether a stop is still giving its slots away.
-    pub const fn delay_stop(&self) -> bool {
-        self.leave_by.is_some()
+    pub const fn is_delaying_shutdown(&self) -> bool {
+        self.shutdown_deadline.is_some()
     }
 
     /// Whether the question waits for the end of a transfer.
-    pub fn hold(&self, ask: &Ask) -> bool {
-        self.open.get(&ask.slot).is_some_and(|t| ask.question.is_call() || t.step >= Step::Questions)
+    pub fn should_defer(&self, leader_request: &LeaderRequest) -> bool {
+        self.active
+            .get(&leader_request.slot)
+            .is_some_and(|transfer| leader_request.request.is_call() || transfer.phase >= TransferPhase::DrainRequests)
     }
 
     /// To whom a slot is being handed.
     pub fn target(&self, slot: SlotId) -> Option<NodeId> {
-        self.open.get(&slot).map(|transfer| transfer.to.node)
+        self.active.get(&slot).map(|transfer| transfer.to.node)
     }
 
-    pub fn on_lost(&mut self, slot: SlotId) {
+    pub fn on_leadership_lost(&mut self, slot: SlotId) {
         self.pinned.remove(&slot);
-        self.due.remove(&slot);
+        self.rebalance_at.remove(&slot);
     }
 }
 
 impl Shard {
     /// Tells the other nodes whether this one takes slots. Its first shard speaks for all.
-    pub(super) fn tell_willing(&mut self) {
+    pub(super) fn announce_readiness(&mut self) {
         if self.ctx.config.shard.0 != 0 {
             return;
         }
-        let links = self.stopping.is_none().then(|| self.links() as u16);
+        let links = self.shutdown_deadline.is_none().then(|| self.link_count() as u16);
         for to in self.ctx.all_shards() {
-            if !self.ctx.is_near(to) {
-                self.ctx.tell(to, Notice::Willing { links });
+            if !self.ctx.is_local(to) {
+                self.ctx.notify(to, Notification::TransferReadiness { links });
             }
         }
     }
 
     /// Another node has said so, or its link has ended.
-    pub(super) fn on_willing(&mut self, node: NodeId, links: Option<u16>) {
+    pub(super) fn on_transfer_readiness(&mut self, node: NodeId, links: Option<u16>) {
         match links {
-            Some(links) => self.transfers.willing.insert(node, links.into()),
-            None => self.transfers.willing.remove(&node),
+            Some(links) => self.transfers.available_nodes.insert(node, links.into()),
+            None => self.transfers.available_nodes.remove(&node),
         };
         self.wake_transfers();
     }
 
-    fn links(&self) -> usize {
-        self.ctx.config.replicas.iter().filter(|r| self.ctx.linked(r.node).is_some()).count()
+    fn link_count(&self) -> usize {
+        self.ctx.config.replicas.iter().filter(|r| self.ctx.linked_process(r.node).is_some()).count()
     }
 
     /// Something has changed that may begin or end a transfer.
@@ -131,171 +141,194 @@ impl Shard {
     }
 
     /// The process stops.
-    pub(super) fn give_slots_away(&mut self) {
-        self.slots.retire();
-        self.transfers.leave_by = Some(self.ctx.now.mono + limits::STOP_TRANSFERS);
-        self.transfers.failed.clear();
-        self.tell_willing();
+    pub(super) fn start_shutdown_transfers(&mut self) {
+        self.slots.stop_campaigning();
+        self.transfers.shutdown_deadline = Some(self.ctx.now.mono + limits::SHUTDOWN_TRANSFER_TIMEOUT);
+        self.transfers.backoff.clear();
+        self.announce_readiness();
         self.wake_transfers();
     }
 
     /// True: the question is an operator's wish for another leader, and is answered from here. It follows the slot as any question
     /// does, and so the new leader learns that it was chosen.
-    pub(super) fn takes_transfer(&mut self, number: u64, ask: &Ask) -> bool {
-        let Question::Call { back, request } = &ask.question else { return false };
+    pub(super) fn handle_transfer_request(&mut self, number: u64, leader_request: &LeaderRequest) -> bool {
+        let ShardRequest::Call { reply_to, request } = &leader_request.request else { return false };
         let ApiRequest::TransferSlot { to, .. } = **request else { return false };
         if to == self.ctx.config.node {
-            self.transfers.pinned.insert(ask.slot);
+            self.transfers.pinned.insert(leader_request.slot);
         }
-        let Some(to) = Slots::successors(&self.ctx, ask.slot).into_iter().find(|r| r.node == to) else { return false };
-        if self.is_fit(ask.slot, to) {
-            self.ctx.desk.set_aside(number);
-            self.begin_transfer(ask.slot, to, Cause::Operator(number, back.who));
+        let Some(to) = Slots::successors(&self.ctx, leader_request.slot).into_iter().find(|r| r.node == to) else {
+            return false;
+        };
+        if self.is_target_ready(leader_request.slot, to) {
+            self.ctx.inbound_requests.exclude_from_drain(number);
+            self.start_transfer(leader_request.slot, to, TransferCause::Operator(number, reply_to.id));
             self.wake_transfers();
         } else {
-            self.refuse_transfer(number, back.who, UNFIT);
+            self.refuse_transfer(number, reply_to.id, TARGET_NOT_READY);
         }
         true
     }
 
-    fn refuse_transfer(&mut self, number: u64, call: CallId, why: Refusal) {
-        self.ctx.end_question(number, Ok(Answer::Call { call, answer: Box::new(ApiAnswer::Refused(why)) }));
+    fn refuse_transfer(&mut self, number: u64, call: CallId, refusal: Refusal) {
+        self.ctx.finish_request(
+            number,
+            Ok(ShardResponse::Call { call, response: Box::new(ApiResponse::Refused(refusal)) }),
+        );
     }
 
-    fn is_fit(&self, slot: SlotId, to: Replica) -> bool {
-        self.transfers.willing.contains_key(&to.node) && self.slots.keeps_up(&self.ctx, slot, to)
+    fn is_target_ready(&self, slot: SlotId, to: Replica) -> bool {
+        self.transfers.available_nodes.contains_key(&to.node) && self.slots.is_caught_up(&self.ctx, slot, to)
     }
 
     pub(super) fn on_transfers_timer(&mut self) {
         let now = self.ctx.now.mono;
         self.transfers.timer_at = Instant::NEVER;
-        self.transfers.failed.retain(|_, until| now < *until);
-        let mut busy = None;
-        for (slot, transfer) in self.transfers.open.clone() {
-            self.advance_transfer(slot, transfer, &mut busy);
+        self.transfers.backoff.retain(|_, backoff_until| now < *backoff_until);
+        let mut busy_slots = None;
+        for (slot, transfer) in self.transfers.active.clone() {
+            self.advance_transfer(slot, transfer, &mut busy_slots);
         }
         let slots = (0..self.ctx.config.slots).map(SlotId);
-        let led: Vec<SlotId> = slots.filter(|s| self.slots.leads(*s) && !self.transfers.open.contains_key(s)).collect();
+        let led_slots: Vec<SlotId> =
+            slots.filter(|s| self.slots.leads(*s) && !self.transfers.active.contains_key(s)).collect();
         let mut next = Instant::NEVER;
-        if self.stopping.is_some() {
-            self.leave(&led);
-        } else if self.balance(&led) {
+        if self.shutdown_deadline.is_some() {
+            self.transfer_for_shutdown(&led_slots);
+        } else if self.rebalance(&led_slots) {
             next = now + limits::BALANCE_TICK;
         }
-        if !self.transfers.open.is_empty() {
+        if !self.transfers.active.is_empty() {
             next = now + limits::TRANSFER_TICK;
         }
         self.ctx.arm(Timer::Transfers, &mut self.transfers.timer_at, next);
         // At once, so that no question overtakes those that were held.
-        self.begin_questions();
+        self.start_waiting_requests();
     }
 
-    fn leave(&mut self, led: &[SlotId]) {
-        let Some(by) = self.transfers.leave_by else { return };
-        for slot in led.iter().copied() {
-            let Transfers { willing, failed, .. } = &self.transfers;
-            let untried = |r: &Replica| willing.contains_key(&r.node) && !failed.contains_key(&(slot, r.node));
-            let others = Slots::successors(&self.ctx, slot).into_iter().filter(untried);
-            if let Some(to) = others.min_by_key(|r| !self.is_fit(slot, *r)) {
-                self.begin_transfer(slot, to, Cause::Stop);
+    fn transfer_for_shutdown(&mut self, led_slots: &[SlotId]) {
+        let Some(deadline) = self.transfers.shutdown_deadline else { return };
+        for slot in led_slots.iter().copied() {
+            let Transfers { available_nodes, backoff, .. } = &self.transfers;
+            let is_candidate =
+                |r: &Replica| available_nodes.contains_key(&r.node) && !backoff.contains_key(&(slot, r.node));
+            let candidates = Slots::successors(&self.ctx, slot).into_iter().filter(is_candidate);
+            if let Some(to) = candidates.min_by_key(|r| !self.is_target_ready(slot, *r)) {
+                self.start_transfer(slot, to, TransferCause::Shutdown);
             }
         }
-        if self.transfers.open.is_empty() || by <= self.ctx.now.mono {
-            self.transfers.leave_by = None;
+        if self.transfers.active.is_empty() || deadline <= self.ctx.now.mono {
+            self.transfers.shutdown_deadline = None;
             self.close_clients();
         }
     }
 
     /// True: some slot is still to go back.
-    fn balance(&mut self, led: &[SlotId]) -> bool {
-        let (now, links, mut waits) = (self.ctx.now.mono, self.links(), false);
-        let before = core::mem::take(&mut self.transfers.due);
-        for slot in led.iter().copied() {
-            let Transfers { willing, pinned, failed, open, .. } = &self.transfers;
+    fn rebalance(&mut self, led_slots: &[SlotId]) -> bool {
+        let (now, links, mut has_pending) = (self.ctx.now.mono, self.link_count(), false);
+        let previous = core::mem::take(&mut self.transfers.rebalance_at);
+        for slot in led_slots.iter().copied() {
+            let Transfers { available_nodes, pinned, backoff, active, .. } = &self.transfers;
             // A node with fewer links would serve fewer clients.
-            let wanted = |r: &Replica| willing.get(&r.node).is_some_and(|has| *has >= links) && !pinned.contains(&slot);
-            let Some(to) = self.ctx.config.preferred(slot).filter(wanted) else { continue };
-            waits = true;
-            if !self.is_fit(slot, to) || failed.contains_key(&(slot, to.node)) {
+            let is_eligible = |r: &Replica| {
+                available_nodes.get(&r.node).is_some_and(|peer_links| *peer_links >= links) && !pinned.contains(&slot)
+            };
+            let Some(to) = self.ctx.config.preferred_leader(slot).filter(is_eligible) else { continue };
+            has_pending = true;
+            if !self.is_target_ready(slot, to) || backoff.contains_key(&(slot, to.node)) {
                 continue;
             }
-            let due = before.get(&slot).copied().unwrap_or(now + self.ctx.config.timeouts.rebalance);
-            if now < due || open.len() >= limits::BALANCE_AT_ONCE {
-                self.transfers.due.insert(slot, due);
-            } else if !self.channels.is_behind(slot, to) {
-                self.begin_transfer(slot, to, Cause::Balance);
+            let rebalance_at = previous.get(&slot).copied().unwrap_or(now + self.ctx.config.timeouts.rebalance);
+            if now < rebalance_at || active.len() >= limits::BALANCE_CONCURRENCY {
+                self.transfers.rebalance_at.insert(slot, rebalance_at);
+            } else if !self.channels.is_member_lagging(slot, to) {
+                self.start_transfer(slot, to, TransferCause::Balance);
             }
         }
-        waits
+        has_pending
     }
 
-    fn begin_transfer(&mut self, slot: SlotId, to: Replica, cause: Cause) {
-        let Some(epoch) = self.slots.epoch_led(slot) else { return };
-        let until = self.ctx.now.mono + limits::TRANSFER_DRAIN;
-        self.transfers.open.insert(slot, Transfer { to, cause, epoch, step: Step::Calls, until });
+    fn start_transfer(&mut self, slot: SlotId, to: Replica, cause: TransferCause) {
+        let Some(epoch) = self.slots.leader_epoch(slot) else { return };
+        let deadline = self.ctx.now.mono + limits::TRANSFER_DRAIN_TIMEOUT;
+        self.transfers.active.insert(slot, Transfer { to, cause, epoch, phase: TransferPhase::DrainCalls, deadline });
     }
 
     /// `busy`: the slots whose channels have something under way, once somebody has looked.
-    fn advance_transfer(&mut self, slot: SlotId, mut t: Transfer, busy: &mut Option<BTreeSet<SlotId>>) {
+    fn advance_transfer(&mut self, slot: SlotId, mut transfer: Transfer, busy_slots: &mut Option<BTreeSet<SlotId>>) {
         let (now, route) = (self.ctx.now.mono, self.ctx.routes.get(slot));
-        let hopeless = !self.transfers.willing.contains_key(&t.to.node);
-        if hopeless || t.step == Step::Election || self.slots.epoch_led(slot) != Some(t.epoch) {
+        let target_unavailable = !self.transfers.available_nodes.contains_key(&transfer.to.node);
+        if target_unavailable
+            || transfer.phase == TransferPhase::Election
+            || self.slots.leader_epoch(slot) != Some(transfer.epoch)
+        {
             // Until the next leader serves, it may need the vote and the disk of this one.
-            if hopeless || t.until <= now || (route.epoch > t.epoch && route.leader != ShardAddr::NOWHERE) {
-                self.end_transfer(slot, t);
+            if target_unavailable
+                || transfer.deadline <= now
+                || (route.epoch > transfer.epoch && route.leader != ShardAddr::NONE)
+            {
+                self.finish_transfer(slot, transfer);
             }
             return;
         }
-        while t.step != Step::Election {
-            let drained = match t.step {
-                Step::Calls => !self.ctx.desk.is_serving(slot, true),
-                Step::Sends => !busy.get_or_insert_with(|| self.channels.busy_slots()).contains(&slot),
-                _ => !self.ctx.desk.is_serving(slot, false) && !self.slots.is_applying(slot),
+        while transfer.phase != TransferPhase::Election {
+            let drained = match transfer.phase {
+                TransferPhase::DrainCalls => !self.ctx.inbound_requests.is_serving(slot, true),
+                TransferPhase::DrainSends => {
+                    !busy_slots.get_or_insert_with(|| self.channels.busy_slots()).contains(&slot)
+                }
+                _ => !self.ctx.inbound_requests.is_serving(slot, false) && !self.slots.is_applying(slot),
             };
-            if !drained && now < t.until {
+            if !drained && now < transfer.deadline {
                 break;
             }
-            if !drained && t.cause == Cause::Balance && t.step == Step::Calls && self.stopping.is_none() {
+            if !drained
+                && transfer.cause == TransferCause::Balance
+                && transfer.phase == TransferPhase::DrainCalls
+                && self.shutdown_deadline.is_none()
+            {
                 // The balance is not worth the outcome of a call.
-                return self.end_transfer(slot, t);
+                return self.finish_transfer(slot, transfer);
             }
             self.ctx.counters.slot_drains_timed_out += u64::from(!drained);
-            (t.step, t.until) = self.next_step(slot, t);
+            (transfer.phase, transfer.deadline) = self.enter_next_phase(slot, transfer);
         }
-        self.transfers.open.insert(slot, t);
+        self.transfers.active.insert(slot, transfer);
     }
 
-    fn next_step(&mut self, slot: SlotId, t: Transfer) -> (Step, Instant) {
+    fn enter_next_phase(&mut self, slot: SlotId, transfer: Transfer) -> (TransferPhase, Instant) {
         let Self { ctx, slots, channels, .. } = self;
-        match t.step {
-            Step::Calls => {
-                slots.return_sends(slot);
-                (Step::Sends, ctx.now.mono + limits::TRANSFER_DRAIN)
+        match transfer.phase {
+            TransferPhase::DrainCalls => {
+                slots.start_redirecting_sends(slot);
+                (TransferPhase::DrainSends, ctx.now.mono + limits::TRANSFER_DRAIN_TIMEOUT)
             }
-            Step::Sends => {
-                channels.settle_slot(ctx, slots, slot);
-                (Step::Questions, ctx.now.mono + limits::TRANSFER_DRAIN)
+            TransferPhase::DrainSends => {
+                channels.quiesce_slot(ctx, slots, slot);
+                (TransferPhase::DrainRequests, ctx.now.mono + limits::TRANSFER_DRAIN_TIMEOUT)
             }
-            Step::Questions | Step::Election => {
-                slots.transfer(ctx, slot, t.to);
-                (Step::Election, ctx.now.mono + limits::TRANSFER_ELECTION)
+            TransferPhase::DrainRequests | TransferPhase::Election => {
+                slots.start_transfer(ctx, slot, transfer.to);
+                (TransferPhase::Election, ctx.now.mono + limits::TRANSFER_ELECTION_TIMEOUT)
             }
         }
     }
 
-    fn end_transfer(&mut self, slot: SlotId, t: Transfer) {
-        self.transfers.open.remove(&slot);
-        self.slots.end_transfer(&mut self.ctx, slot);
-        let moved = self.ctx.routes.get(slot).leader.node() == t.to.node;
+    fn finish_transfer(&mut self, slot: SlotId, transfer: Transfer) {
+        self.transfers.active.remove(&slot);
+        self.slots.finish_transfer(&mut self.ctx, slot);
+        let moved = self.ctx.routes.get(slot).leader.node() == transfer.to.node;
         self.ctx.counters.slots_transferred += u64::from(moved);
         if !moved {
             self.ctx.counters.slot_transfers_failed += 1;
-            self.transfers.failed.insert((slot, t.to.node), self.ctx.now.mono + limits::BALANCE_AGAIN);
+            self.transfers.backoff.insert((slot, transfer.to.node), self.ctx.now.mono + limits::BALANCE_BACKOFF);
         }
-        match t.cause {
-            Cause::Operator(number, call) if self.slots.leads(slot) => self.refuse_transfer(number, call, FAILED),
-            Cause::Operator(number, _) => self.ctx.end_question(number, Err(Declined::NoLeader)),
-            Cause::Stop | Cause::Balance => {}
+        match transfer.cause {
+            TransferCause::Operator(number, call) if self.slots.leads(slot) => {
+                self.refuse_transfer(number, call, TRANSFER_TIMED_OUT)
+            }
+            TransferCause::Operator(number, _) => self.ctx.finish_request(number, Err(RejectReason::NoLeader)),
+            TransferCause::Shutdown | TransferCause::Balance => {}
         }
     }
 }

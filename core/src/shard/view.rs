@@ -1,15 +1,15 @@
 //! What others may see of a shard: nothing here changes it.
 
 use super::Shard;
-use crate::conn::figures::ConnFigures;
+use crate::conn::stats::ConnStats;
 use crate::counters::Counters;
+use crate::histograms::{FrameBytes, Histograms};
 use crate::ids::{ChannelKey, ConnId, ConnRef, SlotId};
 use crate::link::LinkCounters;
-use crate::link::mail::MailCounters;
-use crate::meters::{FrameBytes, Meters};
+use crate::link::shard_msg::ShardLinkCounters;
 use crate::slot::SlotReport;
 use crate::slot::cluster::ClusterReport;
-use crate::trail::Trail;
+use crate::timeline::Timeline;
 
 /// A cheap read-only look at a shard.
 #[derive(Clone, Copy)]
@@ -20,40 +20,47 @@ pub struct ShardView<'a> {
 impl<'a> ShardView<'a> {
     /// All slots lead and calls are served. It ceases to hold while the node is cut off from a majority.
     #[must_use]
-    pub fn ready(&self) -> bool {
-        self.shard.ready && !self.shard.conns.is_cut_off()
+    pub fn is_ready(&self) -> bool {
+        self.shard.ready && !self.shard.conns.is_partitioned()
     }
 
     /// A graceful stop has finished: no SEND and no call is owed its answer, all connections are closed or have had their time for it,
     /// nothing waits for the disk, and what was handed on is written down, unless the grace was too short for that.
     #[must_use]
-    pub fn stopped(&self) -> bool {
-        let s = self.shard;
-        let late = s.stopping.is_some_and(|end| s.ctx.now.mono >= end);
-        (late || (s.sealed() && s.calls.is_empty() && s.ctx.asks.calls() == 0 && s.feeds.has_stopped()))
-            && s.stopping.is_some()
-            && (s.conns.is_empty() || s.stopping.is_some_and(|end| s.ctx.now.mono >= end + crate::limits::STOP_CLOSE))
-            && s.has_written()
-            && s.ctx.outputs_waiting() == 0
+    pub fn is_stopped(&self) -> bool {
+        let shard = self.shard;
+        let grace_expired = shard.shutdown_deadline.is_some_and(|deadline| shard.ctx.now.mono >= deadline);
+        (grace_expired
+            || (shard.is_flushed()
+                && shard.calls.is_empty()
+                && shard.ctx.outbound_requests.call_count() == 0
+                && shard.feeds.is_shut_down()))
+            && shard.shutdown_deadline.is_some()
+            && (shard.conns.is_empty()
+                || shard
+                    .shutdown_deadline
+                    .is_some_and(|deadline| shard.ctx.now.mono >= deadline + crate::limits::SHUTDOWN_CLOSE_TIMEOUT))
+            && shard.has_finished_writes()
+            && shard.ctx.pending_outputs() == 0
     }
 
     /// What was handed on is written down, and on disk: the next process has nothing to hand on again. A write that failed has left
     /// nothing to wait for, and nothing on disk.
     #[must_use]
-    pub fn sealed(&self) -> bool {
-        self.shard.sealed() && self.shard.ctx.store_idle() && !self.shard.ctx.halted
+    pub fn is_flushed(&self) -> bool {
+        self.shard.is_flushed() && self.shard.ctx.is_store_idle() && !self.shard.ctx.halted
     }
 
     /// A write failed: the shard makes no further promise and the process must end.
     #[must_use]
-    pub fn halted(&self) -> bool {
+    pub fn is_halted(&self) -> bool {
         self.shard.ctx.halted
     }
 
     /// The node differs from the stored state of its cluster, and the process must end. [`Self::cluster`] says why.
     #[must_use]
-    pub fn unfit(&self) -> bool {
-        self.shard.cluster.as_ref().is_some_and(|cluster| cluster.unfit().is_some())
+    pub fn has_cluster_mismatch(&self) -> bool {
+        self.shard.cluster.as_ref().is_some_and(|cluster| cluster.join_error().is_some())
     }
 
     /// The cluster's slot, if it is at this shard.
@@ -64,8 +71,8 @@ impl<'a> ShardView<'a> {
 
     /// Latencies and refusals.
     #[must_use]
-    pub const fn meters(&self) -> &'a Meters {
-        &self.shard.ctx.meters
+    pub const fn histograms(&self) -> &'a Histograms {
+        &self.shard.ctx.histograms
     }
 
     /// Bytes by kind of frame.
@@ -76,14 +83,16 @@ impl<'a> ShardView<'a> {
 
     /// What it did lately.
     #[must_use]
-    pub const fn trail(&self) -> &'a Trail {
-        &self.shard.ctx.trail
+    pub const fn timeline(&self) -> &'a Timeline {
+        &self.shard.ctx.timeline
     }
 
     /// The slots that this shard leads.
-    pub fn slots_led(&self) -> impl Iterator<Item = SlotReport> {
-        let s = self.shard;
-        (0..s.ctx.config.slots).map(SlotId).filter_map(|slot| s.slots.report(&s.ctx, slot, s.transfers.target(slot)))
+    pub fn slot_reports(&self) -> impl Iterator<Item = SlotReport> {
+        let shard = self.shard;
+        (0..shard.ctx.config.slots)
+            .map(SlotId)
+            .filter_map(|slot| shard.slots.report(&shard.ctx, slot, shard.transfers.target(slot)))
     }
 
     /// Open sockets.
@@ -95,37 +104,37 @@ impl<'a> ShardView<'a> {
     /// Of these, how many read too slowly: too much waits to be written to them.
     #[must_use]
     pub fn lagging(&self) -> usize {
-        self.shard.conns.lagging()
+        self.shard.conns.lagging_count()
     }
 
     /// Connections that have missed something and will still get it. Looks at all of them: not for every turn.
     #[must_use]
     pub fn catching_up(&self) -> usize {
-        self.shard.conns.catching_up()
+        self.shard.conns.catching_up_count()
     }
 
     /// Bytes that wait to be written to them.
     #[must_use]
-    pub fn backlog(&self) -> usize {
-        self.shard.conns.backlog()
+    pub fn output_buffer_bytes(&self) -> usize {
+        self.shard.conns.output_buffer_bytes()
     }
 
     /// One of them, if it is authenticated.
     #[must_use]
-    pub fn connection(&self, id: ConnId) -> Option<ConnFigures> {
-        self.shard.conns.figures(id)
+    pub fn connection(&self, id: ConnId) -> Option<ConnStats> {
+        self.shard.conns.stats(id)
     }
 
     /// Users with at least one authenticated connection, by user authority.
     #[must_use]
     pub fn users_online(&self) -> usize {
-        self.shard.users.online()
+        self.shard.users.online_count()
     }
 
     /// The connections that the registries of this shard name.
-    pub fn registered(&self) -> impl Iterator<Item = ConnRef> {
+    pub fn registered_conns(&self) -> impl Iterator<Item = ConnRef> {
         let users = &self.shard.users;
-        users.uids().flat_map(|uid| users.entries(uid)).map(|entry| entry.conn)
+        users.uids().flat_map(|uid| users.registered_conns(uid)).map(|entry| entry.conn)
     }
 
     /// Channels in memory.
@@ -142,8 +151,8 @@ impl<'a> ShardView<'a> {
 
     /// (committed seq, distributed seq) of a channel that is in memory and serves.
     #[must_use]
-    pub fn channel(&self, key: &ChannelKey) -> Option<(u64, u64)> {
-        self.shard.channels.look(key)
+    pub fn channel_seqs(&self, key: &ChannelKey) -> Option<(u64, u64)> {
+        self.shard.channels.watermarks(key)
     }
 
     /// The generation of a channel that is in memory.
@@ -160,19 +169,19 @@ impl<'a> ShardView<'a> {
 
     /// Whether this replica leads a channel.
     #[must_use]
-    pub fn channel_led(&self, key: &ChannelKey) -> bool {
-        self.shard.channels.leads(key)
+    pub fn leads_channel(&self, key: &ChannelKey) -> bool {
+        self.shard.channels.is_leader(key)
     }
 
     /// Whether a slot of this shard is led by it and serves; None: it belongs to another shard.
     #[must_use]
-    pub fn slot_served(&self, slot: SlotId) -> Option<bool> {
+    pub fn leads_slot(&self, slot: SlotId) -> Option<bool> {
         self.shard.slots.hosts(slot).then(|| self.shard.slots.leads(slot))
     }
 
     #[must_use]
-    pub fn mail_counters(&self) -> &'a MailCounters {
-        self.shard.ctx.mail_links.counters()
+    pub fn shard_link_counters(&self) -> &'a ShardLinkCounters {
+        self.shard.ctx.shard_links.counters()
     }
 
     #[must_use]

@@ -1,17 +1,19 @@
 //! Hydration of a slot: hard state, log shape, entries not yet applied; then the scan for dirty channels.
 
-use super::slots::{Again, Phase, Slot, Slots, Waiter};
+use super::slots::{ReadRetry, Slot, SlotPhase, SlotWaiter, Slots};
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::error::StoreFault;
 use crate::ids::{ChannelKey, Epoch, SlotId, StoreId};
 use crate::limits;
 use crate::mutants::Mutant;
-use crate::note::Note;
+use crate::observation::Observation;
 use crate::raft::Log;
 use crate::raft::config::Config;
-use crate::raft::group::{GroupConfig, GroupCore, Input, Mode, Stored};
-use crate::store::rows::{Applied, Counter, Damaged, Format, HardState, Hint, Mark, Replica, SnapshotRow};
-use crate::store::{Family, Found, Query, keys};
+use crate::raft::group::{GroupConfig, Input, Mode, RaftGroup, StoredState};
+use crate::store::rows::{
+    AppliedIndex, CommitHint, CorruptRow, Counter, EpochMarkerRow, HardState, Replica, RowFormat, SnapshotRow,
+};
+use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::command::Command;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -19,12 +21,12 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 impl Slot {
-    pub(super) fn begin_boot(&self, ctx: &mut Ctx) {
-        use keys::table::{APPLIED, ENTRY, HARD, HINT, MARK, NEXT_CHANNEL_NO, SNAPSHOT};
-        let get = |family, table| Query::Get { family, key: keys::single(self.id, table) };
+    pub(super) fn start_boot(&self, ctx: &mut Ctx) {
+        use keys::table::{APPLIED, COMMIT_HINT, ENTRY, EPOCH_MARKER, HARD_STATE, NEXT_CHANNEL_NO, SNAPSHOT};
+        let get = |family, table| Query::Get { family, key: keys::singleton(self.id, table) };
         let range = |table, rows_max, reverse| Query::Range {
             family: Family::Raft,
-            from: keys::single(self.id, table),
+            from: keys::singleton(self.id, table),
             to: keys::table_end(self.id, table),
             rows_max,
             bytes_max: 16 * limits::SLOT_PAGE_BYTES,
@@ -33,89 +35,89 @@ impl Slot {
         ctx.load(
             LoadWaiter::SlotBoot(self.id.0),
             [
-                get(Family::Raft, HARD),
-                get(Family::Raft, HINT),
+                get(Family::Raft, HARD_STATE),
+                get(Family::Raft, COMMIT_HINT),
                 get(Family::Raft, NEXT_CHANNEL_NO),
                 get(Family::Meta, APPLIED),
                 get(Family::Raft, SNAPSHOT),
                 range(ENTRY, 1, true),
-                range(MARK, limits::MARKS_MAX, false),
+                range(EPOCH_MARKER, limits::EPOCH_MARKERS_MAX, false),
             ],
         );
     }
 
-    pub(super) fn members(&self, ctx: &Ctx) -> Arc<Config> {
+    pub(super) fn membership(&self, ctx: &Ctx) -> Arc<Config> {
         let learners = ctx.config.learners(self.id);
-        let learners = ctx.plant(Mutant::LearnersLeftOut, learners, Vec::new());
-        Arc::new(Config { learners, ..Config::of(ctx.config.voters(self.id, ctx.store)) })
+        let learners = ctx.mutate(Mutant::ClusterSlotSkipsLearners, learners, Vec::new());
+        Arc::new(Config { learners, ..Config::with_voters(ctx.config.voters(self.id, ctx.store)) })
     }
 
-    fn hydrate(&mut self, ctx: &mut Ctx, found: Vec<Found>) -> Result<(), Damaged> {
-        let mut found = found.into_iter();
-        let hard: HardState = point(found.next())?;
-        let hint: Hint = point(found.next())?;
-        let next: Counter = point(found.next())?;
-        let applied: Applied = point(found.next())?;
-        let aside: SnapshotRow = point(found.next())?;
+    fn recover(&mut self, ctx: &mut Ctx, results: Vec<QueryResult>) -> Result<(), CorruptRow> {
+        let mut results = results.into_iter();
+        let hard_state: HardState = decode_or_default(results.next())?;
+        let hint: CommitHint = decode_or_default(results.next())?;
+        let next_channel_no: Counter = decode_or_default(results.next())?;
+        let applied: AppliedIndex = decode_or_default(results.next())?;
+        let staged: SnapshotRow = decode_or_default(results.next())?;
         if applied.index < hint.base.index {
             // Stopped after the log's beginning was written, and before the snapshot's rows were in place.
-            if aside.base != hint.base {
-                return Err(Damaged);
+            if staged.base != hint.base {
+                return Err(CorruptRow);
             }
-            self.restore(aside.base.index);
+            self.schedule_restore(staged.base.index);
             return Ok(());
         }
-        let mut page = || found.next().and_then(|page| page.into_page().ok()).ok_or(Damaged);
-        let last = page()?.0.first().map_or(Some(0), |(k, _)| index(k)).ok_or(Damaged)?;
+        let mut next_page = || results.next().and_then(|next_page| next_page.into_page().ok()).ok_or(CorruptRow);
+        let last = next_page()?.0.first().map_or(Some(0), |(k, _)| parse_key_index(k)).ok_or(CorruptRow)?;
         // Without the newest epochs the replica would not know what it promised.
-        let (rows, false) = page()? else {
-            return Err(Damaged);
+        let (rows, false) = next_page()? else {
+            return Err(CorruptRow);
         };
-        let mut marks = Vec::with_capacity(rows.len());
+        let mut markers = Vec::with_capacity(rows.len());
         for (key, row) in rows {
-            marks.push((Epoch(index(&key).ok_or(Damaged)?), Mark::decode(&row)?.at));
+            markers.push((Epoch(parse_key_index(&key).ok_or(CorruptRow)?), EpochMarkerRow::decode(&row)?.at));
         }
-        let log = Log::recovered(hint.base, marks, last);
+        let log = Log::recover(hint.base, markers, last);
         let hw = hint.hw.max(applied.index).min(log.end().index);
-        let members = self.members(ctx);
-        let voted_for = (hard.voted_for.0 > 0).then(|| {
+        let membership = self.membership(ctx);
+        let voted_for = (hard_state.voted_for.0 > 0).then(|| {
             // A vote for a store that is no member any more still binds: nobody else gets it in this epoch.
-            let gone = Replica { node: hard.voted_for, store: StoreId(0) };
-            members.voters.iter().copied().find(|r| r.node == hard.voted_for).unwrap_or(gone)
+            let removed = Replica { node: hard_state.voted_for, store: StoreId(0) };
+            membership.voters.iter().copied().find(|r| r.node == hard_state.voted_for).unwrap_or(removed)
         });
-        let stored = Stored {
-            epoch: hard.epoch.max(log.end().epoch),
+        let stored = StoredState {
+            epoch: hard_state.epoch.max(log.end().epoch),
             voted_for,
             log,
             hw,
             distributed: 0,
             tail: Vec::new(),
-            configs: alloc::vec![(0, members)],
+            configs: alloc::vec![(0, membership)],
             snapshot: None,
-            damaged: false,
+            corrupt: false,
         };
         let config = GroupConfig { seed: ctx.jitter(), ..ctx.group_config(Mode::Elected) };
-        let mut group = GroupCore::new(config, stored, ctx.now.mono);
-        if ctx.config.preferred(self.id) == Some(ctx.replica()) {
-            group.stand_by(ctx.now.mono + limits::PREFERRED_STANDS);
+        let mut group = RaftGroup::new(config, stored, ctx.now.mono);
+        if ctx.config.preferred_leader(self.id) == Some(ctx.replica()) {
+            group.schedule_campaign(ctx.now.mono + limits::PREFERRED_ELECTION_DELAY);
         }
         self.group = Some(Box::new(group));
         self.applied = applied.index;
-        self.next_channel_no = next.value.max(1);
+        self.next_channel_no = next_channel_no.value.max(1);
         Ok(())
     }
 
     fn load_entries(&mut self, ctx: &mut Ctx, from: u64) {
-        debug_assert_eq!(from, self.queued() + 1, "entries are queued in order");
+        debug_assert_eq!(from, self.last_queued_index() + 1, "entries are queued in order");
         self.entries_from = from;
-        self.cut = false;
+        self.truncated = false;
         ctx.load(
             LoadWaiter::SlotEntries(self.id.0, from),
             [Query::Range {
                 family: Family::Raft,
                 from: keys::slot_entry(self.id, from),
                 to: keys::table_end(self.id, keys::table::ENTRY),
-                rows_max: ctx.config.pages.slot_log,
+                rows_max: ctx.config.page_sizes.slot_log,
                 bytes_max: limits::SLOT_PAGE_BYTES,
                 reverse: false,
             }],
@@ -123,42 +125,42 @@ impl Slot {
     }
 
     /// The last entry that is applied or queued.
-    fn queued(&self) -> u64 {
+    fn last_queued_index(&self) -> u64 {
         self.queue.back().map_or(self.applied, |p| p.index)
     }
 
     /// Queues a page of entries, as far as they are still those of the log: a leader may have cut some since.
-    fn queue_entries(&mut self, ctx: &mut Ctx, found: Vec<Found>) -> Result<(), Damaged> {
-        let (rows, _) = Found::page(Some(found)).map_err(|_| Damaged)?;
-        let Some(end) = self.group.as_ref().map(|g| g.log().end().index) else { return Err(Damaged) };
-        let before = self.queued();
+    fn queue_entries(&mut self, ctx: &mut Ctx, results: Vec<QueryResult>) -> Result<(), CorruptRow> {
+        let (rows, _) = QueryResult::page(Some(results)).map_err(|_| CorruptRow)?;
+        let Some(end) = self.group.as_ref().map(|g| g.log().end().index) else { return Err(CorruptRow) };
+        let before = self.last_queued_index();
         for (key, row) in rows {
-            let index = index(&key).ok_or(Damaged)?;
+            let index = parse_key_index(&key).ok_or(CorruptRow)?;
             let (epoch, command) = Command::from_entry(&row)?;
-            let known = self.group.as_ref().map(|g| g.log().epoch_of(index));
-            if index > end || index != self.queued() + 1 || known != Some(epoch) {
+            let log_epoch = self.group.as_ref().map(|g| g.log().epoch_of(index));
+            if index > end || index != self.last_queued_index() + 1 || log_epoch != Some(epoch) {
                 break;
             }
-            self.enqueue(ctx, index, command, Waiter::Nobody);
+            self.enqueue(ctx, index, command, SlotWaiter::NoWaiter);
         }
-        if self.queued() > before || end <= before || self.cut { Ok(()) } else { Err(Damaged) }
+        if self.last_queued_index() > before || end <= before || self.truncated { Ok(()) } else { Err(CorruptRow) }
     }
 
     /// Channels that may owe distribution.
-    pub(super) fn begin_dirty_scan(&self, ctx: &mut Ctx, after: Option<Bytes>) {
-        let page = dirty_page(ctx, self.id, after.as_ref());
+    pub(super) fn start_dirty_scan(&self, ctx: &mut Ctx, after: Option<Bytes>) {
+        let page = dirty_page_query(ctx, self.id, after.as_ref());
         ctx.load(LoadWaiter::SlotDirty(self.id.0, after), [page]);
     }
 }
 
 /// A page of the dirty rows of a slot: from the start of the table, or after the last key of the page before.
 #[must_use]
-pub fn dirty_page(ctx: &Ctx, slot: SlotId, after: Option<&Bytes>) -> Query {
+pub fn dirty_page_query(ctx: &Ctx, slot: SlotId, after: Option<&Bytes>) -> Query {
     Query::Range {
         family: Family::Raft,
-        from: after.map_or_else(|| keys::single(slot, keys::table::DIRTY), keys::after),
+        from: after.map_or_else(|| keys::singleton(slot, keys::table::DIRTY), keys::after),
         to: keys::table_end(slot, keys::table::DIRTY),
-        rows_max: ctx.config.pages.dirty,
+        rows_max: ctx.config.page_sizes.dirty,
         bytes_max: limits::SLOT_PAGE_BYTES,
         reverse: false,
     }
@@ -166,96 +168,101 @@ pub fn dirty_page(ctx: &Ctx, slot: SlotId, after: Option<&Bytes>) -> Query {
 
 impl Slots {
     /// Everything is read: the replica takes part. A sole voter has nobody to wait for, and stands at once.
-    fn run(&mut self, ctx: &mut Ctx, id: u16) {
+    fn start_running(&mut self, ctx: &mut Ctx, id: u16) {
         // One that stopped while a snapshot was put in place has missed what its replica was told since.
-        if let Some(slot) = self.slots.get_mut(&id).filter(|slot| slot.phase != Phase::Stopped) {
-            slot.phase = Phase::Running;
-            slot.apply(ctx, &mut self.done);
+        if let Some(slot) = self.slots.get_mut(&id).filter(|slot| slot.phase != SlotPhase::Stopped) {
+            slot.phase = SlotPhase::Running;
+            slot.apply(ctx, &mut self.outcomes);
             if slot.deadline() <= ctx.now.mono {
-                self.step(ctx, id, Input::Time);
+                self.step(ctx, id, Input::Tick);
             } else {
                 slot.arm(ctx);
             }
         }
     }
 
-    pub(super) fn stop_boot(&mut self, ctx: &mut Ctx, id: u16) {
+    pub(super) fn fail_boot(&mut self, ctx: &mut Ctx, id: u16) {
         if let Some(slot) = self.slots.get_mut(&id) {
-            slot.phase = Phase::Stopped;
+            slot.phase = SlotPhase::Stopped;
         }
         self.after_step(ctx, id);
-        ctx.note(Note::SlotStopped {
+        ctx.observe(Observation::SlotStopped {
             slot: SlotId(id),
-            why: "its stored state is damaged; restore it from a replica or a backup",
+            reason: "its stored state is damaged; restore it from a replica or a backup",
         });
     }
 
-    pub fn on_boot_rows(&mut self, ctx: &mut Ctx, id: u16, found: Option<Vec<Found>>) {
+    pub fn on_boot_rows(&mut self, ctx: &mut Ctx, id: u16, results: Option<Vec<QueryResult>>) {
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
-        let Some(found) = readable(found) else { return slot.try_again(ctx, Again::Boot) };
-        if slot.hydrate(ctx, found).is_err() {
-            return self.stop_boot(ctx, id);
+        let Some(results) = unless_transient_error(results) else { return slot.schedule_retry(ctx, ReadRetry::Boot) };
+        if slot.recover(ctx, results).is_err() {
+            return self.fail_boot(ctx, id);
         }
         if slot.restoring.is_some() {
-            return slot.try_restore(ctx);
+            return slot.try_start_restore(ctx);
         }
-        self.read_on(ctx, id);
+        self.continue_loading(ctx, id);
     }
 
     /// Queues the entries that are not applied; then the replica's owner takes part.
-    pub(super) fn read_on(&mut self, ctx: &mut Ctx, id: u16) {
+    pub(super) fn continue_loading(&mut self, ctx: &mut Ctx, id: u16) {
         let Some(slot) = self.slots.get_mut(&id) else { return };
-        let next = slot.queued() + 1;
+        let next = slot.last_queued_index() + 1;
         if next <= slot.group.as_ref().map_or(0, |g| g.log().end().index) {
             slot.load_entries(ctx, next);
         } else {
-            self.run(ctx, id);
+            self.start_running(ctx, id);
         }
     }
 
-    pub fn on_entries(&mut self, ctx: &mut Ctx, id: u16, from: u64, found: Option<Vec<Found>>) {
+    pub fn on_entries(&mut self, ctx: &mut Ctx, id: u16, from: u64, results: Option<Vec<QueryResult>>) {
         let Some(slot) = self.slots.get_mut(&id) else {
             return;
         };
-        if slot.phase != Phase::Loading || slot.restoring.is_some() || from != slot.entries_from {
+        if slot.phase != SlotPhase::Loading || slot.restoring.is_some() || from != slot.entries_from {
             return;
         }
-        let Some(found) = readable(found) else { return slot.try_again(ctx, Again::Entries) };
-        match slot.queue_entries(ctx, found) {
-            Ok(()) => self.read_on(ctx, id),
-            Err(Damaged) => self.stop_boot(ctx, id),
+        let Some(results) = unless_transient_error(results) else {
+            return slot.schedule_retry(ctx, ReadRetry::Entries);
+        };
+        match slot.queue_entries(ctx, results) {
+            Ok(()) => self.continue_loading(ctx, id),
+            Err(CorruptRow) => self.fail_boot(ctx, id),
         }
     }
 
     /// A page of dirty channels to activate.
-    pub fn on_dirty(
+    pub fn on_dirty_page(
         &mut self,
         ctx: &mut Ctx,
         id: u16,
         after: Option<Bytes>,
-        found: Option<Vec<Found>>,
+        results: Option<Vec<QueryResult>>,
     ) -> Vec<ChannelKey> {
-        let Some(found) = readable(found) else {
+        let Some(results) = unless_transient_error(results) else {
             if let Some(slot) = self.slots.get_mut(&id) {
-                slot.try_again(ctx, Again::Dirty(after));
+                slot.schedule_retry(ctx, ReadRetry::Dirty(after));
             }
             return Vec::new();
         };
-        let Ok((rows, more)) = Found::page(Some(found)) else {
+        let Ok((rows, more)) = QueryResult::page(Some(results)) else {
             // What these channels owe is unknown: better to serve nothing of this slot than to forget it.
             if let Some(slot) = self.slots.get_mut(&id) {
-                slot.phase = Phase::Stopped;
+                slot.phase = SlotPhase::Stopped;
             }
-            ctx.note(Note::SlotStopped { slot: SlotId(id), why: "its list of dirty channels cannot be read" });
+            ctx.observe(Observation::SlotStopped {
+                slot: SlotId(id),
+                reason: "its list of dirty channels cannot be read",
+            });
             self.after_step(ctx, id);
             return Vec::new();
         };
         if more && let (Some(slot), Some((last, _))) = (self.slots.get_mut(&id), rows.last()) {
-            slot.begin_dirty_scan(ctx, Some(last.clone()));
+            slot.start_dirty_scan(ctx, Some(last.clone()));
         }
-        if ctx.mutant(Mutant::DirtyPageEnd) && more {
+        if ctx.mutant(Mutant::DirtyPageSkipsFirst) && more {
             return rows.iter().skip(1).filter_map(|(key, _)| keys::parse_channel(key)).collect();
         }
         rows.iter().filter_map(|(key, _)| keys::parse_channel(key)).collect()
@@ -263,15 +270,15 @@ impl Slots {
 }
 
 /// What a load found, unless the store could not read just now.
-pub(super) fn readable(found: Option<Vec<Found>>) -> Option<Vec<Found>> {
-    found.filter(|f| !f.iter().any(|f| matches!(f, Found::Unreadable(why) if *why != StoreFault::Corrupt)))
+pub(super) fn unless_transient_error(results: Option<Vec<QueryResult>>) -> Option<Vec<QueryResult>> {
+    results.filter(|f| !f.iter().any(|f| matches!(f, QueryResult::Unreadable(fault) if *fault != StoreFault::Corrupt)))
 }
 
-fn point<T: Format + Default>(found: Option<Found>) -> Result<T, Damaged> {
-    Found::decoded(found).map(Option::unwrap_or_default)
+fn decode_or_default<T: RowFormat + Default>(result: Option<QueryResult>) -> Result<T, CorruptRow> {
+    QueryResult::decode_row(result).map(Option::unwrap_or_default)
 }
 
 /// The last eight bytes of a slot's entry or mark key.
-pub(super) fn index(key: &Bytes) -> Option<u64> {
+pub(super) fn parse_key_index(key: &Bytes) -> Option<u64> {
     Some(u64::from_be_bytes(key.get(3..11)?.try_into().ok()?))
 }

@@ -1,16 +1,16 @@
 //! A slot as the owner of its replica: what the group wants written, sent and applied.
 
-use super::slots::{Phase, Slot, Waiter};
-use super::snapshot::Ask;
+use super::slots::{Slot, SlotPhase, SlotWaiter};
+use super::snapshot::SnapshotTask;
 use crate::ctx::{Ctx, LoadWaiter, PersistWaiter};
 use crate::ids::{Epoch, NodeId, Position};
 use crate::limits;
-use crate::note::Note;
+use crate::observation::Observation;
 use crate::output::PersistClass;
 use crate::raft::group::{Input, Op, Output};
 use crate::raft::message::{Body, Entry, Item};
-use crate::store::rows::{Format, HardState, Hint, Mark};
-use crate::store::{Family, Found, Query, keys};
+use crate::store::rows::{CommitHint, EpochMarkerRow, HardState, RowFormat};
+use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::command::{Command, Outcome};
 use crate::time::Instant;
 use alloc::collections::VecDeque;
@@ -18,36 +18,36 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 /// Who waits for commands, and what became of them.
-pub(super) type Told = VecDeque<(Waiter, Outcome)>;
+pub(super) type WaiterOutcomes = VecDeque<(SlotWaiter, Outcome)>;
 
 impl Slot {
     pub(super) fn deadline(&self) -> Instant {
         // One that has stopped hands nothing in: what its replica waits for would stay due for ever.
-        let running = self.group.as_ref().filter(|_| self.phase != Phase::Stopped);
+        let running = self.group.as_ref().filter(|_| self.phase != SlotPhase::Stopped);
         running.map_or(Instant::NEVER, |g| g.deadline())
     }
 
     /// Somebody leads, this replica or another.
     pub(super) fn knows_leader(&self) -> bool {
         match self.phase {
-            Phase::Serving => true,
-            Phase::Running => self.group.as_ref().is_some_and(|g| !g.is_leader() && g.leader().is_some()),
-            Phase::Loading | Phase::Stopped => false,
+            SlotPhase::Serving => true,
+            SlotPhase::Running => self.group.as_ref().is_some_and(|g| !g.is_leader() && g.leader().is_some()),
+            SlotPhase::Loading | SlotPhase::Stopped => false,
         }
     }
 
     /// Serves while it leads and has applied what older epochs left. Some: that has just begun, or ended.
-    pub(super) fn judge(&mut self, now: Instant) -> Option<bool> {
+    pub(super) fn update_phase(&mut self, now: Instant) -> Option<bool> {
         let group = self.group.as_ref()?;
-        let leads = group.epoch_committed() && group.mark_at().is_some_and(|at| self.applied >= at);
-        match (self.phase, leads) {
-            (Phase::Running, true) => {
-                self.phase = Phase::Serving;
+        let can_serve = group.is_epoch_committed() && group.marker_index().is_some_and(|at| self.applied >= at);
+        match (self.phase, can_serve) {
+            (SlotPhase::Running, true) => {
+                self.phase = SlotPhase::Serving;
                 self.serving_since = now;
                 Some(true)
             }
-            (Phase::Serving, _) if !group.is_leader() => {
-                self.phase = Phase::Running;
+            (SlotPhase::Serving, _) if !group.is_leader() => {
+                self.phase = SlotPhase::Running;
                 Some(false)
             }
             _ => None,
@@ -55,104 +55,118 @@ impl Slot {
     }
 
     /// Hands an input to the replica, and carries out what it asks for.
-    pub(super) fn step(&mut self, ctx: &mut Ctx, told: &mut Told, input: Input) {
+    pub(super) fn step(&mut self, ctx: &mut Ctx, outcomes: &mut WaiterOutcomes, input: Input) {
         let mut out = core::mem::take(&mut ctx.raft_out);
-        if let Some(group) = self.group.as_mut().filter(|_| self.phase != Phase::Stopped) {
-            if self.retired {
-                group.retire();
+        if let Some(group) = self.group.as_mut().filter(|_| self.phase != SlotPhase::Stopped) {
+            if self.shutting_down {
+                group.stop_campaigning();
             }
-            group.pause(ctx.links.full());
+            group.set_paused_nodes(ctx.links.full_peers());
             group.step_into(ctx.now.mono, input, &mut out);
         }
         for output in out.drain(..) {
-            self.output(ctx, told, output);
+            self.handle_output(ctx, outcomes, output);
         }
         ctx.raft_out = out;
         self.arm(ctx);
     }
 
     /// Appends a command. False: the group does not take it now.
-    pub(super) fn propose(&mut self, ctx: &mut Ctx, told: &mut Told, command: Command, waiter: Waiter) -> bool {
+    pub(super) fn propose(
+        &mut self,
+        ctx: &mut Ctx,
+        outcomes: &mut WaiterOutcomes,
+        command: Command,
+        waiter: SlotWaiter,
+    ) -> bool {
         let Some(group) = &self.group else { return false };
         self.proposals += 1;
         let entry = command.to_entry(group.epoch());
         self.proposing = Some((command, waiter));
         let batch = core::iter::once(entry).collect();
-        self.step(ctx, told, Input::Propose { ctx: self.proposals, batch });
+        self.step(ctx, outcomes, Input::Propose { ctx: self.proposals, batch });
         self.proposing.take().is_none()
     }
 
-    fn output(&mut self, ctx: &mut Ctx, told: &mut Told, output: Output) {
+    fn handle_output(&mut self, ctx: &mut Ctx, outcomes: &mut WaiterOutcomes, output: Output) {
         match output {
-            Output::Send(envelope) => ctx.post(self.id, None, envelope),
+            Output::Send(envelope) => ctx.send_raft(self.id, None, envelope),
             Output::Persist { token, ops } => {
                 for op in ops {
-                    self.write(ctx, told, op);
+                    self.write_op(ctx, outcomes, op);
                 }
                 ctx.persist(PersistWaiter::SlotGroup(self.id.0, token), PersistClass::Sync);
             }
             Output::ReadLog { request, from, to, max_bytes } => self.read_log(ctx, request, from, to, max_bytes),
-            Output::Committed { .. } => self.apply(ctx, told),
+            Output::Committed { .. } => self.apply(ctx, outcomes),
             Output::Outcome { ctx: proposal, outcome: crate::raft::group::Outcome::Unknown } => {
                 // Still in the log, perhaps for good; whoever asked has to ask again.
-                for p in self.queue.iter_mut().filter(|p| p.proposal == proposal && p.waiter != Waiter::Nobody) {
-                    told.push_back((core::mem::replace(&mut p.waiter, Waiter::Nobody), Outcome::Unknown));
+                for p in self.queue.iter_mut().filter(|p| p.proposal == proposal && p.waiter != SlotWaiter::NoWaiter) {
+                    outcomes.push_back((core::mem::replace(&mut p.waiter, SlotWaiter::NoWaiter), Outcome::Unknown));
                 }
             }
             // A refused one was never queued; a committed one is told when it is applied.
             Output::Outcome { .. } => {}
-            Output::ReadReady { ctx: round, index } => self.confirmations.on_ready(told, round, index.ok()),
-            Output::Alarm(alarm) => ctx.note(Note::RaftAlarm { slot: self.id, alarm }),
-            Output::SnapshotWanted { to } => self.asks.push_back(Ask::Wanted(to)),
-            Output::ReadSnapshot { to, id, offset } => self.asks.push_back(Ask::Part { to, id, offset }),
-            Output::WriteSnapshot { snapshot, offset, bytes, last } => {
-                self.put_aside(ctx, &snapshot, offset, &bytes, last);
+            Output::ReadReady { ctx: round, index } => self.confirmations.on_read_ready(outcomes, round, index.ok()),
+            Output::Alarm(alarm) => ctx.observe(Observation::RaftAlarm { slot: self.id, alarm }),
+            Output::SnapshotNeeded { to } => self.snapshot_tasks.push_back(SnapshotTask::Start(to)),
+            Output::ReadSnapshot { to, id, offset } => {
+                self.snapshot_tasks.push_back(SnapshotTask::ReadChunk { to, id, offset })
             }
-            Output::Restore { snapshot } => self.restore(snapshot.base.index),
+            Output::WriteSnapshot { snapshot, offset, bytes, last } => {
+                self.stage_chunk(ctx, &snapshot, offset, &bytes, last);
+            }
+            Output::Restore { snapshot } => self.schedule_restore(snapshot.base.index),
             // Roles are looked at after the step, and leaders of slots are not assigned.
-            Output::Role { .. } | Output::Report(_) | Output::Settled { .. } => {}
+            Output::Role { .. } | Output::Report(_) | Output::Quiesced { .. } => {}
         }
     }
 
-    fn write(&mut self, ctx: &mut Ctx, told: &mut Told, op: Op) {
-        use keys::table::{HARD, HINT};
+    fn write_op(&mut self, ctx: &mut Ctx, outcomes: &mut WaiterOutcomes, op: Op) {
+        use keys::table::{COMMIT_HINT, HARD_STATE};
         match op {
-            Op::Hard { epoch, voted_for } => {
-                let hard = HardState { epoch, voted_for: voted_for.map_or(NodeId(0), |r| r.node) };
-                ctx.batch().put_with(Family::Raft, &keys::single(self.id, HARD), |out| hard.encode(out));
+            Op::HardState { epoch, voted_for } => {
+                let hard_state = HardState { epoch, voted_for: voted_for.map_or(NodeId(0), |r| r.node) };
+                ctx.batch().put_with(Family::Raft, &keys::singleton(self.id, HARD_STATE), |out| hard_state.encode(out));
             }
             Op::Append(items) => items.into_iter().for_each(|item| self.append(ctx, item)),
             Op::Truncate(keep) => {
-                self.cut_queue(keep.index, told);
+                self.truncate_queue(keep.index, outcomes);
                 let (from, to) =
                     (keys::slot_entry(self.id, keep.index + 1), keys::table_end(self.id, keys::table::ENTRY));
                 ctx.batch().delete_range(Family::Raft, &from, &to);
-                let (from, to) =
-                    (keys::slot_mark(self.id, Epoch(keep.epoch.0 + 1)), keys::table_end(self.id, keys::table::MARK));
+                let (from, to) = (
+                    keys::slot_epoch_marker(self.id, Epoch(keep.epoch.0 + 1)),
+                    keys::table_end(self.id, keys::table::EPOCH_MARKER),
+                );
                 ctx.batch().delete_range(Family::Raft, &from, &to);
             }
             Op::Compact { base, .. } => self.compact(ctx, base),
-            Op::Hint { hw } => {
-                let hint = Hint { hw, base: self.group.as_ref().map_or(Position::default(), |g| g.log().base) };
-                ctx.batch().put_with(Family::Raft, &keys::single(self.id, HINT), |out| hint.encode(out));
+            Op::CommitHint { hw } => {
+                let hint = CommitHint { hw, base: self.group.as_ref().map_or(Position::default(), |g| g.log().base) };
+                ctx.batch().put_with(Family::Raft, &keys::singleton(self.id, COMMIT_HINT), |out| hint.encode(out));
             }
-            Op::Rebase { snapshot, keep_log } => self.rebase(ctx, told, snapshot.base, keep_log),
+            Op::ApplySnapshot { snapshot, keep_log } => {
+                self.reset_log_to_snapshot(ctx, outcomes, snapshot.base, keep_log)
+            }
         }
     }
 
     fn append(&mut self, ctx: &mut Ctx, item: Item) {
         match item {
-            Item::Mark { epoch, at } => {
-                ctx.batch().put_with(Family::Raft, &keys::slot_mark(self.id, epoch), |out| Mark { at }.encode(out));
+            Item::EpochMarker { epoch, at } => {
+                ctx.batch().put_with(Family::Raft, &keys::slot_epoch_marker(self.id, epoch), |out| {
+                    EpochMarkerRow { at }.encode(out)
+                });
             }
             Item::Entry(Entry { index, body: Body::Data(row), .. }) => {
                 ctx.batch().put(Family::Raft, &keys::slot_entry(self.id, index), &row);
                 match self.proposing.take() {
                     Some((command, waiter)) => self.enqueue(ctx, index, command, waiter),
                     // Read in order, once what is before it is.
-                    None if self.phase == Phase::Loading => {}
+                    None if self.phase == SlotPhase::Loading => {}
                     None => match Command::from_entry(&row) {
-                        Ok((_, command)) => self.enqueue(ctx, index, command, Waiter::Nobody),
+                        Ok((_, command)) => self.enqueue(ctx, index, command, SlotWaiter::NoWaiter),
                         Err(_) => self.stop(ctx, "an entry of its log is of an unknown kind"),
                     },
                 }
@@ -163,22 +177,22 @@ impl Slot {
         }
     }
 
-    fn stop(&mut self, ctx: &mut Ctx, why: &'static str) {
-        self.phase = Phase::Stopped;
-        ctx.note(Note::SlotStopped { slot: self.id, why });
+    fn stop(&mut self, ctx: &mut Ctx, reason: &'static str) {
+        self.phase = SlotPhase::Stopped;
+        ctx.observe(Observation::SlotStopped { slot: self.id, reason });
     }
 
     fn compact(&mut self, ctx: &mut Ctx, base: Position) {
         let hw = self.group.as_ref().map_or(0, |g| g.hw());
-        let hint = Hint { hw, base };
-        self.drop_log(ctx, base);
-        ctx.batch().put_with(Family::Raft, &keys::single(self.id, keys::table::HINT), |out| hint.encode(out));
+        let hint = CommitHint { hw, base };
+        self.delete_log_up_to(ctx, base);
+        ctx.batch().put_with(Family::Raft, &keys::singleton(self.id, keys::table::COMMIT_HINT), |out| hint.encode(out));
     }
 
-    pub(super) fn drop_log(&self, ctx: &mut Ctx, upto: Position) {
-        let (from, to) = (keys::slot_entry(self.id, 0), keys::slot_entry(self.id, upto.index + 1));
+    pub(super) fn delete_log_up_to(&self, ctx: &mut Ctx, up_to: Position) {
+        let (from, to) = (keys::slot_entry(self.id, 0), keys::slot_entry(self.id, up_to.index + 1));
         ctx.batch().delete_range(Family::Raft, &from, &to);
-        let (from, to) = (keys::slot_mark(self.id, Epoch(0)), keys::slot_mark(self.id, upto.epoch));
+        let (from, to) = (keys::slot_epoch_marker(self.id, Epoch(0)), keys::slot_epoch_marker(self.id, up_to.epoch));
         ctx.batch().delete_range(Family::Raft, &from, &to);
     }
 
@@ -187,7 +201,7 @@ impl Slot {
             family: Family::Raft,
             from: keys::slot_entry(self.id, from),
             to: keys::slot_entry(self.id, to.saturating_add(1)),
-            rows_max: ctx.config.pages.append,
+            rows_max: ctx.config.page_sizes.append,
             bytes_max: max_bytes.min(limits::APPEND_BYTES_MAX) as u32,
             reverse: false,
         };
@@ -195,17 +209,23 @@ impl Slot {
     }
 
     /// Entries that a follower lacks were read. None: the store could not.
-    pub(super) fn on_log(&mut self, ctx: &mut Ctx, told: &mut Told, request: u64, found: Option<Vec<Found>>) {
-        let entries = Found::page(found)
+    pub(super) fn on_log_read(
+        &mut self,
+        ctx: &mut Ctx,
+        outcomes: &mut WaiterOutcomes,
+        request: u64,
+        results: Option<Vec<QueryResult>>,
+    ) {
+        let entries = QueryResult::page(results)
             .ok()
-            .and_then(|(rows, _)| rows.into_iter().map(|(key, row)| stored_entry(&key, row)).collect());
-        self.step(ctx, told, Input::LogRead { request, entries });
+            .and_then(|(rows, _)| rows.into_iter().map(|(key, row)| decode_entry(&key, row)).collect());
+        self.step(ctx, outcomes, Input::LogRead { request, entries });
     }
 }
 
 /// An entry of a slot's log as it lies on disk.
-fn stored_entry(key: &Bytes, row: Bytes) -> Option<Entry> {
-    let index = super::boot::index(key)?;
+fn decode_entry(key: &Bytes, row: Bytes) -> Option<Entry> {
+    let index = super::boot::parse_key_index(key)?;
     let (epoch, _) = Command::from_entry(&row).ok()?;
     Some(Entry { index, epoch, body: Body::Data(row) })
 }

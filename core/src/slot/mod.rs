@@ -12,8 +12,8 @@ pub mod overlay;
 mod report;
 mod slots;
 mod snapshot;
-mod succession;
 pub mod sweep;
+mod transfer;
 
 pub use report::SlotReport;
-pub use slots::{Slots, Waiter};
+pub use slots::{SlotWaiter, Slots};

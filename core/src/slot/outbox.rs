@@ -3,17 +3,17 @@
 //! The rows that say so are written with the change, and go once every slot has committed its part: a crash in between repeats
 //! what is idempotent by version. Only the leader of the channel's slot works on them.
 
-use super::slots::{Slots, Waiter};
+use super::slots::{SlotWaiter, Slots};
 use crate::ctx::{Ctx, LoadWaiter, Timer};
 use crate::ids::{Address, ChannelKey, SlotId, channel, channel_type, slot_of};
 use crate::limits;
-use crate::mail::{Answer, MembershipsDue, OwedPart, Question};
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
-use crate::reclaim::note_unread;
-use crate::store::lists::{Join, Owed};
-use crate::store::rows::Format;
-use crate::store::{Family, Found, Query, keys};
+use crate::reclaim::mark_unread;
+use crate::shard_msg::{MembershipsRequest, OutboxPartId, ShardRequest, ShardResponse};
+use crate::store::lists::{MembershipChange, OutboxEntry};
+use crate::store::rows::RowFormat;
+use crate::store::{Family, Query, QueryResult, keys};
 use crate::tables::lists::ListCommand;
 use crate::tables::user::UserCommand;
 use crate::tables::{Command, Outcome};
@@ -24,58 +24,58 @@ use wukong_proto::Text;
 
 /// Users of one slot.
 #[derive(Clone, Debug)]
-struct Part {
+struct OutboxPart {
     slot: SlotId,
     channel: ChannelKey,
     uids: Vec<Text>,
-    state: State,
+    state: PartState,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    Due,
-    Asked,
+enum PartState {
+    Unsent,
+    Sent,
     Recorded,
 }
 
 #[derive(Clone, Debug)]
-struct Entry {
-    owed: Box<Owed>,
+struct PendingEntry {
+    outbox_entry: Box<OutboxEntry>,
     /// Empty until it is worked on.
-    parts: Vec<Part>,
-    since: Instant,
+    parts: Vec<OutboxPart>,
+    added_at: Instant,
     /// Calls that are answered once it is paid.
-    calls: Vec<u64>,
+    waiting_calls: Vec<u64>,
 }
 
 /// What this shard's slots owe, by slot and index of the command.
 #[derive(Clone, Debug)]
 pub struct Outbox {
-    entries: BTreeMap<(SlotId, u64), Entry>,
+    entries: BTreeMap<(SlotId, u64), PendingEntry>,
     /// Entries worked on.
-    open: usize,
+    active: usize,
     /// Whose entry was begun last.
-    turn: SlotId,
+    last_slot: SlotId,
     /// Slots of which not everything was read: from which command on.
     unread: BTreeMap<SlotId, u64>,
     timer_at: Instant,
     /// The process stops: an entry that is paid no longer begins the next one, so that the disk comes to rest between two ticks of the
     /// timer. The rest is there for the next process.
-    stopping: bool,
+    shutting_down: bool,
     /// Calls that need not wait any more.
-    pub answered: Vec<u64>,
+    pub finished_calls: Vec<u64>,
 }
 
 impl Default for Outbox {
     fn default() -> Self {
         Self {
             entries: BTreeMap::new(),
-            open: 0,
-            turn: SlotId(0),
+            active: 0,
+            last_slot: SlotId(0),
             unread: BTreeMap::new(),
             timer_at: Instant::NEVER,
-            stopping: false,
-            answered: Vec::new(),
+            shutting_down: false,
+            finished_calls: Vec::new(),
         }
     }
 }
@@ -94,118 +94,118 @@ impl Outbox {
 
     /// Of these, how many count as worked on.
     #[must_use]
-    pub const fn open(&self) -> usize {
-        self.open
+    pub const fn active_count(&self) -> usize {
+        self.active
     }
 
     /// A command was applied that owes rows.
-    pub fn add(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, index: u64, owed: Box<Owed>) {
+    pub fn add(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, index: u64, outbox_entry: Box<OutboxEntry>) {
         if !slots.leads(slot) {
             return;
         }
-        let since = ctx.now.mono;
-        let entry = Entry { owed, parts: Vec::new(), since, calls: Vec::new() };
+        let added_at = ctx.now.mono;
+        let entry = PendingEntry { outbox_entry, parts: Vec::new(), added_at, waiting_calls: Vec::new() };
         self.entries.entry((slot, index)).or_insert(entry);
-        self.work(ctx);
+        self.start_entries(ctx);
     }
 
-    /// The call is answered once these are paid, or after `limits::OUTBOX_WAIT`. False: they are paid already.
-    pub fn wait(&mut self, slot: SlotId, index: u64, call: u64) -> bool {
+    /// The call is answered once these are paid, or after `limits::OUTBOX_WAIT_TIMEOUT`. False: they are paid already.
+    pub fn add_waiting_call(&mut self, slot: SlotId, index: u64, call: u64) -> bool {
         let entry = self.entries.get_mut(&(slot, index));
-        entry.map(|e| e.calls.push(call)).is_some()
+        entry.map(|e| e.waiting_calls.push(call)).is_some()
     }
 
     /// The slot is led here now: what it owes is read.
-    pub fn on_won(ctx: &mut Ctx, slot: SlotId) {
+    pub fn on_leadership_won(ctx: &mut Ctx, slot: SlotId) {
         Self::read(ctx, slot, 0);
     }
 
     fn read(ctx: &mut Ctx, slot: SlotId, from: u64) {
         let range = Query::Range {
             family: Family::Meta,
-            from: keys::owed(slot, from),
-            to: keys::table_end(slot, keys::table::OWED),
-            rows_max: ctx.config.pages.owed,
+            from: keys::outbox_entry(slot, from),
+            to: keys::table_end(slot, keys::table::OUTBOX),
+            rows_max: ctx.config.page_sizes.outbox,
             bytes_max: limits::OUTBOX_PAGE_BYTES,
             reverse: false,
         };
-        ctx.load(LoadWaiter::SlotOwed(slot.0), [range]);
+        ctx.load(LoadWaiter::SlotOutbox(slot.0), [range]);
     }
 
     /// Reads the next page of each slot whose last one is paid, whatever was added since; only those from command `least` on.
-    fn read_on(&mut self, ctx: &mut Ctx, least: u64) {
+    fn read_next_pages(&mut self, ctx: &mut Ctx, from_min: u64) {
         let entries = &self.entries;
         self.unread.retain(|slot, from| {
-            let due = *from >= least && entries.range((*slot, 0)..(*slot, *from)).next().is_none();
-            if due {
+            let should_read = *from >= from_min && entries.range((*slot, 0)..(*slot, *from)).next().is_none();
+            if should_read {
                 Self::read(ctx, *slot, *from);
             }
-            !due
+            !should_read
         });
     }
 
     /// A graceful stop begins.
-    pub const fn stop(&mut self) {
-        self.stopping = true;
+    pub const fn start_shutdown(&mut self) {
+        self.shutting_down = true;
     }
 
     /// What a slot owes was read; `None` = the store could not.
-    pub fn on_found(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, found: Option<Vec<Found>>) {
-        let Ok((rows, more)) = Found::page(found) else {
+    pub fn on_page(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId, results: Option<Vec<QueryResult>>) {
+        let Ok((rows, more)) = QueryResult::page(results) else {
             self.unread.insert(slot, 0);
-            return self.work(ctx);
+            return self.start_entries(ctx);
         };
-        if more && let Some(last) = rows.last().and_then(|(key, _)| keys::parse_owed(key)) {
-            note_unread(&mut self.unread, slot, last + 1);
+        if more && let Some(last) = rows.last().and_then(|(key, _)| keys::parse_numbered(key)) {
+            mark_unread(&mut self.unread, slot, last + 1);
         }
-        if ctx.mutant(Mutant::OwedSecondPage) {
+        if ctx.mutant(Mutant::OutboxFirstPageOnly) {
             self.unread.remove(&slot);
         }
         for (key, row) in rows {
             // A damaged row would have stopped its slot when it was applied; the others of the page are owed all the same.
-            if let (Some(index), Ok(owed)) = (keys::parse_owed(&key), Owed::decode(&row)) {
-                self.add(ctx, slots, slot, index, Box::new(owed));
+            if let (Some(index), Ok(outbox_entry)) = (keys::parse_numbered(&key), OutboxEntry::decode(&row)) {
+                self.add(ctx, slots, slot, index, Box::new(outbox_entry));
             }
         }
     }
 
     /// The slot is led here no more.
-    pub fn on_lost(&mut self, slot: SlotId) {
+    pub fn on_leadership_lost(&mut self, slot: SlotId) {
         self.unread.remove(&slot);
-        let lost: Vec<u64> = self.entries.range((slot, 0)..=(slot, u64::MAX)).map(|((_, i), _)| *i).collect();
-        for index in lost {
-            self.close(slot, index);
+        let indexes: Vec<u64> = self.entries.range((slot, 0)..=(slot, u64::MAX)).map(|((_, i), _)| *i).collect();
+        for index in indexes {
+            self.remove_entry(slot, index);
         }
     }
 
-    fn close(&mut self, slot: SlotId, index: u64) {
+    fn remove_entry(&mut self, slot: SlotId, index: u64) {
         if let Some(entry) = self.entries.remove(&(slot, index)) {
-            self.open -= usize::from(!entry.parts.is_empty());
-            self.answered.extend(entry.calls);
+            self.active -= usize::from(!entry.parts.is_empty());
+            self.finished_calls.extend(entry.waiting_calls);
         }
     }
 
     /// The oldest entry that waits, of the next slot that has any: a busy slot must not keep the others waiting.
-    fn next_in_turn(&self) -> Option<(SlotId, u64)> {
-        let behind = (self.turn, u64::MAX);
-        let mut round = self.entries.range(behind..).chain(self.entries.range(..behind));
-        round.find(|(_, entry)| entry.parts.is_empty()).map(|(key, _)| *key)
+    fn next_round_robin(&self) -> Option<(SlotId, u64)> {
+        let after_last_slot = (self.last_slot, u64::MAX);
+        let mut candidates = self.entries.range(after_last_slot..).chain(self.entries.range(..after_last_slot));
+        candidates.find(|(_, entry)| entry.parts.is_empty()).map(|(key, _)| *key)
     }
 
     /// Begins entries, as far as there is room.
-    fn work(&mut self, ctx: &mut Ctx) {
-        while self.open < ctx.config.pages.owed_open as usize
-            && let Some((slot, index)) = self.next_in_turn()
+    fn start_entries(&mut self, ctx: &mut Ctx) {
+        while self.active < ctx.config.page_sizes.outbox_in_flight as usize
+            && let Some((slot, index)) = self.next_round_robin()
         {
-            (self.open, self.turn) = (self.open + 1, slot);
+            (self.active, self.last_slot) = (self.active + 1, slot);
             let entry = self.entries.get_mut(&(slot, index)).expect("just found");
-            entry.parts = parts(ctx, &entry.owed);
+            entry.parts = split_by_slot(ctx, &entry.outbox_entry);
             for part in 0..entry.parts.len() {
-                ask(ctx, slot, index, entry, part);
+                send_part(ctx, slot, index, entry, part);
             }
         }
         if self.timer_at == Instant::NEVER && !(self.entries.is_empty() && self.unread.is_empty()) {
-            let at = ctx.now.mono + limits::OUTBOX_RETRY;
+            let at = ctx.now.mono + limits::OUTBOX_RETRY_INTERVAL;
             ctx.arm(Timer::Outbox, &mut self.timer_at, at);
         }
     }
@@ -213,91 +213,104 @@ impl Outbox {
     /// Parts that were refused are asked for again; calls that waited long enough are let go.
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
         self.timer_at = Instant::NEVER;
-        self.read_on(ctx, 0);
+        self.read_next_pages(ctx, 0);
         let now = ctx.now.mono;
         for ((slot, index), entry) in &mut self.entries {
-            if now >= entry.since + limits::OUTBOX_WAIT {
-                self.answered.append(&mut entry.calls);
+            if now >= entry.added_at + limits::OUTBOX_WAIT_TIMEOUT {
+                self.finished_calls.append(&mut entry.waiting_calls);
             }
             for part in 0..entry.parts.len() {
-                if entry.parts[part].state == State::Due {
-                    ask(ctx, *slot, *index, entry, part);
+                if entry.parts[part].state == PartState::Unsent {
+                    send_part(ctx, *slot, *index, entry, part);
                 }
             }
         }
-        self.work(ctx);
+        self.start_entries(ctx);
     }
 
     /// A slot of users committed its part, or may not have.
-    pub fn on_answer(&mut self, ctx: &mut Ctx, slots: &mut Slots, owed: OwedPart, recorded: bool) {
-        let OwedPart { slot, index, part } = owed;
+    pub fn on_response(&mut self, ctx: &mut Ctx, slots: &mut Slots, part_id: OutboxPartId, recorded: bool) {
+        let OutboxPartId { slot, index, part } = part_id;
         let Some(entry) = self.entries.get_mut(&(slot, index)) else { return };
         // An entry that waits for its turn has no parts: the question was asked when the slot was led here before.
         let Some(part) = entry.parts.get_mut(part as usize) else { return };
-        part.state = if recorded { State::Recorded } else { State::Due };
-        if entry.parts.iter().all(|p| p.state == State::Recorded) {
+        part.state = if recorded { PartState::Recorded } else { PartState::Unsent };
+        if entry.parts.iter().all(|p| p.state == PartState::Recorded) {
             // Should it be lost, the rows are found by the next leader, and paid again.
-            let paid = ListCommand::Paid { indexes: alloc::vec![index] };
-            if !slots.propose(ctx, slot, Command::Lists(paid), Waiter::Nobody) {
+            let command = ListCommand::CompleteOutbox { indexes: alloc::vec![index] };
+            if !slots.propose(ctx, slot, Command::Lists(command), SlotWaiter::NoWaiter) {
                 // There may be no next leader, as when a transfer fails: the timer asks for one part again, which leads back here.
-                entry.parts.iter_mut().take(1).for_each(|part| part.state = State::Due);
-                return self.answered.append(&mut entry.calls);
+                entry.parts.iter_mut().take(1).for_each(|part| part.state = PartState::Unsent);
+                return self.finished_calls.append(&mut entry.waiting_calls);
             }
-            self.close(slot, index);
-            ctx.counters.outbox_paid += 1;
-            if !self.stopping {
+            self.remove_entry(slot, index);
+            ctx.counters.outbox_completed += 1;
+            if !self.shutting_down {
                 // What could not be read begins at 0, and waits for the timer.
-                self.read_on(ctx, 1);
-                self.work(ctx);
+                self.read_next_pages(ctx, 1);
+                self.start_entries(ctx);
             }
         }
     }
 }
 
-fn parts(ctx: &Ctx, owed: &Owed) -> Vec<Part> {
+fn split_by_slot(ctx: &Ctx, outbox_entry: &OutboxEntry) -> Vec<OutboxPart> {
     let slot = |uid: &Text| slot_of(uid, ctx.config.slots);
-    if owed.channel.kind == channel_type::PERSON {
+    if outbox_entry.channel.kind == channel_type::PERSON {
         // Each has a channel of their own with the person whose list it is.
-        let pair = |uid: &Text| ChannelKey { id: channel::compose(uid, &owed.channel.id), kind: owed.channel.kind };
-        let part = |u: &Text| Part { slot: slot(u), channel: pair(u), uids: alloc::vec![u.clone()], state: State::Due };
-        return owed.uids.iter().map(part).collect();
+        let person_channel = |uid: &Text| ChannelKey {
+            id: channel::compose(uid, &outbox_entry.channel.id),
+            kind: outbox_entry.channel.kind,
+        };
+        let part = |u: &Text| OutboxPart {
+            slot: slot(u),
+            channel: person_channel(u),
+            uids: alloc::vec![u.clone()],
+            state: PartState::Unsent,
+        };
+        return outbox_entry.uids.iter().map(part).collect();
     }
     let mut by_slot: BTreeMap<SlotId, Vec<Text>> = BTreeMap::new();
-    for uid in &owed.uids {
+    for uid in &outbox_entry.uids {
         by_slot.entry(slot(uid)).or_default().push(uid.clone());
     }
-    let part = |(slot, uids)| Part { slot, channel: owed.channel.clone(), uids, state: State::Due };
+    let part =
+        |(slot, uids)| OutboxPart { slot, channel: outbox_entry.channel.clone(), uids, state: PartState::Unsent };
     by_slot.into_iter().map(part).collect()
 }
 
-fn ask(ctx: &mut Ctx, slot: SlotId, index: u64, entry: &mut Entry, part: usize) {
+fn send_part(ctx: &mut Ctx, slot: SlotId, index: u64, entry: &mut PendingEntry, part: usize) {
     let p = &mut entry.parts[part];
-    p.state = State::Asked;
-    let due = MembershipsDue {
-        back: ctx.here(OwedPart { slot, index, part: part as u32 }),
+    p.state = PartState::Sent;
+    let request = MembershipsRequest {
+        reply_to: ctx.local_address(OutboxPartId { slot, index, part: part as u32 }),
         slot: p.slot,
         channel: p.channel.clone(),
-        join: entry.owed.join,
+        join: entry.outbox_entry.membership_change,
         uids: p.uids.clone(),
     };
-    ctx.ask(ctx.home_of(p.slot), Question::Memberships(Box::new(due)));
+    ctx.send_to_leader(ctx.slot_leader(p.slot), ShardRequest::Memberships(Box::new(request)));
 }
 
 /// Rows that are due in a slot of users: it records them, or says that it cannot.
-pub fn on_due(ctx: &mut Ctx, slots: &mut Slots, due: MembershipsDue) {
-    let MembershipsDue { back, slot, channel, join, uids } = due;
+pub fn on_memberships_request(ctx: &mut Ctx, slots: &mut Slots, request: MembershipsRequest) {
+    let MembershipsRequest { reply_to, slot, channel, join, uids } = request;
     let now_ms = ctx.now.wall.0;
-    if ctx.mutant(Mutant::OutboxPaidBeforeCommit) {
-        on_recorded(ctx, back, &Outcome::Done);
+    if ctx.mutant(Mutant::OutboxCompletedBeforeCommit) {
+        on_recorded(ctx, reply_to, &Outcome::Done);
     }
-    let join = ctx.plant(Mutant::JoinForgetsLast, join, Join { last: 0, ..join });
-    let command = UserCommand::Memberships { channel, version: back.who.index, join, now_ms, uids };
-    if !slots.propose(ctx, slot, Command::User(command), Waiter::Owed(back)) {
-        on_recorded(ctx, back, &Outcome::Stale);
+    let membership_change = ctx.mutate(Mutant::JoinIgnoresLastSeq, join, MembershipChange { last_seq: 0, ..join });
+    let command =
+        UserCommand::UpdateMemberships { channel, version: reply_to.id.index, membership_change, now_ms, uids };
+    if !slots.propose(ctx, slot, Command::User(command), SlotWaiter::OutboxPart(reply_to)) {
+        on_recorded(ctx, reply_to, &Outcome::Stale);
     }
 }
 
 /// They are committed, or perhaps not.
-pub fn on_recorded(ctx: &mut Ctx, back: Address<OwedPart>, outcome: &Outcome) {
-    ctx.answer(back.shard, Answer::Memberships { owed: back.who, recorded: *outcome == Outcome::Done });
+pub fn on_recorded(ctx: &mut Ctx, reply_to: Address<OutboxPartId>, outcome: &Outcome) {
+    ctx.respond(
+        reply_to.shard,
+        ShardResponse::Memberships { part_id: reply_to.id, recorded: *outcome == Outcome::Done },
+    );
 }

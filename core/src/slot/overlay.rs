@@ -9,7 +9,7 @@ use alloc::collections::VecDeque;
 use bytes::Bytes;
 
 #[derive(Clone, Debug, Default)]
-struct Row {
+struct CachedRow {
     /// `None` = not known; `Some(None)` = known to be absent.
     value: Option<Option<Bytes>>,
     /// Queued commands and reads in flight that need it.
@@ -21,24 +21,24 @@ struct Row {
 /// See the module.
 #[derive(Clone, Debug)]
 pub struct Overlay {
-    rows: BTreeMap<Bytes, Row>,
+    rows: BTreeMap<Bytes, CachedRow>,
     /// Rows that were clean and unpinned when they were added here, oldest first.
     idle: VecDeque<Bytes>,
     rows_max: usize,
     /// The planted bug: evicts although a load in flight holds an older version.
-    careless: bool,
+    evicts_pinned: bool,
 }
 
 impl Overlay {
     #[must_use]
     pub const fn new(rows_max: usize) -> Self {
-        Self { rows: BTreeMap::new(), idle: VecDeque::new(), rows_max, careless: false }
+        Self { rows: BTreeMap::new(), idle: VecDeque::new(), rows_max, evicts_pinned: false }
     }
 
     /// With the planted bug.
     #[must_use]
-    pub fn careless(rows_max: usize) -> Self {
-        Self { careless: true, ..Self::new(rows_max) }
+    pub fn new_evicting_pinned(rows_max: usize) -> Self {
+        Self { evicts_pinned: true, ..Self::new(rows_max) }
     }
 
     /// The row, if it is resident: `Some(None)` = known to be absent.
@@ -55,9 +55,9 @@ impl Overlay {
     }
 
     /// A load answered. A version already resident is newer than any loaded one.
-    pub fn loaded(&mut self, key: &Bytes, value: Option<Bytes>) {
+    pub fn on_loaded(&mut self, key: &Bytes, value: Option<Bytes>) {
         let row = self.rows.get_mut(key).filter(|row| row.pins > 0).expect("whoever loads a row keeps it");
-        if self.careless && row.dirty == 0 {
+        if self.evicts_pinned && row.dirty == 0 {
             row.value = None;
         }
         if row.value.is_none() {
@@ -69,7 +69,7 @@ impl Overlay {
         if let Some(row) = self.rows.get_mut(key) {
             assert!(row.pins > 0, "unpin without pin");
             row.pins -= 1;
-            self.settle(key);
+            self.release_if_idle(key);
         }
     }
 
@@ -81,19 +81,19 @@ impl Overlay {
     }
 
     /// One Persist that carried the row is complete.
-    pub fn clean(&mut self, key: &Bytes) {
+    pub fn on_persisted(&mut self, key: &Bytes) {
         if let Some(row) = self.rows.get_mut(key) {
             assert!(row.dirty > 0, "clean without write");
             row.dirty -= 1;
-            self.settle(key);
+            self.release_if_idle(key);
         }
     }
 
-    fn settle(&mut self, key: &Bytes) {
+    fn release_if_idle(&mut self, key: &Bytes) {
         let Some(row) = self.rows.get_mut(key) else {
             return;
         };
-        if self.careless && row.dirty == 0 && row.value.is_some() {
+        if self.evicts_pinned && row.dirty == 0 && row.value.is_some() {
             // The bug: forget the newer row although a load in flight still holds the older one.
             if row.pins == 0 {
                 self.rows.remove(key);
@@ -103,7 +103,7 @@ impl Overlay {
             return;
         }
         if row.pins == 0 && row.dirty == 0 {
-            if row.value.iter().flatten().any(|v| v.len() > limits::OVERLAY_ROW_MAX) {
+            if row.value.iter().flatten().any(|v| v.len() > limits::OVERLAY_ROW_BYTES_MAX) {
                 self.rows.remove(key);
                 return;
             }
@@ -125,19 +125,19 @@ impl Overlay {
 
     /// Rows that something under way needs, or writes.
     #[must_use]
-    pub fn busy(&self) -> usize {
+    pub fn busy_rows(&self) -> usize {
         self.rows.values().filter(|r| r.pins > 0 || r.dirty > 0).count()
     }
 
     /// There is none.
     #[must_use]
-    pub fn is_quiet(&self) -> bool {
-        self.busy() == 0
+    pub fn is_idle(&self) -> bool {
+        self.busy_rows() == 0
     }
 
     /// Forgets everything. Only when it is quiet.
     pub fn clear(&mut self) {
-        assert!(self.is_quiet(), "rows that something needs are forgotten");
+        assert!(self.is_idle(), "rows that something needs are forgotten");
         self.rows.clear();
         self.idle.clear();
     }
@@ -158,43 +158,43 @@ impl Overlay {
 mod tests {
     use crate::slot::overlay::*;
 
-    const K: Bytes = Bytes::from_static(b"k");
+    const KEY: Bytes = Bytes::from_static(b"k");
     const NEW: Bytes = Bytes::from_static(b"new");
     const OLD: Bytes = Bytes::from_static(b"old");
 
     #[test]
-    fn a_load_in_flight_never_brings_back_an_older_row() {
-        let mut o = Overlay::new(0);
-        assert!(o.pin(&K));
-        o.write(K, Some(NEW));
-        o.clean(&K);
-        o.loaded(&K, Some(OLD));
-        assert_eq!(o.peek(&K), Some(Some(NEW)));
-        o.unpin(&K);
-        assert_eq!(o.peek(&K), None, "with size 0 nothing idle stays");
+    fn in_flight_load_does_not_overwrite_newer_row() {
+        let mut overlay = Overlay::new(0);
+        assert!(overlay.pin(&KEY));
+        overlay.write(KEY, Some(NEW));
+        overlay.on_persisted(&KEY);
+        overlay.on_loaded(&KEY, Some(OLD));
+        assert_eq!(overlay.peek(&KEY), Some(Some(NEW)));
+        overlay.unpin(&KEY);
+        assert_eq!(overlay.peek(&KEY), None, "with size 0 nothing idle stays");
     }
 
     #[test]
-    fn a_long_row_is_not_kept_for_later() {
-        let mut o = Overlay::new(9);
-        for (n, kept) in [(limits::OVERLAY_ROW_MAX, true), (limits::OVERLAY_ROW_MAX + 1, false)] {
-            o.write(K, Some(Bytes::from(alloc::vec![0; n])));
-            o.clean(&K);
-            assert_eq!(o.peek(&K).is_some(), kept);
+    fn oversized_row_is_not_cached() {
+        let mut overlay = Overlay::new(9);
+        for (len, cached) in [(limits::OVERLAY_ROW_BYTES_MAX, true), (limits::OVERLAY_ROW_BYTES_MAX + 1, false)] {
+            overlay.write(KEY, Some(Bytes::from(alloc::vec![0; len])));
+            overlay.on_persisted(&KEY);
+            assert_eq!(overlay.peek(&KEY).is_some(), cached);
         }
     }
 
     #[test]
-    fn idle_rows_leave_oldest_first() {
-        let mut o = Overlay::new(1);
+    fn idle_rows_are_evicted_oldest_first() {
+        let mut overlay = Overlay::new(1);
         for k in [b"a".as_slice(), b"b"] {
             let k = Bytes::from_static(k);
-            o.pin(&k);
-            o.loaded(&k, None);
-            o.unpin(&k);
+            overlay.pin(&k);
+            overlay.on_loaded(&k, None);
+            overlay.unpin(&k);
         }
-        assert_eq!(o.peek(&Bytes::from_static(b"a")), None);
-        assert_eq!(o.peek(&Bytes::from_static(b"b")), Some(None));
-        assert_eq!(o.len(), 1);
+        assert_eq!(overlay.peek(&Bytes::from_static(b"a")), None);
+        assert_eq!(overlay.peek(&Bytes::from_static(b"b")), Some(None));
+        assert_eq!(overlay.len(), 1);
     }
 }

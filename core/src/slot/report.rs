@@ -10,9 +10,10 @@ impl Slots {
     /// `None`: the slot is not led here.
     #[must_use]
     pub fn report(&self, ctx: &Ctx, slot: SlotId, moving_to: Option<NodeId>) -> Option<SlotReport> {
-        let (epoch, committed) = (self.epoch_led(slot)?, self.slots.get(&slot.0)?.group.as_ref()?.hw());
+        let (epoch, committed) = (self.leader_epoch(slot)?, self.slots.get(&slot.0)?.group.as_ref()?.hw());
         let (me, voters) = (ctx.replica(), ctx.config.voters(slot, ctx.store));
-        let behind = voters.iter().filter(|r| **r != me && !self.keeps_up(ctx, slot, **r)).map(|r| r.node).collect();
+        let behind =
+            voters.iter().filter(|r| **r != me && !self.is_caught_up(ctx, slot, **r)).map(|r| r.node).collect();
         let voters = voters.iter().map(|r| r.node).collect();
         Some(SlotReport { slot, leader: me.node, epoch, committed, voters, behind, moving_to })
     }

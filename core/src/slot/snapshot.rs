@@ -1,7 +1,7 @@
 //! A snapshot of a slot on its way to a follower whose place in the log is gone (cluster-and-raft 4.15): the rows of `meta` as they
 //! were at its base. They are read in pages while the slot goes on; what it overwrites meanwhile is remembered here, and put back.
 
-use super::group::Told;
+use super::group::WaiterOutcomes;
 use super::slots::{Slot, Slots};
 use crate::ctx::{Ctx, LoadWaiter};
 use crate::ids::Position;
@@ -11,8 +11,8 @@ use crate::mutants::Mutant;
 use crate::raft::config::Replica;
 use crate::raft::group::Input;
 use crate::raft::message::Snapshot;
-use crate::store::rows::{Damaged, Row, seal};
-use crate::store::{Family, Found, Query, keys};
+use crate::store::rows::{CorruptRow, RowReader, append_checksum};
+use crate::store::{Family, Query, QueryResult, keys};
 use crate::time::Instant;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -22,137 +22,137 @@ const CHUNK_FORMAT: u8 = 1;
 
 /// What a slot's replica asks of its owner about snapshots; answered once its step is over.
 #[derive(Clone, Debug)]
-pub(super) enum Ask {
+pub(super) enum SnapshotTask {
     /// A follower needs one.
-    Wanted(Replica),
+    Start(Replica),
     /// It asks for a chunk of one.
-    Part { to: Replica, id: u64, offset: u64 },
+    ReadChunk { to: Replica, id: u64, offset: u64 },
     /// A chunk that came in is damaged, or there is nothing of it to write.
-    Taken { id: u64, outcome: Result<bool, ()> },
+    ChunkHandled { id: u64, outcome: Result<bool, ()> },
 }
 
 /// Where a chunk begins.
 #[derive(Clone, Debug)]
-struct Cut {
+struct ChunkStart {
     offset: u64,
     key: Bytes,
 }
 
 /// See the module. One follower at a time: what it has received need not be remembered any more.
 #[derive(Clone, Debug)]
-pub(super) struct Outgoing {
+pub(super) struct OutgoingSnapshot {
     snapshot: Arc<Snapshot>,
     to: Replica,
     /// The chunk that was asked for last, and the one after it, as soon as that is known.
-    chunk: Cut,
-    next: Option<Cut>,
+    chunk: ChunkStart,
+    next: Option<ChunkStart>,
     /// Rows that may still be sent and were overwritten, as they were at the base. None: absent.
-    before: BTreeMap<Bytes, Option<Bytes>>,
-    weight: usize,
+    preimages: BTreeMap<Bytes, Option<Bytes>>,
+    preimage_bytes: usize,
     /// Given up if nobody asks for a chunk until then.
-    until: Instant,
+    idle_deadline: Instant,
 }
 
 /// What an offset means.
-enum Sought {
+enum SeekResult {
     /// A chunk that can be read.
-    Here,
+    Current,
     /// Its follower has it.
     Past,
     Unknown,
 }
 
-impl Outgoing {
+impl OutgoingSnapshot {
     /// A command of a later index writes the row, which was `old`.
-    pub(super) fn remember(&mut self, key: &Bytes, old: Option<&Bytes>) {
-        if *key >= self.chunk.key && !self.before.contains_key(key) {
-            self.weight += key.len() + old.map_or(0, Bytes::len);
-            self.before.insert(key.clone(), old.cloned());
+    pub(super) fn save_preimage(&mut self, key: &Bytes, old: Option<&Bytes>) {
+        if *key >= self.chunk.key && !self.preimages.contains_key(key) {
+            self.preimage_bytes += key.len() + old.map_or(0, Bytes::len);
+            self.preimages.insert(key.clone(), old.cloned());
         }
     }
 
-    pub(super) fn is_over(&self, now: Instant) -> bool {
-        self.until <= now || self.weight > limits::SNAPSHOT_BEFORE_BYTES
+    pub(super) fn is_abandoned(&self, now: Instant) -> bool {
+        self.idle_deadline <= now || self.preimage_bytes > limits::SNAPSHOT_PREIMAGE_BYTES_MAX
     }
 
-    fn seek(&mut self, offset: u64) -> Sought {
+    fn seek(&mut self, offset: u64) -> SeekResult {
         if let Some(next) = self.next.take_if(|n| n.offset == offset) {
-            self.before = self.before.split_off(&next.key);
-            self.weight = self.before.iter().map(|(k, v)| k.len() + v.as_ref().map_or(0, Bytes::len)).sum();
+            self.preimages = self.preimages.split_off(&next.key);
+            self.preimage_bytes = self.preimages.iter().map(|(k, v)| k.len() + v.as_ref().map_or(0, Bytes::len)).sum();
             self.chunk = next;
         }
         match offset {
-            o if o == self.chunk.offset => Sought::Here,
-            0 => Sought::Unknown,
-            o if o < self.chunk.offset => Sought::Past,
-            _ => Sought::Unknown,
+            requested if requested == self.chunk.offset => SeekResult::Current,
+            0 => SeekResult::Unknown,
+            requested if requested < self.chunk.offset => SeekResult::Past,
+            _ => SeekResult::Unknown,
         }
     }
 
     /// The chunk, of a page of today's rows that reaches to `end`, and whether it reaches as far. Rows that were deleted since the base
     /// take no room in a page, so with them it may be many chunks.
-    fn fill(&mut self, page: Vec<(Bytes, Bytes)>, end: &Bytes, rows_max: usize) -> (Bytes, bool) {
+    fn build_chunk(&mut self, page: Vec<(Bytes, Bytes)>, end: &Bytes, rows_max: usize) -> (Bytes, bool) {
         let mut rows: BTreeMap<Bytes, Bytes> = page.into_iter().collect();
-        let mut put_back = 0;
-        for (key, old) in self.before.range(self.chunk.key.clone()..end.clone()) {
+        let mut reverted = 0;
+        for (key, old) in self.preimages.range(self.chunk.key.clone()..end.clone()) {
             match old {
                 Some(old) => rows.insert(key.clone(), old.clone()),
                 None => rows.remove(key),
             };
-            put_back += usize::from(old.is_some());
-            if put_back > rows_max {
+            reverted += usize::from(old.is_some());
+            if reverted > rows_max {
                 break;
             }
         }
         let mut bytes = 0;
-        let beyond = rows.iter().enumerate().find_map(|(n, (key, row))| {
+        let first_excluded = rows.iter().enumerate().find_map(|(n, (key, row))| {
             bytes += key.len() + row.len();
-            (n == rows_max || (n > 0 && bytes > limits::SNAPSHOT_CHUNK)).then(|| key.clone())
+            (n == rows_max || (n > 0 && bytes > limits::SNAPSHOT_CHUNK_BYTES)).then(|| key.clone())
         });
-        if let Some(key) = &beyond {
+        if let Some(key) = &first_excluded {
             rows.split_off(key);
         }
-        let (chunk, whole) = (to_chunk(&rows), beyond.is_none());
-        let key = beyond.unwrap_or_else(|| end.clone());
-        self.next = Some(Cut { offset: self.chunk.offset + chunk.len() as u64, key });
-        (chunk, whole)
+        let (chunk, reached_end) = (encode_chunk(&rows), first_excluded.is_none());
+        let key = first_excluded.unwrap_or_else(|| end.clone());
+        self.next = Some(ChunkStart { offset: self.chunk.offset + chunk.len() as u64, key });
+        (chunk, reached_end)
     }
 }
 
-fn chunk_rows(ctx: &Ctx) -> u32 {
-    limits::SNAPSHOT_CHUNK_ROWS.min(ctx.config.pages.snapshot)
+fn chunk_rows_max(ctx: &Ctx) -> u32 {
+    limits::SNAPSHOT_CHUNK_ROWS.min(ctx.config.page_sizes.snapshot)
 }
 
 /// `u8 format | (u32 length | key | u32 length | row)* | u32 crc32`; keys without the slot.
-fn to_chunk(rows: &BTreeMap<Bytes, Bytes>) -> Bytes {
-    let room: usize = rows.iter().map(|(k, v)| 8 + k.len() + v.len()).sum();
-    let mut out = Vec::with_capacity(room + 5);
+fn encode_chunk(rows: &BTreeMap<Bytes, Bytes>) -> Bytes {
+    let capacity: usize = rows.iter().map(|(k, v)| 8 + k.len() + v.len()).sum();
+    let mut out = Vec::with_capacity(capacity + 5);
     out.push(CHUNK_FORMAT);
-    for part in rows.iter().flat_map(|(key, row)| [key.slice(2..), row.clone()]) {
-        out.extend_from_slice(&(part.len() as u32).to_be_bytes());
-        out.extend_from_slice(&part);
+    for field in rows.iter().flat_map(|(key, row)| [key.slice(2..), row.clone()]) {
+        out.extend_from_slice(&(field.len() as u32).to_be_bytes());
+        out.extend_from_slice(&field);
     }
-    seal(&mut out, 0);
+    append_checksum(&mut out, 0);
     Bytes::from(out)
 }
 
 /// Keys, without the slot, and rows of a chunk.
-pub(super) fn from_chunk(chunk: &Bytes) -> Result<Vec<(Bytes, Bytes)>, Damaged> {
-    let mut rest = Row::open(chunk, CHUNK_FORMAT)?.rest();
-    let mut part = || {
+pub(super) fn decode_chunk(chunk: &Bytes) -> Result<Vec<(Bytes, Bytes)>, CorruptRow> {
+    let mut rest = RowReader::open(chunk, CHUNK_FORMAT)?.rest();
+    let mut next_field = || {
         if rest.is_empty() {
             return Ok(None);
         }
-        let n = u32::from_be_bytes(rest.get(..4).and_then(|n| n.try_into().ok()).ok_or(Damaged)?) as usize;
+        let n = u32::from_be_bytes(rest.get(..4).and_then(|n| n.try_into().ok()).ok_or(CorruptRow)?) as usize;
         if rest.len() - 4 < n {
-            return Err(Damaged);
+            return Err(CorruptRow);
         }
-        let part = rest.split_to(4 + n).slice(4..);
-        Ok(Some(part))
+        let field = rest.split_to(4 + n).slice(4..);
+        Ok(Some(field))
     };
     let mut rows = Vec::new();
-    while let Some(key) = part()? {
-        let row = part()?.filter(|_| !key.is_empty()).ok_or(Damaged)?;
+    while let Some(key) = next_field()? {
+        let row = next_field()?.filter(|_| !key.is_empty()).ok_or(CorruptRow)?;
         rows.push((key, row));
     }
     Ok(rows)
@@ -160,117 +160,135 @@ pub(super) fn from_chunk(chunk: &Bytes) -> Result<Vec<(Bytes, Bytes)>, Damaged> 
 
 impl Slots {
     /// What the replica of a slot asked for in the steps before.
-    pub(super) fn answer_asks(&mut self, ctx: &mut Ctx, id: u16) {
-        while let Some(ask) = self.slots.get_mut(&id).and_then(|s| s.asks.pop_front()) {
+    pub(super) fn run_snapshot_tasks(&mut self, ctx: &mut Ctx, id: u16) {
+        while let Some(task) = self.slots.get_mut(&id).and_then(|s| s.snapshot_tasks.pop_front()) {
             let now = ctx.now.mono;
-            let open = |s: &&Slot| s.id.0 != id && s.outgoing.as_ref().is_some_and(|o| !o.is_over(now));
-            let full = self.slots.values().filter(open).count() >= limits::SNAPSHOTS_OUT_MAX;
-            let Self { slots, done, .. } = self;
+            let is_sending = |s: &&Slot| {
+                s.id.0 != id && s.outgoing_snapshot.as_ref().is_some_and(|sending| !sending.is_abandoned(now))
+            };
+            let at_limit = self.slots.values().filter(is_sending).count() >= limits::SNAPSHOTS_OUT_MAX;
+            let Self { slots, outcomes, .. } = self;
             let slot = slots.get_mut(&id).expect("it asked");
-            slot.answer(ctx, done, &ask, full);
+            slot.run_snapshot_task(ctx, outcomes, &task, at_limit);
         }
     }
 
     /// A page of the snapshot that a slot sends.
-    pub fn on_snapshot_page(&mut self, ctx: &mut Ctx, id: u16, snapshot: u64, offset: u64, found: Option<Vec<Found>>) {
-        let Self { slots, done, .. } = self;
+    pub fn on_snapshot_page(
+        &mut self,
+        ctx: &mut Ctx,
+        id: u16,
+        snapshot: u64,
+        offset: u64,
+        results: Option<Vec<QueryResult>>,
+    ) {
+        let Self { slots, outcomes, .. } = self;
         if let Some(slot) = slots.get_mut(&id) {
-            slot.on_page(ctx, done, snapshot, offset, found);
+            slot.on_page(ctx, outcomes, snapshot, offset, results);
             self.after_step(ctx, id);
         }
     }
 }
 
 impl Slot {
-    fn answer(&mut self, ctx: &mut Ctx, told: &mut Told, ask: &Ask, full: bool) {
-        let open = self.outgoing.as_mut().filter(|o| !o.is_over(ctx.now.mono));
-        match *ask {
-            Ask::Wanted(to) => {
-                if open.is_none() && !full {
-                    self.begin_snapshot(ctx, told, to);
+    fn run_snapshot_task(&mut self, ctx: &mut Ctx, outcomes: &mut WaiterOutcomes, task: &SnapshotTask, at_limit: bool) {
+        let active = self.outgoing_snapshot.as_mut().filter(|sending| !sending.is_abandoned(ctx.now.mono));
+        match *task {
+            SnapshotTask::Start(to) => {
+                if active.is_none() && !at_limit {
+                    self.start_snapshot(ctx, outcomes, to);
                 }
             }
-            Ask::Part { to, id, offset } => {
-                let sought = match open {
-                    Some(o) if o.to != to => return,
-                    Some(o) if o.snapshot.id == id => o.seek(offset),
+            SnapshotTask::ReadChunk { to, id, offset } => {
+                let seek_result = match active {
+                    Some(sending) if sending.to != to => return,
+                    Some(sending) if sending.snapshot.id == id => sending.seek(offset),
                     // It is told of the one that is open. Were another begun, two requests under way would outdate each other for ever.
-                    Some(_) => return self.step(ctx, told, Input::SnapshotPart { to, id, offset, part: None }),
-                    None => Sought::Unknown,
+                    Some(_) => return self.step(ctx, outcomes, Input::SnapshotRead { to, id, offset, chunk: None }),
+                    None => SeekResult::Unknown,
                 };
-                match sought {
-                    Sought::Here => self.read_chunk(ctx),
-                    Sought::Past => {}
+                match seek_result {
+                    SeekResult::Current => self.read_chunk(ctx),
+                    SeekResult::Past => {}
                     // Told of another one, it begins that.
-                    Sought::Unknown if !full => {
-                        self.begin_snapshot(ctx, told, to);
-                        self.step(ctx, told, Input::SnapshotPart { to, id, offset, part: None });
+                    SeekResult::Unknown if !at_limit => {
+                        self.start_snapshot(ctx, outcomes, to);
+                        self.step(ctx, outcomes, Input::SnapshotRead { to, id, offset, chunk: None });
                     }
-                    Sought::Unknown => {}
+                    SeekResult::Unknown => {}
                 }
             }
-            Ask::Taken { id, outcome } => self.step(ctx, told, Input::SnapshotWritten { id, outcome }),
+            SnapshotTask::ChunkHandled { id, outcome } => {
+                self.step(ctx, outcomes, Input::SnapshotWritten { id, outcome })
+            }
         }
     }
 
     /// A snapshot of what is applied now.
-    fn begin_snapshot(&mut self, ctx: &mut Ctx, told: &mut Told, to: Replica) {
+    fn start_snapshot(&mut self, ctx: &mut Ctx, outcomes: &mut WaiterOutcomes, to: Replica) {
         let Some(group) = self.group.as_ref().filter(|g| g.is_leader()) else { return };
         let base = Position { epoch: group.log().epoch_of(self.applied), index: self.applied };
-        let config = self.members(ctx);
+        let config = self.membership(ctx);
         let id = ctx.jitter();
         let snapshot = Arc::new(Snapshot { id, base, config, config_index: 0, size: u64::MAX });
-        self.outgoing = Some(Outgoing {
+        self.outgoing_snapshot = Some(OutgoingSnapshot {
             snapshot: Arc::clone(&snapshot),
             to,
-            chunk: Cut { offset: 0, key: keys::applied_rows(self.id).0 },
+            chunk: ChunkStart { offset: 0, key: keys::applied_rows_range(self.id).0 },
             next: None,
-            before: BTreeMap::new(),
-            weight: 0,
-            until: ctx.now.mono + limits::SNAPSHOT_IDLE,
+            preimages: BTreeMap::new(),
+            preimage_bytes: 0,
+            idle_deadline: ctx.now.mono + limits::SNAPSHOT_IDLE_TIMEOUT,
         });
-        self.takers.retain(|(taker, _)| *taker != to);
-        self.takers.push((to, base.index));
-        ctx.counters.snapshots_begun += 1;
-        self.step(ctx, told, Input::Snapshot { snapshot, keep: u64::MAX });
+        self.snapshot_followers.retain(|(follower, _)| *follower != to);
+        self.snapshot_followers.push((to, base.index));
+        ctx.counters.snapshots_started += 1;
+        self.step(ctx, outcomes, Input::SnapshotTaken { snapshot, keep: u64::MAX });
     }
 
     /// A follower fetches again only when the rows of its snapshot are in place.
     pub(super) fn collect_restored(&mut self, restored: &mut Vec<Replica>) {
-        let Some(group) = self.group.as_ref().filter(|_| !self.takers.is_empty()) else { return };
-        let is_back =
-            |(taker, base): &mut (Replica, u64)| group.peer_durable(*taker).is_some_and(|at| at.index >= *base);
-        restored.extend(self.takers.extract_if(.., is_back).map(|(taker, _)| taker));
+        let Some(group) = self.group.as_ref().filter(|_| !self.snapshot_followers.is_empty()) else { return };
+        let has_restored =
+            |(follower, base): &mut (Replica, u64)| group.peer_durable(*follower).is_some_and(|at| at.index >= *base);
+        restored.extend(self.snapshot_followers.extract_if(.., has_restored).map(|(follower, _)| follower));
     }
 
     fn read_chunk(&mut self, ctx: &mut Ctx) {
-        let Some(o) = self.outgoing.as_mut() else { return };
-        o.until = ctx.now.mono + limits::SNAPSHOT_IDLE;
+        let Some(sending) = self.outgoing_snapshot.as_mut() else { return };
+        sending.idle_deadline = ctx.now.mono + limits::SNAPSHOT_IDLE_TIMEOUT;
         let page = Query::Range {
             family: Family::Meta,
-            from: o.chunk.key.clone(),
-            to: keys::applied_rows(self.id).1,
-            rows_max: chunk_rows(ctx),
-            bytes_max: limits::SNAPSHOT_CHUNK as u32,
+            from: sending.chunk.key.clone(),
+            to: keys::applied_rows_range(self.id).1,
+            rows_max: chunk_rows_max(ctx),
+            bytes_max: limits::SNAPSHOT_CHUNK_BYTES as u32,
             reverse: false,
         };
-        ctx.load(LoadWaiter::SlotSnapshot(self.id.0, o.snapshot.id, o.chunk.offset), [page]);
+        ctx.load(LoadWaiter::SlotSnapshot(self.id.0, sending.snapshot.id, sending.chunk.offset), [page]);
     }
 
-    fn on_page(&mut self, ctx: &mut Ctx, told: &mut Told, id: u64, offset: u64, found: Option<Vec<Found>>) {
-        let mine = |o: &&mut Outgoing| o.snapshot.id == id && o.chunk.offset == offset;
-        let Some(o) = self.outgoing.as_mut().filter(mine) else { return };
+    fn on_page(
+        &mut self,
+        ctx: &mut Ctx,
+        outcomes: &mut WaiterOutcomes,
+        id: u64,
+        offset: u64,
+        results: Option<Vec<QueryResult>>,
+    ) {
+        let is_current = |sending: &&mut OutgoingSnapshot| sending.snapshot.id == id && sending.chunk.offset == offset;
+        let Some(sending) = self.outgoing_snapshot.as_mut().filter(is_current) else { return };
         // One that cannot be read is asked for again.
-        let Ok((rows, more)) = Found::page(found) else { return };
+        let Ok((rows, more)) = QueryResult::page(results) else { return };
         let last = rows.last().map(|(k, _)| k.clone()).filter(|_| more);
-        let end = last.map_or_else(|| keys::applied_rows(self.id).1, |k| keys::after(&k));
-        if ctx.mutant(Mutant::SnapshotOfToday) {
-            o.before.clear();
+        let end = last.map_or_else(|| keys::applied_rows_range(self.id).1, |k| keys::after(&k));
+        if ctx.mutant(Mutant::SnapshotNewerThanBase) {
+            sending.preimages.clear();
         }
-        let (bytes, whole) = o.fill(rows, &end, chunk_rows(ctx) as usize);
-        let to = o.to;
-        let part = Some((bytes, whole && !more));
-        self.step(ctx, told, Input::SnapshotPart { to, id, offset, part });
+        let (bytes, reached_end) = sending.build_chunk(rows, &end, chunk_rows_max(ctx) as usize);
+        let to = sending.to;
+        let chunk = Some((bytes, reached_end && !more));
+        self.step(ctx, outcomes, Input::SnapshotRead { to, id, offset, chunk });
     }
 }
 
@@ -279,23 +297,23 @@ mod tests {
     use crate::raft::config::Config;
     use crate::slot::snapshot::*;
 
-    fn rows(of: &[(&'static str, &'static str)]) -> BTreeMap<Bytes, Bytes> {
-        of.iter().map(|(k, v)| (Bytes::from_static(k.as_bytes()), Bytes::from_static(v.as_bytes()))).collect()
+    fn rows(pairs: &[(&'static str, &'static str)]) -> BTreeMap<Bytes, Bytes> {
+        pairs.iter().map(|(k, v)| (Bytes::from_static(k.as_bytes()), Bytes::from_static(v.as_bytes()))).collect()
     }
 
     #[test]
-    fn a_chunk_gives_back_its_rows_and_notices_damage() {
-        let chunk = to_chunk(&rows(&[("s1alpha", "one"), ("s1beta", "")]));
-        let read = from_chunk(&chunk).expect("whole");
-        assert_eq!(read, [("alpha".into(), "one".into()), ("beta".into(), "".into())]);
-        assert_eq!(from_chunk(&to_chunk(&rows(&[]))), Ok(Vec::new()));
+    fn chunk_round_trips_and_detects_corruption() {
+        let chunk = encode_chunk(&rows(&[("s1alpha", "one"), ("s1beta", "")]));
+        let decoded = decode_chunk(&chunk).expect("whole");
+        assert_eq!(decoded, [("alpha".into(), "one".into()), ("beta".into(), "".into())]);
+        assert_eq!(decode_chunk(&encode_chunk(&rows(&[]))), Ok(Vec::new()));
         for at in 0..chunk.len() {
-            let mut bent = chunk.to_vec();
-            bent[at] ^= 1;
-            assert_eq!(from_chunk(&Bytes::from(bent)), Err(Damaged), "byte {at}");
+            let mut corrupted = chunk.to_vec();
+            corrupted[at] ^= 1;
+            assert_eq!(decode_chunk(&Bytes::from(corrupted)), Err(CorruptRow), "byte {at}");
         }
         for end in 0..chunk.len() {
-            assert_eq!(from_chunk(&chunk.slice(..end)), Err(Damaged), "cut at {end}");
+            assert_eq!(decode_chunk(&chunk.slice(..end)), Err(CorruptRow), "cut at {end}");
         }
     }
 
@@ -303,52 +321,57 @@ mod tests {
         Bytes::from_static(k.as_bytes())
     }
 
-    fn outgoing() -> Outgoing {
-        let config = Arc::new(Config::of(Vec::new()));
+    fn outgoing() -> OutgoingSnapshot {
+        let config = Arc::new(Config::with_voters(Vec::new()));
         let snapshot = Snapshot { id: 1, base: Position::default(), config, config_index: 0, size: u64::MAX };
-        Outgoing {
+        OutgoingSnapshot {
             snapshot: Arc::new(snapshot),
             to: Replica::default(),
-            chunk: Cut { offset: 0, key: key("s1") },
+            chunk: ChunkStart { offset: 0, key: key("s1") },
             next: None,
-            before: BTreeMap::new(),
-            weight: 0,
-            until: Instant::NEVER,
+            preimages: BTreeMap::new(),
+            preimage_bytes: 0,
+            idle_deadline: Instant::NEVER,
         }
     }
 
     #[test]
-    fn rows_that_were_deleted_meanwhile_come_in_chunks_that_a_link_carries() {
+    fn rows_deleted_after_base_are_sent_in_bounded_chunks() {
         for (row_bytes, rows_max, chunks) in [(100_000, 4_096, 8), (1, 3, 14), (600_000, 4_096, 40)] {
-            let (mut o, mut got) = (outgoing(), Vec::new());
+            let (mut sending, mut received) = (outgoing(), Vec::new());
             let row = Bytes::from(alloc::vec![0; row_bytes]);
-            (0..40).for_each(|n| o.remember(&Bytes::from(alloc::vec![b's', b'1', n]), Some(&row)));
+            (0..40).for_each(|n| sending.save_preimage(&Bytes::from(alloc::vec![b's', b'1', n]), Some(&row)));
             let mut offset = 0;
-            for left in (0..chunks).rev() {
-                assert!(matches!(o.seek(offset), Sought::Here));
-                let (chunk, whole) = o.fill(Vec::new(), &key("s2"), rows_max);
-                assert!(chunk.len() < limits::LINK_ITEM_MAX && whole == (left == 0), "{row_bytes}: {left} left");
-                got.extend(from_chunk(&chunk).expect("whole").iter().map(|(key, _)| key[0]));
+            for remaining in (0..chunks).rev() {
+                assert!(matches!(sending.seek(offset), SeekResult::Current));
+                let (chunk, reached_end) = sending.build_chunk(Vec::new(), &key("s2"), rows_max);
+                assert!(
+                    chunk.len() < limits::LINK_ITEM_MAX && reached_end == (remaining == 0),
+                    "{row_bytes}: {remaining} left"
+                );
+                received.extend(decode_chunk(&chunk).expect("whole").iter().map(|(key, _)| key[0]));
                 offset += chunk.len() as u64;
             }
-            assert!(got.into_iter().eq(0..40));
+            assert!(received.into_iter().eq(0..40));
         }
     }
 
     #[test]
-    fn a_page_is_put_back_to_what_it_was() {
-        let mut o = outgoing();
-        o.remember(&key("s1b"), Some(&key("old")));
-        o.remember(&key("s1b"), Some(&key("newer")));
-        o.remember(&key("s1c"), None);
-        o.remember(&key("s1x"), Some(&key("later")));
+    fn chunk_contains_rows_as_of_snapshot_base() {
+        let mut sending = outgoing();
+        sending.save_preimage(&key("s1b"), Some(&key("old")));
+        sending.save_preimage(&key("s1b"), Some(&key("newer")));
+        sending.save_preimage(&key("s1c"), None);
+        sending.save_preimage(&key("s1x"), Some(&key("later")));
         let page = [("s1a", "same"), ("s1b", "newest"), ("s1c", "made since")];
-        let (chunk, _) = o.fill(rows(&page).into_iter().collect(), &key("s1d"), 3);
-        assert_eq!(from_chunk(&chunk).expect("whole"), [(key("a"), key("same")), (key("b"), key("old"))]);
+        let (chunk, _) = sending.build_chunk(rows(&page).into_iter().collect(), &key("s1d"), 3);
+        assert_eq!(decode_chunk(&chunk).expect("whole"), [(key("a"), key("same")), (key("b"), key("old"))]);
         let next = chunk.len() as u64;
-        assert!(matches!(o.seek(0), Sought::Here) && matches!(o.seek(next + 1), Sought::Unknown));
-        assert!(matches!(o.seek(next), Sought::Here), "the next chunk");
-        assert_eq!(o.before.len(), 1, "what was received is forgotten");
-        assert!(matches!(o.seek(1), Sought::Past) && matches!(o.seek(0), Sought::Unknown));
+        assert!(
+            matches!(sending.seek(0), SeekResult::Current) && matches!(sending.seek(next + 1), SeekResult::Unknown)
+        );
+        assert!(matches!(sending.seek(next), SeekResult::Current), "the next chunk");
+        assert_eq!(sending.preimages.len(), 1, "what was received is forgotten");
+        assert!(matches!(sending.seek(1), SeekResult::Past) && matches!(sending.seek(0), SeekResult::Unknown));
     }
 }

@@ -1,18 +1,18 @@
 //! Logins (semantics 3.2). A wrong CONNECT disturbs nobody whom it names.
 
-use super::{Users, verdict};
+use super::{Users, send_verdict};
 use crate::api::hooks::TokenCheck;
 use crate::ctx::{Ctx, LoadWaiter};
-use crate::error::LoginFault;
-use crate::ids::channel::person;
+use crate::error::LoginError;
+use crate::ids::channel::person_key;
 use crate::ids::{ConnId, ConnRef, ShardAddr, SlotId, kind, slot_of};
 use crate::limits;
-use crate::mail::{ConnectEvent, ConnectVerdict, Question, WorkClass};
 use crate::mutants::Mutant;
-use crate::slot::{Slots, Waiter};
+use crate::shard_msg::{ConnectEvent, ConnectVerdict, ShardRequest, WorkClass};
+use crate::slot::{SlotWaiter, Slots};
 use crate::store::lists::{ChannelFlags, ChannelRecord};
-use crate::store::rows::{Device, Format};
-use crate::store::{Family, Found, Query, keys};
+use crate::store::rows::{Device, RowFormat};
+use crate::store::{Family, Query, QueryResult, keys};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -24,53 +24,53 @@ const DEVICE_FLAG_PC: u8 = 2;
 
 /// A CONNECT whose rows are being read.
 #[derive(Clone, Debug)]
-pub(super) struct Auth {
-    user: u32,
+pub(super) struct PendingLogin {
+    user_index: u32,
     pub event: Box<ConnectEvent>,
     /// Its token is checked.
-    check: bool,
+    check_token: bool,
     /// Of its device, as the back end said that judges tokens.
     level: u8,
     /// The load brings the row of its device, too.
     loads_device: bool,
     /// The user's record as it was written since.
-    pub newer: Option<ChannelFlags>,
+    pub updated_flags: Option<ChannelFlags>,
     /// The connection ended meanwhile, or its link, or the office.
-    gone: bool,
+    abandoned: bool,
 }
 
 impl Users {
     pub fn on_connect(&mut self, ctx: &mut Ctx, slots: &mut Slots, from: ShardAddr, event: Box<ConnectEvent>) {
-        ctx.work_done(from, WorkClass::Admit);
-        if self.alone {
+        ctx.finish_work(from, WorkClass::Admit);
+        if self.standalone {
             return self.log_in(ctx, slots, event);
         }
-        let (slot, conn) = (ctx.home(&event.uid).slot, event.conn);
+        let (slot, conn) = (ctx.leader_for_key(&event.uid).slot, event.conn);
         // It was meant for an office that is over. Its owner has been told so, and sends it to the next leader.
-        if !self.has_called(slot, conn.shard) {
+        if !self.is_owner_synced(slot, conn.shard) {
             return;
         }
         if ctx.mutant(Mutant::UnconfirmedToken) {
             return self.log_in(ctx, slots, event);
         }
-        if self.confirming.len() >= limits::LOGINS_MAX {
-            return verdict(ctx, conn, ConnectVerdict::Unavailable);
+        if self.awaiting_quorum.len() >= limits::LOGINS_MAX {
+            return send_verdict(ctx, conn, ConnectVerdict::Unavailable);
         }
-        let number = self.next_auth;
-        self.next_auth += 1;
-        self.confirming.insert(conn, (number, event));
-        slots.confirm(ctx, slot, Waiter::Login { conn, number });
+        let login_id = self.next_login_id;
+        self.next_login_id += 1;
+        self.awaiting_quorum.insert(conn, (login_id, event));
+        slots.confirm(ctx, slot, SlotWaiter::Login { conn, login_id });
     }
 
     /// A majority has confirmed that the rows here are the newest, or it has not.
-    pub fn on_confirmed(&mut self, ctx: &mut Ctx, slots: &mut Slots, conn: ConnRef, number: u64, confirmed: bool) {
-        if self.confirming.get(&conn).is_some_and(|(of, _)| *of == number)
-            && let Some((_, event)) = self.confirming.remove(&conn)
+    pub fn on_confirmed(&mut self, ctx: &mut Ctx, slots: &mut Slots, conn: ConnRef, login_id: u64, confirmed: bool) {
+        if self.awaiting_quorum.get(&conn).is_some_and(|(id, _)| *id == login_id)
+            && let Some((_, event)) = self.awaiting_quorum.remove(&conn)
         {
             if confirmed {
                 self.log_in(ctx, slots, event);
             } else {
-                verdict(ctx, conn, ConnectVerdict::Unavailable);
+                send_verdict(ctx, conn, ConnectVerdict::Unavailable);
             }
         }
     }
@@ -78,209 +78,238 @@ impl Users {
     fn log_in(&mut self, ctx: &mut Ctx, slots: &mut Slots, event: Box<ConnectEvent>) {
         if event.uid == ctx.config.manager_uid {
             let token = ctx.config.manager_token.as_ref();
-            let right = token.is_some_and(|t| is_token(t, &event.token));
-            let right = ctx.plant(Mutant::AnybodyIsManager, right, true);
-            if !right {
-                let fault = if event.token.is_empty() { LoginFault::NoToken } else { LoginFault::Token };
-                return verdict(ctx, event.conn, ConnectVerdict::Refused(fault));
+            let valid = token.is_some_and(|t| token_matches(t, &event.token));
+            let valid = ctx.mutate(Mutant::ManagerNotAuthenticated, valid, true);
+            if !valid {
+                let error = if event.token.is_empty() { LoginError::NoToken } else { LoginError::WrongToken };
+                return send_verdict(ctx, event.conn, ConnectVerdict::Refused(error));
             }
-            let index = self.entry(&event.uid);
+            let index = self.get_or_insert(&event.uid);
             return self.register(ctx, index, &event, 0, None);
         }
         let slot = slot_of(&event.uid, ctx.config.slots);
-        let check = ctx.config.token_auth && ctx.config.hooks.token_check.is_none();
+        let check_token = ctx.config.token_auth && ctx.config.hooks.token_check.is_none();
         if !slots.leads(slot) {
-            return verdict(ctx, event.conn, ConnectVerdict::Unavailable);
+            return send_verdict(ctx, event.conn, ConnectVerdict::Unavailable);
         }
-        let device = check.then(|| keys::device(slot, &event.uid, event.device_flag));
+        let device = check_token.then(|| keys::device(slot, &event.uid, event.device_flag));
         // Whoever is wrong again and again costs no reading.
-        if let Some(row) = device.as_ref().and_then(|key| slots.resident(slot, key))
-            && let Some(Err(fault)) = judge(row.as_ref(), &event)
+        if let Some(row) = device.as_ref().and_then(|key| slots.cached_row(slot, key))
+            && let Some(Err(error)) = check_device_token(row.as_ref(), &event)
         {
-            return verdict(ctx, event.conn, ConnectVerdict::Refused(explain(slots, slot, &event, fault)));
+            return send_verdict(
+                ctx,
+                event.conn,
+                ConnectVerdict::Refused(refine_login_error(slots, slot, &event, error)),
+            );
         }
-        self.read_rows(ctx, slots, event, device);
+        self.load_rows(ctx, slots, event, device);
     }
 
     /// Reads what decides: the user's record, the row of the device, and, of a visitor, whether any device has a token.
-    fn read_rows(&mut self, ctx: &mut Ctx, slots: &mut Slots, event: Box<ConnectEvent>, device: Option<Bytes>) {
-        if self.auths.len() >= limits::LOGINS_MAX {
-            return verdict(ctx, event.conn, ConnectVerdict::Unavailable);
+    fn load_rows(&mut self, ctx: &mut Ctx, slots: &mut Slots, event: Box<ConnectEvent>, device: Option<Bytes>) {
+        if self.logins.len() >= limits::LOGINS_MAX {
+            return send_verdict(ctx, event.conn, ConnectVerdict::Unavailable);
         }
-        let index = self.entry(&event.uid);
+        let index = self.get_or_insert(&event.uid);
         let slot = slot_of(&event.uid, ctx.config.slots);
-        let check = device.is_some();
+        let check_token = device.is_some();
         let get = |key| Query::Get { family: Family::Meta, key };
         // The record is read past what is kept in memory: few have one.
-        let record = get(keys::record(slot, &person(&event.uid)));
+        let record = get(keys::record(slot, &person_key(&event.uid)));
         // The device's row is kept from here on, if it is not there already: a token that changes meanwhile counts.
-        let missing = device.filter(|key| slots.begin_read(slot, key));
-        let others = (check && kind::is_visitor(&event.uid)).then(|| {
+        let missing = device.filter(|key| slots.start_read(slot, key));
+        let any_device = (check_token && kind::is_visitor(&event.uid)).then(|| {
             let (from, to) = keys::devices_range(slot, &event.uid);
             Query::Range { family: Family::Meta, from, to, rows_max: 1, bytes_max: 1, reverse: false }
         });
-        let auth = self.next_auth;
-        self.next_auth += 1;
+        let login_id = self.next_login_id;
+        self.next_login_id += 1;
         let loads_device = missing.is_some();
-        let queries = core::iter::once(record).chain(missing.map(get)).chain(others);
+        let queries = core::iter::once(record).chain(missing.map(get)).chain(any_device);
         if ctx.config.hooks.token_check.is_some() {
             let ConnectEvent { uid, token, device_id, device_flag, .. } = (*event).clone();
             let check = Box::new(TokenCheck { uid, token, device_id, device_flag });
-            ctx.ask_shard(ctx.me(), Question::Token { back: ctx.here(auth), check });
+            ctx.send_request(ctx.me(), ShardRequest::Token { reply_to: ctx.local_address(login_id), check });
         } else {
-            ctx.load(LoadWaiter::UserAuth(auth), queries);
+            ctx.load(LoadWaiter::UserAuth(login_id), queries);
         }
-        self.auths_of.insert((index, event.conn, auth));
-        self.auths.insert(auth, Auth { user: index, event, check, level: 0, loads_device, newer: None, gone: false });
+        self.logins_by_user.insert((index, event.conn, login_id));
+        self.logins.insert(
+            login_id,
+            PendingLogin {
+                user_index: index,
+                event,
+                check_token,
+                level: 0,
+                loads_device,
+                updated_flags: None,
+                abandoned: false,
+            },
+        );
     }
 
     /// The back end has judged a token. Whether its user is banned is still for the record to say.
-    pub fn on_token(&mut self, ctx: &mut Ctx, number: u64, level: Result<u8, ConnectVerdict>) {
-        let Some(auth) = self.auths.get_mut(&number) else { return };
-        let (index, conn, uid) = (auth.user, auth.event.conn, &auth.event.uid);
+    pub fn on_token_checked(&mut self, ctx: &mut Ctx, login_id: u64, level: Result<u8, ConnectVerdict>) {
+        let Some(login) = self.logins.get_mut(&login_id) else { return };
+        let (index, conn, uid) = (login.user_index, login.event.conn, &login.event.uid);
         match level {
             Ok(level) => {
-                auth.level = if kind::is_visitor(uid) { 0 } else { level };
-                let key = keys::record(ctx.home(uid).slot, &person(uid));
-                return ctx.load(LoadWaiter::UserAuth(number), [Query::Get { family: Family::Meta, key }]);
+                login.level = if kind::is_visitor(uid) { 0 } else { level };
+                let key = keys::record(ctx.leader_for_key(uid).slot, &person_key(uid));
+                return ctx.load(LoadWaiter::UserAuth(login_id), [Query::Get { family: Family::Meta, key }]);
             }
-            Err(_) if auth.gone => {}
-            Err(no) => verdict(ctx, conn, no),
+            Err(_) if login.abandoned => {}
+            Err(verdict) => send_verdict(ctx, conn, verdict),
         }
-        self.auths.remove(&number);
-        self.auths_of.remove(&(index, conn, number));
-        self.retire(index);
+        self.logins.remove(&login_id);
+        self.logins_by_user.remove(&(index, conn, login_id));
+        self.remove_if_unused(index);
     }
 
     /// The rows of a CONNECT were read; `None` = the store could not.
-    pub fn on_auth_row(&mut self, ctx: &mut Ctx, slots: &mut Slots, auth: u64, found: Option<Vec<Found>>) {
-        let Some(auth_done) = self.auths.remove(&auth) else {
+    pub fn on_login_rows(
+        &mut self,
+        ctx: &mut Ctx,
+        slots: &mut Slots,
+        login_id: u64,
+        results: Option<Vec<QueryResult>>,
+    ) {
+        let Some(login) = self.logins.remove(&login_id) else {
             return;
         };
-        let index = auth_done.user;
-        self.auths_of.remove(&(index, auth_done.event.conn, auth));
-        let decided = decide(ctx, slots, &auth_done, found);
-        let event = &auth_done.event;
-        match decided {
-            _ if auth_done.gone => {}
+        let index = login.user_index;
+        self.logins_by_user.remove(&(index, login.event.conn, login_id));
+        let decision = decide_login(ctx, slots, &login, results);
+        let event = &login.event;
+        match decision {
+            _ if login.abandoned => {}
             Ok((level, flags)) => self.register(ctx, index, event, level, Some(flags.send_ban)),
-            Err(ConnectVerdict::Refused(fault)) => {
-                let fault = explain(slots, slot_of(&event.uid, ctx.config.slots), event, fault);
-                verdict(ctx, event.conn, ConnectVerdict::Refused(fault));
+            Err(ConnectVerdict::Refused(error)) => {
+                let error = refine_login_error(slots, slot_of(&event.uid, ctx.config.slots), event, error);
+                send_verdict(ctx, event.conn, ConnectVerdict::Refused(error));
             }
-            Err(other) => verdict(ctx, event.conn, other),
+            Err(other) => send_verdict(ctx, event.conn, other),
         }
         if self.slab.contains(index as usize) {
-            self.retire(index);
+            self.remove_if_unused(index);
         }
     }
 
     /// If the connection's login is under way, it comes to nothing.
-    pub(super) fn abandon(&mut self, index: u32, conn: ConnRef) {
-        for (.., number) in self.auths_of.range((index, conn, 0)..=(index, conn, u64::MAX)) {
-            self.auths.entry(*number).and_modify(|auth| auth.gone = true);
+    pub(super) fn abandon_login(&mut self, index: u32, conn: ConnRef) {
+        for (.., login_id) in self.logins_by_user.range((index, conn, 0)..=(index, conn, u64::MAX)) {
+            self.logins.entry(*login_id).and_modify(|login| login.abandoned = true);
         }
     }
 
     /// The same of all these logins. Their owners send them again.
-    pub(super) fn abandon_all(&mut self, which: impl Fn(&ConnectEvent) -> bool) {
-        self.confirming.retain(|_, (_, event)| !which(event));
-        self.auths.values_mut().for_each(|auth| auth.gone |= which(&auth.event));
+    pub(super) fn abandon_logins_if(&mut self, predicate: impl Fn(&ConnectEvent) -> bool) {
+        self.awaiting_quorum.retain(|_, (_, event)| !predicate(event));
+        self.logins.values_mut().for_each(|login| login.abandoned |= predicate(&login.event));
     }
 
     /// Devices were signed out: what the back end says of their tokens may be older than that. They come again, and it is asked anew.
-    pub(super) fn doubt_tokens(&mut self, ctx: &mut Ctx, uid: &Text, flags: &[u8]) {
+    pub(super) fn cancel_token_checks(&mut self, ctx: &mut Ctx, uid: &Text, flags: &[u8]) {
         let Some(index) = self.by_uid.get(uid).filter(|_| ctx.config.hooks.token_check.is_some()) else { return };
-        for number in self.auths_of(*index).collect::<Vec<_>>() {
-            if let Some(auth) = self.auths.get_mut(&number).filter(|a| !a.gone && flags.contains(&a.event.device_flag))
+        for login_id in self.login_ids_of_user(*index).collect::<Vec<_>>() {
+            if let Some(login) = self
+                .logins
+                .get_mut(&login_id)
+                .filter(|login| !login.abandoned && flags.contains(&login.event.device_flag))
             {
-                auth.gone = true;
-                verdict(ctx, auth.event.conn, ConnectVerdict::Unavailable);
+                login.abandoned = true;
+                send_verdict(ctx, login.event.conn, ConnectVerdict::Unavailable);
             }
         }
     }
 
     /// Logins of a user that are under way.
-    pub(super) fn auths_of(&self, index: u32) -> impl Iterator<Item = u64> {
-        let first = ConnRef { shard: ShardAddr(0), who: ConnId(0) };
-        self.auths_of.range((index, first, 0)..).take_while(move |(of, ..)| *of == index).map(|(.., auth)| *auth)
+    pub(super) fn login_ids_of_user(&self, index: u32) -> impl Iterator<Item = u64> {
+        let first = ConnRef { shard: ShardAddr(0), id: ConnId(0) };
+        self.logins_by_user
+            .range((index, first, 0)..)
+            .take_while(move |(user_index, ..)| *user_index == index)
+            .map(|(.., login_id)| *login_id)
     }
 }
 
 /// What the rows say: the token first, then whether the user is banned. The level of the device, and the flags of the user.
-fn decide(
+fn decide_login(
     ctx: &Ctx,
     slots: &mut Slots,
-    auth: &Auth,
-    found: Option<Vec<Found>>,
+    login: &PendingLogin,
+    results: Option<Vec<QueryResult>>,
 ) -> Result<(u8, ChannelFlags), ConnectVerdict> {
-    let event = &auth.event;
-    let mut found = found.unwrap_or_default().into_iter();
-    let mut point = || found.next()?.into_row().ok();
-    let record = point();
-    let loaded = if auth.loads_device { point() } else { None };
-    let unreadable = record.is_none() || auth.loads_device && loaded.is_none();
-    let mut level = auth.level;
-    if auth.check {
+    let event = &login.event;
+    let mut results = results.unwrap_or_default().into_iter();
+    let mut next_row = || results.next()?.into_row().ok();
+    let record = next_row();
+    let loaded = if login.loads_device { next_row() } else { None };
+    let unreadable = record.is_none() || login.loads_device && loaded.is_none();
+    let mut level = login.level;
+    if login.check_token {
         let slot = slot_of(&event.uid, ctx.config.slots);
-        if ctx.mutant(Mutant::RowsKeptOfUnreadable) && unreadable {
+        if ctx.mutant(Mutant::UnreadableLoginRowLeak) && unreadable {
             return Err(ConnectVerdict::Unavailable);
         }
         // Always asked: it also lets go of the row.
-        let row = slots.read_done(slot, &keys::device(slot, &event.uid, event.device_flag), loaded);
+        let row = slots.finish_read(slot, &keys::device(slot, &event.uid, event.device_flag), loaded);
         if unreadable {
             return Err(ConnectVerdict::Unavailable);
         }
         // Of a visitor: whether any device has a token.
-        let guarded = found.next().and_then(|page| page.into_page().ok()).map(|(rows, _)| !rows.is_empty());
-        let guarded = ctx.plant(Mutant::VisitorTokenOptional, guarded, guarded.map(|_| false));
-        level = match (judge(row.as_ref(), event), guarded) {
-            (Some(judged), _) => judged.map_err(ConnectVerdict::Refused)?,
+        let has_any_token = results.next().and_then(|page| page.into_page().ok()).map(|(rows, _)| !rows.is_empty());
+        let has_any_token = ctx.mutate(Mutant::VisitorTokenOptional, has_any_token, has_any_token.map(|_| false));
+        level = match (check_device_token(row.as_ref(), event), has_any_token) {
+            (Some(result), _) => result.map_err(ConnectVerdict::Refused)?,
             (None, Some(false)) => 0,
-            (None, Some(true)) => return Err(ConnectVerdict::Refused(unregistered(event))),
+            (None, Some(true)) => return Err(ConnectVerdict::Refused(missing_token_error(event))),
             (None, None) => return Err(ConnectVerdict::Unavailable),
         };
     }
-    let flags = match (auth.newer, record.flatten().map(|r| ChannelRecord::decode(&r))) {
+    let flags = match (login.updated_flags, record.flatten().map(|r| ChannelRecord::decode(&r))) {
         _ if unreadable => return Err(ConnectVerdict::Unavailable),
         (Some(flags), _) => flags,
         (None, None) => ChannelFlags::default(),
         (None, Some(Ok(record))) => record.flags,
         (None, Some(Err(_))) => return Err(ConnectVerdict::Unavailable),
     };
-    if flags.ban { Err(ConnectVerdict::Refused(LoginFault::Banned)) } else { Ok((level, flags)) }
+    if flags.ban { Err(ConnectVerdict::Refused(LoginError::Banned)) } else { Ok((level, flags)) }
 }
 
 /// What the row of its device says of a login: the device's level. `None`: there is no row, and a visitor may not need one.
-fn judge(row: Option<&Bytes>, event: &ConnectEvent) -> Option<Result<u8, LoginFault>> {
+fn check_device_token(row: Option<&Bytes>, event: &ConnectEvent) -> Option<Result<u8, LoginError>> {
     let visitor = kind::is_visitor(&event.uid);
     match row.map(Device::decode) {
         None if visitor => None,
-        Some(Ok(device)) if is_token(&device.token, &event.token) => Some(Ok(if visitor { 0 } else { device.level })),
+        Some(Ok(device)) if token_matches(&device.token, &event.token) => {
+            Some(Ok(if visitor { 0 } else { device.level }))
+        }
         // A token that was taken back leaves its row: whoever signed out stays out, visitors too.
-        Some(Ok(device)) if !device.token.is_empty() && !event.token.is_empty() => Some(Err(LoginFault::Token)),
-        _ => Some(Err(unregistered(event))),
+        Some(Ok(device)) if !device.token.is_empty() && !event.token.is_empty() => Some(Err(LoginError::WrongToken)),
+        _ => Some(Err(missing_token_error(event))),
     }
 }
 
-fn unregistered(event: &ConnectEvent) -> LoginFault {
-    if event.token.is_empty() { LoginFault::NoToken } else { LoginFault::NoneRegistered(event.device_flag) }
+fn missing_token_error(event: &ConnectEvent) -> LoginError {
+    if event.token.is_empty() { LoginError::NoToken } else { LoginError::NoTokenRegistered(event.device_flag) }
 }
 
 /// Says so if a wrong token is that of another kind of device of the user, the most common mistake of back ends. Only what is in memory
 /// is looked at: being wrong costs no reading.
-fn explain(slots: &Slots, slot: SlotId, event: &ConnectEvent, fault: LoginFault) -> LoginFault {
+fn refine_login_error(slots: &Slots, slot: SlotId, event: &ConnectEvent, error: LoginError) -> LoginError {
     let announced = event.device_flag;
-    let has_it = |flag: &u8| {
-        let row = slots.resident(slot, &keys::device(slot, &event.uid, *flag)).flatten();
+    let has_matching_token = |flag: &u8| {
+        let row = slots.cached_row(slot, &keys::device(slot, &event.uid, *flag)).flatten();
         let device = row.and_then(|row| Device::decode(&row).ok());
-        *flag != announced && device.is_some_and(|device| is_token(&device.token, &event.token))
+        *flag != announced && device.is_some_and(|device| token_matches(&device.token, &event.token))
     };
-    let registered = if fault.is_wrong_token() { (0..=DEVICE_FLAG_PC).find(has_it) } else { None };
-    registered.map_or(fault, |registered| LoginFault::OtherFlag { announced, registered })
+    let registered = if error.is_wrong_token() { (0..=DEVICE_FLAG_PC).find(has_matching_token) } else { None };
+    registered.map_or(error, |registered| LoginError::WrongDeviceFlag { announced, registered })
 }
 
 /// Compares in constant time: how long it takes tells no more than the length. The empty token is none.
-fn is_token(right: &Text, given: &Text) -> bool {
-    !right.is_empty() && bool::from(right.as_bytes().ct_eq(given.as_bytes()))
+fn token_matches(expected: &Text, actual: &Text) -> bool {
+    !expected.is_empty() && bool::from(expected.as_bytes().ct_eq(actual.as_bytes()))
 }

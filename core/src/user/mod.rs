@@ -2,35 +2,35 @@
 
 pub mod ban;
 mod login;
-mod office;
-pub mod pace;
 pub mod presence;
+pub mod rate_limit;
 mod register;
+mod slot_presence;
 
 pub use register::Kick;
 
 use crate::config::UserLimits;
 use crate::ctx::Ctx;
-use crate::ctx::pace::Pace;
+use crate::ctx::rate_limit::RateLimiter;
 use crate::ids::{ConnRef, SlotId};
-use crate::mail::{Answer, ConnectEvent, ConnectVerdict};
 use crate::map::{BTreeMap, BTreeSet, Map, hasher};
 use crate::mutants::Mutant;
+use crate::shard_msg::{ConnectEvent, ConnectVerdict, ShardResponse};
 use crate::time::Instant;
 use alloc::boxed::Box;
-use login::Auth;
-use office::Office;
-use pace::Paces;
-use presence::Presence;
+use login::PendingLogin;
+use presence::PresenceEntry;
+use rate_limit::RateLimiterCache;
 use slab::Slab;
+use slot_presence::SlotPresence;
 use smallvec::SmallVec;
 use wukong_proto::Text;
 
 #[derive(Clone, Debug)]
 struct User {
     uid: Text,
-    conns: SmallVec<[Presence; 1]>,
-    pace: Pace,
+    conns: SmallVec<[PresenceEntry; 1]>,
+    limiter: RateLimiter,
 }
 
 /// All users whose authority is this shard and who are online or log in.
@@ -39,76 +39,78 @@ pub struct Users {
     by_uid: Map<Text, u32>,
     slab: Slab<User>,
     /// Logins whose rows are being read, and which they are of a user.
-    auths: BTreeMap<u64, Auth>,
-    auths_of: BTreeSet<(u32, ConnRef, u64)>,
+    logins: BTreeMap<u64, PendingLogin>,
+    logins_by_user: BTreeSet<(u32, ConnRef, u64)>,
     /// Logins that wait until their slot is confirmed, with their numbers.
-    confirming: BTreeMap<ConnRef, (u64, Box<ConnectEvent>)>,
+    awaiting_quorum: BTreeMap<ConnRef, (u64, Box<ConnectEvent>)>,
     /// None at a node alone, whose registry always has all connections.
-    offices: BTreeMap<SlotId, Office>,
-    alone: bool,
+    presence_by_slot: BTreeMap<SlotId, SlotPresence>,
+    standalone: bool,
     timer_at: Instant,
-    next_auth: u64,
-    online: usize,
-    paces: Paces,
+    next_login_id: u64,
+    online_count: usize,
+    limiter_cache: RateLimiterCache,
 }
 
 impl Users {
-    pub fn new(limits: UserLimits, alone: bool, hash_seed: u64) -> Self {
+    pub fn new(limits: UserLimits, standalone: bool, hash_seed: u64) -> Self {
         Self {
             by_uid: Map::with_hasher(hasher(hash_seed)),
             slab: Slab::new(),
-            auths: BTreeMap::new(),
-            auths_of: BTreeSet::new(),
-            confirming: BTreeMap::new(),
-            offices: BTreeMap::new(),
-            alone,
+            logins: BTreeMap::new(),
+            logins_by_user: BTreeSet::new(),
+            awaiting_quorum: BTreeMap::new(),
+            presence_by_slot: BTreeMap::new(),
+            standalone,
             timer_at: Instant::NEVER,
-            next_auth: 0,
-            online: 0,
-            paces: Paces::new(limits),
+            next_login_id: 0,
+            online_count: 0,
+            limiter_cache: RateLimiterCache::new(limits),
         }
     }
 
     /// Users with at least one authenticated connection.
     #[must_use]
-    pub const fn online(&self) -> usize {
-        self.online
+    pub const fn online_count(&self) -> usize {
+        self.online_count
     }
 
-    fn entry(&mut self, uid: &Text) -> u32 {
+    fn get_or_insert(&mut self, uid: &Text) -> u32 {
         if let Some(index) = self.by_uid.get(uid) {
             return *index;
         }
         let uid = uid.detached();
-        let user = User { uid: uid.clone(), conns: SmallVec::new(), pace: self.paces.enter(&uid) };
+        let user = User { uid: uid.clone(), conns: SmallVec::new(), limiter: self.limiter_cache.restore(&uid) };
         let index = self.slab.insert(user) as u32;
         self.by_uid.insert(uid, index);
         index
     }
 
     /// Forgets a user with nothing left.
-    fn retire(&mut self, index: u32) {
+    fn remove_if_unused(&mut self, index: u32) {
         let user = &self.slab[index as usize];
-        if user.conns.is_empty() && self.auths_of(index).next().is_none() {
+        if user.conns.is_empty() && self.login_ids_of_user(index).next().is_none() {
             let user = self.slab.remove(index as usize);
             self.by_uid.remove(&user.uid);
-            self.paces.leave(&user.uid, user.pace);
+            self.limiter_cache.store(&user.uid, user.limiter);
         }
     }
 
-    pub fn on_gone(&mut self, ctx: &mut Ctx, conn: ConnRef, uid: &Text) {
-        self.confirming.remove(&conn);
-        self.withdraw(ctx.home(uid).slot, conn);
+    pub fn on_conn_closed(&mut self, ctx: &mut Ctx, conn: ConnRef, uid: &Text) {
+        self.awaiting_quorum.remove(&conn);
+        self.remove_from_resync(ctx.leader_for_key(uid).slot, conn);
         let Some(index) = self.by_uid.get(uid).copied() else { return };
-        if ctx.mutant(Mutant::GhostLogin) && self.auths_of(index).any(|auth| self.auths[&auth].event.conn == conn) {
+        if ctx.mutant(Mutant::LoginCompletesAfterClose)
+            && self.login_ids_of_user(index).any(|login_id| self.logins[&login_id].event.conn == conn)
+        {
             return;
         }
-        self.abandon(index, conn);
+        self.abandon_login(index, conn);
         self.unregister(ctx, index, conn);
-        self.retire(index);
+        self.remove_if_unused(index);
     }
 }
 
-fn verdict(ctx: &mut Ctx, conn: ConnRef, verdict: ConnectVerdict) {
-    ctx.answer(conn.shard, Answer::Connected { conn, verdict });
+fn send_verdict(ctx: &mut Ctx, conn: ConnRef, verdict: ConnectVerdict) {
+    ctx.respond(conn.shard, ShardResponse::Connected { conn, verdict });
 }

@@ -1,13 +1,13 @@
 //! A connection in the registry of its user.
 
 use super::Users;
-use super::office::Office;
+use super::slot_presence::SlotPresence;
 use crate::ids::ConnRef;
 use wukong_proto::Text;
 
 /// A live connection of a user.
 #[derive(Clone, Debug)]
-pub struct Presence {
+pub struct PresenceEntry {
     pub conn: ConnRef,
     pub device_flag: u8,
     pub device_id: Text,
@@ -20,10 +20,10 @@ pub struct Presence {
 
 impl Users {
     /// What users wait for.
-    pub fn under_way(&self) -> [(&'static str, usize); 2] {
+    pub fn in_flight(&self) -> [(&'static str, usize); 2] {
         [
-            ("logins", self.auths.len() + self.auths_of.len() + self.confirming.len()),
-            ("roll calls and what waits for them", self.offices.values().map(Office::under_way).sum()),
+            ("logins", self.logins.len() + self.logins_by_user.len() + self.awaiting_quorum.len()),
+            ("roll calls and what waits for them", self.presence_by_slot.values().map(SlotPresence::in_flight).sum()),
         ]
     }
 }

@@ -1,14 +1,14 @@
 //! Registration, kicks (semantics 3.4) and deliveries to a user's connections.
 
-use super::presence::Presence;
-use super::{User, Users, verdict};
+use super::presence::PresenceEntry;
+use super::{User, Users, send_verdict};
 use crate::api::OnlineDevice;
 use crate::ctx::{Ctx, RunKey};
 use crate::error::CloseReason;
 use crate::ids::{ConnRef, Epoch, FeedKind, ShardAddr, SlotId};
 use crate::limits;
-use crate::mail::{ConnectEvent, ConnectVerdict, Delivery, Notice, Work, WorkClass};
 use crate::mutants::Mutant;
+use crate::shard_msg::{ConnectEvent, ConnectVerdict, Delivery, Notification, Work, WorkClass};
 use crate::store::lists::ChannelFlags;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -24,16 +24,16 @@ pub struct Kick {
     /// Device flags; `None`: all.
     pub flags: Option<Vec<u8>>,
     pub text: &'static str,
-    pub after: Duration,
+    pub close_delay: Duration,
 }
 
 impl Kick {
     /// Of a user who is banned.
-    pub const BAN: Self = Self { flags: None, text: "this user was banned", after: limits::BAN_CLOSE };
+    pub const BAN: Self = Self { flags: None, text: "this user was banned", close_delay: limits::BAN_CLOSE_DELAY };
 }
 
 impl User {
-    fn online(&self) -> impl Iterator<Item = &Presence> + Clone {
+    fn online_conns(&self) -> impl Iterator<Item = &PresenceEntry> + Clone {
         self.conns.iter().filter(|p| !p.kicked)
     }
 }
@@ -50,44 +50,44 @@ impl Users {
     ) {
         let ConnectEvent { conn, device_flag, .. } = *event;
         // Before those that it replaces end: a user who changes connections is not offline in between.
-        report(ctx, &self.slab[index as usize].uid, conn, device_flag, true);
-        self.enter(
+        report_status(ctx, &self.slab[index as usize].uid, conn, device_flag, true);
+        self.add_conn(
             ctx,
             index,
-            Presence { conn, device_flag, device_id: event.device_id.clone(), level, kicked: false },
+            PresenceEntry { conn, device_flag, device_id: event.device_id.clone(), level, kicked: false },
         );
-        let stamp = self.next_stamp(ctx.home(&event.uid).slot);
-        verdict(ctx, conn, ConnectVerdict::Accepted { level, stamp, send_ban });
+        let login_seq = self.next_login_seq(ctx.leader_for_key(&event.uid).slot);
+        send_verdict(ctx, conn, ConnectVerdict::Accepted { level, login_seq, send_ban });
     }
 
     /// Adds the newest connection of a user, and kicks what it replaces.
-    pub(super) fn enter(&mut self, ctx: &mut Ctx, index: u32, mut new: Presence) {
+    pub(super) fn add_conn(&mut self, ctx: &mut Ctx, index: u32, mut new_entry: PresenceEntry) {
         let user = &mut self.slab[index as usize];
-        self.online += usize::from(user.conns.is_empty());
-        kick_replaced(ctx, user, &new);
-        if user.online().count() >= limits::CONNS_PER_UID {
+        self.online_count += usize::from(user.conns.is_empty());
+        kick_replaced(ctx, user, &new_entry);
+        if user.online_conns().count() >= limits::CONNS_PER_UID {
             kick_oldest_slave(ctx, user);
         }
-        if !ctx.is_near(new.conn.shard) {
+        if !ctx.is_local(new_entry.conn.shard) {
             // It must not keep the frame in which it came.
-            new.device_id = new.device_id.detached();
+            new_entry.device_id = new_entry.device_id.detached();
         }
-        user.conns.push(new);
+        user.conns.push(new_entry);
     }
 
     pub(super) fn unregister(&mut self, ctx: &mut Ctx, index: u32, conn: ConnRef) {
         let user = &mut self.slab[index as usize];
         let before = user.conns.len();
         if let Some(at) = user.conns.iter().position(|p| p.conn == conn) {
-            let gone = user.conns.remove(at);
-            if gone.kicked {
-                ctx.run.push_back(RunKey::Offices);
+            let removed = user.conns.remove(at);
+            if removed.kicked {
+                ctx.run_queue.push_back(RunKey::SlotPresence);
             } else {
-                report(ctx, &user.uid, conn, gone.device_flag, false);
+                report_status(ctx, &user.uid, conn, removed.device_flag, false);
             }
         }
         if before > 0 && user.conns.is_empty() {
-            self.online -= 1;
+            self.online_count -= 1;
         }
     }
 
@@ -95,8 +95,8 @@ impl Users {
     #[must_use]
     pub fn online_devices(&self, uids: &[Text]) -> Vec<OnlineDevice> {
         let users = uids.iter().filter_map(|u| self.by_uid.get(u)).map(|i| &self.slab[*i as usize]);
-        let row = |u: &User, p: &Presence| OnlineDevice { uid: u.uid.clone(), device_flag: p.device_flag };
-        users.flat_map(|u| u.online().map(move |p| row(u, p))).collect()
+        let row = |u: &User, p: &PresenceEntry| OnlineDevice { uid: u.uid.clone(), device_flag: p.device_flag };
+        users.flat_map(|u| u.online_conns().map(move |p| row(u, p))).collect()
     }
 
     /// Whether the user has a connection that messages are pushed to.
@@ -106,13 +106,13 @@ impl Users {
     }
 
     /// The connections of a user.
-    pub fn presences(&self, uid: &Text) -> impl Iterator<Item = &Presence> + Clone {
-        self.by_uid.get(uid).into_iter().flat_map(|i| self.slab[*i as usize].online())
+    pub fn online_conns(&self, uid: &Text) -> impl Iterator<Item = &PresenceEntry> + Clone {
+        self.by_uid.get(uid).into_iter().flat_map(|i| self.slab[*i as usize].online_conns())
     }
 
     /// The same, and those whose kick may still be lost: all that a push goes to.
     #[must_use]
-    pub fn entries(&self, uid: &Text) -> &[Presence] {
+    pub fn registered_conns(&self, uid: &Text) -> &[PresenceEntry] {
         self.by_uid.get(uid).map_or(&[], |i| &self.slab[*i as usize].conns)
     }
 
@@ -122,11 +122,11 @@ impl Users {
     }
 
     /// The record of a user changed. A ban ends what they have open.
-    pub fn on_record(&mut self, ctx: &mut Ctx, uid: &Text, flags: ChannelFlags) {
+    pub fn on_record_changed(&mut self, ctx: &mut Ctx, uid: &Text, flags: ChannelFlags) {
         if let Some(index) = self.by_uid.get(uid) {
-            for auth in self.auths_of(*index).collect::<SmallVec<[u64; 4]>>() {
-                if let Some(auth) = self.auths.get_mut(&auth) {
-                    auth.newer = Some(flags);
+            for login_id in self.login_ids_of_user(*index).collect::<SmallVec<[u64; 4]>>() {
+                if let Some(login) = self.logins.get_mut(&login_id) {
+                    login.updated_flags = Some(flags);
                 }
             }
         }
@@ -141,27 +141,29 @@ impl Users {
         };
         let user = &mut self.slab[index as usize];
         let before = user.conns.len();
-        let spared = |p: &Presence| kick.flags.as_ref().is_some_and(|flags| !flags.contains(&p.device_flag));
-        user.conns.retain(|p| spared(p) || send_kick(ctx, &user.uid, p, Some(kick.text), kick.after));
+        let is_exempt = |p: &PresenceEntry| kick.flags.as_ref().is_some_and(|flags| !flags.contains(&p.device_flag));
+        user.conns.retain(|p| is_exempt(p) || send_kick(ctx, &user.uid, p, Some(kick.text), kick.close_delay));
         if before > 0 && user.conns.is_empty() {
-            self.online -= 1;
+            self.online_count -= 1;
         }
-        self.retire(index);
+        self.remove_if_unused(index);
     }
 
     /// Delivers to every connection of a user but the origin, or to none: `Some(shard)` names one without credit.
     pub fn deliver(&self, ctx: &mut Ctx, uid: &Text, delivery: &Arc<Delivery>) -> Option<ShardAddr> {
         let index = self.by_uid.get(uid).copied()?;
         let user = &self.slab[index as usize];
-        let on = |shard: ShardAddr| user.conns.iter().filter(|p| p.conn.shard == shard).count();
-        if let Some(p) = user.conns.iter().find(|p| ctx.credit(p.conn.shard, WorkClass::Deliver) < on(p.conn.shard)) {
+        let conns_on_shard = |shard: ShardAddr| user.conns.iter().filter(|p| p.conn.shard == shard).count();
+        if let Some(p) =
+            user.conns.iter().find(|p| ctx.credit(p.conn.shard, WorkClass::Deliver) < conns_on_shard(p.conn.shard))
+        {
             return Some(p.conn.shard);
         }
         for p in &user.conns {
-            let own = delivery.origin == Some(p.conn);
-            let own = ctx.plant(Mutant::RecvToOrigin, own, false);
-            if !own {
-                ctx.work(
+            let is_origin = delivery.origin == Some(p.conn);
+            let is_origin = ctx.mutate(Mutant::RecvToOrigin, is_origin, false);
+            if !is_origin {
+                ctx.send_work(
                     p.conn.shard,
                     Work::Deliver { conn: p.conn, delivery: delivery.clone(), slot: SlotId(0), epoch: Epoch(0) },
                 );
@@ -172,36 +174,42 @@ impl Users {
 }
 
 /// A connection came or went (semantics 3.5).
-fn report(ctx: &mut Ctx, uid: &Text, conn: ConnRef, device_flag: u8, online: bool) {
-    if ctx.config.hooks.has(FeedKind::Status) {
-        ctx.tell(ctx.me(), Notice::Status { conn, uid: uid.clone(), device_flag, online });
+fn report_status(ctx: &mut Ctx, uid: &Text, conn: ConnRef, device_flag: u8, online: bool) {
+    if ctx.config.hooks.has_feed(FeedKind::Status) {
+        ctx.notify(ctx.me(), Notification::Status { conn, uid: uid.clone(), device_flag, online });
     }
 }
 
 /// Returns whether its entry stays: see [`Presence::kicked`].
-fn send_kick(ctx: &mut Ctx, uid: &Text, p: &mut Presence, disconnect: Option<&'static str>, after: Duration) -> bool {
+fn send_kick(
+    ctx: &mut Ctx,
+    uid: &Text,
+    p: &mut PresenceEntry,
+    disconnect: Option<&'static str>,
+    close_delay: Duration,
+) -> bool {
     if core::mem::replace(&mut p.kicked, true) {
         return true;
     }
     let conn = p.conn;
-    report(ctx, uid, conn, p.device_flag, false);
+    report_status(ctx, uid, conn, p.device_flag, false);
     let disconnect = disconnect.map(Text::from_static);
-    ctx.tell(conn.shard, Notice::Kick { conn, disconnect, after, reason: CloseReason::Kicked });
-    !ctx.is_near(conn.shard)
+    ctx.notify(conn.shard, Notification::Kick { conn, disconnect, after: close_delay, reason: CloseReason::Kicked });
+    !ctx.is_local(conn.shard)
 }
 
 /// The table of semantics 3.4: only the new connection's level counts, only its device flag is affected.
-fn kick_replaced(ctx: &mut Ctx, user: &mut User, new: &Presence) {
+fn kick_replaced(ctx: &mut Ctx, user: &mut User, new_entry: &PresenceEntry) {
     user.conns.retain(|p| {
-        let same_device = p.device_id == new.device_id;
-        let same_flag = p.device_flag == new.device_flag;
-        let same_flag = ctx.plant(Mutant::KickOtherFlag, same_flag, true);
-        let replaced = same_flag && (new.level == 1 || same_device);
+        let same_device = p.device_id == new_entry.device_id;
+        let same_flag = p.device_flag == new_entry.device_flag;
+        let same_flag = ctx.mutate(Mutant::KickIgnoresDeviceFlag, same_flag, true);
+        let replaced = same_flag && (new_entry.level == 1 || same_device);
         !replaced || send_kick(ctx, &user.uid, p, (!same_device).then_some(KICKED_TEXT), ctx.config.timeouts.kick_close)
     });
 }
 
 fn kick_oldest_slave(ctx: &mut Ctx, user: &mut User) {
-    let oldest = user.online().min_by_key(|p| p.level).map(|p| p.conn);
+    let oldest = user.online_conns().min_by_key(|p| p.level).map(|p| p.conn);
     user.conns.retain(|p| Some(p.conn) != oldest || send_kick(ctx, &user.uid, p, None, ctx.config.timeouts.kick_close));
 }

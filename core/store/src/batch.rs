@@ -13,7 +13,7 @@ pub enum Family {
     /// Dedup, message-id and sender rows, derived from the log.
     Index = 2,
     /// Epoch starts of channel logs.
-    Marks = 3,
+    EpochMarkers = 3,
     /// Slot logs, hard state, channel heads, dirty rows, node rows: replica-local.
     Raft = 4,
     /// Work owed to other slots.
@@ -21,7 +21,7 @@ pub enum Family {
 }
 
 impl Family {
-    pub const ALL: [Self; 6] = [Self::Meta, Self::Log, Self::Index, Self::Marks, Self::Raft, Self::Outbox];
+    pub const ALL: [Self; 6] = [Self::Meta, Self::Log, Self::Index, Self::EpochMarkers, Self::Raft, Self::Outbox];
 
     /// Name of the column family on disk.
     #[must_use]
@@ -30,7 +30,7 @@ impl Family {
             Self::Meta => "meta",
             Self::Log => "log",
             Self::Index => "index",
-            Self::Marks => "marks",
+            Self::EpochMarkers => "marks",
             Self::Raft => "raft",
             Self::Outbox => "outbox",
         }
@@ -41,7 +41,7 @@ impl Family {
             0 => Self::Meta,
             1 => Self::Log,
             2 => Self::Index,
-            3 => Self::Marks,
+            3 => Self::EpochMarkers,
             4 => Self::Raft,
             _ => Self::Outbox,
         }
@@ -71,7 +71,7 @@ pub enum Write<'a> {
 const PUT: u8 = 0;
 const DELETE: u8 = 1;
 const DELETE_RANGE: u8 = 2;
-const HEADER: usize = 10;
+const HEADER_BYTES: usize = 10;
 
 /// Writes that become durable together or not at all, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -110,7 +110,7 @@ impl WriteBatch {
     }
 
     fn push(&mut self, kind: u8, family: Family, a: &[u8], b: &[u8]) {
-        self.buf.reserve(HEADER + a.len() + b.len());
+        self.buf.reserve(HEADER_BYTES + a.len() + b.len());
         self.buf.push(kind);
         self.buf.push(family as u8);
         self.buf.extend_from_slice(&(a.len() as u32).to_be_bytes());
@@ -156,37 +156,37 @@ impl WriteBatch {
 
     /// The writes, in the order in which they were added.
     #[must_use]
-    pub fn iter(&self) -> Writes<'_> {
-        Writes { rest: &self.buf }
+    pub fn iter(&self) -> WriteIter<'_> {
+        WriteIter { rest: &self.buf }
     }
 }
 
 impl<'a> IntoIterator for &'a WriteBatch {
     type Item = Write<'a>;
-    type IntoIter = Writes<'a>;
-    fn into_iter(self) -> Writes<'a> {
+    type IntoIter = WriteIter<'a>;
+    fn into_iter(self) -> WriteIter<'a> {
         self.iter()
     }
 }
 
 /// Iterator over the writes of a batch.
 #[derive(Clone, Debug)]
-pub struct Writes<'a> {
+pub struct WriteIter<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Iterator for Writes<'a> {
+impl<'a> Iterator for WriteIter<'a> {
     type Item = Write<'a>;
 
     fn next(&mut self) -> Option<Write<'a>> {
-        let (head, rest) = self.rest.split_at_checked(HEADER)?;
-        let family = Family::from_u8(head[1]);
-        let n = u32::from_be_bytes([head[2], head[3], head[4], head[5]]) as usize;
-        let m = u32::from_be_bytes([head[6], head[7], head[8], head[9]]) as usize;
+        let (header, rest) = self.rest.split_at_checked(HEADER_BYTES)?;
+        let family = Family::from_u8(header[1]);
+        let n = u32::from_be_bytes([header[2], header[3], header[4], header[5]]) as usize;
+        let m = u32::from_be_bytes([header[6], header[7], header[8], header[9]]) as usize;
         let (a, rest) = rest.split_at(n);
         let (b, rest) = rest.split_at(m);
         self.rest = rest;
-        Some(match head[0] {
+        Some(match header[0] {
             PUT => Write::Put { family, key: a, value: b },
             DELETE => Write::Delete { family, key: a },
             _ => Write::DeleteRange { family, from: a, to: b },
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_come_back_in_order() {
+    fn batch_iterates_writes_in_insertion_order() {
         let mut b = WriteBatch::new();
         b.put(Family::Log, b"k", b"v");
         b.put_with(Family::Meta, b"k2", |out| out.extend_from_slice(b"long value"));

@@ -4,7 +4,7 @@
 pub mod hook;
 
 use super::Record;
-use super::lists::List;
+use super::lists::ListKind;
 use bytes::{BufMut, Bytes, BytesMut};
 use wukong_base::ids::{ChannelKey, ChannelNo, Epoch, ShardId, SlotId};
 use wukong_proto::Text;
@@ -25,35 +25,35 @@ pub mod table {
     pub const DENIED: u8 = 0x24;
     pub const ALLOWED: u8 = 0x25;
     /// Membership rows owed to users.
-    pub const OWED: u8 = 0x26;
+    pub const OUTBOX: u8 = 0x26;
     /// Slot 0: system accounts.
     pub const SYSTEM: u8 = 0x27;
     /// Lists that another one took the place of, and whose rows are on their way out.
-    pub const DEAD: u8 = 0x28;
+    pub const OBSOLETE_LIST: u8 = 0x28;
     /// What became of the lanes of a message.
     pub const EVENTS: u8 = 0x29;
     /// Who sent a message that events follow, in the slot of the channel as its sender names it.
     pub const STREAM: u8 = 0x2a;
     /// Which messages of a log are deleted; rules of retention.
     pub const DELETIONS: u8 = 0x2b;
-    pub const RULE: u8 = 0x2c;
+    pub const RETENTION_RULE: u8 = 0x2c;
     pub const MEMBERSHIP: u8 = 0x30;
     pub const COMMAND_CURSOR: u8 = 0x31;
-    pub const HAND_OUT: u8 = 0x32;
+    pub const UNACKED_COMMANDS: u8 = 0x32;
     /// Which connections have been in all registries of the slot.
-    pub const ROLL: u8 = 0x33;
+    pub const PRESENCE_WATERMARKS: u8 = 0x33;
     /// What is owed to receivers, how far logs ever were, dead letters, and connections that were reported.
-    pub const DEBT: u8 = 0x40;
+    pub const HOOK_TASK: u8 = 0x40;
     pub const FEED_CURSOR: u8 = 0x41;
-    pub const LETTER: u8 = 0x42;
-    pub const REPORTED: u8 = 0x43;
+    pub const DEAD_LETTER: u8 = 0x42;
+    pub const REPORTED_CONNS: u8 = 0x43;
     /// The cluster's slot: the state of the cluster.
     pub const CLUSTER: u8 = 0x50;
     /// `raft`: rows of slot groups and of channel replicas.
-    pub const HARD: u8 = 0x01;
-    pub const MARK: u8 = 0x02;
+    pub const HARD_STATE: u8 = 0x01;
+    pub const EPOCH_MARKER: u8 = 0x02;
     pub const ENTRY: u8 = 0x03;
-    pub const HINT: u8 = 0x04;
+    pub const COMMIT_HINT: u8 = 0x04;
     pub const NEXT_CHANNEL_NO: u8 = 0x05;
     /// A snapshot that came in whole, and its rows: keys of `meta` with this byte between the slot and the rest.
     pub const SNAPSHOT: u8 = 0x06;
@@ -61,13 +61,13 @@ pub mod table {
     pub const HEAD: u8 = 0x10;
     pub const DIRTY: u8 = 0x11;
     /// Numbers whose rows are on their way out.
-    pub const DOOMED: u8 = 0x12;
+    pub const OBSOLETE_LOG: u8 = 0x12;
     /// Which deleted messages of a log have no rows here any more.
     pub const PRUNED: u8 = 0x13;
     /// `raft`, node slot: reserved message ids of one shard.
     pub const ID_BLOCK: u8 = 0x20;
     /// `raft`, node slot: the steady time of the process.
-    pub const STEADY: u8 = 0x21;
+    pub const STEADY_TIME: u8 = 0x21;
     /// `index`.
     pub const DEDUP: u8 = 0x01;
     pub const MESSAGE_ID: u8 = 0x02;
@@ -75,14 +75,14 @@ pub mod table {
     pub const AUDIENCE: u8 = 0x04;
 }
 
-fn start(slot: SlotId, table: u8, more: usize) -> BytesMut {
-    let mut k = BytesMut::with_capacity(3 + more);
+fn prefix(slot: SlotId, table: u8, extra_capacity: usize) -> BytesMut {
+    let mut k = BytesMut::with_capacity(3 + extra_capacity);
     k.put_u16(slot.0);
     k.put_u8(table);
     k
 }
 
-fn text16(k: &mut BytesMut, s: impl AsRef<[u8]>) {
+fn put_text16(k: &mut BytesMut, s: impl AsRef<[u8]>) {
     let s = s.as_ref();
     // Ids are bounded far below this by limits.rs; a longer one is our own error.
     assert!(s.len() <= usize::from(u16::MAX), "key part longer than 64 KiB");
@@ -91,22 +91,22 @@ fn text16(k: &mut BytesMut, s: impl AsRef<[u8]>) {
 }
 
 fn channel(slot: SlotId, table: u8, key: &ChannelKey) -> Bytes {
-    let mut k = start(slot, table, 3 + key.id.len());
-    text16(&mut k, &key.id);
+    let mut k = prefix(slot, table, 3 + key.id.len());
+    put_text16(&mut k, &key.id);
     k.put_u8(key.kind);
     k.freeze()
 }
 
-/// A slot's row without further key parts (`APPLIED`, `HARD`, `HINT`, `NEXT_CHANNEL_NO`).
+/// A slot's row without further key parts (`APPLIED`, `HARD_STATE`, `COMMIT_HINT`, `NEXT_CHANNEL_NO`).
 #[must_use]
-pub fn single(slot: SlotId, table: u8) -> Bytes {
-    start(slot, table, 0).freeze()
+pub fn singleton(slot: SlotId, table: u8) -> Bytes {
+    prefix(slot, table, 0).freeze()
 }
 
 /// First key after the whole of a slot's table.
 #[must_use]
 pub fn table_end(slot: SlotId, table: u8) -> Bytes {
-    start(slot, table + 1, 0).freeze()
+    prefix(slot, table + 1, 0).freeze()
 }
 
 /// The first key after `key`.
@@ -120,14 +120,14 @@ pub fn after(key: &Bytes) -> Bytes {
 
 /// The range of everything that a slot's machine applied, [`table::APPLIED`] itself excepted.
 #[must_use]
-pub fn applied_rows(slot: SlotId) -> (Bytes, Bytes) {
+pub fn applied_rows_range(slot: SlotId) -> (Bytes, Bytes) {
     (table_end(slot, table::APPLIED), table_end(slot, u8::MAX - 1))
 }
 
 /// Where a row of `meta`, found in a snapshot, waits until the snapshot is whole; `key` without the slot.
 #[must_use]
 pub fn snapshot_row(slot: SlotId, key: &[u8]) -> Bytes {
-    let mut k = start(slot, table::SNAPSHOT_ROW, key.len());
+    let mut k = prefix(slot, table::SNAPSHOT_ROW, key.len());
     k.put_slice(key);
     k.freeze()
 }
@@ -136,16 +136,16 @@ pub fn snapshot_row(slot: SlotId, key: &[u8]) -> Bytes {
 #[must_use]
 pub fn parse_snapshot_row(slot: SlotId, key: &[u8]) -> Option<Bytes> {
     let rest = key.get(3..)?;
-    let (table, more) = rest.split_first()?;
-    let mut k = start(slot, *table, more.len());
-    k.put_slice(more);
+    let (table, suffix) = rest.split_first()?;
+    let mut k = prefix(slot, *table, suffix.len());
+    k.put_slice(suffix);
     Some(k.freeze())
 }
 
 #[must_use]
 pub fn device(slot: SlotId, uid: &str, flag: u8) -> Bytes {
-    let mut k = start(slot, table::DEVICE, 3 + uid.len());
-    text16(&mut k, uid);
+    let mut k = prefix(slot, table::DEVICE, 3 + uid.len());
+    put_text16(&mut k, uid);
     k.put_u8(flag);
     k.freeze()
 }
@@ -180,23 +180,23 @@ pub fn dirty(slot: SlotId, key: &ChannelKey) -> Bytes {
 
 /// The rows of this number belong to nobody any more.
 #[must_use]
-pub fn doomed(slot: SlotId, channel: ChannelNo) -> Bytes {
-    let mut k = start(slot, table::DOOMED, 8);
+pub fn obsolete_log(slot: SlotId, channel: ChannelNo) -> Bytes {
+    let mut k = prefix(slot, table::OBSOLETE_LOG, 8);
     k.put_u64(channel.0);
     k.freeze()
 }
 
 /// The number of a `doomed` key.
 #[must_use]
-pub fn parse_doomed(key: &Bytes) -> Option<ChannelNo> {
+pub fn parse_obsolete_log(key: &Bytes) -> Option<ChannelNo> {
     Some(ChannelNo(u64::from_be_bytes(key.get(3..11)?.try_into().ok()?)))
 }
 
 /// The range of all rows of a table of `index` that are keyed by a channel: `DEDUP`, `SENDER`, `AUDIENCE`.
 #[must_use]
-pub fn index_of(slot: SlotId, table: u8, channel: ChannelNo) -> (Bytes, Bytes) {
+pub fn index_range(slot: SlotId, table: u8, channel: ChannelNo) -> (Bytes, Bytes) {
     let bound = |no: u64| {
-        let mut k = start(slot, table, 8);
+        let mut k = prefix(slot, table, 8);
         k.put_u64(no);
         k.freeze()
     };
@@ -221,17 +221,17 @@ pub fn record(slot: SlotId, key: &ChannelKey) -> Bytes {
     channel(slot, table::RECORD, key)
 }
 
-const fn list_table(list: List) -> u8 {
+const fn list_table(list: ListKind) -> u8 {
     match list {
-        List::Members => table::MEMBERS,
-        List::Denied => table::DENIED,
-        List::Allowed => table::ALLOWED,
+        ListKind::Members => table::MEMBERS,
+        ListKind::Denied => table::DENIED,
+        ListKind::Allowed => table::ALLOWED,
     }
 }
 
-fn list(slot: SlotId, key: &ChannelKey, of: List, generation: u64, more: usize) -> BytesMut {
-    let mut k = start(slot, list_table(of), 11 + key.id.len() + more);
-    text16(&mut k, &key.id);
+fn list_prefix(slot: SlotId, key: &ChannelKey, list: ListKind, generation: u64, extra_capacity: usize) -> BytesMut {
+    let mut k = prefix(slot, list_table(list), 11 + key.id.len() + extra_capacity);
+    put_text16(&mut k, &key.id);
     k.put_u8(key.kind);
     k.put_u64(generation);
     k
@@ -239,21 +239,21 @@ fn list(slot: SlotId, key: &ChannelKey, of: List, generation: u64, more: usize) 
 
 /// Somebody on a list.
 #[must_use]
-pub fn listed(slot: SlotId, key: &ChannelKey, of: List, generation: u64, uid: &str) -> Bytes {
-    let mut k = list(slot, key, of, generation, uid.len());
+pub fn list_entry(slot: SlotId, key: &ChannelKey, list: ListKind, generation: u64, uid: &str) -> Bytes {
+    let mut k = list_prefix(slot, key, list, generation, uid.len());
     k.put_slice(uid.as_bytes());
     k.freeze()
 }
 
 /// The range of a generation of a list, from the first uid after `after` on.
 #[must_use]
-pub fn listed_range(slot: SlotId, key: &ChannelKey, of: List, generation: u64, after: &str) -> (Bytes, Bytes) {
-    let mut from = list(slot, key, of, generation, after.len() + 1);
+pub fn list_range(slot: SlotId, key: &ChannelKey, list: ListKind, generation: u64, after: &str) -> (Bytes, Bytes) {
+    let mut from = list_prefix(slot, key, list, generation, after.len() + 1);
     if !after.is_empty() {
         from.put_slice(after.as_bytes());
         from.put_u8(0);
     }
-    let mut to = list(slot, key, of, generation.saturating_add(1), 1);
+    let mut to = list_prefix(slot, key, list, generation.saturating_add(1), 1);
     if generation == u64::MAX {
         // No uid begins with this: it is not UTF-8.
         to.put_u8(0xff);
@@ -263,19 +263,19 @@ pub fn listed_range(slot: SlotId, key: &ChannelKey, of: List, generation: u64, a
 
 /// The uid of a `listed` key of this channel.
 #[must_use]
-pub fn parse_listed(found: &Bytes, key: &ChannelKey) -> Option<Text> {
+pub fn parse_list_entry(row_key: &Bytes, key: &ChannelKey) -> Option<Text> {
     let at = 14 + key.id.len();
-    (found.len() > at).then(|| Text::try_from(found.slice(at..)).ok()).flatten()
+    (row_key.len() > at).then(|| Text::try_from(row_key.slice(at..)).ok()).flatten()
 }
 
 /// What the command of entry `index` owes to users.
 #[must_use]
-pub fn owed(slot: SlotId, index: u64) -> Bytes {
-    numbered(slot, table::OWED, index)
+pub fn outbox_entry(slot: SlotId, index: u64) -> Bytes {
+    numbered(slot, table::OUTBOX, index)
 }
 
 fn numbered(slot: SlotId, table: u8, number: u64) -> Bytes {
-    let mut k = start(slot, table, 8);
+    let mut k = prefix(slot, table, 8);
     k.put_u64(number);
     k.freeze()
 }
@@ -294,26 +294,26 @@ pub fn pruned(slot: SlotId, generation: u64) -> Bytes {
 
 /// A rule of retention.
 #[must_use]
-pub fn rule(slot: SlotId, scope: &ChannelKey) -> Bytes {
-    channel(slot, table::RULE, scope)
+pub fn retention_rule(slot: SlotId, scope: &ChannelKey) -> Bytes {
+    channel(slot, table::RETENTION_RULE, scope)
 }
 
 /// A list, by its generation, whose rows belong to nobody.
 #[must_use]
-pub fn dead(slot: SlotId, generation: u64) -> Bytes {
-    numbered(slot, table::DEAD, generation)
+pub fn obsolete_list(slot: SlotId, generation: u64) -> Bytes {
+    numbered(slot, table::OBSOLETE_LIST, generation)
 }
 
 /// The index of an `owed` key, the generation of a `dead` one, or the number of a `doomed` one.
 #[must_use]
-pub fn parse_owed(key: &Bytes) -> Option<u64> {
+pub fn parse_numbered(key: &Bytes) -> Option<u64> {
     Some(u64::from_be_bytes(key.get(3..11)?.try_into().ok()?))
 }
 
 /// A system account.
 #[must_use]
 pub fn system(slot: SlotId, uid: &str) -> Bytes {
-    let mut k = start(slot, table::SYSTEM, uid.len());
+    let mut k = prefix(slot, table::SYSTEM, uid.len());
     k.put_slice(uid.as_bytes());
     k.freeze()
 }
@@ -324,9 +324,9 @@ pub fn parse_system(key: &Bytes) -> Option<Text> {
     (key.len() > 3).then(|| Text::try_from(key.slice(3..)).ok()).flatten()
 }
 
-fn of_message(slot: SlotId, table: u8, key: &ChannelKey, client_msg_no: &str) -> Bytes {
-    let mut k = start(slot, table, 3 + key.id.len() + client_msg_no.len());
-    text16(&mut k, &key.id);
+fn message_key(slot: SlotId, table: u8, key: &ChannelKey, client_msg_no: &str) -> Bytes {
+    let mut k = prefix(slot, table, 3 + key.id.len() + client_msg_no.len());
+    put_text16(&mut k, &key.id);
     k.put_u8(key.kind);
     k.put_slice(client_msg_no.as_bytes());
     k.freeze()
@@ -335,7 +335,7 @@ fn of_message(slot: SlotId, table: u8, key: &ChannelKey, client_msg_no: &str) ->
 /// Events of a message.
 #[must_use]
 pub fn events(slot: SlotId, key: &ChannelKey, client_msg_no: &str) -> Bytes {
-    of_message(slot, table::EVENTS, key, client_msg_no)
+    message_key(slot, table::EVENTS, key, client_msg_no)
 }
 
 /// The range of the events of all messages of a channel.
@@ -350,41 +350,41 @@ pub fn events_range(slot: SlotId, key: &ChannelKey) -> (Bytes, Bytes) {
 /// The session of a message that events follow; `key` names the channel as the sender does.
 #[must_use]
 pub fn stream(slot: SlotId, key: &ChannelKey, client_msg_no: &str) -> Bytes {
-    of_message(slot, table::STREAM, key, client_msg_no)
+    message_key(slot, table::STREAM, key, client_msg_no)
 }
 
-fn of_user(slot: SlotId, table: u8, uid: &str, key: &ChannelKey) -> Bytes {
-    let mut k = start(slot, table, 5 + uid.len() + key.id.len());
-    text16(&mut k, uid);
-    text16(&mut k, &key.id);
+fn user_channel_key(slot: SlotId, table: u8, uid: &str, key: &ChannelKey) -> Bytes {
+    let mut k = prefix(slot, table, 5 + uid.len() + key.id.len());
+    put_text16(&mut k, uid);
+    put_text16(&mut k, &key.id);
     k.put_u8(key.kind);
     k.freeze()
 }
 
 #[must_use]
 pub fn membership(slot: SlotId, uid: &str, key: &ChannelKey) -> Bytes {
-    of_user(slot, table::MEMBERSHIP, uid, key)
+    user_channel_key(slot, table::MEMBERSHIP, uid, key)
 }
 
 /// How far a user has taken the commands of a channel, which is named by its own id, not by that of its commands.
 #[must_use]
 pub fn command_cursor(slot: SlotId, uid: &str, key: &ChannelKey) -> Bytes {
-    of_user(slot, table::COMMAND_CURSOR, uid, key)
+    user_channel_key(slot, table::COMMAND_CURSOR, uid, key)
 }
 
 /// What a user was handed out last.
 #[must_use]
-pub fn hand_out(slot: SlotId, uid: &str) -> Bytes {
-    let mut k = start(slot, table::HAND_OUT, uid.len());
+pub fn unacked_commands(slot: SlotId, uid: &str) -> Bytes {
+    let mut k = prefix(slot, table::UNACKED_COMMANDS, uid.len());
     k.put_slice(uid.as_bytes());
     k.freeze()
 }
 
 /// The range of one user's rows of `MEMBERSHIP` or `COMMAND_CURSOR`.
 #[must_use]
-pub fn rows_of_user(slot: SlotId, table: u8, uid: &str) -> (Bytes, Bytes) {
-    let mut from = start(slot, table, 2 + uid.len());
-    text16(&mut from, uid);
+pub fn user_rows_range(slot: SlotId, table: u8, uid: &str) -> (Bytes, Bytes) {
+    let mut from = prefix(slot, table, 2 + uid.len());
+    put_text16(&mut from, uid);
     let mut to = from.clone();
     // Lengths of ids never reach 0xffff.
     to.put_u16(u16::MAX);
@@ -393,7 +393,7 @@ pub fn rows_of_user(slot: SlotId, table: u8, uid: &str) -> (Bytes, Bytes) {
 
 /// The first key behind that of another such row, in either of the two tables: they have one order.
 #[must_use]
-pub fn behind_row_of_user(key: &Bytes, table: u8) -> Bytes {
+pub fn after_user_row(key: &Bytes, table: u8) -> Bytes {
     let mut k = BytesMut::with_capacity(key.len() + 1);
     k.put_slice(&key[..2]);
     k.put_u8(table);
@@ -415,22 +415,22 @@ pub fn parse_membership(key: &Bytes, uid: &str) -> Option<ChannelKey> {
 }
 
 #[must_use]
-pub fn slot_mark(slot: SlotId, epoch: Epoch) -> Bytes {
-    let mut k = start(slot, table::MARK, 8);
+pub fn slot_epoch_marker(slot: SlotId, epoch: Epoch) -> Bytes {
+    let mut k = prefix(slot, table::EPOCH_MARKER, 8);
     k.put_u64(epoch.0);
     k.freeze()
 }
 
 #[must_use]
 pub fn slot_entry(slot: SlotId, index: u64) -> Bytes {
-    let mut k = start(slot, table::ENTRY, 8);
+    let mut k = prefix(slot, table::ENTRY, 8);
     k.put_u64(index);
     k.freeze()
 }
 
 #[must_use]
 pub fn id_block(shard: ShardId) -> Bytes {
-    let mut k = start(NODE_SLOT, table::ID_BLOCK, 1);
+    let mut k = prefix(NODE_SLOT, table::ID_BLOCK, 1);
     k.put_u8(shard.0);
     k.freeze()
 }
@@ -453,13 +453,13 @@ pub fn parse_log_seq(key: &[u8]) -> Option<u64> {
 
 /// The channel's number in a log key, or in a mark's.
 #[must_use]
-pub fn parse_log_no(key: &[u8]) -> Option<ChannelNo> {
+pub fn parse_log_channel_no(key: &[u8]) -> Option<ChannelNo> {
     Some(ChannelNo(u64::from_be_bytes(key.get(2..10)?.try_into().ok()?)))
 }
 
 /// A mark of a channel's log, keyed like a log row with the epoch in place of the seq.
 #[must_use]
-pub fn mark(slot: SlotId, channel: ChannelNo, epoch: Epoch) -> [u8; 18] {
+pub fn epoch_marker(slot: SlotId, channel: ChannelNo, epoch: Epoch) -> [u8; 18] {
     log(slot, channel, epoch.0)
 }
 
@@ -470,7 +470,7 @@ pub fn dedup_into(k: &mut BytesMut, slot: SlotId, channel: ChannelNo, uid: &Text
     k.put_u16(slot.0);
     k.put_u8(table::DEDUP);
     k.put_u64(channel.0);
-    text16(k, client_msg_no);
+    put_text16(k, client_msg_no);
     k.put_slice(uid.as_bytes());
 }
 
@@ -509,7 +509,7 @@ pub fn parse_message_id(key: &[u8]) -> Option<i64> {
 /// This user sees the message of this seq, which has an audience. The row of the empty uid says that it has one.
 #[must_use]
 pub fn audience(slot: SlotId, channel: ChannelNo, uid: &str, seq: u64) -> Bytes {
-    let mut k = start(slot, table::AUDIENCE, 17 + uid.len());
+    let mut k = prefix(slot, table::AUDIENCE, 17 + uid.len());
     k.put_u64(channel.0);
     k.put_slice(uid.as_bytes());
     // No uid holds this: it is not UTF-8.
@@ -519,7 +519,7 @@ pub fn audience(slot: SlotId, channel: ChannelNo, uid: &str, seq: u64) -> Bytes 
 }
 
 /// All `audience` keys of a message; none if it is for everybody.
-pub fn audience_of(slot: SlotId, channel: ChannelNo, record: &Record) -> impl Iterator<Item = Bytes> {
+pub fn audience_keys(slot: SlotId, channel: ChannelNo, record: &Record) -> impl Iterator<Item = Bytes> {
     let uids = (!record.audience().is_empty()).then_some("").into_iter().chain(record.viewers());
     uids.map(move |uid| audience(slot, channel, uid, record.seq))
 }

@@ -9,21 +9,21 @@
 extern crate alloc;
 
 pub mod batch;
+pub mod bootstrap;
 pub mod cluster;
 pub mod events;
-pub mod founding;
 pub mod hooks;
 pub mod keys;
 pub mod lists;
 mod memory;
+pub mod presence;
 pub mod query;
 pub mod record;
 pub mod retention;
-pub mod roll;
 pub mod rows;
 pub mod tables;
 
 pub use batch::{Family, Write, WriteBatch};
 pub use memory::MemoryStore;
-pub use query::{Found, Load, Page, Query, Snapshot, answer, visit_rows};
+pub use query::{Load, Page, Query, QueryResult, Snapshot, execute_load, visit_rows};
 pub use record::Record;

@@ -4,7 +4,7 @@
 //! A list has a generation, which is part of its rows' keys: emptying a list, or putting another in its place, is one write of the
 //! channel's record. Rows of older generations belong to nobody, and go in the background.
 
-use super::rows::{Damaged, Format, Row, put_text, put_u64};
+use super::rows::{CorruptRow, RowFormat, RowReader, put_text, put_u64};
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use wukong_base::ids::ChannelKey;
@@ -12,7 +12,7 @@ use wukong_proto::Text;
 
 /// One of a channel's lists. For a person "channel" it is the list of the uid that is its id (http-api 6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum List {
+pub enum ListKind {
     Members,
     /// Deny list.
     Denied,
@@ -20,11 +20,11 @@ pub enum List {
     Allowed,
 }
 
-impl List {
+impl ListKind {
     pub const ALL: [Self; 3] = [Self::Members, Self::Denied, Self::Allowed];
 
     #[must_use]
-    pub fn of(number: u8) -> Option<Self> {
+    pub fn from_u8(number: u8) -> Option<Self> {
         Self::ALL.get(usize::from(number)).copied()
     }
 }
@@ -67,7 +67,7 @@ impl ChannelFlags {
     }
 }
 
-pub(crate) fn get_flags(r: &mut Row) -> Result<ChannelFlags, Damaged> {
+pub(crate) fn get_flags(r: &mut RowReader) -> Result<ChannelFlags, CorruptRow> {
     Ok(ChannelFlags::from_bits(r.bits(0x3f)?))
 }
 
@@ -97,19 +97,19 @@ pub struct ChannelRecord {
 
 impl ChannelRecord {
     #[must_use]
-    pub const fn list(&self, list: List) -> &ListHead {
+    pub const fn list(&self, list: ListKind) -> &ListHead {
         &self.lists[list as usize]
     }
 
-    pub const fn list_mut(&mut self, list: List) -> &mut ListHead {
+    pub const fn list_mut(&mut self, list: ListKind) -> &mut ListHead {
         &mut self.lists[list as usize]
     }
 }
 
-impl Format for ChannelRecord {
+impl RowFormat for ChannelRecord {
     const FORMAT: u8 = 1;
 
-    fn body(&self, out: &mut Vec<u8>) {
+    fn encode_body(&self, out: &mut Vec<u8>) {
         out.push(self.flags.to_bits());
         for v in [self.version, self.created_ms, self.updated_ms] {
             put_u64(v, out);
@@ -121,7 +121,7 @@ impl Format for ChannelRecord {
         }
     }
 
-    fn parse(r: &mut Row) -> Result<Self, Damaged> {
+    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
         let mut record = Self {
             flags: get_flags(r)?,
             version: r.u64()?,
@@ -144,18 +144,18 @@ impl Format for ChannelRecord {
 
 /// Somebody on a list; their uid is in the key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Listed {
+pub struct ListEntryRow {
     pub since_ms: u64,
 }
 
-impl Format for Listed {
+impl RowFormat for ListEntryRow {
     const FORMAT: u8 = 1;
 
-    fn body(&self, out: &mut Vec<u8>) {
+    fn encode_body(&self, out: &mut Vec<u8>) {
         put_u64(self.since_ms, out);
     }
 
-    fn parse(r: &mut Row) -> Result<Self, Damaged> {
+    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
         Ok(Self { since_ms: r.u64()? })
     }
 }
@@ -163,37 +163,37 @@ impl Format for Listed {
 /// Membership rows that the slots of these users owe to a change of a channel's lists, until they are committed (semantics 6.2.8).
 /// The key holds the index of the command, which is the version of the rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Owed {
+pub struct OutboxEntry {
     pub channel: ChannelKey,
-    pub join: Join,
+    pub membership_change: MembershipChange,
     pub uids: Vec<Text>,
 }
 
 /// What becomes of the rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Join {
+pub struct MembershipChange {
     /// They live, or end.
     pub live: bool,
     /// Last seq of the channel: what came before does not count as unread.
-    pub last: u64,
+    pub last_seq: u64,
     /// The same of its commands.
-    pub last_command: u64,
+    pub last_command_seq: u64,
     /// A row that begins, for the first time or again, begins unread at 1 instead: so it is after an allow or a deny list (6.2.4).
     pub unread: bool,
     /// They were not on the list until now: of a row that lives, too, nothing stays unread.
-    pub anew: bool,
+    pub newly_added: bool,
 }
 
-pub(crate) fn put_join(j: &Join, out: &mut Vec<u8>) {
-    out.push(u8::from(j.live) | u8::from(j.unread) << 1 | u8::from(j.anew) << 2);
-    put_u64(j.last, out);
-    put_u64(j.last_command, out);
+pub(crate) fn put_membership_change(change: &MembershipChange, out: &mut Vec<u8>) {
+    out.push(u8::from(change.live) | u8::from(change.unread) << 1 | u8::from(change.newly_added) << 2);
+    put_u64(change.last_seq, out);
+    put_u64(change.last_command_seq, out);
 }
 
-pub(crate) fn get_join(r: &mut Row) -> Result<Join, Damaged> {
+pub(crate) fn get_membership_change(r: &mut RowReader) -> Result<MembershipChange, CorruptRow> {
     let bits = r.bits(7)?;
-    let (live, unread, anew) = (bits & 1 != 0, bits & 2 != 0, bits & 4 != 0);
-    Ok(Join { live, unread, anew, last: r.u64()?, last_command: r.u64()? })
+    let (live, unread, newly_added) = (bits & 1 != 0, bits & 2 != 0, bits & 4 != 0);
+    Ok(MembershipChange { live, unread, newly_added, last_seq: r.u64()?, last_command_seq: r.u64()? })
 }
 
 pub(crate) fn put_uids(uids: &[Text], out: &mut Vec<u8>) {
@@ -204,44 +204,44 @@ pub(crate) fn put_uids(uids: &[Text], out: &mut Vec<u8>) {
     }
 }
 
-pub(crate) fn get_uids(r: &mut Row) -> Result<Vec<Text>, Damaged> {
+pub(crate) fn get_uids(r: &mut RowReader) -> Result<Vec<Text>, CorruptRow> {
     (0..r.u16()?).map(|_| r.text()).collect()
 }
 
-impl Format for Owed {
+impl RowFormat for OutboxEntry {
     const FORMAT: u8 = 1;
 
-    fn body(&self, out: &mut Vec<u8>) {
+    fn encode_body(&self, out: &mut Vec<u8>) {
         put_text(out, &self.channel.id);
         out.push(self.channel.kind);
-        put_join(&self.join, out);
+        put_membership_change(&self.membership_change, out);
         put_uids(&self.uids, out);
     }
 
-    fn parse(r: &mut Row) -> Result<Self, Damaged> {
+    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
         let channel = ChannelKey { id: r.text()?, kind: r.u8()? };
-        Ok(Self { channel, join: get_join(r)?, uids: get_uids(r)? })
+        Ok(Self { channel, membership_change: get_membership_change(r)?, uids: get_uids(r)? })
     }
 }
 
 /// A list that another one took the place of; its generation is in the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Dead {
+pub struct ObsoleteList {
     pub channel: ChannelKey,
-    pub list: List,
+    pub list: ListKind,
 }
 
-impl Format for Dead {
+impl RowFormat for ObsoleteList {
     const FORMAT: u8 = 1;
 
-    fn body(&self, out: &mut Vec<u8>) {
+    fn encode_body(&self, out: &mut Vec<u8>) {
         put_text(out, &self.channel.id);
         out.extend_from_slice(&[self.channel.kind, self.list as u8]);
     }
 
-    fn parse(r: &mut Row) -> Result<Self, Damaged> {
+    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
         let channel = ChannelKey { id: r.text()?, kind: r.u8()? };
-        Ok(Self { channel, list: List::of(r.u8()?).ok_or(Damaged)? })
+        Ok(Self { channel, list: ListKind::from_u8(r.u8()?).ok_or(CorruptRow)? })
     }
 }
 
@@ -249,42 +249,42 @@ impl Format for Dead {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CommandCursor {
     /// Commands up to this seq are not for them, or were dealt with.
-    pub taken: u64,
+    pub acked_seq: u64,
 }
 
-impl Format for CommandCursor {
+impl RowFormat for CommandCursor {
     const FORMAT: u8 = 1;
 
-    fn body(&self, out: &mut Vec<u8>) {
-        put_u64(self.taken, out);
+    fn encode_body(&self, out: &mut Vec<u8>) {
+        put_u64(self.acked_seq, out);
     }
 
-    fn parse(r: &mut Row) -> Result<Self, Damaged> {
-        Ok(Self { taken: r.u64()? })
+    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
+        Ok(Self { acked_seq: r.u64()? })
     }
 }
 
 /// How far of each channel a user was handed out commands last; until they acknowledge it, or ask again (6.5.2).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HandOut {
-    pub upto: Vec<(ChannelKey, u64)>,
+pub struct UnackedCommands {
+    pub up_to: Vec<(ChannelKey, u64)>,
 }
 
-impl Format for HandOut {
+impl RowFormat for UnackedCommands {
     const FORMAT: u8 = 1;
 
-    fn body(&self, out: &mut Vec<u8>) {
-        put_u64(self.upto.len() as u64, out);
-        for (channel, seq) in &self.upto {
+    fn encode_body(&self, out: &mut Vec<u8>) {
+        put_u64(self.up_to.len() as u64, out);
+        for (channel, seq) in &self.up_to {
             put_text(out, &channel.id);
             out.push(channel.kind);
             put_u64(*seq, out);
         }
     }
 
-    fn parse(r: &mut Row) -> Result<Self, Damaged> {
-        let one = |r: &mut Row| Ok((ChannelKey { id: r.text()?, kind: r.u8()? }, r.u64()?));
-        Ok(Self { upto: (0..r.u64()?).map(|_| one(r)).collect::<Result<_, Damaged>>()? })
+    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
+        let read_entry = |r: &mut RowReader| Ok((ChannelKey { id: r.text()?, kind: r.u8()? }, r.u64()?));
+        Ok(Self { up_to: (0..r.u64()?).map(|_| read_entry(r)).collect::<Result<_, CorruptRow>>()? })
     }
 }
 
@@ -293,27 +293,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_survive_the_disk() {
+    fn list_rows_round_trip() {
         let mut record = ChannelRecord { version: 9, created_ms: 1, updated_ms: 2, ..ChannelRecord::default() };
         record.flags = ChannelFlags { ban: true, send_ban: true, ..ChannelFlags::default() };
-        *record.list_mut(List::Allowed) =
+        *record.list_mut(ListKind::Allowed) =
             ListHead { generation: 4, count: 3, staged: 8, staged_by: 5, staged_count: 2 };
         assert_eq!(ChannelRecord::decode(&record.to_bytes()), Ok(record));
         for bits in 0..64 {
             assert_eq!(ChannelFlags::from_bits(bits).to_bits(), bits);
         }
-        let owed = Owed {
+        let outbox_entry = OutboxEntry {
             channel: ChannelKey { id: "g".into(), kind: 2 },
-            join: Join { live: true, last: 7, last_command: 8, unread: true, anew: true },
+            membership_change: MembershipChange {
+                live: true,
+                last_seq: 7,
+                last_command_seq: 8,
+                unread: true,
+                newly_added: true,
+            },
             uids: alloc::vec!["a".into(), "b".into()],
         };
-        assert_eq!(Owed::decode(&owed.to_bytes()), Ok(owed));
-        let dead = Dead { channel: ChannelKey { id: "g".into(), kind: 2 }, list: List::Denied };
-        assert_eq!(Dead::decode(&dead.to_bytes()), Ok(dead));
-        let handed = HandOut { upto: alloc::vec![(ChannelKey { id: "g".into(), kind: 2 }, 7)] };
-        assert_eq!(HandOut::decode(&handed.to_bytes()), Ok(handed));
-        let (listed, cursor) = (Listed { since_ms: 5 }, CommandCursor { taken: 6 });
-        assert_eq!(Listed::decode(&listed.to_bytes()), Ok(listed));
+        assert_eq!(OutboxEntry::decode(&outbox_entry.to_bytes()), Ok(outbox_entry));
+        let obsolete = ObsoleteList { channel: ChannelKey { id: "g".into(), kind: 2 }, list: ListKind::Denied };
+        assert_eq!(ObsoleteList::decode(&obsolete.to_bytes()), Ok(obsolete));
+        let unacked = UnackedCommands { up_to: alloc::vec![(ChannelKey { id: "g".into(), kind: 2 }, 7)] };
+        assert_eq!(UnackedCommands::decode(&unacked.to_bytes()), Ok(unacked));
+        let (entry, cursor) = (ListEntryRow { since_ms: 5 }, CommandCursor { acked_seq: 6 });
+        assert_eq!(ListEntryRow::decode(&entry.to_bytes()), Ok(entry));
         assert_eq!(CommandCursor::decode(&cursor.to_bytes()), Ok(cursor));
     }
 }

@@ -23,8 +23,8 @@ impl MemoryStore {
                     self.0.remove(&(family, key.to_vec()));
                 }
                 Write::DeleteRange { family, from, to } => {
-                    let gone: Vec<_> = self.range(family, from, to).map(|(key, _)| key.clone()).collect();
-                    for key in gone {
+                    let deleted_keys: Vec<_> = self.range(family, from, to).map(|(key, _)| key.clone()).collect();
+                    for key in deleted_keys {
                         self.0.remove(&key);
                     }
                 }

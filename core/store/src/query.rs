@@ -1,7 +1,7 @@
 //! `Load`: a closed list of bounded queries, answered from one consistent snapshot (decisions A3).
 
 use super::batch::Family;
-use super::rows::{Damaged, Format};
+use super::rows::{CorruptRow, RowFormat};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -36,7 +36,7 @@ impl Load {
 
 /// Answer to one query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Found {
+pub enum QueryResult {
     Point(Option<Bytes>),
     Page {
         rows: Vec<(Bytes, Bytes)>,
@@ -49,7 +49,7 @@ pub enum Found {
 /// Rows of a range in the order asked for, and whether more were left.
 pub type Page = (Vec<(Bytes, Bytes)>, bool);
 
-impl Found {
+impl QueryResult {
     /// # Errors
     /// The store could not read it, or the query was one for a range.
     pub fn into_row(self) -> Result<Option<Bytes>, StoreFault> {
@@ -74,8 +74,8 @@ impl Found {
     ///
     /// # Errors
     /// There is no answer, the store could not read the row, or it makes no sense.
-    pub fn decoded<T: Format>(found: Option<Self>) -> Result<Option<T>, Damaged> {
-        let row = found.ok_or(Damaged)?.into_row().map_err(|_| Damaged)?;
+    pub fn decode_row<T: RowFormat>(result: Option<Self>) -> Result<Option<T>, CorruptRow> {
+        let row = result.ok_or(CorruptRow)?.into_row().map_err(|_| CorruptRow)?;
         row.as_ref().map(T::decode).transpose()
     }
 
@@ -83,23 +83,23 @@ impl Found {
     ///
     /// # Errors
     /// One of them could not be read.
-    pub fn rows(found: Option<Vec<Self>>) -> Result<Vec<Option<Bytes>>, StoreFault> {
-        found.ok_or(StoreFault::Io)?.into_iter().map(Self::into_row).collect()
+    pub fn rows(results: Option<Vec<Self>>) -> Result<Vec<Option<Bytes>>, StoreFault> {
+        results.ok_or(StoreFault::Io)?.into_iter().map(Self::into_row).collect()
     }
 
     /// The answer to a load that begins with a range; `None` = the store could not answer.
     ///
     /// # Errors
     /// It could not be read.
-    pub fn page(found: Option<Vec<Self>>) -> Result<Page, StoreFault> {
-        found.and_then(|found| found.into_iter().next()).ok_or(StoreFault::Io)?.into_page()
+    pub fn page(results: Option<Vec<Self>>) -> Result<Page, StoreFault> {
+        results.and_then(|results| results.into_iter().next()).ok_or(StoreFault::Io)?.into_page()
     }
 
     /// Why a load is of no use: the store could not read it, or else what it read makes no sense.
     #[must_use]
-    pub fn fault(found: Option<&[Self]>) -> StoreFault {
-        let unreadable = |f: &Self| if let Self::Unreadable(why) = f { Some(*why) } else { None };
-        found.map_or(StoreFault::Io, |f| f.iter().find_map(unreadable).unwrap_or(StoreFault::Corrupt))
+    pub fn fault(results: Option<&[Self]>) -> StoreFault {
+        let unreadable = |f: &Self| if let Self::Unreadable(fault) = f { Some(*fault) } else { None };
+        results.map_or(StoreFault::Io, |f| f.iter().find_map(unreadable).unwrap_or(StoreFault::Corrupt))
     }
 
     /// The store answered.
@@ -146,13 +146,13 @@ pub fn visit_rows<'a>(
 ///
 /// # Errors
 /// The first read that failed.
-pub fn answer<S: Snapshot + ?Sized>(snapshot: &S, load: &Load) -> Result<Vec<Found>, StoreFault> {
-    Ok(load.queries.iter().map(|q| answer_one(snapshot, q).unwrap_or_else(Found::Unreadable)).collect())
+pub fn execute_load<S: Snapshot + ?Sized>(snapshot: &S, load: &Load) -> Result<Vec<QueryResult>, StoreFault> {
+    Ok(load.queries.iter().map(|q| execute_query(snapshot, q).unwrap_or_else(QueryResult::Unreadable)).collect())
 }
 
-fn answer_one<S: Snapshot + ?Sized>(snapshot: &S, query: &Query) -> Result<Found, StoreFault> {
+fn execute_query<S: Snapshot + ?Sized>(snapshot: &S, query: &Query) -> Result<QueryResult, StoreFault> {
     match query {
-        Query::Get { family, key } => snapshot.get(*family, key).map(Found::Point),
+        Query::Get { family, key } => snapshot.get(*family, key).map(QueryResult::Point),
         Query::Range { family, from, to, rows_max, bytes_max, reverse } => {
             let mut rows = Vec::new();
             let (mut size, mut more) = (0usize, false);
@@ -165,7 +165,7 @@ fn answer_one<S: Snapshot + ?Sized>(snapshot: &S, query: &Query) -> Result<Found
                 rows.push((Bytes::copy_from_slice(k), Bytes::copy_from_slice(v)));
                 true
             })?;
-            Ok(Found::Page { rows, more })
+            Ok(QueryResult::Page { rows, more })
         }
     }
 }

@@ -6,7 +6,7 @@
 //! Channel and seq are the row's key. `parts`: bit 0 expire, bit 1 topic, bit 2 stream_no, bit 3 drift_ms, bit 4 sent_hash,
 //! bit 5 audience, bit 6 sent by a plugin, bit 7 imported.
 
-use super::rows::{self, Damaged};
+use super::rows::{self, CorruptRow};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -27,7 +27,7 @@ const IMPORTED: u8 = 128;
 
 /// What a message that is being imported keeps of its life at another server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Original {
+pub struct ImportSource {
     pub seq: u64,
     pub message_id: i64,
     pub timestamp_ms: u64,
@@ -45,14 +45,14 @@ pub struct Extras {
     /// See [`Record::is_imported`].
     pub imported: bool,
     /// Only on the way to the log, where these become fields of the record.
-    pub original: Option<Box<Original>>,
+    pub original: Option<Box<ImportSource>>,
 }
 
 impl Extras {
     /// As a message holds them.
     #[must_use]
-    pub fn if_any(self) -> Option<Arc<Self>> {
-        (self.parts() != 0).then(|| Arc::new(self))
+    pub fn into_non_empty(self) -> Option<Arc<Self>> {
+        (self.field_mask() != 0).then(|| Arc::new(self))
     }
 
     /// Upper bound of the encoded size.
@@ -61,7 +61,7 @@ impl Extras {
         10 + self.audience.iter().map(|uid| 2 + uid.len()).sum::<usize>()
     }
 
-    fn parts(&self) -> u8 {
+    fn field_mask(&self) -> u8 {
         let audience = if self.audience.is_empty() { 0 } else { AUDIENCE };
         let imported = if self.imported { IMPORTED } else { 0 };
         audience | imported | self.sent_hash.map_or(0, |_| SENT_HASH) | if self.by_plugin { BY_PLUGIN } else { 0 }
@@ -78,15 +78,15 @@ impl Extras {
         }
     }
 
-    fn decode(parts: u8, r: &mut rows::Row) -> Result<Self, Damaged> {
-        let sent_hash = if parts & SENT_HASH != 0 { Some(r.u64()?) } else { None };
-        let count = if parts & AUDIENCE != 0 { r.u16()? } else { 0 };
+    fn decode(field_mask: u8, r: &mut rows::RowReader) -> Result<Self, CorruptRow> {
+        let sent_hash = if field_mask & SENT_HASH != 0 { Some(r.u64()?) } else { None };
+        let count = if field_mask & AUDIENCE != 0 { r.u16()? } else { 0 };
         let audience = (0..count).map(|_| r.text()).collect::<Result<_, _>>()?;
         Ok(Self {
             sent_hash,
             audience,
-            by_plugin: parts & BY_PLUGIN != 0,
-            imported: parts & IMPORTED != 0,
+            by_plugin: field_mask & BY_PLUGIN != 0,
+            imported: field_mask & IMPORTED != 0,
             original: None,
         })
     }
@@ -157,8 +157,8 @@ impl Record {
     /// Its audience and its sender, each once; nobody if it is for everybody.
     pub fn viewers(&self) -> impl Iterator<Item = &str> {
         let audience = self.audience();
-        let apart = !audience.is_empty() && audience.binary_search(&self.from_uid).is_err();
-        audience.iter().chain(apart.then_some(&self.from_uid)).map(Text::as_str)
+        let add_sender = !audience.is_empty() && audience.binary_search(&self.from_uid).is_err();
+        audience.iter().chain(add_sender.then_some(&self.from_uid)).map(Text::as_str)
     }
 
     /// Whether this member of its channel may see it.
@@ -188,76 +188,76 @@ impl Record {
     /// When it came, to compare messages of different channels: milliseconds, then its id. Servers before drift was kept had ids that
     /// knew better than a clock that was put back; others are not above steady time.
     #[must_use]
-    pub fn came(&self) -> (u64, i64) {
+    pub fn order_key(&self) -> (u64, i64) {
         let by_id = ((self.message_id as u64) >> 22) + ID_EPOCH_MS;
         (self.steady_ms().max(by_id), self.message_id)
     }
 
     /// Its lifetime is over; it is hidden from sync and push (semantics 4.7).
     #[must_use]
-    pub const fn expired(&self, now_ms: u64) -> bool {
+    pub const fn is_expired(&self, now_ms: u64) -> bool {
         self.expire != 0 && self.timestamp_ms.saturating_add((self.expire as u64) * 1000) < now_ms
     }
 
     /// Which of the fields that may be left out are there.
-    fn parts(&self) -> u8 {
+    fn field_mask(&self) -> u8 {
         let expire = if self.expire != 0 { EXPIRE } else { 0 };
         let topic = if self.topic.is_empty() { 0 } else { TOPIC };
         let drift = if self.drift_ms != 0 { DRIFT } else { 0 };
-        let extras = self.extras.as_ref().map_or(0, |e| e.parts());
+        let extras = self.extras.as_ref().map_or(0, |e| e.field_mask());
         expire | topic | drift | extras | if self.stream_no.is_empty() { 0 } else { STREAM_NO }
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
-        let parts = self.parts();
-        out.extend_from_slice(&[FORMAT, self.flags.0, self.setting.0, parts]);
+        let field_mask = self.field_mask();
+        out.extend_from_slice(&[FORMAT, self.flags.0, self.setting.0, field_mask]);
         out.extend_from_slice(&self.epoch.0.to_be_bytes());
         out.extend_from_slice(&self.message_id.to_be_bytes());
         out.extend_from_slice(&self.timestamp_ms.to_be_bytes());
         out.extend_from_slice(&self.client_seq.to_be_bytes());
-        if parts & EXPIRE != 0 {
+        if field_mask & EXPIRE != 0 {
             out.extend_from_slice(&self.expire.to_be_bytes());
         }
-        if parts & DRIFT != 0 {
+        if field_mask & DRIFT != 0 {
             out.extend_from_slice(&self.drift_ms.to_be_bytes());
         }
         rows::put_text(out, &self.from_uid);
         rows::put_text(out, &self.client_msg_no);
-        if parts & TOPIC != 0 {
+        if field_mask & TOPIC != 0 {
             rows::put_text(out, &self.topic);
         }
-        if parts & STREAM_NO != 0 {
+        if field_mask & STREAM_NO != 0 {
             rows::put_text(out, &self.stream_no);
         }
         if let Some(extras) = &self.extras {
             extras.encode(out);
         }
         out.extend_from_slice(&self.payload);
-        rows::seal(out, start);
+        rows::append_checksum(out, start);
     }
 
     /// # Errors
     /// The row fails its checksum or has a format this version does not know.
-    pub fn decode(seq: u64, row: &Bytes) -> Result<Self, Damaged> {
-        Self::read(seq, rows::Row::open(row, FORMAT)?)
+    pub fn decode(seq: u64, row: &Bytes) -> Result<Self, CorruptRow> {
+        Self::read(seq, rows::RowReader::open(row, FORMAT)?)
     }
 
     /// Rows from `first` on that this process wrote and has kept in memory: their checksums are not looked at.
-    pub fn decode_own(first: u64, own: &[Bytes]) -> Result<Vec<Self>, Damaged> {
+    pub fn decode_unchecked(first: u64, encoded_rows: &[Bytes]) -> Result<Vec<Self>, CorruptRow> {
         // They have left the caches. In a loop that does nothing else the processor fetches many at once.
-        if own.iter().filter(|row| row.first() == Some(&FORMAT)).count() < own.len() {
-            return Err(Damaged);
+        if encoded_rows.iter().filter(|row| row.first() == Some(&FORMAT)).count() < encoded_rows.len() {
+            return Err(CorruptRow);
         }
-        let mut records = Vec::with_capacity(own.len());
-        for (seq, row) in (first..).zip(own) {
-            records.push(Self::read(seq, rows::Row::open_own(row, FORMAT)?)?);
+        let mut records = Vec::with_capacity(encoded_rows.len());
+        for (seq, row) in (first..).zip(encoded_rows) {
+            records.push(Self::read(seq, rows::RowReader::open_unchecked(row, FORMAT)?)?);
         }
         Ok(records)
     }
 
-    fn read(seq: u64, mut r: rows::Row) -> Result<Self, Damaged> {
-        let (flags, setting, parts) = (Flags(r.u8()?), Setting(r.u8()?), r.u8()?);
+    fn read(seq: u64, mut r: rows::RowReader) -> Result<Self, CorruptRow> {
+        let (flags, setting, field_mask) = (Flags(r.u8()?), Setting(r.u8()?), r.u8()?);
         let record = Self {
             seq,
             flags,
@@ -266,16 +266,16 @@ impl Record {
             message_id: r.u64()? as i64,
             timestamp_ms: r.u64()?,
             client_seq: r.u32()?,
-            expire: if parts & EXPIRE != 0 { r.u32()? } else { 0 },
-            drift_ms: if parts & DRIFT != 0 { r.u64()? as i64 } else { 0 },
+            expire: if field_mask & EXPIRE != 0 { r.u32()? } else { 0 },
+            drift_ms: if field_mask & DRIFT != 0 { r.u64()? as i64 } else { 0 },
             from_uid: r.text()?,
             client_msg_no: r.text()?,
-            topic: if parts & TOPIC != 0 { r.text()? } else { Text::default() },
-            stream_no: if parts & STREAM_NO != 0 { r.text()? } else { Text::default() },
-            extras: if parts >= SENT_HASH { Extras::decode(parts, &mut r)?.if_any() } else { None },
+            topic: if field_mask & TOPIC != 0 { r.text()? } else { Text::default() },
+            stream_no: if field_mask & STREAM_NO != 0 { r.text()? } else { Text::default() },
+            extras: if field_mask >= SENT_HASH { Extras::decode(field_mask, &mut r)?.into_non_empty() } else { None },
             payload: r.rest(),
         };
-        if record.parts() == parts { Ok(record) } else { Err(Damaged) }
+        if record.field_mask() == field_mask { Ok(record) } else { Err(CorruptRow) }
     }
 }
 
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_survives_the_disk() {
+    fn record_round_trips() {
         let plain =
             || Record { expire: 0, drift_ms: 0, topic: Text::default(), stream_no: Text::default(), ..sample() };
         let extras = Extras {
@@ -320,7 +320,7 @@ mod tests {
             imported: true,
             original: None,
         };
-        for r in [sample(), plain(), Record { extras: extras.if_any(), ..sample() }] {
+        for r in [sample(), plain(), Record { extras: extras.into_non_empty(), ..sample() }] {
             let mut row = Vec::new();
             r.encode(&mut row);
             assert!(row.len() <= r.size());
@@ -329,35 +329,35 @@ mod tests {
     }
 
     #[test]
-    fn a_record_has_one_form() {
+    fn non_canonical_record_is_rejected() {
         // A part that is there and says nothing.
-        for (parts, part) in [(EXPIRE, &[0; 4][..]), (DRIFT, &[0; 8])] {
+        for (field_mask, field_bytes) in [(EXPIRE, &[0; 4][..]), (DRIFT, &[0; 8])] {
             let mut row = Vec::new();
             Record { expire: 0, drift_ms: 0, topic: Text::default(), stream_no: Text::default(), ..sample() }
                 .encode(&mut row);
             row.truncate(row.len() - 4);
-            row[3] = parts;
-            row.splice(32..32, part.iter().copied());
-            rows::seal(&mut row, 0);
-            assert_eq!(Record::decode(7, &Bytes::from(row)), Err(Damaged));
+            row[3] = field_mask;
+            row.splice(32..32, field_bytes.iter().copied());
+            rows::append_checksum(&mut row, 0);
+            assert_eq!(Record::decode(7, &Bytes::from(row)), Err(CorruptRow));
         }
         let old = Record { timestamp_ms: u64::MAX, ..sample() };
-        assert!(!old.expired(u64::MAX), "the end of time is not passed");
+        assert!(!old.is_expired(u64::MAX), "the end of time is not passed");
     }
 
     #[test]
-    fn any_flipped_bit_is_seen() {
+    fn any_flipped_bit_is_detected() {
         let mut row = Vec::new();
         sample().encode(&mut row);
         for bit in 0..row.len() * 8 {
-            let mut bad = row.clone();
-            bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(Record::decode(7, &Bytes::from(bad)).is_err(), "bit {bit}");
+            let mut corrupted = row.clone();
+            corrupted[bit / 8] ^= 1 << (bit % 8);
+            assert!(Record::decode(7, &Bytes::from(corrupted)).is_err(), "bit {bit}");
         }
     }
 
     #[test]
-    fn fnv_matches_its_definition() {
+    fn payload_hash_matches_fnv_test_vectors() {
         assert_eq!(payload_hash(b""), 0xcbf2_9ce4_8422_2325);
         assert_eq!(payload_hash(b"a"), 0xaf63_dc4c_8601_ec8c);
     }

@@ -1,6 +1,6 @@
 //! Rows of retention (semantics 6.9): rules, and which seqs of a log are deleted.
 
-use super::rows::{Damaged, Format, Row, get_channel, put_channel, put_long, put_u64};
+use super::rows::{CorruptRow, RowFormat, RowReader, get_channel, put_bytes32, put_channel, put_u64};
 use alloc::vec::Vec;
 use core::ops::Range;
 use serde::{Deserialize, Serialize};
@@ -8,21 +8,21 @@ use wukong_base::ids::ChannelKey;
 
 /// How much of a channel is kept: a message goes when it is beyond any of the three. 0: no such limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rule {
+pub struct RetentionRule {
     pub age_ms: u64,
     pub count: u64,
     /// Of payloads.
     pub bytes: u64,
 }
 
-impl Format for Rule {
+impl RowFormat for RetentionRule {
     const FORMAT: u8 = 1;
 
-    fn body(&self, out: &mut Vec<u8>) {
+    fn encode_body(&self, out: &mut Vec<u8>) {
         [self.age_ms, self.count, self.bytes].into_iter().for_each(|v| put_u64(v, out));
     }
 
-    fn parse(r: &mut Row) -> Result<Self, Damaged> {
+    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
         Ok(Self { age_ms: r.u64()?, count: r.u64()?, bytes: r.u64()? })
     }
 }
@@ -72,12 +72,12 @@ impl SeqSet {
 
     #[must_use]
     pub fn contains(&self, seq: u64) -> bool {
-        self.around(seq).0
+        self.run_at(seq).0
     }
 
     /// Whether `seq` is in the set, and the seqs around it of which the same is true.
     #[must_use]
-    pub fn around(&self, seq: u64) -> (bool, Range<u64>) {
+    pub fn run_at(&self, seq: u64) -> (bool, Range<u64>) {
         let at = self.0.partition_point(|run| run.end <= seq);
         match self.0.get(at) {
             Some(run) if run.start <= seq => (true, run.clone()),
@@ -88,23 +88,23 @@ impl SeqSet {
     /// The first seq from `from` on that is not in the set.
     #[must_use]
     pub fn first_outside(&self, from: u64) -> u64 {
-        if let (true, run) = self.around(from) { run.end } else { from }
+        if let (true, run) = self.run_at(from) { run.end } else { from }
     }
 
     /// The first seq from `from` on that is in the set; `u64::MAX` if none is.
     #[must_use]
     pub fn first_inside(&self, from: u64) -> u64 {
-        if let (false, gap) = self.around(from) { gap.end } else { from }
+        if let (false, gap) = self.run_at(from) { gap.end } else { from }
     }
 
     /// The seq above which `count` of those up to `last` are not in the set; 0 if there are fewer.
     #[must_use]
-    pub fn leaving(&self, mut count: u64, mut last: u64) -> u64 {
+    pub fn cutoff_keeping(&self, mut count: u64, mut last: u64) -> u64 {
         while count > 0 && last > 0 {
-            let (inside, run) = self.around(last);
-            let passed = (last + 1 - run.start.max(1)).min(if inside { u64::MAX } else { count });
-            count -= if inside { 0 } else { passed };
-            last -= passed;
+            let (inside, run) = self.run_at(last);
+            let skipped = (last + 1 - run.start.max(1)).min(if inside { u64::MAX } else { count });
+            count -= if inside { 0 } else { skipped };
+            last -= skipped;
         }
         last
     }
@@ -116,7 +116,7 @@ impl SeqSet {
 
     /// Its seqs up to `last` that `other` lacks.
     #[must_use]
-    pub fn without(&self, other: &Self, last: u64) -> Self {
+    pub fn difference(&self, other: &Self, last: u64) -> Self {
         let mut runs = Vec::new();
         for run in &self.0 {
             let (mut from, end) = (other.first_outside(run.start), run.end.min(last.saturating_add(1)));
@@ -130,30 +130,30 @@ impl SeqSet {
     }
 
     /// The distances between the ends of runs, as varints: two or three bytes for a message that was deleted alone.
-    fn packed(&self) -> Vec<u8> {
+    fn pack(&self) -> Vec<u8> {
         let ends = self.0.iter().flat_map(|run| [run.start, run.end]);
-        let steps: Vec<u64> = ends.scan(0, |before, end| Some(end - core::mem::replace(before, end))).collect();
-        postcard::to_allocvec(&steps).expect("numbers are written to memory")
+        let deltas: Vec<u64> = ends.scan(0, |previous, end| Some(end - core::mem::replace(previous, end))).collect();
+        postcard::to_allocvec(&deltas).expect("numbers are written to memory")
     }
 }
 
-impl Format for SeqSet {
+impl RowFormat for SeqSet {
     const FORMAT: u8 = 1;
 
-    fn body(&self, out: &mut Vec<u8>) {
-        put_long(out, &self.packed());
+    fn encode_body(&self, out: &mut Vec<u8>) {
+        put_bytes32(out, &self.pack());
     }
 
-    fn parse(r: &mut Row) -> Result<Self, Damaged> {
-        let packed = r.long()?;
-        let steps: Vec<u64> = postcard::from_bytes(&packed).map_err(|_| Damaged)?;
+    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
+        let packed = r.bytes32()?;
+        let deltas: Vec<u64> = postcard::from_bytes(&packed).map_err(|_| CorruptRow)?;
         let mut end = 0u64;
-        let runs = steps.chunks_exact(2).map(|step| {
-            let start = end.saturating_add(step[0]);
-            end = start.saturating_add(step[1]);
+        let runs = deltas.chunks_exact(2).map(|delta| {
+            let start = end.saturating_add(delta[0]);
+            end = start.saturating_add(delta[1]);
             start..end
         });
-        Some(runs.collect::<Self>()).filter(|set| set.packed() == packed).ok_or(Damaged)
+        Some(runs.collect::<Self>()).filter(|set| set.pack() == packed).ok_or(CorruptRow)
     }
 }
 
@@ -163,27 +163,27 @@ pub struct Deletions {
     pub channel: ChannelKey,
     pub seqs: SeqSet,
     /// No message up to this seq that is left will ever expire.
-    pub lasting_to: u64,
+    pub non_expiring_to: u64,
 }
 
 impl Deletions {
     #[must_use]
-    pub fn none(channel: &ChannelKey) -> Self {
-        Self { channel: channel.clone(), seqs: SeqSet::default(), lasting_to: 0 }
+    pub fn empty(channel: &ChannelKey) -> Self {
+        Self { channel: channel.clone(), seqs: SeqSet::default(), non_expiring_to: 0 }
     }
 }
 
-impl Format for Deletions {
+impl RowFormat for Deletions {
     const FORMAT: u8 = 1;
 
-    fn body(&self, out: &mut Vec<u8>) {
+    fn encode_body(&self, out: &mut Vec<u8>) {
         put_channel(&self.channel, out);
-        self.seqs.body(out);
-        put_u64(self.lasting_to, out);
+        self.seqs.encode_body(out);
+        put_u64(self.non_expiring_to, out);
     }
 
-    fn parse(r: &mut Row) -> Result<Self, Damaged> {
-        Ok(Self { channel: get_channel(r)?, seqs: SeqSet::parse(r)?, lasting_to: r.u64()? })
+    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
+        Ok(Self { channel: get_channel(r)?, seqs: SeqSet::decode_body(r)?, non_expiring_to: r.u64()? })
     }
 }
 
@@ -191,26 +191,26 @@ impl Format for Deletions {
 mod tests {
     use super::*;
 
-    fn of(bits: u64) -> SeqSet {
+    fn from_bits(bits: u64) -> SeqSet {
         (1..=7).filter(|seq| bits >> seq & 1 == 1).collect()
     }
 
     #[test]
-    fn all_small_sets_behave_like_their_bits() {
+    fn small_seq_sets_match_bitmask_model() {
         for a in (0..256).step_by(2) {
-            assert_eq!(SeqSet::decode(&of(a).to_bytes()), Ok(of(a)));
-            assert_eq!(of(a).floor(), u64::from((a >> 1).trailing_ones()));
-            let left: Vec<u64> = (1..=7).rev().filter(|seq| a >> seq & 1 == 0).collect();
-            assert_eq!(of(a).leaving(3, 7), left.get(2).map_or(0, |seq| seq - 1));
+            assert_eq!(SeqSet::decode(&from_bits(a).to_bytes()), Ok(from_bits(a)));
+            assert_eq!(from_bits(a).floor(), u64::from((a >> 1).trailing_ones()));
+            let remaining: Vec<u64> = (1..=7).rev().filter(|seq| a >> seq & 1 == 0).collect();
+            assert_eq!(from_bits(a).cutoff_keeping(3, 7), remaining.get(2).map_or(0, |seq| seq - 1));
             for b in (0..256).step_by(2) {
-                assert_eq!(of(a).union(&of(b)), of(a | b));
-                assert_eq!(of(a).without(&of(b), 5), of(a & !b & 63));
+                assert_eq!(from_bits(a).union(&from_bits(b)), from_bits(a | b));
+                assert_eq!(from_bits(a).difference(&from_bits(b), 5), from_bits(a & !b & 63));
             }
         }
     }
 
     #[test]
-    fn runs_that_touch_are_damage() {
-        assert_eq!(SeqSet::decode(&SeqSet(alloc::vec![1..3, 3..5]).to_bytes()), Err(Damaged));
+    fn adjacent_runs_decode_as_corrupt() {
+        assert_eq!(SeqSet::decode(&SeqSet(alloc::vec![1..3, 3..5]).to_bytes()), Err(CorruptRow));
     }
 }

@@ -4,90 +4,90 @@
 use alloc::vec::Vec;
 use bytes::Bytes;
 use wukong_base::ids::{ChannelKey, ChannelNo, Epoch, Incarnation, NodeId, Position, StoreId};
-use wukong_base::time::Steady;
+use wukong_base::time::SteadyClock;
 use wukong_proto::Text;
 
 pub use wukong_base::replica::{Assignment, Replica};
 
 /// A row failed its checksum, ends early, or has an unknown format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Damaged;
+pub struct CorruptRow;
 
 /// Reads a checked row front to back.
-pub struct Row {
+pub struct RowReader {
     body: Bytes,
     at: usize,
 }
 
-impl Row {
+impl RowReader {
     /// # Errors
     /// Checksum or format mismatch.
-    pub fn open(row: &Bytes, format: u8) -> Result<Self, Damaged> {
-        let n = row.len().checked_sub(4).ok_or(Damaged)?;
-        let crc = u32::from_be_bytes(row[n..].try_into().map_err(|_| Damaged)?);
+    pub fn open(row: &Bytes, format: u8) -> Result<Self, CorruptRow> {
+        let n = row.len().checked_sub(4).ok_or(CorruptRow)?;
+        let crc = u32::from_be_bytes(row[n..].try_into().map_err(|_| CorruptRow)?);
         if crc32fast::hash(&row[..n]) != crc {
-            return Err(Damaged);
+            return Err(CorruptRow);
         }
-        Self::open_own(row, format)
+        Self::open_unchecked(row, format)
     }
 
     /// The same without the checksum, for a row that this process sealed and has kept in memory.
     ///
     /// # Errors
     /// It has another format.
-    pub fn open_own(row: &Bytes, format: u8) -> Result<Self, Damaged> {
+    pub fn open_unchecked(row: &Bytes, format: u8) -> Result<Self, CorruptRow> {
         let n = row.len().saturating_sub(4);
         if n == 0 || row[0] != format {
-            return Err(Damaged);
+            return Err(CorruptRow);
         }
         Ok(Self { body: row.slice(1..n), at: 0 })
     }
 
-    fn take(&mut self, n: usize) -> Result<&[u8], Damaged> {
-        let bytes = self.body.get(self.at..self.at + n).ok_or(Damaged)?;
+    fn take(&mut self, n: usize) -> Result<&[u8], CorruptRow> {
+        let bytes = self.body.get(self.at..self.at + n).ok_or(CorruptRow)?;
         self.at += n;
         Ok(bytes)
     }
 
     /// # Errors
     /// The row ends early; the same for all readers below.
-    pub fn u8(&mut self) -> Result<u8, Damaged> {
+    pub fn u8(&mut self) -> Result<u8, CorruptRow> {
         Ok(self.take(1)?[0])
     }
 
-    pub fn u16(&mut self) -> Result<u16, Damaged> {
-        Ok(u16::from_be_bytes(self.take(2)?.try_into().map_err(|_| Damaged)?))
+    pub fn u16(&mut self) -> Result<u16, CorruptRow> {
+        Ok(u16::from_be_bytes(self.take(2)?.try_into().map_err(|_| CorruptRow)?))
     }
 
-    pub fn u32(&mut self) -> Result<u32, Damaged> {
-        Ok(u32::from_be_bytes(self.take(4)?.try_into().map_err(|_| Damaged)?))
+    pub fn u32(&mut self) -> Result<u32, CorruptRow> {
+        Ok(u32::from_be_bytes(self.take(4)?.try_into().map_err(|_| CorruptRow)?))
     }
 
-    pub fn u64(&mut self) -> Result<u64, Damaged> {
-        Ok(u64::from_be_bytes(self.take(8)?.try_into().map_err(|_| Damaged)?))
+    pub fn u64(&mut self) -> Result<u64, CorruptRow> {
+        Ok(u64::from_be_bytes(self.take(8)?.try_into().map_err(|_| CorruptRow)?))
     }
 
-    pub fn text(&mut self) -> Result<Text, Damaged> {
+    pub fn text(&mut self) -> Result<Text, CorruptRow> {
         let n = usize::from(self.u16()?);
         if self.body.len() < self.at + n {
-            return Err(Damaged);
+            return Err(CorruptRow);
         }
-        let text = Text::try_from(self.body.slice(self.at..self.at + n)).map_err(|_| Damaged)?;
+        let text = Text::try_from(self.body.slice(self.at..self.at + n)).map_err(|_| CorruptRow)?;
         self.at += n;
         Ok(text)
     }
 
     /// Bytes with a length before them, as [`put_text`] writes them.
-    pub fn short(&mut self) -> Result<Vec<u8>, Damaged> {
+    pub fn bytes16(&mut self) -> Result<Vec<u8>, CorruptRow> {
         let n = usize::from(self.u16()?);
         Ok(self.take(n)?.to_vec())
     }
 
-    /// The same, as [`put_long`] writes them.
-    pub fn long(&mut self) -> Result<Bytes, Damaged> {
+    /// The same, as [`put_bytes32`] writes them.
+    pub fn bytes32(&mut self) -> Result<Bytes, CorruptRow> {
         let n = self.u32()? as usize;
         if self.body.len() - self.at < n {
-            return Err(Damaged);
+            return Err(CorruptRow);
         }
         let bytes = self.body.slice(self.at..self.at + n);
         self.at += n;
@@ -95,12 +95,12 @@ impl Row {
     }
 
     /// A byte of flags, of which only `known` ones may be set.
-    pub fn bits(&mut self, known: u8) -> Result<u8, Damaged> {
+    pub fn bits(&mut self, allowed: u8) -> Result<u8, CorruptRow> {
         let bits = self.u8()?;
-        if bits & !known == 0 { Ok(bits) } else { Err(Damaged) }
+        if bits & !allowed == 0 { Ok(bits) } else { Err(CorruptRow) }
     }
 
-    pub fn flag(&mut self) -> Result<bool, Damaged> {
+    pub fn flag(&mut self) -> Result<bool, CorruptRow> {
         Ok(self.bits(1)? != 0)
     }
 
@@ -112,18 +112,18 @@ impl Row {
     /// A last part that most rows lack: it is written only when it is not the default.
     pub fn optional<T: Default + PartialEq>(
         &mut self,
-        read: fn(&mut Self) -> Result<T, Damaged>,
-    ) -> Result<T, Damaged> {
+        read: fn(&mut Self) -> Result<T, CorruptRow>,
+    ) -> Result<T, CorruptRow> {
         if self.at == self.body.len() {
             return Ok(T::default());
         }
-        Some(read(self)?).filter(|part| *part != T::default()).ok_or(Damaged)
+        Some(read(self)?).filter(|part| *part != T::default()).ok_or(CorruptRow)
     }
 
     /// # Errors
     /// Something is left.
-    pub fn end(self) -> Result<(), Damaged> {
-        if self.at == self.body.len() { Ok(()) } else { Err(Damaged) }
+    pub fn finish(self) -> Result<(), CorruptRow> {
+        if self.at == self.body.len() { Ok(()) } else { Err(CorruptRow) }
     }
 }
 
@@ -136,31 +136,31 @@ pub fn put_text(out: &mut Vec<u8>, s: impl AsRef<[u8]>) {
 }
 
 /// Appends `u32 length | bytes`.
-pub(crate) fn put_long(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn put_bytes32(out: &mut Vec<u8>, bytes: &[u8]) {
     assert!(u32::try_from(bytes.len()).is_ok(), "a part of a row beyond 4 GiB");
     out.extend_from_slice(&(bytes.len() as u32).to_be_bytes());
     out.extend_from_slice(bytes);
 }
 
 /// Ends the row that began at `start`.
-pub fn seal(out: &mut Vec<u8>, start: usize) {
+pub fn append_checksum(out: &mut Vec<u8>, start: usize) {
     let crc = crc32fast::hash(&out[start..]);
     out.extend_from_slice(&crc.to_be_bytes());
 }
 
 /// A row type with a fixed body.
-pub trait Format: Sized {
+pub trait RowFormat: Sized {
     const FORMAT: u8;
-    fn body(&self, out: &mut Vec<u8>);
+    fn encode_body(&self, out: &mut Vec<u8>);
     /// # Errors
     /// The row ends early or holds an impossible value.
-    fn parse(row: &mut Row) -> Result<Self, Damaged>;
+    fn decode_body(row: &mut RowReader) -> Result<Self, CorruptRow>;
 
     fn encode(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.push(Self::FORMAT);
-        self.body(out);
-        seal(out, start);
+        self.encode_body(out);
+        append_checksum(out, start);
     }
 
     fn to_bytes(&self) -> Bytes {
@@ -171,10 +171,10 @@ pub trait Format: Sized {
 
     /// # Errors
     /// The row is damaged.
-    fn decode(row: &Bytes) -> Result<Self, Damaged> {
-        let mut row = Row::open(row, Self::FORMAT)?;
-        let decoded = Self::parse(&mut row)?;
-        row.end()?;
+    fn decode(row: &Bytes) -> Result<Self, CorruptRow> {
+        let mut row = RowReader::open(row, Self::FORMAT)?;
+        let decoded = Self::decode_body(&mut row)?;
+        row.finish()?;
         Ok(decoded)
     }
 }
@@ -184,13 +184,13 @@ macro_rules! row {
         $(#[$doc])*
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub struct $name { $($(#[$fdoc])* pub $field: $ty,)* }
-        impl Format for $name {
+        impl RowFormat for $name {
             const FORMAT: u8 = 1;
-            fn body(&self, out: &mut Vec<u8>) {
+            fn encode_body(&self, out: &mut Vec<u8>) {
                 $( { let put: fn(&$ty, &mut Vec<u8>) = $put; put(&self.$field, out); } )*
             }
-            fn parse(row: &mut Row) -> Result<Self, Damaged> {
-                Ok(Self { $($field: { let get: fn(&mut Row) -> Result<$ty, Damaged> = $get; get(row)? },)* })
+            fn decode_body(row: &mut RowReader) -> Result<Self, CorruptRow> {
+                Ok(Self { $($field: { let get: fn(&mut RowReader) -> Result<$ty, CorruptRow> = $get; get(row)? },)* })
             }
         }
     };
@@ -201,7 +201,7 @@ pub(crate) fn put_channel(c: &ChannelKey, out: &mut Vec<u8>) {
     out.push(c.kind);
 }
 
-pub(crate) fn get_channel(r: &mut Row) -> Result<ChannelKey, Damaged> {
+pub(crate) fn get_channel(r: &mut RowReader) -> Result<ChannelKey, CorruptRow> {
     Ok(ChannelKey { id: r.text()?, kind: r.u8()? })
 }
 
@@ -228,14 +228,14 @@ row! {
 
 row! {
     /// Start of an epoch: `at` = last index before it (cluster-and-raft 4.3).
-    Mark {
+    EpochMarkerRow {
         at: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
     }
 }
 
 row! {
     /// A slot's commit hint and the position its log starts after.
-    Hint {
+    CommitHint {
         hw: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
         base: Position = |r| Ok(Position { epoch: Epoch(r.u64()?), index: r.u64()? }),
             |v, o| { put_u64(v.epoch.0, o); put_u64(v.index, o); };
@@ -244,7 +244,7 @@ row! {
 
 row! {
     /// What a slot machine has applied, written in the batch that applied it.
-    Applied {
+    AppliedIndex {
         index: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
     }
 }
@@ -258,15 +258,15 @@ row! {
 
 row! {
     /// The steady time of a process, which all its shards have in common.
-    SteadyRow {
+    SteadyTimeRow {
         incarnation: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
-        steady: Steady = |r| Ok(Steady { started: r.u64()?, ahead: r.u64()? }),
-            |v, o| { put_u64(v.started, o); put_u64(v.ahead, o); };
+        steady: SteadyClock = |r| Ok(SteadyClock { start_wall_ms: r.u64()?, ahead_ms: r.u64()? }),
+            |v, o| { put_u64(v.start_wall_ms, o); put_u64(v.ahead_ms, o); };
     }
 }
 
 /// Replica-local head of a channel's log (docs/storage.md, "Reading a cold channel"). Exact when the channel is settled;
-/// otherwise a dirty row exists and the log may hold up to `limits::HEAD_EVERY` + one append more.
+/// otherwise a dirty row exists and the log may hold up to `limits::HEAD_INTERVAL_ENTRIES` + one append more.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChannelHead {
     pub channel_no: ChannelNo,
@@ -285,21 +285,21 @@ pub struct ChannelHead {
     pub expiring_to: u64,
 }
 
-impl Format for ChannelHead {
+impl RowFormat for ChannelHead {
     const FORMAT: u8 = 1;
 
-    fn body(&self, out: &mut Vec<u8>) {
+    fn encode_body(&self, out: &mut Vec<u8>) {
         let Self { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to } = *self;
-        let all =
+        let fields =
             [channel_no.0, generation, epoch.0, end.epoch.0, end.index, hw, distributed, audience_to, expiring_to];
-        let left_out = if expiring_to > 0 { 0 } else { 1 + usize::from(audience_to == 0) };
-        all[..all.len() - left_out].iter().for_each(|v| put_u64(*v, out));
+        let omitted = if expiring_to > 0 { 0 } else { 1 + usize::from(audience_to == 0) };
+        fields[..fields.len() - omitted].iter().for_each(|v| put_u64(*v, out));
     }
 
-    fn parse(r: &mut Row) -> Result<Self, Damaged> {
+    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
         let (channel_no, generation, epoch) = (ChannelNo(r.u64()?), r.u64()?, Epoch(r.u64()?));
         let (end, hw, distributed) = (Position { epoch: Epoch(r.u64()?), index: r.u64()? }, r.u64()?, r.u64()?);
-        let (audience_to, expiring_to) = r.optional(|r| Ok((r.u64()?, r.optional(Row::u64)?)))?;
+        let (audience_to, expiring_to) = r.optional(|r| Ok((r.u64()?, r.optional(RowReader::u64)?)))?;
         Ok(Self { channel_no, generation, epoch, end, hw, distributed, audience_to, expiring_to })
     }
 }
@@ -316,7 +316,7 @@ row! {
 
 row! {
     /// Where a message id is.
-    Place {
+    MessageLocation {
         channel_no: ChannelNo = |r| Ok(ChannelNo(r.u64()?)), |v, o| put_u64(v.0, o);
         seq: u64 = |r| r.u64(), |v, o| put_u64(*v, o);
     }
@@ -357,7 +357,7 @@ pub(crate) fn put_replica(r: Replica, out: &mut Vec<u8>) {
     out.extend_from_slice(&r.store.0.to_be_bytes());
 }
 
-pub(crate) fn get_replica(r: &mut Row) -> Result<Replica, Damaged> {
+pub(crate) fn get_replica(r: &mut RowReader) -> Result<Replica, CorruptRow> {
     let node = NodeId(r.u16()?);
     let store = StoreId((u128::from(r.u64()?) << 64) | u128::from(r.u64()?));
     Ok(Replica { node, store })
@@ -374,14 +374,14 @@ pub(crate) fn put_replicas(list: &[Replica], out: &mut Vec<u8>) {
     }
 }
 
-pub(crate) fn get_replicas(r: &mut Row) -> Result<Vec<Replica>, Damaged> {
+pub(crate) fn get_replicas(r: &mut RowReader) -> Result<Vec<Replica>, CorruptRow> {
     (0..r.u8()?).map(|_| get_replica(r)).collect()
 }
 
-impl Format for Assignment {
+impl RowFormat for Assignment {
     const FORMAT: u8 = 1;
 
-    fn body(&self, out: &mut Vec<u8>) {
+    fn encode_body(&self, out: &mut Vec<u8>) {
         put_u64(self.generation, out);
         put_u64(self.epoch.0, out);
         put_u64(self.config_version, out);
@@ -399,7 +399,7 @@ impl Format for Assignment {
         out.extend(self.has_deletions.then_some(1));
     }
 
-    fn parse(r: &mut Row) -> Result<Self, Damaged> {
+    fn decode_body(r: &mut RowReader) -> Result<Self, CorruptRow> {
         let (generation, epoch, config_version) = (r.u64()?, Epoch(r.u64()?), r.u64()?);
         let leader = if r.flag()? { Some((get_replica(r)?, Incarnation(r.u64()?))) } else { None };
         Ok(Self {
@@ -413,7 +413,7 @@ impl Format for Assignment {
             retention_floor: r.u64()?,
             deleted: r.flag()?,
             last_seq: r.u64()?,
-            has_deletions: r.optional(Row::flag)?,
+            has_deletions: r.optional(RowReader::flag)?,
         })
     }
 }
@@ -423,13 +423,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_survive_the_disk_and_damage_is_seen() {
-        let me = Replica { node: NodeId(1), store: StoreId(7 << 64 | 9) };
+    fn rows_round_trip_and_corruption_is_detected() {
+        let replica = Replica { node: NodeId(1), store: StoreId(7 << 64 | 9) };
         let a = Assignment {
             generation: 4,
             epoch: Epoch(2),
-            leader: Some((me, Incarnation(3))),
-            voters: alloc::vec![me],
+            leader: Some((replica, Incarnation(3))),
+            voters: alloc::vec![replica],
             last_seq: 5,
             ..Assignment::default()
         };
@@ -437,19 +437,19 @@ mod tests {
         assert_eq!(Assignment::decode(&row), Ok(a));
         let d = Device { token: Text::from("tok"), level: 1 };
         assert_eq!(Device::decode(&d.to_bytes()), Ok(d));
-        assert_eq!(Device::decode(&row.slice(..row.len() - 1)), Err(Damaged));
-        assert_eq!(Assignment::decode(&Bytes::new()), Err(Damaged));
+        assert_eq!(Device::decode(&row.slice(..row.len() - 1)), Err(CorruptRow));
+        assert_eq!(Assignment::decode(&Bytes::new()), Err(CorruptRow));
     }
 
     #[test]
-    fn a_row_has_one_form() {
-        let sealed = |body: &[u8]| {
+    fn non_canonical_row_is_rejected() {
+        let with_checksum = |body: &[u8]| {
             let mut row = body.to_vec();
-            seal(&mut row, 0);
+            append_checksum(&mut row, 0);
             Bytes::from(row)
         };
-        assert_eq!(ChannelMeta::decode(&sealed(&[1, 1])), Ok(ChannelMeta { directory_ready: true }));
-        assert_eq!(ChannelMeta::decode(&sealed(&[1, 2])), Err(Damaged), "a flag is 0 or 1");
-        assert_eq!(ChannelMeta::decode(&sealed(&[1, 1, 0])), Err(Damaged), "nothing follows");
+        assert_eq!(ChannelMeta::decode(&with_checksum(&[1, 1])), Ok(ChannelMeta { directory_ready: true }));
+        assert_eq!(ChannelMeta::decode(&with_checksum(&[1, 2])), Err(CorruptRow), "a flag is 0 or 1");
+        assert_eq!(ChannelMeta::decode(&with_checksum(&[1, 1, 0])), Err(CorruptRow), "nothing follows");
     }
 }

@@ -1,156 +1,165 @@
 //! A channel that is deleted, on one node: its rows go in steps, and nothing of them comes back.
 
 use crate::support::{Node, config};
-use wukong_core::api::{ApiAnswer, ApiRequest, ListChange};
+use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, slot_of};
 use wukong_core::limits;
-use wukong_core::store::lists::List;
+use wukong_core::store::lists::ListKind;
 use wukong_core::store::{Family, keys};
 use wukong_proto::ReasonCode;
 
 /// More than go at once.
 const MANY: u64 = 700;
 
-fn deletion() -> ApiRequest {
+fn delete_request() -> ApiRequest {
     ApiRequest::DeleteChannel { channel_id: compose("alice", "bob"), channel_type: 1 }
 }
 
-fn with_messages() -> Node {
+fn node_with_messages() -> Node {
     let mut n = Node::new(config(1));
-    n.connected(0, 1, "alice");
+    n.log_in(0, 1, "alice");
     for i in 1..=MANY {
         n.send(1, "bob", &format!("m{i}"), "old");
-        n.run();
+        n.run_until_idle();
     }
-    assert_eq!(n.acks(1).last().map(|a| a.1), Some(MANY));
+    assert_eq!(n.take_acks(1).last().map(|a| a.1), Some(MANY));
     n
 }
 
 /// Rows of logs, of what is derived from them, and of who has them.
-fn rows(n: &Node) -> usize {
-    let of_log = |(family, key): &&(Family, Vec<u8>)| match family {
-        Family::Log | Family::Index | Family::Marks => true,
-        Family::Raft => (keys::table::HEAD..=keys::table::DOOMED).contains(&key[2]),
+fn channel_rows(n: &Node) -> usize {
+    let is_channel_row = |(family, key): &&(Family, Vec<u8>)| match family {
+        Family::Log | Family::Index | Family::EpochMarkers => true,
+        Family::Raft => (keys::table::HEAD..=keys::table::OBSOLETE_LOG).contains(&key[2]),
         Family::Meta | Family::Outbox => false,
     };
-    n.disk.0.keys().filter(of_log).count()
+    n.disk.0.keys().filter(is_channel_row).count()
 }
 
 #[test]
-fn what_is_deleted_is_gone_and_the_next_message_is_the_first() {
-    let mut n = with_messages();
-    assert!(rows(&n) > 3 * MANY as usize);
-    assert_eq!(n.call(deletion()), ApiAnswer::Done);
-    assert_eq!(rows(&n), 0);
+fn deleted_channel_has_no_rows_and_restarts_at_seq_1() {
+    let mut n = node_with_messages();
+    assert!(channel_rows(&n) > 3 * MANY as usize);
+    assert_eq!(n.call(delete_request()), ApiResponse::Done);
+    assert_eq!(channel_rows(&n), 0);
     assert_eq!(n.history("bob", "alice"), []);
     // Its key was that of a message that is gone.
     n.send(1, "bob", "m1", "new");
-    n.run();
-    assert_eq!(n.acks(1).iter().map(|a| (a.0, a.1)).collect::<Vec<_>>(), [(ReasonCode::SUCCESS, 1)]);
+    n.run_until_idle();
+    assert_eq!(n.take_acks(1).iter().map(|a| (a.0, a.1)).collect::<Vec<_>>(), [(ReasonCode::SUCCESS, 1)]);
     assert_eq!(n.history("bob", "alice"), [(1, "new".to_owned())]);
-    n = n.crash();
+    n = n.crash_and_restart();
     assert_eq!(n.history("bob", "alice"), [(1, "new".to_owned())]);
 }
 
 /// What is deleted leaves traces in a store, which a read from the first key would have to pass again for each page.
 #[test]
-fn no_page_of_what_goes_is_read_twice() {
-    let mut n = with_messages();
-    n.ranges.clear();
-    assert_eq!(n.call(deletion()), ApiAnswer::Done);
-    let pages = n.ranges.iter().filter(|(family, ..)| *family == Family::Log);
-    let mut begins: Vec<_> = pages.map(|(_, from, _)| from.clone()).collect();
-    let read = begins.len();
-    begins.dedup();
-    assert!(read > 2 && begins.len() == read && begins.is_sorted(), "{begins:?}");
+fn deletion_scans_each_page_only_once() {
+    let mut n = node_with_messages();
+    n.scanned_ranges.clear();
+    assert_eq!(n.call(delete_request()), ApiResponse::Done);
+    let pages = n.scanned_ranges.iter().filter(|(family, ..)| *family == Family::Log);
+    let mut start_keys: Vec<_> = pages.map(|(_, from, _)| from.clone()).collect();
+    let page_count = start_keys.len();
+    start_keys.dedup();
+    assert!(page_count > 2 && start_keys.len() == page_count && start_keys.is_sorted(), "{start_keys:?}");
 
     // The same of a list that another one takes the place of.
     let channel = ChannelKey { id: "g".into(), kind: 2 };
-    for list in [List::Members, List::Allowed, List::Denied] {
+    for list in [ListKind::Members, ListKind::Allowed, ListKind::Denied] {
         let set = |uids| ApiRequest::ChangeList { channel: channel.clone(), list, change: ListChange::Set(uids) };
-        let many = (0..MANY).map(|i| format!("u{i}").as_str().into()).collect();
-        assert_eq!(n.call(set(many)), ApiAnswer::Done);
-        n.ranges.clear();
-        assert_eq!(n.call(set(Vec::new())), ApiAnswer::Done);
-        let (table, _) = keys::listed_range(SlotId(0), &channel, list, 0, "");
-        let pages = n.ranges.iter().filter(|(family, from, _)| *family == Family::Meta && from[2] == table[2]);
-        let begins: Vec<_> = pages.map(|(_, from, _)| from.clone()).collect();
+        let many_uids = (0..MANY).map(|i| format!("u{i}").as_str().into()).collect();
+        assert_eq!(n.call(set(many_uids)), ApiResponse::Done);
+        n.scanned_ranges.clear();
+        assert_eq!(n.call(set(Vec::new())), ApiResponse::Done);
+        let (table, _) = keys::list_range(SlotId(0), &channel, list, 0, "");
+        let pages = n.scanned_ranges.iter().filter(|(family, from, _)| *family == Family::Meta && from[2] == table[2]);
+        let start_keys: Vec<_> = pages.map(|(_, from, _)| from.clone()).collect();
         // Who is denied no more, or no member, is looked up before their row goes.
-        let each = if list == List::Allowed { 1 } else { 2 };
-        assert_eq!(begins.len() as u64, each * MANY.div_ceil(limits::SWEEP_ROWS.into()), "{list:?}");
-        assert!(begins.is_sorted(), "{list:?}: {begins:?}");
+        let reads_per_page = if list == ListKind::Allowed { 1 } else { 2 };
+        assert_eq!(start_keys.len() as u64, reads_per_page * MANY.div_ceil(limits::SWEEP_ROWS.into()), "{list:?}");
+        assert!(start_keys.is_sorted(), "{list:?}: {start_keys:?}");
     }
 }
 
 /// A disk that cannot read for a while keeps nothing that has to go.
 #[test]
-fn what_cannot_be_read_now_goes_later() {
-    let retry = limits::READ_RETRY.as_nanos() as u64;
-    let mut n = with_messages();
-    n.unreadable = Some((Family::Log, Vec::new()));
-    assert_eq!(n.call(deletion()), ApiAnswer::Done);
-    n.pass(retry);
-    assert!(rows(&n) > MANY as usize);
+fn deletion_is_retried_after_read_error() {
+    let retry_ns = limits::READ_RETRY_INTERVAL.as_nanos() as u64;
+    let mut n = node_with_messages();
+    n.unreadable_prefix = Some((Family::Log, Vec::new()));
+    assert_eq!(n.call(delete_request()), ApiResponse::Done);
+    n.advance(retry_ns);
+    assert!(channel_rows(&n) > MANY as usize);
 
     // The next process does not know of it before it can read the list.
-    n = Node::cold(n.disk, 2, n.config, n.now.wall.0);
+    n = Node::unstarted(n.disk, 2, n.config, n.now.wall.0);
     let slot = slot_of(compose("alice", "bob"), n.config.slots);
-    n.unreadable = Some((Family::Raft, keys::doomed(slot, ChannelNo(0))[..3].to_vec()));
+    n.unreadable_prefix = Some((Family::Raft, keys::obsolete_log(slot, ChannelNo(0))[..3].to_vec()));
     n.boot_all();
-    n.pass(retry);
-    assert!(rows(&n) > MANY as usize);
-    n.unreadable = None;
-    n.pass(retry);
-    assert_eq!(rows(&n), 0);
+    n.advance(retry_ns);
+    assert!(channel_rows(&n) > MANY as usize);
+    n.unreadable_prefix = None;
+    n.advance(retry_ns);
+    assert_eq!(channel_rows(&n), 0);
 
     let channel = ChannelKey { id: "g".into(), kind: 2 };
-    let listed = keys::listed_range(slot_of("g", n.config.slots), &channel, List::Allowed, 0, "").0[..3].to_vec();
-    let left = |n: &Node| n.disk.0.keys().filter(|(f, key)| *f == Family::Meta && key.starts_with(&listed)).count();
-    let set =
-        |uids| ApiRequest::ChangeList { channel: channel.clone(), list: List::Allowed, change: ListChange::Set(uids) };
-    assert_eq!(n.call(set((0..MANY).map(|i| format!("u{i}").as_str().into()).collect())), ApiAnswer::Done);
-    n.unreadable = Some((Family::Meta, listed.clone()));
-    assert_eq!(n.call(set(Vec::new())), ApiAnswer::Done);
-    assert_eq!(left(&n), MANY as usize);
-    n.unreadable = None;
-    n.pass(retry);
-    assert_eq!(left(&n), 0);
+    let list_prefix =
+        keys::list_range(slot_of("g", n.config.slots), &channel, ListKind::Allowed, 0, "").0[..3].to_vec();
+    let remaining_rows =
+        |n: &Node| n.disk.0.keys().filter(|(f, key)| *f == Family::Meta && key.starts_with(&list_prefix)).count();
+    let set = |uids| ApiRequest::ChangeList {
+        channel: channel.clone(),
+        list: ListKind::Allowed,
+        change: ListChange::Set(uids),
+    };
+    assert_eq!(n.call(set((0..MANY).map(|i| format!("u{i}").as_str().into()).collect())), ApiResponse::Done);
+    n.unreadable_prefix = Some((Family::Meta, list_prefix.clone()));
+    assert_eq!(n.call(set(Vec::new())), ApiResponse::Done);
+    assert_eq!(remaining_rows(&n), MANY as usize);
+    n.unreadable_prefix = None;
+    n.advance(retry_ns);
+    assert_eq!(remaining_rows(&n), 0);
 }
 
 #[test]
-fn a_crash_at_any_write_brings_nothing_back() {
-    for kept in 0..12 {
-        let mut n = with_messages();
-        n.hold = true;
-        n.call_at(0, deletion());
-        for _ in 0..kept {
-            if n.held.is_empty() {
+fn crash_at_any_write_does_not_restore_deleted_messages() {
+    for synced_writes in 0..12 {
+        let mut n = node_with_messages();
+        n.hold_writes = true;
+        n.call_on_shard(0, delete_request());
+        for _ in 0..synced_writes {
+            if n.held_writes.is_empty() {
                 break;
             }
-            n.sync_one();
+            n.sync_next_write();
         }
-        let done = n.answers.pop() == Some(ApiAnswer::Done);
-        n.hold = false;
-        n = n.crash();
-        let seen = n.history("bob", "alice");
-        assert!(seen.is_empty() || (!done && seen.len() as u64 == MANY), "{kept}: {} are left", seen.len());
-        assert_eq!(n.call(deletion()), ApiAnswer::Done);
-        assert_eq!(rows(&n), 0, "{kept}");
-        n.connected(0, 2, "alice");
+        let done = n.responses.pop() == Some(ApiResponse::Done);
+        n.hold_writes = false;
+        n = n.crash_and_restart();
+        let history = n.history("bob", "alice");
+        assert!(
+            history.is_empty() || (!done && history.len() as u64 == MANY),
+            "{synced_writes}: {} are left",
+            history.len()
+        );
+        assert_eq!(n.call(delete_request()), ApiResponse::Done);
+        assert_eq!(channel_rows(&n), 0, "{synced_writes}");
+        n.log_in(0, 2, "alice");
         n.send(2, "bob", "m1", "new");
-        n.run();
-        assert_eq!(n.acks(2).first().map(|a| a.1), Some(1), "{kept}");
-        assert_eq!(n.history("bob", "alice"), [(1, "new".to_owned())], "{kept}");
+        n.run_until_idle();
+        assert_eq!(n.take_acks(2).first().map(|a| a.1), Some(1), "{synced_writes}");
+        assert_eq!(n.history("bob", "alice"), [(1, "new".to_owned())], "{synced_writes}");
     }
 }
 
 #[test]
-fn what_is_no_channel_is_not_deleted() {
+fn deletion_of_invalid_channel_id_is_rejected() {
     let mut n = Node::new(config(1));
-    let mut ask = |id: &str, kind| n.call(ApiRequest::DeleteChannel { channel_id: id.into(), channel_type: kind });
-    assert!(matches!(ask("alice", 1), ApiAnswer::Refused(_)));
-    assert!(matches!(ask("alice@bob", 2), ApiAnswer::Refused(_)));
-    assert!(matches!(ask(&format!("a@{}", "x".repeat(70_000)), 1), ApiAnswer::Refused(_)));
-    assert_eq!(ask("bob@alice", 1), ApiAnswer::Done, "one that was never used is gone already");
+    let mut delete = |id: &str, kind| n.call(ApiRequest::DeleteChannel { channel_id: id.into(), channel_type: kind });
+    assert!(matches!(delete("alice", 1), ApiResponse::Refused(_)));
+    assert!(matches!(delete("alice@bob", 2), ApiResponse::Refused(_)));
+    assert!(matches!(delete(&format!("a@{}", "x".repeat(70_000)), 1), ApiResponse::Refused(_)));
+    assert_eq!(delete("bob@alice", 1), ApiResponse::Done, "one that was never used is gone already");
 }

@@ -1,278 +1,295 @@
 //! Feeds at sizes and over times that simulated worlds do not reach: a day's outage, hundreds of indigestible messages, large groups.
 
-use crate::support::{Node, SECOND, config, connect_frame_of, transient_send};
-use wukong_core::api::hooks::{Asked, HookAnswer, HookReport, HookRequest, Item};
-use wukong_core::api::{ApiAnswer, ApiRequest, ListChange, SendRequest};
+use crate::support::{Node, SECOND, config, connect_frame_with_flag, transient_send};
+use wukong_core::api::hooks::{HookItem, HookPayload, HookReport, HookRequest, HookResult};
+use wukong_core::api::{ApiRequest, ApiResponse, ListChange, SendRequest};
 use wukong_core::config::{FeedConfig, HookConfig};
-use wukong_core::ids::{ChannelKey, FeedKind, LetterId, Receiver, ShardId, SlotId};
+use wukong_core::ids::{ChannelKey, DeadLetterId, FeedKind, Receiver, ShardId, SlotId};
 use wukong_core::store::Family;
-use wukong_core::store::hooks::{Cause, DeadLetter};
-use wukong_core::store::lists::List;
+use wukong_core::store::hooks::{DeadLetter, DeadLetterCause};
+use wukong_core::store::lists::ListKind;
 use wukong_core::{Input, ShardConfig, limits};
 use wukong_proto::{ReasonCode, Text};
 
 const SLOTS: u16 = 2;
 
-fn node(kind: FeedKind) -> Node {
+fn node_with_feed(kind: FeedKind) -> Node {
     let hooks = HookConfig { feeds: vec![FeedConfig::new(Receiver::WEBHOOK, kind)], ..HookConfig::default() };
     Node::new(ShardConfig { hooks, slots: SLOTS, ..config(2) })
 }
 
-fn write(n: &mut Node, group: &str, text: &'static str) {
+fn send_to_group(n: &mut Node, group: &str, text: &'static str) {
     let (channel_id, payload) = (group.into(), text.into());
     let send = SendRequest { channel_id, channel_type: 2, payload, wait: true, ..SendRequest::default() };
-    assert!(matches!(n.call(ApiRequest::Send(send.into())), ApiAnswer::Sent(s) if s.reason == ReasonCode::SUCCESS));
+    assert!(matches!(n.call(ApiRequest::Send(send.into())), ApiResponse::Sent(s) if s.reason == ReasonCode::SUCCESS));
 }
 
-fn text(item: &Item) -> &[u8] {
-    if let Item::Stored { record, .. } | Item::Offline { record, .. } = item { &record.payload } else { b"" }
+fn item_payload(item: &HookItem) -> &[u8] {
+    if let HookItem::Stored { record, .. } | HookItem::Offline { record, .. } = item { &record.payload } else { b"" }
 }
 
-fn well(_: &[Item]) -> HookAnswer {
-    HookAnswer::Accepted
+fn accept_all(_: &[HookItem]) -> HookResult {
+    HookResult::Accepted
 }
 
-fn erring(_: &[Item]) -> HookAnswer {
-    HookAnswer::Failed("500".into())
+fn fail_all(_: &[HookItem]) -> HookResult {
+    HookResult::Failed("500".into())
 }
 
-fn choosy(items: &[Item]) -> HookAnswer {
-    if items.iter().any(|item| text(item) == b"bad") { erring(items) } else { well(items) }
+fn fail_bad_payloads(items: &[HookItem]) -> HookResult {
+    if items.iter().any(|item| item_payload(item) == b"bad") { fail_all(items) } else { accept_all(items) }
 }
 
 /// A receiver answers for so long. Returns what it accepted.
-fn serve(n: &mut Node, seconds: u64, receiver: fn(&[Item]) -> HookAnswer) -> Vec<Item> {
+fn run_receiver(n: &mut Node, seconds: u64, receiver: fn(&[HookItem]) -> HookResult) -> Vec<HookItem> {
     let mut accepted = Vec::new();
     for _ in 0..seconds * 20 {
         while let Some((shard, id, call)) = n.hook_calls.pop_front() {
-            let Asked::Tell { items, .. } = call.what else { panic!("nobody is asked") };
+            let HookPayload::Notify { items, .. } = call.payload else { panic!("nobody is asked") };
             // No two answers come in the same instant.
             n.now.mono.0 += 1_000;
-            let answer = receiver(&items);
-            accepted.extend(items.into_iter().filter(|_| answer == HookAnswer::Accepted));
-            n.input(shard, Input::HookAnswered { id, answer });
+            let result = receiver(&items);
+            accepted.extend(items.into_iter().filter(|_| result == HookResult::Accepted));
+            n.feed_and_run(shard, Input::HookCompleted { id, result });
         }
-        n.pass(SECOND / 20);
+        n.advance(SECOND / 20);
     }
     accepted
 }
 
-fn report(n: &mut Node, request: HookRequest) -> HookReport {
-    let ApiAnswer::Hooks(report) = n.call(ApiRequest::Hooks(request)) else { panic!("no report") };
+fn hook_report(n: &mut Node, request: HookRequest) -> HookReport {
+    let ApiResponse::Hooks(report) = n.call(ApiRequest::Hooks(request)) else { panic!("no report") };
     *report
 }
 
-fn letters(n: &mut Node) -> Vec<(LetterId, DeadLetter)> {
-    let of = |slot| match report(n, HookRequest::Letters { slot: SlotId(slot), after: None }) {
-        HookReport::Letters(letters) => letters,
+fn dead_letters(n: &mut Node) -> Vec<(DeadLetterId, DeadLetter)> {
+    let slot_dead_letters = |slot| match hook_report(n, HookRequest::DeadLetters { slot: SlotId(slot), after: None }) {
+        HookReport::DeadLetters(dead_letters) => dead_letters,
         other => panic!("{other:?}"),
     };
-    (0..SLOTS).flat_map(of).collect()
+    (0..SLOTS).flat_map(slot_dead_letters).collect()
 }
 
-fn lost(n: &mut Node) -> u64 {
-    let of = |shard| match report(n, HookRequest::State { shard: ShardId(shard) }) {
+fn lost_count(n: &mut Node) -> u64 {
+    let shard_lost_count = |shard| match hook_report(n, HookRequest::State { shard: ShardId(shard) }) {
         HookReport::State { feeds, .. } => feeds[0].counts.lost,
         other => panic!("{other:?}"),
     };
-    (0..2).map(of).sum()
+    (0..2).map(shard_lost_count).sum()
 }
 
 #[test]
-fn an_outage_makes_dead_letters_only_after_a_day_and_they_can_be_tried_again() {
-    let mut n = node(FeedKind::Stored);
-    (0..30).for_each(|i| write(&mut n, &format!("g{}", i % 10), "x"));
-    serve(&mut n, 120, erring);
-    n.pass(23 * 3_600 * SECOND);
-    serve(&mut n, 60, erring);
-    assert_eq!(letters(&mut n), []);
-    n.pass(3_600 * SECOND);
-    serve(&mut n, 60, erring);
-    let mut n = n.crash();
-    assert_eq!(serve(&mut n, 2, well), []);
-    for (id, letter) in letters(&mut n) {
-        assert_eq!(letter.cause, Cause::Horizon);
-        assert_eq!(n.call(ApiRequest::Hooks(HookRequest::Retry(id))), ApiAnswer::Done);
+fn outage_creates_retryable_dead_letters_only_after_one_day() {
+    let mut n = node_with_feed(FeedKind::Stored);
+    (0..30).for_each(|i| send_to_group(&mut n, &format!("g{}", i % 10), "x"));
+    run_receiver(&mut n, 120, fail_all);
+    n.advance(23 * 3_600 * SECOND);
+    run_receiver(&mut n, 60, fail_all);
+    assert_eq!(dead_letters(&mut n), []);
+    n.advance(3_600 * SECOND);
+    run_receiver(&mut n, 60, fail_all);
+    let mut n = n.crash_and_restart();
+    assert_eq!(run_receiver(&mut n, 2, accept_all), []);
+    for (id, dead_letter) in dead_letters(&mut n) {
+        assert_eq!(dead_letter.cause, DeadLetterCause::MaxRetryAge);
+        assert_eq!(n.call(ApiRequest::Hooks(HookRequest::Retry(id))), ApiResponse::Done);
     }
-    assert_eq!(serve(&mut n, 2, well).len(), 30);
-    assert_eq!(letters(&mut n), []);
+    assert_eq!(run_receiver(&mut n, 2, accept_all).len(), 30);
+    assert_eq!(dead_letters(&mut n), []);
 }
 
 #[test]
-fn a_server_that_was_off_for_days_waits_for_its_receiver_to_start() {
-    let mut n = node(FeedKind::Stored);
-    write(&mut n, "g", "x");
-    serve(&mut n, 2, erring);
+fn server_downtime_does_not_count_toward_max_retry_age() {
+    let mut n = node_with_feed(FeedKind::Stored);
+    send_to_group(&mut n, "g", "x");
+    run_receiver(&mut n, 2, fail_all);
     n.now.wall.0 += 3 * 86_400_000;
-    let mut n = n.crash();
-    serve(&mut n, 60, erring);
-    assert_eq!(serve(&mut n, 12, well).len(), 1);
+    let mut n = n.crash_and_restart();
+    run_receiver(&mut n, 60, fail_all);
+    assert_eq!(run_receiver(&mut n, 12, accept_all).len(), 1);
 }
 
 #[test]
-fn hundreds_of_indigestible_messages_keep_no_other_waiting_for_more_than_a_pause() {
-    let mut n = node(FeedKind::Stored);
-    let groups: Vec<String> = (0..300).map(|i| n.uid_on(0, &format!("g{i}-"))).collect();
-    groups.iter().for_each(|group| write(&mut n, group, "bad"));
-    assert_eq!(serve(&mut n, 30, choosy), []);
-    let other = n.uid_on(0, "other");
-    write(&mut n, &other, "good");
-    assert_eq!(serve(&mut n, 12, choosy).len(), 1);
+fn poison_messages_delay_other_messages_by_at_most_one_backoff() {
+    let mut n = node_with_feed(FeedKind::Stored);
+    let groups: Vec<String> = (0..300).map(|i| n.uid_on_shard(0, &format!("g{i}-"))).collect();
+    groups.iter().for_each(|group| send_to_group(&mut n, group, "bad"));
+    assert_eq!(run_receiver(&mut n, 30, fail_bad_payloads), []);
+    let other = n.uid_on_shard(0, "other");
+    send_to_group(&mut n, &other, "good");
+    assert_eq!(run_receiver(&mut n, 12, fail_bad_payloads).len(), 1);
 }
 
 #[test]
-fn what_another_shard_gets_through_shows_that_a_message_is_to_blame() {
-    let mut n = node(FeedKind::Stored);
-    let (here, there) = (n.uid_on(0, "a"), n.uid_on(1, "b"));
-    ["before", "bad", "after"].into_iter().for_each(|text| write(&mut n, &here, text));
-    assert_eq!(serve(&mut n, 120, choosy).iter().map(text).collect::<Vec<_>>(), [b"before"]);
-    let mut told = Vec::new();
-    for _ in 0..limits::HOOK_STRIKES {
-        write(&mut n, &there, "good");
-        told.extend(serve(&mut n, 12, choosy));
+fn success_on_another_shard_confirms_poison_message() {
+    let mut n = node_with_feed(FeedKind::Stored);
+    let (shard0_group, shard1_group) = (n.uid_on_shard(0, "a"), n.uid_on_shard(1, "b"));
+    ["before", "bad", "after"].into_iter().for_each(|text| send_to_group(&mut n, &shard0_group, text));
+    assert_eq!(run_receiver(&mut n, 120, fail_bad_payloads).iter().map(item_payload).collect::<Vec<_>>(), [b"before"]);
+    let mut delivered = Vec::new();
+    for _ in 0..limits::HOOK_POISON_FAILURES_MAX {
+        send_to_group(&mut n, &shard1_group, "good");
+        delivered.extend(run_receiver(&mut n, 12, fail_bad_payloads));
     }
-    assert_eq!(told.iter().filter(|item| text(item) == b"after").count(), 1);
-    let [(id, _)] = letters(&mut n)[..] else { panic!("not one letter") };
-    let HookReport::Letter(letter, items) = report(&mut n, HookRequest::Letter(id)) else { panic!("not shown") };
-    assert_eq!((letter.cause, items.iter().map(text).collect::<Vec<_>>()), (Cause::Rejected, vec![&b"bad"[..]]));
-}
-
-#[test]
-fn a_message_that_is_damaged_on_disk_does_not_stop_its_channel() {
-    let mut n = node(FeedKind::Stored);
-    let group = n.uid_on(0, "g");
-    ["1", "2", "3"].into_iter().for_each(|text| write(&mut n, &group, text));
-    serve(&mut n, 20, erring);
-    let mut batch = wukong_core::store::WriteBatch::new();
-    batch.put(Family::Log, &wukong_core::store::keys::log(SlotId(0), wukong_core::ids::ChannelNo(1), 2), b"junk");
-    n.disk.write(&batch);
-    let mut n = n.crash();
-    assert_eq!(serve(&mut n, 10, well).iter().map(text).collect::<Vec<_>>(), [b"1", b"3"]);
+    assert_eq!(delivered.iter().filter(|item| item_payload(item) == b"after").count(), 1);
+    let [(id, _)] = dead_letters(&mut n)[..] else { panic!("not one letter") };
+    let HookReport::DeadLetter(dead_letter, items) = hook_report(&mut n, HookRequest::DeadLetter(id)) else {
+        panic!("not shown")
+    };
     assert_eq!(
-        letters(&mut n).iter().map(|(_, l)| (l.cause, l.debt.owed)).collect::<Vec<_>>(),
-        [(Cause::Unreadable, 2)]
+        (dead_letter.cause, items.iter().map(item_payload).collect::<Vec<_>>()),
+        (DeadLetterCause::Rejected, vec![&b"bad"[..]])
     );
 }
 
 #[test]
-fn everybody_in_a_large_group_is_named_once_also_over_a_crash() {
-    let mut n = node(FeedKind::Offline);
+fn corrupt_message_becomes_dead_letter_and_channel_continues() {
+    let mut n = node_with_feed(FeedKind::Stored);
+    let group = n.uid_on_shard(0, "g");
+    ["1", "2", "3"].into_iter().for_each(|text| send_to_group(&mut n, &group, text));
+    run_receiver(&mut n, 20, fail_all);
+    let mut batch = wukong_core::store::WriteBatch::new();
+    batch.put(Family::Log, &wukong_core::store::keys::log(SlotId(0), wukong_core::ids::ChannelNo(1), 2), b"junk");
+    n.disk.write(&batch);
+    let mut n = n.crash_and_restart();
+    assert_eq!(run_receiver(&mut n, 10, accept_all).iter().map(item_payload).collect::<Vec<_>>(), [b"1", b"3"]);
+    assert_eq!(
+        dead_letters(&mut n).iter().map(|(_, l)| (l.cause, l.task.pending_to)).collect::<Vec<_>>(),
+        [(DeadLetterCause::Unreadable, 2)]
+    );
+}
+
+#[test]
+fn offline_members_of_large_group_are_reported_once_across_crash() {
+    let mut n = node_with_feed(FeedKind::Offline);
     let mut members: Vec<Text> = (0..10_000).map(|i| format!("u{i}").into()).collect();
     let (channel, change) = (ChannelKey { id: "g".into(), kind: 2 }, ListChange::Add(members.clone()));
-    assert_eq!(n.call(ApiRequest::ChangeList { channel, list: List::Members, change }), ApiAnswer::Done);
-    write(&mut n, "g", "x");
-    n.pass(SECOND / 10);
-    let mut named = Vec::new();
-    for item in serve(&mut n.crash(), 2, well) {
-        let Item::Offline { to, .. } = item else { panic!("{item:?}") };
-        assert!(to.len() <= limits::ABSENT_MAX);
-        named.extend(to.into_iter().map(|absent| absent.uid));
+    assert_eq!(n.call(ApiRequest::ChangeList { channel, list: ListKind::Members, change }), ApiResponse::Done);
+    send_to_group(&mut n, "g", "x");
+    n.advance(SECOND / 10);
+    let mut reported = Vec::new();
+    for item in run_receiver(&mut n.crash_and_restart(), 2, accept_all) {
+        let HookItem::Offline { to, .. } = item else { panic!("{item:?}") };
+        assert!(to.len() <= limits::OFFLINE_RECIPIENTS_MAX);
+        reported.extend(to.into_iter().map(|recipient| recipient.uid));
     }
-    named.sort();
+    reported.sort();
     members.sort();
-    assert!(named == members, "{} were named", named.len());
+    assert!(reported == members, "{} were named", reported.len());
 }
 
 #[test]
-fn what_is_not_stored_is_tried_for_a_minute_and_then_counted() {
-    let mut n = node(FeedKind::Offline);
-    n.connected(0, 1, "ann");
-    for (outage, told) in [(45, 1), (61, 0)] {
-        n.bytes(1, &transient_send("bob", "t"));
-        serve(&mut n, outage, erring);
-        assert_eq!((serve(&mut n, 12, well).len() as u64, lost(&mut n)), (told, 1 - told));
+fn transient_item_is_retried_for_one_minute_then_counted_as_lost() {
+    let mut n = node_with_feed(FeedKind::Offline);
+    n.log_in(0, 1, "ann");
+    for (outage_secs, delivered) in [(45, 1), (61, 0)] {
+        n.send_bytes(1, &transient_send("bob", "t"));
+        run_receiver(&mut n, outage_secs, fail_all);
+        assert_eq!((run_receiver(&mut n, 12, accept_all).len() as u64, lost_count(&mut n)), (delivered, 1 - delivered));
     }
 }
 
 #[test]
-fn a_phone_that_comes_and_goes_through_an_outage_hides_no_other_device() {
-    let mut n = node(FeedKind::Status);
+fn flapping_device_during_outage_keeps_status_of_other_devices() {
+    let mut n = node_with_feed(FeedKind::Status);
     n.open(0, 1);
-    n.bytes(1, &connect_frame_of(2, "ann", "pc", ""));
+    n.send_bytes(1, &connect_frame_with_flag(2, "ann", "pc", ""));
     for conn in 2..600 {
         n.open(0, conn);
-        n.bytes(conn, &connect_frame_of(0, "ann", "phone", ""));
+        n.send_bytes(conn, &connect_frame_with_flag(0, "ann", "phone", ""));
         n.close(conn);
     }
-    serve(&mut n, 2, erring);
-    let line = |item| if let Item::Status { line, .. } = item { line } else { panic!("no line") };
-    let lines: Vec<_> = serve(&mut n, 12, well).into_iter().map(line).collect();
-    let last = |flag| lines.iter().rfind(|line| line.device_flag == flag).map(|line| line.of_flag);
-    assert_eq!((lines.len(), last(0), last(2)), (limits::STATUS_LINES_MAX, Some(0), Some(1)));
-    assert!(lost(&mut n) > 0);
+    run_receiver(&mut n, 2, fail_all);
+    let line = |item| if let HookItem::Status { line, .. } = item { line } else { panic!("no line") };
+    let lines: Vec<_> = run_receiver(&mut n, 12, accept_all).into_iter().map(line).collect();
+    let last_online_count =
+        |flag| lines.iter().rfind(|line| line.device_flag == flag).map(|line| line.device_online_count);
+    assert_eq!((lines.len(), last_online_count(0), last_online_count(2)), (limits::STATUS_LINES_MAX, Some(0), Some(1)));
+    assert!(lost_count(&mut n) > 0);
 }
 
 #[test]
-fn an_old_online_line_that_is_tried_again_leaves_nobody_online() {
-    let mut n = node(FeedKind::Status);
-    n.connected(0, 1, "ann");
-    n.connected(0, 2, "bob");
+fn retried_status_dead_letter_omits_users_now_offline() {
+    let mut n = node_with_feed(FeedKind::Status);
+    n.log_in(0, 1, "ann");
+    n.log_in(0, 2, "bob");
     let mut hooks = n.config.hooks.clone();
-    hooks.feeds[0].horizon = core::time::Duration::from_secs(1);
-    (0..2).for_each(|shard| n.input(shard, Input::Hooks(hooks.clone().into())));
-    serve(&mut n, 10, erring);
+    hooks.feeds[0].max_retry_age = core::time::Duration::from_secs(1);
+    (0..2).for_each(|shard| n.feed_and_run(shard, Input::Hooks(hooks.clone().into())));
+    run_receiver(&mut n, 10, fail_all);
     n.close(1);
-    assert_eq!(serve(&mut n, 2, well).len(), 1);
-    for (id, _) in letters(&mut n) {
-        assert_eq!(n.call(ApiRequest::Hooks(HookRequest::Retry(id))), ApiAnswer::Done);
+    assert_eq!(run_receiver(&mut n, 2, accept_all).len(), 1);
+    for (id, _) in dead_letters(&mut n) {
+        assert_eq!(n.call(ApiRequest::Hooks(HookRequest::Retry(id))), ApiResponse::Done);
     }
-    assert!(matches!(&serve(&mut n, 2, well)[..], [Item::Status { uid, line }] if *uid == "bob" && line.online));
+    assert!(
+        matches!(&run_receiver(&mut n, 2, accept_all)[..], [HookItem::Status { uid, line }] if *uid == "bob" && line.online)
+    );
 }
 
 #[test]
-fn a_receiver_that_died_in_a_call_has_nothing_more_read_for_it() {
-    let mut n = node(FeedKind::Stored);
-    let groups: Vec<String> = (0..300).map(|i| n.uid_on(0, &format!("g{i}-"))).collect();
-    write(&mut n, &groups[0], "x");
-    serve(&mut n, 1, erring);
-    groups.iter().for_each(|group| write(&mut n, group, "x"));
-    let away: fn(&[Item]) -> HookAnswer = |_| HookAnswer::Unavailable("no connection".into());
-    serve(&mut n, 30, away);
-    n.ranges.clear();
-    serve(&mut n, 60, away);
-    let read: std::collections::BTreeSet<_> = n.ranges.iter().filter(|(family, ..)| *family == Family::Log).collect();
-    assert_eq!(read.len(), 1, "only the suspect");
+fn only_poison_candidate_is_read_while_receiver_is_unavailable() {
+    let mut n = node_with_feed(FeedKind::Stored);
+    let groups: Vec<String> = (0..300).map(|i| n.uid_on_shard(0, &format!("g{i}-"))).collect();
+    send_to_group(&mut n, &groups[0], "x");
+    run_receiver(&mut n, 1, fail_all);
+    groups.iter().for_each(|group| send_to_group(&mut n, group, "x"));
+    let unavailable: fn(&[HookItem]) -> HookResult = |_| HookResult::Unavailable("no connection".into());
+    run_receiver(&mut n, 30, unavailable);
+    n.scanned_ranges.clear();
+    run_receiver(&mut n, 60, unavailable);
+    let log_scans: std::collections::BTreeSet<_> =
+        n.scanned_ranges.iter().filter(|(family, ..)| *family == Family::Log).collect();
+    assert_eq!(log_scans.len(), 1, "only the suspect");
 }
 
 #[test]
-fn what_is_not_stored_does_not_starve_what_is() {
-    let mut n = node(FeedKind::Offline);
-    n.connected(0, 1, "ann");
-    (0..400).for_each(|_| n.bytes(1, &transient_send("bob", "t")));
+fn transient_items_do_not_starve_stored_items() {
+    let mut n = node_with_feed(FeedKind::Offline);
+    n.log_in(0, 1, "ann");
+    (0..400).for_each(|_| n.send_bytes(1, &transient_send("bob", "t")));
     n.send(1, "bob", "1", "stored");
-    assert!(serve(&mut n, 2, well).iter().position(|item| text(item) == b"stored").is_some_and(|at| at < 100));
+    assert!(
+        run_receiver(&mut n, 2, accept_all)
+            .iter()
+            .position(|item| item_payload(item) == b"stored")
+            .is_some_and(|index| index < 100)
+    );
 }
 
 /// The calls for these messages, which gather in one round: when each began in ms, and how many it had.
-fn calls_for(groups: impl Iterator<Item = String>) -> Vec<(u64, usize)> {
-    let feeds = vec![FeedConfig { calls: 4, ..FeedConfig::new(Receiver::WEBHOOK, FeedKind::Stored) }];
+fn hook_calls_for(groups: impl Iterator<Item = String>) -> Vec<(u64, usize)> {
+    let feeds = vec![FeedConfig { concurrency: 4, ..FeedConfig::new(Receiver::WEBHOOK, FeedKind::Stored) }];
     let hooks = HookConfig { feeds, ..HookConfig::default() };
     let mut n = Node::new(ShardConfig { hooks, slots: 1, ..config(1) });
-    write(&mut n, "early", "begins a round");
-    groups.for_each(|group| write(&mut n, &group, "x"));
+    send_to_group(&mut n, "early", "begins a round");
+    groups.for_each(|group| send_to_group(&mut n, &group, "x"));
     let mut calls = Vec::new();
     for ms in 0..1_000 {
         while let Some((shard, id, call)) = n.hook_calls.pop_front() {
-            let Asked::Tell { items, .. } = call.what else { panic!("nobody is asked") };
+            let HookPayload::Notify { items, .. } = call.payload else { panic!("nobody is asked") };
             calls.push((ms, items.len()));
-            n.input(shard, Input::HookAnswered { id, answer: HookAnswer::Accepted });
+            n.feed_and_run(shard, Input::HookCompleted { id, result: HookResult::Accepted });
         }
-        n.pass(SECOND / 1_000);
+        n.advance(SECOND / 1_000);
     }
     calls.split_off(1)
 }
 
 #[test]
-fn the_rest_of_a_channel_that_a_full_call_cut_makes_no_call_of_its_own() {
-    let calls = calls_for((0..7 * 17).map(|i| format!("g{}", i % 7)));
+fn channel_remainder_after_full_batch_joins_next_batch() {
+    let calls = hook_calls_for((0..7 * 17).map(|i| format!("g{}", i % 7)));
     assert_eq!(calls.iter().map(|(_, size)| *size).collect::<Vec<_>>(), [100, 19]);
 }
 
 #[test]
-fn a_channel_with_a_backlog_does_not_wait_for_company() {
-    let quiet = |name: &str| [name.to_owned()];
-    let calls = calls_for(quiet("a").into_iter().chain(vec!["hot".to_owned(); 2_000]).chain(quiet("z")));
-    let waits = calls.windows(2).filter(|two| two[1].0 - two[0].0 >= limits::HOOK_FILL.as_millis() as u64 / 2);
+fn channel_with_backlog_skips_batch_delay() {
+    let single_message = |name: &str| [name.to_owned()];
+    let calls =
+        hook_calls_for(single_message("a").into_iter().chain(vec!["hot".to_owned(); 2_000]).chain(single_message("z")));
+    let waits = calls
+        .windows(2)
+        .filter(|pair| pair[1].0 - pair[0].0 >= limits::HOOK_PARTIAL_BATCH_DELAY.as_millis() as u64 / 2);
     assert!(waits.count() <= 1, "only the last call may wait: {calls:?}");
     assert_eq!(calls.iter().map(|(_, size)| size).sum::<usize>(), 2_002);
 }

@@ -4,24 +4,24 @@ use crate::support::{Node, SECOND, config};
 use bytes::Bytes;
 use wukong_core::CloseReason;
 use wukong_core::Transport::{self, Tcp, WebSocket};
-use wukong_core::api::{ApiAnswer, ApiRequest};
+use wukong_core::api::{ApiRequest, ApiResponse};
 use wukong_core::limits;
-use wukong_proto::jsonrpc::{Reply, Said, reply};
+use wukong_proto::jsonrpc::{Reply, ReplyBody, parse_reply};
 use wukong_proto::{Frame, ReasonCode};
 
-fn connect(uid: &str) -> String {
+fn connect_json(uid: &str) -> String {
     format!(r#"{{"method":"connect","params":{{"uid":"{uid}","deviceId":"{uid}","clientTimestamp":0}},"id":"c"}}"#)
 }
 
-fn send(id: &str, to: &str, no: &str, text: &str) -> String {
+fn send_json(id: &str, to: &str, msg_no: &str, text: &str) -> String {
     let payload = serde_json::Value::from(text);
     let params = format!(
-        r#"{{"clientMsgNo":"{no}","channelId":"{to}","channelType":1,"payload":[{payload}],"header":{{"redDot":true}}}}"#
+        r#"{{"clientMsgNo":"{msg_no}","channelId":"{to}","channelType":1,"payload":[{payload}],"header":{{"redDot":true}}}}"#
     );
     format!(r#"{{"method":"send","params":{params},"id":"{id}"}}"#)
 }
 
-fn ping(id: u32) -> String {
+fn ping_json(id: u32) -> String {
     format!(r#"{{"method":"ping","id":{id}}}"#)
 }
 
@@ -30,23 +30,23 @@ fn open(n: &mut Node, conn: u64, transport: Transport) {
     n.open_json(0, conn, transport);
 }
 
-fn says(n: &mut Node, conn: u64, text: &str) {
-    n.bytes(conn, text.as_bytes());
+fn send_text(n: &mut Node, conn: u64, text: &str) {
+    n.send_bytes(conn, text.as_bytes());
 }
 
-fn hears(n: &mut Node, conn: u64) -> Vec<Reply> {
-    n.documents(conn).into_iter().map(|d| reply(&d).unwrap_or_else(|e| panic!("{e}: {d:?}"))).collect()
+fn take_replies(n: &mut Node, conn: u64) -> Vec<Reply> {
+    n.take_documents(conn).into_iter().map(|d| parse_reply(&d).unwrap_or_else(|e| panic!("{e}: {d:?}"))).collect()
 }
 
-fn texts(n: &mut Node, conn: u64) -> Vec<String> {
-    n.documents(conn).into_iter().map(|d| String::from_utf8(d.to_vec()).unwrap()).collect()
+fn take_texts(n: &mut Node, conn: u64) -> Vec<String> {
+    n.take_documents(conn).into_iter().map(|d| String::from_utf8(d.to_vec()).unwrap()).collect()
 }
 
-fn connected(n: &mut Node, conn: u64, uid: &str, transport: Transport) {
+fn log_in(n: &mut Node, conn: u64, uid: &str, transport: Transport) {
     open(n, conn, transport);
-    says(n, conn, &connect(uid));
-    match hears(n, conn).as_slice() {
-        [Reply { id, said: Said::Connected(ack) }] if id == "\"c\"" && ack.reason == ReasonCode::SUCCESS => {
+    send_text(n, conn, &connect_json(uid));
+    match take_replies(n, conn).as_slice() {
+        [Reply { id, body: ReplyBody::ConnAck(ack) }] if id == "\"c\"" && ack.reason == ReasonCode::SUCCESS => {
             assert_eq!((ack.server_version, ack.node_id), (Some(6), u64::from(n.config.node.0)));
         }
         other => panic!("{other:?}"),
@@ -54,111 +54,112 @@ fn connected(n: &mut Node, conn: u64, uid: &str, transport: Transport) {
 }
 
 #[test]
-fn messages_go_both_ways_between_the_protocols() {
+fn json_and_binary_clients_exchange_messages() {
     let mut n = Node::new(config(1));
-    connected(&mut n, 1, "json", WebSocket);
-    n.connected(0, 2, "binary");
-    says(&mut n, 1, &send("s1", "binary", "a", "one"));
-    let heard = hears(&mut n, 1);
-    let [Reply { id, said: Said::Sent(ack) }] = heard.as_slice() else { panic!("{heard:?}") };
+    log_in(&mut n, 1, "json", WebSocket);
+    n.log_in(0, 2, "binary");
+    send_text(&mut n, 1, &send_json("s1", "binary", "a", "one"));
+    let replies = take_replies(&mut n, 1);
+    let [Reply { id, body: ReplyBody::SendAck(ack) }] = replies.as_slice() else { panic!("{replies:?}") };
     assert_eq!((&**id, ack.message_seq, ack.reason), ("\"s1\"", 1, ReasonCode::SUCCESS));
     assert!(ack.flags.red_dot());
-    let frames = n.take(2);
+    let frames = n.take_frames(2);
     let [Frame::Recv(recv)] = frames.as_slice() else { panic!("{frames:?}") };
     assert_eq!((&*recv.from_uid, &*recv.channel_id, &*recv.client_msg_no), ("json", "json", "a"));
     assert!(!recv.msg_key.is_empty(), "encrypted for the binary client");
     assert_eq!(n.history("json", "binary"), [(1, r#"["one"]"#.to_owned())]);
 
     n.send(2, "json", "b", "two");
-    let heard = hears(&mut n, 1);
-    let [Reply { id, said: Said::Recv(recv) }] = heard.as_slice() else { panic!("{heard:?}") };
+    let replies = take_replies(&mut n, 1);
+    let [Reply { id, body: ReplyBody::Recv(recv) }] = replies.as_slice() else { panic!("{replies:?}") };
     assert_eq!((&**id, &*recv.from_uid, &*recv.channel_id, recv.message_seq), ("", "binary", "binary", 2));
     assert_eq!((&*recv.payload, recv.msg_key.is_empty()), (&b"two"[..], true));
 }
 
 #[test]
-fn a_message_is_repeated_until_it_is_acknowledged() {
+fn recv_is_retried_until_acked() {
     let mut n = Node::new(config(1));
-    connected(&mut n, 1, "json", WebSocket);
-    n.connected(0, 2, "binary");
+    log_in(&mut n, 1, "json", WebSocket);
+    n.log_in(0, 2, "binary");
     n.send(2, "json", "b", "two");
-    let first = hears(&mut n, 1);
-    let [Reply { said: Said::Recv(recv), .. }] = first.as_slice() else { panic!("{first:?}") };
-    let mut again = Vec::new();
+    let first = take_replies(&mut n, 1);
+    let [Reply { body: ReplyBody::Recv(recv), .. }] = first.as_slice() else { panic!("{first:?}") };
+    let mut retries = Vec::new();
     for _ in 0..130 {
-        says(&mut n, 1, &ping(1));
-        n.pass(SECOND);
-        again.extend(hears(&mut n, 1).into_iter().filter(|r| r.said != Said::Pong));
+        send_text(&mut n, 1, &ping_json(1));
+        n.advance(SECOND);
+        retries.extend(take_replies(&mut n, 1).into_iter().filter(|r| r.body != ReplyBody::Pong));
     }
-    let Some(Reply { said: Said::Recv(second), .. }) = again.first() else { panic!("{again:?}") };
+    let Some(Reply { body: ReplyBody::Recv(second), .. }) = retries.first() else { panic!("{retries:?}") };
     assert!(second.flags.dup() && second.message_id == recv.message_id);
-    says(
+    send_text(
         &mut n,
         1,
         &format!(r#"{{"method":"recvack","params":{{"messageId":"{}","messageSeq":1}}}}"#, recv.message_id),
     );
     for _ in 0..200 {
-        says(&mut n, 1, &ping(1));
-        n.pass(SECOND);
-        assert!(hears(&mut n, 1).iter().all(|r| r.said == Said::Pong));
+        send_text(&mut n, 1, &ping_json(1));
+        n.advance(SECOND);
+        assert!(take_replies(&mut n, 1).iter().all(|r| r.body == ReplyBody::Pong));
     }
 }
 
 #[test]
-fn a_message_without_a_number_gets_one() {
+fn missing_client_msg_no_defaults_to_message_id() {
     let mut n = Node::new(config(1));
-    connected(&mut n, 1, "json", WebSocket);
-    connected(&mut n, 2, "other", Tcp);
+    log_in(&mut n, 1, "json", WebSocket);
+    log_in(&mut n, 2, "other", Tcp);
     for id in ["s1", "s2"] {
-        says(&mut n, 1, &send(id, "other", "", "same"));
+        send_text(&mut n, 1, &send_json(id, "other", "", "same"));
     }
-    let numbers: Vec<_> = hears(&mut n, 2)
+    let msg_nos: Vec<_> = take_replies(&mut n, 2)
         .into_iter()
-        .map(|r| match r.said {
-            Said::Recv(recv) => (recv.message_seq, recv.client_msg_no == *recv.message_id.to_string()),
+        .map(|r| match r.body {
+            ReplyBody::Recv(recv) => (recv.message_seq, recv.client_msg_no == *recv.message_id.to_string()),
             other => panic!("{other:?}"),
         })
         .collect();
-    assert_eq!(numbers, [(1, true), (2, true)]);
+    assert_eq!(msg_nos, [(1, true), (2, true)]);
 }
 
 #[test]
-fn what_follows_connect_is_held_until_it_is_answered() {
+fn requests_pipelined_after_connect_wait_for_connack() {
     let mut n = Node::new(config(1));
     for (conn, transport) in [(1, WebSocket), (2, Tcp)] {
         open(&mut n, conn, transport);
-        let both = [connect("json"), ping(7), send("s", "json2", &format!("n{conn}"), "x")].concat();
-        says(&mut n, conn, &both);
-        let said: Vec<_> = hears(&mut n, conn).into_iter().map(|r| (r.id.to_string(), r.said)).collect();
+        let pipelined =
+            [connect_json("json"), ping_json(7), send_json("s", "json2", &format!("n{conn}"), "x")].concat();
+        send_text(&mut n, conn, &pipelined);
+        let replies: Vec<_> = take_replies(&mut n, conn).into_iter().map(|r| (r.id.to_string(), r.body)).collect();
         assert!(
-            matches!(said.as_slice(), [(c, Said::Connected(_)), (p, Said::Pong), (s, Said::Sent(_))]
+            matches!(replies.as_slice(), [(c, ReplyBody::ConnAck(_)), (p, ReplyBody::Pong), (s, ReplyBody::SendAck(_))]
                 if c == "\"c\"" && p == "7" && s == "\"s\""),
-            "{said:?}"
+            "{replies:?}"
         );
     }
 }
 
 #[test]
-fn a_refused_connect_is_an_error_with_the_reason() {
+fn refused_connect_returns_error_with_reason_code() {
     let mut n = Node::new(config(1));
     for (conn, uid, text) in [
         (1, "", r#"{"jsonrpc":"2.0","id":"c","error":{"code":2,"message":"ReasonAuthFail"}}"#),
         (2, "a@b", r#"{"jsonrpc":"2.0","id":"c","error":{"code":2,"message":"ReasonAuthFail"}}"#),
     ] {
         open(&mut n, conn, WebSocket);
-        says(&mut n, conn, &connect(uid));
-        assert_eq!(texts(&mut n, conn), [text]);
+        send_text(&mut n, conn, &connect_json(uid));
+        assert_eq!(take_texts(&mut n, conn), [text]);
         assert_eq!(n.closed.get(&conn), None, "the client may go by itself");
-        says(&mut n, conn, &connect("json"));
-        n.pass(limits::REFUSED_CLOSE.as_nanos() as u64);
-        assert_eq!((texts(&mut n, conn).len(), n.closed.get(&conn)), (0, Some(&CloseReason::ConnectRefused)));
+        send_text(&mut n, conn, &connect_json("json"));
+        n.advance(limits::REFUSED_CLOSE_DELAY.as_nanos() as u64);
+        assert_eq!((take_texts(&mut n, conn).len(), n.closed.get(&conn)), (0, Some(&CloseReason::ConnectRefused)));
     }
 }
 
 #[test]
-fn what_begins_no_session_is_closed() {
+fn invalid_first_document_closes_connection() {
     let mut n = Node::new(config(1));
-    for (at, (text, answered)) in [
+    for (index, (text, expects_reply)) in [
         (r#"{"method":"ping","id":"p"}"#, true),
         (r#"{"method":"connect","id":"p"}"#, true),
         (r#"{"method":"foo","id":"p"}"#, true),
@@ -171,19 +172,22 @@ fn what_begins_no_session_is_closed() {
     .into_iter()
     .enumerate()
     {
-        let conn = 1 + at as u64;
-        open(&mut n, conn, if at % 2 == 0 { WebSocket } else { Tcp });
-        says(&mut n, conn, text);
-        let heard = hears(&mut n, conn);
-        assert_eq!(heard.len(), usize::from(answered), "{text}: {heard:?}");
-        assert!(heard.iter().all(|r| r.id == "\"p\"" && matches!(r.said, Said::Error { code: 0, .. })), "{heard:?}");
+        let conn = 1 + index as u64;
+        open(&mut n, conn, if index % 2 == 0 { WebSocket } else { Tcp });
+        send_text(&mut n, conn, text);
+        let replies = take_replies(&mut n, conn);
+        assert_eq!(replies.len(), usize::from(expects_reply), "{text}: {replies:?}");
+        assert!(
+            replies.iter().all(|r| r.id == "\"p\"" && matches!(r.body, ReplyBody::Error { code: 0, .. })),
+            "{replies:?}"
+        );
         assert_eq!(n.closed.get(&conn), Some(&CloseReason::Violation), "{text}");
     }
 }
 
 #[test]
-fn a_document_that_cannot_be_read_is_answered_and_dropped() {
-    let bad = [
+fn malformed_document_returns_error_and_closes_only_tcp() {
+    let malformed = [
         (r#"{"method":"foo","id":"x"}"#, "\"x\""),
         (r#"{"method":"send","id":9,"params":{"payload":"***"}}"#, "9"),
         (r#"{"jsonrpc":"1.0","method":"ping","id":"x"}"#, "\"x\""),
@@ -193,30 +197,30 @@ fn a_document_that_cannot_be_read_is_answered_and_dropped() {
         ("[]", ""),
     ];
     let mut n = Node::new(config(1));
-    connected(&mut n, 1, "json", WebSocket);
-    for (text, id) in bad {
-        says(&mut n, 1, text);
-        let heard = hears(&mut n, 1);
+    log_in(&mut n, 1, "json", WebSocket);
+    for (text, id) in malformed {
+        send_text(&mut n, 1, text);
+        let replies = take_replies(&mut n, 1);
         assert!(
-            matches!(heard.as_slice(), [Reply { id: i, said: Said::Error { code: 0, .. } }] if i == id),
-            "{heard:?}"
+            matches!(replies.as_slice(), [Reply { id: i, body: ReplyBody::Error { code: 0, .. } }] if i == id),
+            "{replies:?}"
         );
-        says(&mut n, 1, &ping(1));
-        assert_eq!(hears(&mut n, 1).len(), 1, "after {text}");
+        send_text(&mut n, 1, &ping_json(1));
+        assert_eq!(take_replies(&mut n, 1).len(), 1, "after {text}");
     }
     // Over TCP nobody knows where the next one begins.
-    for (at, (text, id)) in bad.into_iter().enumerate() {
-        let conn = 100 + at as u64;
-        connected(&mut n, conn, &format!("tcp{at}"), Tcp);
-        says(&mut n, conn, text);
+    for (index, (text, id)) in malformed.into_iter().enumerate() {
+        let conn = 100 + index as u64;
+        log_in(&mut n, conn, &format!("tcp{index}"), Tcp);
+        send_text(&mut n, conn, text);
         if text.ends_with(':') {
-            assert_eq!((n.documents(conn).len(), n.closed.get(&conn)), (0, None), "waits for the rest");
-            says(&mut n, conn, "1}");
-            assert_eq!(texts(&mut n, conn), [r#"{"jsonrpc":"2.0","id":1,"result":null}"#]);
+            assert_eq!((n.take_documents(conn).len(), n.closed.get(&conn)), (0, None), "waits for the rest");
+            send_text(&mut n, conn, "1}");
+            assert_eq!(take_texts(&mut n, conn), [r#"{"jsonrpc":"2.0","id":1,"result":null}"#]);
             continue;
         }
         assert!(
-            matches!(hears(&mut n, conn).as_slice(), [Reply { id: i, said: Said::Error { .. } }] if i == id),
+            matches!(take_replies(&mut n, conn).as_slice(), [Reply { id: i, body: ReplyBody::Error { .. } }] if i == id),
             "{text}"
         );
         assert_eq!(n.closed.get(&conn), Some(&CloseReason::Violation), "{text}");
@@ -224,40 +228,44 @@ fn a_document_that_cannot_be_read_is_answered_and_dropped() {
 }
 
 #[test]
-fn ignored_documents_have_no_answer() {
+fn ignored_documents_get_no_reply() {
     let mut n = Node::new(config(1));
-    connected(&mut n, 1, "json", Tcp);
-    says(&mut n, 1, r#"{"method":"ping"} {"id":"x","result":1} {"method":"recvack","params":{"messageId":"abc"}}"#);
-    assert_eq!((n.documents(1).len(), n.closed.get(&1)), (0, None));
+    log_in(&mut n, 1, "json", Tcp);
+    send_text(
+        &mut n,
+        1,
+        r#"{"method":"ping"} {"id":"x","result":1} {"method":"recvack","params":{"messageId":"abc"}}"#,
+    );
+    assert_eq!((n.take_documents(1).len(), n.closed.get(&1)), (0, None));
     // A second login breaks the protocol, as it does in the binary one; a goodbye is silent.
-    says(&mut n, 1, &connect("json"));
-    assert!(matches!(hears(&mut n, 1).as_slice(), [Reply { said: Said::Error { .. }, .. }]));
+    send_text(&mut n, 1, &connect_json("json"));
+    assert!(matches!(take_replies(&mut n, 1).as_slice(), [Reply { body: ReplyBody::Error { .. }, .. }]));
     assert_eq!(n.closed.get(&1), Some(&CloseReason::Violation));
-    connected(&mut n, 2, "json", Tcp);
-    says(&mut n, 2, r#"{"method":"disconnect","params":{"reasonCode":0},"id":"d"}"#);
-    assert_eq!((n.documents(2).len(), n.closed.get(&2)), (0, Some(&CloseReason::PeerDisconnect)));
+    log_in(&mut n, 2, "json", Tcp);
+    send_text(&mut n, 2, r#"{"method":"disconnect","params":{"reasonCode":0},"id":"d"}"#);
+    assert_eq!((n.take_documents(2).len(), n.closed.get(&2)), (0, Some(&CloseReason::PeerDisconnect)));
 }
 
 #[test]
-fn a_kick_is_a_notification_then_the_end() {
+fn kick_sends_disconnect_notification_then_closes() {
     let mut n = Node::new(config(1));
     let token = ApiRequest::SetToken { uid: "json".into(), token: "t".into(), device_flag: 0, device_level: 1 };
-    connected(&mut n, 1, "json", WebSocket);
-    assert!(matches!(n.call(token), ApiAnswer::Done));
+    log_in(&mut n, 1, "json", WebSocket);
+    assert!(matches!(n.call(token), ApiResponse::Done));
     assert_eq!(
-        texts(&mut n, 1),
+        take_texts(&mut n, 1),
         [
             r#"{"jsonrpc":"2.0","method":"disconnect","params":{"reasonCode":12,"reason":"the token of this device was replaced"}}"#
         ]
     );
-    (0..12).for_each(|_| n.pass(SECOND));
+    (0..12).for_each(|_| n.advance(SECOND));
     assert_eq!(n.closed.get(&1), Some(&CloseReason::Kicked));
 }
 
 #[test]
-fn payloads_that_are_objects_go_as_objects_unless_connect_names_a_version() {
+fn object_payload_is_base64_only_if_connect_specifies_version() {
     let mut n = Node::new(config(1));
-    n.connected(0, 9, "binary");
+    n.log_in(0, 9, "binary");
     for (conn, version, payload) in [
         (1, "", r#"{"type":1}"#),
         (2, r#","version":0"#, r#"{"type":1}"#),
@@ -265,27 +273,27 @@ fn payloads_that_are_objects_go_as_objects_unless_connect_names_a_version() {
     ] {
         open(&mut n, conn, WebSocket);
         let uid = format!("u{conn}");
-        says(&mut n, conn, &format!(r#"{{"method":"connect","params":{{"uid":"{uid}"{version}}},"id":"c"}}"#));
-        assert_eq!(n.documents(conn).len(), 1);
+        send_text(&mut n, conn, &format!(r#"{{"method":"connect","params":{{"uid":"{uid}"{version}}},"id":"c"}}"#));
+        assert_eq!(n.take_documents(conn).len(), 1);
         n.send(9, &uid, "n", r#"{"type":1}"#);
-        let heard = texts(&mut n, conn);
-        let [recv] = heard.as_slice() else { panic!("{heard:?}") };
+        let replies = take_texts(&mut n, conn);
+        let [recv] = replies.as_slice() else { panic!("{replies:?}") };
         assert!(recv.ends_with(&format!(r#""payload":{payload}}}}}"#)), "{recv}");
     }
 }
 
 #[test]
-fn a_send_that_is_refused_is_an_error() {
+fn refused_send_returns_error() {
     let mut n = Node::new(config(1));
-    connected(&mut n, 1, "json", WebSocket);
-    let text = send("s", "a@b", "no", "x");
-    says(&mut n, 1, &text);
-    let heard = hears(&mut n, 1);
-    let [Reply { said: Said::Sent(ack), .. }] = heard.as_slice() else { panic!("{heard:?}") };
+    log_in(&mut n, 1, "json", WebSocket);
+    let text = send_json("s", "a@b", "no", "x");
+    send_text(&mut n, 1, &text);
+    let replies = take_replies(&mut n, 1);
+    let [Reply { body: ReplyBody::SendAck(ack), .. }] = replies.as_slice() else { panic!("{replies:?}") };
     assert!(ack.reason == ReasonCode::CHANNEL_ID_ERROR && ack.message_seq == 0);
-    says(&mut n, 1, &text);
-    let refused = texts(&mut n, 1);
+    send_text(&mut n, 1, &text);
+    let refused = take_texts(&mut n, 1);
     assert!(refused[0].starts_with(r#"{"jsonrpc":"2.0","id":"s","error":{"code":16,"#), "{refused:?}");
-    let whole = Bytes::from(text);
-    assert!(reply(&whole).is_err(), "a request is no answer");
+    let request = Bytes::from(text);
+    assert!(parse_reply(&request).is_err(), "a request is no answer");
 }

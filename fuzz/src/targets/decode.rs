@@ -8,55 +8,55 @@ use bytes::{Bytes, BytesMut};
 use wukong_proto::{Decoder, Detection, FRAME_BODY_MAX, Frame, MAX_VERSION, Violation, decode_one, detect, encode};
 
 /// Each frame with the version it was read at, and how it ended.
-type Decoded = (Vec<(u8, Frame)>, Option<Violation>);
+type DecodeResult = (Vec<(u8, Frame)>, Option<Violation>);
 
 /// Checks one input, and panics on a violation.
 pub fn run(input: &[u8]) {
     let [first, count, rest @ ..] = input else {
         return;
     };
-    let (version, adopt) = (first & 0x7F, first & 0x80 != 0);
-    let Some((pieces, stream)) = rest.split_at_checked(usize::from(count & 0x0F)) else {
+    let (version, adopt_version) = (first & 0x7F, first & 0x80 != 0);
+    let Some((chunk_specs, stream)) = rest.split_at_checked(usize::from(count & 0x0F)) else {
         return;
     };
     let stream = Bytes::copy_from_slice(stream);
 
-    if let Detection::Is(_, skip) = detect(&stream) {
+    if let Detection::Detected(_, skip) = detect(&stream) {
         assert!(skip < stream.len());
     }
-    let whole = in_pieces(&stream, &[], version, adopt);
-    assert_eq!(one_by_one(&stream, version, adopt), whole);
-    assert_eq!(in_pieces(&stream, pieces, version, adopt), whole);
-    for (version, frame) in &whole.0 {
+    let expected = decode_in_chunks(&stream, &[], version, adopt_version);
+    assert_eq!(decode_one_by_one(&stream, version, adopt_version), expected);
+    assert_eq!(decode_in_chunks(&stream, chunk_specs, version, adopt_version), expected);
+    for (version, frame) in &expected.0 {
         round_trip(frame, *version);
     }
-    if let Some(violation) = whole.1 {
+    if let Some(violation) = expected.1 {
         assert!(!violation.to_string().is_empty());
     }
 }
 
-fn next_version(frame: &Frame, version: u8, adopt: bool) -> u8 {
+fn next_version(frame: &Frame, version: u8, adopt_version: bool) -> u8 {
     match frame {
-        Frame::Connect(connect) if adopt => connect.version.min(MAX_VERSION),
+        Frame::Connect(connect) if adopt_version => connect.version.min(MAX_VERSION),
         _ => version,
     }
 }
 
-fn in_pieces(stream: &Bytes, pieces: &[u8], version: u8, adopt: bool) -> Decoded {
+fn decode_in_chunks(stream: &Bytes, chunk_specs: &[u8], version: u8, adopt_version: bool) -> DecodeResult {
     let mut decoder = Decoder::new(version);
     let mut frames = Vec::new();
     let mut rest = stream.clone();
-    let mut cuts = pieces.iter().cycle();
+    let mut specs = chunk_specs.iter().cycle();
     while !rest.is_empty() {
-        let (len, ahead) =
-            cuts.next().map_or((rest.len(), false), |cut| (usize::from(cut & 0x7F) + 1, cut & 0x80 != 0));
+        let (len, feed_ahead) =
+            specs.next().map_or((rest.len(), false), |spec| (usize::from(spec & 0x7F) + 1, spec & 0x80 != 0));
         decoder.feed(rest.split_to(len.min(rest.len())));
-        let pause = ahead && !rest.is_empty();
+        let pause = feed_ahead && !rest.is_empty();
         loop {
             let version = decoder.version();
             match decoder.next() {
                 Ok(Some(frame)) => {
-                    decoder.set_version(next_version(&frame, version, adopt));
+                    decoder.set_version(next_version(&frame, version, adopt_version));
                     frames.push((version, frame));
                     if pause {
                         break;
@@ -76,14 +76,14 @@ fn in_pieces(stream: &Bytes, pieces: &[u8], version: u8, adopt: bool) -> Decoded
     (frames, None)
 }
 
-fn one_by_one(stream: &Bytes, mut version: u8, adopt: bool) -> Decoded {
+fn decode_one_by_one(stream: &Bytes, mut version: u8, adopt_version: bool) -> DecodeResult {
     let mut frames = Vec::new();
     let mut rest = stream.clone();
     loop {
         match decode_one(&rest, version) {
             Ok(Some((frame, consumed))) => {
                 rest = rest.slice(consumed..);
-                let next = next_version(&frame, version, adopt);
+                let next = next_version(&frame, version, adopt_version);
                 frames.push((version, frame));
                 version = next;
             }
@@ -97,10 +97,10 @@ fn one_by_one(stream: &Bytes, mut version: u8, adopt: bool) -> Decoded {
 fn round_trip(frame: &Frame, version: u8) {
     let mut out = BytesMut::new();
     encode(frame, version, &mut out).expect("a decoded frame fits its version");
-    let written = out.freeze();
-    let Ok(Some((again, consumed))) = decode_one(&written, version) else { panic!("{frame:?} became {written:?}") };
-    assert_eq!((&again, consumed), (frame, written.len()));
+    let encoded = out.freeze();
+    let Ok(Some((decoded, consumed))) = decode_one(&encoded, version) else { panic!("{frame:?} became {encoded:?}") };
+    assert_eq!((&decoded, consumed), (frame, encoded.len()));
     let mut out = BytesMut::new();
-    encode(&again, version, &mut out).expect("it fitted before");
-    assert_eq!(out, written);
+    encode(&decoded, version, &mut out).expect("it fitted before");
+    assert_eq!(out, encoded);
 }

@@ -3,54 +3,56 @@
 //! Input: items. What is read can be written, and is read again as the same.
 
 use bytes::Bytes;
-use wukong_core::flight::{Bad, Encoder, Header, Item, Items, Recorded, SealKey};
+use wukong_core::flight::{Encoder, Header, ItemReader, RecordedInput, RecorderKey, RecordingError, RecordingItem};
 use wukong_core::ids::{Incarnation, StoreId};
 use wukong_core::rng::Seed;
 use wukong_core::time::{Instant, Now, WallTime};
-use wukong_core::{Boot, ShardConfig};
+use wukong_core::{BootInfo, ShardConfig};
 
-const KEY: SealKey = SealKey([9; 32]);
+const KEY: RecorderKey = RecorderKey([9; 32]);
 
 fn header() -> Header {
     Header {
         config: ShardConfig::default(),
-        boot: Boot { store: StoreId(7), incarnation: Incarnation(1) },
+        boot: BootInfo { store: StoreId(7), incarnation: Incarnation(1) },
         seed: Seed { keys: [1; 32], jitter: [2; 32] },
-        started: Now { mono: Instant(5), wall: WallTime(1_700_000_000_000) },
+        started_at: Now { mono: Instant(5), wall: WallTime(1_700_000_000_000) },
     }
 }
 
 /// A file that holds only the header, and who writes on.
-fn begun() -> (Encoder, Vec<u8>) {
+fn start_recording() -> (Encoder, Vec<u8>) {
     let mut file = Vec::new();
-    (Encoder::begin(&header(), &KEY, &mut file), file)
+    (Encoder::start(&header(), &KEY, &mut file), file)
 }
 
 /// Checks one input, and panics on a violation.
 pub fn run(input: &[u8]) {
     // No header, or the front of one.
-    for front in [&b""[..], b"WKFLIGHT", &begun().1[..9]] {
-        let file = Bytes::from([front, input].concat());
-        if let Ok((_, items)) = Items::open(file, &KEY) {
+    for prefix in [&b""[..], b"WKFLIGHT", &start_recording().1[..9]] {
+        let file = Bytes::from([prefix, input].concat());
+        if let Ok((_, items)) = ItemReader::open(file, &KEY) {
             assert!(items.take(1_000).all(|item| !format!("{item:?}").is_empty()));
         }
     }
-    let (mut encoder, mut again) = begun();
-    let file = Bytes::from([&again[..], input].concat());
-    let mut read = Vec::new();
-    for item in Items::open(file.clone(), &KEY).expect("a header").1 {
+    let (mut encoder, mut reencoded) = start_recording();
+    let file = Bytes::from([&reencoded[..], input].concat());
+    let mut items_read = Vec::new();
+    for item in ItemReader::open(file.clone(), &KEY).expect("a header").1 {
         match &item {
-            Ok(Item::Handled { now, input: Recorded::Input(input) }) => encoder.input(*now, input, &mut again),
-            Ok(Item::Drained { hash }) => encoder.drained(*hash, &mut again),
+            Ok(RecordingItem::Handled { now, input: RecordedInput::Input(input) }) => {
+                encoder.encode_input(*now, input, &mut reencoded)
+            }
+            Ok(RecordingItem::Drained { hash }) => encoder.encode_drain(*hash, &mut reencoded),
             // The encoder counts mail by itself.
-            Ok(Item::Handled { input: Recorded::Mail { .. }, .. }) => return,
-            Err(bad) => {
-                assert!(matches!(bad, Bad::Damaged { at } if *at < file.len()), "{bad}");
+            Ok(RecordingItem::Handled { input: RecordedInput::ShardMsg { .. }, .. }) => return,
+            Err(error) => {
+                assert!(matches!(error, RecordingError::Corrupt { at } if *at < file.len()), "{error}");
                 continue;
             }
         }
-        read.push(format!("{item:?}"));
+        items_read.push(format!("{item:?}"));
     }
-    let again = Items::open(again.into(), &KEY).expect("a header").1;
-    assert_eq!(again.map(|item| format!("{item:?}")).collect::<Vec<_>>(), read);
+    let reread = ItemReader::open(reencoded.into(), &KEY).expect("a header").1;
+    assert_eq!(reread.map(|item| format!("{item:?}")).collect::<Vec<_>>(), items_read);
 }

@@ -4,77 +4,77 @@
 //! lengths, over and over.
 
 use bytes::{Bytes, BytesMut};
-use wukong_proto::jsonrpc::{self, Decoder, Document, Fault, Refusal, Reply, Said};
+use wukong_proto::jsonrpc::{self, Decoder, Document, ErrorKind, Reply, ReplyBody, RequestError};
 use wukong_proto::{Frame, Recv, Text};
 
-type Read = Vec<Result<Document, Refusal>>;
+type DecodeResults = Vec<Result<Document, RequestError>>;
 
 /// Checks one input, and panics on a violation.
 pub fn run(input: &[u8]) {
     let Some((count, rest)) = input.split_first() else {
         return;
     };
-    let Some((pieces, text)) = rest.split_at_checked(usize::from(count & 0x0F)) else {
+    let Some((chunk_specs, text)) = rest.split_at_checked(usize::from(count & 0x0F)) else {
         return;
     };
     let text = Bytes::copy_from_slice(text);
-    let whole = in_pieces(&text, &[], false);
-    assert_eq!(in_pieces(&text, pieces, false), whole);
-    in_pieces(&text, pieces, true);
-    let message = in_pieces(&text, &[], true);
-    for (document, stream) in message.iter().zip(&whole) {
+    let as_stream = decode_in_chunks(&text, &[], false);
+    assert_eq!(decode_in_chunks(&text, chunk_specs, false), as_stream);
+    decode_in_chunks(&text, chunk_specs, true);
+    let as_messages = decode_in_chunks(&text, &[], true);
+    for (document, stream) in as_messages.iter().zip(&as_stream) {
         // Only the end of the message and the separator make a difference.
         assert!(document == stream || text.contains(&0x1E) || document.is_err());
     }
-    for read in whole.iter().chain(&message) {
-        match read {
+    for result in as_stream.iter().chain(&as_messages) {
+        match result {
             Ok(Document::Frame(frame, id)) => round_trip(frame, id),
             Ok(Document::Ignored) => {}
-            Err(refusal) => refused(refusal),
+            Err(refusal) => check_refusal(refusal),
         }
     }
-    if let Ok(reply) = jsonrpc::reply(&text) {
+    if let Ok(reply) = jsonrpc::parse_reply(&text) {
         let mut out = BytesMut::new();
         jsonrpc::put_reply(&reply, &mut out);
-        let written = out.freeze();
-        match (jsonrpc::reply(&written), reply.said) {
+        let encoded = out.freeze();
+        match (jsonrpc::parse_reply(&encoded), reply.body) {
             // An object loses the white space around it.
-            (Ok(Reply { said: Said::Recv(told), .. }), Said::Recv(said)) => {
-                assert_eq!(told.payload.trim_ascii(), said.payload.trim_ascii(), "{written:?}");
-                let payload = said.payload.clone();
-                assert_eq!(Recv { payload, ..told }, said, "{written:?}");
+            (Ok(Reply { body: ReplyBody::Recv(actual), .. }), ReplyBody::Recv(expected)) => {
+                assert_eq!(actual.payload.trim_ascii(), expected.payload.trim_ascii(), "{encoded:?}");
+                let payload = expected.payload.clone();
+                assert_eq!(Recv { payload, ..actual }, expected, "{encoded:?}");
             }
-            (again, said) => assert_eq!(again, Ok(Reply { id: reply.id, said }), "{written:?}"),
+            (decoded, body) => assert_eq!(decoded, Ok(Reply { id: reply.id, body }), "{encoded:?}"),
         }
     }
 }
 
-fn in_pieces(text: &Bytes, pieces: &[u8], messages: bool) -> Read {
-    let (mut decoder, mut read, mut rest) = (Decoder::new(messages), Read::new(), text.clone());
-    let mut cuts = pieces.iter().cycle();
+fn decode_in_chunks(text: &Bytes, chunk_specs: &[u8], message_mode: bool) -> DecodeResults {
+    let (mut decoder, mut results, mut rest) = (Decoder::new(message_mode), DecodeResults::new(), text.clone());
+    let mut specs = chunk_specs.iter().cycle();
     while !rest.is_empty() {
-        let len = cuts.next().map_or(rest.len(), |cut| usize::from(cut & 0x7F) + 1);
+        let len = specs.next().map_or(rest.len(), |spec| usize::from(spec & 0x7F) + 1);
         decoder.feed(rest.split_to(len.min(rest.len())));
         // Some pieces wait for the next.
-        if messages && len.is_multiple_of(3) && !rest.is_empty() {
+        if message_mode && len.is_multiple_of(3) && !rest.is_empty() {
             continue;
         }
         loop {
             match decoder.next() {
-                Ok(Some(document)) => read.push(Ok(document)),
+                Ok(Some(document)) => results.push(Ok(document)),
                 Ok(None) => break,
                 Err(refusal) => {
-                    let lost = !messages && matches!(refusal.fault, Fault::Syntax | Fault::TooDeep);
-                    read.push(Err(refusal));
-                    if lost {
-                        return read;
+                    let fatal = !message_mode && matches!(refusal.kind, ErrorKind::Syntax | ErrorKind::TooDeep);
+                    results.push(Err(refusal));
+                    if fatal {
+                        return results;
                     }
                 }
             }
         }
-        assert!(!messages || decoder.buffered() == 0);
+        assert!(!message_mode || decoder.buffered() == 0);
     }
-    read
+    results
 }
 
 /// What was decoded can be written, and means the same.
@@ -86,22 +86,22 @@ fn round_trip(frame: &Frame, id: &Text) {
         // The id of a RECVACK is of no use.
         Frame::RecvAck(ack) => jsonrpc::put_recv_ack(ack, &mut out),
         Frame::Ping => jsonrpc::put_ping(id, &mut out),
-        Frame::Disconnect(disconnect) => jsonrpc::put_leave(id, disconnect, &mut out),
+        Frame::Disconnect(disconnect) => jsonrpc::put_disconnect_request(id, disconnect, &mut out),
         other => panic!("no client says {other:?}"),
     }
-    let written = out.freeze();
-    let again = in_pieces(&written, &[], true);
+    let encoded = out.freeze();
+    let decoded = decode_in_chunks(&encoded, &[], true);
     let id = if matches!(frame, Frame::RecvAck(_)) { &Text::EMPTY } else { id };
-    assert_eq!(again, [Ok(Document::Frame(frame.clone(), id.clone()))], "{written:?}");
+    assert_eq!(decoded, [Ok(Document::Frame(frame.clone(), id.clone()))], "{encoded:?}");
 }
 
 /// Every refusal can be answered.
-fn refused(refusal: &Refusal) {
+fn check_refusal(refusal: &RequestError) {
     let mut out = BytesMut::new();
-    jsonrpc::put_error(&refusal.id, 0, &refusal.fault, &mut out);
-    let written = out.freeze();
-    match jsonrpc::reply(&written) {
-        Ok(Reply { id, said: Said::Error { code: 0, .. } }) => assert_eq!(id, refusal.id),
-        other => panic!("{written:?} is read as {other:?}"),
+    jsonrpc::put_error(&refusal.id, 0, &refusal.kind, &mut out);
+    let encoded = out.freeze();
+    match jsonrpc::parse_reply(&encoded) {
+        Ok(Reply { id, body: ReplyBody::Error { code: 0, .. } }) => assert_eq!(id, refusal.id),
+        other => panic!("{encoded:?} is read as {other:?}"),
     }
 }

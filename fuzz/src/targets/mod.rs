@@ -3,9 +3,9 @@
 pub mod decode;
 pub mod flight;
 pub mod jsonrpc;
-pub mod mail;
 pub mod peer_frame;
 pub mod shard;
+pub mod shard_msg;
 pub mod stored;
 
 #[cfg(test)]
@@ -41,8 +41,8 @@ mod tests {
     }
 
     #[test]
-    fn mail_corpus_passes() {
-        replay("mail", super::mail::run);
+    fn shard_msg_corpus_passes() {
+        replay("mail", super::shard_msg::run);
     }
 
     #[test]

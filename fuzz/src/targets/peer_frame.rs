@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use wukong_core::ids::{Incarnation, NodeId, PeerProcess, ShardId, StoreId};
-use wukong_core::link::{Links, WIRE};
+use wukong_core::link::{Links, WIRE_VERSION};
 use wukong_core::raft::config::Replica;
 use wukong_core::time::Instant;
 use wukong_proto::peer::{Frame, decode_frame, encode_frame, frame_class, frame_shard};
@@ -16,40 +16,46 @@ const PEER: NodeId = NodeId(1);
 pub fn run(input: &[u8]) {
     let bytes = Bytes::copy_from_slice(input);
     let mut links = links();
-    feed(&mut links, &bytes);
+    receive_frame(&mut links, &bytes);
     let Ok(frame) = decode_frame(&bytes) else { return };
     assert_eq!((frame_class(&bytes), frame_shard(&bytes)), (Some(frame.class), Some(frame.shard)));
     // What was decoded can be encoded, and that is the same frame.
-    let again = encode_frame(&frame);
-    assert_eq!(decode_frame(&again).as_ref(), Ok(&frame));
+    let encoded = encode_frame(&frame);
+    assert_eq!(decode_frame(&encoded).as_ref(), Ok(&frame));
 
     for seq in 1..3 {
-        feed(&mut links, &encode_frame(&addressed(frame.clone(), seq)));
+        receive_frame(&mut links, &encode_frame(&with_valid_header(frame.clone(), seq)));
     }
 }
 
 fn links() -> Links {
-    let me = Replica { node: NodeId(2), store: StoreId(2) };
-    let mut links = Links::new(me, Incarnation(1), 0, 1, ShardId(0));
-    let peer =
-        PeerProcess { node: PEER, store: StoreId(1), incarnation: Incarnation(1), shards: 1, wire: WIRE, link: 1 };
-    links.up(peer);
+    let local = Replica { node: NodeId(2), store: StoreId(2) };
+    let mut links = Links::new(local, Incarnation(1), 0, 1, ShardId(0));
+    let peer = PeerProcess {
+        node: PEER,
+        store: StoreId(1),
+        incarnation: Incarnation(1),
+        shards: 1,
+        wire_version: WIRE_VERSION,
+        link: 1,
+    };
+    links.on_link_up(peer);
     links
 }
 
-fn addressed(mut frame: Frame, seq: u64) -> Frame {
+fn with_valid_header(mut frame: Frame, seq: u64) -> Frame {
     let head = &mut frame.head;
     (head.cluster_high, head.cluster_low, head.from, head.to) = (0, 0, 1, 2);
     (head.from_incarnation, head.to_incarnation, head.from_shard) = (1, 1, 0);
-    (head.session, head.heard, head.seq) = (1, 1, seq);
+    (head.session, head.peer_session, head.seq) = (1, 1, seq);
     (frame.class, frame.shard) = (frame.class % 3, 0);
     frame
 }
 
-fn feed(links: &mut Links, frame: &Bytes) {
+fn receive_frame(links: &mut Links, frame: &Bytes) {
     let (mut items, before) = (Vec::new(), links.counters().clone());
-    let read = links.receive(PEER, Incarnation(1), frame, &mut items);
-    assert!(read.is_ok() || items.is_empty());
+    let result = links.receive(PEER, Incarnation(1), frame, &mut items);
+    assert!(result.is_ok() || items.is_empty());
     let after = links.counters();
     assert_eq!(after.frames_in, before.frames_in + 1);
     assert_eq!(after.items_in, before.items_in + items.len() as u64);

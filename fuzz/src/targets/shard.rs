@@ -4,10 +4,10 @@
 //! call was answered exactly once, and a stop leaves nothing.
 
 use crate::calls;
-use crate::feed::Feed;
-use crate::frames::{self, Dialect};
+use crate::frames::{self, ClientProtocol};
 use crate::hooks;
-use crate::node::{Hold, Nodes, Plan};
+use crate::input::FuzzInput;
+use crate::node::{Cluster, ClusterSetup, HoldFlags};
 use bytes::Bytes;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,96 +19,98 @@ const ACTIONS_MAX: usize = 400;
 
 thread_local! {
     /// Nodes that serve, by plan: they take long to start.
-    static STARTED: RefCell<BTreeMap<Plan, Nodes>> = const { RefCell::new(BTreeMap::new()) };
+    static CLUSTER_CACHE: RefCell<BTreeMap<ClusterSetup, Cluster>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 /// Checks one input, and panics on a violation.
 pub fn run(input: &[u8]) {
-    let mut feed = Feed(input);
-    let n = feed.u8();
+    let mut f = FuzzInput(input);
+    let n = f.u8();
     let (nodes, shards) = [(1, 1), (1, 2), (3, 1), (1, 1)][usize::from(n & 3)];
-    let plan = Plan {
+    let setup = ClusterSetup {
         nodes,
         shards,
         token_auth: n & 4 != 0,
         person_whitelist: n & 8 != 0,
-        forgetful: n & 16 != 0,
-        hooked: n & 32 != 0,
+        minimal_caches: n & 16 != 0,
+        hooks_enabled: n & 32 != 0,
     };
-    let mut nodes = STARTED.with_borrow_mut(|s| s.entry(plan).or_insert_with(|| Nodes::new(plan)).clone());
+    let mut cluster = CLUSTER_CACHE.with_borrow_mut(|s| s.entry(setup).or_insert_with(|| Cluster::new(setup)).clone());
     for _ in 0..ACTIONS_MAX {
-        if feed.is_empty() {
+        if f.is_empty() {
             break;
         }
-        act(&mut nodes, plan, &mut feed);
+        run_action(&mut cluster, setup, &mut f);
     }
-    nodes.finish();
+    cluster.finish();
 }
 
-fn act(nodes: &mut Nodes, plan: Plan, f: &mut Feed<'_>) {
+fn run_action(cluster: &mut Cluster, setup: ClusterSetup, f: &mut FuzzInput<'_>) {
     let n = f.u8();
     // Which node, where it matters.
-    let node = usize::from(n >> 5) % usize::from(plan.nodes);
+    let node = usize::from(n >> 5) % usize::from(setup.nodes);
     match n & 31 {
-        0..3 => login(nodes, node, f),
-        3..9 => with_conn(nodes, f, |nodes, id, f| {
-            let bytes = frames::frame(f, nodes.conns[&id].dialect, &nodes.told);
-            nodes.received(id, bytes);
+        0..3 => login(cluster, node, f),
+        3..9 => with_conn(cluster, f, |cluster, id, f| {
+            let bytes = frames::frame(f, cluster.conns[&id].protocol, &cluster.recent_recvs);
+            cluster.receive_bytes(id, bytes);
         }),
-        9 => with_conn(nodes, f, |nodes, id, f| {
-            let bytes = frames::frame(f, nodes.conns[&id].dialect, &nodes.told);
-            nodes.received(id, frames::spoiled(&bytes, f));
+        9 => with_conn(cluster, f, |cluster, id, f| {
+            let bytes = frames::frame(f, cluster.conns[&id].protocol, &cluster.recent_recvs);
+            cluster.receive_bytes(id, frames::corrupt_byte(&bytes, f));
         }),
-        10 => with_conn(nodes, f, |nodes, id, f| nodes.received(id, Bytes::copy_from_slice(f.short()))),
+        10 => {
+            with_conn(cluster, f, |cluster, id, f| cluster.receive_bytes(id, Bytes::copy_from_slice(f.short_bytes())))
+        }
         // One frame in two pieces, or the same many times.
-        11 => with_conn(nodes, f, |nodes, id, f| {
-            let mut bytes = frames::frame(f, nodes.conns[&id].dialect, &nodes.told);
+        11 => with_conn(cluster, f, |cluster, id, f| {
+            let mut bytes = frames::frame(f, cluster.conns[&id].protocol, &cluster.recent_recvs);
             let front = bytes.split_to(bytes.len().min(f.u8().into()));
-            nodes.received(id, front);
-            nodes.received(id, bytes);
+            cluster.receive_bytes(id, front);
+            cluster.receive_bytes(id, bytes);
         }),
-        12 => with_conn(nodes, f, |nodes, id, f| {
-            let bytes = frames::frame(f, nodes.conns[&id].dialect, &nodes.told);
+        12 => with_conn(cluster, f, |cluster, id, f| {
+            let bytes = frames::frame(f, cluster.conns[&id].protocol, &cluster.recent_recvs);
             if bytes.len() < 1_000 {
-                nodes.received(id, bytes.repeat(usize::from(f.u8())).into());
+                cluster.receive_bytes(id, bytes.repeat(usize::from(f.u8())).into());
             }
         }),
-        13 => with_conn(nodes, f, |nodes, id, _| nodes.drained(id)),
-        14 => with_conn(nodes, f, |nodes, id, f| {
-            nodes.close(id, if f.flag() { CloseCause::Peer } else { CloseCause::Transport });
+        13 => with_conn(cluster, f, |cluster, id, _| cluster.drain_conn(id)),
+        14 => with_conn(cluster, f, |cluster, id, f| {
+            cluster.close_conn(id, if f.flag() { CloseCause::Peer } else { CloseCause::Transport });
         }),
-        15..23 => nodes.call(node, calls::call(f)),
-        23 | 24 => time(nodes, f),
-        25 | 26 => hold(nodes, f),
-        27 => release(nodes, f),
-        28 => links(nodes, plan, node, f),
-        29 => nodes.tell(node, &Input::Space { low: f.flag() }),
-        30 if f.u8() > 200 => nodes.start(node),
-        30 => hook(nodes, node, f),
-        _ if f.u8() > 230 => nodes.tell(node, &Input::Stop),
+        15..23 => cluster.call(node, calls::api_request(f)),
+        23 | 24 => advance_time(cluster, f),
+        25 | 26 => set_hold_flags(cluster, f),
+        27 => release_one(cluster, f),
+        28 => link_action(cluster, setup, node, f),
+        29 => cluster.broadcast(node, &Input::DiskSpace { low: f.flag() }),
+        30 if f.u8() > 200 => cluster.start(node),
+        30 => hook_action(cluster, node, f),
+        _ if f.u8() > 230 => cluster.broadcast(node, &Input::Shutdown),
         _ => {}
     }
 }
 
-fn with_conn(nodes: &mut Nodes, f: &mut Feed<'_>, act: impl FnOnce(&mut Nodes, u64, &mut Feed<'_>)) {
-    if let Some(id) = nodes.conn(f.u8()) {
-        act(nodes, id, f);
+fn with_conn(cluster: &mut Cluster, f: &mut FuzzInput<'_>, action: impl FnOnce(&mut Cluster, u64, &mut FuzzInput<'_>)) {
+    if let Some(id) = cluster.pick_conn(f.u8()) {
+        action(cluster, id, f);
     }
 }
 
-fn login(nodes: &mut Nodes, node: usize, f: &mut Feed<'_>) {
+fn login(cluster: &mut Cluster, node: usize, f: &mut FuzzInput<'_>) {
     let transport = if f.flag() { Transport::WebSocket } else { Transport::Tcp };
-    let dialect = Dialect::of(f);
-    nodes.open(node, f.u8(), transport, dialect);
+    let protocol = ClientProtocol::generate(f);
+    cluster.open_conn(node, f.u8(), transport, protocol);
     if f.u8() < 240
-        && let Some(id) = nodes.conns.keys().last().copied()
+        && let Some(id) = cluster.conns.keys().last().copied()
     {
-        let connect = frames::connect(f, dialect.version);
-        nodes.received(id, frames::bytes_of(&connect, dialect));
+        let connect = frames::connect(f, protocol.version);
+        cluster.receive_bytes(id, frames::encode_frame(&connect, protocol));
     }
 }
 
-fn time(nodes: &mut Nodes, f: &mut Feed<'_>) {
+fn advance_time(cluster: &mut Cluster, f: &mut FuzzInput<'_>) {
     const MS: u64 = 1_000_000;
     let n = u64::from(f.u8());
     let ms = [n, 100 * n, 1_000 * n, 60_000 * n][usize::from(f.below(4))];
@@ -119,55 +121,56 @@ fn time(nodes: &mut Nodes, f: &mut Feed<'_>) {
         240..250 => -(1 << 41),
         _ => 1 << 41,
     };
-    nodes.pass(ms * MS, ms as i64 + jump);
+    cluster.advance_time(ms * MS, ms as i64 + jump);
 }
 
-fn hold(nodes: &mut Nodes, f: &mut Feed<'_>) {
+fn set_hold_flags(cluster: &mut Cluster, f: &mut FuzzInput<'_>) {
     let n = f.u8();
-    let on = |bit: u8| n & (1 << bit) != 0;
-    nodes.hold = Hold {
-        persists: on(0),
-        loads: on(1),
-        mail: on(2),
-        frames: on(3),
-        credit: on(4),
-        hooks: on(7),
-        drains: on(5) && on(6),
+    let is_set = |bit: u8| n & (1 << bit) != 0;
+    cluster.hold = HoldFlags {
+        persists: is_set(0),
+        loads: is_set(1),
+        shard_msgs: is_set(2),
+        frames: is_set(3),
+        credit: is_set(4),
+        hooks: is_set(7),
+        drains: is_set(5) && is_set(6),
     };
-    nodes.run();
+    cluster.run_until_idle();
 }
 
-fn release(nodes: &mut Nodes, f: &mut Feed<'_>) {
+fn release_one(cluster: &mut Cluster, f: &mut FuzzInput<'_>) {
     match f.below(8) {
-        0 | 1 => nodes.load(None),
-        2 => nodes.load(Some([StoreFault::Io, StoreFault::Full, StoreFault::Corrupt][usize::from(f.below(3))])),
-        3 => nodes.persist(),
-        4 => nodes.pass_mail(),
-        5 => nodes.frame(|frame| Some(frame.clone())),
-        6 => nodes.frame(|_| None),
-        _ => nodes.frame(|frame| Some(frames::spoiled(frame, f))),
+        0 | 1 => cluster.complete_load(None),
+        2 => cluster
+            .complete_load(Some([StoreFault::Io, StoreFault::Full, StoreFault::Corrupt][usize::from(f.below(3))])),
+        3 => cluster.complete_persist(),
+        4 => cluster.deliver_shard_msg(),
+        5 => cluster.deliver_frame(|frame| Some(frame.clone())),
+        6 => cluster.deliver_frame(|_| None),
+        _ => cluster.deliver_frame(|frame| Some(frames::corrupt_byte(frame, f))),
     };
-    nodes.run();
+    cluster.run_until_idle();
 }
 
-fn hook(nodes: &mut Nodes, node: usize, f: &mut Feed<'_>) {
+fn hook_action(cluster: &mut Cluster, node: usize, f: &mut FuzzInput<'_>) {
     match f.below(8) {
-        0 => nodes.tell(node, &Input::Hooks(Box::new(hooks::config(f)))),
-        1 | 2 => nodes.call(node, hooks::request(f)),
+        0 => cluster.broadcast(node, &Input::Hooks(Box::new(hooks::config(f)))),
+        1 | 2 => cluster.call(node, hooks::request(f)),
         n => {
-            nodes.answer_hook(f.u8(), n == 3, |call| hooks::answer(f, call));
+            cluster.complete_hook(f.u8(), n == 3, |call| hooks::arbitrary_result(f, call));
         }
     }
-    nodes.run();
+    cluster.run_until_idle();
 }
 
-fn links(nodes: &mut Nodes, plan: Plan, node: usize, f: &mut Feed<'_>) {
+fn link_action(cluster: &mut Cluster, setup: ClusterSetup, node: usize, f: &mut FuzzInput<'_>) {
     // One node hears of others that are not there.
     let other = usize::from(f.below(3));
     match f.below(4) {
-        0 if other < plan.nodes.into() && other != node => nodes.down(node, other),
-        1 if other < plan.nodes.into() && other != node => nodes.up(node, other),
-        _ => nodes.peer_frame(node, other, Bytes::copy_from_slice(f.short())),
+        0 if other < setup.nodes.into() && other != node => cluster.link_down(node, other),
+        1 if other < setup.nodes.into() && other != node => cluster.link_up(node, other),
+        _ => cluster.inject_frame(node, other, Bytes::copy_from_slice(f.short_bytes())),
     }
-    nodes.run();
+    cluster.run_until_idle();
 }

@@ -2,13 +2,13 @@
 //!
 //! Input: one byte that says what it is, then its body. An entry of a slot's log has its length before it; the rows that it reads follow.
 
-use crate::feed::Feed;
+use crate::input::FuzzInput;
 use bytes::Bytes;
 use wukong_core::ids::{ChannelKey, ChannelNo, Epoch, NodeId, SlotId, StoreId};
 use wukong_core::limits;
-use wukong_core::store::events::{AppliedEvent, Lane, MessageEvents, Status};
-use wukong_core::store::lists::{ChannelRecord, CommandCursor, List, ListHead, Listed};
-use wukong_core::store::rows::{Assignment, Device, Format, Membership, Replica, seal};
+use wukong_core::store::events::{AppliedEvent, Lane, LaneStatus, MessageEvents};
+use wukong_core::store::lists::{ChannelRecord, CommandCursor, ListEntryRow, ListHead, ListKind};
+use wukong_core::store::rows::{Assignment, Device, Membership, Replica, RowFormat, append_checksum};
 use wukong_core::store::{Family, Record, keys};
 use wukong_core::tables::registry::{TABLES, Table};
 use wukong_core::tables::{Command, Outcome};
@@ -17,81 +17,82 @@ const SLOT: SlotId = SlotId(3);
 
 /// Checks one input, and panics on a violation.
 pub fn run(input: &[u8]) {
-    let Some((which, body)) = input.split_first() else { return };
-    let table = &TABLES[usize::from(*which) % TABLES.len()];
-    match which {
-        0..200 => read(table, &sealed(body)),
-        _ => match which % 4 {
-            0 => record(&sealed(body)),
-            1 => parse_keys(body),
-            _ => entry(&mut Feed(body)),
+    let Some((selector, body)) = input.split_first() else { return };
+    let table = &TABLES[usize::from(*selector) % TABLES.len()];
+    match selector {
+        0..200 => check_row(table, &with_checksum(body)),
+        _ => match selector % 4 {
+            0 => check_record(&with_checksum(body)),
+            1 => check_keys(body),
+            _ => check_entry(&mut FuzzInput(body)),
         },
     }
     let raw = Bytes::copy_from_slice(body);
-    read(table, &raw);
-    record(&raw);
+    check_row(table, &raw);
+    check_record(&raw);
     assert!(Command::from_entry(&raw).is_err() || raw.len() > 4);
 }
 
 /// The body as a row of format 1 whose checksum is right.
-fn sealed(body: &[u8]) -> Bytes {
+fn with_checksum(body: &[u8]) -> Bytes {
     let mut row = [&[1], body].concat();
-    seal(&mut row, 0);
+    append_checksum(&mut row, 0);
     row.into()
 }
 
 /// A row is damaged, or it is what writing it gives.
-fn read(table: &Table, row: &Bytes) {
-    if let Some(again) = (table.again)(&keys::log(SLOT, ChannelNo(1), 7), row) {
-        assert_eq!(again, row, "{}", table.name);
+fn check_row(table: &Table, row: &Bytes) {
+    if let Some(reencoded) = (table.reencode)(&keys::log(SLOT, ChannelNo(1), 7), row) {
+        assert_eq!(reencoded, row, "{}", table.name);
     }
 }
 
-fn record(bytes: &Bytes) {
+fn check_record(bytes: &Bytes) {
     if let Ok(record) = Record::decode(7, bytes) {
-        let mut again = Vec::new();
-        record.encode(&mut again);
-        assert_eq!(again, bytes[..]);
-        assert!(again.len() <= record.size());
-        let _ = (record.timestamp(), record.expired(0), record.expired(u64::MAX));
+        let mut reencoded = Vec::new();
+        record.encode(&mut reencoded);
+        assert_eq!(reencoded, bytes[..]);
+        assert!(reencoded.len() <= record.size());
+        let _ = (record.timestamp(), record.is_expired(0), record.is_expired(u64::MAX));
     }
 }
 
 /// What a key is parsed to, gives that key.
-fn parse_keys(body: &[u8]) {
-    let mut f = Feed(body);
+fn check_keys(body: &[u8]) {
+    let mut f = FuzzInput(body);
     let uid = f.name();
-    let at = |prefix: &[u8]| Bytes::from([prefix, f.0].concat());
-    let front = |table: u8| [&SLOT.0.to_be_bytes()[..], &[table]].concat();
+    let key_with = |prefix: &[u8]| Bytes::from([prefix, f.0].concat());
+    let table_prefix = |table: u8| [&SLOT.0.to_be_bytes()[..], &[table]].concat();
 
-    let head = at(&front(keys::table::HEAD));
+    let head = key_with(&table_prefix(keys::table::HEAD));
     if let Some(channel) = keys::parse_channel(&head) {
         assert_eq!(keys::head(SLOT, &channel), head);
-        let of_user = keys::membership(SLOT, &uid, &channel);
-        assert_eq!(keys::parse_membership(&of_user, &uid), Some(channel.clone()));
-        let listed = keys::listed(SLOT, &channel, List::Denied, u64::MAX, &uid);
-        assert_eq!(keys::parse_listed(&listed, &channel), Some(uid.clone()).filter(|uid| !uid.is_empty()));
-        let (from, to) = keys::listed_range(SLOT, &channel, List::Denied, u64::MAX, "");
+        let membership_key = keys::membership(SLOT, &uid, &channel);
+        assert_eq!(keys::parse_membership(&membership_key, &uid), Some(channel.clone()));
+        let listed = keys::list_entry(SLOT, &channel, ListKind::Denied, u64::MAX, &uid);
+        assert_eq!(keys::parse_list_entry(&listed, &channel), Some(uid.clone()).filter(|uid| !uid.is_empty()));
+        let (from, to) = keys::list_range(SLOT, &channel, ListKind::Denied, u64::MAX, "");
         assert!(from <= listed && listed < to);
     }
-    let of_user = keys::rows_of_user(SLOT, keys::table::MEMBERSHIP, &uid);
-    let membership = at(&of_user.0);
+    let user_range = keys::user_rows_range(SLOT, keys::table::MEMBERSHIP, &uid);
+    let membership = key_with(&user_range.0);
     if let Some(channel) = keys::parse_membership(&membership, &uid) {
         assert_eq!(keys::membership(SLOT, &uid, &channel), membership);
-        assert!(of_user.1 > membership || channel.id.len() == usize::from(u16::MAX));
+        assert!(user_range.1 > membership || channel.id.len() == usize::from(u16::MAX));
     }
-    if let Some(uid) = keys::parse_system(&at(&front(keys::table::SYSTEM))) {
+    if let Some(uid) = keys::parse_system(&key_with(&table_prefix(keys::table::SYSTEM))) {
         assert_eq!(keys::parse_system(&keys::system(SLOT, &uid)), Some(uid));
     }
-    let raw = at(&[]);
+    let raw = key_with(&[]);
     let channel = ChannelKey { id: uid, kind: 2 };
-    let _ = (keys::parse_channel(&raw), keys::parse_membership(&raw, &channel.id), keys::parse_listed(&raw, &channel));
-    assert_eq!(keys::parse_doomed(&raw).map(|no| no.0), keys::parse_owed(&raw));
-    if let Some(no) = keys::parse_log_no(&raw) {
+    let _ =
+        (keys::parse_channel(&raw), keys::parse_membership(&raw, &channel.id), keys::parse_list_entry(&raw, &channel));
+    assert_eq!(keys::parse_obsolete_log(&raw).map(|no| no.0), keys::parse_numbered(&raw));
+    if let Some(no) = keys::parse_log_channel_no(&raw) {
         let seq = keys::parse_log_seq(&raw);
         assert_eq!(seq.is_some(), raw.len() >= 18);
         assert_eq!(keys::parse_log_seq(&keys::log(SLOT, no, seq.unwrap_or(0))), Some(seq.unwrap_or(0)));
-        let (from, to) = keys::index_of(SLOT, keys::table::DEDUP, no);
+        let (from, to) = keys::index_range(SLOT, keys::table::DEDUP, no);
         let dedup = keys::dedup(SLOT, no, &channel.id, &channel.id);
         assert!(from < dedup && dedup < to);
     }
@@ -101,29 +102,32 @@ fn parse_keys(body: &[u8]) {
 }
 
 /// An entry is damaged, or it is what encoding gives; and it can be applied, whatever the rows are that it reads.
-fn entry(f: &mut Feed<'_>) {
-    let body = usize::from(f.u16() & 0x3FF);
-    let entry = sealed(f.bytes(body));
+fn check_entry(f: &mut FuzzInput<'_>) {
+    let len = usize::from(f.u16() & 0x3FF);
+    let entry = with_checksum(f.bytes(len));
     let Ok((epoch, command)) = Command::from_entry(&entry) else { return };
     assert_eq!(command.to_entry(epoch), entry);
-    let reads = command.reads(SLOT);
+    let reads = command.read_keys(SLOT);
     assert!(reads.len() <= limits::READ_SET_MAX);
     let index = f.number().max(1);
     let rows: Vec<_> = reads.iter().map(|_| stored_row(f)).collect();
     let applied = command.apply(SLOT, index, &rows);
     assert_eq!(command.apply(SLOT, index, &rows), applied);
-    assert!(applied.outcome != Outcome::Damaged || applied.written.is_empty());
-    let _ = command.deleted(&applied.outcome);
+    assert!(applied.outcome != Outcome::Corrupt || applied.written.is_empty());
+    let _ = command.deleted_channel(&applied.outcome);
     for (key, row) in &applied.written {
-        let own = key.windows(8).any(|part| part == index.to_be_bytes());
-        assert!(own || key[2] == keys::table::DEAD || reads.contains(key), "{command:?} writes {key:?} unread");
-        let table = Table::of(Family::Meta, key).unwrap_or_else(|| panic!("no table has {key:?}"));
-        assert!(row.as_ref().is_none_or(|row| (table.again)(key, row).is_some()), "{}: {row:?}", table.name);
+        let contains_index = key.windows(8).any(|part| part == index.to_be_bytes());
+        assert!(
+            contains_index || key[2] == keys::table::OBSOLETE_LIST || reads.contains(key),
+            "{command:?} writes {key:?} unread"
+        );
+        let table = Table::for_key(Family::Meta, key).unwrap_or_else(|| panic!("no table has {key:?}"));
+        assert!(row.as_ref().is_none_or(|row| (table.reencode)(key, row).is_some()), "{}: {row:?}", table.name);
     }
 }
 
 /// A row that a command may find.
-fn stored_row(f: &mut Feed<'_>) -> Option<Bytes> {
+fn stored_row(f: &mut FuzzInput<'_>) -> Option<Bytes> {
     Some(match f.below(9) {
         0 => return None,
         7 => events(f).to_bytes(),
@@ -147,33 +151,34 @@ fn stored_row(f: &mut Feed<'_>) -> Option<Bytes> {
         }
         .to_bytes(),
         4 => Device { token: f.name(), level: f.u8() }.to_bytes(),
-        5 => CommandCursor { taken: f.number() }.to_bytes(),
-        6 => Listed { since_ms: f.number() }.to_bytes(),
-        _ => sealed(f.short()),
+        5 => CommandCursor { acked_seq: f.number() }.to_bytes(),
+        6 => ListEntryRow { since_ms: f.number() }.to_bytes(),
+        _ => with_checksum(f.short_bytes()),
     })
 }
 
-fn events(f: &mut Feed<'_>) -> MessageEvents {
-    let lane = |f: &mut Feed<'_>| Lane {
+fn events(f: &mut FuzzInput<'_>) -> MessageEvents {
+    let lane = |f: &mut FuzzInput<'_>| Lane {
         key: f.name(),
-        status: [Status::Told, Status::Open, Status::Closed][usize::from(f.below(3))],
-        ahead: f.flag(),
+        status: [LaneStatus::Unopened, LaneStatus::Open, LaneStatus::Closed][usize::from(f.below(3))],
+        has_unsaved_deltas: f.flag(),
         seq: f.number(),
-        snapshot: Bytes::copy_from_slice(f.short()),
+        snapshot: Bytes::copy_from_slice(f.short_bytes()),
         ..Lane::default()
     };
     let lanes: Vec<Lane> = match f.u8() {
         255 => vec![lane(f); 255],
         n => (0..n & 3).map(|_| lane(f)).collect(),
     };
-    let applied = |f: &mut Feed<'_>| AppliedEvent { lane: 0, id: f.name(), seq: f.number() };
-    let applied = if lanes.is_empty() { Vec::new() } else { f.many(applied) };
-    MessageEvents { last: f.number(), lanes, applied, only_of: f.number() }
+    let applied = |f: &mut FuzzInput<'_>| AppliedEvent { lane: 0, id: f.name(), seq: f.number() };
+    let applied = if lanes.is_empty() { Vec::new() } else { f.vec_of(applied) };
+    MessageEvents { last_seq: f.number(), lanes, applied, restricted_message_id: f.number() }
 }
 
-fn assignment(f: &mut Feed<'_>) -> Assignment {
-    let replica = |f: &mut Feed<'_>| Replica { node: NodeId(u16::from(f.below(4))), store: StoreId(f.below(2).into()) };
-    let replicas = |f: &mut Feed<'_>| match f.u8() {
+fn assignment(f: &mut FuzzInput<'_>) -> Assignment {
+    let replica =
+        |f: &mut FuzzInput<'_>| Replica { node: NodeId(u16::from(f.below(4))), store: StoreId(f.below(2).into()) };
+    let replicas = |f: &mut FuzzInput<'_>| match f.u8() {
         255 => vec![replica(f); 255],
         n => (0..n & 3).map(|_| replica(f)).collect(),
     };

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::read::read;
-use super::{DEPTH_MAX, Document, Fault, Refusal};
+use super::{DEPTH_MAX, Document, ErrorKind, RequestError};
 use crate::text::Text;
 
 /// Stands between two messages that wait (RFC 7464): no JSON text holds this byte, so a client that sends it ends its message there.
@@ -17,8 +17,8 @@ const SEPARATOR: u8 = 0x1E;
 /// A document that lies within one chunk shares its memory. With nothing buffered the decoder owns no heap memory.
 #[derive(Clone, Debug)]
 pub struct Decoder {
-    messages: bool,
-    place: Place,
+    message_framed: bool,
+    scanner: Scanner,
     /// The beginning of a document whose chunk ended; only of a stream.
     partial: Vec<u8>,
     /// What follows `partial`: the unread part of a chunk.
@@ -29,52 +29,58 @@ pub struct Decoder {
 
 /// Where within a document the bytes have come to.
 #[derive(Clone, Copy, Debug, Default)]
-struct Place {
+struct Scanner {
     depth: usize,
     quoted: bool,
     escaped: bool,
 }
 
-enum Found {
+enum ScanResult {
     /// The document ends before this byte.
     End(usize),
     /// The message ends before this byte.
     Separator(usize),
     TooDeep,
-    Nothing,
+    Incomplete,
 }
 
-impl Place {
+impl Scanner {
     /// Looks for the end of the document.
-    fn pass(&mut self, bytes: &[u8], messages: bool) -> Found {
+    fn scan(&mut self, bytes: &[u8], message_framed: bool) -> ScanResult {
         for (at, byte) in bytes.iter().enumerate() {
             match byte {
-                &SEPARATOR if messages => return Found::Separator(at),
+                &SEPARATOR if message_framed => return ScanResult::Separator(at),
                 _ if self.escaped => self.escaped = false,
                 b'\\' if self.quoted => self.escaped = true,
                 b'"' => self.quoted = !self.quoted,
                 _ if self.quoted => {}
-                b'{' | b'[' if self.depth == DEPTH_MAX => return Found::TooDeep,
+                b'{' | b'[' if self.depth == DEPTH_MAX => return ScanResult::TooDeep,
                 b'{' | b'[' => self.depth += 1,
                 b'}' | b']' => {
                     // What begins a document opens it, so this is never the first.
                     self.depth = self.depth.saturating_sub(1);
                     if self.depth == 0 {
-                        return Found::End(at + 1);
+                        return ScanResult::End(at + 1);
                     }
                 }
                 _ => {}
             }
         }
-        Found::Nothing
+        ScanResult::Incomplete
     }
 }
 
 impl Decoder {
     /// A decoder of messages (each fed chunk is a whole one), or of a stream.
     #[must_use]
-    pub fn new(messages: bool) -> Decoder {
-        Decoder { messages, place: Place::default(), partial: Vec::new(), chunk: Bytes::new(), backlog: Vec::new() }
+    pub fn new(message_framed: bool) -> Decoder {
+        Decoder {
+            message_framed,
+            scanner: Scanner::default(),
+            partial: Vec::new(),
+            chunk: Bytes::new(),
+            backlog: Vec::new(),
+        }
     }
 
     /// Bytes fed and not yet returned as documents.
@@ -89,7 +95,7 @@ impl Decoder {
             self.chunk = bytes;
             return;
         }
-        if self.messages {
+        if self.message_framed {
             self.backlog.push(SEPARATOR);
         }
         self.backlog.extend_from_slice(&bytes);
@@ -101,7 +107,7 @@ impl Decoder {
     /// # Errors
     /// The document cannot be acted on.
     #[allow(clippy::should_implement_trait, reason = "an iterator would have to end, this one resumes after `feed`")]
-    pub fn next(&mut self) -> Result<Option<Document>, Refusal> {
+    pub fn next(&mut self) -> Result<Option<Document>, RequestError> {
         loop {
             if self.chunk.is_empty() {
                 self.chunk = Bytes::from(core::mem::take(&mut self.backlog));
@@ -109,27 +115,27 @@ impl Decoder {
                     return Ok(None);
                 }
             }
-            if self.place.depth == 0 && !self.begin()? {
+            if self.scanner.depth == 0 && !self.skip_to_document()? {
                 continue;
             }
-            match self.place.pass(&self.chunk, self.messages) {
-                Found::End(len) => {
+            match self.scanner.scan(&self.chunk, self.message_framed) {
+                ScanResult::End(len) => {
                     let document = self.take(len);
                     return match read(&document) {
-                        Err(refusal) if refusal.fault == Fault::Syntax => Err(self.drop_message(refusal)),
-                        read => read.map(Some),
+                        Err(error) if error.kind == ErrorKind::Syntax => Err(self.drop_message(error)),
+                        result => result.map(Some),
                     };
                 }
-                Found::TooDeep => return Err(self.drop_message(nameless(Fault::TooDeep))),
-                Found::Separator(at) => {
+                ScanResult::TooDeep => return Err(self.drop_message(error_without_id(ErrorKind::TooDeep))),
+                ScanResult::Separator(at) => {
                     self.take(at);
-                    return Err(nameless(Fault::Truncated));
+                    return Err(error_without_id(ErrorKind::Truncated));
                 }
-                Found::Nothing if self.messages => {
+                ScanResult::Incomplete if self.message_framed => {
                     self.take(self.chunk.len());
-                    return Err(nameless(Fault::Truncated));
+                    return Err(error_without_id(ErrorKind::Truncated));
                 }
-                Found::Nothing => {
+                ScanResult::Incomplete => {
                     self.partial.extend_from_slice(&self.chunk);
                     self.chunk = Bytes::new();
                 }
@@ -138,10 +144,10 @@ impl Decoder {
     }
 
     /// Skips what stands between documents. False: nothing is left of the chunk.
-    fn begin(&mut self) -> Result<bool, Refusal> {
-        let messages = self.messages;
-        let between = |b: &u8| matches!(b, b' ' | b'\t' | b'\n' | b'\r') || messages && *b == SEPARATOR;
-        let skip = self.chunk.iter().take_while(|b| between(b)).count();
+    fn skip_to_document(&mut self) -> Result<bool, RequestError> {
+        let message_framed = self.message_framed;
+        let is_separator = |b: &u8| matches!(b, b' ' | b'\t' | b'\n' | b'\r') || message_framed && *b == SEPARATOR;
+        let skip = self.chunk.iter().take_while(|b| is_separator(b)).count();
         let _ = self.chunk.split_to(skip);
         match self.chunk.first() {
             None => {
@@ -149,13 +155,13 @@ impl Decoder {
                 Ok(false)
             }
             Some(b'{' | b'[') => Ok(true),
-            Some(_) => Err(self.drop_message(nameless(Fault::Syntax))),
+            Some(_) => Err(self.drop_message(error_without_id(ErrorKind::Syntax))),
         }
     }
 
     /// What was gathered and this much of the chunk; what follows begins another document.
     fn take(&mut self, len: usize) -> Bytes {
-        self.place = Place::default();
+        self.scanner = Scanner::default();
         let mut head = self.chunk.split_to(len);
         if !self.partial.is_empty() {
             let mut whole = core::mem::take(&mut self.partial);
@@ -169,16 +175,16 @@ impl Decoder {
     }
 
     /// The rest of the message cannot be read either.
-    fn drop_message(&mut self, refusal: Refusal) -> Refusal {
-        let end = if self.messages { self.chunk.iter().position(|b| *b == SEPARATOR) } else { None };
+    fn drop_message(&mut self, error: RequestError) -> RequestError {
+        let end = if self.message_framed { self.chunk.iter().position(|b| *b == SEPARATOR) } else { None };
         self.take(end.unwrap_or(self.chunk.len()));
-        if !self.messages {
+        if !self.message_framed {
             self.backlog = Vec::new();
         }
-        refusal
+        error
     }
 }
 
-fn nameless(fault: Fault) -> Refusal {
-    Refusal { id: Text::EMPTY, fault }
+fn error_without_id(kind: ErrorKind) -> RequestError {
+    RequestError { id: Text::EMPTY, kind }
 }

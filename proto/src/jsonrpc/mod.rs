@@ -8,21 +8,21 @@
 //! The id of a request is kept as the JSON text that the client wrote (a string or a number), so that its echo is the same to
 //! the byte. A notification has none: its id is the empty text.
 
-pub mod answer;
 mod decode;
-pub(crate) mod members;
+pub(crate) mod fields;
 pub mod payload;
-pub(crate) mod put;
 mod read;
 pub mod reply;
 pub mod request;
+pub mod response;
+pub(crate) mod writer;
 
-pub use answer::{put_connected, put_disconnect, put_error, put_event, put_pong, put_recv, put_reply, put_sent};
 pub use decode::Decoder;
-pub use payload::Payloads;
-pub use read::{ID_MAX, NAME_MAX};
-pub use reply::{Reply, Said, reply};
-pub use request::{put_connect, put_leave, put_ping, put_recv_ack, put_send};
+pub use payload::PayloadFormat;
+pub use read::{ID_MAX, METHOD_NAME_MAX};
+pub use reply::{Reply, ReplyBody, parse_reply};
+pub use request::{put_connect, put_disconnect_request, put_ping, put_recv_ack, put_send};
+pub use response::{put_conn_ack, put_disconnect, put_error, put_event, put_pong, put_recv, put_reply, put_send_ack};
 
 use core::fmt;
 
@@ -44,16 +44,16 @@ pub enum Document {
 
 /// A document that cannot be acted on. It was consumed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct RequestError {
     /// Its id as far as it can be told, for the error response.
     pub id: Text,
     /// What is wrong.
-    pub fault: Fault,
+    pub kind: ErrorKind,
 }
 
 /// What is wrong with a document.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum ErrorKind {
     /// It is not JSON in UTF-8, or not an object; the rest of the message was dropped.
     Syntax,
     /// The message ends inside it.
@@ -67,7 +67,7 @@ pub enum Fault {
     /// The id is neither text nor a number, or longer than [`ID_MAX`].
     Id,
     /// It is neither a request nor a notification nor a response.
-    Shape,
+    InvalidEnvelope,
     /// There is no such method. The name is empty if it is longer than [`NAME_MAX`].
     Method(Text),
     /// The method needs an id, for there is an answer.
@@ -76,21 +76,21 @@ pub enum Fault {
     Param(&'static str),
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for ErrorKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Fault::Syntax => f.write_str("not a JSON object"),
-            Fault::Truncated => f.write_str("the message ends inside a document"),
-            Fault::TooDeep => write!(f, "nested deeper than {DEPTH_MAX}"),
-            Fault::Batch => f.write_str("batches are not supported"),
-            Fault::Version => f.write_str("jsonrpc must be \"2.0\""),
-            Fault::Id => f.write_str("id must be a short string or a number"),
-            Fault::Shape => f.write_str("neither request, notification nor response"),
-            Fault::Method(name) => write!(f, "unknown method: {name}"),
-            Fault::NoId => f.write_str("a request needs an id"),
-            Fault::Param(name) => write!(f, "missing or wrong: {name}"),
+            ErrorKind::Syntax => f.write_str("not a JSON object"),
+            ErrorKind::Truncated => f.write_str("the message ends inside a document"),
+            ErrorKind::TooDeep => write!(f, "nested deeper than {DEPTH_MAX}"),
+            ErrorKind::Batch => f.write_str("batches are not supported"),
+            ErrorKind::Version => f.write_str("jsonrpc must be \"2.0\""),
+            ErrorKind::Id => f.write_str("id must be a short string or a number"),
+            ErrorKind::InvalidEnvelope => f.write_str("neither request, notification nor response"),
+            ErrorKind::Method(name) => write!(f, "unknown method: {name}"),
+            ErrorKind::NoId => f.write_str("a request needs an id"),
+            ErrorKind::Param(name) => write!(f, "missing or wrong: {name}"),
         }
     }
 }
 
-impl core::error::Error for Fault {}
+impl core::error::Error for ErrorKind {}

@@ -8,7 +8,7 @@ use super::DEPTH_MAX;
 
 /// How a client gets the payloads of its messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Payloads {
+pub enum PayloadFormat {
     /// One that is a JSON object as that object, any other in base64: what today's Easy SDKs read.
     Objects,
     /// All in base64: for a client whose CONNECT names a version.
@@ -27,25 +27,25 @@ pub fn as_object(payload: &[u8]) -> Option<&str> {
     }
     let text = core::str::from_utf8(text).ok()?;
     let mut reader = serde_json::Deserializer::from_str(text);
-    Value { depth: PAYLOAD_DEPTH_MAX }.deserialize(&mut reader).ok()?;
+    DepthLimitedValue { depth: PAYLOAD_DEPTH_MAX }.deserialize(&mut reader).ok()?;
     reader.end().ok()?;
     Some(text)
 }
 
 /// Any value that nests no deeper than this; every part of it is read, and dropped.
 #[derive(Clone, Copy)]
-struct Value {
+struct DepthLimitedValue {
     depth: usize,
 }
 
-impl Value {
-    fn inner<E: Error>(self) -> Result<Value, E> {
+impl DepthLimitedValue {
+    fn inner<E: Error>(self) -> Result<DepthLimitedValue, E> {
         let depth = self.depth.checked_sub(1).ok_or_else(|| E::custom("nested too deeply"))?;
-        Ok(Value { depth })
+        Ok(DepthLimitedValue { depth })
     }
 }
 
-impl<'a> DeserializeSeed<'a> for Value {
+impl<'a> DeserializeSeed<'a> for DepthLimitedValue {
     type Value = ();
 
     fn deserialize<D: Deserializer<'a>>(self, reader: D) -> Result<(), D::Error> {
@@ -53,7 +53,7 @@ impl<'a> DeserializeSeed<'a> for Value {
     }
 }
 
-impl<'a> Visitor<'a> for Value {
+impl<'a> Visitor<'a> for DepthLimitedValue {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use super::Fault;
-use super::members::{Raw, Wrong, members};
+use super::ErrorKind;
+use super::fields::{InvalidValue, RawField, read_fields};
 use super::read::read_id;
 use crate::codes::ReasonCode;
 use crate::frame::{ConnAck, Disconnect, Event, Recv, SendAck};
@@ -15,16 +15,16 @@ pub struct Reply {
     /// JSON text of the id that the client gave its request; empty for notifications, and for errors of no known request.
     pub id: Text,
     /// What it says.
-    pub said: Said,
+    pub body: ReplyBody,
 }
 
 /// What a document of a server says.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Said {
+pub enum ReplyBody {
     /// CONNECT was accepted.
-    Connected(ConnAck),
+    ConnAck(ConnAck),
     /// The outcome of a SEND, a refusal too. Its client sequence number is 0: the id tells which SEND it is.
-    Sent(SendAck),
+    SendAck(SendAck),
     /// The answer to a ping.
     Pong,
     /// A request failed; the code of a refused CONNECT is its reason.
@@ -46,73 +46,90 @@ pub enum Said {
 ///
 /// # Errors
 /// It is none that a server sends.
-pub fn reply(document: &Bytes) -> Result<Reply, Fault> {
-    let json = core::str::from_utf8(document).map_err(|_| Fault::Syntax)?;
-    let envelope = members(document, json, &["jsonrpc", "id", "method", "params", "result", "error"]);
-    let [version, id, method, params, result, error] = envelope.ok_or(Fault::Syntax)?;
+pub fn parse_reply(document: &Bytes) -> Result<Reply, ErrorKind> {
+    let json = core::str::from_utf8(document).map_err(|_| ErrorKind::Syntax)?;
+    let envelope = read_fields(document, json, &["jsonrpc", "id", "method", "params", "result", "error"]);
+    let [version, id, method, params, result, error] = envelope.ok_or(ErrorKind::Syntax)?;
     if !version.text().is_ok_and(|v| v == "2.0") {
-        return Err(Fault::Version);
+        return Err(ErrorKind::Version);
     }
     // Clients take any document with an id for a response.
-    let shape = method.json.is_some().then(|| id.json.is_none() && result.json.is_none() && error.json.is_none());
-    let said = match (shape, error.json, result.json) {
-        (Some(false), _, _) | (None, Some(_), Some(_)) => return Err(Fault::Shape),
-        (Some(true), _, _) => notification(method, params)?,
-        (None, Some(_), None) => failure(error)?,
-        (None, None, Some(json)) if json != "null" => outcome(result)?,
+    let is_valid_notification =
+        method.json.is_some().then(|| id.json.is_none() && result.json.is_none() && error.json.is_none());
+    let body = match (is_valid_notification, error.json, result.json) {
+        (Some(false), _, _) | (None, Some(_), Some(_)) => return Err(ErrorKind::InvalidEnvelope),
+        (Some(true), _, _) => read_notification(method, params)?,
+        (None, Some(_), None) => read_error(error)?,
+        (None, None, Some(json)) if json != "null" => read_result(result)?,
         // The reference says neither.
-        (None, None, _) => Said::Pong,
+        (None, None, _) => ReplyBody::Pong,
     };
-    Ok(Reply { id: read_id(id)?, said })
+    Ok(Reply { id: read_id(id)?, body })
 }
 
-fn object<'a, const N: usize>(of: Raw<'a>, names: &'static [&'static str; N]) -> Result<[Raw<'a>; N], Fault> {
-    of.json.and_then(|json| members(of.document, json, names)).ok_or(Fault::Shape)
+fn object<'a, const N: usize>(
+    value: RawField<'a>,
+    names: &'static [&'static str; N],
+) -> Result<[RawField<'a>; N], ErrorKind> {
+    value.json.and_then(|json| read_fields(value.document, json, names)).ok_or(ErrorKind::InvalidEnvelope)
 }
 
-fn failure(error: Raw<'_>) -> Result<Said, Fault> {
+fn read_error(error: RawField<'_>) -> Result<ReplyBody, ErrorKind> {
     let [code, message, data] = object(error, &["code", "message", "data"])?;
-    if let Ok(Said::Sent(ack)) = outcome(data) {
-        return Ok(Said::Sent(ack));
+    if let Ok(ReplyBody::SendAck(ack)) = read_result(data) {
+        return Ok(ReplyBody::SendAck(ack));
     }
-    let read = || Ok(Said::Error { code: code.number()?, message: message.text()? });
-    read().map_err(|Wrong| Fault::Param("error"))
+    let read = || Ok(ReplyBody::Error { code: code.number()?, message: message.text()? });
+    read().map_err(|InvalidValue| ErrorKind::Param("error"))
 }
 
-fn outcome(result: Raw<'_>) -> Result<Said, Fault> {
+fn read_result(result: RawField<'_>) -> Result<ReplyBody, ErrorKind> {
     let [header, id, seq, reason, version, time_diff, node] =
         object(result, &["header", "messageId", "messageSeq", "reasonCode", "serverVersion", "timeDiff", "nodeId"])?;
     let read = || {
         let reason = ReasonCode(reason.number()?);
         if id.json.is_some() {
             let (flags, message_id, message_seq) = (header.header()?, id.message_id()?, seq.number()?);
-            return Ok(Said::Sent(SendAck { flags, message_id, message_seq, reason, ..SendAck::default() }));
+            return Ok(ReplyBody::SendAck(SendAck { flags, message_id, message_seq, reason, ..SendAck::default() }));
         }
         let server_version = Some(version.number()?).filter(|version| *version != 0);
         let (time_diff, node_id) = (time_diff.number()?, node.number()?);
-        Ok(Said::Connected(ConnAck { server_version, time_diff, reason, node_id, ..ConnAck::default() }))
+        Ok(ReplyBody::ConnAck(ConnAck { server_version, time_diff, reason, node_id, ..ConnAck::default() }))
     };
-    read().map_err(|Wrong| Fault::Param("result"))
+    read().map_err(|InvalidValue| ErrorKind::Param("result"))
 }
 
-fn notification(method: Raw<'_>, params: Raw<'_>) -> Result<Said, Fault> {
-    let name = method.text().map_err(|Wrong| Fault::Shape)?;
-    let said = match &*name {
-        "recv" => recv(params)?.map(Said::Recv),
-        "event" => event(params)?.map(Said::Event),
+fn read_notification(method: RawField<'_>, params: RawField<'_>) -> Result<ReplyBody, ErrorKind> {
+    let name = method.text().map_err(|InvalidValue| ErrorKind::InvalidEnvelope)?;
+    let body = match &*name {
+        "recv" => recv(params)?.map(ReplyBody::Recv),
+        "event" => event(params)?.map(ReplyBody::Event),
         "disconnect" => {
             let [reason, text] = object(params, &["reasonCode", "reason"])?;
             let read =
                 || Ok(Disconnect { reason: ReasonCode(reason.number()?), text: text.text()?, ..Default::default() });
-            read().map(Said::Disconnect)
+            read().map(ReplyBody::Disconnect)
         }
-        _ => return Err(Fault::Method(name)),
+        _ => return Err(ErrorKind::Method(name)),
     };
-    said.map_err(|Wrong| Fault::Param("params"))
+    body.map_err(|InvalidValue| ErrorKind::Param("params"))
 }
 
-fn recv(params: Raw<'_>) -> Result<Result<Recv, Wrong>, Fault> {
-    let [header, setting, expire, id, seq, no, timestamp, channel_id, channel_type, topic, from_uid, payload] = object(
+fn recv(params: RawField<'_>) -> Result<Result<Recv, InvalidValue>, ErrorKind> {
+    let [
+        header,
+        setting,
+        expire,
+        id,
+        seq,
+        client_msg_no,
+        timestamp,
+        channel_id,
+        channel_type,
+        topic,
+        from_uid,
+        payload,
+    ] = object(
         params,
         &[
             "header",
@@ -137,19 +154,19 @@ fn recv(params: Raw<'_>) -> Result<Result<Recv, Wrong>, Fault> {
             channel_id: channel_id.text()?,
             channel_type: channel_type.number()?,
             expire: expire.number()?,
-            client_msg_no: no.text()?,
+            client_msg_no: client_msg_no.text()?,
             message_id: id.message_id()?,
             message_seq: seq.number()?,
             timestamp: timestamp.number()?,
             topic: topic.text()?,
-            payload: payload.told_payload()?,
+            payload: payload.server_payload()?,
             ..Recv::default()
         })
     };
     Ok(read())
 }
 
-fn event(params: Raw<'_>) -> Result<Result<Event, Wrong>, Fault> {
+fn event(params: RawField<'_>) -> Result<Result<Event, InvalidValue>, ErrorKind> {
     let [header, id, kind, timestamp, data] = object(params, &["header", "id", "type", "timestamp", "data"])?;
     let read = || {
         Ok(Event {

@@ -2,12 +2,12 @@
 
 use bytes::BytesMut;
 
-use super::put::{Object, object};
+use super::writer::{ObjectWriter, object};
 use crate::frame::{Connect, Disconnect, RecvAck, Send};
 use crate::text::Text;
 
 /// `id` is the JSON text of the id; empty for a notification.
-fn put(method: &str, id: &Text, out: &mut BytesMut, params: impl FnOnce(&mut Object<'_>)) {
+fn put(method: &str, id: &Text, out: &mut BytesMut, params: impl FnOnce(&mut ObjectWriter<'_>)) {
     object(out, |request| {
         request.text("method", method);
         request.object("params", params);
@@ -59,7 +59,7 @@ pub fn put_ping(id: &Text, out: &mut BytesMut) {
 }
 
 /// Appends a goodbye.
-pub fn put_leave(id: &Text, disconnect: &Disconnect, out: &mut BytesMut) {
+pub fn put_disconnect_request(id: &Text, disconnect: &Disconnect, out: &mut BytesMut) {
     put("disconnect", id, out, |params| {
         params.number("reasonCode", disconnect.reason.0);
         params.text_if_any("reason", &disconnect.text);

@@ -3,7 +3,7 @@
 #![allow(missing_docs)]
 
 use super::list::{Element, List};
-use super::{AUDIT_BUCKETS_MAX, AUDIT_ROWS_MAX, LOG_ITEMS_MAX, REPLICAS_MAX};
+use super::{ANTI_ENTROPY_BUCKETS_MAX, ANTI_ENTROPY_ROWS_MAX, LOG_ITEMS_MAX, REPLICAS_MAX};
 use bytes::Bytes;
 use prost::{Message, Oneof};
 
@@ -89,7 +89,7 @@ pub struct LogItem {
 #[derive(Clone, PartialEq, Eq, Oneof)]
 pub enum LogItemKind {
     #[prost(message, tag = "1")]
-    Mark(Mark),
+    EpochMarker(EpochMarker),
     #[prost(message, tag = "2")]
     Data(DataEntry),
     #[prost(message, tag = "3")]
@@ -97,7 +97,7 @@ pub enum LogItemKind {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Mark {
+pub struct EpochMarker {
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
     #[prost(uint64, tag = "2")]
@@ -147,15 +147,21 @@ pub enum ItemKind {
     #[prost(message, tag = "5")]
     Ping(Ping),
     #[prost(message, tag = "6")]
-    Audit(Audit),
+    AntiEntropy(AntiEntropy),
 }
 
 impl Element for Item {
     fn weight(&self) -> usize {
         match &self.kind {
-            Some(ItemKind::Group(GroupItem { said: Some(Said::Items(items)), .. })) => 1 + items.items.0.len(),
-            Some(ItemKind::Audit(Audit { kind: Some(AuditKind::Sums(sums)), .. })) => 1 + sums.0.len(),
-            Some(ItemKind::Audit(Audit { kind: Some(AuditKind::Rows(rows)), .. })) => 1 + rows.rows.0.len(),
+            Some(ItemKind::Group(GroupItem { message: Some(GroupMessage::Items(items)), .. })) => {
+                1 + items.items.0.len()
+            }
+            Some(ItemKind::AntiEntropy(AntiEntropy { kind: Some(AntiEntropyKind::Sums(sums)), .. })) => {
+                1 + sums.0.len()
+            }
+            Some(ItemKind::AntiEntropy(AntiEntropy { kind: Some(AntiEntropyKind::Rows(rows)), .. })) => {
+                1 + rows.rows.0.len()
+            }
             _ => 1,
         }
     }
@@ -172,10 +178,10 @@ pub struct GroupItem {
     #[prost(uint64, tag = "4")]
     pub epoch: u64,
     #[prost(
-        oneof = "Said",
+        oneof = "GroupMessage",
         tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26"
     )]
-    pub said: Option<Said>,
+    pub message: Option<GroupMessage>,
 }
 
 #[derive(Clone, PartialEq, Eq, Oneof)]
@@ -197,15 +203,15 @@ pub struct ChannelName {
 }
 
 #[derive(Clone, PartialEq, Eq, Oneof)]
-pub enum Said {
+pub enum GroupMessage {
     #[prost(message, tag = "5")]
     Items(Items),
     #[prost(message, tag = "6")]
     Fetch(Fetch),
     #[prost(message, tag = "7")]
-    Beat(Beat),
+    Heartbeat(Heartbeat),
     #[prost(message, tag = "8")]
-    Begin(Begin),
+    BeginEpoch(BeginEpoch),
     #[prost(message, tag = "9")]
     PreVoteReq(PreVoteReq),
     #[prost(message, tag = "10")]
@@ -217,7 +223,7 @@ pub enum Said {
     #[prost(message, tag = "13")]
     Diverged(Diverged),
     #[prost(message, tag = "14")]
-    NeedBase(NeedBase),
+    NeedSnapshot(NeedSnapshot),
     #[prost(message, tag = "15")]
     SnapshotFetch(SnapshotFetch),
     #[prost(message, tag = "16")]
@@ -227,7 +233,7 @@ pub enum Said {
     #[prost(message, tag = "18")]
     EndEpoch(EndEpoch),
     #[prost(message, tag = "19")]
-    TransferNow(TransferToken),
+    TimeoutNow(TransferToken),
     #[prost(message, tag = "20")]
     ReadReq(ReadReq),
     #[prost(message, tag = "21")]
@@ -237,9 +243,9 @@ pub enum Said {
     #[prost(message, tag = "23")]
     FenceResp(FenceResp),
     #[prost(message, tag = "24")]
-    Settle(Settle),
+    Quiesce(Quiesce),
     #[prost(message, tag = "25")]
-    SettleAck(SettleAck),
+    QuiesceAck(QuiesceAck),
     #[prost(message, tag = "26")]
     Wake(Empty),
 }
@@ -260,7 +266,7 @@ pub struct Items {
     #[prost(uint64, tag = "3")]
     pub hw: u64,
     #[prost(uint64, tag = "4")]
-    pub leader_last: u64,
+    pub leader_last_index: u64,
     #[prost(uint64, tag = "5")]
     pub fetch_seq: u64,
     /// What every recipient partition accepted.
@@ -279,15 +285,15 @@ pub struct Fetch {
     #[prost(uint64, tag = "4")]
     pub hw: u64,
     #[prost(uint64, tag = "5")]
-    pub beat: u64,
+    pub heartbeat_seq: u64,
     #[prost(bool, tag = "6")]
-    pub answer_now: bool,
+    pub respond_now: bool,
     #[prost(bool, tag = "7")]
-    pub damaged: bool,
+    pub corrupt: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Beat {
+pub struct Heartbeat {
     #[prost(uint64, tag = "1")]
     pub seq: u64,
     #[prost(uint64, tag = "2")]
@@ -295,9 +301,9 @@ pub struct Beat {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Begin {
+pub struct BeginEpoch {
     #[prost(uint64, tag = "1")]
-    pub mark_at: u64,
+    pub marker_index: u64,
     #[prost(uint64, tag = "2")]
     pub hw: u64,
     #[prost(message, optional, tag = "3")]
@@ -353,7 +359,7 @@ pub struct Diverged {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct NeedBase {
+pub struct NeedSnapshot {
     #[prost(message, required, tag = "1")]
     pub snapshot: Snapshot,
 }
@@ -415,13 +421,13 @@ pub struct FenceResp {
     #[prost(uint64, tag = "2")]
     pub hw: u64,
     #[prost(bool, tag = "3")]
-    pub damaged: bool,
+    pub corrupt: bool,
     #[prost(uint64, tag = "4")]
     pub distributed: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Settle {
+pub struct Quiesce {
     #[prost(message, required, tag = "1")]
     pub pos: Position,
     #[prost(uint64, tag = "2")]
@@ -431,7 +437,7 @@ pub struct Settle {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct SettleAck {
+pub struct QuiesceAck {
     #[prost(message, required, tag = "1")]
     pub pos: Position,
 }
@@ -504,31 +510,31 @@ pub struct Ping {
 
 /// Two members of a slot compare their settled channels. Whoever leads the slot asks.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Audit {
+pub struct AntiEntropy {
     #[prost(uint32, tag = "1")]
     pub slot: u32,
     /// Number of the comparison, given by who asks.
     #[prost(uint64, tag = "2")]
     pub scan: u64,
-    #[prost(oneof = "AuditKind", tags = "3, 4, 5, 6")]
-    pub kind: Option<AuditKind>,
+    #[prost(oneof = "AntiEntropyKind", tags = "3, 4, 5, 6")]
+    pub kind: Option<AntiEntropyKind>,
 }
 
 #[derive(Clone, PartialEq, Eq, Oneof)]
-pub enum AuditKind {
+pub enum AntiEntropyKind {
     #[prost(message, tag = "3")]
-    AskSums(Empty),
+    GetSums(Empty),
     #[prost(message, tag = "4")]
-    Sums(List<AuditSum, AUDIT_BUCKETS_MAX>),
+    Sums(List<AntiEntropySum, ANTI_ENTROPY_BUCKETS_MAX>),
     #[prost(message, tag = "5")]
-    AskRows(AuditAskRows),
+    GetRows(AntiEntropyGetRows),
     #[prost(message, tag = "6")]
-    Rows(AuditRows),
+    Rows(AntiEntropyRows),
 }
 
 /// A bucket that is not empty.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct AuditSum {
+pub struct AntiEntropySum {
     #[prost(uint32, tag = "1")]
     pub bucket: u32,
     #[prost(fixed64, tag = "2")]
@@ -536,7 +542,7 @@ pub struct AuditSum {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct AuditAskRows {
+pub struct AntiEntropyGetRows {
     /// One bit for each bucket, in words of 64 bits, big endian; the lowest bit is the first bucket.
     #[prost(bytes = "bytes", tag = "1")]
     pub buckets: Bytes,
@@ -546,16 +552,16 @@ pub struct AuditAskRows {
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct AuditRows {
+pub struct AntiEntropyRows {
     #[prost(message, required, tag = "1")]
-    pub rows: List<AuditRow, AUDIT_ROWS_MAX>,
+    pub rows: List<AntiEntropyRow, ANTI_ENTROPY_ROWS_MAX>,
     /// None: to the last. Its generation says nothing.
     #[prost(message, optional, tag = "2")]
     pub upto: Option<ChannelName>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct AuditRow {
+pub struct AntiEntropyRow {
     #[prost(message, required, tag = "1")]
     pub channel: ChannelName,
     #[prost(uint64, tag = "2")]
@@ -569,5 +575,5 @@ pub struct AuditRow {
     pub state: u32,
 }
 
-impl Element for AuditSum {}
-impl Element for AuditRow {}
+impl Element for AntiEntropySum {}
+impl Element for AntiEntropyRow {}

@@ -11,11 +11,12 @@ mod message;
 
 pub use list::{Element, List};
 pub use message::{
-    Assign, Assignment, Audit, AuditAskRows, AuditKind, AuditRow, AuditRows, AuditSum, Beat, Begin, ChannelName,
-    Config, ConfigEntry, DataEntry, Diverged, Empty, EndEpoch, Fence, FenceResp, Fetch, Group, GroupItem, Handover,
-    HandoverReady, Item, ItemKind, Items, LogItem, LogItemKind, Mark, NeedBase, Ping, Position, PreVoteReq,
-    PreVoteResp, ReadReq, ReadResp, Refuse, Replica, Replicas, Report, ReportKind, Said, Settle, SettleAck, Snapshot,
-    SnapshotChunk, SnapshotFetch, TransferToken, VoteReq, VoteResp,
+    AntiEntropy, AntiEntropyGetRows, AntiEntropyKind, AntiEntropyRow, AntiEntropyRows, AntiEntropySum, Assign,
+    Assignment, BeginEpoch, ChannelName, Config, ConfigEntry, DataEntry, Diverged, Empty, EndEpoch, EpochMarker, Fence,
+    FenceResp, Fetch, Group, GroupItem, GroupMessage, Handover, HandoverReady, Heartbeat, Item, ItemKind, Items,
+    LogItem, LogItemKind, NeedSnapshot, Ping, Position, PreVoteReq, PreVoteResp, Quiesce, QuiesceAck, ReadReq,
+    ReadResp, Refuse, Replica, Replicas, Report, ReportKind, Snapshot, SnapshotChunk, SnapshotFetch, TransferToken,
+    VoteReq, VoteResp,
 };
 
 use alloc::vec::Vec;
@@ -27,7 +28,7 @@ use prost::encoding::{DecodeContext, WireType, check_wire_type, decode_key, mess
 /// First byte of every frame that this version writes and reads.
 pub const FRAME_FORMAT: u8 = 1;
 /// Bytes before the body.
-pub const FRAME_HEADER: usize = 3;
+pub const FRAME_HEADER_BYTES: usize = 3;
 /// Largest frame that is read.
 pub const FRAME_MAX: usize = 6 << 20;
 /// Most items of one frame, each item of a log counted too.
@@ -37,19 +38,19 @@ pub const LOG_ITEMS_MAX: usize = 1 << 16;
 /// Most rows of one pack; what is beyond goes as single items.
 pub const PACK_ROWS_MAX: usize = 1 << 10;
 /// Most sums of one comparison of settled channels.
-pub const AUDIT_BUCKETS_MAX: usize = 1 << 10;
+pub const ANTI_ENTROPY_BUCKETS_MAX: usize = 1 << 10;
 /// Most channels of one answer in it.
-pub const AUDIT_ROWS_MAX: usize = 1 << 10;
+pub const ANTI_ENTROPY_ROWS_MAX: usize = 1 << 10;
 /// Most replicas of one list.
 pub const REPLICAS_MAX: usize = 255;
 
 const ITEM: u32 = 14;
-const BEATS: u32 = 15;
+const HEARTBEATS: u32 = 15;
 const FETCHES: u32 = 16;
 
 /// Where the frame comes from and goes to, and what flows back with it.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Head {
+pub struct FrameHead {
     /// Upper half of the cluster's id.
     #[prost(fixed64, tag = "1")]
     pub cluster_high: u64,
@@ -76,7 +77,7 @@ pub struct Head {
     pub session: u64,
     /// The receiver's session that `received`, `*_have` and `*_missed` speak of; 0: none was seen yet.
     #[prost(uint64, tag = "9")]
-    pub heard: u64,
+    pub peer_session: u64,
     /// Number of the frame within (session, pair of shards, class), from 1.
     #[prost(uint64, tag = "10")]
     pub seq: u64,
@@ -94,13 +95,13 @@ pub struct Head {
     pub received_bulk: u64,
     /// Digest of the list of beats that was kept here; 0: nothing to say.
     #[prost(fixed64, tag = "18")]
-    pub beats_have: u64,
+    pub heartbeats_cached: u64,
     /// The same for fetches.
     #[prost(fixed64, tag = "19")]
-    pub fetches_have: u64,
+    pub fetches_cached: u64,
     /// Digest of a list of beats that is not here: the full list is wanted. 0: nothing to say.
     #[prost(fixed64, tag = "20")]
-    pub beats_missed: u64,
+    pub heartbeats_missed: u64,
     /// The same for fetches.
     #[prost(fixed64, tag = "21")]
     pub fetches_missed: u64,
@@ -118,13 +119,13 @@ pub struct Pack {
     pub seq_advance: u64,
     /// Added to each `beat` of the list.
     #[prost(uint64, tag = "3")]
-    pub beat_advance: u64,
+    pub heartbeat_advance: u64,
     /// One bit for each row of the list (of `rows`, if `keep`), lowest bit first: whether it is said now. Empty: all are.
     #[prost(bytes = "bytes", tag = "4")]
     pub present: Bytes,
     /// `rows` is a list to keep under its digest.
     #[prost(bool, tag = "5")]
-    pub keep: bool,
+    pub cache: bool,
     /// What is not, or not rightly, in the list.
     #[prost(message, required, tag = "6")]
     pub rows: List<Row, PACK_ROWS_MAX>,
@@ -147,7 +148,7 @@ pub struct Row {
     pub seq: u64,
     /// Fetch: newest beat that was heard.
     #[prost(uint64, tag = "5")]
-    pub beat: u64,
+    pub heartbeat_seq: u64,
     /// Fetch: end of the log, its epoch.
     #[prost(uint64, tag = "6")]
     pub pos_epoch: u64,
@@ -162,10 +163,10 @@ pub struct Row {
     pub durable_index: u64,
     /// Fetch: answer at once.
     #[prost(bool, tag = "10")]
-    pub answer_now: bool,
+    pub respond_now: bool,
     /// Fetch: the sender is damaged.
     #[prost(bool, tag = "11")]
-    pub damaged: bool,
+    pub corrupt: bool,
 }
 
 impl Element for Row {}
@@ -178,11 +179,11 @@ pub struct Frame {
     /// Shard of the receiver.
     pub shard: u8,
     /// Addresses and credit.
-    pub head: Head,
+    pub head: FrameHead,
     /// In the order in which they were sent. They come before the packs.
     pub items: Vec<Item>,
     /// Beats of slot groups.
-    pub beats: Option<Pack>,
+    pub heartbeats: Option<Pack>,
     /// Fetches of slot groups.
     pub fetches: Option<Pack>,
 }
@@ -231,7 +232,7 @@ fn header(frame: &[u8]) -> Option<(u8, u8)> {
 
 /// Begins a frame at the end of `out`. Items and packs may follow, in any number and order; each is complete by itself, so a
 /// frame may be cut after any of them.
-pub fn begin_frame(out: &mut BytesMut, class: u8, shard: u8, head: &Head) {
+pub fn start_frame(out: &mut BytesMut, class: u8, shard: u8, head: &FrameHead) {
     out.extend_from_slice(&[FRAME_FORMAT, class, shard]);
     head.encode_raw(out);
 }
@@ -242,8 +243,8 @@ pub fn put_item(out: &mut BytesMut, item: &Item) {
 }
 
 /// Adds beats to a frame that was begun; at most once.
-pub fn put_beats(out: &mut BytesMut, pack: &Pack) {
-    field::encode(BEATS, pack, out);
+pub fn put_heartbeats(out: &mut BytesMut, pack: &Pack) {
+    field::encode(HEARTBEATS, pack, out);
 }
 
 /// Adds fetches to a frame that was begun; at most once.
@@ -255,9 +256,9 @@ pub fn put_fetches(out: &mut BytesMut, pack: &Pack) {
 #[must_use]
 pub fn encode_frame(frame: &Frame) -> Bytes {
     let mut out = BytesMut::new();
-    begin_frame(&mut out, frame.class, frame.shard, &frame.head);
+    start_frame(&mut out, frame.class, frame.shard, &frame.head);
     frame.items.iter().for_each(|item| put_item(&mut out, item));
-    frame.beats.iter().for_each(|pack| put_beats(&mut out, pack));
+    frame.heartbeats.iter().for_each(|pack| put_heartbeats(&mut out, pack));
     frame.fetches.iter().for_each(|pack| put_fetches(&mut out, pack));
     out.freeze()
 }
@@ -271,33 +272,33 @@ pub fn decode_frame(frame: &Bytes) -> Result<Frame, FrameError> {
         return Err(FrameError::TooLarge);
     }
     let Some((class, shard)) = header(frame) else {
-        return Err(if frame.len() < FRAME_HEADER { FrameError::Malformed } else { FrameError::Version });
+        return Err(if frame.len() < FRAME_HEADER_BYTES { FrameError::Malformed } else { FrameError::Version });
     };
-    let mut body = frame.slice(FRAME_HEADER..);
-    let mut read = Frame { class, shard, ..Frame::default() };
+    let mut body = frame.slice(FRAME_HEADER_BYTES..);
+    let mut decoded = Frame { class, shard, ..Frame::default() };
     let mut weight = 0;
     while body.has_remaining() {
         let (tag, kind) = decode_key(&mut body).map_err(|_| FrameError::Malformed)?;
-        read_field(&mut read, tag, kind, &mut body).map_err(|_| FrameError::Malformed)?;
+        read_field(&mut decoded, tag, kind, &mut body).map_err(|_| FrameError::Malformed)?;
         if tag == ITEM {
-            weight += read.items.last().map_or(0, Element::weight);
+            weight += decoded.items.last().map_or(0, Element::weight);
         }
         if weight > FRAME_ITEMS_MAX {
             return Err(FrameError::TooLarge);
         }
     }
-    Ok(read)
+    Ok(decoded)
 }
 
-fn read_field(read: &mut Frame, tag: u32, kind: WireType, body: &mut Bytes) -> Result<(), prost::DecodeError> {
+fn read_field(decoded: &mut Frame, tag: u32, kind: WireType, body: &mut Bytes) -> Result<(), prost::DecodeError> {
     let ctx = DecodeContext::default();
     match tag {
-        ITEM => field::merge_repeated(kind, &mut read.items, body, ctx),
-        BEATS | FETCHES => {
+        ITEM => field::merge_repeated(kind, &mut decoded.items, body, ctx),
+        HEARTBEATS | FETCHES => {
             check_wire_type(WireType::LengthDelimited, kind)?;
-            let pack = if tag == BEATS { &mut read.beats } else { &mut read.fetches };
+            let pack = if tag == HEARTBEATS { &mut decoded.heartbeats } else { &mut decoded.fetches };
             field::merge(kind, pack.get_or_insert_with(Pack::default), body, ctx)
         }
-        _ => read.head.merge_field(tag, kind, body, ctx),
+        _ => decoded.head.merge_field(tag, kind, body, ctx),
     }
 }

@@ -3,18 +3,20 @@
 use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use wukong_proto::jsonrpc::answer::reason_message;
-use wukong_proto::jsonrpc::{self, DEPTH_MAX, Decoder, Document, Fault, ID_MAX, Payloads, Refusal, Reply, Said};
+use wukong_proto::jsonrpc::response::reason_message;
+use wukong_proto::jsonrpc::{
+    self, DEPTH_MAX, Decoder, Document, ErrorKind, ID_MAX, PayloadFormat, Reply, ReplyBody, RequestError,
+};
 use wukong_proto::{
     ConnAck, Connect, Disconnect, Event, Flags, Frame, ReasonCode, Recv, RecvAck, Send, SendAck, Setting, Text,
 };
 
-type Read = Vec<Result<Document, Refusal>>;
+type DecodeResults = Vec<Result<Document, RequestError>>;
 
 const HELLO: &[u8] = br#"{"type":1,"content":"hello"}"#;
 const ID: i64 = 1_783_445_566_778_899_456;
 
-fn drain(decoder: &mut Decoder) -> Read {
+fn drain(decoder: &mut Decoder) -> DecodeResults {
     let mut read = Vec::new();
     loop {
         match decoder.next() {
@@ -25,7 +27,7 @@ fn drain(decoder: &mut Decoder) -> Read {
     }
 }
 
-fn messages(parts: &[&str]) -> Read {
+fn decode_messages(parts: &[&str]) -> DecodeResults {
     let mut decoder = Decoder::new(true);
     parts.iter().for_each(|part| decoder.feed(Bytes::copy_from_slice(part.as_bytes())));
     let read = drain(&mut decoder);
@@ -33,19 +35,19 @@ fn messages(parts: &[&str]) -> Read {
     read
 }
 
-fn one(text: &str) -> Result<Document, Refusal> {
-    let mut read = messages(&[text]);
+fn decode_one(text: &str) -> Result<Document, RequestError> {
+    let mut read = decode_messages(&[text]);
     assert_eq!(read.len(), 1, "{text}: {read:?}");
     read.remove(0)
 }
 
-fn fault(text: &str) -> (String, Fault) {
-    let Err(refusal) = one(text) else { panic!("{text} was taken") };
-    (refusal.id.to_string(), refusal.fault)
+fn decode_error(text: &str) -> (String, ErrorKind) {
+    let Err(refusal) = decode_one(text) else { panic!("{text} was taken") };
+    (refusal.id.to_string(), refusal.kind)
 }
 
 fn frame(text: &str) -> Frame {
-    match one(text) {
+    match decode_one(text) {
         Ok(Document::Frame(frame, _)) => frame,
         other => panic!("{text}: {other:?}"),
     }
@@ -64,7 +66,7 @@ fn id(name: &str) -> Text {
 // What the specification shows (section 9.3)
 
 #[test]
-fn what_a_client_says_in_the_examples() {
+fn client_documents_match_spec_examples() {
     let connect = Connect {
         device_flag: 1,
         device_id: "d1".into(),
@@ -104,14 +106,14 @@ fn what_a_client_says_in_the_examples() {
             Document::Frame(Frame::Ping, id("req-3")),
         ),
     ];
-    for (example, ours, document) in examples {
-        assert_eq!(ours, example);
-        assert_eq!(one(example), Ok(document));
+    for (example, encoded, document) in examples {
+        assert_eq!(encoded, example);
+        assert_eq!(decode_one(example), Ok(document));
     }
 }
 
 #[test]
-fn what_a_server_says_in_the_examples() {
+fn server_documents_match_spec_examples() {
     let connected =
         ConnAck { server_version: Some(5), time_diff: 0, reason: ReasonCode(1), node_id: 1001, ..ConnAck::default() };
     let sent = SendAck {
@@ -142,62 +144,62 @@ fn what_a_server_says_in_the_examples() {
     };
     let kicked =
         Disconnect { reason: ReasonCode::CONNECT_KICK, text: "login in other device".into(), ..Disconnect::default() };
-    let refusal = Said::Error { code: 2, message: "ReasonAuthFail".into() };
+    let refusal = ReplyBody::Error { code: 2, message: "ReasonAuthFail".into() };
     let examples = [
         (
             concat!(
                 r#"{"jsonrpc":"2.0","id":"req-1","result":{"serverVersion":5,"timeDiff":0,"reasonCode":1,"nodeId":1001,"serverKey":"","#,
                 r#""server_version":5,"time_diff":0,"reason_code":1,"node_id":1001,"server_key":"","salt":"","header":{}}}"#
             ),
-            written(|out| jsonrpc::put_connected(&id("req-1"), &connected, out)),
-            Reply { id: id("req-1"), said: Said::Connected(connected) },
+            written(|out| jsonrpc::put_conn_ack(&id("req-1"), &connected, out)),
+            Reply { id: id("req-1"), body: ReplyBody::ConnAck(connected) },
         ),
         (
             r#"{"jsonrpc":"2.0","id":"req-1","error":{"code":2,"message":"ReasonAuthFail"}}"#,
             written(|out| jsonrpc::put_error(&id("req-1"), 2, &reason_message(ReasonCode::AUTH_FAIL), out)),
-            Reply { id: id("req-1"), said: refusal },
+            Reply { id: id("req-1"), body: refusal },
         ),
         (
             concat!(
                 r#"{"jsonrpc":"2.0","id":"req-2","result":{"header":{"redDot":true},"messageId":"1783445566778899456","messageSeq":42,"#,
                 r#""reasonCode":1,"message_id":"1783445566778899456","message_seq":42,"reason_code":1}}"#
             ),
-            written(|out| jsonrpc::put_sent(&id("req-2"), &sent, out)),
-            Reply { id: id("req-2"), said: Said::Sent(sent) },
+            written(|out| jsonrpc::put_send_ack(&id("req-2"), &sent, out)),
+            Reply { id: id("req-2"), body: ReplyBody::SendAck(sent) },
         ),
         (
             r#"{"jsonrpc":"2.0","method":"recv","params":{"header":{"redDot":true},"messageId":"1783445566778899456","messageSeq":42,"clientMsgNo":"c0ffee","timestamp":1700000001,"channelId":"u1","channelType":1,"fromUid":"u1","payload":{"type":1,"content":"hello"}}}"#,
-            written(|out| jsonrpc::put_recv(&recv, Payloads::Objects, out)),
-            Reply { id: Text::EMPTY, said: Said::Recv(recv) },
+            written(|out| jsonrpc::put_recv(&recv, PayloadFormat::Objects, out)),
+            Reply { id: Text::EMPTY, body: ReplyBody::Recv(recv) },
         ),
         (
             r#"{"jsonrpc":"2.0","id":"req-3","result":null}"#,
             written(|out| jsonrpc::put_pong(&id("req-3"), out)),
-            Reply { id: id("req-3"), said: Said::Pong },
+            Reply { id: id("req-3"), body: ReplyBody::Pong },
         ),
         (
             r#"{"jsonrpc":"2.0","method":"event","params":{"id":"evt-1","type":"stream.delta","timestamp":1700000004000,"data":"{\"client_msg_no\":\"c0ffee\"}"}}"#,
             written(|out| jsonrpc::put_event(&event, out)),
-            Reply { id: Text::EMPTY, said: Said::Event(event) },
+            Reply { id: Text::EMPTY, body: ReplyBody::Event(event) },
         ),
         (
             r#"{"jsonrpc":"2.0","method":"disconnect","params":{"reasonCode":12,"reason":"login in other device"}}"#,
             written(|out| jsonrpc::put_disconnect(&kicked, out)),
-            Reply { id: Text::EMPTY, said: Said::Disconnect(kicked) },
+            Reply { id: Text::EMPTY, body: ReplyBody::Disconnect(kicked) },
         ),
     ];
-    for (example, ours, read) in examples {
-        assert_eq!(ours, example);
-        assert_eq!(jsonrpc::reply(&Bytes::from(example)), Ok(read));
+    for (example, encoded, read) in examples {
+        assert_eq!(encoded, example);
+        assert_eq!(jsonrpc::parse_reply(&Bytes::from(example)), Ok(read));
     }
 }
 
 // What clients may send (sections 9.1, 9.2 and 9.4)
 
 #[test]
-fn names_match_in_any_case_the_last_one_counts_and_others_are_skipped() {
+fn names_ignore_case_last_duplicate_wins_unknown_are_skipped() {
     let text = r#" { "METHOD" : "nope", "Method":"ping", "extra":[{"x":[1e400,"\ud800"]}],"JsonRpc":"2.0","ID":"a" } "#;
-    assert_eq!(one(text), Ok(Document::Frame(Frame::Ping, id("a"))));
+    assert_eq!(decode_one(text), Ok(Document::Frame(Frame::Ping, id("a"))));
     let Frame::Send(send) =
         frame(r#"{"id":"1","method":"send","params":{"channelid":"g","CHANNELTYPE":2,"Header":{"REDDOT":true}}}"#)
     else {
@@ -207,26 +209,26 @@ fn names_match_in_any_case_the_last_one_counts_and_others_are_skipped() {
 }
 
 #[test]
-fn an_id_is_echoed_as_it_was_written() {
-    for given in [r#""req \u0041\"é""#, "7", "-0.5e3", "\"\""] {
-        let Ok(Document::Frame(Frame::Ping, id)) = one(&format!(r#"{{"method":"ping","id":{given}}}"#)) else {
-            panic!("{given}")
+fn id_is_echoed_verbatim() {
+    for input in [r#""req \u0041\"é""#, "7", "-0.5e3", "\"\""] {
+        let Ok(Document::Frame(Frame::Ping, id)) = decode_one(&format!(r#"{{"method":"ping","id":{input}}}"#)) else {
+            panic!("{input}")
         };
-        assert_eq!(id, given);
+        assert_eq!(id, input);
         assert_eq!(
             written(|out| jsonrpc::put_pong(&id, out)),
-            format!(r#"{{"jsonrpc":"2.0","id":{given},"result":null}}"#)
+            format!(r#"{{"jsonrpc":"2.0","id":{input},"result":null}}"#)
         );
     }
     for bad in ["true".to_owned(), "{}".to_owned(), "[1]".to_owned(), format!("\"{}\"", "x".repeat(ID_MAX))] {
-        assert_eq!(fault(&format!(r#"{{"method":"ping","id":{bad}}}"#)), (String::new(), Fault::Id));
+        assert_eq!(decode_error(&format!(r#"{{"method":"ping","id":{bad}}}"#)), (String::new(), ErrorKind::Id));
     }
-    assert_eq!(one(r#"{"method":"ping","id":null}"#), Ok(Document::Ignored));
+    assert_eq!(decode_one(r#"{"method":"ping","id":null}"#), Ok(Document::Ignored));
 }
 
 #[test]
-fn the_version_of_a_connect() {
-    let version = |given: &str| match frame(&format!(r#"{{"method":"connect","id":1,"params":{{"uid":"u"{given}}}}}"#))
+fn connect_version_is_optional_and_clamped() {
+    let version = |input: &str| match frame(&format!(r#"{{"method":"connect","id":1,"params":{{"uid":"u"{input}}}}}"#))
     {
         Frame::Connect(connect) => connect.version,
         other => panic!("{other:?}"),
@@ -234,13 +236,13 @@ fn the_version_of_a_connect() {
     for none in ["", r#","version":0"#, r#","version":null"#] {
         assert_eq!(version(none), 0, "none is named");
     }
-    for (given, read) in [(4, 4), (-3, 1), (255, 255), (256, 255), (i64::MAX, 255)] {
-        assert_eq!(version(&format!(r#","version":{given}"#)), read);
+    for (input, read) in [(4, 4), (-3, 1), (255, 255), (256, 255), (i64::MAX, 255)] {
+        assert_eq!(version(&format!(r#","version":{input}"#)), read);
     }
 }
 
 #[test]
-fn setting_and_header_bits() {
+fn setting_and_header_bits_are_parsed() {
     let text = r#"{"id":"1","method":"send","params":{"channelId":"u2","channelType":1,"expire":9,"topic":"t","streamNo":"s","msgKey":"m",
         "header":{"noPersist":true,"redDot":true,"syncOnce":true,"dup":true,"end":true},
         "setting":{"receipt":true,"signal":true,"stream":true,"topic":true,"noEncrypt":true}}}"#;
@@ -252,9 +254,9 @@ fn setting_and_header_bits() {
 }
 
 #[test]
-fn payloads() {
-    let read = |payload: &str| one(&format!(r#"{{"id":"1","method":"send","params":{{"payload":{payload}}}}}"#));
-    for (given, expected) in [
+fn payload_accepts_base64_and_json() {
+    let read = |payload: &str| decode_one(&format!(r#"{{"id":"1","method":"send","params":{{"payload":{payload}}}}}"#));
+    for (input, expected) in [
         (r#""PCY+""#, "<&>"),
         (r#""PCY\u002b""#, "<&>"),
         (r#""PC\r\nY+""#, "<&>"),
@@ -266,9 +268,9 @@ fn payloads() {
         (r#"{ "b" : 1.50 , "a" : [ "x \" y" , true ] }"#, r#"{"b":1.50,"a":["x \" y",true]}"#),
         ("[ 1 , 2 ]", "[1,2]"),
     ] {
-        match read(given) {
+        match read(input) {
             Ok(Document::Frame(Frame::Send(send), _)) => assert_eq!(send.payload, expected),
-            other => panic!("{given}: {other:?}"),
+            other => panic!("{input}: {other:?}"),
         }
     }
     for bad in [
@@ -282,7 +284,7 @@ fn payloads() {
         "true",
         r#""\ud800""#,
     ] {
-        assert_eq!(read(bad), Err(Refusal { id: id("1"), fault: Fault::Param("payload") }), "{bad}");
+        assert_eq!(read(bad), Err(RequestError { id: id("1"), kind: ErrorKind::Param("payload") }), "{bad}");
     }
 }
 
@@ -300,12 +302,12 @@ fn parameters_out_of_range_are_named() {
         ("recvack", r#"{"messageId":"1","messageSeq":-1}"#, "messageSeq"),
     ] {
         let text = format!(r#"{{"method":"{method}","id":"x","params":{params}}}"#);
-        assert_eq!(fault(&text), ("\"x\"".to_owned(), Fault::Param(name)), "{text}");
+        assert_eq!(decode_error(&text), ("\"x\"".to_owned(), ErrorKind::Param(name)), "{text}");
     }
     let long = format!(r#"{{"method":"send","id":"x","params":{{"topic":"{}"}}}}"#, "t".repeat(32_768));
-    assert_eq!(fault(&long).1, Fault::Param("topic"));
+    assert_eq!(decode_error(&long).1, ErrorKind::Param("topic"));
     for method in ["connect", "send", "recvack"] {
-        assert_eq!(fault(&format!(r#"{{"method":"{method}","id":"x"}}"#)).1, Fault::Param("params"));
+        assert_eq!(decode_error(&format!(r#"{{"method":"{method}","id":"x"}}"#)).1, ErrorKind::Param("params"));
     }
     assert_eq!(
         frame(r#"{"method":"connect","id":"x","params":null}"#),
@@ -314,7 +316,7 @@ fn parameters_out_of_range_are_named() {
 }
 
 #[test]
-fn what_is_ignored_and_what_is_answered() {
+fn invalid_documents_are_ignored_or_rejected() {
     for ignored in [
         r#"{"method":"ping"}"#,
         r#"{"method":"foo","params":{}}"#,
@@ -322,32 +324,32 @@ fn what_is_ignored_and_what_is_answered() {
         r#"{"id":"x","error":null}"#,
         r#"{"method":"recvack","params":{"messageId":"abc","messageSeq":42}}"#,
     ] {
-        assert_eq!(one(ignored), Ok(Document::Ignored), "{ignored}");
+        assert_eq!(decode_one(ignored), Ok(Document::Ignored), "{ignored}");
     }
     let none = String::new;
     for (text, refusal) in [
-        (r#"{}"#, (none(), Fault::Shape)),
-        (r#"{"id":"x"}"#, ("\"x\"".into(), Fault::Shape)),
-        (r#"{"id":"x","method":{}}"#, ("\"x\"".into(), Fault::Shape)),
-        (r#"{"id":7,"method":"foo"}"#, ("7".into(), Fault::Method("foo".into()))),
-        (r#"{"id":"x","method":"subscribe","params":{}}"#, ("\"x\"".into(), Fault::Method("subscribe".into()))),
-        (r#"{"jsonrpc":"1.0","method":"ping","id":"x"}"#, ("\"x\"".into(), Fault::Version)),
-        (r#"{"jsonrpc":2.0,"method":"ping","id":"x"}"#, ("\"x\"".into(), Fault::Version)),
-        (r#"{"method":"send","params":{}}"#, (none(), Fault::NoId)),
-        (r#"{"method":"connect","params":{}}"#, (none(), Fault::NoId)),
-        (r#"[{"method":"ping","id":"1"}]"#, (none(), Fault::Batch)),
-        (r#"{method:"ping"}"#, (none(), Fault::Syntax)),
-        (r#"{"method":"ping","id":"#, (none(), Fault::Truncated)),
-        (r#"{"method":"ping","id":"}"#, (none(), Fault::Truncated)),
-        ("xyz", (none(), Fault::Syntax)),
+        (r#"{}"#, (none(), ErrorKind::InvalidEnvelope)),
+        (r#"{"id":"x"}"#, ("\"x\"".into(), ErrorKind::InvalidEnvelope)),
+        (r#"{"id":"x","method":{}}"#, ("\"x\"".into(), ErrorKind::InvalidEnvelope)),
+        (r#"{"id":7,"method":"foo"}"#, ("7".into(), ErrorKind::Method("foo".into()))),
+        (r#"{"id":"x","method":"subscribe","params":{}}"#, ("\"x\"".into(), ErrorKind::Method("subscribe".into()))),
+        (r#"{"jsonrpc":"1.0","method":"ping","id":"x"}"#, ("\"x\"".into(), ErrorKind::Version)),
+        (r#"{"jsonrpc":2.0,"method":"ping","id":"x"}"#, ("\"x\"".into(), ErrorKind::Version)),
+        (r#"{"method":"send","params":{}}"#, (none(), ErrorKind::NoId)),
+        (r#"{"method":"connect","params":{}}"#, (none(), ErrorKind::NoId)),
+        (r#"[{"method":"ping","id":"1"}]"#, (none(), ErrorKind::Batch)),
+        (r#"{method:"ping"}"#, (none(), ErrorKind::Syntax)),
+        (r#"{"method":"ping","id":"#, (none(), ErrorKind::Truncated)),
+        (r#"{"method":"ping","id":"}"#, (none(), ErrorKind::Truncated)),
+        ("xyz", (none(), ErrorKind::Syntax)),
     ] {
-        assert_eq!(fault(text), refusal, "{text}");
+        assert_eq!(decode_error(text), refusal, "{text}");
     }
-    assert_eq!(one(r#"{"jsonrpc":null,"method":"ping","id":"x"}"#), Ok(Document::Frame(Frame::Ping, id("x"))));
+    assert_eq!(decode_one(r#"{"jsonrpc":null,"method":"ping","id":"x"}"#), Ok(Document::Frame(Frame::Ping, id("x"))));
 }
 
 #[test]
-fn snake_case_is_read_and_yields_to_the_names_proper() {
+fn snake_case_is_accepted_and_camel_case_wins() {
     let params = r#"{"client_msg_no":"n","channel_id":"g","channel_type":2,"payload":"e30=","stream_no":"s",
         "header":{"red_dot":true,"no_persist":true,"SYNC_ONCE":true}}"#;
     let Frame::Send(send) = frame(&format!(r#"{{"id":"1","method":"send","params":{params}}}"#)) else {
@@ -362,7 +364,7 @@ fn snake_case_is_read_and_yields_to_the_names_proper() {
     assert_eq!((&*connect.device_id, connect.device_flag, connect.client_timestamp), ("d", 1, 7));
     let ack = frame(r#"{"method":"recvack","params":{"message_id":"5","message_seq":6}}"#);
     assert_eq!(ack, Frame::RecvAck(RecvAck { message_id: 5, message_seq: 6, ..RecvAck::default() }));
-    for (given, read) in [
+    for (input, read) in [
         (r#""channelId":"camel","channel_id":"snake""#, "camel"),
         (r#""channel_id":"snake","channelId":"camel""#, "camel"),
         (r#""channelId":"","channel_id":"snake""#, ""),
@@ -370,38 +372,39 @@ fn snake_case_is_read_and_yields_to_the_names_proper() {
         (r#""channel_id":"a","channel_id":"b""#, "b"),
         (r#""channel__id":"x","_channelid":"x","channel_i_d":"x""#, ""),
     ] {
-        let Frame::Send(send) = frame(&format!(r#"{{"id":"1","method":"send","params":{{{given}}}}}"#)) else {
+        let Frame::Send(send) = frame(&format!(r#"{{"id":"1","method":"send","params":{{{input}}}}}"#)) else {
             panic!("no SEND")
         };
-        assert_eq!(send.channel_id, read, "{given}");
+        assert_eq!(send.channel_id, read, "{input}");
     }
 }
 
 // What servers say
 
-fn told(payload: &[u8], payloads: Payloads) -> (serde_json::Value, Bytes) {
+fn round_trip_payload(payload: &[u8], payloads: PayloadFormat) -> (serde_json::Value, Bytes) {
     let recv = Recv { payload: Bytes::copy_from_slice(payload), ..Recv::default() };
     let text = written(|out| jsonrpc::put_recv(&recv, payloads, out));
     let value: serde_json::Value = serde_json::from_str(&text).unwrap_or_else(|e| panic!("{e}: {text}"));
     assert_eq!(value["params"]["header"], serde_json::json!({}), "it is always there");
-    match jsonrpc::reply(&Bytes::from(text)) {
-        Ok(Reply { said: Said::Recv(recv), .. }) => (value["params"]["payload"].clone(), recv.payload),
+    match jsonrpc::parse_reply(&Bytes::from(text)) {
+        Ok(Reply { body: ReplyBody::Recv(recv), .. }) => (value["params"]["payload"].clone(), recv.payload),
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn a_payload_that_is_an_object_goes_as_that_object() {
+fn object_payload_is_sent_as_json_object() {
     let deep = |levels: usize| format!("{}1{}", r#"{"a":"#.repeat(levels), "}".repeat(levels));
-    let near = deep(DEPTH_MAX - 2);
-    for object in ["{}", r#"{"type":1,"content":"你好 <&>\u2028"}"#, r#" {"a" : [1.5e3, null, true, -7]}"#, &near] {
-        let (payload, read) = told(object.as_bytes(), Payloads::Objects);
+    let at_limit = deep(DEPTH_MAX - 2);
+    for object in ["{}", r#"{"type":1,"content":"你好 <&>\u2028"}"#, r#" {"a" : [1.5e3, null, true, -7]}"#, &at_limit]
+    {
+        let (payload, read) = round_trip_payload(object.as_bytes(), PayloadFormat::Objects);
         assert_eq!(payload, serde_json::from_str::<serde_json::Value>(object).unwrap());
         assert_eq!(read, object.trim());
-        assert!(told(object.as_bytes(), Payloads::Base64).0.is_string());
+        assert!(round_trip_payload(object.as_bytes(), PayloadFormat::Base64).0.is_string());
     }
     // Neither is what a strict reader would refuse with all that stands around it.
-    let far = deep(DEPTH_MAX - 1);
+    let too_deep = deep(DEPTH_MAX - 1);
     for other in [
         &b""[..],
         b"hello",
@@ -416,40 +419,40 @@ fn a_payload_that_is_an_object_goes_as_that_object() {
         br#"{"a":1e999}"#,
         b"{\"a\":\"\n\"}",
         b"{\"a\":\"\xE4\"}",
-        far.as_bytes(),
+        too_deep.as_bytes(),
     ] {
-        let (payload, read) = told(other, Payloads::Objects);
+        let (payload, read) = round_trip_payload(other, PayloadFormat::Objects);
         assert!(payload.is_string(), "{payload}");
         assert_eq!(read, other);
     }
 }
 
 #[test]
-fn a_refused_send_is_an_error_with_its_result() {
+fn rejected_send_is_error_with_result_as_data() {
     let refused = SendAck { message_id: 5, reason: ReasonCode::IN_BLACKLIST, ..SendAck::default() };
-    let text = written(|out| jsonrpc::put_sent(&id("s"), &refused, out));
+    let text = written(|out| jsonrpc::put_send_ack(&id("s"), &refused, out));
     let value: serde_json::Value = serde_json::from_str(&text).unwrap();
     let data = serde_json::json!({
         "messageId": "5", "message_id": "5", "messageSeq": 0, "message_seq": 0, "reasonCode": 4, "reason_code": 4
     });
     assert_eq!(value["error"], serde_json::json!({"code": 4, "message": "ReasonInBlacklist", "data": data}));
     assert!(value.get("result").is_none());
-    assert_eq!(jsonrpc::reply(&Bytes::from(text)), Ok(Reply { id: id("s"), said: Said::Sent(refused) }));
+    assert_eq!(jsonrpc::parse_reply(&Bytes::from(text)), Ok(Reply { id: id("s"), body: ReplyBody::SendAck(refused) }));
 }
 
 #[test]
-fn what_the_reference_says_is_read_too() {
-    let said = |text: &'static str| jsonrpc::reply(&Bytes::from_static(text.as_bytes())).map(|reply| reply.said);
-    assert_eq!(said(r#"{"jsonrpc":"2.0","id":"p"}"#), Ok(Said::Pong));
+fn upstream_replies_are_parsed() {
+    let parse = |text: &'static str| jsonrpc::parse_reply(&Bytes::from_static(text.as_bytes())).map(|reply| reply.body);
+    assert_eq!(parse(r#"{"jsonrpc":"2.0","id":"p"}"#), Ok(ReplyBody::Pong));
     let ack = ConnAck { server_version: Some(5), reason: ReasonCode(1), node_id: 9, ..ConnAck::default() };
     let connected = r#"{"jsonrpc":"2.0","id":"c","result":{"serverVersion":5,"reasonCode":1,"nodeId":9}}"#;
-    assert_eq!(said(connected), Ok(Said::Connected(ack)));
+    assert_eq!(parse(connected), Ok(ReplyBody::ConnAck(ack)));
     let denied = SendAck { message_id: 5, reason: ReasonCode(4), ..SendAck::default() };
     let result = r#"{"jsonrpc":"2.0","id":"s","result":{"messageId":"5","messageSeq":0,"reasonCode":4}}"#;
-    assert_eq!(said(result), Ok(Said::Sent(denied)));
+    assert_eq!(parse(result), Ok(ReplyBody::SendAck(denied)));
     let recv =
         r#"{"jsonrpc":"2.0","method":"recv","params":{"setting":{},"messageId":"1","payload":null,"streamNo":"s"}}"#;
-    assert_eq!(said(recv), Ok(Said::Recv(Recv { message_id: 1, ..Recv::default() })));
+    assert_eq!(parse(recv), Ok(ReplyBody::Recv(Recv { message_id: 1, ..Recv::default() })));
 }
 
 // Documents in messages and in streams
@@ -458,33 +461,39 @@ fn ping(name: &str) -> String {
     format!(r#"{{"method":"ping","id":"{name}"}}"#)
 }
 
-fn pinged(name: &str) -> Result<Document, Refusal> {
+fn ping_document(name: &str) -> Result<Document, RequestError> {
     Ok(Document::Frame(Frame::Ping, id(name)))
 }
 
 #[test]
-fn a_message_holds_whole_documents() {
-    let refused = |fault| Err(Refusal { id: Text::EMPTY, fault });
+fn documents_do_not_span_messages() {
+    let refused = |kind| Err(RequestError { id: Text::EMPTY, kind });
     let (a, b, c) = (ping("a"), ping("b"), ping("c"));
-    assert_eq!(messages(&[&format!("{a}{b}\r\n{c}")]), [pinged("a"), pinged("b"), pinged("c")]);
-    assert_eq!(messages(&[" ", &a, "\n", &b]), [pinged("a"), pinged("b")]);
+    assert_eq!(
+        decode_messages(&[&format!("{a}{b}\r\n{c}")]),
+        [ping_document("a"), ping_document("b"), ping_document("c")]
+    );
+    assert_eq!(decode_messages(&[" ", &a, "\n", &b]), [ping_document("a"), ping_document("b")]);
     // The document that cannot be read takes the rest of its message with it, and nothing of the next.
-    assert_eq!(messages(&[&format!("{a}xyz{b}"), &c]), [pinged("a"), refused(Fault::Syntax), pinged("c")]);
-    assert_eq!(messages(&[&format!("{{a}}{b}"), &c]), [refused(Fault::Syntax), pinged("c")]);
-    assert_eq!(messages(&[&a[..9], &b]), [refused(Fault::Truncated), pinged("b")]);
+    assert_eq!(
+        decode_messages(&[&format!("{a}xyz{b}"), &c]),
+        [ping_document("a"), refused(ErrorKind::Syntax), ping_document("c")]
+    );
+    assert_eq!(decode_messages(&[&format!("{{a}}{b}"), &c]), [refused(ErrorKind::Syntax), ping_document("c")]);
+    assert_eq!(decode_messages(&[&a[..9], &b]), [refused(ErrorKind::Truncated), ping_document("b")]);
     // One that can be read, and makes no sense, takes itself.
-    assert_eq!(messages(&[&format!("{{}}{b}")]), [refused(Fault::Shape), pinged("b")]);
+    assert_eq!(decode_messages(&[&format!("{{}}{b}")]), [refused(ErrorKind::InvalidEnvelope), ping_document("b")]);
 }
 
 #[test]
-fn a_stream_is_cut_anywhere_and_lost_with_the_first_syntax_error() {
+fn stream_splits_anywhere_and_is_dropped_on_syntax_error() {
     let text = format!("{} \n{}{{\"method\":\"nope\",\"id\":1}}{}", ping("a"), ping("b"), ping("}{"));
     let whole = {
         let mut decoder = Decoder::new(false);
         decoder.feed(Bytes::from(text.clone()));
         drain(&mut decoder)
     };
-    assert_eq!((whole.len(), &whole[3]), (4, &pinged("}{")));
+    assert_eq!((whole.len(), &whole[3]), (4, &ping_document("}{")));
     for size in 1..text.len() {
         let (mut decoder, mut read) = (Decoder::new(false), Vec::new());
         for piece in text.as_bytes().chunks(size) {
@@ -496,28 +505,28 @@ fn a_stream_is_cut_anywhere_and_lost_with_the_first_syntax_error() {
     let mut decoder = Decoder::new(false);
     decoder.feed(Bytes::from("x"));
     decoder.feed(Bytes::from(ping("a")));
-    assert_eq!(drain(&mut decoder), [Err(Refusal { id: Text::EMPTY, fault: Fault::Syntax })]);
+    assert_eq!(drain(&mut decoder), [Err(RequestError { id: Text::EMPTY, kind: ErrorKind::Syntax })]);
 }
 
 #[test]
 fn nesting_is_bounded() {
     let nested =
         |levels: usize| format!(r#"{{"id":1,"method":"ping","x":{}{}}}"#, "[".repeat(levels), "]".repeat(levels));
-    assert_eq!(one(&nested(DEPTH_MAX - 1)), Ok(Document::Frame(Frame::Ping, "1".into())));
-    assert_eq!(fault(&nested(DEPTH_MAX)).1, Fault::TooDeep);
-    assert_eq!(fault(&"[".repeat(1 << 20)).1, Fault::TooDeep);
+    assert_eq!(decode_one(&nested(DEPTH_MAX - 1)), Ok(Document::Frame(Frame::Ping, "1".into())));
+    assert_eq!(decode_error(&nested(DEPTH_MAX)).1, ErrorKind::TooDeep);
+    assert_eq!(decode_error(&"[".repeat(1 << 20)).1, ErrorKind::TooDeep);
 }
 
 #[test]
-fn texts_are_escaped_as_the_reference_does() {
+fn strings_are_escaped_like_upstream() {
     let recv = Recv { from_uid: "<\"\\\u{1}\n群\u{2028}&>".into(), ..Recv::default() };
-    let json = written(|out| jsonrpc::put_recv(&recv, Payloads::Objects, out));
+    let json = written(|out| jsonrpc::put_recv(&recv, PayloadFormat::Objects, out));
     assert!(json.contains(r#""fromUid":"\u003c\"\\\u0001\n群\u2028\u0026\u003e""#), "{json}");
-    assert_eq!(jsonrpc::reply(&Bytes::from(json)), Ok(Reply { id: Text::EMPTY, said: Said::Recv(recv) }));
+    assert_eq!(jsonrpc::parse_reply(&Bytes::from(json)), Ok(Reply { id: Text::EMPTY, body: ReplyBody::Recv(recv) }));
 }
 
 #[test]
-fn a_client_takes_no_document_that_is_two_things() {
+fn ambiguous_or_malformed_reply_is_rejected() {
     for bad in [
         r#"{"jsonrpc":"2.0","id":"1","method":"recv","params":{}}"#,
         r#"{"jsonrpc":"2.0","id":"1","result":{},"error":{}}"#,
@@ -526,7 +535,7 @@ fn a_client_takes_no_document_that_is_two_things() {
         r#"{"jsonrpc":"2.0","id":"1"}{"jsonrpc":"2.0","id":"2"}"#,
         "",
     ] {
-        assert!(jsonrpc::reply(&Bytes::from(bad)).is_err(), "{bad}");
+        assert!(jsonrpc::parse_reply(&Bytes::from(bad)).is_err(), "{bad}");
     }
 }
 
@@ -579,7 +588,7 @@ prop_compose! {
 
 proptest! {
     #[test]
-    fn requests_survive_being_written(send in send(), connect in connect(), id in request_id()) {
+    fn requests_round_trip(send in send(), connect in connect(), id in request_id()) {
         let mut out = BytesMut::new();
         jsonrpc::put_send(&id, &send, &mut out);
         jsonrpc::put_connect(&id, &connect, &mut out);
@@ -592,7 +601,7 @@ proptest! {
     }
 
     #[test]
-    fn answers_survive_being_written(
+    fn replies_round_trip(
         recv in recv(), id in request_id(), message in text(), (code, reason, version) in (any::<u8>(), any::<u8>(), 1..=255_u8),
     ) {
         let kicked = Disconnect { reason: ReasonCode(reason), text: message.clone(), ..Disconnect::default() };
@@ -608,34 +617,34 @@ proptest! {
             flags: recv.flags, id: recv.from_uid.clone(), kind: recv.topic.clone(), timestamp: recv.message_id,
             data: message.clone().into_bytes(),
         };
-        let answers = [
-            (written(|out| jsonrpc::put_recv(&recv, Payloads::Objects, out)), Text::EMPTY, Said::Recv(recv)),
-            (written(|out| jsonrpc::put_event(&event, out)), Text::EMPTY, Said::Event(event)),
-            (written(|out| jsonrpc::put_disconnect(&kicked, out)), Text::EMPTY, Said::Disconnect(kicked)),
-            (written(|out| jsonrpc::put_sent(&id, &sent, out)), id.clone(), Said::Sent(sent)),
-            (written(|out| jsonrpc::put_connected(&id, &connected, out)), id.clone(), Said::Connected(connected)),
-            (written(|out| jsonrpc::put_error(&id, code.into(), &message, out)), id, Said::Error { code: code.into(), message }),
+        let replies = [
+            (written(|out| jsonrpc::put_recv(&recv, PayloadFormat::Objects, out)), Text::EMPTY, ReplyBody::Recv(recv)),
+            (written(|out| jsonrpc::put_event(&event, out)), Text::EMPTY, ReplyBody::Event(event)),
+            (written(|out| jsonrpc::put_disconnect(&kicked, out)), Text::EMPTY, ReplyBody::Disconnect(kicked)),
+            (written(|out| jsonrpc::put_send_ack(&id, &sent, out)), id.clone(), ReplyBody::SendAck(sent)),
+            (written(|out| jsonrpc::put_conn_ack(&id, &connected, out)), id.clone(), ReplyBody::ConnAck(connected)),
+            (written(|out| jsonrpc::put_error(&id, code.into(), &message, out)), id, ReplyBody::Error { code: code.into(), message }),
         ];
-        for (json, id, said) in answers {
+        for (json, id, body) in replies {
             prop_assert!(serde_json::from_str::<serde_json::Value>(&json).is_ok(), "{}", json);
-            prop_assert_eq!(jsonrpc::reply(&Bytes::from(json)), Ok(Reply { id, said }));
+            prop_assert_eq!(jsonrpc::parse_reply(&Bytes::from(json)), Ok(Reply { id, body }));
         }
     }
 
     #[test]
-    fn no_bytes_are_too_much(pieces in vec(prop_oneof![
+    fn arbitrary_bytes_never_panic(pieces in vec(prop_oneof![
         vec(any::<u8>(), 0..20),
         "[]\\[{}\":,\\\\ a-c0-9\u{1e}]{0,20}".prop_map(String::into_bytes),
         send().prop_map(|s| { let mut out = BytesMut::new(); jsonrpc::put_send(&"1".into(), &s, &mut out); out.to_vec() }),
     ], 0..8)) {
-        for messages in [false, true] {
-            let mut decoder = Decoder::new(messages);
+        for message_framed in [false, true] {
+            let mut decoder = Decoder::new(message_framed);
             for piece in &pieces {
                 decoder.feed(Bytes::from(piece.clone()));
                 drain(&mut decoder);
-                prop_assert!(!messages || decoder.buffered() == 0);
+                prop_assert!(!message_framed || decoder.buffered() == 0);
             }
-            let _ = jsonrpc::reply(&Bytes::from(pieces.concat()));
+            let _ = jsonrpc::parse_reply(&Bytes::from(pieces.concat()));
         }
     }
 }

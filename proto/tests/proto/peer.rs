@@ -4,10 +4,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use wukong_proto::peer::{
-    Audit, AuditAskRows, AuditKind, AuditRow, AuditRows, AuditSum, ChannelName, DataEntry, Empty, FRAME_FORMAT,
-    FRAME_MAX, Fence, Frame, FrameError, Group, GroupItem, Head, Item, ItemKind, Items, LOG_ITEMS_MAX, List, LogItem,
-    LogItemKind, Mark, PACK_ROWS_MAX, Pack, Ping, Position, Row, Said, decode_frame, encode_frame, frame_class,
-    frame_shard,
+    AntiEntropy, AntiEntropyGetRows, AntiEntropyKind, AntiEntropyRow, AntiEntropyRows, AntiEntropySum, ChannelName,
+    DataEntry, Empty, EpochMarker, FRAME_FORMAT, FRAME_MAX, Fence, Frame, FrameError, FrameHead, Group, GroupItem,
+    GroupMessage, Item, ItemKind, Items, LOG_ITEMS_MAX, List, LogItem, LogItemKind, PACK_ROWS_MAX, Pack, Ping,
+    Position, Row, decode_frame, encode_frame, frame_class, frame_shard,
 };
 
 fn num() -> impl Strategy<Value = u64> {
@@ -18,8 +18,8 @@ fn body() -> impl Strategy<Value = Bytes> {
     vec(any::<u8>(), 0..64).prop_map(Bytes::from)
 }
 
-fn head() -> impl Strategy<Value = Head> {
-    (vec(num(), 16), any::<u32>(), any::<u32>(), any::<u32>()).prop_map(|(n, from, to, from_shard)| Head {
+fn head() -> impl Strategy<Value = FrameHead> {
+    (vec(num(), 16), any::<u32>(), any::<u32>(), any::<u32>()).prop_map(|(n, from, to, from_shard)| FrameHead {
         cluster_high: n[0],
         cluster_low: n[1],
         from,
@@ -28,15 +28,15 @@ fn head() -> impl Strategy<Value = Head> {
         to_incarnation: n[3],
         from_shard,
         session: n[4],
-        heard: n[5],
+        peer_session: n[5],
         seq: n[6],
         offset: n[7],
         received_control: n[8],
         received_data: n[9],
         received_bulk: n[10],
-        beats_have: n[11],
-        fetches_have: n[12],
-        beats_missed: n[13],
+        heartbeats_cached: n[11],
+        fetches_cached: n[12],
+        heartbeats_missed: n[13],
         fetches_missed: n[14],
     })
 }
@@ -44,40 +44,41 @@ fn head() -> impl Strategy<Value = Head> {
 fn log_item() -> impl Strategy<Value = LogItem> {
     prop_oneof![
         (num(), num(), body()).prop_map(|(index, epoch, body)| LogItemKind::Data(DataEntry { index, epoch, body })),
-        (num(), num()).prop_map(|(epoch, at)| LogItemKind::Mark(Mark { epoch, at })),
+        (num(), num()).prop_map(|(epoch, at)| LogItemKind::EpochMarker(EpochMarker { epoch, at })),
     ]
     .prop_map(|kind| LogItem { kind: Some(kind) })
 }
 
-fn audit() -> impl Strategy<Value = AuditKind> {
+fn anti_entropy() -> impl Strategy<Value = AntiEntropyKind> {
     let name = || (body(), any::<u32>(), num()).prop_map(|(id, kind, generation)| ChannelName { id, kind, generation });
-    let sum = (any::<u32>(), num()).prop_map(|(bucket, sum)| AuditSum { bucket, sum });
+    let sum = (any::<u32>(), num()).prop_map(|(bucket, sum)| AntiEntropySum { bucket, sum });
     let row = (name(), num(), num(), num(), num(), any::<u32>()).prop_map(|(channel, epoch, e, index, hw, state)| {
-        AuditRow { channel, epoch, end: Position { epoch: e, index }, hw, state }
+        AntiEntropyRow { channel, epoch, end: Position { epoch: e, index }, hw, state }
     });
     prop_oneof![
-        Just(AuditKind::AskSums(Empty {})),
-        vec(sum, 0..6).prop_map(|sums| AuditKind::Sums(List(sums))),
+        Just(AntiEntropyKind::GetSums(Empty {})),
+        vec(sum, 0..6).prop_map(|sums| AntiEntropyKind::Sums(List(sums))),
         (body(), prop::option::of(name()))
-            .prop_map(|(buckets, after)| AuditKind::AskRows(AuditAskRows { buckets, after })),
+            .prop_map(|(buckets, after)| AntiEntropyKind::GetRows(AntiEntropyGetRows { buckets, after })),
         (vec(row, 0..4), prop::option::of(name()))
-            .prop_map(|(rows, upto)| AuditKind::Rows(AuditRows { rows: List(rows), upto })),
+            .prop_map(|(rows, upto)| AntiEntropyKind::Rows(AntiEntropyRows { rows: List(rows), upto })),
     ]
 }
 
 fn item() -> impl Strategy<Value = Item> {
     let name = (body(), any::<u32>(), num()).prop_map(|(id, kind, generation)| ChannelName { id, kind, generation });
     let group = prop_oneof![any::<u32>().prop_map(Group::Slot), name.prop_map(Group::Channel)];
-    let items = vec(log_item(), 0..5).prop_map(|items| Said::Items(Items { items: List(items), ..Items::default() }));
-    let said = prop_oneof![items, Just(Said::Fence(Fence {}))];
-    let group = (group, num(), said).prop_map(|(group, epoch, said)| {
-        ItemKind::Group(GroupItem { group: Some(group), to: None, epoch, said: Some(said) })
+    let items =
+        vec(log_item(), 0..5).prop_map(|items| GroupMessage::Items(Items { items: List(items), ..Items::default() }));
+    let message = prop_oneof![items, Just(GroupMessage::Fence(Fence {}))];
+    let group = (group, num(), message).prop_map(|(group, epoch, message)| {
+        ItemKind::Group(GroupItem { group: Some(group), to: None, epoch, message: Some(message) })
     });
     let ping = (num(), any::<u32>(), num())
         .prop_map(|(clock_ms, load, progress)| ItemKind::Ping(Ping { clock_ms, load, progress }));
-    let audit = (any::<u32>(), num(), audit())
-        .prop_map(|(slot, scan, kind)| ItemKind::Audit(Audit { slot, scan, kind: Some(kind) }));
-    prop_oneof![3 => group, 1 => ping, 1 => audit].prop_map(|kind| Item { kind: Some(kind) })
+    let anti_entropy = (any::<u32>(), num(), anti_entropy())
+        .prop_map(|(slot, scan, kind)| ItemKind::AntiEntropy(AntiEntropy { slot, scan, kind: Some(kind) }));
+    prop_oneof![3 => group, 1 => ping, 1 => anti_entropy].prop_map(|kind| Item { kind: Some(kind) })
 }
 
 fn pack() -> impl Strategy<Value = Pack> {
@@ -86,35 +87,43 @@ fn pack() -> impl Strategy<Value = Pack> {
         epoch: n[0],
         hw: n[1],
         seq: n[2],
-        beat: n[3],
+        heartbeat_seq: n[3],
         pos_epoch: n[4],
         pos_index: n[5],
         durable_epoch: n[6],
         durable_index: n[7],
-        answer_now: flag,
-        damaged: !flag,
+        respond_now: flag,
+        corrupt: !flag,
     });
-    (num(), num(), num(), body(), any::<bool>(), vec(row, 0..6)).prop_map(|(base, seq, beat, present, keep, rows)| {
-        Pack { base, seq_advance: seq, beat_advance: beat, present, keep, rows: List(rows) }
-    })
+    (num(), num(), num(), body(), any::<bool>(), vec(row, 0..6)).prop_map(
+        |(base, seq, heartbeat, present, cache, rows)| Pack {
+            base,
+            seq_advance: seq,
+            heartbeat_advance: heartbeat,
+            present,
+            cache,
+            rows: List(rows),
+        },
+    )
 }
 
 fn frame() -> impl Strategy<Value = Frame> {
     let packs = (prop::option::of(pack()), prop::option::of(pack()));
-    (any::<u8>(), any::<u8>(), head(), vec(item(), 0..8), packs)
-        .prop_map(|(class, shard, head, items, (beats, fetches))| Frame { class, shard, head, items, beats, fetches })
+    (any::<u8>(), any::<u8>(), head(), vec(item(), 0..8), packs).prop_map(
+        |(class, shard, head, items, (heartbeats, fetches))| Frame { class, shard, head, items, heartbeats, fetches },
+    )
 }
 
 proptest! {
     #[test]
-    fn frames_survive_the_wire(frame in frame()) {
+    fn frames_round_trip(frame in frame()) {
         let bytes = encode_frame(&frame);
         prop_assert_eq!((frame_class(&bytes), frame_shard(&bytes)), (Some(frame.class), Some(frame.shard)));
         prop_assert_eq!(decode_frame(&bytes), Ok(frame));
     }
 
     #[test]
-    fn any_bytes_are_read_or_refused(bytes in vec(any::<u8>(), 0..300), cut in any::<prop::sample::Index>(), frame in frame()) {
+    fn arbitrary_bytes_never_panic(bytes in vec(any::<u8>(), 0..300), cut in any::<prop::sample::Index>(), frame in frame()) {
         let _ = decode_frame(&Bytes::from(bytes.clone()));
         let _ = decode_frame(&Bytes::from([&[FRAME_FORMAT, 0, 0][..], &bytes].concat()));
         let whole = encode_frame(&frame);
@@ -124,21 +133,22 @@ proptest! {
 }
 
 #[test]
-fn the_header_is_read_without_the_body() {
+fn header_is_read_without_body() {
     assert_eq!((frame_class(&[1, 2, 7]), frame_shard(&[1, 2, 7])), (Some(2), Some(7)));
     assert_eq!((frame_class(&[1, 2]), frame_shard(&[2, 2, 7])), (None, None));
 }
 
 #[test]
-fn bodies_are_slices_of_the_frame() {
+fn entry_bodies_share_frame_memory() {
     let body = Bytes::from(vec![5; 1000]);
     let entry = LogItem { kind: Some(LogItemKind::Data(DataEntry { index: 1, epoch: 1, body })) };
-    let said = Some(Said::Items(Items { items: List(vec![entry]), ..Items::default() }));
-    let item = Item { kind: Some(ItemKind::Group(GroupItem { said, ..GroupItem::default() })) };
+    let message = Some(GroupMessage::Items(Items { items: List(vec![entry]), ..Items::default() }));
+    let item = Item { kind: Some(ItemKind::Group(GroupItem { message, ..GroupItem::default() })) };
     let bytes = encode_frame(&Frame { items: vec![item], ..Frame::default() });
-    let read = decode_frame(&bytes).expect("ours");
-    let Some(ItemKind::Group(GroupItem { said: Some(Said::Items(items)), .. })) = &read.items[0].kind else {
-        panic!("{read:?}")
+    let decoded = decode_frame(&bytes).expect("ours");
+    let Some(ItemKind::Group(GroupItem { message: Some(GroupMessage::Items(items)), .. })) = &decoded.items[0].kind
+    else {
+        panic!("{decoded:?}")
     };
     let Some(LogItemKind::Data(entry)) = &items.items.0[0].kind else { panic!("{items:?}") };
     assert!(bytes.as_ptr_range().contains(&entry.body.as_ptr()), "not copied");
@@ -146,13 +156,13 @@ fn bodies_are_slices_of_the_frame() {
 }
 
 #[test]
-fn what_is_unknown_is_skipped_and_an_unknown_kind_is_none() {
+fn unknown_fields_are_skipped_and_unknown_kind_is_none() {
     let mut bytes = BytesMut::from(&encode_frame(&Frame::default())[..]);
     // Field 100, a varint; then an item whose kind has number 99.
     bytes.put_slice(&[0xA0, 0x06, 0x05]);
     bytes.put_slice(&[14 << 3 | 2, 3, 0x9A, 0x06, 0]);
-    let read = decode_frame(&bytes.freeze()).expect("well formed");
-    assert_eq!(read, Frame { items: vec![Item { kind: None }], ..Frame::default() });
+    let decoded = decode_frame(&bytes.freeze()).expect("well formed");
+    assert_eq!(decoded, Frame { items: vec![Item { kind: None }], ..Frame::default() });
 }
 
 /// Bytes of a frame whose field `tag` holds `count` empty messages, below the given field numbers.

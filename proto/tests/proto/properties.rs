@@ -61,17 +61,25 @@ fn conn_ack() -> impl Strategy<Value = ConnAck> {
 fn send() -> impl Strategy<Value = Send> {
     let numbers = (flags(), any::<u8>(), any::<u32>(), any::<u8>(), any::<u32>());
     (numbers, text(), text(), text(), text(), text(), payload()).prop_map(
-        |((flags, setting, client_seq, channel_type, expire), no, stream_no, channel_id, msg_key, topic, payload)| {
+        |(
+            (flags, setting, client_seq, channel_type, expire),
+            client_msg_no,
+            stream_no,
+            channel_id,
+            msg_key,
+            topic,
+            payload,
+        )| {
             Send {
                 flags,
                 setting: Setting(setting),
                 client_seq,
-                client_msg_no: no,
+                client_msg_no,
                 stream_no,
                 channel_id,
                 channel_type,
                 expire,
-                early: false,
+                before_connack: false,
                 msg_key,
                 topic,
                 payload,
@@ -94,7 +102,11 @@ fn send_ack() -> impl Strategy<Value = SendAck> {
 }
 
 fn stream() -> impl Strategy<Value = StreamFields> {
-    (any::<u8>(), text(), any::<u64>()).prop_map(|(flag, no, id)| StreamFields { flag, no, id })
+    (any::<u8>(), text(), any::<u64>()).prop_map(|(flag, client_msg_no, id)| StreamFields {
+        flag,
+        no: client_msg_no,
+        id,
+    })
 }
 
 fn recv() -> impl Strategy<Value = Recv> {
@@ -173,7 +185,7 @@ fn any_frame() -> impl Strategy<Value = Frame> {
 /// The frame with what `version` does not carry set to its default, and what `version` cannot carry made to fit.
 ///
 /// Written against the table of wire-protocol 3, not against the codec.
-fn carried(frame: Frame, version: u8) -> Frame {
+fn normalize_for_version(frame: Frame, version: u8) -> Frame {
     let streams = matches!(version, 2..=4);
     let fit = |seq: u64| {
         if version >= 6 { seq } else { seq & u64::from(u32::MAX) }
@@ -220,7 +232,7 @@ fn carried(frame: Frame, version: u8) -> Frame {
 }
 
 /// The frame without what makes it impossible to write at `version`, but with all that is merely not carried.
-fn writable(frame: Frame, version: u8) -> Frame {
+fn make_encodable(frame: Frame, version: u8) -> Frame {
     let fit = |seq: u64| {
         if version >= 6 { seq } else { seq & u64::from(u32::MAX) }
     };
@@ -308,23 +320,23 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 512, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn decoding_undoes_encoding(frame in any_frame()) {
+    fn frames_round_trip_at_every_version(frame in any_frame()) {
         for version in 0..=7 {
-            let written = encoded(&writable(frame.clone(), version), version);
-            let wanted = carried(frame.clone(), version);
-            prop_assert_eq!(decode_one(&written, version), Ok(Some((wanted.clone(), written.len()))));
-            prop_assert_eq!(&encoded(&wanted, version), &written);
-            prop_assert_eq!(&encoded_directly(&wanted, version), &written);
+            let written = encoded(&make_encodable(frame.clone(), version), version);
+            let expected = normalize_for_version(frame.clone(), version);
+            prop_assert_eq!(decode_one(&written, version), Ok(Some((expected.clone(), written.len()))));
+            prop_assert_eq!(&encoded(&expected, version), &written);
+            prop_assert_eq!(&encoded_directly(&expected, version), &written);
             prop_assert_eq!(decode_one(&written.slice(..written.len() - 1), version), Ok(None));
         }
     }
 
     #[test]
-    fn surplus_bytes_of_a_body_are_ignored(frame in any_frame(), surplus in vec(any::<u8>(), 1..20), version in 1..=5_u8) {
-        let open = matches!(frame, Frame::Ping | Frame::Pong | Frame::Send(_) | Frame::Recv(_) | Frame::Event(_));
-        let frame = carried(frame, version);
+    fn trailing_body_bytes_are_ignored(frame in any_frame(), surplus in vec(any::<u8>(), 1..20), version in 1..=5_u8) {
+        let has_no_fixed_end = matches!(frame, Frame::Ping | Frame::Pong | Frame::Send(_) | Frame::Recv(_) | Frame::Event(_));
+        let frame = normalize_for_version(frame, version);
         let written = encoded(&frame, version);
-        prop_assume!(!open && written[1] & 0x80 == 0 && usize::from(written[1]) + surplus.len() < 0x80);
+        prop_assume!(!has_no_fixed_end && written[1] & 0x80 == 0 && usize::from(written[1]) + surplus.len() < 0x80);
         let mut longer = BytesMut::from(&written[..]);
         longer[1] += surplus.len() as u8;
         longer.extend_from_slice(&surplus);
@@ -332,14 +344,14 @@ proptest! {
     }
 
     #[test]
-    fn any_split_gives_the_same_frames(
+    fn any_split_decodes_to_same_frames(
         frames in vec(any_frame(), 0..5),
         tail in garbage(),
         cuts in vec(any::<prop::sample::Index>(), 0..30),
-        pace in 0..3,
+        reads_per_chunk in 0..3,
         version in 1..=6_u8,
     ) {
-        let frames: Vec<Frame> = frames.into_iter().map(|frame| carried(frame, version)).collect();
+        let frames: Vec<Frame> = frames.into_iter().map(|frame| normalize_for_version(frame, version)).collect();
         let mut bytes: Vec<u8> = Vec::new();
         for frame in &frames {
             bytes.extend_from_slice(&encoded(frame, version));
@@ -352,17 +364,17 @@ proptest! {
 
         // Read more slowly than fed.
         let mut decoder = Decoder::new(version);
-        let mut late = Vec::new();
+        let mut slow_frames = Vec::new();
         for piece in pieces(&bytes, &cuts) {
             decoder.feed(piece);
-            for _ in 0..pace {
-                late.extend(decoder.next().ok().flatten());
+            for _ in 0..reads_per_chunk {
+                slow_frames.extend(decoder.next().ok().flatten());
             }
         }
         while let Ok(Some(frame)) = decoder.next() {
-            late.push(frame);
+            slow_frames.push(frame);
         }
-        prop_assert_eq!((late, decoder.next().err()), whole);
+        prop_assert_eq!((slow_frames, decoder.next().err()), whole);
     }
 
     #[test]
@@ -378,24 +390,24 @@ proptest! {
             let written = encoded(&frame, version);
             prop_assert_eq!(decode_one(&written, version), Ok(Some((frame, written.len()))));
         }
-        if let Detection::Is(_, skip) = detect(&bytes) {
+        if let Detection::Detected(_, skip) = detect(&bytes) {
             prop_assert!(skip < bytes.len());
         }
     }
 
     #[test]
-    fn announced_megabytes_are_bounded(len in prop_oneof![0..2 * FRAME_BODY_MAX, 0..0x1000_0000_usize], chunk in 1..300_000_usize, version in 1..=6_u8) {
+    fn buffer_is_bounded_for_any_declared_length(len in prop_oneof![0..2 * FRAME_BODY_MAX, 0..0x1000_0000_usize], chunk in 1..300_000_usize, version in 1..=6_u8) {
         let mut head = vec![0x30_u8];
         head.extend((0..4).map(|group| (len >> (7 * group)) as u8 & 0x7F | if group < 3 { 0x80 } else { 0 }));
         let zeros = Bytes::from(vec![0; chunk]);
         let mut decoder = Decoder::new(version);
         decoder.feed(Bytes::from(head));
-        let wanted = match len {
+        let expected = match len {
             0 => Err(Violation::Truncated { kind: FrameKind::Send, at: 0 }),
             1..=FRAME_BODY_MAX => Ok(None),
             _ => Err(Violation::FrameTooLarge { kind: FrameKind::Send, len: len as u32 }),
         };
-        prop_assert_eq!(decoder.next(), wanted);
+        prop_assert_eq!(decoder.next(), expected);
         for _ in 0..8 {
             decoder.feed(zeros.clone());
             while let Ok(Some(_)) = decoder.next() {}

@@ -12,61 +12,61 @@ use wukong_proto::{
 };
 
 #[test]
-fn every_vector() {
+fn codec_matches_all_wire_vectors() {
     let file: Value = serde_json::from_str(include_str!("../vectors/wire-vectors.json")).expect("the vectors are JSON");
     let frames: BTreeMap<&str, (&Value, Frame)> =
         list(&file, "frames").iter().map(|entry| (text(entry, "name"), (entry, listed_frame(entry)))).collect();
     assert_eq!(frames.len(), list(&file, "frames").len(), "names are unique");
 
-    let mut tally = Tally::default();
-    tally.section(&file, "frames", |entry| check_frame(entry, &frames[text(entry, "name")].1));
-    tally.section(&file, "streams", |entry| check_stream(entry, &frames));
-    tally.section(&file, "legacy", |entry| check_legacy(entry, &frames));
-    tally.section(&file, "malformed", check_malformed);
-    tally.section(&file, "jsonrpc", check_jsonrpc);
-    tally.finish();
+    let mut summary = Summary::default();
+    summary.section(&file, "frames", |entry| check_frame(entry, &frames[text(entry, "name")].1));
+    summary.section(&file, "streams", |entry| check_stream(entry, &frames));
+    summary.section(&file, "legacy", |entry| check_legacy(entry, &frames));
+    summary.section(&file, "malformed", check_malformed);
+    summary.section(&file, "jsonrpc", check_jsonrpc);
+    summary.finish();
 }
 
 /// What went wrong with one entry.
 type Outcome = Result<(), String>;
 
-fn equal<T: PartialEq + std::fmt::Debug>(what: &str, got: &T, wanted: &T) -> Outcome {
-    if got == wanted { Ok(()) } else { Err(format!("{what}: got {got:?}, wanted {wanted:?}")) }
+fn equal<T: PartialEq + std::fmt::Debug>(label: &str, actual: &T, expected: &T) -> Outcome {
+    if actual == expected { Ok(()) } else { Err(format!("{label}: got {actual:?}, wanted {expected:?}")) }
 }
 
 #[derive(Default)]
-struct Tally {
+struct Summary {
     passed: usize,
-    listed: usize,
+    total: usize,
     failures: Vec<String>,
 }
 
-impl Tally {
+impl Summary {
     fn section(&mut self, file: &Value, section: &str, check: impl Fn(&Value) -> Outcome) {
         let (mut passed, entries) = (0, list(file, section));
         for entry in entries {
             match check(entry) {
                 Ok(()) => passed += 1,
-                Err(why) => self.failures.push(format!("{section} {}: {why}", text(entry, "name"))),
+                Err(error) => self.failures.push(format!("{section} {}: {error}", text(entry, "name"))),
             }
         }
         self.passed += passed;
-        self.listed += entries.len();
-        say(&format!("wire vectors, {section}: {passed}/{}", entries.len()));
+        self.total += entries.len();
+        report(&format!("wire vectors, {section}: {passed}/{}", entries.len()));
     }
 
     fn finish(self) {
         for failure in &self.failures {
-            say(&format!("FAILED {failure}"));
+            report(&format!("FAILED {failure}"));
         }
-        say(&format!("wire vectors: {}/{} passed", self.passed, self.listed));
+        report(&format!("wire vectors: {}/{} passed", self.passed, self.total));
         assert!(self.failures.is_empty(), "{} vectors failed", self.failures.len());
-        assert!(self.listed >= 183, "the list has shrunk to {}", self.listed);
+        assert!(self.total >= 183, "the list has shrunk to {}", self.total);
     }
 }
 
 /// Past the capture of the test harness, so that the counts are always seen.
-fn say(line: &str) {
+fn report(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
 
@@ -121,7 +121,7 @@ fn check_legacy(entry: &Value, frames: &BTreeMap<&str, (&Value, Frame)>) -> Outc
     let (version, bytes) = (version(entry), hex(text(entry, "hex")));
     match text(entry, "name") {
         "send-v2-legacy-stream" => {
-            let wanted = Frame::Send(Send {
+            let expected = Frame::Send(Send {
                 setting: Setting::LEGACY_STREAM,
                 flags: Flags::RED_DOT,
                 client_seq: 7,
@@ -132,7 +132,7 @@ fn check_legacy(entry: &Value, frames: &BTreeMap<&str, (&Value, Frame)>) -> Outc
                 payload: Bytes::from_static(b"hi"),
                 ..Send::default()
             });
-            check_splits(&bytes, version, &[wanted], None)
+            check_splits(&bytes, version, &[expected], None)
         }
         "recv-v2-legacy-stream" => {
             // No server receives RECV. The legacy bit alone announces no fields, so the rest shifts, but stays total;
@@ -144,10 +144,10 @@ fn check_legacy(entry: &Value, frames: &BTreeMap<&str, (&Value, Frame)>) -> Outc
             equal("stream", &shifted.stream, &None)?;
             equal("client_msg_no", &shifted.client_msg_no.as_str(), &"no-8")?;
             let stream = Some(StreamFields { flag: 1, no: "s1".into(), id: 7 });
-            let meant = Recv { setting: shifted.setting.for_recv(version), stream, ..shifted };
+            let masked = Recv { setting: shifted.setting.for_recv(version), stream, ..shifted };
             let mut out = BytesMut::new();
-            encode(&Frame::Recv(meant.clone()), version, &mut out).map_err(|error| error.to_string())?;
-            let sent = Recv { stream: None, ..meant };
+            encode(&Frame::Recv(masked.clone()), version, &mut out).map_err(|error| error.to_string())?;
+            let sent = Recv { stream: None, ..masked };
             equal("sent", &decode_one(&out.clone().freeze(), version), &Ok(Some((Frame::Recv(sent), out.len()))))
         }
         "send-v5-stream-bit-miscounted" => {
@@ -158,8 +158,8 @@ fn check_legacy(entry: &Value, frames: &BTreeMap<&str, (&Value, Frame)>) -> Outc
             };
             equal("body", &bytes.slice(2..), &hex(text(correct, "hex")).slice(2..))?;
             let swallowed = Bytes::from([&bytes[..], &[0x70, 0x70, 0x70]].concat());
-            let wanted = Send { payload: Bytes::from([&send.payload[..], &[0x70, 0x70]].concat()), ..send.clone() };
-            check_splits(&swallowed, version, &[Frame::Send(wanted), Frame::Ping], None)
+            let expected = Send { payload: Bytes::from([&send.payload[..], &[0x70, 0x70]].concat()), ..send.clone() };
+            check_splits(&swallowed, version, &[Frame::Send(expected), Frame::Ping], None)
         }
         other => Err(format!("nothing is known about {other}")),
     }
@@ -175,9 +175,9 @@ fn check_malformed(entry: &Value) -> Outcome {
         Err(_) => "malformed".to_owned(),
     };
     equal("verdict", &verdict.as_str(), &text(entry, "layout_check"))?;
-    let mut after = Decoder::new(version);
-    after.feed(bytes.clone());
-    let (frames, violation) = drain(&mut after);
+    let mut decoder = Decoder::new(version);
+    decoder.feed(bytes.clone());
+    let (frames, violation) = drain(&mut decoder);
     if verdict == "malformed" {
         equal("consequence", &text(entry, "expected"), &"close")?;
         equal("violation", &violation, &decoded.err())?;
@@ -187,8 +187,9 @@ fn check_malformed(entry: &Value) -> Outcome {
     }
     if text(entry, "state") == "unauthenticated" {
         let first_is_connect = bytes[0] >> 4 == 1;
-        let wanted = if first_is_connect { Detection::Is(Protocol::Binary, 0) } else { Detection::Violation };
-        equal("detected", &detect(&bytes), &wanted)?;
+        let expected_detection =
+            if first_is_connect { Detection::Detected(Protocol::Binary, 0) } else { Detection::Violation };
+        equal("detected", &detect(&bytes), &expected_detection)?;
         if !first_is_connect {
             equal("consequence", &text(entry, "expected"), &"close")?;
         }
@@ -201,18 +202,18 @@ fn check_jsonrpc(entry: &Value) -> Outcome {
     // Batches are not supported, so `[` opens neither protocol.
     let is_batch = document.starts_with('[');
     let expected = |skip| {
-        if is_batch { Detection::Violation } else { Detection::Is(Protocol::JsonRpc, skip) }
+        if is_batch { Detection::Violation } else { Detection::Detected(Protocol::JsonRpc, skip) }
     };
     equal("detected", &detect(document.as_bytes()), &expected(0))?;
     equal("first byte", &detect(&document.as_bytes()[..1]), &expected(0))?;
     equal("after white space", &detect(format!(" \t\r\n{document}").as_bytes()), &expected(4))?;
-    if text(entry, "direction") == "s2c" { check_answer(entry) } else { check_request(entry) }
+    if text(entry, "direction") == "s2c" { check_reply(entry) } else { check_request(entry) }
 }
 
 /// What a server says is read, and written again to the byte.
-fn check_answer(entry: &Value) -> Outcome {
+fn check_reply(entry: &Value) -> Outcome {
     let document = text(entry, "text");
-    let reply = jsonrpc::reply(&Bytes::from(document.to_owned())).map_err(|fault| fault.to_string())?;
+    let reply = jsonrpc::parse_reply(&Bytes::from(document.to_owned())).map_err(|fault| fault.to_string())?;
     let mut out = BytesMut::new();
     jsonrpc::put_reply(&reply, &mut out);
     equal("written", &&*out, &document.as_bytes())
@@ -237,7 +238,7 @@ fn check_request(entry: &Value) -> Outcome {
         .map_or_else(String::new, |id| if id.is_empty() { String::new() } else { format!("{id:?}") });
     let frame = |kind: &str| vec![format!("{kind} {id}")];
     let error = || vec!["error".to_owned()];
-    let wanted = match (name, entry["expected"].as_str().unwrap_or_default()) {
+    let expected_meanings = match (name, entry["expected"].as_str().unwrap_or_default()) {
         // Its channel type is 258.
         ("rpc-in-send-settings", _) => error(),
         ("rpc-in-two", _) => vec!["PING \"1\"".into(), "PING \"2\"".into()],
@@ -260,18 +261,18 @@ fn check_request(entry: &Value) -> Outcome {
         }
         (_, _) => error(),
     };
-    equal("meaning", &meanings, &wanted)
+    equal("meaning", &meanings, &expected_meanings)
 }
 
 /// The same frames, then the same violation, in one piece, byte by byte, and in two pieces cut anywhere.
 fn check_splits(bytes: &Bytes, version: u8, frames: &[Frame], violation: Option<Violation>) -> Outcome {
-    let wanted = (frames.to_vec(), violation);
-    equal("whole", &decode_pieces(std::slice::from_ref(bytes), version), &wanted)?;
+    let expected = (frames.to_vec(), violation);
+    equal("whole", &decode_pieces(std::slice::from_ref(bytes), version), &expected)?;
     let single: Vec<Bytes> = (0..bytes.len()).map(|at| bytes.slice(at..=at)).collect();
-    equal("byte by byte", &decode_pieces(&single, version), &wanted)?;
+    equal("byte by byte", &decode_pieces(&single, version), &expected)?;
     for at in 1..bytes.len() {
         let halves = [bytes.slice(..at), bytes.slice(at..)];
-        equal(&format!("split at {at}"), &decode_pieces(&halves, version), &wanted)?;
+        equal(&format!("split at {at}"), &decode_pieces(&halves, version), &expected)?;
     }
     Ok(())
 }
@@ -338,7 +339,7 @@ fn listed_frame(entry: &Value) -> Frame {
             channel_id: fields.text("channelId"),
             channel_type: fields.number("channelType"),
             expire: fields.number("expire"),
-            early: false,
+            before_connack: false,
             msg_key: fields.text("msgKey"),
             topic: fields.text("topic"),
             payload: fields.bytes("payloadHex"),

@@ -2,78 +2,82 @@
 //! where the old one ended, as after a snapshot.
 
 use crate::Result;
-use crate::packs::Run;
+use crate::packs::MessageRun;
 use crate::repository::{Catalog, Manifest, Repository};
 use crate::rows::Row;
 use wukong_api::ids::{ChannelNo, Position, SlotId};
 use wukong_api::store::keys::{self, table};
-use wukong_api::store::rows::{Applied, Counter, DedupRow, Format, HardState, Hint, Place};
+use wukong_api::store::rows::{AppliedIndex, CommitHint, Counter, DedupRow, HardState, MessageLocation, RowFormat};
 use wukong_api::store::{Family, Record};
 use wukong_api::tables::registry::Table;
-use wukong_storage::Bulk;
+use wukong_storage::BulkDb;
 
 /// Takes rows, in no order. Two messages may share a key of `index`, imported ones for instance. Then the greater value counts, which is
 /// that of the later message.
-pub type Sink<'a> = &'a mut dyn FnMut(Family, &[u8], &[u8]) -> Result<()>;
+pub type RowSink<'a> = &'a mut dyn FnMut(Family, &[u8], &[u8]) -> Result<()>;
 
 /// The table of `raft` whose one row comes last.
-pub const LAST: u8 = table::NEXT_CHANNEL_NO;
+pub const COMPLETION_TABLE: u8 = table::NEXT_CHANNEL_NO;
 
 /// Reads and checks every object and row of a slot.
-pub fn expand(repository: &Repository, manifest: &Manifest, slot: SlotId, sink: Sink<'_>) -> Result<()> {
+pub fn expand_slot(repository: &Repository, manifest: &Manifest, slot: SlotId, sink: RowSink<'_>) -> Result<()> {
     let catalog: Catalog = repository.get_value(&manifest.slots[usize::from(slot.0)])?;
     for object in &catalog.tables {
         let mut rows = repository.get(object)?;
         while !rows.is_empty() {
-            let row = Row::take(&mut rows)?;
-            Table::of(row.family, &row.key)
-                .and_then(|t| (t.again)(&row.key, &row.value))
-                .ok_or_else(|| row.damaged())?;
+            let row = Row::split_from(&mut rows)?;
+            Table::for_key(row.family, &row.key)
+                .and_then(|t| (t.reencode)(&row.key, &row.value))
+                .ok_or_else(|| row.corruption_error())?;
             sink(row.family, &row.key, &row.value)?;
         }
     }
-    let mut messages = 0;
+    let mut message_count = 0;
     for pack in &catalog.packs {
         let mut rows = repository.get(&pack.messages)?;
-        for Run { generation, seqs, .. } in repository.get_value::<Vec<Run>>(&pack.runs)? {
+        for MessageRun { generation, seqs, .. } in repository.get_value::<Vec<MessageRun>>(&pack.runs)? {
             for seq in seqs {
-                let (row, no) = (Row::take(&mut rows)?, ChannelNo(generation));
-                let record = Record::decode(seq, &row.value).ok().filter(|_| row.key == keys::log(slot, no, seq)[..]);
-                index_rows(slot, no, &record.ok_or_else(|| row.damaged())?, sink)?;
+                let (row, channel_no) = (Row::split_from(&mut rows)?, ChannelNo(generation));
+                let record =
+                    Record::decode(seq, &row.value).ok().filter(|_| row.key == keys::log(slot, channel_no, seq)[..]);
+                emit_index_rows(slot, channel_no, &record.ok_or_else(|| row.corruption_error())?, sink)?;
                 sink(Family::Log, &row.key, &row.value)?;
-                messages += 1;
+                message_count += 1;
             }
         }
     }
-    if messages != catalog.messages {
-        return Err(format!("the backup has {messages} messages of slot {slot}, and should have {}", catalog.messages));
+    if message_count != catalog.messages {
+        return Err(format!(
+            "the backup has {message_count} messages of slot {slot}, and should have {}",
+            catalog.messages
+        ));
     }
     let base = Position { epoch: catalog.epoch, index: catalog.applied };
-    let own = [
-        (Family::Meta, table::APPLIED, Applied { index: base.index }.to_bytes()),
-        (Family::Raft, table::HARD, HardState { epoch: base.epoch, ..HardState::default() }.to_bytes()),
-        (Family::Raft, table::HINT, Hint { hw: base.index, base }.to_bytes()),
+    let slot_rows = [
+        (Family::Meta, table::APPLIED, AppliedIndex { index: base.index }.to_bytes()),
+        (Family::Raft, table::HARD_STATE, HardState { epoch: base.epoch, ..HardState::default() }.to_bytes()),
+        (Family::Raft, table::COMMIT_HINT, CommitHint { hw: base.index, base }.to_bytes()),
         // Above all generations, which are the channels' numbers now.
-        (Family::Raft, LAST, Counter { value: base.index.saturating_add(1) }.to_bytes()),
+        (Family::Raft, COMPLETION_TABLE, Counter { value: base.index.saturating_add(1) }.to_bytes()),
     ];
-    own.into_iter().try_for_each(|(family, table, value)| sink(family, &keys::single(slot, table), &value))
+    slot_rows.into_iter().try_for_each(|(family, table, value)| sink(family, &keys::singleton(slot, table), &value))
 }
 
 /// What `core/src/channel/rows.rs` writes beside a message.
-fn index_rows(slot: SlotId, channel_no: ChannelNo, record: &Record, sink: Sink<'_>) -> Result<()> {
+fn emit_index_rows(slot: SlotId, channel_no: ChannelNo, record: &Record, sink: RowSink<'_>) -> Result<()> {
     if record.is_tombstone() {
         return Ok(());
     }
     let &Record { seq, message_id, .. } = record;
-    sink(Family::Index, &keys::message_id(slot, message_id), &Place { channel_no, seq }.to_bytes())?;
+    sink(Family::Index, &keys::message_id(slot, message_id), &MessageLocation { channel_no, seq }.to_bytes())?;
     if !record.client_msg_no.is_empty() {
         let key = keys::dedup(slot, channel_no, &record.from_uid, &record.client_msg_no);
         sink(Family::Index, &key, &DedupRow { seq, message_id, payload_hash: record.sent_hash() }.to_bytes())?;
     }
-    keys::audience_of(slot, channel_no, record).try_for_each(|key| sink(Family::Index, &key, &[]))
+    keys::audience_keys(slot, channel_no, record).try_for_each(|key| sink(Family::Index, &key, &[]))
 }
 
 /// Whether the database has a row that counts in the place of this one (see [`Sink`]).
-pub fn is_superseded(bulk: &Bulk, family: Family, key: &[u8], value: &[u8]) -> Result<bool> {
-    Ok(family == Family::Index && bulk.get(family, key)?.is_some_and(|stored| *stored > *value))
+pub fn is_superseded(db: &BulkDb, family: Family, key: &[u8], value: &[u8]) -> Result<bool> {
+    Ok(family == Family::Index && db.get(family, key)?.is_some_and(|stored| *stored > *value))
 }

@@ -11,7 +11,8 @@
 //! ```
 
 mod adopt;
-mod cut;
+mod cluster_snapshot;
+mod create;
 mod expand;
 mod limits;
 mod packs;
@@ -19,26 +20,25 @@ mod replicas;
 mod repository;
 mod restore;
 mod rows;
+mod snapshots;
 mod source;
-mod take;
 mod verify;
-mod views;
 mod workers;
 
 pub use adopt::{adopt, restored_from};
-pub use cut::{begin, end};
+pub use cluster_snapshot::{begin_snapshot, end_snapshot};
+pub use create::create_backup;
 pub use repository::{Manifest, Repository};
 pub use restore::restore;
-pub use source::Server;
-pub use take::take;
-pub use verify::{replaces, verify};
-pub use views::{BackupRpc, Read, Request, Views};
+pub use snapshots::{BackupRpc, BackupSnapshots, ReadRequest, SnapshotRequest};
+pub use source::ServerClient;
+pub use verify::{check_safe_to_prune, verify};
 
 /// An error is for the operator: its cause, and what to do.
 type Result<T> = std::result::Result<T, String>;
 
 fn now_ms() -> u64 {
-    std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
+    std::time::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
 }
 
 fn random_name() -> Result<String> {
@@ -47,7 +47,7 @@ fn random_name() -> Result<String> {
 }
 
 /// Lets messages go before this thread and those that it starts.
-fn give_way() {
+fn lower_thread_priority() {
     // It is only about speed: a kernel that refuses changes nothing else.
     let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), limits::NICE);
 }

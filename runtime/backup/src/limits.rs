@@ -5,13 +5,13 @@ use std::time::Duration;
 const MIB: usize = 1 << 20;
 
 /// A node holds its writes back at most so long while the others open their views.
-pub const HOLD_MAX: Duration = Duration::from_secs(1);
+pub const WRITE_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Views of one node. One more closes that which was not read for longest, since its command may have been killed.
-pub const VIEWS_MAX: usize = 4;
+pub const SNAPSHOTS_MAX: usize = 4;
 /// A view that is not read for so long is closed.
-pub const VIEW_IDLE: Duration = Duration::from_secs(600);
+pub const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Reads that wait for one view.
-pub const READS_MAX: usize = 4 * WORKERS;
+pub const QUEUED_READS_MAX: usize = 4 * WORKERS;
 /// Ranges of one read.
 pub const RANGES_MAX: usize = 1_024;
 /// A read ends with the row that takes it beyond this.
@@ -22,35 +22,35 @@ pub const NICE: i32 = 10;
 /// Slots that a command works on at once.
 pub const WORKERS: usize = 4;
 /// Entries of a slot's log whose rows are asked for together.
-pub const REPLAYED_AT_ONCE: usize = 256;
+pub const REPLAY_BATCH_ENTRIES: usize = 256;
 /// How often a server or a bucket is asked.
-pub const TRIES: u32 = 5;
+pub const ATTEMPTS_MAX: u32 = 5;
 /// Before the second try; it doubles.
-pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
+pub const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 /// For one request to a bucket.
-pub const S3_REQUEST: Duration = Duration::from_secs(120);
+pub const S3_REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// For a connection to it.
-pub const S3_CONNECT: Duration = Duration::from_secs(10);
+pub const S3_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Names in one answer of a bucket.
-pub const S3_LISTED: usize = 200;
+pub const S3_LIST_PAGE_KEYS: usize = 200;
 /// How long a signature holds.
-pub const S3_SIGNATURE: Duration = Duration::from_secs(900);
+pub const S3_SIGNATURE_TTL: Duration = Duration::from_secs(900);
 /// Between two lines of progress where there is no terminal.
-pub const PROGRESS_EVERY: Duration = Duration::from_secs(5);
+pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// An object ends with the row that takes it beyond this.
 pub const OBJECT_BYTES: usize = 4 * MIB;
 /// A longer range is in no pack, so its digest is not worked out.
-pub const DIGESTED_MAX: usize = 2 * OBJECT_BYTES;
+pub const DIGEST_BYTES_MAX: usize = 2 * OBJECT_BYTES;
 /// Nothing longer is read from a repository.
 pub const FILE_BYTES_MAX: usize = 64 * MIB;
 /// Names in one folder of a repository.
-pub const NAMES_MAX: usize = 1 << 24;
+pub const DIR_ENTRIES_MAX: usize = 1 << 24;
 /// Rows of tables in one object, on average.
-pub const TABLE_ROWS: u32 = 2_048;
+pub const OBJECT_ROWS_AVG: u32 = 2_048;
 /// A pack is small below this.
 pub const SMALL_PACK_BYTES: u64 = MIB as u64;
 /// A slot with more small packs has them written anew as one, or each backup would add files for ever.
 pub const SMALL_PACKS_MAX: usize = 8;
 /// Rows of one family that a worker sorts in memory.
-pub const SORTED_BYTES: usize = 64 * MIB;
+pub const SORT_BUFFER_BYTES: usize = 64 * MIB;

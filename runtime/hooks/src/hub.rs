@@ -1,9 +1,9 @@
 //! Where the shards' calls meet those who make them, on two threads: `hooks` for what somebody may be waiting for, and `webhooks`
 //! for what is told afterwards. That one yields the processor, so its bodies and system calls take the time that messages leave over.
 
-use crate::limits::{NICE, TEST_TIMEOUT};
-use crate::log::Log;
-use crate::past::{Begun, Past, PastCall};
+use crate::call_history::{CallHistory, CallRecord, InFlightCall};
+use crate::limits::{TEST_TIMEOUT, WEBHOOK_THREAD_NICE};
+use crate::log::ReceiverLog;
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
@@ -12,33 +12,33 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use wukong_api::api::hooks::{HookAnswer, HookCall};
+use wukong_api::api::hooks::{HookCall, HookResult};
 use wukong_api::config::HookConfig;
 use wukong_api::ids::{HookId, Receiver, ShardId};
-use wukong_api::note::Note;
-use wukong_net::inbox::{Control, Inbox, Outlet};
+use wukong_api::observation::Observation;
+use wukong_net::inbox::{Control, HookSink, Inbox};
 use wukong_util::sync::lock;
 
 /// The event with which an operator tries a webhook.
 const TEST_EVENT: &str = "webhook.test";
 
 /// The end of a call. It is dropped when the call's time is over.
-pub type Answering = Pin<Box<dyn Future<Output = HookAnswer> + Send>>;
+pub type CallFuture = Pin<Box<dyn Future<Output = HookResult> + Send>>;
 
 /// Makes the calls to one receiver, each once.
-pub trait Caller: Send + Sync {
+pub trait HookCaller: Send + Sync {
     /// Runs on a thread of the hub, and must not block it.
-    fn call(self: Arc<Self>, call: HookCall) -> Answering;
+    fn call(self: Arc<Self>, call: HookCall) -> CallFuture;
 
     /// Sends an event that tells of nothing. `None`: this kind of receiver takes no such event.
-    fn test(self: Arc<Self>, _event: &'static str) -> Option<Answering> {
+    fn send_test_event(self: Arc<Self>, _event: &'static str) -> Option<CallFuture> {
         None
     }
 }
 
 /// Who has a say in what the shards tell and ask. Checkers are asked in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum ConfigSource {
     Plugins,
     Webhooks,
     DataSource,
@@ -46,21 +46,21 @@ pub enum Part {
 }
 
 /// A caller, and what operators know it by.
-type Named = (String, Arc<dyn Caller>);
+type NamedCaller = (String, Arc<dyn HookCaller>);
 
 /// The hub's threads, by name. They end after [`Hub::stop`].
-pub type Threads = [(&'static str, JoinHandle<io::Result<()>>); 2];
+pub type HubThreads = [(&'static str, JoinHandle<io::Result<()>>); 2];
 
 /// See the module.
 pub struct Hub {
     inboxes: Vec<Arc<Inbox>>,
     runtime: Handle,
-    yielding: Handle,
+    webhook_runtime: Handle,
     stop: watch::Sender<bool>,
-    log: Arc<Log>,
-    past: Past,
-    callers: Mutex<BTreeMap<Receiver, Named>>,
-    parts: Mutex<BTreeMap<Part, HookConfig>>,
+    log: Arc<ReceiverLog>,
+    history: CallHistory,
+    callers: Mutex<BTreeMap<Receiver, NamedCaller>>,
+    configs: Mutex<BTreeMap<ConfigSource, HookConfig>>,
 }
 
 impl Hub {
@@ -69,14 +69,15 @@ impl Hub {
     ///
     /// # Errors
     /// A thread or its event loop cannot be created.
-    pub fn start(inboxes: Vec<Arc<Inbox>>, recovery_delay: Duration) -> io::Result<(Arc<Self>, Threads)> {
+    pub fn start(inboxes: Vec<Arc<Inbox>>, recovery_delay: Duration) -> io::Result<(Arc<Self>, HubThreads)> {
         let stop = watch::Sender::new(false);
-        let (runtime, hooks) = event_loop("hooks", 0, stop.subscribe())?;
-        let (yielding, webhooks) = event_loop("webhooks", NICE, stop.subscribe())?;
-        let (callers, parts) = (Mutex::default(), Mutex::default());
-        let log = Arc::new(Log::new(recovery_delay));
-        let hub = Self { inboxes, runtime, yielding, stop, log, past: Past::default(), callers, parts };
-        Ok((Arc::new(hub), [("hooks", hooks), ("webhooks", webhooks)]))
+        let (runtime, hooks_thread) = spawn_event_loop("hooks", 0, stop.subscribe())?;
+        let (webhook_runtime, webhooks_thread) = spawn_event_loop("webhooks", WEBHOOK_THREAD_NICE, stop.subscribe())?;
+        let (callers, configs) = (Mutex::default(), Mutex::default());
+        let log = Arc::new(ReceiverLog::new(recovery_delay));
+        let hub =
+            Self { inboxes, runtime, webhook_runtime, stop, log, history: CallHistory::default(), callers, configs };
+        Ok((Arc::new(hub), [("hooks", hooks_thread), ("webhooks", webhooks_thread)]))
     }
 
     /// Ends the threads and every task on them.
@@ -92,44 +93,45 @@ impl Hub {
     }
 
     /// From now on `caller` makes the calls to this receiver, which operators know by `name`.
-    pub fn serve(&self, receiver: Receiver, name: &str, caller: Arc<dyn Caller>) {
+    pub fn register(&self, receiver: Receiver, name: &str, caller: Arc<dyn HookCaller>) {
         lock(&self.callers).insert(receiver, (name.to_owned(), caller));
     }
 
     /// What operators call a receiver.
     #[must_use]
-    pub fn name(&self, receiver: Receiver) -> String {
-        lock(&self.callers).get(&receiver).map_or_else(|| usual_name(receiver), |(name, _)| name.clone())
+    pub fn receiver_name(&self, receiver: Receiver) -> String {
+        lock(&self.callers).get(&receiver).map_or_else(|| default_name(receiver), |(name, _)| name.clone())
     }
 
     /// What one part wants, in place of what it wanted before. It holds for every call of the API that is made afterwards.
-    pub fn configure(&self, part: Part, config: HookConfig) {
-        let mut parts = lock(&self.parts);
-        if *parts.entry(part).or_default() != config {
-            parts.insert(part, config);
-            let all = together(&parts);
-            self.inboxes.iter().for_each(|inbox| inbox.control(Control::Hooks(Box::new(all.clone()))));
+    pub fn configure(&self, source: ConfigSource, config: HookConfig) {
+        let mut configs = lock(&self.configs);
+        if *configs.entry(source).or_default() != config {
+            configs.insert(source, config);
+            let merged = merge_configs(&configs);
+            self.inboxes.iter().for_each(|inbox| inbox.push_control(Control::Hooks(Box::new(merged.clone()))));
         }
     }
 
     /// The last calls to each receiver.
     #[must_use]
-    pub fn last_calls(&self) -> Vec<PastCall> {
-        self.past.all()
+    pub fn recent_calls(&self) -> Vec<CallRecord> {
+        self.history.all()
     }
 
     /// Sends each webhook a test event, once.
-    pub async fn test(&self) -> Vec<PastCall> {
+    pub async fn test_webhooks(&self) -> Vec<CallRecord> {
         let mut calls = Vec::new();
         for to in [Receiver::WEBHOOK, Receiver::AGENT_WEBHOOK] {
-            let call = lock(&self.callers).get(&to).and_then(|(_, caller)| caller.clone().test(TEST_EVENT));
+            let call = lock(&self.callers).get(&to).and_then(|(_, caller)| caller.clone().send_test_event(TEST_EVENT));
             let Some(call) = call else { continue };
-            let begun = Begun::new(to, TEST_EVENT, 0);
+            let in_flight = InFlightCall::new(to, TEST_EVENT, 0);
             // On the thread that the connection will stay with.
-            let answer = self.yielding.spawn(async { tokio::time::timeout(TEST_TIMEOUT, call).await.ok() }).await;
-            let ended = begun.end(answer.ok().flatten().as_ref());
-            self.past.keep(ended.clone());
-            calls.push(ended);
+            let result =
+                self.webhook_runtime.spawn(async { tokio::time::timeout(TEST_TIMEOUT, call).await.ok() }).await;
+            let record = in_flight.finish(result.ok().flatten().as_ref());
+            self.history.record(record.clone());
+            calls.push(record);
         }
         calls
     }
@@ -137,44 +139,51 @@ impl Hub {
     /// What all parts want.
     #[must_use]
     pub fn config(&self) -> HookConfig {
-        together(&lock(&self.parts))
+        merge_configs(&lock(&self.configs))
     }
 
-    async fn carry_out(self: Arc<Self>, shard: ShardId, id: HookId, call: Box<HookCall>) {
+    async fn execute(self: Arc<Self>, shard: ShardId, id: HookId, call: Box<HookCall>) {
         let caller = lock(&self.callers).get(&call.to).map(|(_, caller)| caller.clone());
-        let begun = Begun::of(&call);
-        let answer = match caller {
-            Some(caller) => tokio::time::timeout(call.within, caller.call(*call)).await,
-            None => Ok(HookAnswer::Unavailable("it has not started yet".into())),
+        let in_flight = InFlightCall::from_call(&call);
+        let result = match caller {
+            Some(caller) => tokio::time::timeout(call.timeout, caller.call(*call)).await,
+            None => Ok(HookResult::Unavailable("it has not started yet".into())),
         };
-        self.past.keep(begun.end(answer.as_ref().ok()));
+        self.history.record(in_flight.finish(result.as_ref().ok()));
         // That the time is over the core knows by itself.
-        if let Ok(answer) = answer {
-            self.inboxes[usize::from(shard.0)].control(Control::HookAnswered(id, answer));
+        if let Ok(result) = result {
+            self.inboxes[usize::from(shard.0)].push_control(Control::HookCompleted(id, result));
         }
     }
 }
 
-impl Outlet for Hub {
+impl HookSink for Hub {
     fn call(self: Arc<Self>, shard: ShardId, id: HookId, call: Box<HookCall>) {
-        let yields = matches!(call.to, Receiver::WEBHOOK | Receiver::AGENT_WEBHOOK);
-        let runtime = if yields { &self.yielding } else { &self.runtime };
-        runtime.spawn(self.clone().carry_out(shard, id, call));
+        let is_webhook = matches!(call.to, Receiver::WEBHOOK | Receiver::AGENT_WEBHOOK);
+        let runtime = if is_webhook { &self.webhook_runtime } else { &self.runtime };
+        runtime.spawn(self.clone().execute(shard, id, call));
     }
 
-    fn note(&self, shard: ShardId, note: &Note) {
-        let turned = |to, kind, error| self.log.turned(&self.runtime, shard, (self.name(to), kind), error);
-        match note {
-            Note::FeedTurned { feed, error } => turned(feed.to, Some(feed.kind), error.as_str()),
-            Note::CheckerTurned { receiver, error } => turned(*receiver, None, error.as_str()),
-            Note::DeadLetter { feed, cause, .. } => self.log.dead_letter(&self.name(feed.to), *feed, *cause),
+    fn log_observation(&self, shard: ShardId, observation: &Observation) {
+        let log_health_change =
+            |to, kind, error| self.log.on_health_changed(&self.runtime, shard, (self.receiver_name(to), kind), error);
+        match observation {
+            Observation::FeedHealthChanged { feed, error } => {
+                log_health_change(feed.to, Some(feed.kind), error.as_str())
+            }
+            Observation::InterceptorHealthChanged { receiver, error } => {
+                log_health_change(*receiver, None, error.as_str())
+            }
+            Observation::DeadLetter { feed, cause, .. } => {
+                self.log.on_dead_letter(&self.receiver_name(feed.to), *feed, *cause)
+            }
             _ => {}
         }
     }
 }
 
 /// A thread for tasks, whose nice value is so much above that of the process.
-fn event_loop(
+fn spawn_event_loop(
     name: &str,
     nice: i32,
     mut stop: watch::Receiver<bool>,
@@ -195,7 +204,7 @@ fn event_loop(
 }
 
 /// Dead letters outlast the setting that switched their receiver on. Built-in ones go by the section of their settings.
-pub(crate) fn usual_name(receiver: Receiver) -> String {
+pub(crate) fn default_name(receiver: Receiver) -> String {
     match receiver {
         Receiver::WEBHOOK => "webhook".to_owned(),
         Receiver::AGENT_WEBHOOK => "agent.webhook".to_owned(),
@@ -206,15 +215,15 @@ pub(crate) fn usual_name(receiver: Receiver) -> String {
     }
 }
 
-fn together(parts: &BTreeMap<Part, HookConfig>) -> HookConfig {
-    let mut all = HookConfig::default();
-    for part in parts.values().cloned() {
-        all.feeds.extend(part.feeds);
-        all.checkers.extend(part.checkers);
-        all.system_uids.extend(part.system_uids);
-        all.token_check = all.token_check.or(part.token_check);
-        all.gather = all.gather.or(part.gather);
+fn merge_configs(configs: &BTreeMap<ConfigSource, HookConfig>) -> HookConfig {
+    let mut merged = HookConfig::default();
+    for config in configs.values().cloned() {
+        merged.feeds.extend(config.feeds);
+        merged.interceptors.extend(config.interceptors);
+        merged.system_uids.extend(config.system_uids);
+        merged.token_check = merged.token_check.or(config.token_check);
+        merged.batch_delay = merged.batch_delay.or(config.batch_delay);
     }
-    all.system_uids.sort();
-    all
+    merged.system_uids.sort();
+    merged
 }

@@ -3,16 +3,16 @@
 //! The shards decide which calls are pending and when to retry them. This crate makes the calls.
 //! [`message`] is the JSON form of a message, which webhooks and the HTTP API share.
 
+mod call_history;
 mod event_names;
 mod hub;
 mod limits;
 mod log;
 pub mod message;
-mod past;
 pub mod plugins;
 pub mod search;
 pub mod webhook;
 
-pub use hub::{Answering, Caller, Hub, Part, Threads};
+pub use call_history::CallRecord;
+pub use hub::{CallFuture, ConfigSource, HookCaller, Hub, HubThreads};
 pub use limits::RECOVERY_DELAY;
-pub use past::PastCall;

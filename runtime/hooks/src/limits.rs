@@ -4,9 +4,9 @@ use std::time::Duration;
 
 /// Nice value of the thread that calls webhooks: it gets a tenth of a processor that it shares with a busy reactor. Telling what that one
 /// takes in needs a fifteenth.
-pub const NICE: i32 = 10;
+pub const WEBHOOK_THREAD_NICE: i32 = 10;
 /// Calls to each receiver that operators can look back at.
-pub const CALLS_KEPT: usize = 20;
+pub const CALL_HISTORY_MAX: usize = 20;
 /// The default time without a failed call after which the log reports a receiver as recovered. It keeps a receiver that
 /// fails intermittently from filling the log.
 pub const RECOVERY_DELAY: Duration = Duration::from_secs(3);

@@ -5,36 +5,36 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use wukong_api::ids::{Feed, FeedKind, ShardId};
-use wukong_api::store::hooks::Cause;
+use wukong_api::store::hooks::DeadLetterCause;
+use wukong_util::log_limiter::LogLimiter;
 use wukong_util::sync::lock;
-use wukong_util::told::Told;
 
 /// A receiver's name, with the kind of its feed unless it is asked.
-type Key = (String, Option<FeedKind>);
+type OutageKey = (String, Option<FeedKind>);
 
 struct Outage {
-    failing: BTreeSet<ShardId>,
-    changed: Instant,
+    failing_shards: BTreeSet<ShardId>,
+    changed_at: Instant,
     /// A task is waiting for the recovery delay to expire.
-    watched: bool,
+    recovery_timer_running: bool,
 }
 
 /// Logs the outages and dead letters of hook receivers.
-pub(crate) struct Log {
+pub(crate) struct ReceiverLog {
     /// The time without a failed call after which an outage ends.
     recovery_delay: Duration,
-    outages: Mutex<BTreeMap<Key, Outage>>,
-    letters: Mutex<Told<Feed>>,
+    outages: Mutex<BTreeMap<OutageKey, Outage>>,
+    dead_letter_limiter: Mutex<LogLimiter<Feed>>,
 }
 
-impl Log {
+impl ReceiverLog {
     pub fn new(recovery_delay: Duration) -> Self {
-        Self { recovery_delay, outages: Mutex::default(), letters: Mutex::default() }
+        Self { recovery_delay, outages: Mutex::default(), dead_letter_limiter: Mutex::default() }
     }
 
     /// The calls of a shard begin to fail, or with an empty `error` to succeed.
-    pub fn turned(self: &Arc<Self>, runtime: &Handle, shard: ShardId, key: Key, error: &str) {
-        let (mut outages, changed) = (lock(&self.outages), Instant::now());
+    pub fn on_health_changed(self: &Arc<Self>, runtime: &Handle, shard: ShardId, key: OutageKey, error: &str) {
+        let (mut outages, now) = (lock(&self.outages), Instant::now());
         match outages.get_mut(&key) {
             None if error.is_empty() => {}
             None => {
@@ -44,55 +44,58 @@ impl Log {
                     }
                     (name, None) => tracing::warn!("{name} fails when it is asked: {error}"),
                 }
-                outages.insert(key, Outage { failing: [shard].into(), changed, watched: false });
+                outages.insert(
+                    key,
+                    Outage { failing_shards: [shard].into(), changed_at: now, recovery_timer_running: false },
+                );
             }
             Some(outage) if error.is_empty() => {
-                outage.failing.remove(&shard);
-                outage.changed = changed;
-                if !std::mem::replace(&mut outage.watched, true) {
-                    runtime.spawn(self.clone().watch(key));
+                outage.failing_shards.remove(&shard);
+                outage.changed_at = now;
+                if !std::mem::replace(&mut outage.recovery_timer_running, true) {
+                    runtime.spawn(self.clone().wait_for_recovery(key));
                 }
             }
-            Some(outage) => _ = outage.failing.insert(shard),
+            Some(outage) => _ = outage.failing_shards.insert(shard),
         }
     }
 
-    async fn watch(self: Arc<Self>, key: Key) {
-        while let Some(rest) = self.close_if_recovered(&key) {
-            tokio::time::sleep(rest).await;
+    async fn wait_for_recovery(self: Arc<Self>, key: OutageKey) {
+        while let Some(remaining) = self.close_if_recovered(&key) {
+            tokio::time::sleep(remaining).await;
         }
     }
 
     /// Gives how long to wait before the next look, if there is to be one.
-    fn close_if_recovered(&self, key: &Key) -> Option<Duration> {
+    fn close_if_recovered(&self, key: &OutageKey) -> Option<Duration> {
         let mut outages = lock(&self.outages);
         let outage = outages.get_mut(key)?;
-        if !outage.failing.is_empty() {
-            outage.watched = false;
+        if !outage.failing_shards.is_empty() {
+            outage.recovery_timer_running = false;
             return None;
         }
-        let rest = self.recovery_delay.checked_sub(outage.changed.elapsed());
-        if rest.is_none() {
+        let remaining = self.recovery_delay.checked_sub(outage.changed_at.elapsed());
+        if remaining.is_none() {
             outages.remove(key);
             match key {
                 (name, Some(kind)) => tracing::info!("{name} takes {} again", kind.event()),
                 (name, None) => tracing::info!("{name} answers again"),
             }
         }
-        rest
+        remaining
     }
 
     /// At a horizon there may be thousands, so each feed has one line a minute.
-    pub fn dead_letter(&self, name: &str, feed: Feed, cause: Cause) {
-        if lock(&self.letters).is_due(feed, Instant::now()) {
-            let why = match cause {
-                Cause::Rejected => "it failed again and again while others were accepted",
-                Cause::Horizon => "it still failed when its horizon was over",
-                Cause::Unreadable => "the message is damaged on disk",
+    pub fn on_dead_letter(&self, name: &str, feed: Feed, cause: DeadLetterCause) {
+        if lock(&self.dead_letter_limiter).should_log(feed, Instant::now()) {
+            let reason = match cause {
+                DeadLetterCause::Rejected => "it failed again and again while others were accepted",
+                DeadLetterCause::MaxRetryAge => "it still failed when its horizon was over",
+                DeadLetterCause::Unreadable => "the message is damaged on disk",
             };
             let event = feed.kind.event();
             tracing::error!(
-                "a {event} for {name} became a dead letter: {why}. `wukongim hooks list` shows all of them"
+                "a {event} for {name} became a dead letter: {reason}. `wukongim hooks list` shows all of them"
             );
         }
     }

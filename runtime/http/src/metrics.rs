@@ -2,8 +2,8 @@
 
 use std::fmt::Write;
 use std::time::Duration;
-use wukong_api::meters::{BOUNDS_US, Histogram, Meters};
-use wukong_net::inbox::ShardSample;
+use wukong_api::histograms::{BOUNDS_US, Histogram, Histograms};
+use wukong_net::inbox::ShardMetrics;
 use wukong_proto::ReasonCode;
 
 /// One metric with its values by label set.
@@ -40,7 +40,7 @@ impl Metric {
 
     /// Adds a value; `labels` is empty or like `shard="0"`.
     #[must_use]
-    pub fn with(mut self, labels: &str, value: f64) -> Self {
+    pub fn with_value(mut self, labels: &str, value: f64) -> Self {
         let suffix = if labels.is_empty() { String::new() } else { format!("{{{labels}}}") };
         self.values.push((suffix, value));
         self
@@ -49,13 +49,13 @@ impl Metric {
 
 /// All that a node measures, at one moment. `/metrics` writes it out; `/varz`, `/figures` and the history pick from it by name.
 #[derive(Clone, Debug, Default)]
-pub struct Figures {
+pub struct NodeMetrics {
     pub metrics: Vec<Metric>,
     /// Of all shards together. `None`: one of them did not answer, and a smaller sum would look like a restart.
-    pub meters: Option<Meters>,
+    pub histograms: Option<Histograms>,
 }
 
-impl Figures {
+impl NodeMetrics {
     /// The sum over all labels. `None`: it was not measured.
     #[must_use]
     pub fn sum(&self, name: &str) -> Option<f64> {
@@ -65,14 +65,14 @@ impl Figures {
 
     /// The same of whole numbers.
     #[must_use]
-    pub fn count(&self, name: &str) -> Option<u64> {
+    pub fn sum_u64(&self, name: &str) -> Option<u64> {
         self.sum(name).map(|sum| sum as u64)
     }
 }
 
 /// The page.
 #[must_use]
-pub fn exposition(metrics: &[Metric]) -> String {
+pub fn render_prometheus(metrics: &[Metric]) -> String {
     let mut out = String::new();
     for m in metrics {
         // Writing to a string does not fail.
@@ -86,22 +86,22 @@ pub fn exposition(metrics: &[Metric]) -> String {
 
 /// All figures of the shards, one metric per name.
 #[must_use]
-pub fn of_shards(shards: &[(usize, ShardSample)]) -> Vec<Metric> {
+pub fn shard_metrics(shards: &[(usize, ShardMetrics)]) -> Vec<Metric> {
     let mut metrics: Vec<Metric> = Vec::new();
     let mut add = |metric: Metric, labels: &str, value: u64| {
-        let at = metrics.iter().position(|m| m.name == metric.name).unwrap_or_else(|| {
+        let index = metrics.iter().position(|m| m.name == metric.name).unwrap_or_else(|| {
             metrics.push(metric);
             metrics.len() - 1
         });
-        metrics[at].values.push((format!("{{{labels}}}"), value as f64));
+        metrics[index].values.push((format!("{{{labels}}}"), value as f64));
     };
-    for (shard, sample) in shards {
+    for (shard, snapshot) in shards {
         let labels = format!("shard=\"{shard}\"");
-        for (name, value) in sample.machine.counters.iter().copied().chain(sample.reactor.iter()) {
+        for (name, value) in snapshot.state_machine.counters.iter().copied().chain(snapshot.reactor.iter()) {
             let help = wukong_net::stats::ReactorStats::help(name).unwrap_or("Counted by the shard since it started.");
             add(Metric::counter(format_args!("wukongim_{name}"), help), &labels, value);
         }
-        for (name, value) in sample.machine.links.iter().copied() {
+        for (name, value) in snapshot.state_machine.links.iter().copied() {
             add(
                 Metric::counter(format_args!("wukongim_link_{name}"), "Between the shard and other nodes."),
                 &labels,
@@ -109,14 +109,15 @@ pub fn of_shards(shards: &[(usize, ShardSample)]) -> Vec<Metric> {
             );
         }
         let wakes = Metric::counter("wukongim_wakes_by_other_shards", "Times mail woke the shard's thread.");
-        add(wakes, &labels, sample.wakes_by_other_shards);
-        for (name, value) in sample.machine.gauges.iter().copied() {
+        add(wakes, &labels, snapshot.wakes_by_other_shards);
+        for (name, value) in snapshot.state_machine.gauges.iter().copied() {
             add(Metric::gauge(format!("wukongim_{name}"), "Now, by shard."), &labels, value);
         }
-        let waiting = |what: &str| Metric::gauge(format!("wukongim_{what}_waiting"), "Waiting in the shard's inbox.");
-        add(waiting("mail"), &labels, sample.mail_waiting);
-        add(waiting("calls"), &labels, sample.calls_waiting);
-        add(waiting("peer_bytes"), &labels, sample.peer_bytes_waiting);
+        let waiting_gauge =
+            |queue: &str| Metric::gauge(format!("wukongim_{queue}_waiting"), "Waiting in the shard's inbox.");
+        add(waiting_gauge("mail"), &labels, snapshot.shard_msgs_waiting);
+        add(waiting_gauge("calls"), &labels, snapshot.calls_waiting);
+        add(waiting_gauge("peer_bytes"), &labels, snapshot.peer_bytes_waiting);
     }
     metrics
 }
@@ -128,34 +129,36 @@ pub fn reason_name(code: u8) -> String {
 }
 
 /// In units of so many microseconds.
-fn latency(name: &str, help: &'static str, histogram: &Histogram, unit: f64) -> Metric {
-    let below = |at: usize| histogram.buckets[..=at].iter().sum();
-    let buckets: Vec<_> = BOUNDS_US.iter().enumerate().map(|(at, us)| (*us as f64 / unit, below(at))).collect();
-    Metric::histogram(name, help, &buckets, below(BOUNDS_US.len()), histogram.sum_us as f64 / unit)
+fn latency_histogram(name: &str, help: &'static str, histogram: &Histogram, unit_us: f64) -> Metric {
+    let cumulative_count = |index: usize| histogram.buckets[..=index].iter().sum();
+    let buckets: Vec<_> =
+        BOUNDS_US.iter().enumerate().map(|(index, us)| (*us as f64 / unit_us, cumulative_count(index))).collect();
+    Metric::histogram(name, help, &buckets, cumulative_count(BOUNDS_US.len()), histogram.sum_us as f64 / unit_us)
 }
 
 /// Latencies and refusals of the whole node.
 #[must_use]
-pub fn of_meters(meters: &Meters) -> [Metric; 5] {
-    let with = |metric: Metric, reason: &str, count: u64| metric.with(&format!("reason=\"{reason}\""), count as f64);
+pub fn histogram_metrics(histograms: &Histograms) -> [Metric; 5] {
+    let with_reason =
+        |metric: Metric, reason: &str, count: u64| metric.with_value(&format!("reason=\"{reason}\""), count as f64);
     // Prometheus sees no increase in a series' first value, so those that tell of the server's own trouble are there from the start.
-    let mut refused = meters.sends_refused.clone();
+    let mut refused = histograms.sends_refused.clone();
     for reason in [ReasonCode::SYSTEM_ERROR, ReasonCode::RATE_LIMIT] {
         refused.entry(reason.0).or_default();
     }
     let sends = Metric::counter("wukongim_sends_refused", "Messages of clients and back ends that were refused.");
     let logins = Metric::counter("wukongim_logins_refused", "Logins that were refused.");
     [
-        latency("wukongim_sendack_seconds", "From a SEND to its SENDACK.", &meters.sendack, 1e6),
-        latency("wukongim_recv_seconds", "From a SEND to each first RECV.", &meters.recv, 1e6),
-        latency("app_message_latency_milliseconds", "From a SEND to each first RECV.", &meters.recv, 1e3),
-        refused.iter().fold(sends, |metric, (code, count)| with(metric, &reason_name(*code), *count)),
-        meters.logins_refused.iter().fold(logins, |metric, (name, count)| with(metric, name, *count)),
+        latency_histogram("wukongim_sendack_seconds", "From a SEND to its SENDACK.", &histograms.sendack, 1e6),
+        latency_histogram("wukongim_recv_seconds", "From a SEND to each first RECV.", &histograms.recv, 1e6),
+        latency_histogram("app_message_latency_milliseconds", "From a SEND to each first RECV.", &histograms.recv, 1e3),
+        refused.iter().fold(sends, |metric, (code, count)| with_reason(metric, &reason_name(*code), *count)),
+        histograms.logins_refused.iter().fold(logins, |metric, (name, count)| with_reason(metric, name, *count)),
     ]
 }
 
 /// Names of the reference, with the figures here that add up to each (webhooks-and-config 9.1). It calls current values counters, too.
-const OF_THE_REFERENCE: &[(&str, &[&str])] = &[
+const UPSTREAM_METRICS: &[(&str, &[&str])] = &[
     ("app_conn_count", &["sockets"]),
     ("app_online_user_count", &["users_online"]),
     ("app_online_device_count", &["connections"]),
@@ -183,26 +186,26 @@ const OF_THE_REFERENCE: &[(&str, &[&str])] = &[
 
 /// Figures of all shards together, under the names that dashboards for the reference use.
 #[must_use]
-pub fn of_the_reference(figures: &Figures) -> Vec<Metric> {
-    let renamed = |(name, parts): &(&str, &[&str])| {
-        let sum: Option<f64> = parts.iter().map(|part| figures.sum(&format!("wukongim_{part}"))).sum();
-        Some(Metric::counter(name, "Of the whole node, as WuKongIM v2 names it.").with("", sum?))
+pub fn upstream_metrics(node_metrics: &NodeMetrics) -> Vec<Metric> {
+    let to_upstream = |(name, sources): &(&str, &[&str])| {
+        let sum: Option<f64> = sources.iter().map(|source| node_metrics.sum(&format!("wukongim_{source}"))).sum();
+        Some(Metric::counter(name, "Of the whole node, as WuKongIM v2 names it.").with_value("", sum?))
     };
-    OF_THE_REFERENCE.iter().filter_map(renamed).collect()
+    UPSTREAM_METRICS.iter().filter_map(to_upstream).collect()
 }
 
 /// The process as the kernel sees it, where it says so.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Process {
+pub struct ProcessStats {
     pub resident_bytes: Option<u64>,
     pub threads: Option<u64>,
     /// Processor time, user and system.
-    pub cpu: Option<Duration>,
+    pub cpu_time: Option<Duration>,
 }
 
-impl Process {
+impl ProcessStats {
     #[must_use]
-    pub fn now() -> Self {
+    pub fn read() -> Self {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let field = |name: &str| {
             let line = status.lines().find_map(|l| l.strip_prefix(name))?;
@@ -215,65 +218,70 @@ impl Process {
         Self {
             resident_bytes: field("VmRSS:").map(|kib| kib * 1024),
             threads: field("Threads:"),
-            cpu: ticks.map(|ticks| Duration::from_millis(10 * ticks)),
+            cpu_time: ticks.map(|ticks| Duration::from_millis(10 * ticks)),
         }
     }
 }
 
 /// The same as metrics.
 #[must_use]
-pub fn of_process() -> Vec<Metric> {
+pub fn process_metrics() -> Vec<Metric> {
     let mut metrics = Vec::new();
-    let process = Process::now();
+    let process = ProcessStats::read();
     if let Some(bytes) = process.resident_bytes {
-        metrics.push(Metric::gauge("process_resident_memory_bytes", "Resident memory.").with("", bytes as f64));
+        metrics.push(Metric::gauge("process_resident_memory_bytes", "Resident memory.").with_value("", bytes as f64));
     }
     if let Some(threads) = process.threads {
-        metrics.push(Metric::gauge("process_threads", "Threads.").with("", threads as f64));
+        metrics.push(Metric::gauge("process_threads", "Threads.").with_value("", threads as f64));
     }
-    if let Some(cpu) = process.cpu {
-        metrics.push(Metric::counter("process_cpu_seconds", "Processor time.").with("", cpu.as_secs_f64()));
+    if let Some(cpu_time) = process.cpu_time {
+        metrics.push(Metric::counter("process_cpu_seconds", "Processor time.").with_value("", cpu_time.as_secs_f64()));
     }
-    if let Some(most) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
-        metrics.push(Metric::gauge("process_max_fds", "Files and sockets that may be open.").with("", most as f64));
+    if let Some(max_fds) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
+        metrics.push(
+            Metric::gauge("process_max_fds", "Files and sockets that may be open.").with_value("", max_fds as f64),
+        );
     }
     let build = Metric::gauge("wukongim_build_info", "Always 1.");
-    metrics.push(build.with(&format!("version=\"{}\"", env!("CARGO_PKG_VERSION")), 1.0));
+    metrics.push(build.with_value(&format!("version=\"{}\"", env!("CARGO_PKG_VERSION")), 1.0));
     metrics
 }
 
 /// Counting them takes as long as there are connections, so only `/metrics` does.
 #[must_use]
-pub fn of_open_files() -> Option<Metric> {
+pub fn open_fds_metric() -> Option<Metric> {
     let files = std::fs::read_dir("/proc/self/fd").ok()?;
-    Some(Metric::gauge("process_open_fds", "Open files and sockets.").with("", files.count() as f64))
+    Some(Metric::gauge("process_open_fds", "Open files and sockets.").with_value("", files.count() as f64))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wukong_api::machine::Sample;
+    use wukong_api::state_machine::MetricsSnapshot;
 
     #[test]
-    fn shards_share_a_metric() {
-        let sample = |n| {
-            let machine =
-                Sample { counters: vec![("sends", n)], gauges: vec![("channels", 2 * n)], ..Sample::default() };
-            ShardSample { machine, ..ShardSample::default() }
+    fn shards_are_labels_of_one_metric() {
+        let snapshot = |n| {
+            let state_machine = MetricsSnapshot {
+                counters: vec![("sends", n)],
+                gauges: vec![("channels", 2 * n)],
+                ..MetricsSnapshot::default()
+            };
+            ShardMetrics { state_machine, ..ShardMetrics::default() }
         };
-        let page = exposition(&of_shards(&[(0, sample(1)), (1, sample(5))]));
-        assert!(page.contains(
+        let text = render_prometheus(&shard_metrics(&[(0, snapshot(1)), (1, snapshot(5))]));
+        assert!(text.contains(
             "# TYPE wukongim_sends_total counter\nwukongim_sends_total{shard=\"0\"} 1\nwukongim_sends_total{shard=\"1\"} 5\n"
         ));
-        assert!(page.contains("wukongim_channels{shard=\"1\"} 10\n"));
-        assert_eq!(page.matches("# TYPE wukongim_sends_total").count(), 1);
+        assert!(text.contains("wukongim_channels{shard=\"1\"} 10\n"));
+        assert_eq!(text.matches("# TYPE wukongim_sends_total").count(), 1);
     }
 
     #[test]
     fn histograms_are_cumulative_and_end_with_infinity() {
         let h = Metric::histogram("wukongim_sync_seconds", "Syncs.", &[(0.001, 2), (0.01, 5)], 6, 0.5);
-        let page = exposition(&[h]);
-        assert!(page.ends_with(
+        let text = render_prometheus(&[h]);
+        assert!(text.ends_with(
             "wukongim_sync_seconds_bucket{le=\"0.001\"} 2\nwukongim_sync_seconds_bucket{le=\"0.01\"} 5\n\
              wukongim_sync_seconds_bucket{le=\"+Inf\"} 6\nwukongim_sync_seconds_sum 0.5\nwukongim_sync_seconds_count 6\n"
         ));

@@ -10,7 +10,7 @@ use std::io::Read;
 use std::sync::{Arc, OnceLock};
 
 /// Pages show what strangers wrote. So they run nothing but their own script, load nothing from elsewhere, and are in nobody's frame.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; base-uri 'none'; \
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; base-uri 'none'; \
     form-action 'self'; frame-ancestors 'none'";
 
 /// The [`Page`] that was built from `web/NAME`.
@@ -41,11 +41,14 @@ pub struct Page(pub [File; 4]);
 impl Page {
     /// Serves the files to anybody. `connect_src` is what the script may connect to, in the words of a content security policy.
     pub fn router(&'static self, connect_src: &str) -> Router {
-        let policy: Arc<str> = format!("{POLICY}; connect-src {connect_src}").into();
+        let policy: Arc<str> = format!("{CONTENT_SECURITY_POLICY}; connect-src {connect_src}").into();
         self.0.iter().fold(Router::new(), |router, file| {
             // Weak, because it stands for both encodings.
             let (policy, etag) = (policy.clone(), format!("W/\"{:08x}\"", crc32fast::hash(file.gzip)));
-            router.route(file.path, get(move |asked: HeaderMap| async move { file.answer(&asked, &policy, &etag) }))
+            router.route(
+                file.path,
+                get(move |request_headers: HeaderMap| async move { file.respond(&request_headers, &policy, &etag) }),
+            )
         })
     }
 }
@@ -56,17 +59,17 @@ pub struct File {
     content_type: &'static str,
     gzip: &'static [u8],
     /// Unpacked for the first caller that takes no gzip.
-    plain: OnceLock<Option<Vec<u8>>>,
+    decompressed: OnceLock<Option<Vec<u8>>>,
 }
 
 impl File {
     /// What is served at `path`.
     #[must_use]
     pub const fn new(path: &'static str, content_type: &'static str, gzip: &'static [u8]) -> Self {
-        Self { path, content_type, gzip, plain: OnceLock::new() }
+        Self { path, content_type, gzip, decompressed: OnceLock::new() }
     }
 
-    fn answer(&'static self, asked: &HeaderMap, policy: &str, etag: &str) -> Response {
+    fn respond(&'static self, request_headers: &HeaderMap, policy: &str, etag: &str) -> Response {
         let headers = [
             (header::CONTENT_TYPE, self.content_type),
             (header::CONTENT_SECURITY_POLICY, policy),
@@ -77,21 +80,23 @@ impl File {
             (header::ETAG, etag),
             (header::VARY, "Accept-Encoding"),
         ];
-        let list = |name| asked.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default().split(',').map(str::trim);
-        if list(header::IF_NONE_MATCH).any(|known| known == etag) {
+        let header_values = |name| {
+            request_headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default().split(',').map(str::trim)
+        };
+        if header_values(header::IF_NONE_MATCH).any(|cached_etag| cached_etag == etag) {
             (StatusCode::NOT_MODIFIED, headers).into_response()
-        } else if list(header::ACCEPT_ENCODING).any(|encoding| encoding == "gzip") {
+        } else if header_values(header::ACCEPT_ENCODING).any(|encoding| encoding == "gzip") {
             (headers, [(header::CONTENT_ENCODING, "gzip")], self.gzip).into_response()
         } else {
-            self.plain().map(|plain| (headers, plain)).ok_or(StatusCode::INTERNAL_SERVER_ERROR).into_response()
+            self.decompressed().map(|bytes| (headers, bytes)).ok_or(StatusCode::INTERNAL_SERVER_ERROR).into_response()
         }
     }
 
-    fn plain(&self) -> Option<&[u8]> {
-        let unpack = || {
-            let mut plain = Vec::new();
-            GzDecoder::new(self.gzip).read_to_end(&mut plain).ok().map(|_| plain)
+    fn decompressed(&self) -> Option<&[u8]> {
+        let decompress = || {
+            let mut bytes = Vec::new();
+            GzDecoder::new(self.gzip).read_to_end(&mut bytes).ok().map(|_| bytes)
         };
-        self.plain.get_or_init(unpack).as_deref()
+        self.decompressed.get_or_init(decompress).as_deref()
     }
 }

@@ -1,6 +1,6 @@
 //! What other threads hand to a shard: mail, completions, API calls, what peers sent, control. One lock, one wake per batch.
 
-use crate::ready::Bell;
+use crate::ready::Notifier;
 use crate::stats::ReactorStats;
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -11,19 +11,19 @@ use std::task::Waker;
 use std::thread::Thread;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use wukong_api::api::hooks::{HookAnswer, HookCall};
-use wukong_api::api::{ApiAnswer, ApiRequest};
+use wukong_api::api::hooks::{HookCall, HookResult};
+use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::config::{HookConfig, ShardLimits};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ConnId, HookId, Incarnation, LinkEnd, NodeId, OpId, PeerProcess, ShardId};
-use wukong_api::machine::Sample;
-use wukong_api::mail::Mail;
-use wukong_api::note::Note;
+use wukong_api::observation::Observation;
 use wukong_api::route::Route;
+use wukong_api::shard_msg::ShardMsg;
+use wukong_api::state_machine::MetricsSnapshot;
 use wukong_api::status::ClusterReport;
-use wukong_api::status::ConnFigures;
+use wukong_api::status::ConnStats;
 use wukong_api::status::SlotReport;
-use wukong_api::trail::Excerpt;
+use wukong_api::timeline::TimelineSnapshot;
 use wukong_api::{Completion, Input};
 use wukong_util::sync::lock;
 
@@ -31,48 +31,48 @@ use wukong_util::sync::lock;
 pub const CALLS_WAITING_MAX: usize = 1_024;
 
 /// An API call and who waits for its answer.
-pub struct Call {
+pub struct PendingCall {
     pub request: ApiRequest,
-    pub answer: oneshot::Sender<ApiAnswer>,
+    pub reply_to: oneshot::Sender<ApiResponse>,
 }
 
 /// Who speaks to receivers for the shards.
-pub trait Outlet: Send + Sync {
+pub trait HookSink: Send + Sync {
     /// Takes a shard's call to the outside, whose answer comes to its inbox. The core bounds how many are under way.
     fn call(self: Arc<Self>, shard: ShardId, id: HookId, call: Box<HookCall>);
 
     /// Logs what a shard noticed about a receiver.
-    fn note(&self, shard: ShardId, note: &Note);
+    fn log_observation(&self, shard: ShardId, observation: &Observation);
 }
 
 /// As all shards share it.
-pub type HookOutlet = Arc<dyn Outlet>;
+pub type SharedHookSink = Arc<dyn HookSink>;
 
 /// Orders to a reactor.
 pub enum Control {
-    /// Close the listeners and hand `Input::Stop` to the machine.
-    Stop,
+    /// Close the listeners and hand `Input::Shutdown` to the machine.
+    Shutdown,
     /// Leave the loop.
     Exit,
-    /// Hand `Input::Space` to the machine.
-    Space {
+    /// Hand `Input::DiskSpace` to the machine.
+    DiskSpace {
         low: bool,
     },
     /// Hand `Input::Hooks` to the machine.
     Hooks(Box<HookConfig>),
     /// Hand `Input::Limits` to the machine.
     Limits(ShardLimits),
-    /// Hand `Input::HookAnswered` to the machine.
-    HookAnswered(HookId, HookAnswer),
-    Sample(oneshot::Sender<ShardSample>),
+    /// Hand `Input::HookCompleted` to the machine.
+    HookCompleted(HookId, HookResult),
+    Metrics(oneshot::Sender<ShardMetrics>),
     /// The trail from this position on.
-    Trail(u64, oneshot::Sender<Option<Excerpt>>),
+    Timeline(u64, oneshot::Sender<Option<TimelineSnapshot>>),
     /// How the slots do that it leads.
-    Slots(oneshot::Sender<Vec<SlotReport>>),
+    SlotReports(oneshot::Sender<Vec<SlotReport>>),
     /// Who leads each slot.
     Routes(oneshot::Sender<Vec<Route>>),
     /// How the cluster's slot stands.
-    Cluster(oneshot::Sender<Option<ClusterReport>>),
+    ClusterReport(oneshot::Sender<Option<ClusterReport>>),
     /// Who is connected, a page at a time: from this place on.
     Connections(usize, oneshot::Sender<ConnPage>),
 }
@@ -83,40 +83,40 @@ pub const CONNS_PER_PAGE: usize = 1_024;
 /// Connections of one reactor, in the order of their places.
 #[derive(Clone, Debug, Default)]
 pub struct ConnPage {
-    pub rows: Vec<ConnSample>,
+    pub rows: Vec<ConnInfo>,
     /// Where to go on; `None`: that was all.
     pub next: Option<usize>,
 }
 
 /// What is shown of an authenticated connection.
 #[derive(Clone, Debug)]
-pub struct ConnSample {
+pub struct ConnInfo {
     pub id: ConnId,
     pub peer: SocketAddr,
     pub uptime: Duration,
     pub idle: Duration,
-    pub figures: ConnFigures,
+    pub stats: ConnStats,
 }
 
 /// Everything metrics show of one shard.
 #[derive(Clone, Debug, Default)]
-pub struct ShardSample {
-    pub machine: Sample,
+pub struct ShardMetrics {
+    pub state_machine: MetricsSnapshot,
     pub reactor: ReactorStats,
     pub wakes_by_other_shards: u64,
-    pub mail_waiting: u64,
+    pub shard_msgs_waiting: u64,
     pub calls_waiting: u64,
     pub peer_bytes_waiting: u64,
 }
 
 /// What arrived, in the order of each sender.
 #[derive(Default)]
-pub(crate) struct Arrived {
-    pub mail: Vec<(ShardId, Mail)>,
+pub(crate) struct InboxBatch {
+    pub shard_msgs: Vec<(ShardId, ShardMsg)>,
     pub completions: Vec<(OpId, Completion)>,
-    pub calls: VecDeque<Call>,
+    pub calls: VecDeque<PendingCall>,
     /// Links that went up or down, and frames, in the order in which the links saw them.
-    pub peers: Vec<Input>,
+    pub peer_inputs: Vec<Input>,
     pub control: Vec<Control>,
 }
 
@@ -125,150 +125,152 @@ pub(crate) struct Arrived {
 /// its streams are not read while more waits than `PeerLimits::inbox_bytes`.
 #[derive(Default)]
 pub struct Inbox {
-    arrived: Mutex<Arrived>,
-    bell: Bell,
+    pending: Mutex<InboxBatch>,
+    notifier: Notifier,
     /// The thread that the shard has to itself.
-    owner: OnceLock<Thread>,
-    calls: AtomicUsize,
-    mail: AtomicUsize,
-    peer_bytes: AtomicUsize,
+    shard_thread: OnceLock<Thread>,
+    calls_waiting: AtomicUsize,
+    shard_msgs_waiting: AtomicUsize,
+    peer_bytes_waiting: AtomicUsize,
     wakes_by_other_shards: AtomicU64,
 }
 
 impl Inbox {
     /// Whom to wake, beside the shard's task, which may have put its thread to sleep.
-    pub(crate) fn belongs_to(&self, thread: Thread) {
+    pub(crate) fn set_shard_thread(&self, thread: Thread) {
         // A reactor has one inbox, and this is called once.
-        let _ = self.owner.set(thread);
+        let _ = self.shard_thread.set(thread);
     }
 
     /// True when this call was the one that woke the shard.
     #[inline]
-    fn ring(&self) -> bool {
-        let woke = self.bell.ring();
-        if let Some(owner) = self.owner.get().filter(|_| woke) {
-            owner.unpark();
+    fn notify(&self) -> bool {
+        let woke = self.notifier.notify();
+        if let Some(thread) = self.shard_thread.get().filter(|_| woke) {
+            thread.unpark();
         }
         woke
     }
 
     /// Takes all of `mail`, in order.
     #[inline]
-    pub fn mail(&self, from: ShardId, mail: &mut Vec<Mail>) {
-        if mail.is_empty() {
+    pub fn push_shard_msgs(&self, from: ShardId, msgs: &mut Vec<ShardMsg>) {
+        if msgs.is_empty() {
             return;
         }
-        self.mail.fetch_add(mail.len(), Ordering::Relaxed);
-        lock(&self.arrived).mail.extend(mail.drain(..).map(|m| (from, m)));
-        if self.ring() {
+        self.shard_msgs_waiting.fetch_add(msgs.len(), Ordering::Relaxed);
+        lock(&self.pending).shard_msgs.extend(msgs.drain(..).map(|msg| (from, msg)));
+        if self.notify() {
             self.wakes_by_other_shards.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Takes all of `done`, in order. For the storage threads: one call per shard and batch.
-    pub fn complete(&self, done: impl IntoIterator<Item = (OpId, Completion)>) {
-        lock(&self.arrived).completions.extend(done);
-        self.ring();
+    pub fn push_completions(&self, completions: impl IntoIterator<Item = (OpId, Completion)>) {
+        lock(&self.pending).completions.extend(completions);
+        self.notify();
     }
 
     /// # Errors
     /// Too many calls wait: busy.
-    pub fn call(&self, call: Call) -> Result<(), Refusal> {
-        if self.calls.fetch_add(1, Ordering::AcqRel) >= CALLS_WAITING_MAX {
-            self.calls.fetch_sub(1, Ordering::AcqRel);
+    pub fn push_call(&self, call: PendingCall) -> Result<(), Refusal> {
+        if self.calls_waiting.fetch_add(1, Ordering::AcqRel) >= CALLS_WAITING_MAX {
+            self.calls_waiting.fetch_sub(1, Ordering::AcqRel);
             return Err(Refusal::Busy);
         }
-        lock(&self.arrived).calls.push_back(call);
-        self.ring();
+        lock(&self.pending).calls.push_back(call);
+        self.notify();
         Ok(())
     }
 
     /// A link is open; its frames follow.
-    pub fn peer_up(&self, peer: PeerProcess) {
-        lock(&self.arrived).peers.push(Input::PeerUp { peer });
-        self.ring();
+    pub fn push_peer_up(&self, peer: PeerProcess) {
+        lock(&self.pending).peer_inputs.push(Input::PeerUp { peer });
+        self.notify();
     }
 
     /// A link is closed; no frame of it follows.
-    pub fn peer_down(&self, node: NodeId, incarnation: Incarnation, end: LinkEnd) {
-        lock(&self.arrived).peers.push(Input::PeerDown { node, incarnation, end });
-        self.ring();
+    pub fn push_peer_down(&self, node: NodeId, incarnation: Incarnation, end: LinkEnd) {
+        lock(&self.pending).peer_inputs.push(Input::PeerDown { node, incarnation, end });
+        self.notify();
     }
 
     /// Frames of an open link, in order.
-    pub fn peer_frames(&self, node: NodeId, incarnation: Incarnation, frames: Vec<Bytes>) {
+    pub fn push_peer_frames(&self, node: NodeId, incarnation: Incarnation, frames: Vec<Bytes>) {
         if frames.is_empty() {
             return;
         }
-        self.peer_bytes.fetch_add(frames.iter().map(Bytes::len).sum(), Ordering::Relaxed);
+        self.peer_bytes_waiting.fetch_add(frames.iter().map(Bytes::len).sum(), Ordering::Relaxed);
         let inputs = frames.into_iter().map(|frame| Input::PeerFrame { node, incarnation, frame });
-        lock(&self.arrived).peers.extend(inputs);
-        self.ring();
+        lock(&self.pending).peer_inputs.extend(inputs);
+        self.notify();
     }
 
     /// Bytes of frames that the shard has not taken yet.
     #[must_use]
-    pub fn peer_bytes(&self) -> usize {
-        self.peer_bytes.load(Ordering::Relaxed)
+    pub fn peer_bytes_waiting(&self) -> usize {
+        self.peer_bytes_waiting.load(Ordering::Relaxed)
     }
 
-    pub fn control(&self, control: Control) {
-        lock(&self.arrived).control.push(control);
-        self.ring();
+    pub fn push_control(&self, control: Control) {
+        lock(&self.pending).control.push(control);
+        self.notify();
     }
 
     /// What the links brought, for tests without a reactor.
     #[cfg(test)]
-    pub(crate) fn take_peers(&self) -> Vec<Input> {
-        let mut arrived = Arrived::default();
-        self.take(&mut arrived);
-        arrived.peers
+    pub(crate) fn take_peer_inputs(&self) -> Vec<Input> {
+        let mut batch = InboxBatch::default();
+        self.take_into(&mut batch);
+        batch.peer_inputs
     }
 
     /// What the store completed, for tests without a reactor.
     #[cfg(madsim)]
     pub fn take_completions(&self) -> Vec<(OpId, Completion)> {
-        let mut arrived = Arrived::default();
-        self.take(&mut arrived);
-        arrived.completions
+        let mut batch = InboxBatch::default();
+        self.take_into(&mut batch);
+        batch.completions
     }
 
     #[inline]
-    pub(crate) fn listen(&self, waker: &Waker) {
-        self.bell.listen(waker);
+    pub(crate) fn register_waker(&self, waker: &Waker) {
+        self.notifier.register_waker(waker);
     }
 
     /// Moves what arrived into `into`. Calls are appended, all else of `into` must be empty.
     #[inline]
-    pub(crate) fn take(&self, into: &mut Arrived) {
-        debug_assert!(into.mail.is_empty() && into.completions.is_empty() && into.control.is_empty());
-        debug_assert!(into.peers.is_empty());
-        if !self.bell.take() {
+    pub(crate) fn take_into(&self, batch: &mut InboxBatch) {
+        debug_assert!(batch.shard_msgs.is_empty() && batch.completions.is_empty() && batch.control.is_empty());
+        debug_assert!(batch.peer_inputs.is_empty());
+        if !self.notifier.take_notified() {
             return;
         }
-        let mut arrived = lock(&self.arrived);
-        std::mem::swap(&mut into.mail, &mut arrived.mail);
-        std::mem::swap(&mut into.completions, &mut arrived.completions);
-        std::mem::swap(&mut into.control, &mut arrived.control);
-        std::mem::swap(&mut into.peers, &mut arrived.peers);
-        into.calls.append(&mut arrived.calls);
-        drop(arrived);
-        self.mail.fetch_sub(into.mail.len(), Ordering::Relaxed);
-        let frames =
-            into.peers.iter().map(|input| if let Input::PeerFrame { frame, .. } = input { frame.len() } else { 0 });
-        self.peer_bytes.fetch_sub(frames.sum(), Ordering::Relaxed);
+        let mut pending = lock(&self.pending);
+        std::mem::swap(&mut batch.shard_msgs, &mut pending.shard_msgs);
+        std::mem::swap(&mut batch.completions, &mut pending.completions);
+        std::mem::swap(&mut batch.control, &mut pending.control);
+        std::mem::swap(&mut batch.peer_inputs, &mut pending.peer_inputs);
+        batch.calls.append(&mut pending.calls);
+        drop(pending);
+        self.shard_msgs_waiting.fetch_sub(batch.shard_msgs.len(), Ordering::Relaxed);
+        let frame_sizes = batch
+            .peer_inputs
+            .iter()
+            .map(|input| if let Input::PeerFrame { frame, .. } = input { frame.len() } else { 0 });
+        self.peer_bytes_waiting.fetch_sub(frame_sizes.sum(), Ordering::Relaxed);
     }
 
     /// A call left the queue for the machine.
     #[inline]
-    pub(crate) fn call_taken(&self) {
-        self.calls.fetch_sub(1, Ordering::AcqRel);
+    pub(crate) fn on_call_dequeued(&self) {
+        self.calls_waiting.fetch_sub(1, Ordering::AcqRel);
     }
 
-    pub(crate) fn sample(&self, sample: &mut ShardSample) {
-        sample.wakes_by_other_shards = self.wakes_by_other_shards.load(Ordering::Relaxed);
-        sample.mail_waiting = self.mail.load(Ordering::Relaxed) as u64;
-        sample.calls_waiting = self.calls.load(Ordering::Relaxed) as u64;
-        sample.peer_bytes_waiting = self.peer_bytes() as u64;
+    pub(crate) fn fill_metrics(&self, metrics: &mut ShardMetrics) {
+        metrics.wakes_by_other_shards = self.wakes_by_other_shards.load(Ordering::Relaxed);
+        metrics.shard_msgs_waiting = self.shard_msgs_waiting.load(Ordering::Relaxed) as u64;
+        metrics.calls_waiting = self.calls_waiting.load(Ordering::Relaxed) as u64;
+        metrics.peer_bytes_waiting = self.peer_bytes_waiting() as u64;
     }
 }

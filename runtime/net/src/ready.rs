@@ -7,36 +7,36 @@ use wukong_util::sync::lock;
 
 /// Rings at most once until the reactor looks. Anyone may ring, from any thread.
 #[derive(Debug, Default)]
-pub struct Bell {
-    rung: AtomicBool,
-    task: Mutex<Option<Waker>>,
+pub struct Notifier {
+    notified: AtomicBool,
+    waker: Mutex<Option<Waker>>,
 }
 
-impl Bell {
+impl Notifier {
     /// True when this call was the one that woke the reactor.
     #[inline]
-    pub fn ring(&self) -> bool {
-        if self.rung.swap(true, Ordering::AcqRel) {
+    pub fn notify(&self) -> bool {
+        if self.notified.swap(true, Ordering::AcqRel) {
             return false;
         }
-        if let Some(task) = &*lock(&self.task) {
-            task.wake_by_ref();
+        if let Some(waker) = &*lock(&self.waker) {
+            waker.wake_by_ref();
         }
         true
     }
 
     /// Whether it rang since the last call.
     #[inline]
-    pub fn take(&self) -> bool {
-        self.rung.swap(false, Ordering::AcqRel)
+    pub fn take_notified(&self) -> bool {
+        self.notified.swap(false, Ordering::AcqRel)
     }
 
     /// Whom to wake; called by the reactor before it looks.
     #[inline]
-    pub fn listen(&self, waker: &Waker) {
-        let mut task = lock(&self.task);
-        if !task.as_ref().is_some_and(|t| t.will_wake(waker)) {
-            *task = Some(waker.clone());
+    pub fn register_waker(&self, waker: &Waker) {
+        let mut registered = lock(&self.waker);
+        if !registered.as_ref().is_some_and(|t| t.will_wake(waker)) {
+            *registered = Some(waker.clone());
         }
     }
 }
@@ -45,21 +45,21 @@ impl Bell {
 #[derive(Debug, Default)]
 pub struct ReadyList {
     keys: Mutex<Vec<u32>>,
-    bell: Bell,
+    notifier: Notifier,
 }
 
 impl ReadyList {
     #[inline]
-    pub fn listen(&self, waker: &Waker) {
-        self.bell.listen(waker);
+    pub fn register_waker(&self, waker: &Waker) {
+        self.notifier.register_waker(waker);
     }
 
     /// Moves the ready keys into `into`, which must be empty.
     #[inline]
-    pub fn take(&self, into: &mut Vec<u32>) {
-        debug_assert!(into.is_empty());
-        if self.bell.take() {
-            std::mem::swap(into, &mut *lock(&self.keys));
+    pub fn take_into(&self, out: &mut Vec<u32>) {
+        debug_assert!(out.is_empty());
+        if self.notifier.take_notified() {
+            std::mem::swap(out, &mut *lock(&self.keys));
         }
     }
 }
@@ -87,20 +87,20 @@ impl KeyWaker {
 
     /// Puts the key on the list.
     #[inline]
-    pub fn fire(&self) {
+    pub fn mark_ready(&self) {
         if !self.queued.swap(true, Ordering::AcqRel) {
             lock(&self.list.keys).push(self.key);
-            self.list.bell.ring();
+            self.list.notifier.notify();
         }
     }
 }
 
 impl Wake for KeyWaker {
     fn wake(self: Arc<Self>) {
-        self.fire();
+        self.mark_ready();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        self.fire();
+        self.mark_ready();
     }
 }

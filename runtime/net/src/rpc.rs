@@ -4,7 +4,7 @@
 //! the variant's name is the method name: it is part of the wire format and must be unique among all these enums. A
 //! response is the JSON of a `Result<T, String>`. `serve_node_rpc` in `wukong-http` dispatches each enum.
 
-use crate::peers::{Enquiries, FRAME_MAX, Unanswered};
+use crate::peers::{FRAME_MAX, RpcTransport, RpcTransportError};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -46,18 +46,18 @@ impl RpcError {
 
 /// Bytes in an enquiry or its answer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Packed(String);
+pub struct Base64Bytes(String);
 
-impl Packed {
-    pub const ODD: &str = "what another node sent is not understood; do the versions differ?";
+impl Base64Bytes {
+    pub const DECODE_ERROR: &str = "what another node sent is not understood; do the versions differ?";
 
     #[must_use]
-    pub fn of(bytes: &[u8]) -> Self {
+    pub fn encode(bytes: &[u8]) -> Self {
         Self(STANDARD.encode(bytes))
     }
 
     #[must_use]
-    pub fn bytes(&self) -> Option<Vec<u8>> {
+    pub fn decode(&self) -> Option<Vec<u8>> {
         STANDARD.decode(&self.0).ok()
     }
 }
@@ -68,14 +68,15 @@ impl Packed {
 /// No response arrives within `timeout`, or the node rejects the request.
 pub async fn call<T: DeserializeOwned>(
     request: &impl Rpc,
-    transport: &Enquiries,
+    transport: &RpcTransport,
     addr: &str,
     timeout: Duration,
-) -> Result<T, Unanswered> {
-    let invalid =
-        |e: serde_json::Error| Unanswered::Failed(format!("it is not understood ({e}); do the versions differ?"));
-    let response = transport.ask(addr, serde_json::to_vec(request).map_err(invalid)?.into(), timeout).await?;
-    serde_json::from_slice::<Result<T, String>>(&response).map_err(invalid)?.map_err(Unanswered::Failed)
+) -> Result<T, RpcTransportError> {
+    let invalid = |e: serde_json::Error| {
+        RpcTransportError::Failed(format!("it is not understood ({e}); do the versions differ?"))
+    };
+    let response = transport.call(addr, serde_json::to_vec(request).map_err(invalid)?.into(), timeout).await?;
+    serde_json::from_slice::<Result<T, String>>(&response).map_err(invalid)?.map_err(RpcTransportError::Failed)
 }
 
 /// Decodes a request. `None`: it is malformed or is not a variant of `R`.

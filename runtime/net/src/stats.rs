@@ -36,11 +36,11 @@ stats! {
     /// Failed accepts, most often for want of file descriptors.
     accept_errors,
     /// Connections closed at once because the process may not have more files open.
-    refused_too_many,
+    refused_too_many_connections,
     /// Connections that had not logged in, and made room for new ones when no more files could be open.
-    strangers_displaced,
+    unauthenticated_evicted,
     /// TCP connections from where proxies are that said nothing in time.
-    silent_closed,
+    proxy_headers_timed_out,
     /// Connections that began as the PROXY protocol does and went on otherwise.
     proxy_headers_refused,
     websocket_handshakes_refused,
@@ -53,5 +53,5 @@ stats! {
     socket_writes,
     socket_written_bytes,
     /// Connections closed with bytes unwritten, because their peer took longer than the close may take.
-    closes_cut_short,
+    closed_with_unsent_output,
 }

@@ -1,6 +1,6 @@
 //! `wukongim backup`, `restore` and `verify`.
 
-use super::hooks::{explain, table};
+use super::hooks::{format_api_error, format_table};
 use indicatif::HumanBytes;
 use serde_json::json;
 use std::io::Write;
@@ -8,7 +8,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use wukong_backup as backup;
-use wukong_backup::{Manifest, Repository, Server};
+use wukong_backup::{Manifest, Repository, ServerClient};
 use wukong_client::blocking::Api;
 
 /// Copies a running server or cluster to a folder or a bucket
@@ -68,7 +68,7 @@ enum Action {
 }
 
 #[derive(Clone, Debug, clap::Args)]
-struct Which {
+struct BackupSelector {
     /// A folder, or s3://BUCKET/PREFIX
     repository: String,
 
@@ -77,7 +77,7 @@ struct Which {
     backup: Option<String>,
 }
 
-impl Which {
+impl BackupSelector {
     fn open(&self) -> Result<(Manifest, Repository), String> {
         let repository = Repository::open(&self.repository)?;
         Ok((repository.find(self.backup.as_deref())?, repository))
@@ -96,7 +96,7 @@ impl Which {
 #[command(verbatim_doc_comment)]
 pub struct RestoreArgs {
     #[command(flatten)]
-    which: Which,
+    selector: BackupSelector,
 
     /// A directory that is empty or not there
     #[arg(long, value_name = "DIR")]
@@ -113,26 +113,26 @@ pub struct RestoreArgs {
 #[command(verbatim_doc_comment)]
 pub struct VerifyArgs {
     #[command(flatten)]
-    which: Which,
+    selector: BackupSelector,
 
     /// Also check that this restored directory, which has not served yet, is equal to it
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 }
 
-fn say(line: &str) {
+fn print_line(line: &str) {
     // Whoever has read enough of it may be gone.
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-fn described(manifest: &Manifest) -> String {
-    let s = if manifest.messages == 1 { "" } else { "s" };
-    format!("Backup {} ({} message{s}, {})", manifest.name, manifest.messages, HumanBytes(manifest.bytes))
+fn describe_backup(manifest: &Manifest) -> String {
+    let plural = if manifest.messages == 1 { "" } else { "s" };
+    format!("Backup {} ({} message{plural}, {})", manifest.name, manifest.messages, HumanBytes(manifest.bytes))
 }
 
-pub fn exit(done: Result<(), String>) -> ExitCode {
-    let Err(why) = done else { return ExitCode::SUCCESS };
-    let _ = writeln!(std::io::stderr(), "wukongim: {why}{}", if why.ends_with(['.', '?']) { "" } else { "." });
+pub fn exit_code(result: Result<(), String>) -> ExitCode {
+    let Err(error) = result else { return ExitCode::SUCCESS };
+    let _ = writeln!(std::io::stderr(), "wukongim: {error}{}", if error.ends_with(['.', '?']) { "" } else { "." });
     ExitCode::FAILURE
 }
 
@@ -143,51 +143,51 @@ pub fn backup(args: &BackupArgs) -> Result<(), String> {
         None => Repository::open(args.repository.as_deref().unwrap_or_default())?,
     };
     let api = Api::new(&args.http).with_manager_token(args.manager_token.as_deref().unwrap_or_default());
-    let server = Server { api, explain: &|error| explain(error, &args.http) };
-    let (manifest, written) = backup::take(&server, &repository, args.full)?;
-    say(&format!("{} is taken; {} had to be written.", described(&manifest), HumanBytes(written)));
+    let server = ServerClient { api, format_error: &|error| format_api_error(error, &args.http) };
+    let (manifest, written) = backup::create_backup(&server, &repository, args.full)?;
+    print_line(&format!("{} is taken; {} had to be written.", describe_backup(&manifest), HumanBytes(written)));
     args.keep.map_or(Ok(()), |keep| prune(&repository, keep, false))
 }
 
 fn list(repository: &Repository) -> Result<(), String> {
-    let row = |name: String| match repository.manifest(&name) {
+    let row = |name: String| match repository.read_manifest(&name) {
         Ok(Manifest { messages, bytes, version, .. }) => {
             json!({"name": name, "messages": messages, "size": HumanBytes(bytes).to_string(), "version": version, "trouble": ""})
         }
-        Err(why) => json!({"name": name, "messages": "", "size": "", "version": "", "trouble": why}),
+        Err(error) => json!({"name": name, "messages": "", "size": "", "version": "", "trouble": error}),
     };
-    let rows = repository.names()?.into_iter().map(row).collect();
-    say(table(&rows, "name messages size version trouble").as_deref().unwrap_or("There is no backup."));
+    let rows = repository.backup_names()?.into_iter().map(row).collect();
+    print_line(format_table(&rows, "name messages size version trouble").as_deref().unwrap_or("There is no backup."));
     Ok(())
 }
 
 fn prune(repository: &Repository, keep: NonZeroUsize, force: bool) -> Result<(), String> {
-    let (backups, bytes) =
-        repository.prune(keep, |newest, old| if force { Ok(()) } else { backup::replaces(repository, newest, old) })?;
-    say(&format!("Pruning removed {backups} of the backups and freed {}.", HumanBytes(bytes)));
+    let (backups, bytes) = repository
+        .prune(keep, |newest, old| if force { Ok(()) } else { backup::check_safe_to_prune(repository, newest, old) })?;
+    print_line(&format!("Pruning removed {backups} of the backups and freed {}.", HumanBytes(bytes)));
     Ok(())
 }
 
 pub fn restore(args: &RestoreArgs) -> Result<(), String> {
-    let (manifest, repository) = args.which.open()?;
+    let (manifest, repository) = args.selector.open()?;
     if let slots @ 1.. = backup::restore(&repository, &manifest, &args.data_dir)? {
-        say(&format!("{slots} slots were there already."));
+        print_line(&format!("{slots} slots were there already."));
     }
     let dir = args.data_dir.display();
-    say(&format!(
+    print_line(&format!(
         "{} is restored. Start a node with --data-dir {dir}, alone or in a new cluster.",
-        described(&manifest)
+        describe_backup(&manifest)
     ));
     Ok(())
 }
 
 pub fn verify(args: &VerifyArgs) -> Result<(), String> {
-    let (manifest, repository) = args.which.open()?;
+    let (manifest, repository) = args.selector.open()?;
     let problems = backup::verify(&repository, &manifest, args.data_dir.as_deref())?;
     if !problems.is_empty() {
         return Err(format!("the check of backup {} failed:\n  {}", manifest.name, problems.join(".\n  ")));
     }
-    let equal = args.data_dir.as_ref().map(|dir| format!(", and {} is equal to it", dir.display()));
-    say(&format!("{} is whole{}.", described(&manifest), equal.unwrap_or_default()));
+    let match_note = args.data_dir.as_ref().map(|dir| format!(", and {} is equal to it", dir.display()));
+    print_line(&format!("{} is whole{}.", describe_backup(&manifest), match_note.unwrap_or_default()));
     Ok(())
 }

@@ -4,9 +4,9 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
-use wukong_storage::{LOST, Report, check_data};
+use wukong_storage::{CheckReport, DATA_LOSS_REMEDY, check_data};
 
-const PROGRESS_EVERY: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Checks a data directory
 ///
@@ -22,19 +22,24 @@ pub struct Args {
 }
 
 pub fn run(args: &Args) -> ExitCode {
-    let begin = Instant::now();
-    let mut told = begin;
-    let mut progress = |at: wukong_storage::Progress| {
-        if told.elapsed() >= PROGRESS_EVERY {
-            told = Instant::now();
-            eprintln!("slot {}, {} rows read, {} s", at.slot, at.rows, begin.elapsed().as_secs());
+    let started_at = Instant::now();
+    let mut last_printed = started_at;
+    let mut on_progress = |progress: wukong_storage::CheckProgress| {
+        if last_printed.elapsed() >= PROGRESS_INTERVAL {
+            last_printed = Instant::now();
+            eprintln!("slot {}, {} rows read, {} s", progress.slot, progress.rows, started_at.elapsed().as_secs());
         }
     };
-    match check_data(&args.dir, &mut progress) {
-        Ok((id, report)) => {
-            let text = format!("data        {} (node {}, store {:032x})\n", args.dir.display(), id.node, id.store.0);
+    match check_data(&args.dir, &mut on_progress) {
+        Ok((identity, report)) => {
+            let text = format!(
+                "data        {} (node {}, store {:032x})\n",
+                args.dir.display(),
+                identity.node,
+                identity.store.0
+            );
             // Whoever has read enough of it may be gone.
-            let _ = std::io::stdout().write_all((text + &shown(&report)).as_bytes());
+            let _ = std::io::stdout().write_all((text + &format_report(&report)).as_bytes());
             if report.problem_count == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Err(e) => {
@@ -44,14 +49,14 @@ pub fn run(args: &Args) -> ExitCode {
     }
 }
 
-fn shown(report: &Report) -> String {
+fn format_report(report: &CheckReport) -> String {
     let mut lines = vec![format!("slots       {}", report.slots)];
-    lines.extend(report.rows.iter().map(|(what, count)| format!("{count:>11} {what}")));
-    lines.extend(report.remarks.iter().map(|remark| format!("remark      {remark}")));
+    lines.extend(report.rows.iter().map(|(kind, count)| format!("{count:>11} {kind}")));
+    lines.extend(report.notes.iter().map(|note| format!("remark      {note}")));
     lines.extend(report.problems.iter().map(|problem| format!("PROBLEM     {problem}")));
-    let more = report.problem_count - report.problems.len() as u64;
-    if more > 0 {
-        lines.push(format!("            and {more} more"));
+    let omitted = report.problem_count - report.problems.len() as u64;
+    if omitted > 0 {
+        lines.push(format!("            and {omitted} more"));
     }
     if report.problem_count == 0 {
         lines.push("All is well.".to_owned());
@@ -61,19 +66,20 @@ fn shown(report: &Report) -> String {
     lines.join("\n") + "\n"
 }
 
-fn remedies(report: &Report) -> impl Iterator<Item = String> {
-    let files: Vec<&str> = report.files.iter().map(String::as_str).collect();
-    let damaged = (!files.is_empty()).then(|| {
+fn remedies(report: &CheckReport) -> impl Iterator<Item = String> {
+    let files: Vec<&str> = report.corrupt_files.iter().map(String::as_str).collect();
+    let corrupt_files = (!files.is_empty()).then(|| {
         format!(
             "Damaged: {}. If a backup holds a file of the same name and size, put it back, and nothing is lost: these files never \
              change. Else:",
             files.join(", ")
         )
     });
-    let first = format!(
+    let summary = format!(
         "{} problems. The server starts with this data, serves what it can read, and never a row that fails its check.",
         report.problem_count
     );
-    let last = format!("Keep a copy of the folder and check the disk. {LOST}, or go on without what is damaged.");
-    [Some(first), damaged, Some(last)].into_iter().flatten()
+    let advice =
+        format!("Keep a copy of the folder and check the disk. {DATA_LOSS_REMEDY}, or go on without what is damaged.");
+    [Some(summary), corrupt_files, Some(advice)].into_iter().flatten()
 }

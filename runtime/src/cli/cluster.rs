@@ -1,6 +1,6 @@
 //! `wukongim cluster`: the routes below /cluster for a terminal.
 
-use super::hooks::{cell, explain, get, table};
+use super::hooks::{format_api_error, format_cell, format_table, get_json};
 use serde_json::{Value, json};
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -9,7 +9,7 @@ use wukong_client::blocking::Api;
 use wukong_util::limits::SLOTS;
 
 /// The exit code of `status` when a node or a leader is missing.
-const DEGRADED: u8 = 3;
+const EXIT_DEGRADED: u8 = 3;
 
 /// Shows the nodes of a cluster and who leads its slots, as one node sees them
 ///
@@ -54,21 +54,21 @@ enum Action {
 
 pub fn run(args: &Args) -> ExitCode {
     let api = Api::new(&args.http).with_manager_token(args.manager_token.as_deref().unwrap_or_default());
-    let done = act(&api, args.action.unwrap_or(Action::Status));
+    let result = execute(&api, args.action.unwrap_or(Action::Status));
     // Whoever has read enough of it may be gone.
-    let _ = match &done {
+    let _ = match &result {
         Ok((text, _)) => writeln!(std::io::stdout(), "{text}"),
-        Err(error) => writeln!(std::io::stderr(), "wukongim: {}", explain(error, &args.http)),
+        Err(error) => writeln!(std::io::stderr(), "wukongim: {}", format_api_error(error, &args.http)),
     };
-    ExitCode::from(done.map_or(1, |(_, code)| code))
+    ExitCode::from(result.map_or(1, |(_, code)| code))
 }
 
 /// What to print, and the exit code.
-fn act(api: &Api, action: Action) -> Result<(String, u8), ApiError> {
-    let state = || get(api, "/cluster/status");
-    let list = |name: &str, members| Ok((table(&state()?[name], members).unwrap_or_default(), 0));
+fn execute(api: &Api, action: Action) -> Result<(String, u8), ApiError> {
+    let fetch_status = || get_json(api, "/cluster/status");
+    let list = |name: &str, columns| Ok((format_table(&fetch_status()?[name], columns).unwrap_or_default(), 0));
     match action {
-        Action::Status => Ok(status(&state()?)),
+        Action::Status => Ok(format_status(&fetch_status()?)),
         Action::Nodes => list("nodes", "id state slots_led tcp_addr ws_addr api_addr peer_addr version"),
         Action::Slots => list("slots", "id leader_id"),
         Action::Transfer { slot, to } => {
@@ -78,9 +78,9 @@ fn act(api: &Api, action: Action) -> Result<(String, u8), ApiError> {
     }
 }
 
-fn cluster_slot(slot: &Value) -> String {
+fn format_cluster_slot(slot: &Value) -> String {
     let (stored, leader) = (&slot["stored"], &slot["leader_id"]);
-    let holds = stored["members"].as_array().map_or_else(
+    let contents = stored["members"].as_array().map_or_else(
         || "none at this node".to_owned(),
         |members| {
             let (revision, level) = (&stored["settings_revision"], &stored["feature_level"]);
@@ -88,23 +88,24 @@ fn cluster_slot(slot: &Value) -> String {
         },
     );
     let leader = if leader == 0 { "none".to_owned() } else { leader.to_string() };
-    format!("Stored state: {holds}. The nodes {} vote on it, and {leader} leads.\n", slot["voters"])
+    format!("Stored state: {contents}. The nodes {} vote on it, and {leader} leads.\n", slot["voters"])
 }
 
-fn status(state: &Value) -> (String, u8) {
-    let share = |name: &str, is_well: fn(&Value) -> bool| {
-        let all = state[name].as_array().map_or(&[][..], Vec::as_slice);
-        format!("{} of {} {name}", all.iter().filter(|row| is_well(row)).count(), all.len())
+fn format_status(state: &Value) -> (String, u8) {
+    let count_healthy = |name: &str, is_healthy: fn(&Value) -> bool| {
+        let rows = state[name].as_array().map_or(&[][..], Vec::as_slice);
+        format!("{} of {} {name}", rows.iter().filter(|row| is_healthy(row)).count(), rows.len())
     };
-    let who = match cell(&state["cluster_id"]) {
+    let heading = match format_cell(&state["cluster_id"]) {
         id if id.is_empty() => format!("Node {} serves alone", state["node_id"]),
         id => format!("Cluster {id}, as node {} sees it", state["node_id"]),
     };
-    let (nodes, slots) = (share("nodes", |n| n["state"] == "ready"), share("slots", |s| s["leader_id"] != 0));
-    let stored = state.get("cluster_slot").map(cluster_slot).unwrap_or_default();
-    let rows = table(&state["nodes"], "id state slots_led connections uptime trouble").unwrap_or_default();
+    let (nodes, slots) =
+        (count_healthy("nodes", |n| n["state"] == "ready"), count_healthy("slots", |s| s["leader_id"] != 0));
+    let stored = state.get("cluster_slot").map(format_cluster_slot).unwrap_or_default();
+    let rows = format_table(&state["nodes"], "id state slots_led connections uptime trouble").unwrap_or_default();
     (
-        format!("{who}: {nodes} are ready, {slots} have a leader.\n{stored}\n{rows}"),
-        if state["healthy"] == true { 0 } else { DEGRADED },
+        format!("{heading}: {nodes} are ready, {slots} have a leader.\n{stored}\n{rows}"),
+        if state["healthy"] == true { 0 } else { EXIT_DEGRADED },
     )
 }

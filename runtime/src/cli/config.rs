@@ -3,11 +3,11 @@
 
 use super::manager::ManagerArgs;
 use super::monitor::MonitorArgs;
-use super::peers::{Members, PeerArg, SeedArg, cluster_id, dialled, peer, seed};
+use super::peers::{MembershipArgs, PeerArg, SeedArg, parse_cluster_id, parse_peer, parse_peer_addr, parse_seed};
 use super::plugins::PluginArgs;
 use super::tls::TlsArgs;
 use super::webhook::WebhookArgs;
-use crate::node::{External, NodeConfig, Timeouts};
+use crate::node::{ExternalAddrs, NodeConfig, Timeouts};
 use clap::Args as _;
 use clap::builder::BoolishValueParser;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
@@ -18,10 +18,10 @@ use wukong_api::config::{AddressLimits, UserLimits};
 use wukong_api::ids::NodeId;
 use wukong_api::ids::channel::{MANAGER_UID, check_uid};
 use wukong_api::limits;
-use wukong_http::api::{BenchApi, Settings};
+use wukong_http::api::{BenchSettings, Settings};
 use wukong_http::retention::RetentionOptions;
-use wukong_storage::{ClusterId, Faults, StorageOptions};
-use wukong_util::access::{Access, Host, Origin, Origins, Subnet, TrustedProxies};
+use wukong_storage::{ClusterId, FaultInjection, StorageOptions};
+use wukong_util::access::{AccessConfig, Host, Origin, Origins, Subnet, TrustedProxies};
 use wukong_util::limits::SHARDS_MAX;
 
 pub const TCP_PORT: u16 = 5100;
@@ -64,16 +64,16 @@ pub struct RunArgs {
     node_id: u16,
 
     /// Where clients connect over TCP (port 0: any free one)
-    #[arg(long, env = "WK_ADDR", value_name = "HOST:PORT", default_value = "0.0.0.0:5100", value_parser = address)]
+    #[arg(long, env = "WK_ADDR", value_name = "HOST:PORT", default_value = "0.0.0.0:5100", value_parser = parse_address)]
     tcp_addr: SocketAddr,
 
     /// Where clients connect over WebSocket
-    #[arg(long, env = "WK_WSADDR", value_name = "HOST:PORT", default_value = "0.0.0.0:5200", value_parser = address)]
+    #[arg(long, env = "WK_WSADDR", value_name = "HOST:PORT", default_value = "0.0.0.0:5200", value_parser = parse_address)]
     ws_addr: SocketAddr,
 
     /// Where the HTTP API listens. It is for your back end, never for clients: without --manager-token whoever reaches it
     /// may do everything [default: 127.0.0.1:5001, or 0.0.0.0:5001 with --manager-token]
-    #[arg(long, env = "WK_HTTPADDR", value_name = "HOST:PORT", value_parser = address)]
+    #[arg(long, env = "WK_HTTPADDR", value_name = "HOST:PORT", value_parser = parse_address)]
     http_addr: Option<SocketAddr>,
 
     /// Address or name that clients reach this machine by, for GET /route [default: the address of the LAN]
@@ -121,7 +121,7 @@ pub struct RunArgs {
     search: bool,
 
     /// The uid that logs in with the manager token
-    #[arg(long, env = "WK_MANAGERUID", value_name = "UID", default_value = MANAGER_UID, value_parser = uid)]
+    #[arg(long, env = "WK_MANAGERUID", value_name = "UID", default_value = MANAGER_UID, value_parser = parse_uid)]
     manager_uid: String,
 
     /// Secret that every HTTP request must carry in the header `token` (the health probes excepted), and the manager uid
@@ -153,7 +153,7 @@ pub struct RunArgs {
     shards: Option<u8>,
 
     /// A node of the cluster; once for each, and the same list at all of them. The lowest id founds the cluster when all are there
-    #[arg(long = "peer", env = "WK_CLUSTER_INITNODES", value_name = "ID=HOST:PORT", value_delimiter = ' ', value_parser = peer)]
+    #[arg(long = "peer", env = "WK_CLUSTER_INITNODES", value_name = "ID=HOST:PORT", value_delimiter = ' ', value_parser = parse_peer)]
     peers: Vec<PeerArg>,
 
     /// Without a list: found a cluster of so many nodes, this one included. The others are started with --join
@@ -161,20 +161,20 @@ pub struct RunArgs {
     nodes: Option<u8>,
 
     /// Without a list: take part in the cluster that the node at this address founds
-    #[arg(long = "join", alias = "seed", env = "WK_CLUSTER_SEED", value_name = "HOST:PORT", value_delimiter = ' ', value_parser = seed)]
+    #[arg(long = "join", alias = "seed", env = "WK_CLUSTER_SEED", value_name = "HOST:PORT", value_delimiter = ' ', value_parser = parse_seed)]
     seeds: Vec<SeedArg>,
 
     /// Where the other nodes reach this one [default: its entry in the list, or the address of the LAN and the port of --peer-listen]
-    #[arg(long, env = "WK_CLUSTER_SERVERADDR", value_name = "HOST:PORT", value_parser = dialled)]
+    #[arg(long, env = "WK_CLUSTER_SERVERADDR", value_name = "HOST:PORT", value_parser = parse_peer_addr)]
     peer_addr: Option<String>,
 
     /// Where the other nodes connect. Keep it inside a private network: without --cluster-cert-file what nodes say to each other is not encrypted
-    #[arg(long, env = "WK_CLUSTER_ADDR", value_name = "HOST:PORT", default_value = "0.0.0.0:11110", value_parser = address)]
+    #[arg(long, env = "WK_CLUSTER_ADDR", value_name = "HOST:PORT", default_value = "0.0.0.0:11110", value_parser = parse_address)]
     peer_listen: SocketAddr,
 
     /// The cluster that this node belongs to, 32 hexadecimal digits, the same for all nodes; fixed at the first start
     /// [default: the founder makes one]
-    #[arg(long, env = "WK_CLUSTER_ID", value_name = "HEX", value_parser = cluster_id)]
+    #[arg(long, env = "WK_CLUSTER_ID", value_name = "HEX", value_parser = parse_cluster_id)]
     cluster_id: Option<ClusterId>,
 
     /// Raise it at all nodes to change settings that the cluster has stored, such as --token-auth
@@ -194,7 +194,7 @@ pub struct RunArgs {
     connect_burst_per_address: u32,
 
     /// Connections of one address that have not logged in; 0: any number
-    #[arg(long, env = "WK_LIMITS_UNAUTHENTICATEDPERADDRESS", value_name = "NUMBER", default_value_t = limits::ADDRESS_UNAUTHENTICATED)]
+    #[arg(long, env = "WK_LIMITS_UNAUTHENTICATEDPERADDRESS", value_name = "NUMBER", default_value_t = limits::ADDRESS_UNAUTHENTICATED_MAX)]
     unauthenticated_per_address: u32,
 
     /// Messages that one user may send per second in the long run; beyond it their connections are read more slowly; 0: any number
@@ -202,7 +202,7 @@ pub struct RunArgs {
     messages_per_user: u32,
 
     /// The same for the bytes of their payloads
-    #[arg(long, env = "WK_LIMITS_BYTESPERUSER", value_name = "BYTES", default_value = "8MiB", value_parser = bytes)]
+    #[arg(long, env = "WK_LIMITS_BYTESPERUSER", value_name = "BYTES", default_value = "8MiB", value_parser = parse_bytes)]
     bytes_per_user: u64,
 
     /// The same for channels whose first message is the user's
@@ -210,19 +210,19 @@ pub struct RunArgs {
     new_chats_per_user: u32,
 
     /// What may wait to be written to all clients together; beyond it the one with most is closed
-    #[arg(long, env = "WK_LIMITS_UNWRITTEN", value_name = "BYTES", default_value = "256MiB", value_parser = bytes)]
-    unwritten: u64,
+    #[arg(long, env = "WK_LIMITS_UNWRITTEN", value_name = "BYTES", default_value = "256MiB", value_parser = parse_bytes)]
+    max_output_buffer: u64,
 
     /// Free space on the disk below which messages and changes are refused until there is more
-    #[arg(long, env = "WK_STORAGE_RESERVE", value_name = "BYTES", default_value = "512MiB", value_parser = bytes)]
+    #[arg(long, env = "WK_STORAGE_RESERVE", value_name = "BYTES", default_value = "512MiB", value_parser = parse_bytes)]
     storage_reserve: u64,
 
     /// Time between two passes that enforce the rules of retention and delete expired messages
-    #[arg(long, env = "WK_RETENTION_INTERVAL", value_name = "TIME", default_value = "1h", value_parser = super::duration::duration)]
+    #[arg(long, env = "WK_RETENTION_INTERVAL", value_name = "TIME", default_value = "1h", value_parser = super::duration::parse_duration)]
     retention_interval: Duration,
 
     /// How long a deleted message stays on the disk, unread, so that a client that sends it again does not store it anew
-    #[arg(long, env = "WK_RETENTION_PRUNEDELAY", value_name = "TIME", default_value = "5m", value_parser = super::duration::duration)]
+    #[arg(long, env = "WK_RETENTION_PRUNEDELAY", value_name = "TIME", default_value = "5m", value_parser = super::duration::parse_duration)]
     retention_prune_delay: Duration,
 
     #[command(flatten)]
@@ -250,7 +250,7 @@ pub struct RunArgs {
     record: Option<PathBuf>,
 
     /// What to log: error, warn, info, debug, trace, or per module, like info,wukong_http=debug [default: info]
-    #[arg(long, env = "WK_LOG", value_name = "FILTER", value_parser = filter)]
+    #[arg(long, env = "WK_LOG", value_name = "FILTER", value_parser = parse_log_spec)]
     log: Option<String>,
 
     /// The same as the reference numbers it: 0 and 2 info, 1 debug, 3 warn, 4 error
@@ -283,7 +283,7 @@ pub struct RunArgs {
     test_free_space_file: Option<PathBuf>,
 
     /// Shorten a timeout, for example kick-close=100ms
-    #[arg(long, hide = true, value_name = "NAME=TIME", value_parser = super::duration::named_duration)]
+    #[arg(long, hide = true, value_name = "NAME=TIME", value_parser = super::duration::parse_named_duration)]
     test_timeout: Vec<(String, Duration)>,
 
     #[command(flatten)]
@@ -295,7 +295,7 @@ pub struct RunArgs {
 
 impl RunArgs {
     /// What to log.
-    pub fn log(&self) -> &str {
+    pub fn log_spec(&self) -> &str {
         let by_level = match self.log_level {
             1 => "debug",
             3 => "warn",
@@ -307,13 +307,13 @@ impl RunArgs {
 
     /// # Errors
     /// Options that do not go together, with what to do.
-    pub fn node(&self) -> Result<NodeConfig, String> {
+    pub fn node_config(&self) -> Result<NodeConfig, String> {
         let data_dir = match (&self.data_dir, &self.root_dir) {
             (Some(dir), _) => dir.clone(),
             (None, Some(root)) => root.join("data"),
             (None, None) => PathBuf::from("./wukongim-data"),
         };
-        let faults = Faults {
+        let faults = FaultInjection {
             unsafe_no_sync: self.test_unsafe_no_sync,
             stall: self.test_stall_file.clone(),
             sync_delay: Duration::from_millis(self.test_sync_delay_ms),
@@ -321,7 +321,7 @@ impl RunArgs {
             free_space: self.test_free_space_file.clone(),
         };
         let node_id = NodeId(self.node_id);
-        let members = Members { node: node_id, peers: &self.peers, seeds: &self.seeds, count: self.nodes };
+        let members = MembershipArgs { node: node_id, peers: &self.peers, seeds: &self.seeds, count: self.nodes };
         let peers = members.options(self.peer_listen, self.peer_addr.as_ref(), self.cluster_secret.as_deref())?;
         // An empty one would be shown by everybody.
         let manager_token = self.manager_token.clone().filter(|token| !token.is_empty());
@@ -335,7 +335,7 @@ impl RunArgs {
             tcp: self.tcp_addr,
             websocket: self.ws_addr,
             http: self.http_addr.unwrap_or((http_ip, HTTP_PORT).into()),
-            external: External {
+            external: ExternalAddrs {
                 ip: self.external_ip.clone(),
                 tcp_addr: self.external_tcp_addr.clone(),
                 ws_addr: self.external_ws_addr.clone(),
@@ -348,8 +348,8 @@ impl RunArgs {
             retention: RetentionOptions { interval: self.retention_interval, prune_delay: self.retention_prune_delay },
             manager_uid: self.manager_uid.clone(),
             manager_token,
-            manager: self.manager.options()?,
-            access: Access {
+            console: self.manager.options()?,
+            access: AccessConfig {
                 proxies: TrustedProxies((!self.trusted_proxies.is_empty()).then(|| self.trusted_proxies.clone())),
                 allowed_origins: Origins(self.allowed_origins.clone()),
                 allowed_hosts: self.allowed_hosts.clone(),
@@ -366,18 +366,18 @@ impl RunArgs {
                 new_chats: self.new_chats_per_user,
                 ..UserLimits::default()
             },
-            unwritten_max: self.unwritten,
+            output_buffer_max: self.max_output_buffer,
             plugins: self.plugins.options(self.root_dir.as_deref())?,
             demo: self.demo.options(),
             monitor: self.monitor.settings()?,
             http_settings: Settings {
                 manager_uid: self.manager_uid.clone(),
                 command_sync: !self.disable_cmd_message_sync,
-                bench: self.bench_api_enable.then(|| BenchApi { token: self.bench_api_token.clone() }),
+                bench: self.bench_api_enable.then(|| BenchSettings { token: self.bench_api_token.clone() }),
                 ..Settings::default()
             },
             timeouts: self.timeouts()?,
-            record: self.record.clone(),
+            record_dir: self.record.clone(),
             storage: StorageOptions { faults, reserve_bytes: self.storage_reserve, ..StorageOptions::default() },
             cluster: self.cluster_id,
             settings_revision: self.settings_revision,
@@ -403,26 +403,26 @@ fn default_shards() -> u8 {
 }
 
 /// The storage thread, the kernel and the HTTP API want some time too: with few processors one is left to them.
-fn shards_for(processors: usize) -> u8 {
-    let shards = if processors < 4 { processors.saturating_sub(1) } else { processors };
+fn shards_for(cpus: usize) -> u8 {
+    let shards = if cpus < 4 { cpus.saturating_sub(1) } else { cpus };
     shards.clamp(1, usize::from(SHARDS_MAX)) as u8
 }
 
 /// `host:port`, `:port`, or with the scheme that the reference's configuration has in front.
-pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
+pub(super) fn parse_address(text: &str) -> Result<SocketAddr, String> {
     let bare = ["tcp://", "ws://", "http://"].iter().find_map(|scheme| text.strip_prefix(scheme)).unwrap_or(text);
     if let Some(port) = bare.strip_prefix(':').and_then(|p| p.parse().ok()) {
         return Ok(SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), port));
     }
-    let found =
+    let resolved =
         bare.to_socket_addrs().map_err(|e| format!("{e}; give an address and a port, like 0.0.0.0:{TCP_PORT}"))?;
     // A name may stand for several addresses; the first IPv4 one is what people mean by localhost.
-    let all: Vec<SocketAddr> = found.collect();
-    all.iter().find(|a| a.is_ipv4()).or(all.first()).copied().ok_or_else(|| "the name has no address".to_owned())
+    let addrs: Vec<SocketAddr> = resolved.collect();
+    addrs.iter().find(|a| a.is_ipv4()).or(addrs.first()).copied().ok_or_else(|| "the name has no address".to_owned())
 }
 
 /// What `--log` takes.
-fn filter(text: &str) -> Result<String, String> {
+fn parse_log_spec(text: &str) -> Result<String, String> {
     log_filter(text).map(|_| text.to_owned()).map_err(|e| format!("{e}; try info"))
 }
 
@@ -437,18 +437,18 @@ pub fn log_filter(text: &str) -> Result<Targets, String> {
     }
     // The HTTP/2 library warns of each odd frame, and whoever reaches the port between nodes may send thousands. A filter that names
     // `h2` still decides.
-    format!("h2=error,{}=info,{text}", super::reload::TARGET).parse::<Targets>().map_err(|e| e.to_string())
+    format!("h2=error,{}=info,{text}", super::reload::LOG_TARGET).parse::<Targets>().map_err(|e| e.to_string())
 }
 
 /// A uid that clients may have.
-fn uid(text: &str) -> Result<String, String> {
+fn parse_uid(text: &str) -> Result<String, String> {
     check_uid(text)
         .map(|()| text.to_owned())
         .map_err(|_| "no uid: it is empty, too long, or has one of @ # &".to_owned())
 }
 
 /// A number of bytes, with a unit if there is one.
-pub(super) fn bytes(text: &str) -> Result<u64, String> {
+pub(super) fn parse_bytes(text: &str) -> Result<u64, String> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let shift = match text[digits.len()..].to_ascii_lowercase().trim_end_matches("ib").trim_end_matches('b') {
         "" => 0,
@@ -473,46 +473,49 @@ mod tests {
     use clap::FromArgMatches;
 
     #[test]
-    fn addresses_may_have_the_schemes_of_the_reference() {
-        let at = |text: &str| address(text).map(|a| a.to_string());
-        assert_eq!(at("tcp://0.0.0.0:5100").as_deref(), Ok("0.0.0.0:5100"));
-        assert_eq!(at("ws://[::1]:5200").as_deref(), Ok("[::1]:5200"));
-        assert_eq!(at(":7").as_deref(), Ok("0.0.0.0:7"));
-        assert_eq!(at("localhost:80").as_deref(), Ok("127.0.0.1:80"));
+    fn addresses_accept_upstream_url_schemes() {
+        let parse = |text: &str| parse_address(text).map(|a| a.to_string());
+        assert_eq!(parse("tcp://0.0.0.0:5100").as_deref(), Ok("0.0.0.0:5100"));
+        assert_eq!(parse("ws://[::1]:5200").as_deref(), Ok("[::1]:5200"));
+        assert_eq!(parse(":7").as_deref(), Ok("0.0.0.0:7"));
+        assert_eq!(parse("localhost:80").as_deref(), Ok("127.0.0.1:80"));
         for bad in ["", "5100", "1.2.3.4", "1.2.3.4:70000", "tcp://"] {
-            assert!(at(bad).is_err(), "{bad}");
+            assert!(parse(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
-    fn the_api_is_open_to_others_when_a_token_guards_it() {
-        let at = |flags: &[&str]| {
+    fn api_binds_all_interfaces_by_default_only_with_manager_token() {
+        let http_config = |flags: &[&str]| {
             let matches = run_command().try_get_matches_from([&["run"], flags].concat()).unwrap();
-            let node = RunArgs::from_arg_matches(&matches).unwrap().node().unwrap();
-            (node.http.to_string(), node.manager_token.is_some())
+            let config = RunArgs::from_arg_matches(&matches).unwrap().node_config().unwrap();
+            (config.http.to_string(), config.manager_token.is_some())
         };
-        assert_eq!(at(&[]), ("127.0.0.1:5001".to_owned(), false));
-        assert_eq!(at(&["--manager-token="]), ("127.0.0.1:5001".to_owned(), false));
-        assert_eq!(at(&["--manager-token=secret"]), ("0.0.0.0:5001".to_owned(), true));
-        assert_eq!(at(&["--manager-token=secret", "--http-addr=127.0.0.1:7"]), ("127.0.0.1:7".to_owned(), true));
+        assert_eq!(http_config(&[]), ("127.0.0.1:5001".to_owned(), false));
+        assert_eq!(http_config(&["--manager-token="]), ("127.0.0.1:5001".to_owned(), false));
+        assert_eq!(http_config(&["--manager-token=secret"]), ("0.0.0.0:5001".to_owned(), true));
+        assert_eq!(
+            http_config(&["--manager-token=secret", "--http-addr=127.0.0.1:7"]),
+            ("127.0.0.1:7".to_owned(), true)
+        );
     }
 
     #[test]
-    fn bytes_have_units() {
-        let some = [("0", 0), ("4096", 4096), ("1KiB", 1024), ("2 mb", 2 << 20), ("3G", 3 << 30), ("1tib", 1 << 40)];
-        for (text, expected) in some {
-            assert_eq!(bytes(text), Ok(expected), "{text}");
+    fn byte_sizes_parse_with_units() {
+        let cases = [("0", 0), ("4096", 4096), ("1KiB", 1024), ("2 mb", 2 << 20), ("3G", 3 << 30), ("1tib", 1 << 40)];
+        for (text, expected) in cases {
+            assert_eq!(parse_bytes(text), Ok(expected), "{text}");
         }
         for bad in ["", "GiB", "1XB", "-1", "99999999TiB"] {
-            assert!(bytes(bad).is_err(), "{bad}");
+            assert!(parse_bytes(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
-    fn few_processors_are_not_all_taken() {
+    fn default_shard_count_leaves_one_cpu_free_on_small_hosts() {
         let expected = [(1, 1), (2, 1), (3, 2), (4, 4), (8, 8), (64, 16)];
-        for (processors, shards) in expected {
-            assert_eq!(shards_for(processors), shards);
+        for (cpus, shards) in expected {
+            assert_eq!(shards_for(cpus), shards);
         }
     }
 }

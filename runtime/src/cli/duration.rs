@@ -6,17 +6,17 @@ use std::time::Duration;
 const UNITS: [(&str, f64); 8] =
     [("ns", 1.0), ("us", 1e3), ("µs", 1e3), ("ms", 1e6), ("s", 1e9), ("m", 60e9), ("h", 3_600e9), ("d", 86_400e9)];
 /// Timers know nothing finer.
-const SHORTEST: Duration = Duration::from_millis(1);
+const DURATION_MIN: Duration = Duration::from_millis(1);
 /// So that no deadline overflows.
-const LONGEST: Duration = Duration::from_secs(3_650 * 86_400);
+const DURATION_MAX: Duration = Duration::from_secs(3_650 * 86_400);
 
 /// A time as Go writes it, and `d` for days: `500ms`, `1.5s`, `2h45m`, `7d`. A bare number is nanoseconds, as in the reference.
 ///
 /// # Errors
 /// It is something else, or not between a millisecond and ten years.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    let time = text.parse().ok().or_else(|| nanoseconds(text)).map(Duration::from_nanos);
-    time.filter(|time| (SHORTEST..=LONGEST).contains(time))
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    let time = text.parse().ok().or_else(|| parse_nanos(text)).map(Duration::from_nanos);
+    time.filter(|time| (DURATION_MIN..=DURATION_MAX).contains(time))
         .ok_or_else(|| "give a time from 1ms to 3650d with its unit, like 500ms, 10s, 2h45m or 1d".to_owned())
 }
 
@@ -24,19 +24,19 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 ///
 /// # Errors
 /// The `=` is missing, or [`duration`] rejects the time.
-pub fn named_duration(text: &str) -> Result<(String, Duration), String> {
+pub fn parse_named_duration(text: &str) -> Result<(String, Duration), String> {
     let (name, time) = text.split_once('=').ok_or("give a name and a time, like send=2s")?;
-    Ok((name.to_owned(), duration(time)?))
+    Ok((name.to_owned(), parse_duration(time)?))
 }
 
-fn nanoseconds(mut rest: &str) -> Option<u64> {
-    let numeric = |c: char| c.is_ascii_digit() || c == '.';
+fn parse_nanos(mut rest: &str) -> Option<u64> {
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let mut sum = 0.0;
     while !rest.is_empty() {
-        let (number, behind) = rest.split_at(rest.find(|c| !numeric(c))?);
-        let (unit, behind) = behind.split_at(behind.find(numeric).unwrap_or(behind.len()));
+        let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
+        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
         sum += number.parse::<f64>().ok()? * UNITS.iter().find(|(name, _)| *name == unit)?.1;
-        rest = behind;
+        rest = tail;
     }
     Some(sum.round() as u64)
 }
@@ -46,12 +46,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_have_units() {
+    fn durations_parse_with_units() {
         for (text, ms) in [("500ms", 500), ("1.5s", 1_500), ("2h45m", 9_900_000), ("1d", 86_400_000), ("2000000", 2)] {
-            assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
+            assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
         }
         for bad in ["", "s", "10", "0s", "-1s", "1m30", "1 s", "1w", "1..2s", "99999999999999999999d"] {
-            assert!(duration(bad).is_err(), "{bad}");
+            assert!(parse_duration(bad).is_err(), "{bad}");
         }
     }
 }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use std::io::Write as _;
 use std::process::ExitCode;
-use wukong_api::ids::LetterId;
+use wukong_api::ids::DeadLetterId;
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
 
@@ -42,21 +42,21 @@ enum Action {
         limit: u16,
         /// Those behind this one
         #[arg(long, value_name = "ID")]
-        after: Option<LetterId>,
+        after: Option<DeadLetterId>,
     },
     /// Shows a dead letter as JSON, with what the receiver was to be told
-    Show { id: LetterId },
+    Show { id: DeadLetterId },
     /// Has dead letters tried again
-    Retry(Which),
+    Retry(DeadLetterSelector),
     /// Forgets dead letters for good; the messages themselves stay
-    Drop(Which),
+    Drop(DeadLetterSelector),
 }
 
 #[derive(Clone, Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-struct Which {
+struct DeadLetterSelector {
     /// As `list` shows it
-    id: Option<LetterId>,
+    id: Option<DeadLetterId>,
     /// Every dead letter
     #[arg(long)]
     all: bool,
@@ -64,76 +64,87 @@ struct Which {
 
 pub fn run(args: &Args) -> ExitCode {
     let api = Api::new(&args.http).with_manager_token(args.manager_token.as_deref().unwrap_or_default());
-    let done = match &args.action {
+    let result = match &args.action {
         None | Some(Action::Status) => status(&api),
         Some(Action::List { limit, after }) => list(&api, *limit, *after),
-        Some(Action::Show { id }) => get(&api, &format!("/hooks/letter?id={id}")).map(|letter| format!("{letter:#}")),
-        Some(Action::Retry(which)) => change(&api, "/hooks/retry", which).map(|n| format!("{n} will be tried again")),
-        Some(Action::Drop(which)) => change(&api, "/hooks/drop", which).map(|n| format!("{n} dropped")),
+        Some(Action::Show { id }) => {
+            get_json(&api, &format!("/hooks/letter?id={id}")).map(|dead_letter| format!("{dead_letter:#}"))
+        }
+        Some(Action::Retry(selector)) => {
+            update_dead_letters(&api, "/hooks/retry", selector).map(|n| format!("{n} will be tried again"))
+        }
+        Some(Action::Drop(selector)) => {
+            update_dead_letters(&api, "/hooks/drop", selector).map(|n| format!("{n} dropped"))
+        }
     };
     // Whoever has read enough of it may be gone.
-    let _ = match &done {
+    let _ = match &result {
         Ok(text) => writeln!(std::io::stdout(), "{}", text.trim()),
-        Err(error) => writeln!(std::io::stderr(), "wukongim: {}", explain(error, &args.http)),
+        Err(error) => writeln!(std::io::stderr(), "wukongim: {}", format_api_error(error, &args.http)),
     };
-    ExitCode::from(u8::from(done.is_err()))
+    ExitCode::from(u8::from(result.is_err()))
 }
 
-pub(super) fn explain(error: &ApiError, http: &str) -> String {
+pub(super) fn format_api_error(error: &ApiError, http: &str) -> String {
     match error {
         ApiError::Status(401, _) => "the server wants its manager token: set WK_MANAGERTOKEN to it".to_owned(),
         ApiError::Status(_, body) => {
-            serde_json::from_str::<Value>(body).map_or_else(|_| error.to_string(), |v| cell(&v["msg"]))
+            serde_json::from_str::<Value>(body).map_or_else(|_| error.to_string(), |v| format_cell(&v["msg"]))
         }
         _ => format!("{error}. Does the server run, with its HTTP API at {http}? --http names another address."),
     }
 }
 
-pub(super) fn get(api: &Api, path: &str) -> Result<Value, ApiError> {
+pub(super) fn get_json(api: &Api, path: &str) -> Result<Value, ApiError> {
     serde_json::from_str(&api.get(path)?).map_err(|_| ApiError::Malformed("it is no JSON"))
 }
 
 fn status(api: &Api) -> Result<String, ApiError> {
-    let mut state = get(api, "/hooks")?;
+    let mut state = get_json(api, "/hooks")?;
     for feed in state.get_mut("feeds").and_then(Value::as_array_mut).into_iter().flatten().filter(|f| f["more"] == true)
     {
         feed["waiting"] = format!("{}+", feed["waiting"]).into();
     }
-    let feeds = table(&state["feeds"], "receiver event waiting accepted dead lost calls failed_calls error");
-    let checkers = table(&state["checkers"], "receiver allowed denied unanswered breaker_open error");
-    let mut parts: Vec<String> = [feeds, checkers].into_iter().flatten().collect();
+    let feeds = format_table(&state["feeds"], "receiver event waiting accepted dead lost calls failed_calls error");
+    let interceptors = format_table(&state["checkers"], "receiver allowed denied unanswered breaker_open error");
+    let mut parts: Vec<String> = [feeds, interceptors].into_iter().flatten().collect();
     if parts.is_empty() {
         parts.push(
             "Nobody is told or asked. --webhook-http-addr or --webhook-grpc-addr of the server names a back end."
                 .into(),
         );
     }
-    parts.extend(state["warnings"].as_array().into_iter().flatten().map(|text| format!("Warning: {}.", cell(text))));
+    parts.extend(
+        state["warnings"].as_array().into_iter().flatten().map(|text| format!("Warning: {}.", format_cell(text))),
+    );
     // The counts above begin with the process, and letters outlive it.
-    if !get(api, "/hooks/letters?limit=1")?["items"][0].is_null() {
+    if !get_json(api, "/hooks/letters?limit=1")?["items"][0].is_null() {
         parts.push("There are dead letters: `wukongim hooks list` shows them.".into());
     }
     Ok(parts.join("\n\n"))
 }
 
-fn list(api: &Api, limit: u16, after: Option<LetterId>) -> Result<String, ApiError> {
+fn list(api: &Api, limit: u16, after: Option<DeadLetterId>) -> Result<String, ApiError> {
     let after = after.map(|id| id.to_string()).unwrap_or_default();
-    let page = get(api, &format!("/hooks/letters?limit={limit}&after={after}"))?;
-    Ok(match (table(&page["items"], "id at receiver event count cause about error"), cell(&page["next"])) {
-        (None, _) => "There are no dead letters.".to_owned(),
-        (Some(table), next) if next.is_empty() => table,
-        (Some(table), next) => format!("{table}\n\nThere may be more: --after {next}"),
-    })
+    let page = get_json(api, &format!("/hooks/letters?limit={limit}&after={after}"))?;
+    Ok(
+        match (format_table(&page["items"], "id at receiver event count cause about error"), format_cell(&page["next"]))
+        {
+            (None, _) => "There are no dead letters.".to_owned(),
+            (Some(table), next) if next.is_empty() => table,
+            (Some(table), next) => format!("{table}\n\nThere may be more: --after {next}"),
+        },
+    )
 }
 
 /// Gives how many letters it were.
-fn change(api: &Api, path: &str, which: &Which) -> Result<u64, ApiError> {
+fn update_dead_letters(api: &Api, path: &str, selector: &DeadLetterSelector) -> Result<u64, ApiError> {
     let (mut count, mut after) = (0, String::new());
     loop {
-        let done =
-            api.post(path, &json!({"id": which.id.map(|id| id.to_string()), "all": which.all, "after": after}))?;
-        count += done["count"].as_u64().unwrap_or(0);
-        after = cell(&done["next"]);
+        let response =
+            api.post(path, &json!({"id": selector.id.map(|id| id.to_string()), "all": selector.all, "after": after}))?;
+        count += response["count"].as_u64().unwrap_or(0);
+        after = format_cell(&response["next"]);
         if after.is_empty() {
             return Ok(count);
         }
@@ -141,22 +152,22 @@ fn change(api: &Api, path: &str, which: &Which) -> Result<u64, ApiError> {
 }
 
 /// Users choose ids, so nothing in them may steer a terminal.
-pub(super) fn cell(value: &Value) -> String {
+pub(super) fn format_cell(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
         Value::String(text) => text.replace(char::is_control, " "),
-        Value::Object(about) => about.get("channel_id").or(about.get("uid")).map(cell).unwrap_or_default(),
+        Value::Object(object) => object.get("channel_id").or(object.get("uid")).map(format_cell).unwrap_or_default(),
         other => other.to_string(),
     }
 }
 
 /// These members of each row, below their names; nothing without rows.
-pub(super) fn table(rows: &Value, members: &str) -> Option<String> {
+pub(super) fn format_table(rows: &Value, columns: &str) -> Option<String> {
     let rows = rows.as_array().filter(|rows| !rows.is_empty())?;
     let mut lines = vec![String::new(); rows.len() + 1];
-    for name in members.split(' ') {
+    for name in columns.split(' ') {
         let column: Vec<String> =
-            [name.to_uppercase()].into_iter().chain(rows.iter().map(|r| cell(&r[name]))).collect();
+            [name.to_uppercase()].into_iter().chain(rows.iter().map(|r| format_cell(&r[name]))).collect();
         let width = column.iter().map(|text| text.chars().count()).max().unwrap_or(0);
         lines.iter_mut().zip(column).for_each(|(line, text)| *line += &format!("{text:width$}  "));
     }

@@ -1,82 +1,82 @@
 //! Every key of the configuration, ours and the reference's (webhooks-and-config 5), and what it does here.
 
 use strsim::normalized_damerau_levenshtein;
-use wukong_hooks::webhook::masked;
+use wukong_hooks::webhook::mask_url;
 
 /// What a key does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Act {
+pub enum KeyKind {
     /// It is this option of `wukongim run`. The text says what holds when nothing sets it and the option has no default.
-    Option { id: &'static str, unset: &'static str },
+    Option { id: &'static str, default_text: &'static str },
     /// The same for an option that may be given several times.
-    List { id: &'static str, unset: &'static str },
+    List { id: &'static str, default_text: &'static str },
     /// An option whose value is not to be shown.
     Secret { id: &'static str },
     /// The same for one that may be given several times. A value may hold commas.
-    Secrets { id: &'static str },
+    SecretList { id: &'static str },
     /// An option that is a URL, whose password and query are not to be shown.
     Url { id: &'static str },
     /// The reference has it; here it has no effect, because of this.
-    Nothing(&'static str),
+    Ignored(&'static str),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Key {
     pub name: &'static str,
-    pub act: Act,
+    pub kind: KeyKind,
 }
 
 impl Key {
     /// The option that it sets.
-    pub fn option(&self) -> Option<&'static str> {
-        match self.act {
-            Act::Option { id, .. }
-            | Act::List { id, .. }
-            | Act::Secret { id }
-            | Act::Secrets { id }
-            | Act::Url { id } => Some(id),
-            Act::Nothing(_) => None,
+    pub fn option_id(&self) -> Option<&'static str> {
+        match self.kind {
+            KeyKind::Option { id, .. }
+            | KeyKind::List { id, .. }
+            | KeyKind::Secret { id }
+            | KeyKind::SecretList { id }
+            | KeyKind::Url { id } => Some(id),
+            KeyKind::Ignored(_) => None,
         }
     }
 
     /// It may have several values.
     pub fn is_list(&self) -> bool {
-        matches!(self.act, Act::List { .. } | Act::Secrets { .. })
+        matches!(self.kind, KeyKind::List { .. } | KeyKind::SecretList { .. })
     }
 
     /// A value of it without what is secret.
-    pub fn shown(&self, value: &str) -> String {
-        match self.act {
-            Act::Secret { .. } | Act::Secrets { .. } => "***".to_owned(),
-            Act::Url { .. } => masked(value),
+    pub fn mask(&self, value: &str) -> String {
+        match self.kind {
+            KeyKind::Secret { .. } | KeyKind::SecretList { .. } => "***".to_owned(),
+            KeyKind::Url { .. } => mask_url(value),
             _ => value.to_owned(),
         }
     }
 
     /// `external.ip` is `WK_EXTERNAL_IP` in the environment.
-    pub fn variable(&self) -> String {
+    pub fn env_var(&self) -> String {
         format!("WK_{}", self.name.to_uppercase().replace('.', "_"))
     }
 }
 
-const fn option(name: &'static str, id: &'static str, unset: &'static str) -> Key {
-    Key { name, act: Act::Option { id, unset } }
+const fn option(name: &'static str, id: &'static str, default_text: &'static str) -> Key {
+    Key { name, kind: KeyKind::Option { id, default_text } }
 }
 
-const fn list(name: &'static str, id: &'static str, unset: &'static str) -> Key {
-    Key { name, act: Act::List { id, unset } }
+const fn list(name: &'static str, id: &'static str, default_text: &'static str) -> Key {
+    Key { name, kind: KeyKind::List { id, default_text } }
 }
 
 const fn secret(name: &'static str, id: &'static str) -> Key {
-    Key { name, act: Act::Secret { id } }
+    Key { name, kind: KeyKind::Secret { id } }
 }
 
 const fn url(name: &'static str, id: &'static str) -> Key {
-    Key { name, act: Act::Url { id } }
+    Key { name, kind: KeyKind::Url { id } }
 }
 
 /// In the order of `wukongim config`.
-const SERVED: &[Key] = &[
+const SUPPORTED_KEYS: &[Key] = &[
     option("rootDir", "root_dir", "not used"),
     option("dataDir", "data_dir", "./wukongim-data, or data in rootDir"),
     option("addr", "tcp_addr", ""),
@@ -149,7 +149,7 @@ const SERVED: &[Key] = &[
     option("trace.serviceName", "trace_service_name", ""),
     option("manager.on", "manager_on", ""),
     option("manager.addr", "manager_addr", "127.0.0.1:5300, if that is free"),
-    Key { name: "auth.users", act: Act::Secrets { id: "auth_users" } },
+    Key { name: "auth.users", kind: KeyKind::SecretList { id: "auth_users" } },
     secret("jwt.secret", "jwt_secret"),
     option("jwt.expire", "jwt_expire", ""),
     option("jwt.issuer", "jwt_issuer", ""),
@@ -181,7 +181,7 @@ const SERVED: &[Key] = &[
 ];
 
 /// Keys of the reference that do nothing here, by the reason.
-const WITHOUT_EFFECT: &[(&str, &[&str])] = &[
+const IGNORED_KEYS: &[(&str, &[&str])] = &[
     (
         "the console needs no other service, and auth.users alone says who signs in",
         &[
@@ -303,14 +303,15 @@ const WITHOUT_EFFECT: &[(&str, &[&str])] = &[
 ];
 
 /// Keys that set an option, in the order in which they are shown.
-pub fn served() -> impl Iterator<Item = &'static Key> {
-    SERVED.iter()
+pub fn supported() -> impl Iterator<Item = &'static Key> {
+    SUPPORTED_KEYS.iter()
 }
 
 fn all() -> impl Iterator<Item = Key> {
-    let nothing =
-        WITHOUT_EFFECT.iter().flat_map(|(why, names)| names.iter().map(|name| Key { name, act: Act::Nothing(why) }));
-    SERVED.iter().copied().chain(nothing)
+    let ignored = IGNORED_KEYS
+        .iter()
+        .flat_map(|(reason, names)| names.iter().map(|name| Key { name, kind: KeyKind::Ignored(reason) }));
+    SUPPORTED_KEYS.iter().copied().chain(ignored)
 }
 
 /// The key of this name, however it is capitalised.
@@ -319,31 +320,31 @@ pub fn find(name: &str) -> Option<Key> {
 }
 
 /// The key whose variable this is.
-pub fn find_variable(variable: &str) -> Option<Key> {
-    all().find(|key| key.variable() == variable)
+pub fn find_by_env_var(env_var: &str) -> Option<Key> {
+    all().find(|key| key.env_var() == env_var)
 }
 
 /// A key that begins with this section, as an example of what it holds.
-pub fn inside(section: &str) -> Option<&'static str> {
-    let begins = |key: &Key| {
+pub fn example_in_section(section: &str) -> Option<&'static str> {
+    let is_in_section = |key: &Key| {
         key.name
             .split_at_checked(section.len())
             .is_some_and(|(head, rest)| head.eq_ignore_ascii_case(section) && rest.starts_with('.'))
     };
-    all().find(begins).map(|key| key.name)
+    all().find(is_in_section).map(|key| key.name)
 }
 
 /// The known key that looks most like this one, or whose last part does.
 pub fn nearest(name: &str) -> &'static str {
     let name = name.to_lowercase();
-    let last = |name: &str| name.rsplit('.').next().unwrap_or_default().to_owned();
-    let likeness = |key: &Key| {
+    let last_segment = |name: &str| name.rsplit('.').next().unwrap_or_default().to_owned();
+    let similarity = |key: &Key| {
         let known = key.name.to_lowercase();
         // A key in the wrong section is nearer than one that is spelled like the whole.
         normalized_damerau_levenshtein(&name, &known)
-            .max(0.9 * normalized_damerau_levenshtein(&last(&name), &last(&known)))
+            .max(0.9 * normalized_damerau_levenshtein(&last_segment(&name), &last_segment(&known)))
     };
-    all().max_by(|a, b| likeness(a).total_cmp(&likeness(b))).map_or("", |key| key.name)
+    all().max_by(|a, b| similarity(a).total_cmp(&similarity(b))).map_or("", |key| key.name)
 }
 
 #[cfg(test)]
@@ -351,19 +352,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_key_is_there_once_and_has_a_variable_of_its_own() {
-        let mut names: Vec<String> = all().map(|key| key.variable()).collect();
+    fn keys_and_env_vars_are_unique() {
+        let mut names: Vec<String> = all().map(|key| key.env_var()).collect();
         let count = names.len();
         assert!(count > 120, "{count}");
         names.sort();
         names.dedup();
         assert_eq!(names.len(), count);
-        assert_eq!(find("EXTERNAL.wsaddr").map(|k| k.variable()).as_deref(), Some("WK_EXTERNAL_WSADDR"));
+        assert_eq!(find("EXTERNAL.wsaddr").map(|k| k.env_var()).as_deref(), Some("WK_EXTERNAL_WSADDR"));
     }
 
     #[test]
-    fn a_slip_finds_what_was_meant() {
-        for (slip, meant) in [
+    fn nearest_key_is_suggested_for_typo() {
+        for (typo, expected) in [
             ("tokenAuth", "tokenAuthOn"),
             ("htpAddr", "httpAddr"),
             ("external.tcpAdr", "external.tcpAddr"),
@@ -371,9 +372,9 @@ mod tests {
             ("cluster.tokenAuthOn", "tokenAuthOn"),
             ("webhook.httpAdr", "webhook.httpAddr"),
         ] {
-            assert_eq!(nearest(slip), meant, "{slip}");
+            assert_eq!(nearest(typo), expected, "{typo}");
         }
-        assert!(inside("External").is_some_and(|key| key.starts_with("external.")));
-        assert_eq!(inside("addr"), None);
+        assert!(example_in_section("External").is_some_and(|key| key.starts_with("external.")));
+        assert_eq!(example_in_section("addr"), None);
     }
 }

@@ -1,11 +1,11 @@
 //! The settings `manager.*`, `auth.users` and `jwt.*` (docs/console.md).
 
-use super::config::address;
-use super::duration::duration;
+use super::config::parse_address;
+use super::duration::parse_duration;
 use clap::builder::BoolishValueParser;
 use std::net::SocketAddr;
 use std::time::Duration;
-use wukong_http::console::ManagerOptions;
+use wukong_http::console::ConsoleOptions;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct ManagerArgs {
@@ -15,7 +15,7 @@ pub struct ManagerArgs {
     manager_on: bool,
 
     /// Where the console listens. From other machines it can be used only with an account [default: 127.0.0.1:5300, if that is free]
-    #[arg(long, env = "WK_MANAGER_ADDR", value_name = "HOST:PORT", value_parser = address)]
+    #[arg(long, env = "WK_MANAGER_ADDR", value_name = "HOST:PORT", value_parser = parse_address)]
     manager_addr: Option<SocketAddr>,
 
     /// An account of the console: name:password:* may do everything, name:password:[*:r] only looks; once for each
@@ -27,7 +27,7 @@ pub struct ManagerArgs {
     jwt_secret: Option<String>,
 
     /// How long a session of the console lasts
-    #[arg(long, env = "WK_JWT_EXPIRE", value_name = "TIME", default_value = "12h", value_parser = duration)]
+    #[arg(long, env = "WK_JWT_EXPIRE", value_name = "TIME", default_value = "12h", value_parser = parse_duration)]
     jwt_expire: Duration,
 
     /// The claim `iss` of these sessions
@@ -40,14 +40,14 @@ impl ManagerArgs {
     ///
     /// # Errors
     /// An account is malformed. They are read here because the parser of options would print them.
-    pub fn options(&self) -> Result<Option<ManagerOptions>, String> {
-        let account =
-            |(n, text): (u32, &String)| text.parse().map_err(|why| format!("entry {n} of auth.users: {why}."));
-        let options = ManagerOptions {
+    pub fn options(&self) -> Result<Option<ConsoleOptions>, String> {
+        let parse_account =
+            |(n, text): (u32, &String)| text.parse().map_err(|error| format!("entry {n} of auth.users: {error}."));
+        let options = ConsoleOptions {
             addr: self.manager_addr,
-            accounts: (1..).zip(&self.auth_users).map(account).collect::<Result<_, _>>()?,
+            accounts: (1..).zip(&self.auth_users).map(parse_account).collect::<Result<_, _>>()?,
             secret: self.jwt_secret.clone().filter(|secret| !secret.is_empty()),
-            session: self.jwt_expire,
+            session_lifetime: self.jwt_expire,
             issuer: self.jwt_issuer.clone(),
         };
         Ok(self.manager_on.then_some(options))

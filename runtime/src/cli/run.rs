@@ -2,11 +2,11 @@
 
 use super::banner;
 use super::config::{RunArgs, log_filter};
-use super::layers::Layers;
-use super::reload::{self, LogFilter};
-use super::show::WRONG;
+use super::layers::ConfigLayers;
+use super::reload::{self, LogFilterHandle};
+use super::show_config::EXIT_INVALID_CONFIG;
 use crate::logging;
-use crate::node::{Listening, Node, OnHalt, Stopped};
+use crate::node::{ListenAddrs, Node, OnHalt, ShutdownOutcome};
 use serde_json::json;
 use std::fs;
 use std::io::{self, IsTerminal, Write};
@@ -19,113 +19,113 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracing_subscriber::Layer as _;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
+use wukong_api::bootstrap::ClusterJoinError;
 use wukong_api::error::StoreFault;
-use wukong_api::founding::Unfit;
 
 /// The disk failed: the node can promise nothing more.
-const HALTED: u8 = 70;
+const EXIT_HALTED: u8 = 70;
 
-pub fn run(args: RunArgs, layers: &Layers) -> ExitCode {
-    let log = match log_to_stderr(args.log()) {
+pub fn run(args: RunArgs, layers: &ConfigLayers) -> ExitCode {
+    let log = match log_to_stderr(args.log_spec()) {
         Ok(log) => log,
-        Err(e) => return failed(&format!("--log {}: {e}. Try --log info.", args.log())),
+        Err(e) => return fail(&format!("--log {}: {e}. Try --log info.", args.log_spec())),
     };
     abort_on_panic();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(e) => return failed(&format!("cannot start: {e}")),
+        Err(e) => return fail(&format!("cannot start: {e}")),
     };
     runtime.block_on(serve(&args, layers, log))
 }
 
-fn failed(why: &str) -> ExitCode {
+fn fail(error: &str) -> ExitCode {
     // A failure to print changes nothing about the failure.
-    let _ = writeln!(io::stderr(), "wukongim: {why}");
+    let _ = writeln!(io::stderr(), "wukongim: {error}");
     ExitCode::FAILURE
 }
 
-async fn serve(args: &RunArgs, layers: &Layers, log: LogFilter) -> ExitCode {
-    let begin = Instant::now();
-    let (reload, hangups) = sync_channel(1);
-    let mut signals = match Signals::new(reload) {
+async fn serve(args: &RunArgs, layers: &ConfigLayers, log: LogFilterHandle) -> ExitCode {
+    let started_at = Instant::now();
+    let (reload_trigger, hangups) = sync_channel(1);
+    let mut signals = match Signals::new(reload_trigger) {
         Ok(signals) => signals,
-        Err(e) => return failed(&format!("cannot listen for signals: {e}")),
+        Err(e) => return fail(&format!("cannot listen for signals: {e}")),
     };
-    let config = match args.node() {
+    let config = match args.node_config() {
         Ok(config) => config,
-        Err(why) => {
-            failed(&why);
-            return ExitCode::from(WRONG);
+        Err(error) => {
+            fail(&error);
+            return ExitCode::from(EXIT_INVALID_CONFIG);
         }
     };
-    banner::say(&format!("wukongim    {}", env!("CARGO_PKG_VERSION")));
-    let files = banner::raise_open_files();
+    banner::print_line(&format!("wukongim    {}", env!("CARGO_PKG_VERSION")));
+    let files_limit = banner::raise_open_files_limit();
     if let Some(path) = &layers.file {
-        banner::say(&format!("config      {}", path.display()));
+        banner::print_line(&format!("config      {}", path.display()));
     }
-    layers.warnings.iter().chain(&args.webhooks.ineffective()).for_each(|warning| banner::warn(warning));
-    args.tls.ineffective().iter().for_each(|warning| banner::warn(warning));
+    layers.warnings.iter().chain(&args.webhooks.unused_setting_warnings()).for_each(|warning| banner::warn(warning));
+    args.tls.unused_setting_warning().iter().for_each(|warning| banner::warn(warning));
     layers.unknown.iter().for_each(|unknown| tracing::warn!("{unknown}"));
     if args.unsafe_no_sync() {
         banner::warn("writes are not synced (a test switch): a power failure loses acknowledged messages.");
     }
-    let started = tokio::select! {
+    let start_result = tokio::select! {
         biased;
-        started = Node::start(config.clone(), on_halt()) => started,
-        () = signals.next() => {
-            banner::say("stopped");
+        start_result = Node::start(config.clone(), on_halt()) => start_result,
+        () = signals.wait_for_shutdown() => {
+            banner::print_line("stopped");
             return ExitCode::SUCCESS;
         }
     };
-    let node = match started {
+    let node = match start_result {
         Ok(node) => node,
-        Err(e) => return failed(&e.to_string()),
+        Err(e) => return fail(&e.to_string()),
     };
-    if let Err(e) = reload::spawn(hangups, layers, node.reloadable(), log) {
+    if let Err(e) = reload::spawn(hangups, layers, node.reload_handle(), log) {
         banner::warn(&format!("SIGHUP will reload nothing: {e}"));
     }
-    banner::started(&config, &node);
-    banner::self_check(&config, files, node.files);
+    banner::print_startup(&config, &node);
+    banner::print_self_check(&config, files_limit, node.file_budget);
 
     let ready = tokio::select! {
         biased;
-        () = signals.next() => false,
-        why = node.unfit() => return refused(node, &why).await,
-        () = node.ready() => true,
-        () = banner::waiting(&node) => false,
+        () = signals.wait_for_shutdown() => false,
+        error = node.wait_for_cluster_mismatch() => return shutdown_on_mismatch(node, &error).await,
+        () = node.wait_until_ready() => true,
+        () = banner::report_missing_peers(&node) => false,
     };
     if ready {
         if let Some(path) = &args.ready_file
-            && let Err(e) = write_ready_file(path, node.listening)
+            && let Err(e) = write_ready_file(path, node.listen_addrs)
         {
-            return failed(&format!("cannot write the ready file {}: {e}", path.display()));
+            return fail(&format!("cannot write the ready file {}: {e}", path.display()));
         }
-        banner::ready(&node, begin.elapsed(), config.token_auth);
+        banner::print_ready(&node, started_at.elapsed(), config.token_auth);
         // Once more, where it is seen.
         layers.unknown.iter().for_each(|unknown| banner::warn(unknown));
         tokio::select! {
-            () = signals.next() => {}
-            why = node.unfit() => return refused(node, &why).await,
+            () = signals.wait_for_shutdown() => {}
+            error = node.wait_for_cluster_mismatch() => return shutdown_on_mismatch(node, &error).await,
         }
     }
-    banner::say("stopping: finishing what was accepted (a second signal ends at once)");
+    banner::print_line("stopping: finishing what was accepted (a second signal ends at once)");
     tokio::select! {
         biased;
-        () = signals.next() => {
-            banner::say("ended at once");
+        () = signals.wait_for_shutdown() => {
+            banner::print_line("ended at once");
             // Not by way of the destructors, which would wait for what the user no longer waits for.
             std::process::exit(1);
         }
-        stopped = node.stop() => match stopped {
-            Ok(Stopped::Cleanly) => banner::say("stopped"),
-            Ok(Stopped::Owing) => banner::say("stopped; some work was not finished in time, and its senders will ask again"),
-            Ok(Stopped::WithoutTheDisk) => {
-                banner::say("ended without waiting for the disk, which does not answer; what was acknowledged is on it");
+        outcome = node.shutdown() => match outcome {
+            Ok(ShutdownOutcome::Clean) => banner::print_line("stopped"),
+            Ok(ShutdownOutcome::Incomplete) => banner::print_line("stopped; some work was not finished in time, and its senders will ask again"),
+            Ok(ShutdownOutcome::DiskTimeout) => {
+                banner::print_line("ended without waiting for the disk, which does not answer; what was acknowledged is on it");
                 std::process::exit(0);
             }
             Err(fault) => {
                 tracing::error!("{fault}. {}", remedy(fault));
-                return ExitCode::from(HALTED);
+                return ExitCode::from(EXIT_HALTED);
             }
         },
     }
@@ -133,11 +133,11 @@ async fn serve(args: &RunArgs, layers: &Layers, log: LogFilter) -> ExitCode {
 }
 
 /// Ends a node that differs from the stored state of its cluster.
-async fn refused(node: Node, why: &Unfit) -> ExitCode {
-    if let Err(fault) = node.stop().await {
+async fn shutdown_on_mismatch(node: Node, error: &ClusterJoinError) -> ExitCode {
+    if let Err(fault) = node.shutdown().await {
         tracing::error!("{fault}. {}", remedy(fault));
     }
-    failed(&why.to_string())
+    fail(&error.to_string())
 }
 
 /// What asks the server to stop, or to reload.
@@ -145,24 +145,24 @@ struct Signals {
     term: Signal,
     int: Signal,
     hangup: Signal,
-    reload: SyncSender<()>,
+    reload_trigger: SyncSender<()>,
     /// It was started in a terminal, which has not gone yet.
     in_terminal: bool,
 }
 
 impl Signals {
-    fn new(reload: SyncSender<()>) -> io::Result<Self> {
+    fn new(reload_trigger: SyncSender<()>) -> io::Result<Self> {
         let in_terminal = io::stdin().is_terminal() || io::stdout().is_terminal() || io::stderr().is_terminal();
         Ok(Self {
             term: signal(SignalKind::terminate())?,
             int: signal(SignalKind::interrupt())?,
             hangup: signal(SignalKind::hangup())?,
-            reload,
+            reload_trigger,
             in_terminal,
         })
     }
 
-    async fn next(&mut self) {
+    async fn wait_for_shutdown(&mut self) {
         loop {
             tokio::select! {
                 biased;
@@ -174,29 +174,29 @@ impl Signals {
                         return;
                     }
                     // One that waits already will read the same files.
-                    let _ = self.reload.try_send(());
+                    let _ = self.reload_trigger.try_send(());
                 }
             }
         }
     }
 }
 
-fn log_to_stderr(filter: &str) -> Result<LogFilter, String> {
+fn log_to_stderr(filter: &str) -> Result<LogFilterHandle, String> {
     let (filter, handle) = tracing_subscriber::reload::Layer::new(log_filter(filter)?);
-    let lines = tracing_subscriber::fmt::layer()
+    let fmt_layer = tracing_subscriber::fmt::layer()
         .with_ansi(io::stderr().is_terminal())
-        .with_writer(|| logging::Log)
+        .with_writer(|| logging::LogWriter)
         // They would be printed in a way that panics when nobody can read them.
         .log_internal_errors(false);
-    tracing_subscriber::registry().with(lines.with_filter(filter)).init();
+    tracing_subscriber::registry().with(fmt_layer.with_filter(filter)).init();
     Ok(handle)
 }
 
 /// No half-dead node: a panic anywhere ends the process, in builds that unwind too.
 fn abort_on_panic() {
-    let report = std::panic::take_hook();
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        report(info);
+        default_hook(info);
         std::process::abort();
     }));
 }
@@ -204,7 +204,7 @@ fn abort_on_panic() {
 fn on_halt() -> OnHalt {
     Arc::new(|shard, fault| {
         tracing::error!(shard = shard.0, "the node ends, because its disk failed: {fault}. {}", remedy(fault));
-        std::process::exit(i32::from(HALTED));
+        std::process::exit(i32::from(EXIT_HALTED));
     })
 }
 
@@ -215,7 +215,7 @@ fn remedy(fault: StoreFault) -> &'static str {
              Look at the system log for errors of the disk, then start again."
         }
         StoreFault::Full => "Free some space on the disk of the data directory, or enlarge it, then start again.",
-        StoreFault::Limit => {
+        StoreFault::ResourceLimit => {
             "The disk is well; the server ran into a limit, mostly that of open files. Raise it (`ulimit -n` in the shell, LimitNOFILE= in \
              the systemd unit, --ulimit nofile= of a container), then start again."
         }
@@ -226,20 +226,20 @@ fn remedy(fault: StoreFault) -> &'static str {
 }
 
 /// Appears whole or not at all.
-fn write_ready_file(path: &Path, at: Listening) -> io::Result<()> {
+fn write_ready_file(path: &Path, addrs: ListenAddrs) -> io::Result<()> {
     let text = json!({
-        "tcp": at.tcp.to_string(),
-        "tls_tcp": at.tls_tcp.map(|at| at.to_string()),
-        "wss": at.wss.map(|at| at.to_string()),
-        "ws": at.websocket.to_string(),
-        "http": at.http.to_string(),
-        "manager": at.manager.map(|at| at.to_string()),
-        "peers": at.peers.map(|at| at.to_string()),
-        "demo": at.demo.map(|at| at.to_string()),
+        "tcp": addrs.tcp.to_string(),
+        "tls_tcp": addrs.tls_tcp.map(|addr| addr.to_string()),
+        "wss": addrs.wss.map(|addr| addr.to_string()),
+        "ws": addrs.websocket.to_string(),
+        "http": addrs.http.to_string(),
+        "manager": addrs.console.map(|addr| addr.to_string()),
+        "peers": addrs.peers.map(|addr| addr.to_string()),
+        "demo": addrs.demo.map(|addr| addr.to_string()),
         "pid": std::process::id(),
     });
-    let mut part = path.as_os_str().to_owned();
-    part.push(".part");
-    fs::write(&part, format!("{text}\n"))?;
-    fs::rename(&part, path)
+    let mut temp_path = path.as_os_str().to_owned();
+    temp_path.push(".part");
+    fs::write(&temp_path, format!("{text}\n"))?;
+    fs::rename(&temp_path, path)
 }

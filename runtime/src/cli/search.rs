@@ -7,7 +7,7 @@ use wukong_client::blocking::Api;
 use wukong_hooks::search::Status;
 
 /// How often a rebuild is asked how far it is.
-const PROGRESS_EVERY: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Shows or rebuilds the search index of a running server
 ///
@@ -36,14 +36,14 @@ enum Action {
 
 pub fn run(args: &Args) -> ExitCode {
     let api = Api::new(&args.http).with_manager_token(args.manager_token.as_deref().unwrap_or_default());
-    let done = match args.action {
-        Action::Status => status(&api).map(|status| println!("{}", line(&status))),
+    let result = match args.action {
+        Action::Status => fetch_status(&api).map(|status| println!("{}", format_status(&status))),
         Action::Rebuild => rebuild(&api),
     };
-    let why = match done {
+    let message = match result {
         Ok(()) => return ExitCode::SUCCESS,
-        Err(ApiError::Unreachable(why)) => {
-            format!("no server answers at {} ({why}): name its HTTP API with --http", args.http)
+        Err(ApiError::Unreachable(error)) => {
+            format!("no server answers at {} ({error}): name its HTTP API with --http", args.http)
         }
         Err(ApiError::Status(401, _)) => "the server wants its manager token: give it with --manager-token".to_owned(),
         Err(ApiError::Status(code, body)) => {
@@ -52,32 +52,32 @@ pub fn run(args: &Args) -> ExitCode {
         }
         Err(other) => other.to_string(),
     };
-    eprintln!("wukongim: {why}");
+    eprintln!("wukongim: {message}");
     ExitCode::FAILURE
 }
 
-fn status(api: &Api) -> Result<Status, ApiError> {
+fn fetch_status(api: &Api) -> Result<Status, ApiError> {
     serde_json::from_str(&api.get("/search/status")?)
         .map_err(|_| ApiError::Malformed("it is not the status of an index"))
 }
 
 fn rebuild(api: &Api) -> Result<(), ApiError> {
     api.post("/search/rebuild", &())?;
-    let mut shown = None;
+    let mut last_printed = None;
     loop {
-        let now = status(api)?;
-        if shown.as_ref() != Some(&now) {
-            println!("{}", line(&now));
+        let current = fetch_status(api)?;
+        if last_printed.as_ref() != Some(&current) {
+            println!("{}", format_status(&current));
         }
-        if !now.rebuilding {
+        if !current.rebuilding {
             return Ok(());
         }
-        shown = Some(now);
-        std::thread::sleep(PROGRESS_EVERY);
+        last_printed = Some(current);
+        std::thread::sleep(PROGRESS_INTERVAL);
     }
 }
 
-fn line(status: &Status) -> String {
+fn format_status(status: &Status) -> String {
     let Status { slots_done, slots, messages, waiting, error, .. } = status;
     let state = if status.rebuilding {
         format!("rebuilding ({slots_done} of {slots} slots listed)")
@@ -86,6 +86,6 @@ fn line(status: &Status) -> String {
     };
     let mib = status.bytes as f64 / f64::from(1 << 20);
     let more = if status.more_waiting { " or more" } else { "" };
-    let then = if error.is_empty() { "" } else { "; " };
-    format!("{state}: {messages} messages in {mib:.1} MiB, {waiting}{more} waiting{then}{error}")
+    let separator = if error.is_empty() { "" } else { "; " };
+    format!("{state}: {messages} messages in {mib:.1} MiB, {waiting}{more} waiting{separator}{error}")
 }

@@ -1,24 +1,24 @@
 //! The options about TLS (docs/tls.md).
 
-use super::config::address;
+use super::config::parse_address;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use wukong_net::tls::{Files, Settings, Site};
+use wukong_net::tls::{CertFiles, HttpPort, TlsConfig};
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "TLS (docs/tls.md)")]
 pub struct TlsArgs {
     /// Where clients connect over WebSocket with TLS, like 0.0.0.0:5210
-    #[arg(long, env = "WK_WSSADDR", value_name = "HOST:PORT", value_parser = wss_address)]
+    #[arg(long, env = "WK_WSSADDR", value_name = "HOST:PORT", value_parser = parse_wss_address)]
     wss_addr: Option<SocketAddr>,
 
     /// Where clients connect over TCP with TLS
-    #[arg(long, env = "WK_TLS_TCPADDR", value_name = "HOST:PORT", value_parser = address)]
+    #[arg(long, env = "WK_TLS_TCPADDR", value_name = "HOST:PORT", value_parser = parse_address)]
     tls_tcp_addr: Option<SocketAddr>,
 
     /// Ports that speak HTTPS. They take plain HTTP from this machine only
     #[arg(long, env = "WK_TLS_HTTPS", value_name = "api|manager|demo", value_delimiter = ',')]
-    https: Vec<Site>,
+    https: Vec<HttpPort>,
 
     /// The certificate of all these with its chain, in PEM. It is reloaded when the file changes
     #[arg(long, env = "WK_WSSCONFIG_CERTFILE", value_name = "FILE")]
@@ -47,33 +47,34 @@ impl TlsArgs {
     }
 
     /// A warning, if a certificate is named in vain.
-    pub fn ineffective(&self) -> Option<String> {
+    pub fn unused_setting_warning(&self) -> Option<String> {
         let unused = (self.cert_file.is_some() || self.key_file.is_some()) && !self.has_port();
         unused.then(|| "wssConfig has no effect: no port has TLS without wssAddr, tls.tcpAddr or tls.https.".to_owned())
     }
 
     /// # Errors
     /// What is missing.
-    pub fn settings(&self) -> Result<Settings, String> {
+    pub fn settings(&self) -> Result<TlsConfig, String> {
         let public = match (self.cert_file.clone(), self.key_file.clone()) {
             _ if !self.has_port() => None,
-            (Some(cert), Some(key)) => Some(Files { section: "wssConfig", cert, key, ca: None }),
-            _ => return Err(NO_CERTIFICATE.to_owned()),
+            (Some(cert), Some(key)) => Some(CertFiles { section: "wssConfig", cert, key, ca: None }),
+            _ => return Err(MISSING_CERTIFICATE.to_owned()),
         };
-        let nodes = match (self.cluster_cert_file.clone(), self.cluster_key_file.clone(), self.cluster_ca_file.clone())
-        {
-            (None, None, None) => None,
-            (Some(cert), Some(key), ca @ Some(_)) => Some(Files { section: "cluster", cert, key, ca }),
-            _ => return Err(NOT_ALL_THREE.to_owned()),
-        };
-        Ok(Settings { public, wss: self.wss_addr, tcp: self.tls_tcp_addr, https: self.https.clone(), nodes })
+        let cluster =
+            match (self.cluster_cert_file.clone(), self.cluster_key_file.clone(), self.cluster_ca_file.clone()) {
+                (None, None, None) => None,
+                (Some(cert), Some(key), ca @ Some(_)) => Some(CertFiles { section: "cluster", cert, key, ca }),
+                _ => return Err(INCOMPLETE_CLUSTER_TLS.to_owned()),
+            };
+        Ok(TlsConfig { public, wss: self.wss_addr, tcp: self.tls_tcp_addr, https: self.https.clone(), cluster })
     }
 }
 
-const NO_CERTIFICATE: &str = "wssAddr, tls.tcpAddr and tls.https need a certificate: set wssConfig.certFile and wssConfig.keyFile \
+const MISSING_CERTIFICATE: &str = "wssAddr, tls.tcpAddr and tls.https need a certificate: set wssConfig.certFile and wssConfig.keyFile \
                               (--cert-file, --key-file). If a proxy does the TLS, name that with external.wssAddr instead.";
-const NOT_ALL_THREE: &str = "TLS between nodes needs all of cluster.certFile, cluster.keyFile and cluster.caFile.";
+const INCOMPLETE_CLUSTER_TLS: &str =
+    "TLS between nodes needs all of cluster.certFile, cluster.keyFile and cluster.caFile.";
 
-fn wss_address(text: &str) -> Result<SocketAddr, String> {
-    address(text.strip_prefix("wss://").unwrap_or(text))
+fn parse_wss_address(text: &str) -> Result<SocketAddr, String> {
+    parse_address(text.strip_prefix("wss://").unwrap_or(text))
 }

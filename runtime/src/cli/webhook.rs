@@ -1,14 +1,14 @@
 //! The options of `wukongim run` about calls to back ends (webhooks-and-config 1.1).
 
-use super::duration::duration;
+use super::duration::parse_duration;
 use clap::builder::BoolishValueParser;
 use std::path::PathBuf;
 use std::time::Duration;
-use wukong_api::config::{ChannelTypes, Checker, FeedConfig};
+use wukong_api::config::{ChannelTypes, FeedConfig, Interceptor};
 use wukong_api::ids::{FeedKind, NodeId, Receiver, channel_type};
 use wukong_api::limits;
-use wukong_hooks::webhook::limits::{BATCH_MAX, NOTIFY_CALLS};
-use wukong_hooks::webhook::{Address, Role, Secret, Settings, Style};
+use wukong_hooks::webhook::limits::{BATCH_SIZE_MAX, NOTIFY_CONCURRENCY};
+use wukong_hooks::webhook::{Address, BodyOptions, Role, Secret, Settings};
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Calls to your back end (docs/hooks.md)")]
@@ -22,7 +22,7 @@ pub struct WebhookArgs {
     webhook_grpc_addr: Option<Address>,
 
     /// Tell only of these events [default: msg.notify,msg.offline,user.onlinestatus]
-    #[arg(long, env = "WK_WEBHOOK_FOCUSEVENTS", value_name = "EVENT", value_delimiter = ',', value_parser = event)]
+    #[arg(long, env = "WK_WEBHOOK_FOCUSEVENTS", value_name = "EVENT", value_delimiter = ',', value_parser = parse_event)]
     webhook_focus_events: Vec<FeedKind>,
 
     /// Secret by which back ends know that a call is from this server; for all calls of this section
@@ -34,25 +34,25 @@ pub struct WebhookArgs {
     webhook_ca_file: Option<PathBuf>,
 
     /// For so long messages gather for one msg.notify; more than 1s counts as 1s
-    #[arg(long, env = "WK_WEBHOOK_MSGNOTIFYEVENTPUSHINTERVAL", value_name = "TIME", default_value = "500ms", value_parser = duration)]
+    #[arg(long, env = "WK_WEBHOOK_MSGNOTIFYEVENTPUSHINTERVAL", value_name = "TIME", default_value = "500ms", value_parser = parse_duration)]
     webhook_interval: Duration,
 
     /// Messages of one msg.notify at most
     #[arg(long, env = "WK_WEBHOOK_MSGNOTIFYEVENTCOUNTPERPUSH", value_name = "NUMBER", default_value_t = limits::HOOK_BATCH,
-          value_parser = clap::value_parser!(u32).range(1..=i64::from(BATCH_MAX)))]
+          value_parser = clap::value_parser!(u32).range(1..=i64::from(BATCH_SIZE_MAX)))]
     webhook_batch: u32,
 
     /// A call without an answer has failed after this
-    #[arg(long, env = "WK_WEBHOOK_TIMEOUT", value_name = "TIME", default_value = "10s", value_parser = duration)]
+    #[arg(long, env = "WK_WEBHOOK_TIMEOUT", value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     webhook_timeout: Duration,
 
     /// Pauses after failures grow up to this
-    #[arg(long, env = "WK_WEBHOOK_MAXPAUSE", value_name = "TIME", default_value = "10s", value_parser = duration)]
-    webhook_max_pause: Duration,
+    #[arg(long, env = "WK_WEBHOOK_MAXPAUSE", value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    webhook_max_backoff: Duration,
 
     /// What still fails when it is so old becomes a dead letter (`wukongim hooks list`)
-    #[arg(long, env = "WK_WEBHOOK_HORIZON", value_name = "TIME", default_value = "1d", value_parser = duration)]
-    webhook_horizon: Duration,
+    #[arg(long, env = "WK_WEBHOOK_HORIZON", value_name = "TIME", default_value = "1d", value_parser = parse_duration)]
+    webhook_max_retry_age: Duration,
 
     /// Leave commands (sync_once) out of msg.notify and msg.offline
     #[arg(long, env = "WK_WEBHOOK_SKIPCOMMANDS", value_name = "BOOL", num_args = 0..=1, require_equals = true,
@@ -85,7 +85,7 @@ pub struct WebhookArgs {
 
     /// Calls of one event that may be under way at once; of msg.notify at most 4 for each shard [default: 16 for each shard]
     #[arg(long, env = "WK_EVENTPOOLSIZE", value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
-    webhook_calls: Option<u32>,
+    webhook_concurrency: Option<u32>,
 
     /// Compress lists of more recipients than this in msg.offline; 0: none
     #[arg(long, env = "WK_CHANNEL_SUBSCRIBERCOMPRESSOFCOUNT", value_name = "NUMBER", default_value_t = 0)]
@@ -105,7 +105,7 @@ pub struct WebhookArgs {
 
     /// It has so long for a message, 5s at most
     #[arg(long, env = "WK_BEFORESEND_TIMEOUT", value_name = "TIME", default_value = "1s",
-          value_parser = |text: &str| at_most(text, limits::CHECKS_TIMEOUT))]
+          value_parser = |text: &str| parse_bounded_duration(text, limits::INTERCEPT_TIMEOUT))]
     before_send_timeout: Duration,
 
     /// Ask only in channels of these types [default: all]
@@ -132,7 +132,7 @@ pub struct WebhookArgs {
 
     /// It has so long for a login, 5s at most; without its answer nobody gets in
     #[arg(long, env = "WK_TOKENCHECK_TIMEOUT", value_name = "TIME", default_value = "3s",
-          value_parser = |text: &str| at_most(text, limits::AUTH))]
+          value_parser = |text: &str| parse_bounded_duration(text, limits::AUTH_TIMEOUT))]
     token_check_timeout: Duration,
 
     /// Where your back end is asked for its system accounts
@@ -140,7 +140,7 @@ pub struct WebhookArgs {
     datasource_addr: Option<Address>,
 
     /// It is asked again after this
-    #[arg(long, env = "WK_DATASOURCE_INTERVAL", value_name = "TIME", default_value = "1m", value_parser = duration)]
+    #[arg(long, env = "WK_DATASOURCE_INTERVAL", value_name = "TIME", default_value = "1m", value_parser = parse_duration)]
     datasource_interval: Duration,
 }
 
@@ -151,7 +151,7 @@ impl WebhookArgs {
     }
 
     /// A warning for each setting that does nothing because of another one.
-    pub fn ineffective(&self) -> Vec<String> {
+    pub fn unused_setting_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         for (section, http, grpc) in [
             ("webhook", &self.webhook_http_addr, &self.webhook_grpc_addr),
@@ -162,12 +162,12 @@ impl WebhookArgs {
                 warnings.push(format!("{section}.httpAddr has no effect: all calls go to {section}.grpcAddr."));
             }
         }
-        for (key, set) in [
+        for (key, is_set) in [
             ("failOpen", self.before_send_fail_open),
             ("failOpenChannelTypes", !self.before_send_fail_open_channel_types.is_empty()),
             ("channelTypes", !self.before_send_channel_types.is_empty()),
         ] {
-            if set && self.before_send_http_addr.is_none() && self.before_send_grpc_addr.is_none() {
+            if is_set && self.before_send_http_addr.is_none() && self.before_send_grpc_addr.is_none() {
                 warnings.push(format!(
                     "beforeSend.{key} has no effect: nobody is asked without beforeSend.httpAddr or grpcAddr."
                 ));
@@ -178,25 +178,35 @@ impl WebhookArgs {
 
     /// For this node with so many shards.
     pub fn settings(&self, node: NodeId, shards: u8) -> Settings {
-        let either = |grpc: &Option<Address>, http: &Option<Address>| grpc.as_ref().or(http.as_ref()).cloned();
-        let webhook = |to, kinds: &[FeedKind]| {
-            Role::Webhook(to, kinds.iter().filter(|k| self.tells(**k)).map(|k| self.feed(to, *k, shards)).collect())
+        let prefer_grpc = |grpc: &Option<Address>, http: &Option<Address>| grpc.as_ref().or(http.as_ref()).cloned();
+        let webhook = |receiver, kinds: &[FeedKind]| {
+            Role::Webhook(
+                receiver,
+                kinds
+                    .iter()
+                    .filter(|k| self.is_event_enabled(**k))
+                    .map(|k| self.feed_config(receiver, *k, shards))
+                    .collect(),
+            )
         };
-        let agents = self.agent_webhook_http_addr.clone().filter(|_| self.tells(FeedKind::Stored));
+        let agent_addr = self.agent_webhook_http_addr.clone().filter(|_| self.is_event_enabled(FeedKind::Stored));
         let token_check = Role::TokenCheck { timeout: self.token_check_timeout };
-        let all = [
-            (either(&self.webhook_grpc_addr, &self.webhook_http_addr), webhook(Receiver::WEBHOOK, &FeedKind::ALL)),
-            (agents, webhook(Receiver::AGENT_WEBHOOK, &[FeedKind::Stored])),
-            (either(&self.before_send_grpc_addr, &self.before_send_http_addr), Role::BeforeSend(self.checker())),
-            (either(&self.token_check_grpc_addr, &self.token_check_http_addr), token_check),
+        let receivers = [
+            (prefer_grpc(&self.webhook_grpc_addr, &self.webhook_http_addr), webhook(Receiver::WEBHOOK, &FeedKind::ALL)),
+            (agent_addr, webhook(Receiver::AGENT_WEBHOOK, &[FeedKind::Stored])),
+            (
+                prefer_grpc(&self.before_send_grpc_addr, &self.before_send_http_addr),
+                Role::BeforeSend(self.before_send_interceptor()),
+            ),
+            (prefer_grpc(&self.token_check_grpc_addr, &self.token_check_http_addr), token_check),
             (self.datasource_addr.clone(), Role::DataSource { interval: self.datasource_interval }),
         ];
         Settings {
-            receivers: all.into_iter().filter_map(|(address, role)| Some((address?, role))).collect(),
+            receivers: receivers.into_iter().filter_map(|(address, role)| Some((address?, role))).collect(),
             secret: self.webhook_secret.clone(),
             ca_file: self.webhook_ca_file.clone(),
-            gather: Some(self.webhook_interval),
-            style: Style {
+            batch_delay: Some(self.webhook_interval),
+            body_options: BodyOptions {
                 source_id: node.0,
                 compress_above: self.webhook_compress_above,
                 online_devices: self.webhook_online_devices,
@@ -204,42 +214,44 @@ impl WebhookArgs {
         }
     }
 
-    fn tells(&self, kind: FeedKind) -> bool {
+    fn is_event_enabled(&self, kind: FeedKind) -> bool {
         let focus = &self.webhook_focus_events;
         focus.contains(&kind) || if kind == FeedKind::Stream { self.webhook_stream_event } else { focus.is_empty() }
     }
 
-    fn feed(&self, to: Receiver, kind: FeedKind, shards: u8) -> FeedConfig {
-        let kept = || self.webhook_keep_commands.iter().map(|name| name.as_str().into()).collect();
+    fn feed_config(&self, receiver: Receiver, kind: FeedKind, shards: u8) -> FeedConfig {
+        let kept_commands = || self.webhook_keep_commands.iter().map(|name| name.as_str().into()).collect();
         let mut feed = FeedConfig {
             timeout: self.webhook_timeout,
-            pause_max: self.webhook_max_pause,
-            horizon: self.webhook_horizon,
-            commands: self.webhook_skip_commands.then(kept),
+            max_backoff: self.webhook_max_backoff,
+            max_retry_age: self.webhook_max_retry_age,
+            commands: self.webhook_skip_commands.then(kept_commands),
             any_connection: self.webhook_any_connection_is_online,
-            ..FeedConfig::new(to, kind)
+            ..FeedConfig::new(receiver, kind)
         };
-        let calls = self.webhook_calls.map(|calls| (calls / u32::from(shards)).max(1));
+        let concurrency = self.webhook_concurrency.map(|concurrency| (concurrency / u32::from(shards)).max(1));
         match kind {
             FeedKind::Stored => {
-                (feed.batch, feed.calls) = (self.webhook_batch, calls.map_or(NOTIFY_CALLS, |n| n.min(NOTIFY_CALLS)));
+                (feed.batch_size, feed.concurrency) =
+                    (self.webhook_batch, concurrency.map_or(NOTIFY_CONCURRENCY, |n| n.min(NOTIFY_CONCURRENCY)));
                 if self.agent_webhook_http_addr.is_some() {
-                    let of = if to == Receiver::AGENT_WEBHOOK { ChannelTypes::Only } else { ChannelTypes::AllBut };
-                    feed.channel_types = of(vec![channel_type::AGENT]);
+                    let filter =
+                        if receiver == Receiver::AGENT_WEBHOOK { ChannelTypes::Only } else { ChannelTypes::Except };
+                    feed.channel_types = filter(vec![channel_type::AGENT]);
                 }
             }
-            FeedKind::Offline | FeedKind::Stream => feed.calls = calls.unwrap_or(feed.calls),
+            FeedKind::Offline | FeedKind::Stream => feed.concurrency = concurrency.unwrap_or(feed.concurrency),
             FeedKind::Status => {}
         }
         feed
     }
 
-    fn checker(&self) -> Checker {
-        let types = |named: &[u8], all: bool| match named {
-            [] if all => ChannelTypes::ALL,
-            named => ChannelTypes::Only(named.to_vec()),
+    fn before_send_interceptor(&self) -> Interceptor {
+        let types = |listed: &[u8], empty_means_all: bool| match listed {
+            [] if empty_means_all => ChannelTypes::ALL,
+            listed => ChannelTypes::Only(listed.to_vec()),
         };
-        Checker {
+        Interceptor {
             receiver: Receiver::BEFORE_SEND,
             timeout: self.before_send_timeout,
             channel_types: types(&self.before_send_channel_types, true),
@@ -248,13 +260,13 @@ impl WebhookArgs {
     }
 }
 
-fn event(name: &str) -> Result<FeedKind, String> {
+fn parse_event(name: &str) -> Result<FeedKind, String> {
     let known = FeedKind::ALL.into_iter().find(|kind| kind.event() == name);
     known.ok_or_else(|| format!("the events are {}", FeedKind::ALL.map(FeedKind::event).join(", ")))
 }
 
-fn at_most(text: &str, most: Duration) -> Result<Duration, String> {
-    Some(duration(text)?)
-        .filter(|time| *time <= most)
-        .ok_or_else(|| format!("a client waits for it, so {most:?} at most"))
+fn parse_bounded_duration(text: &str, max: Duration) -> Result<Duration, String> {
+    Some(parse_duration(text)?)
+        .filter(|time| *time <= max)
+        .ok_or_else(|| format!("a client waits for it, so {max:?} at most"))
 }

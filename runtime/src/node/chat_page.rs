@@ -1,16 +1,16 @@
 //! Opens the port of the chat page when a node starts.
 
-use super::{Listening, NodeConfig, StartError};
-use wukong_http::demo::{DEFAULT_ADDR, Demo, Endpoints};
+use super::{ListenAddrs, NodeConfig, StartError};
+use wukong_http::demo::{DEFAULT_ADDR, DemoServer, Endpoints};
 use wukong_net::cluster::Addresses;
-use wukong_net::tls::Site;
+use wukong_net::tls::HttpPort;
 
 /// `None`: the page is disabled, or its default port is in use.
-pub(super) fn open(config: &NodeConfig, api_connections: usize) -> Result<Option<Demo>, StartError> {
+pub(super) fn open(config: &NodeConfig, api_connections: usize) -> Result<Option<DemoServer>, StartError> {
     let Some(options) = &config.demo else { return Ok(None) };
     let addr = options.addr.unwrap_or(DEFAULT_ADDR);
-    Demo::listen(options, api_connections).map_err(|error| StartError::Listen {
-        what: "the chat page",
+    DemoServer::listen(options, api_connections).map_err(|error| StartError::Listen {
+        purpose: "the chat page",
         option: "--demo-addr",
         addr,
         error,
@@ -18,10 +18,10 @@ pub(super) fn open(config: &NodeConfig, api_connections: usize) -> Result<Option
 }
 
 /// The addresses and login requirements that the page is given.
-pub(super) fn endpoints(config: &NodeConfig, bound: Listening, advertised: &Addresses) -> Endpoints {
+pub(super) fn endpoints(config: &NodeConfig, bound: ListenAddrs, advertised: &Addresses) -> Endpoints {
     Endpoints {
         http: bound.http,
-        https: config.tls.https.contains(&Site::Api),
+        https: config.tls.https.contains(&HttpPort::Api),
         websocket: config.external.ws_addr.is_none().then_some(bound.websocket),
         wss: bound.wss.filter(|_| config.external.wss_addr.is_none()),
         advertised: advertised.clone(),

@@ -4,36 +4,36 @@ use super::NodeConfig;
 use super::start::StartError;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use wukong_http::console::{DEFAULT_ADDR, Manager};
+use wukong_http::console::{Console, DEFAULT_ADDR};
 use wukong_net::reactor::listen::bind;
-use wukong_net::tls::{Credentials, Site, Tls};
+use wukong_net::tls::{Credentials, HttpPort, Tls};
 
 /// A console that listens, and is not served yet.
-pub(super) struct Console {
+pub(super) struct ConsolePort {
     pub listener: TcpListener,
     pub addr: SocketAddr,
     pub tls: Option<Arc<Credentials>>,
-    pub manager: Manager,
+    pub console: Console,
 }
 
-impl Console {
+impl ConsolePort {
     /// `None`: it is off, or another program has the default port, which keeps no second server on a machine from starting.
     pub fn open(config: &NodeConfig, tls: &Tls) -> Result<Option<Self>, StartError> {
-        let Some(options) = &config.manager else { return Ok(None) };
+        let Some(options) = &config.console else { return Ok(None) };
         let addr = options.addr.unwrap_or(DEFAULT_ADDR);
         let (mut listeners, addr) = match bind::listeners(addr, 1) {
             Ok(bound) => bound,
             Err(_) if options.addr.is_none() => return Ok(None),
             Err(error) => {
-                return Err(StartError::Listen { what: "the console", option: "--manager-addr", addr, error });
+                return Err(StartError::Listen { purpose: "the console", option: "--manager-addr", addr, error });
             }
         };
-        let manager = Manager::open(options, &config.data_dir, &config.manager_uid, config.manager_token.as_deref());
+        let console = Console::open(options, &config.data_dir, &config.manager_uid, config.manager_token.as_deref());
         Ok(Some(Self {
             listener: listeners.remove(0),
             addr,
-            tls: tls.https(Site::Manager),
-            manager: manager.map_err(StartError::Console)?,
+            tls: tls.https_credentials(HttpPort::Manager),
+            console: console.map_err(StartError::Console)?,
         }))
     }
 }

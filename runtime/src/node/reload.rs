@@ -7,35 +7,35 @@ use wukong_net::inbox::{Control, Inbox};
 use wukong_net::tls::Tls;
 
 /// A hand on these parts, for any thread.
-pub struct Reloadable {
+pub struct ReloadHandle {
     /// The certificates.
     pub tls: Tls,
     inboxes: Vec<Arc<Inbox>>,
 }
 
-impl Reloadable {
+impl ReloadHandle {
     /// Takes the limits of this configuration, and nothing else of it.
     pub fn set_limits(&self, config: &NodeConfig) {
-        let limits = config.limits_of_one(self.inboxes.len() as u8);
-        self.inboxes.iter().for_each(|inbox| inbox.control(Control::Limits(limits)));
+        let limits = config.limits_per_shard(self.inboxes.len() as u8);
+        self.inboxes.iter().for_each(|inbox| inbox.push_control(Control::Limits(limits)));
     }
 }
 
 impl Node {
-    /// See [`Reloadable`].
+    /// See [`ReloadHandle`].
     #[must_use]
-    pub fn reloadable(&self) -> Reloadable {
-        Reloadable { tls: self.tls.clone(), inboxes: self.inboxes.clone() }
+    pub fn reload_handle(&self) -> ReloadHandle {
+        ReloadHandle { tls: self.tls.clone(), inboxes: self.inboxes.clone() }
     }
 }
 
 impl NodeConfig {
     /// The part of one among so many shards.
-    pub(super) fn limits_of_one(&self, shards: u8) -> ShardLimits {
+    pub(super) fn limits_per_shard(&self, shards: u8) -> ShardLimits {
         ShardLimits {
-            address: self.address_limits.share(shards),
+            address: self.address_limits.per_shard(shards),
             user: self.user_limits,
-            backlog_max: usize::try_from(self.unwritten_max).unwrap_or(usize::MAX) / usize::from(shards),
+            output_buffer_max: usize::try_from(self.output_buffer_max).unwrap_or(usize::MAX) / usize::from(shards),
         }
     }
 }

@@ -1,12 +1,14 @@
 //! Starting a node, in the order that makes failures cheap: the directory's lock, the ports, the cluster, the database, the shards.
 
+use super::bootstrap::{self, BootstrapResult};
 use super::chat_page;
-use super::console::Console;
-use super::files::{FileBudget, TooFewFiles};
-use super::found::{self, Founded};
-use super::secure::SecurePorts;
-use super::{External, Links, Listening, Node, NodeConfig, OnHalt, PeerOptions, announce, of_cluster_slot, stats};
-use crate::recorder::{Recorded, Recorder};
+use super::console::ConsolePort;
+use super::file_budget::{FileBudget, FileLimitError};
+use super::tls_ports::TlsPorts;
+use super::{
+    ExternalAddrs, Links, ListenAddrs, Node, NodeConfig, OnHalt, PeerOptions, advertise, for_cluster_slot, metrics,
+};
+use crate::recorder::{Recorder, RecordingStateMachine};
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -14,20 +16,20 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::watch;
+use wukong_api::bootstrap::ClusterJoinError;
 use wukong_api::error::BootError;
-use wukong_api::founding::Unfit;
 use wukong_api::ids::{ShardId, SlotId};
 use wukong_api::limits;
-use wukong_api::machine::{Machine, MachineState};
 use wukong_api::raft::config::Replica;
 use wukong_api::rng::Seed;
-use wukong_api::{Boot, ShardConfig};
+use wukong_api::state_machine::{LifecycleState, StateMachine};
+use wukong_api::{BootInfo, ShardConfig};
 use wukong_backup as backup;
-use wukong_backup::Views;
+use wukong_backup::BackupSnapshots;
 use wukong_core::Shard;
 use wukong_core::flight::Header;
 use wukong_hooks::Hub;
-use wukong_hooks::plugins::{Home, Plugins, Records};
+use wukong_hooks::plugins::{NodeContext, PluginRecords, Plugins};
 use wukong_hooks::search::{self, Index, Search};
 use wukong_hooks::webhook;
 use wukong_http::api as http;
@@ -36,32 +38,34 @@ use wukong_http::inspect::Inspector;
 use wukong_http::monitor::{Monitor, MonitorConfig};
 use wukong_http::retention::Retention;
 use wukong_net::cluster::Cluster;
-use wukong_net::inbox::{Control, HookOutlet, Inbox};
-use wukong_net::peers::{Admission, Local, PeerLimits, Peers, PeersConfig, Questions, thread as links_thread};
+use wukong_net::inbox::{Control, Inbox, SharedHookSink};
+use wukong_net::peers::{
+    Admission, IncomingRpcs, LocalProcess, PeerLimits, Peers, PeersConfig, thread as links_thread,
+};
+use wukong_net::reactor::keepalive::KEEPALIVE_INTERVAL;
 use wukong_net::reactor::listen::{Acceptor, Port, bind};
-use wukong_net::reactor::refusals::Refusals;
-use wukong_net::reactor::silence::SILENCE_MAX;
-use wukong_net::reactor::{Parts, thread};
+use wukong_net::reactor::refusals::RefusalLog;
+use wukong_net::reactor::{ReactorParts, thread};
 use wukong_net::shards::Shards;
-use wukong_net::tls::{Credentials, Site, Tls};
+use wukong_net::tls::{Credentials, HttpPort, Tls};
 use wukong_proto::Text;
 use wukong_storage::{DataDir, OpenError, ShardStore, Storage, StorageOptions, file_limit};
-use wukong_util::access::{Host, Origins, Pages, TrustedProxies};
+use wukong_util::access::{CrossOriginPolicy, Host, Origins, TrustedProxies};
 use wukong_util::clock::Clock;
 use wukong_util::limits::SLOTS;
 
 /// Why a node does not start. `Display` gives the cause and the remedy.
 #[derive(Debug)]
 pub enum StartError {
-    Files(TooFewFiles),
+    Files(FileLimitError),
     Webhooks(String),
     Tls(String),
     Storage(OpenError),
     Cluster(String),
-    Listen { what: &'static str, option: &'static str, addr: SocketAddr, error: io::Error },
+    Listen { purpose: &'static str, option: &'static str, addr: SocketAddr, error: io::Error },
     Boot(BootError),
     Plugins(String),
-    Restored(String),
+    Restore(String),
     Monitor(String),
     Console(String),
     Recorder(io::Error),
@@ -73,10 +77,10 @@ impl fmt::Display for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Files(e) => e.fmt(f),
-            Self::Webhooks(why) | Self::Tls(why) | Self::Cluster(why) => f.write_str(why),
+            Self::Webhooks(error) | Self::Tls(error) | Self::Cluster(error) => f.write_str(error),
             Self::Storage(e) => e.fmt(f),
-            Self::Listen { what, option, addr, error } => {
-                write!(f, "cannot listen on {addr} for {what}: {error}. ")?;
+            Self::Listen { purpose, option, addr, error } => {
+                write!(f, "cannot listen on {addr} for {purpose}: {error}. ")?;
                 match error.kind() {
                     io::ErrorKind::AddrInUse => write!(
                         f,
@@ -94,7 +98,9 @@ impl fmt::Display for StartError {
                     _ => write!(f, "Choose another address with {option}."),
                 }
             }
-            Self::Plugins(why) | Self::Restored(why) | Self::Monitor(why) | Self::Console(why) => f.write_str(why),
+            Self::Plugins(error) | Self::Restore(error) | Self::Monitor(error) | Self::Console(error) => {
+                f.write_str(error)
+            }
             Self::Boot(e) => write!(f, "{e}."),
             Self::Recorder(e) => write!(
                 f,
@@ -116,148 +122,165 @@ impl From<OpenError> for StartError {
     }
 }
 
-impl From<Unfit> for StartError {
-    fn from(why: Unfit) -> Self {
-        Self::Cluster(why.to_string())
+impl From<ClusterJoinError> for StartError {
+    fn from(error: ClusterJoinError) -> Self {
+        Self::Cluster(error.to_string())
     }
 }
 
 /// What each shard gets, beside its machine.
-struct Berth {
+struct ShardResources {
     shard: ShardId,
     store: ShardStore,
     clock: Clock,
     inboxes: Vec<Arc<Inbox>>,
     tcp: std::net::TcpListener,
     websocket: std::net::TcpListener,
-    secure: Vec<Port<std::net::TcpListener>>,
+    tls_ports: Vec<Port<std::net::TcpListener>>,
     sockets_max: usize,
     handshake_timeout: Duration,
     origins: Arc<Origins>,
     proxies: Arc<TrustedProxies>,
-    refusals: Arc<Refusals>,
+    refusal_log: Arc<RefusalLog>,
     peers: Option<Peers>,
-    hooks: HookOutlet,
-    state: watch::Sender<MachineState>,
+    hooks: SharedHookSink,
+    state: watch::Sender<LifecycleState>,
     on_halt: OnHalt,
 }
 
 /// Steady time goes on above the ids that the process before had reserved. If they still lay in the future, messages of this node would
 /// count as newer than later ones of other nodes, and conversations would be in the wrong order.
-async fn outwait_reserved_ids(dir: &DataDir) {
+async fn wait_until_reserved_ids_pass(dir: &DataDir) {
     // A block, and the half of the one before that is left when it is reserved.
-    let lead = Duration::from_millis(limits::ID_BLOCK_MS * 3 / 2);
-    tokio::time::sleep(dir.unwritten_for().map_or(Duration::ZERO, |past| lead.saturating_sub(past))).await;
+    let reserved_span = Duration::from_millis(limits::ID_BLOCK_MS * 3 / 2);
+    tokio::time::sleep(
+        dir.time_since_last_write().map_or(Duration::ZERO, |elapsed| reserved_span.saturating_sub(elapsed)),
+    )
+    .await;
 }
 
 pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, StartError> {
-    let nodes = config.peers.as_ref().map_or(0, |peers| peers.plan.size().unwrap_or(limits::FOUNDING_NODES_MAX) - 1);
-    let limit = file_limit().soft.saturating_sub(if config.search { search::limits::FILES } else { 0 });
-    let files = FileBudget::new(limit, config.shards, nodes).map_err(StartError::Files)?;
-    let files = files.with_hooks(config.webhooks.files()).with_plugins(config.plugins.files(&config.data_dir));
+    let peer_count =
+        config.peers.as_ref().map_or(0, |peers| peers.plan.size().unwrap_or(limits::BOOTSTRAP_NODES_MAX) - 1);
+    let files_limit =
+        file_limit().soft.saturating_sub(if config.search { search::limits::FILE_DESCRIPTORS } else { 0 });
+    let file_budget = FileBudget::new(files_limit, config.shards, peer_count).map_err(StartError::Files)?;
+    let file_budget = file_budget
+        .with_hooks(config.webhooks.file_descriptors())
+        .with_plugins(config.plugins.file_descriptors(&config.data_dir));
     let timeouts = config.timeouts;
     let tls = Tls::start(&config.tls, timeouts.tls_reload).map_err(StartError::Tls)?;
     let mut dir = DataDir::open(&config.data_dir, config.node_id, config.cluster)?;
-    found::check_directory(&dir, config.peers.is_some())?;
-    let index = config.search.then(|| Index::of(&dir));
+    bootstrap::check_directory(&dir, config.peers.is_some())?;
+    let index = config.search.then(|| Index::new(&dir));
     if config.peers.is_some() {
-        outwait_reserved_ids(&dir).await;
+        wait_until_reserved_ids_pass(&dir).await;
     }
 
-    let count = usize::from(config.shards);
-    let listen = |what, option, addr, count| {
-        bind::listeners(addr, count).map_err(|error| StartError::Listen { what, option, addr, error })
+    let shard_count = usize::from(config.shards);
+    let listen = |purpose, option, addr, count| {
+        bind::listeners(addr, count).map_err(|error| StartError::Listen { purpose, option, addr, error })
     };
-    let (tcp_list, tcp) = listen("clients (TCP)", "--tcp-addr", config.tcp, count)?;
-    let (web_list, websocket) = listen("clients (WebSocket)", "--ws-addr", config.websocket, count)?;
-    let mut secure = SecurePorts::bind(&config.tls, &tls, count)?;
-    let files = files.with_listeners(secure.by_shard.iter().flatten().count());
-    let (mut http_list, http) = listen("the HTTP API", "--http-addr", config.http, 1)?;
-    let chat_page = chat_page::open(&config, files.api)?;
+    let (tcp_listeners, tcp) = listen("clients (TCP)", "--tcp-addr", config.tcp, shard_count)?;
+    let (ws_listeners, websocket) = listen("clients (WebSocket)", "--ws-addr", config.websocket, shard_count)?;
+    let mut tls_ports = TlsPorts::bind(&config.tls, &tls, shard_count)?;
+    let file_budget = file_budget.with_listeners(tls_ports.by_shard.iter().flatten().count());
+    let (mut http_listeners, http_addr) = listen("the HTTP API", "--http-addr", config.http, 1)?;
+    let chat_page = chat_page::open(&config, file_budget.api)?;
     let demo = chat_page.as_ref().map(|page| page.addr);
-    let files = FileBudget { api: files.api - chat_page.as_ref().map_or(0, |page| page.connections), ..files };
+    let file_budget =
+        FileBudget { api: file_budget.api - chat_page.as_ref().map_or(0, |page| page.connections_max), ..file_budget };
     let peer_socket = match &config.peers {
         Some(peers) => Some(listen("the other nodes", "--peer-listen", peers.listen, 1)?),
         None => None,
     };
-    let console = Console::open(&config, &tls)?;
-    let manager = console.as_ref().map(|console| console.addr);
-    let listening = Listening {
+    let console_port = ConsolePort::open(&config, &tls)?;
+    let console_addr = console_port.as_ref().map(|console_port| console_port.addr);
+    let listen_addrs = ListenAddrs {
         tcp,
-        tls_tcp: secure.tcp,
-        wss: secure.wss,
+        tls_tcp: tls_ports.tcp,
+        wss: tls_ports.wss,
         websocket,
-        http,
+        http: http_addr,
         demo,
-        manager,
-        peers: peer_socket.as_ref().map(|(_, at)| *at),
+        console: console_addr,
+        peers: peer_socket.as_ref().map(|(_, addr)| *addr),
     };
 
-    let mut member = None;
+    let mut membership = None;
     if let (Some(options), Some((mut listeners, _))) = (&config.peers, peer_socket) {
-        let ports = [&listeners[0], &http_list[0]];
-        let founded = found::found(&config, options, &mut dir, ports, &tls, files.strangers, random()?).await?;
-        member = Some((options, listeners.remove(0), founded));
+        let ports = [&listeners[0], &http_listeners[0]];
+        let bootstrapped =
+            bootstrap::run(&config, options, &mut dir, ports, &tls, file_budget.unauthenticated, random_seed()?)
+                .await?;
+        membership = Some((options, listeners.remove(0), bootstrapped));
     }
-    let expected = member.as_ref().map(|(_, _, founded)| founded.state.clone());
-    let charter = expected.as_ref().map(|state| &state.charter);
-    backup::adopt(&dir, charter, Records::adopt).map_err(StartError::Restored)?;
+    let expected_state = membership.as_ref().map(|(_, _, bootstrapped)| bootstrapped.state.clone());
+    let cluster_identity = expected_state.as_ref().map(|state| &state.identity);
+    backup::adopt(&dir, cluster_identity, PluginRecords::adapt_after_restore).map_err(StartError::Restore)?;
     let (identity, incarnation) = (dir.identity(), dir.incarnation());
 
-    let inboxes: Vec<Arc<Inbox>> = (0..count).map(|_| Arc::default()).collect();
-    let sink = {
+    let inboxes: Vec<Arc<Inbox>> = (0..shard_count).map(|_| Arc::default()).collect();
+    let on_completions = {
         let inboxes = inboxes.clone();
-        Box::new(move |shard: ShardId, done| inboxes[usize::from(shard.0)].complete(done))
+        Box::new(move |shard: ShardId, completions| inboxes[usize::from(shard.0)].push_completions(completions))
     };
-    let options = StorageOptions { open_files: config.storage.open_files.min(files.tables), ..config.storage.clone() };
-    let (mut storage, stores) = Storage::start(dir, config.shards, options, sink)?;
-    let told = inboxes.clone();
-    let tell = Box::new(move |low| told.iter().for_each(|inbox| inbox.control(Control::Space { low })));
-    storage.watch_space(tell).map_err(StartError::Threads)?;
+    let options =
+        StorageOptions { open_files: config.storage.open_files.min(file_budget.sst_files), ..config.storage.clone() };
+    let (mut storage, stores) = Storage::start(dir, config.shards, options, on_completions)?;
+    let notified_inboxes = inboxes.clone();
+    let on_disk_space =
+        Box::new(move |low| notified_inboxes.iter().for_each(|inbox| inbox.push_control(Control::DiskSpace { low })));
+    storage.watch_space(on_disk_space).map_err(StartError::Threads)?;
     let storage = Arc::new(storage);
 
-    let local = Local {
+    let local = LocalProcess {
         cluster: identity.cluster.0,
         node: config.node_id,
         store: identity.store,
         incarnation,
         shards: config.shards,
     };
-    let peer_limits =
-        PeerLimits { strangers: files.strangers, auth_timeout: timeouts.peer_auth, ..PeerLimits::default() };
-    let linked =
-        member.map(|(options, listener, founded)| link(local, options, listener, founded, peer_limits, http, &inboxes));
-    let (links, questions) = linked.transpose()?.unzip();
+    let peer_limits = PeerLimits {
+        unauthenticated_max: file_budget.unauthenticated,
+        auth_timeout: timeouts.peer_auth,
+        ..PeerLimits::default()
+    };
+    let linked = membership.map(|(options, listener, bootstrapped)| {
+        start_links(local, options, listener, bootstrapped, peer_limits, http_addr, &inboxes)
+    });
+    let (links, incoming_rpcs) = linked.transpose()?.unzip();
     let cluster = links.as_ref().map(|links| links.cluster.clone());
     let peers = || links.as_ref().map(|links| links.peers.clone());
 
-    let (told, states): (Vec<_>, Vec<_>) = (0..count).map(|_| watch::channel(MachineState::default())).unzip();
+    let (state_senders, states): (Vec<_>, Vec<_>) =
+        (0..shard_count).map(|_| watch::channel(LifecycleState::default())).unzip();
     let core = Arc::new(Shards { slots: SLOTS, inboxes: inboxes.clone(), states: states.clone() });
     // Before the shards: what they find after a crash is owed to those whom they know when they begin.
-    let (hub, hooks) = Hub::start(inboxes.clone(), timeouts.hook_recovery).map_err(StartError::Threads)?;
+    let (hub, hook_threads) = Hub::start(inboxes.clone(), timeouts.hook_recovery).map_err(StartError::Threads)?;
     let search = index.map(|index| Search::start(index, &hub, core.clone(), &storage, cluster.clone()));
     let search = search.transpose().map_err(StartError::Threads)?;
     let retention = Retention::new(core.clone(), SLOTS, config.shards, Arc::downgrade(&storage), search.clone());
-    hub.runtime().spawn(retention.clone().keep_up(config.retention.interval));
-    webhook::start(&hub, &config.webhooks, files.hooks, config.shards).map_err(StartError::Webhooks)?;
+    hub.runtime().spawn(retention.clone().run_periodically(config.retention.interval));
+    webhook::start(&hub, &config.webhooks, file_budget.hooks, config.shards).map_err(StartError::Webhooks)?;
     let (data_dir, node_id) = (config.data_dir.clone(), u64::from(config.node_id.0));
     let replicas: Vec<_> =
-        charter.iter().flat_map(|c| &c.members).map(|m| Replica { node: m.node, store: m.store }).collect();
+        cluster_identity.iter().flat_map(|c| &c.members).map(|m| Replica { node: m.node, store: m.store }).collect();
     let placement = ShardConfig { node: config.node_id, replicas: replicas.clone(), ..ShardConfig::default() };
     let voters = (0..SLOTS).map(|slot| placement.voters(SlotId(slot), identity.store)).collect();
-    let scheme = config.tls.scheme(Site::Api);
-    let home = Home {
+    let scheme = config.tls.scheme(HttpPort::Api);
+    let plugin_context = NodeContext {
         scheme,
         stop_timeout: timeouts.plugin_stop,
         data_dir,
         node_id,
         voters,
         cluster: cluster.clone(),
-        http,
+        http_addr,
         core: core.clone(),
         hub: hub.clone(),
     };
-    let plugins = Plugins::open(config.plugins.clone(), home).map_err(StartError::Plugins)?;
+    let plugins = Plugins::open(config.plugins.clone(), plugin_context).map_err(StartError::Plugins)?;
 
     let clock = Clock::start();
     let monitor = MonitorConfig {
@@ -268,18 +291,18 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
         webhooks: &config.webhooks,
     };
     let monitor = Monitor::new(&monitor, inboxes.clone(), clock, hub.clone()).map_err(StartError::Monitor)?;
-    let trail = config.monitor.trail_bytes.div_ceil(count);
-    let boot = Boot { store: identity.store, incarnation };
-    let recorder = match &config.record {
+    let timeline_bytes = config.monitor.timeline_bytes.div_ceil(shard_count);
+    let boot = BootInfo { store: identity.store, incarnation };
+    let recorder = match &config.record_dir {
         Some(folder) => Some(Recorder::create(folder, incarnation).map_err(StartError::Recorder)?),
         None => None,
     };
-    let sockets_max = files.clients / count;
+    let sockets_max = file_budget.clients / shard_count;
     let origins = Arc::new(config.access.allowed_origins.clone());
-    let (proxies, refusals) = (Arc::new(config.access.proxies.clone()), Arc::<Refusals>::default());
-    let mut shards = Vec::new();
-    let limits = config.limits_of_one(config.shards);
-    let sockets = tcp_list.into_iter().zip(web_list).zip(told);
+    let (proxies, refusal_log) = (Arc::new(config.access.proxies.clone()), Arc::<RefusalLog>::default());
+    let mut shard_threads = Vec::new();
+    let limits = config.limits_per_shard(config.shards);
+    let sockets = tcp_listeners.into_iter().zip(ws_listeners).zip(state_senders);
     for ((shard, store), ((tcp, websocket), state)) in (0..).map(ShardId).zip(stores).zip(sockets) {
         let shard_config = ShardConfig {
             node: config.node_id,
@@ -292,27 +315,28 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
             manager_token: config.manager_token.as_deref().map(Text::from),
             address_limits: limits.address,
             user_limits: limits.user,
-            backlog_max: limits.backlog_max,
+            output_buffer_max: limits.output_buffer_max,
             timeouts: timeouts.shard,
             hooks: hub.config(),
             prune_delay: Some(config.retention.prune_delay),
             replicas: replicas.clone(),
-            cluster: charter.map_or(0, |charter| charter.cluster),
-            state: expected.clone(),
+            cluster: cluster_identity.map_or(0, |cluster_identity| cluster_identity.cluster),
+            state: expected_state.clone(),
             ..ShardConfig::default()
         };
-        let seed = Seed { keys: random()?, jitter: random()? };
-        let header = Header { config: shard_config, boot, seed, started: clock.now() };
-        let Header { config, boot, seed, started } = header.clone();
-        let machine = Shard::new(config, boot, seed, started).map_err(StartError::Boot)?.with_trail(trail);
+        let seed = Seed { keys: random_seed()?, jitter: random_seed()? };
+        let header = Header { config: shard_config, boot, seed, started_at: clock.now() };
+        let Header { config, boot, seed, started_at } = header.clone();
+        let state_machine =
+            Shard::new(config, boot, seed, started_at).map_err(StartError::Boot)?.with_timeline(timeline_bytes);
         let inboxes = inboxes.clone();
-        let berth = Berth {
-            secure: secure.by_shard.remove(0),
+        let resources = ShardResources {
+            tls_ports: tls_ports.by_shard.remove(0),
             sockets_max,
             handshake_timeout: timeouts.handshake,
             origins: origins.clone(),
             proxies: proxies.clone(),
-            refusals: refusals.clone(),
+            refusal_log: refusal_log.clone(),
             peers: peers(),
             hooks: hub.clone(),
             shard,
@@ -325,194 +349,205 @@ pub(super) async fn start(config: NodeConfig, on_halt: OnHalt) -> Result<Node, S
             on_halt: on_halt.clone(),
         };
         let thread = match &recorder {
-            None => spawn(berth, machine),
+            None => spawn_shard(resources, state_machine),
             Some(recorder) => {
-                let tape = recorder.begin(&header).map_err(StartError::Recorder)?;
-                spawn(berth, Recorded::new(machine, tape))
+                let writer = recorder.start_recording(&header).map_err(StartError::Recorder)?;
+                spawn_shard(resources, RecordingStateMachine::new(state_machine, writer))
             }
         };
-        shards.push(thread.map_err(StartError::Threads)?);
+        shard_threads.push(thread.map_err(StartError::Threads)?);
     }
 
-    let addresses = announce::addresses(&config.external, listening);
-    let more_metrics = {
+    let addresses = advertise::client_addresses(&config.external, listen_addrs);
+    let extra_metrics = {
         let (storage, peers) = (storage.clone(), peers());
         Box::new(move || {
-            let mut metrics = stats::of_storage(&storage);
-            metrics.extend(peers.iter().flat_map(stats::of_peers));
-            metrics.push(stats::of_console());
+            let mut metrics = metrics::storage_metrics(&storage);
+            metrics.extend(peers.iter().flat_map(metrics::peer_metrics));
+            metrics.push(metrics::dropped_log_lines_metric());
             metrics
         })
     };
-    let notices = {
+    let health_warnings = {
         let storage = storage.clone();
-        Box::new(move || storage.notices())
+        Box::new(move || storage.health_warnings())
     };
     let http_settings = http::Settings {
         head_timeout: timeouts.http_head,
-        outcome_timeout: timeouts.http_send,
+        send_wait_timeout: timeouts.http_send,
         ..config.http_settings.clone()
     };
-    let api = Api::new(core, config.manager_token.clone(), node_id, addresses.clone(), more_metrics)
+    let api = Api::new(core, config.manager_token.clone(), node_id, addresses.clone(), extra_metrics)
         .with_settings(http_settings)
         .with_cluster(cluster.clone())
         .with_search(search)
-        .with_views(Views::new(storage.clone()))
+        .with_snapshots(BackupSnapshots::new(storage.clone()))
         .with_retention(retention)
         .with_monitor(monitor)
-        .with_hooks(hook_routes(hub.clone(), &config))
+        .with_hooks(hook_context(hub.clone(), &config))
         .with_plugins(plugins.clone())
         .with_inspector(Inspector::new(storage.clone(), inboxes.clone()))
-        .with_manager_addr(manager)
-        .with_pages(pages(&config))
-        .with_notices(notices);
-    let (http_stop, stop) = watch::channel(false);
-    let listener = http_list.remove(0);
-    let http =
-        serve_http(listener, tls.https(Site::Api), console, Arc::new(api), cluster.zip(questions), files.api, stop)
-            .map_err(StartError::Threads)?;
+        .with_manager_addr(console_addr)
+        .with_cross_origin_policy(cross_origin_policy(&config))
+        .with_health_warnings(health_warnings);
+    let (http_shutdown, shutdown) = watch::channel(false);
+    let listener = http_listeners.remove(0);
+    let http_thread = serve_http(
+        listener,
+        tls.https_credentials(HttpPort::Api),
+        console_port,
+        Arc::new(api),
+        cluster.zip(incoming_rpcs),
+        file_budget.api,
+        shutdown,
+    )
+    .map_err(StartError::Threads)?;
     plugins.start();
     if let Some(page) = chat_page {
-        page.spawn(&tls, &chat_page::endpoints(&config, listening, &addresses), http_stop.subscribe());
+        page.spawn(&tls, &chat_page::endpoints(&config, listen_addrs, &addresses), http_shutdown.subscribe());
     }
     Ok(Node {
-        listening,
+        listen_addrs,
         addresses,
-        files,
+        file_budget,
         identity,
         incarnation,
         storage,
         tls,
         inboxes,
         states,
-        shards,
-        http_stop,
-        http,
+        shard_threads,
+        http_shutdown,
+        http_thread,
         links,
         plugins,
         hub,
-        hooks,
+        hook_threads,
     })
 }
 
 /// Opens the links to the members of the charter.
-fn link(
-    local: Local,
+fn start_links(
+    local: LocalProcess,
     options: &PeerOptions,
     listener: std::net::TcpListener,
-    Founded { state, card, enquiries, questions }: Founded,
+    BootstrapResult { state, info, rpc_transport, incoming_rpcs }: BootstrapResult,
     limits: PeerLimits,
     http: SocketAddr,
     inboxes: &[Arc<Inbox>],
-) -> Result<(Links, Questions), StartError> {
-    let charter = state.charter;
+) -> Result<(Links, IncomingRpcs), StartError> {
+    let cluster_identity = state.identity;
     let config = PeersConfig {
         local,
         secret: options.secret.clone().into_bytes(),
-        peers: options.others(&charter, local.node),
-        seed: random()?,
+        peers: options.remote_members(&cluster_identity, local.node),
+        seed: random_seed()?,
         limits,
         admission: Admission {
-            stores: charter.members.iter().map(|m| (m.node, m.store)).collect(),
-            settings: found::fingerprint(&options.secret, &serde_json::json!(card.settings).to_string()),
-            enquiries: Some(enquiries.clone()),
-            tls: enquiries.tls(),
+            stores: cluster_identity.members.iter().map(|m| (m.node, m.store)).collect(),
+            settings_fingerprint: bootstrap::fingerprint(
+                &options.secret,
+                &serde_json::json!(info.settings).to_string(),
+            ),
+            rpc_transport: Some(rpc_transport.clone()),
+            tls: rpc_transport.tls(),
         },
     };
     let peers = Peers::new(config, inboxes.to_vec());
-    let api_addr = announce::reachable(http).to_string();
+    let api_addr = advertise::reachable_addr(http).to_string();
     let cluster = Arc::new(Cluster::new(
-        charter.cluster,
-        card,
+        cluster_identity.cluster,
+        info,
         api_addr,
         peers.clone(),
-        enquiries,
-        of_cluster_slot(inboxes).clone(),
+        rpc_transport,
+        for_cluster_slot(inboxes).clone(),
     ));
-    let (stop, stopped) = watch::channel(false);
-    let thread = links_thread::spawn(peers.clone(), listener, stopped).map_err(StartError::Threads)?;
-    Ok((Links { peers, cluster, stop, thread }, questions))
+    let (shutdown, shutdown_receiver) = watch::channel(false);
+    let thread = links_thread::spawn(peers.clone(), listener, shutdown_receiver).map_err(StartError::Threads)?;
+    Ok((Links { peers, cluster, shutdown, thread }, incoming_rpcs))
 }
 
-fn random() -> Result<[u8; 32], StartError> {
+fn random_seed() -> Result<[u8; 32], StartError> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).map_err(StartError::Entropy)?;
     Ok(bytes)
 }
 
-fn spawn<M: Machine>(berth: Berth, machine: M) -> io::Result<JoinHandle<io::Result<()>>> {
-    thread::spawn(format!("shard-{}", berth.shard), machine, move || {
-        Ok(Parts {
-            shard: berth.shard,
-            store: berth.store,
-            clock: berth.clock,
-            inboxes: berth.inboxes,
-            tcp: Acceptor::new(berth.tcp)?,
-            websocket: Acceptor::new(berth.websocket)?,
-            secure: berth.secure.into_iter().map(Port::register).collect::<io::Result<_>>()?,
-            sockets_max: berth.sockets_max,
-            origins: berth.origins,
-            proxies: berth.proxies,
-            refusals: berth.refusals,
-            silence_max: SILENCE_MAX,
-            handshake_timeout: berth.handshake_timeout,
-            peers: berth.peers,
-            hooks: Some(berth.hooks),
-            state: berth.state,
-            on_halt: berth.on_halt,
+fn spawn_shard<M: StateMachine>(resources: ShardResources, state_machine: M) -> io::Result<JoinHandle<io::Result<()>>> {
+    thread::spawn(format!("shard-{}", resources.shard), state_machine, move || {
+        Ok(ReactorParts {
+            shard: resources.shard,
+            store: resources.store,
+            clock: resources.clock,
+            inboxes: resources.inboxes,
+            tcp: Acceptor::new(resources.tcp)?,
+            websocket: Acceptor::new(resources.websocket)?,
+            tls_ports: resources.tls_ports.into_iter().map(Port::register).collect::<io::Result<_>>()?,
+            sockets_max: resources.sockets_max,
+            origins: resources.origins,
+            proxies: resources.proxies,
+            refusal_log: resources.refusal_log,
+            keepalive_interval: KEEPALIVE_INTERVAL,
+            handshake_timeout: resources.handshake_timeout,
+            peers: resources.peers,
+            hooks: Some(resources.hooks),
+            state: resources.state,
+            on_halt: resources.on_halt,
         })
     })
 }
 
-fn hook_routes(hub: Arc<Hub>, config: &NodeConfig) -> http::Hooks {
-    let style = config.webhooks.style;
-    http::Hooks {
-        shards: config.shards,
-        slots: SLOTS,
+fn hook_context(hub: Arc<Hub>, config: &NodeConfig) -> http::HookContext {
+    let body_options = config.webhooks.body_options;
+    http::HookContext {
+        shard_count: config.shards,
+        slot_count: SLOTS,
         hub: Some(hub.clone()),
-        name: Box::new(move |receiver| hub.name(receiver)),
-        body: Box::new(move |item| style.body(std::slice::from_ref(item))),
+        receiver_name: Box::new(move |receiver| hub.receiver_name(receiver)),
+        encode_body: Box::new(move |item| body_options.encode_body(std::slice::from_ref(item))),
     }
 }
 
 fn serve_http(
     listener: std::net::TcpListener,
     tls: Option<Arc<Credentials>>,
-    console: Option<Console>,
+    console_port: Option<ConsolePort>,
     api: Arc<Api>,
-    cluster: Option<(Arc<Cluster>, Questions)>,
+    cluster: Option<(Arc<Cluster>, IncomingRpcs)>,
     connections: usize,
-    stop: watch::Receiver<bool>,
+    shutdown: watch::Receiver<bool>,
 ) -> io::Result<JoinHandle<io::Result<()>>> {
     listener.set_nonblocking(true)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     std::thread::Builder::new().name("http".to_owned()).spawn(move || {
         runtime.block_on(async {
             let listener = tokio::net::TcpListener::from_std(listener)?;
-            tokio::spawn(http::watch(api.clone()));
-            if let Some((cluster, questions)) = cluster {
-                tokio::spawn(http::serve_node_rpc(api.clone(), cluster, questions));
+            tokio::spawn(http::run_monitor(api.clone()));
+            if let Some((cluster, incoming_rpcs)) = cluster {
+                tokio::spawn(http::serve_node_rpc(api.clone(), cluster, incoming_rpcs));
             }
             let head_timeout = api.settings.head_timeout;
             let (router, mut connections) = (http::router(api), connections);
-            if let Some(Console { listener, tls, manager, .. }) = console {
+            if let Some(ConsolePort { listener, tls, console, .. }) = console_port {
                 listener.set_nonblocking(true)?;
                 let listener = tokio::net::TcpListener::from_std(listener)?;
-                let share = (connections / 4).min(wukong_http::console::limits::CONNECTIONS_MAX);
-                connections -= share;
-                let router = manager.router(router.clone());
-                tokio::spawn(http::serve(listener, tls, router, share, head_timeout, stop.clone()));
+                let console_connections = (connections / 4).min(wukong_http::console::limits::CONNECTIONS_MAX);
+                connections -= console_connections;
+                let router = console.router(router.clone());
+                tokio::spawn(http::serve(listener, tls, router, console_connections, head_timeout, shutdown.clone()));
             }
-            http::serve(listener, tls, router, connections, head_timeout, stop).await;
+            http::serve(listener, tls, router, connections, head_timeout, shutdown).await;
             Ok(())
         })
     })
 }
 
 /// Who may use the HTTP API while there is no manager token. What clients are told to call is a name of this server.
-fn pages(config: &NodeConfig) -> Pages {
-    let External { ip, tcp_addr, ws_addr, wss_addr, intranet_tcp_addr } = &config.external;
-    let told = [ip, tcp_addr, ws_addr, wss_addr, intranet_tcp_addr].into_iter().flatten();
-    let hosts = told.filter_map(|address| Host::of_address(address)).chain(config.access.allowed_hosts.iter().cloned());
-    Pages { origins: config.access.allowed_origins.clone(), hosts: hosts.collect() }
+fn cross_origin_policy(config: &NodeConfig) -> CrossOriginPolicy {
+    let ExternalAddrs { ip, tcp_addr, ws_addr, wss_addr, intranet_tcp_addr } = &config.external;
+    let advertised = [ip, tcp_addr, ws_addr, wss_addr, intranet_tcp_addr].into_iter().flatten();
+    let hosts =
+        advertised.filter_map(|address| Host::from_address(address)).chain(config.access.allowed_hosts.iter().cloned());
+    CrossOriginPolicy { origins: config.access.allowed_origins.clone(), hosts: hosts.collect() }
 }

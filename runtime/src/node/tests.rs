@@ -1,8 +1,8 @@
 //! A whole node with a real disk: clients talk, the node stops, its flight recording runs again.
 
-mod check;
+mod check_data;
 
-use super::{External, Listening, Node, NodeConfig, PeerOptions, Stopped};
+use super::{ExternalAddrs, ListenAddrs, Node, NodeConfig, PeerOptions, ShutdownOutcome};
 use crate::recorder::KEY_FILE;
 use serde_json::json;
 use std::fs;
@@ -12,22 +12,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use wukong_api::Input;
+use wukong_api::bootstrap::BootstrapPlan;
 use wukong_api::config::{AddressLimits, UserLimits};
-use wukong_api::founding::Plan;
 use wukong_api::ids::NodeId;
 use wukong_client::blocking::{Api, Connection};
 use wukong_client::{Event, Login};
-use wukong_core::flight::{Recording, SealKey, Seen, replay};
+use wukong_core::flight::{RecorderKey, Recording, ReplayEvent, replay};
 use wukong_http::api::Settings;
 use wukong_http::monitor;
 use wukong_storage::{ClusterId, StorageOptions};
-use wukong_util::access::Access;
+use wukong_util::access::AccessConfig;
 
-const WAIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-struct Folder(PathBuf);
+struct TempDir(PathBuf);
 
-impl Folder {
+impl TempDir {
     fn new(name: &str) -> Self {
         let path = std::env::temp_dir().join(format!("wukongim-node-{name}-{}", std::process::id()));
         let _ = fs::remove_dir_all(&path);
@@ -35,23 +35,23 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
 }
 
-fn config(folder: &Path, shards: u8) -> NodeConfig {
-    let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+fn config(dir: &Path, shards: u8) -> NodeConfig {
+    let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     NodeConfig {
-        data_dir: folder.join("data"),
+        data_dir: dir.join("data"),
         node_id: NodeId(7),
         shards,
         webhooks: Default::default(),
-        tcp: any,
-        websocket: any,
-        http: any,
-        external: External::default(),
+        tcp: any_port,
+        websocket: any_port,
+        http: any_port,
+        external: ExternalAddrs::default(),
         token_auth: false,
         person_whitelist: false,
         search: false,
@@ -61,24 +61,24 @@ fn config(folder: &Path, shards: u8) -> NodeConfig {
         },
         manager_uid: "____manager".into(),
         manager_token: None,
-        manager: None,
-        access: Access::default(),
+        console: None,
+        access: AccessConfig::default(),
         tls: Default::default(),
         address_limits: AddressLimits::default(),
         user_limits: UserLimits::default(),
-        unwritten_max: 256 << 20,
+        output_buffer_max: 256 << 20,
         plugins: wukong_hooks::plugins::PluginOptions::default(),
         demo: None,
-        monitor: monitor::Settings {
-            trail_bytes: 1,
-            interval: NonZeroU64::MIN,
-            followed: monitor::Followed::default(),
+        monitor: monitor::MonitorSettings {
+            timeline_bytes: 1,
+            history_interval: NonZeroU64::MIN,
+            trace_filter: monitor::TraceFilter::default(),
             collector: None,
             service_name: String::new(),
         },
         timeouts: Default::default(),
         http_settings: Settings::default(),
-        record: Some(folder.join("flight")),
+        record_dir: Some(dir.join("flight")),
         storage: StorageOptions::default(),
         cluster: None,
         settings_revision: 0,
@@ -86,32 +86,31 @@ fn config(folder: &Path, shards: u8) -> NodeConfig {
     }
 }
 
-fn in_runtime<F: Future>(future: F) -> F::Output {
+fn block_on<F: Future>(future: F) -> F::Output {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }
 
 fn start(config: NodeConfig) -> Node {
-    let node =
-        in_runtime(Node::start(config, Arc::new(|shard, fault| panic!("shard {shard} halted: {fault}")))).unwrap();
-    in_runtime(node.ready());
+    let node = block_on(Node::start(config, Arc::new(|shard, fault| panic!("shard {shard} halted: {fault}")))).unwrap();
+    block_on(node.wait_until_ready());
     node
 }
 
 /// Everybody writes `count` messages to the next one and waits for the acks and for what the one before wrote.
-fn talk(at: Listening, people: usize, count: usize) {
-    let name = |n: usize| format!("person-{}", n % people);
+fn exchange_messages(addrs: ListenAddrs, users: usize, count: usize) {
+    let name = |n: usize| format!("person-{}", n % users);
     let mut clients: Vec<Connection> =
-        (0..people).map(|n| Connection::connect(&at.tcp.to_string(), &Login::new(&name(n))).unwrap()).collect();
+        (0..users).map(|n| Connection::connect(&addrs.tcp.to_string(), &Login::new(&name(n))).unwrap()).collect();
     for n in 0..count {
-        for (who, client) in clients.iter_mut().enumerate() {
-            client.send(&name(who + 1), 1, &format!("{who}-{n}"), format!("message {n}").as_bytes()).unwrap();
+        for (sender, client) in clients.iter_mut().enumerate() {
+            client.send(&name(sender + 1), 1, &format!("{sender}-{n}"), format!("message {n}").as_bytes()).unwrap();
         }
     }
     for client in &mut clients {
         let (mut acked, mut received) = (0, 0);
-        let until = Instant::now() + WAIT;
+        let deadline = Instant::now() + TIMEOUT;
         while acked < count || received < count {
-            assert!(Instant::now() < until, "{acked} acked, {received} received");
+            assert!(Instant::now() < deadline, "{acked} acked, {received} received");
             match client.recv(Duration::from_secs(1)).unwrap() {
                 Some(Event::SendAck(ack)) => {
                     assert_eq!(ack.reason, wukong_proto::ReasonCode::SUCCESS);
@@ -127,65 +126,65 @@ fn talk(at: Listening, people: usize, count: usize) {
     }
 }
 
-fn newest(at: Listening, me: &str, peer: &str) -> serde_json::Value {
-    let body = json!({"login_uid": me, "channel_id": peer, "channel_type": 1, "limit": 1});
-    Api::new(&at.http.to_string()).post("/channel/messagesync", &body).unwrap()
+fn latest_message(addrs: ListenAddrs, uid: &str, peer: &str) -> serde_json::Value {
+    let body = json!({"login_uid": uid, "channel_id": peer, "channel_type": 1, "limit": 1});
+    Api::new(&addrs.http.to_string()).post("/channel/messagesync", &body).unwrap()
 }
 
 #[test]
-fn a_recorded_run_of_two_shards_stops_cleanly_and_replays() {
-    let folder = Folder::new("replay");
-    let node = start(config(&folder.0, 2));
-    let at = node.listening;
-    talk(at, 6, 20);
-    let page = newest(at, "person-0", "person-1");
+fn recorded_two_shard_run_stops_cleanly_and_replays() {
+    let dir = TempDir::new("replay");
+    let node = start(config(&dir.0, 2));
+    let addrs = node.listen_addrs;
+    exchange_messages(addrs, 6, 20);
+    let page = latest_message(addrs, "person-0", "person-1");
     assert_eq!(page["messages"][0]["message_seq"], json!(20));
-    let metrics = Api::new(&at.http.to_string()).get("/metrics").unwrap();
+    let metrics = Api::new(&addrs.http.to_string()).get("/metrics").unwrap();
     assert!(metrics.contains("wukongim_wakes_by_other_shards_total{shard=\"1\"}"), "{metrics}");
-    assert_eq!(in_runtime(node.stop()), Ok(Stopped::Cleanly));
+    assert_eq!(block_on(node.shutdown()), Ok(ShutdownOutcome::Clean));
 
-    let run = folder.0.join("flight/run-1");
+    let run = dir.0.join("flight/run-1");
     let hex = fs::read_to_string(run.join(KEY_FILE)).unwrap();
-    let key = SealKey::from_hex(&hex).unwrap();
+    let key = RecorderKey::from_hex(&hex).unwrap();
     let open = |n| Recording::open(fs::read(run.join(format!("flight-{n}.rec"))).unwrap().into(), &key).unwrap();
-    let (mut mail, mut opened, mut received) = (0, 0, 0);
-    let summary = replay(vec![open(0), open(1)], &mut |_, _, seen| match seen {
-        Seen::Input(Input::Mail { .. }) => mail += 1,
-        Seen::Input(Input::ConnOpened { .. }) => opened += 1,
-        Seen::Input(Input::ConnReceived { bytes, .. }) => received += bytes.len(),
+    let (mut shard_msgs, mut opened, mut received) = (0, 0, 0);
+    let summary = replay(vec![open(0), open(1)], &mut |_, _, event| match event {
+        ReplayEvent::Input(Input::ShardMsg { .. }) => shard_msgs += 1,
+        ReplayEvent::Input(Input::ConnOpened { .. }) => opened += 1,
+        ReplayEvent::Input(Input::ConnReceived { bytes, .. }) => received += bytes.len(),
         _ => {}
     });
-    let summary = summary.unwrap_or_else(|difference| panic!("{difference}"));
+    let summary = summary.unwrap_or_else(|error| panic!("{error}"));
     // How many inputs carry this depends on timing. A SEND has a key of 32 bytes and a payload of 24, at least.
     assert_eq!(opened, 6, "{summary:?}");
-    assert!(received > 6 * 20 * (32 + 24) && mail > 0, "{summary:?}, {received} bytes, {mail} mails");
+    assert!(received > 6 * 20 * (32 + 24) && shard_msgs > 0, "{summary:?}, {received} bytes, {shard_msgs} mails");
 }
 
 #[test]
-fn what_was_stored_is_there_after_a_restart_with_another_number_of_shards() {
-    let folder = Folder::new("restart");
+fn messages_survive_restart_with_different_shard_count() {
+    let dir = TempDir::new("restart");
     for (round, shards) in [2, 1, 3].into_iter().enumerate() {
-        let node = start(NodeConfig { record: None, ..config(&folder.0, shards) });
-        let at = node.listening;
-        let before = newest(at, "person-0", "person-1");
+        let node = start(NodeConfig { record_dir: None, ..config(&dir.0, shards) });
+        let addrs = node.listen_addrs;
+        let before = latest_message(addrs, "person-0", "person-1");
         assert_eq!(before["messages"].as_array().map(Vec::len), Some(usize::from(round > 0)), "{before}");
         // The client_msg_no of the first round come again: recognised, not stored twice.
-        talk_once(at, round);
-        let after = newest(at, "person-0", "person-1");
+        send_new_and_duplicate(addrs, round);
+        let after = latest_message(addrs, "person-0", "person-1");
         assert_eq!(after["messages"][0]["message_seq"], json!(round + 1));
-        assert_eq!(in_runtime(node.stop()), Ok(Stopped::Cleanly));
+        assert_eq!(block_on(node.shutdown()), Ok(ShutdownOutcome::Clean));
     }
 }
 
-fn talk_once(at: Listening, round: usize) {
-    let mut client = Connection::connect(&at.tcp.to_string(), &Login::new("person-0")).unwrap();
-    for no in [round, 0] {
-        client.send("person-1", 1, &format!("no-{no}"), b"hello").unwrap();
-        let until = Instant::now() + WAIT;
+fn send_new_and_duplicate(addrs: ListenAddrs, round: usize) {
+    let mut client = Connection::connect(&addrs.tcp.to_string(), &Login::new("person-0")).unwrap();
+    for msg_no in [round, 0] {
+        client.send("person-1", 1, &format!("no-{msg_no}"), b"hello").unwrap();
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            assert!(Instant::now() < until, "no ack");
+            assert!(Instant::now() < deadline, "no ack");
             if let Some(Event::SendAck(ack)) = client.recv(Duration::from_secs(1)).unwrap() {
-                assert_eq!(ack.message_seq, no as u64 + 1);
+                assert_eq!(ack.message_seq, msg_no as u64 + 1);
                 break;
             }
         }
@@ -193,64 +192,64 @@ fn talk_once(at: Listening, round: usize) {
 }
 
 /// An address that was free a moment ago, at a host of its own: whoever asks 127.0.0.1 for any port does not take it.
-fn free(host: u8) -> SocketAddr {
+fn free_addr(host: u8) -> SocketAddr {
     std::net::TcpListener::bind((Ipv4Addr::new(127, 0, 0, host), 0)).and_then(|l| l.local_addr()).unwrap()
 }
 
 #[test]
-fn nodes_of_one_cluster_link_and_one_of_another_does_not() {
-    let (folders, at) = ([1, 2].map(|n| Folder::new(&format!("peer-{n}"))), [free(2), free(3)]);
-    let with = |index: usize, cluster| {
-        let (me, other) = (index as u16 + 1, 2 - index as u16);
+fn nodes_link_and_changed_cluster_id_is_rejected() {
+    let (dirs, addrs) = ([1, 2].map(|n| TempDir::new(&format!("peer-{n}"))), [free_addr(2), free_addr(3)]);
+    let peer_config = |index: usize, cluster| {
+        let (own_id, other) = (index as u16 + 1, 2 - index as u16);
         let peers = PeerOptions {
-            listen: at[index],
+            listen: addrs[index],
             addr: None,
-            plan: Plan::List(vec![NodeId(1), NodeId(2)]),
+            plan: BootstrapPlan::List(vec![NodeId(1), NodeId(2)]),
             join: Vec::new(),
             secret: "a secret for tests".into(),
-            nodes: vec![(NodeId(other), at[1 - index].to_string())],
+            nodes: vec![(NodeId(other), addrs[1 - index].to_string())],
         };
-        let config = config(&folders[index].0, 2);
+        let config = config(&dirs[index].0, 2);
         NodeConfig {
-            node_id: NodeId(me),
-            record: None,
+            node_id: NodeId(own_id),
+            record_dir: None,
             cluster: Some(ClusterId(cluster)),
             peers: Some(peers),
             ..config
         }
     };
-    let starting = [with(0, 7), with(1, 7)].map(|config| std::thread::spawn(|| start(config)));
+    let starting = [peer_config(0, 7), peer_config(1, 7)].map(|config| std::thread::spawn(|| start(config)));
     let [one, two] = starting.map(|thread| thread.join().unwrap());
-    let until = Instant::now() + WAIT;
+    let deadline = Instant::now() + TIMEOUT;
     while ![&one, &two].iter().all(|node| node.peers()[0].up.is_some_and(|p| p.shards == 2)) {
-        assert!(Instant::now() < until, "{:?} {:?}", one.peers(), two.peers());
+        assert!(Instant::now() < deadline, "{:?} {:?}", one.peers(), two.peers());
         std::thread::sleep(Duration::from_millis(5));
     }
-    let metrics = Api::new(&one.listening.http.to_string()).get("/metrics").unwrap();
+    let metrics = Api::new(&one.listen_addrs.http.to_string()).get("/metrics").unwrap();
     assert!(metrics.contains("wukongim_peer_link_up{node=\"2\"} 1\n"), "{metrics}");
-    assert_eq!(in_runtime(one.stop()), Ok(Stopped::Cleanly));
-    assert_eq!(in_runtime(two.stop()), Ok(Stopped::Cleanly));
-    match in_runtime(Node::start(with(0, 8), Arc::new(|_, _| {}))) {
+    assert_eq!(block_on(one.shutdown()), Ok(ShutdownOutcome::Clean));
+    assert_eq!(block_on(two.shutdown()), Ok(ShutdownOutcome::Clean));
+    match block_on(Node::start(peer_config(0, 8), Arc::new(|_, _| {}))) {
         Ok(_) => panic!("a data directory changed its cluster"),
         Err(e) => assert!(e.to_string().contains("belongs to cluster 00000000000000000000000000000007"), "{e}"),
     }
 }
 
 #[test]
-fn a_second_node_on_the_same_data_or_port_is_refused() {
-    let folder = Folder::new("twice");
-    let node = start(NodeConfig { record: None, ..config(&folder.0, 1) });
-    let refused = |config: NodeConfig| match in_runtime(Node::start(config, Arc::new(|_, _| {}))) {
+fn second_node_on_same_data_dir_or_port_fails_to_start() {
+    let dir = TempDir::new("twice");
+    let node = start(NodeConfig { record_dir: None, ..config(&dir.0, 1) });
+    let start_error = |config: NodeConfig| match block_on(Node::start(config, Arc::new(|_, _| {}))) {
         Ok(_) => panic!("started"),
         Err(e) => e.to_string(),
     };
-    let same_data = refused(NodeConfig { record: None, ..config(&folder.0, 1) });
+    let same_data = start_error(NodeConfig { record_dir: None, ..config(&dir.0, 1) });
     assert!(same_data.contains("in use by process"), "{same_data}");
-    let other = Folder::new("twice-other");
+    let other = TempDir::new("twice-other");
     for shards in [1, 2] {
-        let same_port = NodeConfig { tcp: node.listening.tcp, record: None, ..config(&other.0, shards) };
-        let same_port = refused(same_port);
+        let same_port = NodeConfig { tcp: node.listen_addrs.tcp, record_dir: None, ..config(&other.0, shards) };
+        let same_port = start_error(same_port);
         assert!(same_port.contains("--tcp-addr"), "{same_port}");
     }
-    assert_eq!(in_runtime(node.stop()), Ok(Stopped::Cleanly));
+    assert_eq!(block_on(node.shutdown()), Ok(ShutdownOutcome::Clean));
 }

@@ -31,7 +31,7 @@ impl Default for Timeouts {
             handshake: wukong_net::reactor::HANDSHAKE_TIMEOUT,
             hook_recovery: wukong_hooks::RECOVERY_DELAY,
             http_head: wukong_http::api::HEAD_TIMEOUT,
-            http_send: wukong_http::api::OUTCOME_TIMEOUT,
+            http_send: wukong_http::api::SEND_WAIT_TIMEOUT,
             peer_auth: wukong_net::peers::AUTH_TIMEOUT,
             plugin_stop: wukong_hooks::plugins::STOP_TIMEOUT,
             tls_reload: wukong_net::tls::RELOAD_INTERVAL,
@@ -64,8 +64,8 @@ impl Timeouts {
     /// assumes that the defaults are upper bounds.
     pub fn shorten(&mut self, name: &str, value: Duration) -> Result<(), String> {
         let known = self.by_name().map(|(known, _)| known).join(", ");
-        let found = self.by_name().into_iter().find(|(known, _)| *known == name);
-        let (_, timeout) = found.ok_or_else(|| format!("unknown timeout {name:?}; use one of {known}"))?;
+        let entry = self.by_name().into_iter().find(|(known, _)| *known == name);
+        let (_, timeout) = entry.ok_or_else(|| format!("unknown timeout {name:?}; use one of {known}"))?;
         if value > *timeout {
             return Err(format!("{name}={value:?} is too long; use at most {timeout:?}"));
         }
@@ -80,7 +80,7 @@ mod tests {
 
     /// The end-to-end tests use shorter values, so they would not notice a changed default.
     #[test]
-    fn defaults_are_the_production_values() {
+    fn defaults_match_production_values() {
         let defaults = Timeouts::default().by_name().map(|(name, value)| format!("{name}={value:?}"));
         assert_eq!(
             defaults.join(" "),

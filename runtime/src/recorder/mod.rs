@@ -16,22 +16,22 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use wukong_api::ids::{ConnId, Incarnation};
-use wukong_api::machine::{Machine, MachineState, Sample};
 use wukong_api::route::Route;
+use wukong_api::state_machine::{LifecycleState, MetricsSnapshot, StateMachine};
 use wukong_api::status::ClusterReport;
-use wukong_api::status::ConnFigures;
+use wukong_api::status::ConnStats;
 use wukong_api::status::SlotReport;
 use wukong_api::time::{Instant, Now};
-use wukong_api::trail::Excerpt;
+use wukong_api::timeline::TimelineSnapshot;
 use wukong_api::{Input, Output};
-use wukong_core::flight::{Encoder, Header, OutputHash, SealKey};
+use wukong_core::flight::{Encoder, Header, OutputHash, RecorderKey};
 
 pub const KEY_FILE: &str = "recorder.key";
 
 /// The recordings of one start.
 pub struct Recorder {
     folder: PathBuf,
-    key: SealKey,
+    key: RecorderKey,
 }
 
 impl Recorder {
@@ -45,8 +45,8 @@ impl Recorder {
         let mut key = [0; 32];
         getrandom::fill(&mut key).map_err(|e| io::Error::other(e.to_string()))?;
         let hex: String = key.iter().map(|b| format!("{b:02x}")).collect();
-        new_file(&folder.join(KEY_FILE))?.write_all(format!("{hex}\n").as_bytes())?;
-        Ok(Self { folder, key: SealKey(key) })
+        create_new_file(&folder.join(KEY_FILE))?.write_all(format!("{hex}\n").as_bytes())?;
+        Ok(Self { folder, key: RecorderKey(key) })
     }
 
     #[must_use]
@@ -58,81 +58,81 @@ impl Recorder {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn begin(&self, header: &Header) -> io::Result<Tape> {
+    pub fn start_recording(&self, header: &Header) -> io::Result<RecordingWriter> {
         let path = self.folder.join(format!("flight-{}.rec", header.config.shard));
-        let mut bytes = Vec::new();
-        let encoder = Encoder::begin(header, &self.key, &mut bytes);
-        let mut file = new_file(&path)?;
-        file.write_all(&bytes)?;
-        bytes.clear();
-        Ok(Tape { path, file: Some(file), encoder, bytes })
+        let mut buffer = Vec::new();
+        let encoder = Encoder::start(header, &self.key, &mut buffer);
+        let mut file = create_new_file(&path)?;
+        file.write_all(&buffer)?;
+        buffer.clear();
+        Ok(RecordingWriter { path, file: Some(file), encoder, buffer })
     }
 }
 
 /// A recording is never written over: what stands there was made by another start.
-fn new_file(path: &Path) -> io::Result<File> {
+fn create_new_file(path: &Path) -> io::Result<File> {
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     file.map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", path.display())))
 }
 
 /// The file of one shard.
-pub struct Tape {
+pub struct RecordingWriter {
     path: PathBuf,
     /// None after a write failed.
     file: Option<File>,
     encoder: Encoder,
-    bytes: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
-impl Tape {
-    fn write(&mut self) {
+impl RecordingWriter {
+    fn flush(&mut self) {
         if let Some(file) = &mut self.file
-            && let Err(e) = file.write_all(&self.bytes)
+            && let Err(e) = file.write_all(&self.buffer)
         {
             tracing::error!("the flight recording {} ends here: {e}", self.path.display());
             self.file = None;
         }
-        self.bytes.clear();
+        self.buffer.clear();
     }
 }
 
 /// A machine whose inputs and outputs are recorded.
-pub struct Recorded<M> {
-    machine: M,
-    tape: Tape,
+pub struct RecordingStateMachine<M> {
+    inner: M,
+    writer: RecordingWriter,
     hash: OutputHash,
     /// Inputs or outputs since the last end of a drain.
-    open: bool,
+    drain_pending: bool,
 }
 
-impl<M: Machine> Recorded<M> {
+impl<M: StateMachine> RecordingStateMachine<M> {
     #[must_use]
-    pub fn new(machine: M, tape: Tape) -> Self {
+    pub fn new(inner: M, writer: RecordingWriter) -> Self {
         // What the machine wants at its start comes with the first drain.
-        Self { machine, tape, hash: OutputHash::default(), open: true }
+        Self { inner, writer, hash: OutputHash::default(), drain_pending: true }
     }
 }
 
-impl<M: Machine> Machine for Recorded<M> {
+impl<M: StateMachine> StateMachine for RecordingStateMachine<M> {
     fn handle(&mut self, now: Now, input: Input) {
-        self.tape.encoder.input(now, &input, &mut self.tape.bytes);
-        self.tape.write();
-        self.open = true;
-        self.machine.handle(now, input);
+        self.writer.encoder.encode_input(now, &input, &mut self.writer.buffer);
+        self.writer.flush();
+        self.drain_pending = true;
+        self.inner.handle(now, input);
     }
 
     fn poll_output(&mut self) -> Option<Output> {
-        let output = self.machine.poll_output();
+        let output = self.inner.poll_output();
         match &output {
             Some(output) => {
-                self.open = true;
+                self.drain_pending = true;
                 self.hash.add(output);
             }
-            None if self.open => {
-                self.open = false;
+            None if self.drain_pending => {
+                self.drain_pending = false;
                 let hash = std::mem::take(&mut self.hash).finish();
-                self.tape.encoder.drained(hash, &mut self.tape.bytes);
-                self.tape.write();
+                self.writer.encoder.encode_drain(hash, &mut self.writer.buffer);
+                self.writer.flush();
             }
             None => {}
         }
@@ -140,46 +140,46 @@ impl<M: Machine> Machine for Recorded<M> {
     }
 
     fn poll_timeout(&self) -> Option<Instant> {
-        self.machine.poll_timeout()
+        self.inner.poll_timeout()
     }
 
     fn wants_input(&self) -> bool {
-        self.machine.wants_input()
+        self.inner.wants_input()
     }
 
-    fn room(&self, conn: ConnId) -> usize {
-        self.machine.room(conn)
+    fn read_capacity(&self, conn: ConnId) -> usize {
+        self.inner.read_capacity(conn)
     }
 
-    fn oldest_stranger(&self) -> Option<ConnId> {
-        self.machine.oldest_stranger()
+    fn oldest_unauthenticated(&self) -> Option<ConnId> {
+        self.inner.oldest_unauthenticated()
     }
 
-    fn state(&self) -> MachineState {
-        self.machine.state()
+    fn state(&self) -> LifecycleState {
+        self.inner.state()
     }
 
     fn cluster(&self) -> Option<ClusterReport> {
-        self.machine.cluster()
+        self.inner.cluster()
     }
 
-    fn slots_led(&self) -> Vec<SlotReport> {
-        self.machine.slots_led()
+    fn slot_reports(&self) -> Vec<SlotReport> {
+        self.inner.slot_reports()
     }
 
     fn routes(&self) -> Vec<Route> {
-        self.machine.routes()
+        self.inner.routes()
     }
 
-    fn trail(&self, from: u64) -> Option<Excerpt> {
-        self.machine.trail(from)
+    fn timeline(&self, from: u64) -> Option<TimelineSnapshot> {
+        self.inner.timeline(from)
     }
 
-    fn sample(&self) -> Sample {
-        self.machine.sample()
+    fn metrics(&self) -> MetricsSnapshot {
+        self.inner.metrics()
     }
 
-    fn connection(&self, conn: ConnId) -> Option<ConnFigures> {
-        self.machine.connection(conn)
+    fn connection(&self, conn: ConnId) -> Option<ConnStats> {
+        self.inner.connection(conn)
     }
 }

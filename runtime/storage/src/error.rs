@@ -7,49 +7,49 @@ use std::path::PathBuf;
 use wukong_api::ids::NodeId;
 
 /// What to do about a store that cannot be mended. An old copy of a member would vote without what it has acknowledged since.
-pub const LOST: &str = "In a cluster: keep the folder and never put an older copy in its place; the others serve without this node, which \
+pub const DATA_LOSS_REMEDY: &str = "In a cluster: keep the folder and never put an older copy in its place; the others serve without this node, which \
                         cannot be replaced yet. A node that is alone: restore the last backup";
 
 /// Why the storage does not start. `Display` gives the cause and the remedy.
 #[derive(Debug)]
 pub enum OpenError {
     /// The operating system refused something.
-    Io { doing: String, error: io::Error },
+    Io { operation: String, error: io::Error },
     /// Another process has the directory.
     Locked { path: PathBuf, holder: Option<u32> },
     /// The directory belongs to another node.
-    OtherNode { path: PathBuf, stored: NodeId, asked: NodeId },
+    NodeMismatch { path: PathBuf, stored: NodeId, requested: NodeId },
     /// The directory belongs to another cluster.
-    OtherCluster { path: PathBuf, stored: ClusterId, asked: ClusterId },
+    ClusterMismatch { path: PathBuf, stored: ClusterId, requested: ClusterId },
     /// The original server has written there.
-    Foreign { path: PathBuf },
+    UpstreamData { path: PathBuf },
     /// Written by a version that this one cannot read.
-    OtherFormat { path: PathBuf, stored: String, known: u32 },
+    UnsupportedFormat { path: PathBuf, stored: String, supported: u32 },
     /// There is none: the folder is missing, or a server never wrote there.
     NoData { path: PathBuf },
     /// A restore into it has not ended.
-    HalfRestored { path: PathBuf },
+    RestoreIncomplete { path: PathBuf },
     /// It is restored and has not served, so it is no node's yet.
-    JustRestored { path: PathBuf },
+    RestoredNotStarted { path: PathBuf },
     /// A small file that says whose the data is cannot be understood.
-    BadFile { path: PathBuf, why: String },
+    BadFile { path: PathBuf, reason: String },
     /// Acknowledged data is missing or altered. `mend` is what makes it whole again, and `accept` what accepts the loss, where there is
     /// such a thing.
-    Damaged { path: PathBuf, why: String, mend: Option<String>, accept: Option<String> },
+    Corrupt { path: PathBuf, reason: String, repair_hint: Option<String>, accept_loss_hint: Option<String> },
     /// RocksDB does not open for another reason.
-    Rocks { path: PathBuf, why: String, remedy: &'static str },
+    Rocks { path: PathBuf, reason: String, remedy: &'static str },
 }
 
 impl OpenError {
-    pub(crate) fn io(doing: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
-        let doing = doing.into();
-        move |error| Self::Io { doing, error }
+    pub(crate) fn io(operation: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
+        let operation = operation.into();
+        move |error| Self::Io { operation, error }
     }
 
     /// What is wrong, without what to do about it.
     pub(crate) fn cause(&self) -> String {
         match self {
-            Self::BadFile { why, .. } => why.clone(),
+            Self::BadFile { reason, .. } => reason.clone(),
             other => other.to_string(),
         }
     }
@@ -58,8 +58,8 @@ impl OpenError {
 impl fmt::Display for OpenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Io { doing, error } => {
-                write!(f, "cannot {doing}: {error}.")?;
+            Self::Io { operation, error } => {
+                write!(f, "cannot {operation}: {error}.")?;
                 match error.kind() {
                     io::ErrorKind::PermissionDenied => {
                         f.write_str(" Give the user that runs the server the right to write there, or choose another data directory.")
@@ -79,27 +79,27 @@ impl fmt::Display for OpenError {
                 }
                 f.write_str(", or give this node a data directory of its own. (The lock ends with its process; nothing needs to be deleted.)")
             }
-            Self::OtherNode { path, stored, asked } => write!(
+            Self::NodeMismatch { path, stored, requested } => write!(
                 f,
-                "the data directory {} belongs to node {stored}, but this node is configured as node {asked}. \
-                 Set the node id to {stored}, or give node {asked} a data directory of its own.",
+                "the data directory {} belongs to node {stored}, but this node is configured as node {requested}. \
+                 Set the node id to {stored}, or give node {requested} a data directory of its own.",
                 path.display()
             ),
-            Self::OtherCluster { path, stored, asked } => write!(
+            Self::ClusterMismatch { path, stored, requested } => write!(
                 f,
-                "the data directory {} belongs to cluster {stored}, but this node is configured for cluster {asked}. \
+                "the data directory {} belongs to cluster {stored}, but this node is configured for cluster {requested}. \
                  Start it with --cluster-id {stored}, or give it an empty data directory.",
                 path.display()
             ),
-            Self::Foreign { path } => write!(
+            Self::UpstreamData { path } => write!(
                 f,
                 "{} holds the data of a WuKongIM v2 server, which this one cannot read. Nothing there was changed, and version 2 goes on \
                  with it. Give this server a folder of its own (dataDir, WK_DATADIR, --data-dir).",
                 path.display()
             ),
-            Self::OtherFormat { path, stored, known } => write!(
+            Self::UnsupportedFormat { path, stored, supported } => write!(
                 f,
-                "the data directory {} has format {stored}; the newest that this version reads is {known}. \
+                "the data directory {} has format {stored}; the newest that this version reads is {supported}. \
                  Start it with the version that wrote it, or a later one.",
                 path.display()
             ),
@@ -108,42 +108,42 @@ impl fmt::Display for OpenError {
                 "{} holds no data of a server. Name the folder that the server uses (dataDir, WK_DATADIR, --data-dir).",
                 path.display()
             ),
-            Self::HalfRestored { path } => write!(
+            Self::RestoreIncomplete { path } => write!(
                 f,
                 "{} holds only a part of a backup. Run the same `wukongim restore` again: it goes on where it ended.",
                 path.display()
             ),
-            Self::JustRestored { path } => write!(
+            Self::RestoredNotStarted { path } => write!(
                 f,
                 "{} was restored and has not served yet. Until then `wukongim verify --data-dir` checks it.",
                 path.display()
             ),
-            Self::BadFile { path, why } => write!(
+            Self::BadFile { path, reason } => write!(
                 f,
-                "{} cannot be used: {why}. Restore this file from a copy of the data directory. Without one the store counts as \
-                 lost. {LOST}.",
+                "{} cannot be used: {reason}. Restore this file from a copy of the data directory. Without one the store counts as \
+                 lost. {DATA_LOSS_REMEDY}.",
                 path.display()
             ),
-            Self::Damaged { path, why, mend, accept } => {
+            Self::Corrupt { path, reason, repair_hint, accept_loss_hint } => {
                 write!(
                     f,
-                    "the data in {} is damaged: {why}. The node does not start, because it could deny what it has acknowledged. \
+                    "the data in {} is damaged: {reason}. The node does not start, because it could deny what it has acknowledged. \
                      Keep a copy of the folder and check the disk.",
                     path.display()
                 )?;
-                if let Some(how) = mend {
-                    write!(f, " Nothing is lost if this can be done: {how}. If it cannot:")?;
+                if let Some(hint) = repair_hint {
+                    write!(f, " Nothing is lost if this can be done: {hint}. If it cannot:")?;
                 }
-                write!(f, " {LOST}")?;
-                match accept {
-                    Some(how) => {
-                        write!(f, ", or, if that is older than what would be lost here, accept the loss: {how}.")
+                write!(f, " {DATA_LOSS_REMEDY}")?;
+                match accept_loss_hint {
+                    Some(hint) => {
+                        write!(f, ", or, if that is older than what would be lost here, accept the loss: {hint}.")
                     }
                     None => f.write_str("."),
                 }
             }
-            Self::Rocks { path, why, remedy } => {
-                write!(f, "the database in {} does not open: {why}. {remedy}", path.display())
+            Self::Rocks { path, reason, remedy } => {
+                write!(f, "the database in {} does not open: {reason}. {remedy}", path.display())
             }
         }
     }

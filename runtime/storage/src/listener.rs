@@ -4,7 +4,7 @@
 //! node, and again after each start. So the error is taken from it here where nothing is lost by going on. The crate `rocksdb`
 //! does not reach this part of the library; these few calls are all the `unsafe` of the server.
 
-use crate::merges::Merges;
+use crate::compactions::RunningCompactions;
 use librocksdb_sys as ffi;
 use rocksdb::{AsRawPtr, Options};
 use std::ffi::{CStr, OsStr, c_char, c_void};
@@ -16,20 +16,20 @@ use std::slice;
 use std::sync::Arc;
 
 /// RocksDB's number for what a thread was doing.
-const COMPACTION: u32 = 1;
+const REASON_COMPACTION: u32 = 1;
 
 /// Told what went wrong in a compaction, on the thread that did it. True: RocksDB forgets it and tries again in a second; false: it
 /// takes no write any more.
 pub type OnCompactionError = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
-struct State {
+struct ListenerState {
     on_error: OnCompactionError,
-    merges: Arc<Merges>,
+    compactions: Arc<RunningCompactions>,
 }
 
 /// Tells `on_error` of the errors of every database that is opened with these options, and `merges` of its merges.
-pub fn listen(options: &mut Options, on_error: OnCompactionError, merges: Arc<Merges>) {
-    let state = Box::into_raw(Box::new(State { on_error, merges }));
+pub fn add_event_listener(options: &mut Options, on_error: OnCompactionError, compactions: Arc<RunningCompactions>) {
+    let state = Box::into_raw(Box::new(ListenerState { on_error, compactions }));
     // SAFETY: the listener owns `state` until `drop_state`, which it calls once, when the last database and the last options that
     // know it are gone. The options own the listener from the second call on. Each callback has the signature that it is called
     // with, and all of them are given: the library calls them without looking.
@@ -54,11 +54,11 @@ pub fn listen(options: &mut Options, on_error: OnCompactionError, merges: Arc<Me
 
 unsafe extern "C" fn drop_state(state: *mut c_void) {
     // SAFETY: it is what `listen` made, and nobody calls back after this.
-    drop(unsafe { Box::from_raw(state.cast::<State>()) });
+    drop(unsafe { Box::from_raw(state.cast::<ListenerState>()) });
 }
 
-unsafe extern "C" fn on_background_error(state: *mut c_void, doing: u32, status: *mut ffi::rocksdb_status_ptr_t) {
-    if doing != COMPACTION {
+unsafe extern "C" fn on_background_error(state: *mut c_void, reason: u32, status: *mut ffi::rocksdb_status_ptr_t) {
+    if reason != REASON_COMPACTION {
         return;
     }
     let mut text: *mut c_char = ptr::null_mut();
@@ -71,7 +71,7 @@ unsafe extern "C" fn on_background_error(state: *mut c_void, doing: u32, status:
         }
         let error = CStr::from_ptr(text).to_string_lossy().into_owned();
         ffi::rocksdb_free(text.cast::<c_void>());
-        let state = &*state.cast::<State>();
+        let state = &*state.cast::<ListenerState>();
         // A panic must not run through C++; the hook has told it, and in the server it has ended the process.
         if catch_unwind(AssertUnwindSafe(|| (state.on_error)(&error))).unwrap_or(false) {
             ffi::rocksdb_reset_status(status);
@@ -88,14 +88,14 @@ unsafe extern "C" fn on_compaction_begin(
 ) {
     // SAFETY: `info` is RocksDB's for as long as this call lasts, and so are the names in it. `state` as above.
     unsafe {
-        let input = |n| {
+        let input_file_bytes = |n| {
             let mut size = 0;
             let name = ffi::rocksdb_compactionjobinfo_input_file_at(info, n, &raw mut size);
             let name = OsStr::from_bytes(slice::from_raw_parts(name.cast::<u8>(), size));
             fs::metadata(name).map_or(0, |file| file.len())
         };
-        let bytes = (0..ffi::rocksdb_compactionjobinfo_input_files_count(info)).map(input).sum();
-        (*state.cast::<State>()).merges.began(ffi::rocksdb_compactionjobinfo_job_id(info), bytes);
+        let bytes = (0..ffi::rocksdb_compactionjobinfo_input_files_count(info)).map(input_file_bytes).sum();
+        (*state.cast::<ListenerState>()).compactions.on_begin(ffi::rocksdb_compactionjobinfo_job_id(info), bytes);
     }
 }
 
@@ -105,7 +105,7 @@ unsafe extern "C" fn on_compaction_completed(
     info: *const ffi::rocksdb_compactionjobinfo_t,
 ) {
     // SAFETY: as above.
-    unsafe { (*state.cast::<State>()).merges.ended(ffi::rocksdb_compactionjobinfo_job_id(info)) };
+    unsafe { (*state.cast::<ListenerState>()).compactions.on_completed(ffi::rocksdb_compactionjobinfo_job_id(info)) };
 }
 
 unsafe extern "C" fn on_subcompaction(_: *mut c_void, _: *const ffi::rocksdb_subcompactionjobinfo_t) {}

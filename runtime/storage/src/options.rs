@@ -21,7 +21,7 @@ pub struct StorageOptions {
     /// Threads that answer loads which memory cannot answer.
     pub reader_threads: u8,
     /// How long a lazy write may wait for another write to be synced with.
-    pub lazy_hold: Duration,
+    pub lazy_delay_max: Duration,
     /// Writes that may wait. The core bounds what it starts, so beyond this there is a bug, and memory would grow without
     /// end: the process is stopped.
     pub queue_ops_max: usize,
@@ -29,7 +29,7 @@ pub struct StorageOptions {
     pub queue_bytes_max: usize,
     /// Free space below which the shards are told to take nothing new; 0: they never are.
     pub reserve_bytes: u64,
-    pub faults: Faults,
+    pub faults: FaultInjection,
 }
 
 impl Default for StorageOptions {
@@ -41,18 +41,18 @@ impl Default for StorageOptions {
             open_files: 2048,
             background_jobs: 2,
             reader_threads: 2,
-            lazy_hold: Duration::from_secs(1),
+            lazy_delay_max: Duration::from_secs(1),
             queue_ops_max: 1 << 20,
-            queue_bytes_max: 4 * wukong_api::limits::WRITES_WAITING_MAX,
+            queue_bytes_max: 4 * wukong_api::limits::WRITE_QUEUE_BYTES_MAX,
             reserve_bytes: 512 * MIB as u64,
-            faults: Faults::default(),
+            faults: FaultInjection::default(),
         }
     }
 }
 
 /// Faults for tests of the whole server, set from hidden flags. None of them is on by default.
 #[derive(Clone, Debug, Default)]
-pub struct Faults {
+pub struct FaultInjection {
     /// Complete without syncing. The control of the power-cut test: with it, that test must find lost messages. The floor
     /// stays true: it does not move.
     pub unsafe_no_sync: bool,

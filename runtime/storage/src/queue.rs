@@ -21,12 +21,12 @@ pub struct Persist {
 }
 
 /// A load that must see persists which are not written yet.
-pub struct Waiting {
+pub struct BlockedLoad {
     pub shard: ShardId,
     pub op: OpId,
     pub load: Load,
     /// How many persists of its shard must be written first.
-    pub after: u64,
+    pub persists_required: u64,
 }
 
 /// Locks, also after a panic elsewhere: a panic of the storage ends the process anyway.
@@ -34,7 +34,7 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub struct Queue {
+pub struct WriteQueue {
     inner: Mutex<Inner>,
     wake: Condvar,
     ops_max: usize,
@@ -45,39 +45,39 @@ pub struct Queue {
 struct Inner {
     persists: VecDeque<Persist>,
     /// Persists since the start.
-    came: u64,
+    enqueued: u64,
     bytes: usize,
     /// Persists in the queue that are not lazy.
-    urgent: usize,
+    sync_persists: usize,
     /// When the oldest of a queue of lazy ones came.
     lazy_since: Option<Instant>,
-    loads: Vec<Waiting>,
+    loads: Vec<BlockedLoad>,
     /// The storage thread waits, and nobody has woken it yet.
     asleep: bool,
-    stop: bool,
-    ended: bool,
+    stopping: bool,
+    closed: bool,
 }
 
-impl Queue {
+impl WriteQueue {
     pub fn new(ops_max: usize, bytes_max: usize) -> Self {
         Self { inner: Mutex::default(), wake: Condvar::new(), ops_max, bytes_max }
     }
 
     /// Gives the persist back when the storage has ended.
-    pub fn persist(&self, persist: Persist, stats: &Stats) -> Result<(), Persist> {
+    pub fn push_persist(&self, push_persist: Persist, stats: &Stats) -> Result<(), Persist> {
         let mut inner = lock(&self.inner);
-        if inner.ended {
-            return Err(persist);
+        if inner.closed {
+            return Err(push_persist);
         }
-        inner.bytes += persist.batch.bytes();
-        match persist.class {
-            PersistClass::Sync => inner.urgent += 1,
+        inner.bytes += push_persist.batch.bytes();
+        match push_persist.class {
+            PersistClass::Sync => inner.sync_persists += 1,
             PersistClass::Lazy => {
                 inner.lazy_since.get_or_insert_with(Instant::now);
             }
         }
-        inner.persists.push_back(persist);
-        inner.came += 1;
+        inner.persists.push_back(push_persist);
+        inner.enqueued += 1;
         // The core bounds what it starts. Beyond these numbers it does not, and memory would grow until the system kills
         // some process: better this one, now, with a reason.
         assert!(
@@ -86,37 +86,42 @@ impl Queue {
             inner.persists.len(),
             inner.bytes
         );
-        inner.gauge(stats);
+        inner.update_gauges(stats);
         self.wake(inner);
         Ok(())
     }
 
     /// Gives the load back when the storage has ended, or when it is `ready` by now. That is asked under the lock: a load that
     /// came just after the storage thread took those of its round would otherwise wait for that round's sync.
-    pub fn load(&self, load: Waiting, ready: impl Fn(&Waiting) -> bool) -> Result<(), Waiting> {
+    pub fn push_load(
+        &self,
+        push_load: BlockedLoad,
+        is_ready: impl Fn(&BlockedLoad) -> bool,
+    ) -> Result<(), BlockedLoad> {
         let mut inner = lock(&self.inner);
-        if inner.ended || ready(&load) {
-            return Err(load);
+        if inner.closed || is_ready(&push_load) {
+            return Err(push_load);
         }
-        inner.loads.push(load);
+        inner.loads.push(push_load);
         self.wake(inner);
         Ok(())
     }
 
     /// Lazy persists wait no longer. Returns how many persists have come since the start.
-    pub fn hurry(&self) -> u64 {
+    pub fn flush_now(&self) -> u64 {
         let mut inner = lock(&self.inner);
-        let was = inner.persists.back_mut().map(|last| std::mem::replace(&mut last.class, PersistClass::Sync));
-        inner.urgent += usize::from(was == Some(PersistClass::Lazy));
-        let came = inner.came;
+        let previous_class =
+            inner.persists.back_mut().map(|last| std::mem::replace(&mut last.class, PersistClass::Sync));
+        inner.sync_persists += usize::from(previous_class == Some(PersistClass::Lazy));
+        let enqueued = inner.enqueued;
         self.wake(inner);
-        came
+        enqueued
     }
 
     /// What waits is still served, then `take` ends.
     pub fn stop(&self) {
         let mut inner = lock(&self.inner);
-        inner.stop = true;
+        inner.stopping = true;
         self.wake(inner);
     }
 
@@ -132,11 +137,11 @@ impl Queue {
 
     /// Waits until something is due and takes the persists of one round. Lazy ones wait for others, up to `hold`. `None`
     /// after `stop`, when nothing is left.
-    pub fn take(&self, hold: Duration, stats: &Stats) -> Option<Vec<Persist>> {
+    pub fn next_round(&self, lazy_delay: Duration, stats: &Stats) -> Option<Vec<Persist>> {
         let mut inner = lock(&self.inner);
         loop {
             let now = Instant::now();
-            let wait = inner.due_in(now, hold);
+            let wait = inner.due_in(now, lazy_delay);
             if wait == Some(Duration::ZERO) {
                 break;
             }
@@ -147,28 +152,28 @@ impl Queue {
             };
         }
         inner.asleep = false;
-        if inner.stop && inner.persists.is_empty() && inner.loads.is_empty() {
-            inner.ended = true;
+        if inner.stopping && inner.persists.is_empty() && inner.loads.is_empty() {
+            inner.closed = true;
             return None;
         }
         let round = inner.take_round();
-        inner.gauge(stats);
+        inner.update_gauges(stats);
         Some(round)
     }
 
     /// Takes the loads for which `ready` holds.
-    pub fn take_loads(&self, ready: impl Fn(&Waiting) -> bool) -> Vec<Waiting> {
-        lock(&self.inner).loads.extract_if(.., |load| ready(load)).collect()
+    pub fn take_loads(&self, is_ready: impl Fn(&BlockedLoad) -> bool) -> Vec<BlockedLoad> {
+        lock(&self.inner).loads.extract_if(.., |load| is_ready(load)).collect()
     }
 }
 
 impl Inner {
     /// `None`: not before something comes.
-    fn due_in(&self, now: Instant, hold: Duration) -> Option<Duration> {
-        if self.stop || self.urgent > 0 || !self.loads.is_empty() || self.bytes > LAZY_BYTES_MAX {
+    fn due_in(&self, now: Instant, lazy_delay: Duration) -> Option<Duration> {
+        if self.stopping || self.sync_persists > 0 || !self.loads.is_empty() || self.bytes > LAZY_BYTES_MAX {
             return Some(Duration::ZERO);
         }
-        self.lazy_since.map(|since| (since + hold).saturating_duration_since(now))
+        self.lazy_since.map(|since| (since + lazy_delay).saturating_duration_since(now))
     }
 
     fn take_round(&mut self) -> Vec<Persist> {
@@ -179,7 +184,7 @@ impl Inner {
             }
             count += 1;
             bytes += persist.batch.bytes();
-            self.urgent -= usize::from(persist.class == PersistClass::Sync);
+            self.sync_persists -= usize::from(persist.class == PersistClass::Sync);
         }
         self.bytes -= bytes;
         let round = self.persists.drain(..count).collect();
@@ -189,7 +194,7 @@ impl Inner {
         round
     }
 
-    fn gauge(&self, stats: &Stats) {
+    fn update_gauges(&self, stats: &Stats) {
         stats.queue_ops.set(self.persists.len() as u64);
         stats.queue_bytes.set(self.bytes as u64);
     }

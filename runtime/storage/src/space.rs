@@ -4,8 +4,8 @@
 //!
 //! A thread of its own looks, because the storage thread may be waiting for the disk, and may have nothing to write for hours.
 
-use crate::check::{FreeSpace, free_space};
 use crate::queue::lock;
+use crate::self_check::{FreeSpace, free_space};
 use std::fs;
 use std::io;
 use std::path::PathBuf;
@@ -15,15 +15,15 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 /// A fast disk is filled by less than the default reserve in this time.
-const EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Told when it changes: true while space is low.
-pub type TellSpace = Box<dyn Fn(bool) + Send>;
+pub type OnLowSpace = Box<dyn Fn(bool) + Send>;
 /// Told at each look how many bytes are free. Returns how many of them are spoken for.
-pub type Measured = Box<dyn Fn(u64) -> u64 + Send>;
+pub type OnMeasure = Box<dyn Fn(u64) -> u64 + Send>;
 
 #[derive(Default)]
-struct State {
+struct MonitorState {
     low: AtomicBool,
     available: AtomicU64,
     stop: Mutex<bool>,
@@ -31,33 +31,33 @@ struct State {
 }
 
 /// The watch; it ends with its owner.
-pub(crate) struct SpaceWatch {
-    state: Arc<State>,
+pub(crate) struct SpaceMonitor {
+    state: Arc<MonitorState>,
     thread: Option<JoinHandle<()>>,
 }
 
-struct Watcher {
-    state: Arc<State>,
-    folder: PathBuf,
+struct SpacePoller {
+    state: Arc<MonitorState>,
+    dir: PathBuf,
     reserve: u64,
-    pretend: Option<PathBuf>,
-    tell: TellSpace,
-    measured: Measured,
+    free_space_override: Option<PathBuf>,
+    on_low_space: OnLowSpace,
+    on_measure: OnMeasure,
 }
 
-impl SpaceWatch {
+impl SpaceMonitor {
     /// Looks once, tells if space is low, and goes on looking.
     pub fn start(
-        folder: PathBuf,
+        dir: PathBuf,
         reserve: u64,
-        pretend: Option<PathBuf>,
-        tell: TellSpace,
-        measured: Measured,
+        free_space_override: Option<PathBuf>,
+        on_low_space: OnLowSpace,
+        on_measure: OnMeasure,
     ) -> io::Result<Self> {
-        let state = Arc::<State>::default();
-        let watcher = Watcher { state: state.clone(), folder, reserve, pretend, tell, measured };
-        watcher.look();
-        let thread = thread::Builder::new().name("space".to_owned()).spawn(move || watcher.run())?;
+        let state = Arc::<MonitorState>::default();
+        let poller = SpacePoller { state: state.clone(), dir, reserve, free_space_override, on_low_space, on_measure };
+        poller.poll();
+        let thread = thread::Builder::new().name("space".to_owned()).spawn(move || poller.run())?;
         Ok(Self { state, thread: Some(thread) })
     }
 
@@ -71,7 +71,7 @@ impl SpaceWatch {
     }
 }
 
-impl Drop for SpaceWatch {
+impl Drop for SpaceMonitor {
     fn drop(&mut self) {
         *lock(&self.state.stop) = true;
         self.state.wake.notify_all();
@@ -80,46 +80,47 @@ impl Drop for SpaceWatch {
     }
 }
 
-impl Watcher {
+impl SpacePoller {
     fn run(self) {
         let mut stop = lock(&self.state.stop);
         while !*stop {
-            let waited = self.state.wake.wait_timeout(stop, EVERY);
-            drop(waited);
-            self.look();
+            let wait_result = self.state.wake.wait_timeout(stop, POLL_INTERVAL);
+            drop(wait_result);
+            self.poll();
             stop = lock(&self.state.stop);
         }
     }
 
-    fn look(&self) {
-        let Ok(free) = self.free() else { return };
+    fn poll(&self) {
+        let Ok(free) = self.free_bytes() else { return };
         self.state.available.store(free, Ordering::Relaxed);
-        let taken = (self.measured)(free);
-        let was = self.state.low.load(Ordering::Relaxed);
+        let pending_bytes = (self.on_measure)(free);
+        let was_low = self.state.low.load(Ordering::Relaxed);
         // Some more than the reserve, so that it does not go to and fro.
-        let low = free < taken + if was { self.reserve + self.reserve / 8 } else { self.reserve };
-        if low == was {
+        let low = free < pending_bytes + if was_low { self.reserve + self.reserve / 8 } else { self.reserve };
+        if low == was_low {
             return;
         }
         self.state.low.store(low, Ordering::Relaxed);
-        let (mib, reserve) = (free >> 20, self.reserve >> 20);
+        let (free_mib, reserve) = (free >> 20, self.reserve >> 20);
         if low {
             tracing::warn!(
-                "only {mib} MiB are free on the disk of the data directory, less than the reserve of {reserve} MiB and the {} MiB that \
+                "only {free_mib} MiB are free on the disk of the data directory, less than the reserve of {reserve} MiB and the {} MiB that \
                  merging tables will take: messages and changes are refused until there is more. Free some space or enlarge the disk; nothing has to be restarted.",
-                taken >> 20
+                pending_bytes >> 20
             );
         } else {
-            tracing::info!("{mib} MiB are free on the disk of the data directory: messages are taken again");
+            tracing::info!("{free_mib} MiB are free on the disk of the data directory: messages are taken again");
         }
-        (self.tell)(low);
+        (self.on_low_space)(low);
     }
 
-    fn free(&self) -> io::Result<u64> {
-        let pretended = self.pretend.as_ref().and_then(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
-        match pretended {
+    fn free_bytes(&self) -> io::Result<u64> {
+        let overridden =
+            self.free_space_override.as_ref().and_then(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
+        match overridden {
             Some(free) => Ok(free),
-            None => free_space(&self.folder).map(|FreeSpace { available, .. }| available),
+            None => free_space(&self.dir).map(|FreeSpace { available, .. }| available),
         }
     }
 }
@@ -130,38 +131,39 @@ mod tests {
     use std::sync::mpsc::channel;
 
     #[test]
-    fn low_space_is_told_once_and_its_return_too() {
-        let folder = std::env::temp_dir();
-        let pretend = folder.join(format!("wukongim-space-{}", std::process::id()));
+    fn low_space_and_recovery_are_each_reported_once() {
+        let dir = std::env::temp_dir();
+        let free_space_override = dir.join(format!("wukongim-space-{}", std::process::id()));
         // In one step, or the watch could find the file empty.
-        let pretended = |free: u64| {
-            let next = pretend.with_extension("next");
-            fs::write(&next, free.to_string()).and_then(|()| fs::rename(&next, &pretend)).unwrap();
+        let set_free = |free: u64| {
+            let next = free_space_override.with_extension("next");
+            fs::write(&next, free.to_string()).and_then(|()| fs::rename(&next, &free_space_override)).unwrap();
         };
-        pretended(10);
-        let (told, heard) = channel();
-        let tell = Box::new(move |low| told.send(low).unwrap());
-        let merging = Arc::<AtomicU64>::default();
-        let taken = Arc::clone(&merging);
-        let measured = Box::new(move |_| taken.load(Ordering::Relaxed));
-        let watch = SpaceWatch::start(folder, 800, Some(pretend.clone()), tell, measured).unwrap();
+        set_free(10);
+        let (tx, rx) = channel();
+        let on_low_space = Box::new(move |low| tx.send(low).unwrap());
+        let compacting_bytes = Arc::<AtomicU64>::default();
+        let pending_bytes = Arc::clone(&compacting_bytes);
+        let on_measure = Box::new(move |_| pending_bytes.load(Ordering::Relaxed));
+        let monitor =
+            SpaceMonitor::start(dir, 800, Some(free_space_override.clone()), on_low_space, on_measure).unwrap();
         assert_eq!(
-            (heard.try_recv(), watch.is_low(), watch.available()),
+            (rx.try_recv(), monitor.is_low(), monitor.available()),
             (Ok(true), true, 10),
             "told before it serves"
         );
-        pretended(810);
-        assert!(heard.recv_timeout(3 * EVERY).is_err(), "not enough to go on with");
-        pretended(900);
-        assert_eq!(heard.recv_timeout(Duration::from_secs(10)), Ok(false));
-        pretended(800);
-        assert!(heard.recv_timeout(3 * EVERY).is_err());
-        merging.store(1, Ordering::Relaxed);
-        assert_eq!(heard.recv_timeout(Duration::from_secs(10)), Ok(true), "a merge will take what is left");
-        pretended(901);
-        assert_eq!(heard.recv_timeout(Duration::from_secs(10)), Ok(false));
-        drop(watch);
-        assert!(heard.recv().is_err(), "the thread is gone");
-        fs::remove_file(&pretend).unwrap();
+        set_free(810);
+        assert!(rx.recv_timeout(3 * POLL_INTERVAL).is_err(), "not enough to go on with");
+        set_free(900);
+        assert_eq!(rx.recv_timeout(Duration::from_secs(10)), Ok(false));
+        set_free(800);
+        assert!(rx.recv_timeout(3 * POLL_INTERVAL).is_err());
+        compacting_bytes.store(1, Ordering::Relaxed);
+        assert_eq!(rx.recv_timeout(Duration::from_secs(10)), Ok(true), "a merge will take what is left");
+        set_free(901);
+        assert_eq!(rx.recv_timeout(Duration::from_secs(10)), Ok(false));
+        drop(monitor);
+        assert!(rx.recv().is_err(), "the thread is gone");
+        fs::remove_file(&free_space_override).unwrap();
     }
 }

@@ -24,13 +24,13 @@ impl Counter {
 }
 
 #[derive(Debug, Default)]
-pub struct Latency {
+pub struct LatencyHistogram {
     buckets: [Counter; LATENCY_BUCKETS],
     sum_us: Counter,
     max_us: AtomicU64,
 }
 
-impl Latency {
+impl LatencyHistogram {
     pub fn record(&self, time: Duration) {
         let us = time.as_micros() as u64;
         let bucket = (u64::BITS - us.leading_zeros()) as usize;
@@ -60,8 +60,8 @@ pub struct Stats {
     pub queue_ops: Counter,
     pub queue_bytes: Counter,
     pub failed: Counter,
-    pub write: Latency,
-    pub sync: Latency,
+    pub write: LatencyHistogram,
+    pub sync: LatencyHistogram,
 }
 
 impl Stats {
@@ -120,8 +120,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_falls_below_its_bucket() {
-        let l = Latency::default();
+    fn latency_is_counted_in_power_of_two_bucket() {
+        let l = LatencyHistogram::default();
         for us in [0, 1, 2, 3, 4, 1 << 40] {
             l.record(Duration::from_micros(us));
         }

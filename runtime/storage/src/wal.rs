@@ -10,7 +10,7 @@
 //! floor does not reach beyond it, it was never acknowledged and is cut off. Anything else is damage.
 
 use crate::error::OpenError;
-use crate::floor::forget;
+use crate::synced_seq::accept_loss_hint;
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::os::unix::fs::symlink;
@@ -20,86 +20,99 @@ mod crc32c;
 mod log;
 
 pub use crc32c::crc32c;
-pub use log::unmasked;
-use log::{Scan, Stop};
+pub use log::unmask_crc;
+use log::{ScanOutcome, WalScanner};
 
 /// What the WAL holds.
 #[derive(Debug, Default)]
-pub struct Report {
+pub struct WalReport {
     pub files: usize,
     pub bytes: u64,
     /// Last sequence number in it; `None` when it has no record.
     pub last_seq: Option<u64>,
-    pub torn: Option<Torn>,
+    pub torn: Option<TornTail>,
 }
 
 /// A last record that is not whole and was never acknowledged. RocksDB must not see it.
 #[derive(Debug)]
-pub struct Torn {
+pub struct TornTail {
     pub file: PathBuf,
     /// Where it begins.
-    pub at: u64,
+    pub offset: u64,
     pub bytes: u64,
-    pub what: &'static str,
+    pub reason: &'static str,
 }
 
 /// Checks all WAL files of the database. Changes nothing.
-pub fn check(db: &Path, floor_file: &Path, floor: u64) -> Result<Report, OpenError> {
-    let files = files(db).map_err(OpenError::io(format!("list {}", db.display())))?;
-    let mut report = Report { files: files.len(), ..Report::default() };
+pub fn check(db: &Path, synced_seq_path: &Path, synced_seq: u64) -> Result<WalReport, OpenError> {
+    let files = list_wal_files(db).map_err(OpenError::io(format!("list {}", db.display())))?;
+    let mut report = WalReport { files: files.len(), ..WalReport::default() };
     for (n, path) in files.iter().enumerate() {
-        let scan = scan(path).map_err(OpenError::io(format!("read {}", path.display())))?;
+        let scan = scan_file(path).map_err(OpenError::io(format!("read {}", path.display())))?;
         report.bytes += scan.bytes;
         report.last_seq = scan.last_seq.or(report.last_seq);
-        let Stop::Bad(bad) = scan.stop else { continue };
-        let damaged = |then: &str, accept: Option<String>| OpenError::Damaged {
+        let ScanOutcome::Corrupt(bad_record) = scan.outcome else { continue };
+        let corruption_error = |detail: &str, accept_loss_hint: Option<String>| OpenError::Corrupt {
             path: db.to_path_buf(),
-            why: format!("{} has {} at byte {}, {then}", path.display(), bad.what, bad.at),
-            mend: None,
-            accept,
+            reason: format!("{} has {} at byte {}, {detail}", path.display(), bad_record.reason, bad_record.offset),
+            repair_hint: None,
+            accept_loss_hint,
         };
         if n + 1 < files.len() {
             // RocksDB knows how long the older files are, and refuses one that was cut.
-            return Err(damaged("and more of the log follows in the next file", None));
+            return Err(corruption_error("and more of the log follows in the next file", None));
         }
-        if let Some(after) = bad.valid_after {
-            let cut = format!("truncate -s {} {}, and {}", bad.at, path.display(), forget(floor_file));
-            return Err(damaged(&format!("and valid records again from byte {after}"), Some(cut)));
+        if let Some(valid_offset) = bad_record.next_valid_offset {
+            let hint = format!(
+                "truncate -s {} {}, and {}",
+                bad_record.offset,
+                path.display(),
+                accept_loss_hint(synced_seq_path)
+            );
+            return Err(corruption_error(&format!("and valid records again from byte {valid_offset}"), Some(hint)));
         }
-        if let Some(last) = report.last_seq.filter(|last| *last < floor) {
-            let then = format!("behind sequence number {last}, but everything up to {floor} was synced");
-            return Err(damaged(&then, Some(forget(floor_file))));
+        if let Some(last) = report.last_seq.filter(|last| *last < synced_seq) {
+            let detail = format!("behind sequence number {last}, but everything up to {synced_seq} was synced");
+            return Err(corruption_error(&detail, Some(accept_loss_hint(synced_seq_path))));
         }
-        report.torn = Some(Torn { file: path.clone(), at: bad.at, bytes: scan.bytes - bad.at, what: bad.what });
+        report.torn = Some(TornTail {
+            file: path.clone(),
+            offset: bad_record.offset,
+            bytes: scan.bytes - bad_record.offset,
+            reason: bad_record.reason,
+        });
     }
     Ok(report)
 }
 
-impl Torn {
+impl TornTail {
     /// Cuts it off.
-    pub fn cut(&self) -> Result<(), OpenError> {
-        let cut = || {
+    pub fn truncate(&self) -> Result<(), OpenError> {
+        let truncate = || {
             let file = File::options().write(true).open(&self.file)?;
-            file.set_len(self.at)?;
+            file.set_len(self.offset)?;
             file.sync_all()
         };
-        cut().map_err(OpenError::io(format!("cut the torn end off {}", self.file.display())))?;
+        truncate().map_err(OpenError::io(format!("cut the torn end off {}", self.file.display())))?;
         tracing::warn!(
-            file = %self.file.display(), at = self.at, bytes = self.bytes, what = self.what,
+            file = %self.file.display(), at = self.offset, bytes = self.bytes, what = self.reason,
             "cut off the last record of the log: it was being written when the power failed and was never acknowledged"
         );
         Ok(())
     }
 
     /// Makes a folder of the log as it is without the torn record, for a reader that may change nothing.
-    pub fn spare(&self, aside: &Path) -> io::Result<()> {
-        for file in files(self.file.parent().unwrap_or(Path::new(".")))? {
+    pub fn copy_valid_wal(&self, target_dir: &Path) -> io::Result<()> {
+        for file in list_wal_files(self.file.parent().unwrap_or(Path::new(".")))? {
             let name = file.file_name().unwrap_or_default();
             if file == self.file {
-                let whole = File::open(&file)?.take(self.at);
-                io::copy(&mut BufReader::with_capacity(1 << 20, whole), &mut File::create(aside.join(name))?)?;
+                let valid_prefix = File::open(&file)?.take(self.offset);
+                io::copy(
+                    &mut BufReader::with_capacity(1 << 20, valid_prefix),
+                    &mut File::create(target_dir.join(name))?,
+                )?;
             } else {
-                symlink(fs::canonicalize(&file)?, aside.join(name))?;
+                symlink(fs::canonicalize(&file)?, target_dir.join(name))?;
             }
         }
         Ok(())
@@ -107,7 +120,7 @@ impl Torn {
 }
 
 /// WAL files, oldest first.
-fn files(db: &Path) -> io::Result<Vec<PathBuf>> {
+fn list_wal_files(db: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(db) {
         Ok(entries) => entries,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -125,29 +138,29 @@ fn files(db: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(found.into_iter().map(|(_, path)| path).collect())
 }
 
-fn scan(path: &Path) -> io::Result<Scan> {
+fn scan_file(path: &Path) -> io::Result<WalScanner> {
     let mut file = File::open(path)?;
-    let mut scan = Scan::default();
-    let mut buffer = vec![0; 32 * log::BLOCK];
+    let mut scan = WalScanner::default();
+    let mut buffer = vec![0; 32 * log::BLOCK_BYTES];
     loop {
-        let n = fill(&mut file, &mut buffer)?;
-        for block in buffer[..n].chunks(log::BLOCK) {
-            scan.block(block);
+        let n = read_full(&mut file, &mut buffer)?;
+        for block in buffer[..n].chunks(log::BLOCK_BYTES) {
+            scan.feed_block(block);
         }
         // A short read ends on a short block; a full one may still be the last.
-        if n < buffer.len() || scan.is_decided() {
-            scan.end();
+        if n < buffer.len() || scan.is_done() {
+            scan.finish();
             return Ok(scan);
         }
     }
 }
 
-fn fill(file: &mut File, buffer: &mut [u8]) -> io::Result<usize> {
+fn read_full(file: &mut File, buffer: &mut [u8]) -> io::Result<usize> {
     let mut n = 0;
     while n < buffer.len() {
         match file.read(&mut buffer[n..]) {
             Ok(0) => break,
-            Ok(more) => n += more,
+            Ok(count) => n += count,
             Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
             Err(e) => return Err(e),
         }

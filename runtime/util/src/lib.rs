@@ -4,10 +4,10 @@
 
 pub mod access;
 pub mod clock;
-pub mod clock_text;
+pub mod time_format;
 // Public only because the tests of several crates use it.
 #[doc(hidden)]
-pub mod garbage;
+pub mod fuzz;
 pub mod limits;
+pub mod log_limiter;
 pub mod sync;
-pub mod told;

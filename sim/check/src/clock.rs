@@ -36,7 +36,7 @@ impl Clock {
 
     /// How far the calendar was moved, ms.
     #[must_use]
-    pub const fn jumped(&self) -> i64 {
+    pub const fn offset_ms(&self) -> i64 {
         self.offset_ms
     }
 
@@ -52,7 +52,7 @@ impl Clock {
 
     /// The first true time at which the monotonic clock reads `mono` or more.
     #[must_use]
-    pub fn when(&self, mono: Instant) -> u64 {
+    pub fn true_time_at(&self, mono: Instant) -> u64 {
         let rate = i128::from(1_000_000 + self.drift_ppm);
         let elapsed = (i128::from(mono.0) * 1_000_000 + rate - 1) / rate;
         self.started.saturating_add(u64::try_from(elapsed).unwrap_or(u64::MAX))
@@ -64,19 +64,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_alarm_never_rings_early() {
+    fn timer_never_fires_early() {
         for ppm in [-500, -1, 0, 3, 499] {
             let mut c = Clock::new(ppm);
             c.restart(77);
             for mono in [0, 1, 999, 60 * SEC + 1] {
-                let at = c.when(Instant(mono));
+                let at = c.true_time_at(Instant(mono));
                 assert!(c.now(at).mono.0 >= mono && (at == 77 || c.now(at - 1).mono.0 < mono), "{ppm} {mono}");
             }
         }
     }
 
     #[test]
-    fn the_calendar_jumps_and_the_monotonic_clock_does_not() {
+    fn wall_clock_jump_does_not_affect_monotonic_clock() {
         let mut c = Clock::new(0);
         let before = c.now(5 * SEC);
         c.jump(-3_600_000);

@@ -11,24 +11,24 @@ use crate::history::payloads::{payload, tag};
 use crate::history::{Event, History};
 use crate::scenario::Scenario;
 use std::collections::{BTreeMap, BTreeSet};
-use wukong_api::api::{ApiAnswer, ApiRequest};
+use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::store::Record;
 
 /// What is compared, in this order: the first difference is then the nearest to its cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
-    Greetings,
-    Answers,
+enum Category {
+    ConnAcks,
+    SendAcks,
     Stored,
     Read,
     Received,
 }
 
-impl Kind {
-    const fn words(self) -> &'static str {
+impl Category {
+    const fn label(self) -> &'static str {
         match self {
-            Self::Greetings => "reasons of CONNACKs for",
-            Self::Answers => "reasons of SENDACKs for",
+            Self::ConnAcks => "reasons of CONNACKs for",
+            Self::SendAcks => "reasons of SENDACKs for",
             Self::Stored => "stored in",
             Self::Read => "read of",
             Self::Received => "received by",
@@ -38,95 +38,96 @@ impl Kind {
 
 /// See the module. Empty when there are no scripts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct External(BTreeMap<(Kind, String), Vec<String>>);
+pub struct ExternalView(BTreeMap<(Category, String), Vec<String>>);
 
-impl External {
+impl ExternalView {
     /// Of a run that is over, with the logs that it left.
     #[must_use]
-    pub fn of(sc: &Scenario, h: &History, logs: &[Vec<Record>]) -> Self {
-        let mut it = Self::default();
-        if sc.populations.iter().all(|p| p.sends == 0) {
-            return it;
+    pub fn new(sc: &Scenario, h: &History, logs: &[Vec<Record>]) -> Self {
+        let mut view = Self::default();
+        if sc.populations.iter().all(|p| p.scripted_sends == 0) {
+            return view;
         }
-        let turns = sc.populations.iter().any(|p| p.turns);
-        it.add_events(h);
+        let alternate = sc.populations.iter().any(|p| p.alternate);
+        view.add_events(h);
         for (channel, log) in (0..).zip(logs) {
-            it.add_records(h, turns, Kind::Stored, &h.show_channel(channel), log);
+            view.add_records(h, alternate, Category::Stored, &h.show_channel(channel), log);
         }
         // Reads while others write see more or less; those of the end see all.
-        let quiet = h.events.iter().find(|(_, event)| *event == Event::Quiet).map_or(u64::MAX, |(at, _)| *at);
-        for call in h.calls.iter().filter(|c| c.began > quiet) {
-            let (ApiRequest::MessageSync(asked), Some(ApiAnswer::Messages(page))) = (&call.request, &call.answer)
+        let recovery_start =
+            h.events.iter().find(|(_, event)| *event == Event::RecoveryStarted).map_or(u64::MAX, |(at, _)| *at);
+        for call in h.calls.iter().filter(|c| c.started > recovery_start) {
+            let (ApiRequest::MessageSync(request), Some(ApiResponse::Messages(page))) = (&call.request, &call.response)
             else {
                 continue;
             };
-            let name = format!("{} by {}", h.show_channel(call.bounds[0].0), asked.login_uid);
-            it.add_records(h, turns, Kind::Read, &name, &page.messages);
+            let name = format!("{} by {}", h.show_channel(call.bounds[0].0), request.login_uid);
+            view.add_records(h, alternate, Category::Read, &name, &page.messages);
         }
-        it
+        view
     }
 
     fn add_events(&mut self, h: &History) {
         let mut received: BTreeMap<(u32, u32), u64> = BTreeMap::new();
-        let uid = |link: u32| h.users[h.links[link as usize].user as usize].to_string();
-        let no = |intent: u32| &h.intents[intent as usize].no;
+        let uid = |conn: u32| h.users[h.conns[conn as usize].user as usize].to_string();
+        let msg_no = |intent: u32| &h.intents[intent as usize].msg_no;
         for (_, event) in &h.events {
             match *event {
-                Event::Connack { link, reason } => self.add(Kind::Greetings, uid(link), reason.to_string()),
-                Event::AckOut { link, intent, reason, .. } => {
-                    self.add(Kind::Answers, format!("{} of {}", no(intent), uid(link)), reason.to_string());
+                Event::Connack { conn, reason } => self.add(Category::ConnAcks, uid(conn), reason.to_string()),
+                Event::AckOut { conn, intent, reason, .. } => {
+                    self.add(Category::SendAcks, format!("{} of {}", msg_no(intent), uid(conn)), reason.to_string());
                 }
-                Event::RecvOut { link, intent, dup: false, .. } => {
-                    let times = received.entry((link, intent)).or_default();
-                    *times += 1;
-                    let what = format!("{} ({times})", no(intent));
-                    self.add(Kind::Received, uid(link), what);
+                Event::RecvOut { conn, intent, dup: false, .. } => {
+                    let count = received.entry((conn, intent)).or_default();
+                    *count += 1;
+                    let entry = format!("{} ({count})", msg_no(intent));
+                    self.add(Category::Received, uid(conn), entry);
                 }
                 _ => {}
             }
         }
-        for of in self.0.values_mut() {
-            of.sort();
-            of.dedup();
+        for entries in self.0.values_mut() {
+            entries.sort();
+            entries.dedup();
         }
     }
 
-    fn add(&mut self, kind: Kind, of: String, what: String) {
-        self.0.entry((kind, of)).or_default().push(what);
+    fn add(&mut self, category: Category, subject: String, entry: String) {
+        self.0.entry((category, subject)).or_default().push(entry);
     }
 
-    fn add_records(&mut self, h: &History, turns: bool, kind: Kind, name: &str, records: &[Record]) {
+    fn add_records(&mut self, h: &History, alternate: bool, category: Category, name: &str, records: &[Record]) {
         for record in records {
             let known = tag(&record.payload).and_then(|i| Some((i, h.intents.get(i as usize)?)));
-            let whole = known.is_some_and(|(i, known)| {
-                record.payload == payload(i, known.bytes)[..] && record.client_msg_no == known.no
+            let intact = known.is_some_and(|(i, known)| {
+                record.payload == payload(i, known.bytes)[..] && record.client_msg_no == known.msg_no
             });
-            let what = if whole { record.client_msg_no.to_string() } else { format!("{record:?}") };
-            if turns {
-                self.add(kind, format!("{name}, in all"), what.clone());
+            let entry = if intact { record.client_msg_no.to_string() } else { format!("{record:?}") };
+            if alternate {
+                self.add(category, format!("{name}, in all"), entry.clone());
             }
-            self.add(kind, format!("{name}, of {}", record.from_uid), what);
+            self.add(category, format!("{name}, of {}", record.from_uid), entry);
         }
     }
 
     /// Facts that can be compared.
     #[must_use]
-    pub fn facts(&self) -> u64 {
+    pub fn entry_count(&self) -> u64 {
         self.0.values().map(|list| list.len() as u64).sum()
     }
 
     /// The first difference, if there is one, in words.
     #[must_use]
-    pub fn difference(&self, other: &Self, names: [&str; 2]) -> Option<String> {
-        let none = Vec::new();
+    pub fn first_difference(&self, other: &Self, names: [&str; 2]) -> Option<String> {
+        let empty = Vec::new();
         let keys: BTreeSet<_> = self.0.keys().chain(other.0.keys()).collect();
         keys.into_iter().find_map(|key| {
-            let (one, two) = (self.0.get(key).unwrap_or(&none), other.0.get(key).unwrap_or(&none));
-            let at = (0..one.len().max(two.len())).find(|i| one.get(*i) != two.get(*i))?;
+            let (left, right) = (self.0.get(key).unwrap_or(&empty), other.0.get(key).unwrap_or(&empty));
+            let at = (0..left.len().max(right.len())).find(|i| left.get(*i) != right.get(*i))?;
             let show = |list: &[String]| list.get(at).map_or_else(|| "nothing more".to_owned(), Clone::clone);
-            let (kind, of) = (key.0.words(), &key.1);
-            let (one, two) = (show(one), show(two));
-            Some(format!("{kind} {of}, number {}: {one} in {}, {two} in {}", at + 1, names[0], names[1]))
+            let (category, subject) = (key.0.label(), &key.1);
+            let (left, right) = (show(left), show(right));
+            Some(format!("{category} {subject}, number {}: {left} in {}, {right} in {}", at + 1, names[0], names[1]))
         })
     }
 }

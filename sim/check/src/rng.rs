@@ -4,7 +4,7 @@
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 
-const STEP: u64 = 0x9E37_79B9_7F4A_7C15;
+const GOLDEN_GAMMA: u64 = 0x9E37_79B9_7F4A_7C15;
 
 const fn mix(mut z: u64) -> u64 {
     z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -15,7 +15,7 @@ const fn mix(mut z: u64) -> u64 {
 impl Rng {
     #[must_use]
     pub const fn new(seed: u64) -> Self {
-        Self(mix(seed ^ STEP))
+        Self(mix(seed ^ GOLDEN_GAMMA))
     }
 
     /// A stream of its own for each name and number.
@@ -23,13 +23,13 @@ impl Rng {
     pub fn fork(seed: u64, name: &str, number: u64) -> Self {
         let mut h = mix(seed);
         for b in name.bytes() {
-            h = mix(h ^ u64::from(b)).wrapping_add(STEP);
+            h = mix(h ^ u64::from(b)).wrapping_add(GOLDEN_GAMMA);
         }
         Self(mix(h ^ mix(number)))
     }
 
     pub const fn u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(STEP);
+        self.0 = self.0.wrapping_add(GOLDEN_GAMMA);
         mix(self.0)
     }
 
@@ -54,24 +54,24 @@ impl Rng {
     }
 
     /// Around `mean`, never 0: the sum of two uniform draws, with one in sixteen up to eight times as long.
-    pub fn spread(&mut self, mean: u64) -> u64 {
+    pub fn around(&mut self, mean: u64) -> u64 {
         let m = mean.max(1);
         let scale = if self.below(16) == 0 { 8 } else { 1 };
         1 + (self.below(m) + self.below(m)) * scale
     }
 
-    pub fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
-        &from[self.index(from.len())]
+    pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
+        &items[self.index(items.len())]
     }
 
     /// Index of one of the weights, as often as it weighs; the first one when all are 0.
     pub fn weighted(&mut self, weights: &[u32]) -> usize {
-        let mut draw = self.below(u64::from(weights.iter().sum::<u32>().max(1))) as u32;
+        let mut remaining = self.below(u64::from(weights.iter().sum::<u32>().max(1))) as u32;
         for (i, w) in weights.iter().enumerate() {
-            if draw < *w {
+            if remaining < *w {
                 return i;
             }
-            draw -= w;
+            remaining -= w;
         }
         0
     }
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn streams_differ_by_name_and_repeat() {
+    fn streams_differ_by_name_and_are_deterministic() {
         let mut a = Rng::fork(1, "net", 0);
         let mut b = Rng::fork(1, "disk", 0);
         assert_ne!(a.u64(), b.u64());

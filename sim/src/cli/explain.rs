@@ -1,8 +1,8 @@
 //! `sim raft explain` and `sim raft explore`: the causes of a failure, and other futures of a state.
 
-use super::seeds::keep;
-use crate::raft::cluster::Mode;
-use crate::raft::explain::{Moment, explain};
+use super::seeds::save_failure;
+use crate::raft::cluster::RunOptions;
+use crate::raft::explain::{ExplainTarget, explain};
 use crate::raft::explore::explore;
 use crate::raft::plan::Plan;
 use clap::Args;
@@ -11,24 +11,24 @@ use wukong_core::mutants::RaftMutant;
 
 /// Which run.
 #[derive(Args)]
-pub struct Which {
+pub struct PlanArgs {
     pub file: Option<PathBuf>,
     #[arg(long, default_value_t = 0)]
     seed: u64,
     /// Length of the part with faults
-    #[arg(long, default_value_t = super::raft::LASTS)]
+    #[arg(long, default_value_t = super::raft::DEFAULT_DURATION_MS)]
     ms: u64,
     /// Plant this bug (a build with the feature `mutants`)
     #[arg(long)]
     mutant: Option<String>,
 }
 
-impl Which {
+impl PlanArgs {
     /// The plan, and how to run it.
     ///
     /// # Errors
     /// The file is no plan; there is no such mutant.
-    pub fn plan(&self) -> Result<(Plan, Mode), String> {
+    pub fn load(&self) -> Result<(Plan, RunOptions), String> {
         let plan = match &self.file {
             Some(file) => super::raft::load(file)?,
             None => Plan::generate(self.seed, self.ms),
@@ -41,14 +41,14 @@ impl Which {
             }
             None => None,
         };
-        Ok((plan, Mode { mutant, ..Mode::default() }))
+        Ok((plan, RunOptions { mutant, ..RunOptions::default() }))
     }
 }
 
 #[derive(Args)]
-pub struct Explain {
+pub struct ExplainArgs {
     #[command(flatten)]
-    which: Which,
+    plan_args: PlanArgs,
     /// The failed check; else the first
     #[arg(long)]
     check: Option<String>,
@@ -65,26 +65,26 @@ pub struct Explain {
     lines: usize,
 }
 
-impl Explain {
+impl ExplainArgs {
     /// Prints the chain.
     ///
     /// # Errors
     /// There is nothing to explain.
     pub fn run(&self) -> Result<(), String> {
-        let (plan, mode) = self.which.plan()?;
-        let moment = match self.node {
-            Some(node) => Moment::Replica { node, group: self.group, until: self.at },
-            None => Moment::Failure(self.check.as_deref()),
+        let (plan, options) = self.plan_args.load()?;
+        let target = match self.node {
+            Some(node) => ExplainTarget::Replica { node, group: self.group, until: self.at },
+            None => ExplainTarget::Failure(self.check.as_deref()),
         };
-        print!("{}", explain(&plan, mode, moment, self.lines)?.table());
+        print!("{}", explain(&plan, options, target, self.lines)?.to_table());
         Ok(())
     }
 }
 
 #[derive(Args)]
-pub struct Explore {
+pub struct ExploreArgs {
     #[command(flatten)]
-    which: Which,
+    plan_args: PlanArgs,
     /// The event whose state is cloned
     #[arg(long)]
     at: u64,
@@ -96,21 +96,25 @@ pub struct Explore {
     steps: u64,
 }
 
-impl Explore {
+impl ExploreArgs {
     /// True when no future failed. Each that did is kept as a plan.
     ///
     /// # Errors
     /// The state is not reached.
     pub fn run(&self) -> Result<bool, String> {
-        let (plan, mode) = self.which.plan()?;
-        let futures = explore(&plan, mode, self.at, self.branches, self.steps)?;
-        let (n, failed) = (futures.branches, futures.failures.len());
-        println!("{n} futures of event {}: {} events, {failed} failed", self.at, futures.handled);
-        for failure in &futures.failures {
-            let last = failure.plan.branches.last().map_or(0, |b| b.seed);
-            let told = failure.violation.to_string();
-            let path = keep(&format!("raft-{}-{}-{last}", plan.seed, self.at), &failure.plan.text(), &told);
-            println!("FAILED future {last}: {told}\n  sim raft run {}", path.display());
+        let (plan, options) = self.plan_args.load()?;
+        let result = explore(&plan, options, self.at, self.branches, self.steps)?;
+        let (n, failed) = (result.branches, result.failures.len());
+        println!("{n} futures of event {}: {} events, {failed} failed", self.at, result.inputs);
+        for failure in &result.failures {
+            let branch_seed = failure.plan.branches.last().map_or(0, |b| b.seed);
+            let message = failure.violation.to_string();
+            let path = save_failure(
+                &format!("raft-{}-{}-{branch_seed}", plan.seed, self.at),
+                &failure.plan.to_text(),
+                &message,
+            );
+            println!("FAILED future {branch_seed}: {message}\n  sim raft run {}", path.display());
         }
         Ok(failed == 0)
     }

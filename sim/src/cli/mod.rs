@@ -1,26 +1,26 @@
 //! Commands of the binary.
 
-pub mod doctor;
+pub mod determinism;
+pub mod exhaustive;
 pub mod explain;
 pub mod mutants;
 pub mod raft;
 pub mod recording;
 pub mod seeds;
 pub mod shrink;
-pub mod small;
 pub mod speed;
 pub mod sweep;
 
 use crate::report;
-use crate::run::{Outcome, run_caught};
-use crate::world::Mode;
+use crate::run::{Outcome, run_catching_panics};
+use crate::world::RunOptions;
 use std::path::{Path, PathBuf};
 use wukong_check::scenario::Scenario;
 use wukong_core::Shard;
 
 /// Where failing scenarios are kept.
 #[must_use]
-pub fn kept() -> PathBuf {
+pub fn failures_dir() -> PathBuf {
     std::env::temp_dir().join("wukong-sim")
 }
 
@@ -46,18 +46,18 @@ pub fn load(path: &Path) -> Result<Scenario, String> {
 
 /// Runs one scenario and says what came of it; true when nothing is wrong.
 #[must_use]
-pub fn show(scenario: &Scenario, path: &Path, mode: Mode, every: bool) -> bool {
-    let outcome = run_caught::<Shard>(scenario, mode);
+pub fn run_and_report(scenario: &Scenario, path: &Path, mode: RunOptions, all_counters: bool) -> bool {
+    let outcome = run_catching_panics::<Shard>(scenario, mode);
     if outcome.violations.is_empty() {
         println!("{}", summary(scenario, &outcome));
-        for (oracle, n) in &outcome.judged {
+        for (oracle, n) in &outcome.checks {
             println!("  {oracle:<14} judged {n}");
         }
-        print!("{}", if every { report::coverage(&outcome.seen, true) } else { String::new() });
+        print!("{}", if all_counters { report::format_coverage(&outcome.coverage, true) } else { String::new() });
         return true;
     }
-    print!("{}", report::screen(scenario, &outcome, path));
-    print!("{}", if every { report::coverage(&outcome.seen, true) } else { String::new() });
+    print!("{}", report::format_failure(scenario, &outcome, path));
+    print!("{}", if all_counters { report::format_coverage(&outcome.coverage, true) } else { String::new() });
     false
 }
 
@@ -65,18 +65,18 @@ fn summary(scenario: &Scenario, o: &Outcome) -> String {
     format!(
         "ok  seed {:#x}  {} inputs  {} acked  {} received  {} crashes  simulated {}  trace {:016x}",
         scenario.seed,
-        o.handled,
+        o.inputs,
         o.acked,
         o.received,
         o.crashes,
-        report::seconds(o.simulated),
-        o.trace
+        report::format_seconds(o.simulated_ns),
+        o.trace_hash
     )
 }
 
 /// Re-runs a file: a scenario, or a recording of a real shard (then with all others of its run).
 #[must_use]
-pub fn replay(path: &Path, mode: Mode, every: bool) -> bool {
+pub fn replay(path: &Path, mode: RunOptions, all_counters: bool) -> bool {
     if path.is_dir() {
         return recording::replay_run(path, mode.print);
     }
@@ -87,7 +87,7 @@ pub fn replay(path: &Path, mode: Mode, every: bool) -> bool {
         }
         Ok(bytes) if bytes.starts_with(recording::MAGIC) => recording::replay_run(path, mode.print),
         Ok(_) => match load(path) {
-            Ok(scenario) => show(&scenario, path, mode, every),
+            Ok(scenario) => run_and_report(&scenario, path, mode, all_counters),
             Err(e) => {
                 eprintln!("{e}");
                 false

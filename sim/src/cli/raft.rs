@@ -1,9 +1,9 @@
 //! `sim raft`: clusters of replication groups.
 
-use super::seeds::{self, Kind, Plans, said};
-use super::shrink::thin;
-use crate::raft::cluster::Mode;
-use crate::raft::cover::REQUIRED;
+use super::seeds::{self, PlanKind, PlanSweepArgs, report_error};
+use super::shrink::minimize;
+use crate::raft::cluster::RunOptions;
+use crate::raft::coverage::REQUIRED;
 use crate::raft::plan::Plan;
 use crate::raft::run::run;
 use clap::Subcommand;
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Length of the part with faults of a generated plan, ms.
-pub const LASTS: u64 = 16_000;
+pub const DEFAULT_DURATION_MS: u64 = 16_000;
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -21,7 +21,7 @@ pub enum Command {
         #[arg(long, default_value_t = 0)]
         seed: u64,
         /// Length of the part with faults
-        #[arg(long, default_value_t = LASTS)]
+        #[arg(long, default_value_t = DEFAULT_DURATION_MS)]
         ms: u64,
         /// Print the scenario instead of running it
         #[arg(long)]
@@ -35,16 +35,16 @@ pub enum Command {
     /// Many seeds; stops at the first failure
     Sweep {
         #[command(flatten)]
-        what: Plans,
-        #[arg(long, default_value_t = LASTS)]
+        args: PlanSweepArgs,
+        #[arg(long, default_value_t = DEFAULT_DURATION_MS)]
         ms: u64,
     },
     /// Why a check failed: the events that led there
-    Explain(super::explain::Explain),
+    Explain(super::explain::ExplainArgs),
     /// Other futures of the state at an event
-    Explore(super::explain::Explore),
+    Explore(super::explain::ExploreArgs),
     /// Small worlds, exhaustively: every order of everything, every state judged
-    Small(super::small::Small),
+    Exhaustive(super::exhaustive::ExhaustiveArgs),
     /// Make a failing scenario smaller
     Shrink {
         file: PathBuf,
@@ -55,11 +55,11 @@ pub enum Command {
     Speed {
         #[arg(long, default_value_t = 20)]
         seeds: u64,
-        #[arg(long, default_value_t = LASTS)]
+        #[arg(long, default_value_t = DEFAULT_DURATION_MS)]
         ms: u64,
     },
     /// Is it deterministic? Compares the traces of two processes
-    Doctor {
+    Determinism {
         #[arg(long, default_value_t = 10)]
         seeds: u64,
         #[arg(long, default_value_t = 10_000)]
@@ -92,41 +92,44 @@ pub fn main(command: Command) -> bool {
         Command::Run { file, seed, ms, text, print_from, print_to } => {
             match file.as_deref().map_or_else(|| Ok(Plan::generate(seed, ms)), load) {
                 Ok(plan) if text => {
-                    print!("{}", plan.text());
+                    print!("{}", plan.to_text());
                     true
                 }
-                Ok(plan) => one(&plan, Mode { print: print_from.map(|f| (f, print_to)), ..Mode::default() }),
-                Err(e) => said(&e),
+                Ok(plan) => run_and_report(
+                    &plan,
+                    RunOptions { print: print_from.map(|f| (f, print_to)), ..RunOptions::default() },
+                ),
+                Err(e) => report_error(&e),
             }
         }
-        Command::Sweep { what, ms } => sweep(&what, ms),
+        Command::Sweep { args, ms } => sweep(&args, ms),
         Command::Shrink { file, seconds } => match load(&file) {
-            Ok(plan) => match shrink(&plan, Mode::default(), Duration::from_secs(seconds)) {
-                Some(small) => {
-                    print!("{}", small.text());
+            Ok(plan) => match shrink(&plan, RunOptions::default(), Duration::from_secs(seconds)) {
+                Some(shrunk) => {
+                    print!("{}", shrunk.to_text());
                     true
                 }
-                None => said(&format!("{}: does not fail", file.display())),
+                None => report_error(&format!("{}: does not fail", file.display())),
             },
-            Err(e) => said(&e),
+            Err(e) => report_error(&e),
         },
-        Command::Explain(command) => ok(command.run().map(|()| true)),
-        Command::Explore(command) => ok(command.run()),
-        Command::Small(command) => command.run(),
+        Command::Explain(command) => report_result(command.run().map(|()| true)),
+        Command::Explore(command) => report_result(command.run()),
+        Command::Exhaustive(command) => command.run(),
         Command::Speed { seeds, ms } => {
-            speed(seeds, ms);
+            measure_speed(seeds, ms);
             true
         }
         Command::Trace { seeds, from, ms } => {
             let hash = (from..from + seeds).fold(0_u64, |h, seed| {
-                let o = run(&Plan::generate(seed, ms), Mode::default());
-                h.rotate_left(7) ^ o.trace ^ o.handled
+                let o = run(&Plan::generate(seed, ms), RunOptions::default());
+                h.rotate_left(7) ^ o.trace ^ o.inputs
             });
             println!("{hash:016x}");
             true
         }
-        Command::Doctor { seeds, ms } => doctor(seeds, ms),
-        Command::Mutants { only, seeds, ms } => mutants(only.as_deref(), seeds, ms),
+        Command::Determinism { seeds, ms } => check_determinism(seeds, ms),
+        Command::Mutants { only, seeds, ms } => run_mutants(only.as_deref(), seeds, ms),
     }
 }
 
@@ -138,22 +141,22 @@ pub fn load(path: &Path) -> Result<Plan, String> {
     seeds::load(path, Plan::parse)
 }
 
-fn ok(outcome: Result<bool, String>) -> bool {
-    outcome.unwrap_or_else(|why| said(&why))
+fn report_result(result: Result<bool, String>) -> bool {
+    result.unwrap_or_else(|error| report_error(&error))
 }
 
-fn one(plan: &Plan, mode: Mode) -> bool {
-    let o = run(plan, mode);
+fn run_and_report(plan: &Plan, options: RunOptions) -> bool {
+    let o = run(plan, options);
     println!(
         "{}  seed {}  {} events ({} with entries)  {} acked  {} episodes  {} judged  simulated {} s  trace {:016x}",
         if o.violations.is_empty() { "ok" } else { "FAILED" },
         plan.seed,
-        o.handled,
-        o.with_entries,
+        o.inputs,
+        o.msgs_with_entries,
         o.acked,
         o.episodes,
-        o.judged,
-        o.simulated / 1_000_000_000,
+        o.checks,
+        o.simulated_ns / 1_000_000_000,
         o.trace
     );
     for v in &o.violations {
@@ -162,44 +165,44 @@ fn one(plan: &Plan, mode: Mode) -> bool {
     o.violations.is_empty()
 }
 
-fn median(of: &mut [u64]) -> u64 {
-    of.sort_unstable();
-    of.get(of.len() / 2).copied().unwrap_or(0)
+fn median(values: &mut [u64]) -> u64 {
+    values.sort_unstable();
+    values.get(values.len() / 2).copied().unwrap_or(0)
 }
 
-fn sweep(what: &Plans, ms: u64) -> bool {
-    let (mut events, mut episodes, mut acked, mut with_entries) = (Vec::new(), Vec::new(), Vec::new(), 0);
-    let batch = what.sweep(
-        |seed| run(&Plan::generate(seed, ms), Mode::default()),
+fn sweep(args: &PlanSweepArgs, ms: u64) -> bool {
+    let (mut events, mut episodes, mut acked, mut msgs_with_entries) = (Vec::new(), Vec::new(), Vec::new(), 0);
+    let result = args.sweep(
+        |seed| run(&Plan::generate(seed, ms), RunOptions::default()),
         |o| {
-            events.push(o.handled);
+            events.push(o.inputs);
             episodes.push(o.episodes);
             acked.push(o.acked);
-            with_entries += o.with_entries;
-            (o.handled, o.simulated, o.cover, o.violations)
+            msgs_with_entries += o.msgs_with_entries;
+            (o.inputs, o.simulated_ns, o.coverage, o.violations)
         },
     );
     println!(
         "{} seeds from {}  {} events ({} % messages with entries)  simulated {} h  {:.1} s  {:.0} events/s\n\
          median of a seed: {} events, {} episodes, {} acked",
-        batch.runs,
-        batch.from,
-        batch.handled,
-        100 * with_entries / batch.handled.max(1),
-        batch.simulated / 3_600_000_000_000,
-        batch.took,
-        batch.handled as f64 / batch.took,
+        result.runs,
+        result.from,
+        result.inputs,
+        100 * msgs_with_entries / result.inputs.max(1),
+        result.simulated_ns / 3_600_000_000_000,
+        result.elapsed_secs,
+        result.inputs as f64 / result.elapsed_secs,
         median(&mut events),
         median(&mut episodes),
         median(&mut acked),
     );
-    let kind = Kind { name: "raft", handles: "events", required: REQUIRED };
-    what.judge(kind, ms, &batch, |seed| Plan::generate(seed, ms).text())
+    let kind = PlanKind { name: "raft", input_unit: "events", required_states: REQUIRED };
+    args.report(kind, ms, &result, |seed| Plan::generate(seed, ms).to_text())
 }
 
-fn doctor(seeds: u64, ms: u64) -> bool {
-    let once = || seeds::again(&format!("raft trace --seeds {seeds} --ms {ms}"));
-    match (once(), once()) {
+fn check_determinism(seeds: u64, ms: u64) -> bool {
+    let run_trace = || seeds::run_self(&format!("raft trace --seeds {seeds} --ms {ms}"));
+    match (run_trace(), run_trace()) {
         (Ok(a), Ok(b)) if a == b => {
             println!("{seeds} seeds: two processes agree ({a})");
             true
@@ -211,48 +214,49 @@ fn doctor(seeds: u64, ms: u64) -> bool {
     }
 }
 
-fn speed(seeds: u64, ms: u64) {
+fn measure_speed(seeds: u64, ms: u64) {
     for (name, oracles) in [("machines without oracles", false), ("all oracles", true)] {
-        let began = Instant::now();
-        let (mut events, mut with) = (0, 0);
+        let started = Instant::now();
+        let (mut events, mut msgs_with_entries) = (0, 0);
         for plan in (0..).map(|seed| Plan::generate(seed, ms)).filter(|p| p.voters == 5).take(seeds as usize) {
-            let o = run(&plan, Mode { oracles, trace: oracles, ..Mode::default() });
-            events += o.handled;
-            with += o.with_entries;
+            let o = run(&plan, RunOptions { oracles, trace: oracles, ..RunOptions::default() });
+            events += o.inputs;
+            msgs_with_entries += o.msgs_with_entries;
         }
-        let took = began.elapsed().as_secs_f64();
-        let share = 100 * with / events.max(1);
-        println!("{name:<26} {:>10.0} events/s, {share} % messages with entries", events as f64 / took);
+        let elapsed_secs = started.elapsed().as_secs_f64();
+        let percent = 100 * msgs_with_entries / events.max(1);
+        println!("{name:<26} {:>10.0} events/s, {percent} % messages with entries", events as f64 / elapsed_secs);
     }
 }
 
 /// Cuts away what the failure does not need, as long as the same check fails.
 #[must_use]
-pub fn shrink(plan: &Plan, mode: Mode, budget: Duration) -> Option<Plan> {
-    let began = Instant::now();
-    let fails = |p: &Plan| run(p, mode).violations.first().map(|v| (v.invariant, v.at));
-    let (wanted, at) = fails(plan)?;
+pub fn shrink(plan: &Plan, options: RunOptions, budget: Duration) -> Option<Plan> {
+    let started = Instant::now();
+    let first_violation = |p: &Plan| run(p, options).violations.first().map(|v| (v.invariant, v.at));
+    let (invariant, at) = first_violation(plan)?;
     let mut best = plan.clone();
-    let still = |p: &Plan| began.elapsed() < budget && fails(p).is_some_and(|(i, _)| i == wanted);
-    let shorter = Plan { lasts: (at / 1_000_000 + 100).min(best.lasts), ..best.clone() };
-    if still(&shorter) {
+    let still_fails = |p: &Plan| started.elapsed() < budget && first_violation(p).is_some_and(|(i, _)| i == invariant);
+    let shorter = Plan { duration_ms: (at / 1_000_000 + 100).min(best.duration_ms), ..best.clone() };
+    if still_fails(&shorter) {
         best = shorter;
     }
-    let lasts = best.lasts;
-    best.episodes.retain(|e| e.at <= lasts);
-    best.episodes = thin(&best.episodes, |episodes| still(&Plan { episodes: episodes.to_vec(), ..best.clone() }));
+    let duration_ms = best.duration_ms;
+    best.episodes.retain(|e| e.at_ms <= duration_ms);
+    best.episodes =
+        minimize(&best.episodes, |episodes| still_fails(&Plan { episodes: episodes.to_vec(), ..best.clone() }));
     for clients in [1, 2, best.clients / 2] {
-        let less = Plan { clients, ..best.clone() };
-        if clients < best.clients && clients > 0 && still(&less) {
-            best = less;
+        let candidate = Plan { clients, ..best.clone() };
+        if clients < best.clients && clients > 0 && still_fails(&candidate) {
+            best = candidate;
             break;
         }
     }
     for i in 0..best.episodes.len() {
-        let mut less = best.clone();
-        less.episodes[i].lasts /= 2;
-        if still(&less) {
-            best = less;
+        let mut candidate = best.clone();
+        candidate.episodes[i].duration_ms /= 2;
+        if still_fails(&candidate) {
+            best = candidate;
         }
     }
     Some(best)
@@ -260,39 +264,42 @@ pub fn shrink(plan: &Plan, mode: Mode, budget: Duration) -> Option<Plan> {
 
 /// Runs every mutant (or the one named); true when all were caught.
 #[cfg(feature = "mutants")]
-fn mutants(only: Option<&str>, seeds: u64, ms: u64) -> bool {
-    use super::mutants::{directed, hunt};
+fn run_mutants(only: Option<&str>, seeds: u64, ms: u64) -> bool {
+    use super::mutants::{mutant_scenarios, test_raft_mutant};
     use wukong_core::mutants::RaftMutant;
     const SCENARIO_SEEDS: u64 = 24;
 
-    let mut all = true;
-    let mut slow: Vec<(f64, String)> = Vec::new();
+    let mut all_caught = true;
+    let mut timings: Vec<(f64, String)> = Vec::new();
     for mutant in RaftMutant::ALL {
         let name = format!("{mutant:?}");
         if only.is_some_and(|o| o != name) {
             continue;
         }
-        let mode = Mode { mutant: Some(mutant), ..Mode::default() };
-        let directed: Vec<Plan> = directed("raft/mutants", &name)
+        let options = RunOptions { mutant: Some(mutant), ..RunOptions::default() };
+        let handwritten: Vec<Plan> = mutant_scenarios("raft/mutants", &name)
             .into_iter()
             .filter_map(|p| load(&p).map_err(|e| eprintln!("{e}")).ok())
             .collect();
         // Its schedule is narrow, and moves with every change of the core: so it has some more tries.
-        let directed = (0..SCENARIO_SEEDS)
-            .flat_map(|more| directed.iter().map(move |p| Plan { seed: p.seed + more, ..p.clone() }));
-        let plans = directed.map(|p| (p, true)).chain((0..seeds).map(|s| (Plan::generate(s, ms), false)));
-        let hunt = hunt(&name, plans, |p| p.seed, |p| run(p, mode).violations.into_iter().next());
-        all &= hunt.is_caught;
-        slow.push((hunt.took, format!("{name} {:.1} s ({} of {seeds} runs)", hunt.took, hunt.runs)));
+        let handwritten = (0..SCENARIO_SEEDS)
+            .flat_map(|offset| handwritten.iter().map(move |p| Plan { seed: p.seed + offset, ..p.clone() }));
+        let plans = handwritten.map(|p| (p, true)).chain((0..seeds).map(|s| (Plan::generate(s, ms), false)));
+        let result = test_raft_mutant(&name, plans, |p| p.seed, |p| run(p, options).violations.into_iter().next());
+        all_caught &= result.is_caught;
+        timings.push((
+            result.elapsed_secs,
+            format!("{name} {:.1} s ({} of {seeds} runs)", result.elapsed_secs, result.runs),
+        ));
     }
-    slow.sort_by(|a, b| b.0.total_cmp(&a.0));
-    let slowest: Vec<&str> = slow.iter().take(3).map(|(_, told)| told.as_str()).collect();
+    timings.sort_by(|a, b| b.0.total_cmp(&a.0));
+    let slowest: Vec<&str> = timings.iter().take(3).map(|(_, line)| line.as_str()).collect();
     println!("slowest: {}", slowest.join(", "));
-    all
+    all_caught
 }
 
 /// Without the feature there is nothing to plant.
 #[cfg(not(feature = "mutants"))]
-fn mutants(_: Option<&str>, _: u64, _: u64) -> bool {
-    said("build with --features mutants: `make mutants`")
+fn run_mutants(_: Option<&str>, _: u64, _: u64) -> bool {
+    report_error("build with --features mutants: `make mutants`")
 }

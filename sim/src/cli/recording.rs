@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use std::path::Path;
-use wukong_core::flight::{Recording, SealKey, Seen, replay};
+use wukong_core::flight::{RecorderKey, Recording, ReplayEvent, replay};
 
 /// First bytes of a recording.
 pub const MAGIC: &[u8] = b"WKFLIGHT";
@@ -10,10 +10,10 @@ const KEY_FILE: &str = "recorder.key";
 
 /// Replays the run that a recording belongs to: all shards, from the files beside it. True when nothing differs.
 #[must_use]
-pub fn replay_run(path: &Path, print: Option<(u64, u64)>) -> bool {
+pub fn replay_run(path: &Path, print_range: Option<(u64, u64)>) -> bool {
     let folder = if path.is_dir() { path } else { path.parent().unwrap_or(Path::new(".")) };
-    match recordings(folder) {
-        Ok(all) => play(all, print),
+    match load_recordings(folder) {
+        Ok(recordings) => replay_all(recordings, print_range),
         Err(e) => {
             eprintln!("{e}");
             false
@@ -21,14 +21,14 @@ pub fn replay_run(path: &Path, print: Option<(u64, u64)>) -> bool {
     }
 }
 
-fn play(all: Vec<Recording>, print: Option<(u64, u64)>) -> bool {
+fn replay_all(recordings: Vec<Recording>, print_range: Option<(u64, u64)>) -> bool {
     let mut n = 0;
-    let result = replay(all, &mut |shard, now, seen| {
-        n += u64::from(matches!(seen, Seen::Input(_)));
-        if print.is_some_and(|(from, to)| (from..=to).contains(&n)) {
-            match seen {
-                Seen::Input(i) => println!("{n} {} shard {shard} <- {i:?}", now.mono.0),
-                Seen::Output(o) => println!("{n} {} shard {shard} -> {o:?}", now.mono.0),
+    let result = replay(recordings, &mut |shard, now, event| {
+        n += u64::from(matches!(event, ReplayEvent::Input(_)));
+        if print_range.is_some_and(|(from, to)| (from..=to).contains(&n)) {
+            match event {
+                ReplayEvent::Input(i) => println!("{n} {} shard {shard} <- {i:?}", now.mono.0),
+                ReplayEvent::Output(o) => println!("{n} {} shard {shard} -> {o:?}", now.mono.0),
             }
         }
     });
@@ -44,23 +44,24 @@ fn play(all: Vec<Recording>, print: Option<(u64, u64)>) -> bool {
     }
 }
 
-fn recordings(folder: &Path) -> Result<Vec<Recording>, String> {
+fn load_recordings(folder: &Path) -> Result<Vec<Recording>, String> {
     let key_file = folder.join(KEY_FILE);
     let hex = std::fs::read_to_string(&key_file).map_err(|e| format!("{}: {e}", key_file.display()))?;
-    let key =
-        SealKey(key(hex.trim()).ok_or_else(|| format!("{}: 64 hexadecimal digits expected", key_file.display()))?);
+    let key = RecorderKey(
+        parse_key(hex.trim()).ok_or_else(|| format!("{}: 64 hexadecimal digits expected", key_file.display()))?,
+    );
     let entries = std::fs::read_dir(folder).map_err(|e| format!("{}: {e}", folder.display()))?;
     let mut files: Vec<_> = entries.filter_map(|e| e.ok().map(|e| e.path())).collect();
     files.retain(|f| f.extension().is_some_and(|e| e == "rec"));
     files.sort();
     let open = |file: &std::path::PathBuf| {
         let bytes = std::fs::read(file).map_err(|e| format!("{}: {e}", file.display()))?;
-        Recording::open(Bytes::from(bytes), &key).map_err(|bad| format!("{}: {bad}", file.display()))
+        Recording::open(Bytes::from(bytes), &key).map_err(|error| format!("{}: {error}", file.display()))
     };
     files.iter().map(open).collect()
 }
 
-fn key(hex: &str) -> Option<[u8; 32]> {
+fn parse_key(hex: &str) -> Option<[u8; 32]> {
     let mut key = [0; 32];
     if hex.len() != 64 || !hex.is_ascii() {
         return None;

@@ -1,7 +1,7 @@
 //! What all commands over many seeds share: options, threads, a ledger of what was swept, kept plans, and runs in another process.
 
-use super::kept;
-use crate::raft::cover::Cover;
+use super::failures_dir;
+use crate::raft::coverage::Coverage;
 use clap::Args;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -14,8 +14,8 @@ use wukong_check::history::Violation;
 /// How a sweep goes over its seeds.
 #[derive(Args, Clone, Copy, Debug)]
 #[group(skip)]
-pub struct Sweep {
-    #[arg(long, value_parser = number, default_value = "0")]
+pub struct SweepOptions {
+    #[arg(long, value_parser = parse_number, default_value = "0")]
     pub from: u64,
     #[arg(long, default_value_t = 1)]
     pub jobs: usize,
@@ -27,21 +27,21 @@ pub struct Sweep {
     pub all: bool,
 }
 
-impl Sweep {
+impl SweepOptions {
     /// Failures that are shown.
     #[must_use]
-    pub const fn shown(&self) -> usize {
+    pub const fn failures_shown_max(&self) -> usize {
         if self.keep_going { 1_000 } else { 1 }
     }
 }
 
 /// Which seeds a sweep of plans takes, and where it says so.
 #[derive(Args, Clone, Debug)]
-pub struct Plans {
+pub struct PlanSweepArgs {
     #[arg(long, default_value_t = 200)]
     pub seeds: u64,
     #[command(flatten)]
-    pub how: Sweep,
+    pub options: SweepOptions,
     /// Add what was swept to this file, and go on behind the last seed in it
     #[arg(long)]
     pub resume: Option<PathBuf>,
@@ -49,77 +49,78 @@ pub struct Plans {
 
 /// What a kind of plans is called.
 #[derive(Clone, Copy, Debug)]
-pub struct Kind {
+pub struct PlanKind {
     /// The command under `sim`, and how files of plans begin.
     pub name: &'static str,
     /// What a run handles.
-    pub handles: &'static str,
+    pub input_unit: &'static str,
     /// States that a batch of 200 must have seen.
-    pub required: &'static [&'static str],
+    pub required_states: &'static [&'static str],
 }
 
 /// What a batch of plans came to.
 #[derive(Clone, Debug, Default)]
-pub struct Batch {
+pub struct SweepResult {
     pub from: u64,
     pub runs: u64,
-    pub handled: u64,
+    pub inputs: u64,
     /// ns.
-    pub simulated: u64,
-    pub cover: Cover,
-    failed: Vec<(u64, Violation)>,
+    pub simulated_ns: u64,
+    pub coverage: Coverage,
+    failures: Vec<(u64, Violation)>,
     /// Real seconds.
-    pub took: f64,
+    pub elapsed_secs: f64,
 }
 
-impl Plans {
+impl PlanSweepArgs {
     /// Runs the plans of all seeds, behind those that the ledger has; `add` takes from an outcome what it wants, and gives what
     /// every batch has: inputs handled, ns simulated, what was seen, what is violated.
     pub fn sweep<O>(
         &self,
         run: impl Fn(u64) -> O + Sync,
-        mut add: impl FnMut(O) -> (u64, u64, Cover, Vec<Violation>) + Send,
-    ) -> Batch {
-        let ledger = Ledger::open(self.resume.as_deref());
-        let mut batch = Batch { from: ledger.end().unwrap_or(self.how.from), ..Batch::default() };
-        let began = Instant::now();
-        each(batch.from..batch.from + self.seeds, self.how.jobs, run, |seed, outcome| {
-            let (handled, simulated, cover, violations) = add(outcome);
-            batch.runs += 1;
-            batch.handled += handled;
-            batch.simulated += simulated;
-            batch.cover.add(&cover);
+        mut on_outcome: impl FnMut(O) -> (u64, u64, Coverage, Vec<Violation>) + Send,
+    ) -> SweepResult {
+        let progress = ProgressFile::open(self.resume.as_deref());
+        let mut result =
+            SweepResult { from: progress.next_seed().unwrap_or(self.options.from), ..SweepResult::default() };
+        let started = Instant::now();
+        run_seeds(result.from..result.from + self.seeds, self.options.jobs, run, |seed, outcome| {
+            let (inputs, simulated_ns, coverage, violations) = on_outcome(outcome);
+            result.runs += 1;
+            result.inputs += inputs;
+            result.simulated_ns += simulated_ns;
+            result.coverage.merge(&coverage);
             let first = violations.into_iter().next();
-            let good = first.is_none();
-            batch.failed.extend(first.map(|v| (seed, v)));
-            good || self.how.keep_going
+            let passed = first.is_none();
+            result.failures.extend(first.map(|v| (seed, v)));
+            passed || self.options.keep_going
         });
-        batch.failed.sort_by_key(|(seed, _)| *seed);
-        batch.took = began.elapsed().as_secs_f64();
-        batch
+        result.failures.sort_by_key(|(seed, _)| *seed);
+        result.elapsed_secs = started.elapsed().as_secs_f64();
+        result
     }
 
     /// Says what is wrong, keeps the plans that failed, and adds a batch without failures to the ledger. True when nothing is wrong.
     #[must_use]
-    pub fn judge(&self, kind: Kind, ms: u64, batch: &Batch, text: impl Fn(u64) -> String) -> bool {
-        if self.how.all {
-            batch.cover.iter().for_each(|(name, n)| println!("  {n:>10} {name}"));
+    pub fn report(&self, kind: PlanKind, ms: u64, result: &SweepResult, plan_text: impl Fn(u64) -> String) -> bool {
+        if self.options.all {
+            result.coverage.iter().for_each(|(name, n)| println!("  {n:>10} {name}"));
         }
-        for (seed, why) in batch.failed.iter().take(self.how.shown()) {
-            let path = keep(&format!("{}-{seed}", kind.name), &text(*seed), &why.to_string());
-            println!("FAILED seed {seed}: {why}\n  sim {} run {}", kind.name, path.display());
+        for (seed, violation) in result.failures.iter().take(self.options.failures_shown_max()) {
+            let path = save_failure(&format!("{}-{seed}", kind.name), &plan_text(*seed), &violation.to_string());
+            println!("FAILED seed {seed}: {violation}\n  sim {} run {}", kind.name, path.display());
         }
-        let missing = batch.cover.missing(kind.required);
+        let missing = result.coverage.missing(kind.required_states);
         if !missing.is_empty() {
             println!("never reached: {}", missing.join(", "));
         }
-        if batch.failed.is_empty() {
-            let (from, to, seconds) = (batch.from, batch.from + batch.runs, batch.simulated / 1_000_000_000);
-            let head = format!("# from to ms {} simulated_s", kind.handles);
-            let line = format!("{from} {to} {ms} {} {seconds}", batch.handled);
-            Ledger::open(self.resume.as_deref()).add(&head, &line);
+        if result.failures.is_empty() {
+            let (from, to, seconds) = (result.from, result.from + result.runs, result.simulated_ns / 1_000_000_000);
+            let header = format!("# from to ms {} simulated_s", kind.input_unit);
+            let line = format!("{from} {to} {ms} {} {seconds}", result.inputs);
+            ProgressFile::open(self.resume.as_deref()).append(&header, &line);
         }
-        batch.failed.is_empty() && (batch.runs < 200 || missing.is_empty())
+        result.failures.is_empty() && (result.runs < 200 || missing.is_empty())
     }
 }
 
@@ -127,7 +128,7 @@ impl Plans {
 ///
 /// # Errors
 /// It is none.
-pub fn number(word: &str) -> Result<u64, String> {
+pub fn parse_number(word: &str) -> Result<u64, String> {
     wukong_check::scenario::line::Value::parse(word)
 }
 
@@ -135,31 +136,36 @@ pub fn number(word: &str) -> Result<u64, String> {
 ///
 /// # Panics
 /// A run panicked.
-pub fn each<O>(seeds: Range<u64>, jobs: usize, run: impl Fn(u64) -> O + Sync, add: impl FnMut(u64, O) -> bool + Send) {
-    let (next, stop, add) = (AtomicU64::new(seeds.start), AtomicBool::new(false), Mutex::new(add));
-    let work = || {
+pub fn run_seeds<O>(
+    seeds: Range<u64>,
+    jobs: usize,
+    run: impl Fn(u64) -> O + Sync,
+    on_outcome: impl FnMut(u64, O) -> bool + Send,
+) {
+    let (next, stop, on_outcome) = (AtomicU64::new(seeds.start), AtomicBool::new(false), Mutex::new(on_outcome));
+    let worker = || {
         while !stop.load(Ordering::Relaxed) {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= seeds.end {
                 return;
             }
             let outcome = run(seed);
-            if !add.lock().expect("a run panicked")(seed, outcome) {
+            if !on_outcome.lock().expect("a run panicked")(seed, outcome) {
                 stop.store(true, Ordering::Relaxed);
             }
         }
     };
-    std::thread::scope(|scope| (0..jobs.max(1)).for_each(|_| drop(scope.spawn(work))));
+    std::thread::scope(|scope| (0..jobs.max(1)).for_each(|_| drop(scope.spawn(worker))));
 }
 
 /// What was swept without a failure: a line each, whose second word is the first seed that was not.
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub struct ProgressFile {
     path: Option<PathBuf>,
     text: Option<String>,
 }
 
-impl Ledger {
+impl ProgressFile {
     /// A file that is not there yet is an empty one.
     #[must_use]
     pub fn open(path: Option<&Path>) -> Self {
@@ -169,15 +175,15 @@ impl Ledger {
 
     /// Where to go on.
     #[must_use]
-    pub fn end(&self) -> Option<u64> {
+    pub fn next_seed(&self) -> Option<u64> {
         let lines = self.text.iter().flat_map(|l| l.lines());
         lines.filter_map(|l| l.split_whitespace().nth(1)?.parse().ok()).max()
     }
 
     /// Adds a line; a new file begins with `head`.
-    pub fn add(self, head: &str, line: &str) {
+    pub fn append(self, header: &str, line: &str) {
         let Some(path) = self.path else { return };
-        let text = self.text.unwrap_or_else(|| format!("{head}\n"));
+        let text = self.text.unwrap_or_else(|| format!("{header}\n"));
         if let Err(e) = std::fs::write(&path, format!("{text}{line}\n")) {
             eprintln!("{}: {e}", path.display());
         }
@@ -186,10 +192,10 @@ impl Ledger {
 
 /// Keeps the plan of a failure, with the reason as its last line.
 #[must_use]
-pub fn keep(name: &str, plan: &str, why: &str) -> PathBuf {
-    let path = kept().join(format!("{name}.scn"));
-    let text = format!("{plan}# {}\n", why.replace('\n', " "));
-    if let Err(e) = std::fs::create_dir_all(kept()).and_then(|()| std::fs::write(&path, text)) {
+pub fn save_failure(name: &str, plan: &str, reason: &str) -> PathBuf {
+    let path = failures_dir().join(format!("{name}.scn"));
+    let text = format!("{plan}# {}\n", reason.replace('\n', " "));
+    if let Err(e) = std::fs::create_dir_all(failures_dir()).and_then(|()| std::fs::write(&path, text)) {
         eprintln!("cannot keep the scenario: {e}");
     }
     path
@@ -208,27 +214,27 @@ pub fn load<P>(path: &Path, parse: impl Fn(&str) -> Result<P, String>) -> Result
 ///
 /// # Errors
 /// It cannot be started, or fails.
-pub fn printed(binary: &Path, args: &[String]) -> Result<String, String> {
-    let out = Command::new(binary).args(args).output().map_err(|e| format!("{}: {e}", binary.display()))?;
-    if out.status.success() {
-        return Ok(String::from_utf8_lossy(&out.stdout).trim_end().to_owned());
+pub fn run_process(binary: &Path, args: &[String]) -> Result<String, String> {
+    let output = Command::new(binary).args(args).output().map_err(|e| format!("{}: {e}", binary.display()))?;
+    if output.status.success() {
+        return Ok(String::from_utf8_lossy(&output.stdout).trim_end().to_owned());
     }
-    let said = String::from_utf8_lossy(&out.stderr);
-    Err(format!("{} ended with {}: {said}", binary.display(), out.status))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(format!("{} ended with {}: {stderr}", binary.display(), output.status))
 }
 
 /// What this program prints in another process, given a line of arguments.
 ///
 /// # Errors
 /// It fails.
-pub fn again(line: &str) -> Result<String, String> {
-    let me = std::env::current_exe().map_err(|e| format!("where am I: {e}"))?;
-    printed(&me, &line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
+pub fn run_self(command_line: &str) -> Result<String, String> {
+    let current_exe = std::env::current_exe().map_err(|e| format!("where am I: {e}"))?;
+    run_process(&current_exe, &command_line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
 }
 
 /// Says an error; false.
 #[must_use]
-pub fn said(error: &str) -> bool {
+pub fn report_error(error: &str) -> bool {
     eprintln!("{error}");
     false
 }
@@ -238,20 +244,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_seed_runs_once_until_one_says_stop() {
+    fn each_seed_runs_once_until_callback_returns_false() {
         let mut sum = 0;
-        each(
+        run_seeds(
             3..10,
             2,
             |seed| seed * 2,
-            |seed, twice| {
-                sum += twice - seed;
+            |seed, doubled| {
+                sum += doubled - seed;
                 true
             },
         );
         assert_eq!(sum, (3..10).sum::<u64>());
         let mut seen = Vec::new();
-        each(
+        run_seeds(
             0..10,
             1,
             |seed| seed,
@@ -264,14 +270,14 @@ mod tests {
     }
 
     #[test]
-    fn a_ledger_says_where_to_go_on() {
+    fn progress_file_returns_next_seed() {
         let path = std::env::temp_dir().join(format!("wukong-ledger-{}", std::process::id()));
         let _ = std::fs::remove_file(&path);
-        assert_eq!(Ledger::open(None).end(), None);
-        assert_eq!(Ledger::open(Some(&path)).end(), None);
-        Ledger::open(Some(&path)).add("# from to", "0 20");
-        Ledger::open(Some(&path)).add("# from to", "20 35");
-        assert_eq!(Ledger::open(Some(&path)).end(), Some(35));
+        assert_eq!(ProgressFile::open(None).next_seed(), None);
+        assert_eq!(ProgressFile::open(Some(&path)).next_seed(), None);
+        ProgressFile::open(Some(&path)).append("# from to", "0 20");
+        ProgressFile::open(Some(&path)).append("# from to", "20 35");
+        assert_eq!(ProgressFile::open(Some(&path)).next_seed(), Some(35));
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "# from to\n0 20\n20 35\n");
         std::fs::remove_file(&path).unwrap();
     }

@@ -1,22 +1,22 @@
 //! Makes a failing scenario smaller while the same invariant breaks.
 
-use crate::run::run_caught;
-use crate::world::Mode;
+use crate::run::run_catching_panics;
+use crate::world::RunOptions;
 use std::time::{Duration, Instant};
 use wukong_check::scenario::{Population, Scenario};
 use wukong_core::Shard;
 
 /// What is left of a list when runs of it are left out, long ones first, as long as `still` holds of the rest.
-pub fn thin<T: Clone>(list: &[T], mut still: impl FnMut(&[T]) -> bool) -> Vec<T> {
+pub fn minimize<T: Clone>(list: &[T], mut still_fails: impl FnMut(&[T]) -> bool) -> Vec<T> {
     let mut best = list.to_vec();
     let mut chunk = best.len().div_ceil(2);
     while chunk > 0 {
         let mut at = 0;
         while at < best.len() {
-            let mut less = best.clone();
-            less.drain(at..(at + chunk).min(less.len()));
-            if still(&less) {
-                best = less;
+            let mut candidate = best.clone();
+            candidate.drain(at..(at + chunk).min(candidate.len()));
+            if still_fails(&candidate) {
+                best = candidate;
             } else {
                 at += chunk;
             }
@@ -26,43 +26,50 @@ pub fn thin<T: Clone>(list: &[T], mut still: impl FnMut(&[T]) -> bool) -> Vec<T>
     best
 }
 
-struct Shrink {
+struct Shrinker {
     best: Scenario,
     invariant: &'static str,
-    mode: Mode,
-    until: Instant,
+    mode: RunOptions,
+    deadline: Instant,
     runs: u32,
 }
 
-impl Shrink {
+impl Shrinker {
     /// Keeps the candidate if it still fails the same way.
-    fn attempt(&mut self, candidate: Scenario) -> bool {
-        if candidate == self.best || Instant::now() > self.until {
+    fn try_candidate(&mut self, candidate: Scenario) -> bool {
+        if candidate == self.best || Instant::now() > self.deadline {
             return false;
         }
         self.runs += 1;
-        let fails = run_caught::<Shard>(&candidate, self.mode).violations.iter().any(|v| v.invariant == self.invariant);
+        let fails = run_catching_panics::<Shard>(&candidate, self.mode)
+            .violations
+            .iter()
+            .any(|v| v.invariant == self.invariant);
         if fails {
             self.best = candidate;
         }
         fails
     }
 
-    fn faults(&mut self) -> bool {
+    fn shrink_faults(&mut self) -> bool {
         let all = self.best.faults.clone();
-        let left = thin(&all, |faults| self.attempt(Scenario { faults: faults.to_vec(), ..self.best.clone() }));
-        left.len() < all.len()
+        let remaining =
+            minimize(&all, |faults| self.try_candidate(Scenario { faults: faults.to_vec(), ..self.best.clone() }));
+        remaining.len() < all.len()
     }
 
-    fn hooks(&mut self) -> bool {
-        let Scenario { feeds, checkers, .. } = self.best.clone();
-        let told = thin(&feeds, |feeds| self.attempt(Scenario { feeds: feeds.to_vec(), ..self.best.clone() }));
-        let asked = thin(&checkers, |left| self.attempt(Scenario { checkers: left.to_vec(), ..self.best.clone() }));
-        told.len() + asked.len() < feeds.len() + checkers.len()
+    fn shrink_hooks(&mut self) -> bool {
+        let Scenario { feeds, interceptors, .. } = self.best.clone();
+        let remaining_feeds =
+            minimize(&feeds, |feeds| self.try_candidate(Scenario { feeds: feeds.to_vec(), ..self.best.clone() }));
+        let remaining_interceptors = minimize(&interceptors, |remaining| {
+            self.try_candidate(Scenario { interceptors: remaining.to_vec(), ..self.best.clone() })
+        });
+        remaining_feeds.len() + remaining_interceptors.len() < feeds.len() + interceptors.len()
     }
 
-    fn values(&mut self) -> bool {
-        let mut any = false;
+    fn shrink_values(&mut self) -> bool {
+        let mut shrunk = false;
         let edits: [fn(&mut Scenario); 15] = [
             |s| s.run.events /= 2,
             |s| s.run.length.0 = s.run.length.0 * 2 / 3,
@@ -72,53 +79,53 @@ impl Shrink {
             |s| s.time.chunk = 0,
             |s| s.time.inputs = 1,
             |s| s.time.turn = (0, 0),
-            |s| s.node.tokens = false,
-            |s| s.run.quiet = wukong_check::scenario::Quiet::Short,
+            |s| s.node.token_auth = false,
+            |s| s.run.recovery = wukong_check::scenario::RecoveryLength::Short,
             |s| s.node.overlay = wukong_check::scenario::Size::Large,
             |s| s.node.dedup = wukong_check::scenario::Size::Large,
-            |s| s.node.chats = wukong_check::scenario::Size::Large,
+            |s| s.node.conversations = wukong_check::scenario::Size::Large,
             |s| s.populations.iter_mut().for_each(|p| p.users = (p.users / 2).max(2)),
             |s| s.populations.iter_mut().for_each(|p| p.devices = (p.devices / 2).max(1)),
         ];
         for edit in edits {
             let mut candidate = self.best.clone();
             edit(&mut candidate);
-            any |= self.attempt(candidate);
+            shrunk |= self.try_candidate(candidate);
         }
         let weights: [fn(&mut Population) -> &mut u32; 16] = [
-            |p| &mut p.cut,
-            |p| &mut p.bye,
+            |p| &mut p.abort,
+            |p| &mut p.disconnect,
             |p| &mut p.idle,
             |p| &mut p.garbage,
             |p| &mut p.freeze,
             |p| &mut p.sync,
-            |p| &mut p.token,
-            |p| &mut p.again,
+            |p| &mut p.set_token,
+            |p| &mut p.duplicate,
             |p| &mut p.conflict,
-            |p| &mut p.badkey,
-            |p| &mut p.badchannel,
-            |p| &mut p.nokey,
-            |p| &mut p.plain,
-            |p| &mut p.myself,
+            |p| &mut p.bad_signature,
+            |p| &mut p.bad_channel,
+            |p| &mut p.no_msg_no,
+            |p| &mut p.unencrypted,
+            |p| &mut p.to_self,
             |p| &mut p.peers,
             |p| &mut p.burst,
         ];
         for (i, weight) in weights.iter().enumerate() {
-            let least = u32::from(i >= 14);
+            let min = u32::from(i >= 14);
             let mut candidate = self.best.clone();
-            candidate.populations.iter_mut().for_each(|p| *weight(p) = least);
-            any |= self.attempt(candidate);
+            candidate.populations.iter_mut().for_each(|p| *weight(p) = min);
+            shrunk |= self.try_candidate(candidate);
         }
-        any
+        shrunk
     }
 }
 
 /// The smallest scenario found within the time, or none if the given one does not fail.
 #[must_use]
-pub fn shrink(scenario: &Scenario, mode: Mode, budget: Duration) -> Option<Scenario> {
-    let first = run_caught::<Shard>(scenario, mode).violations.first()?.invariant;
-    let mut s = Shrink { best: scenario.clone(), invariant: first, mode, until: Instant::now() + budget, runs: 0 };
-    while (s.hooks() | s.faults() | s.values()) && Instant::now() < s.until {}
+pub fn shrink(scenario: &Scenario, mode: RunOptions, budget: Duration) -> Option<Scenario> {
+    let invariant = run_catching_panics::<Shard>(scenario, mode).violations.first()?.invariant;
+    let mut s = Shrinker { best: scenario.clone(), invariant, mode, deadline: Instant::now() + budget, runs: 0 };
+    while (s.shrink_hooks() | s.shrink_faults() | s.shrink_values()) && Instant::now() < s.deadline {}
     eprintln!("{} runs, {} faults left", s.runs, s.best.faults.len());
     Some(s.best)
 }

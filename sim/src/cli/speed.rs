@@ -1,39 +1,39 @@
 //! How fast the simulator is, on one core.
 
-use crate::heap::Heap;
+use crate::heap::EventHeap;
 use crate::run::run;
-use crate::world::Mode;
+use crate::world::RunOptions;
 use std::time::Instant;
 use wukong_check::scenario::plan;
 use wukong_core::Shard;
 
 /// Prints three speeds: the heap alone, machines without oracles, everything.
-pub fn speed(seeds: u64, events: u64) {
-    let began = Instant::now();
-    let mut heap: Heap<[u64; 12]> = Heap::default();
-    (0..1_000).for_each(|i| heap.add(i, [i; 12]));
+pub fn measure_speed(seeds: u64, events: u64) {
+    let started = Instant::now();
+    let mut heap: EventHeap<[u64; 12]> = EventHeap::default();
+    (0..1_000).for_each(|i| heap.push(i, [i; 12]));
     let n = 10_000_000;
     for i in 0..n {
-        let Some((at, event)) = heap.take() else { break };
-        heap.add(at + (i * 7_919) % 1_000 + 1, event);
+        let Some((at, event)) = heap.pop() else { break };
+        heap.push(at + (i * 7_919) % 1_000 + 1, event);
     }
-    println!("heap alone            {:>10.0} events/s", n as f64 / began.elapsed().as_secs_f64());
+    println!("heap alone            {:>10.0} events/s", n as f64 / started.elapsed().as_secs_f64());
     for (name, oracles) in [("without oracles", false), ("all oracles", true)] {
-        let began = Instant::now();
-        let (mut inputs, mut heap, mut simulated) = (0, 0, 0);
+        let started = Instant::now();
+        let (mut inputs, mut heap_events, mut simulated_ns) = (0, 0, 0);
         for seed in 0..seeds {
-            let o = run::<Shard>(plan::generate(seed, events), Mode { oracles, ..Mode::default() });
-            inputs += o.handled;
-            heap += o.popped;
-            simulated += o.simulated;
+            let o = run::<Shard>(plan::generate(seed, events), RunOptions { oracles, ..RunOptions::default() });
+            inputs += o.inputs;
+            heap_events += o.heap_events;
+            simulated_ns += o.simulated_ns;
         }
-        let took = began.elapsed().as_secs_f64();
+        let elapsed_secs = started.elapsed().as_secs_f64();
         println!(
             "{name:<21} {:>10.0} inputs/s  {:>10.0} heap events/s  {:>8.0} : 1 of real time  {:.1} seeds/s",
-            f64::from(u32::try_from(inputs).unwrap_or(u32::MAX)) / took,
-            heap as f64 / took,
-            simulated as f64 / 1e9 / took,
-            seeds as f64 / took
+            f64::from(u32::try_from(inputs).unwrap_or(u32::MAX)) / elapsed_secs,
+            heap_events as f64 / elapsed_secs,
+            simulated_ns as f64 / 1e9 / elapsed_secs,
+            seeds as f64 / elapsed_secs
         );
     }
 }

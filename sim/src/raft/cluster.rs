@@ -1,16 +1,16 @@
 //! The world: nodes, links, clients, and the heap of what happens next.
 
-use super::cover::Cover;
+use super::coverage::Coverage;
 use super::ghost::Ghost;
-use super::load::Client;
-use super::net::{Link, Weather};
+use super::net::{Link, NetConditions};
 use super::node::Node;
 use super::plan::{Episode, Plan};
-use super::record::{Deed, FactId, NONE, Recorder};
+use super::recorder::{FactId, FactKind, NO_FACT, Recorder};
 use super::slot::SlotState;
+use super::workload::Client;
 use super::{GroupNo, MS, NodeNo, SLOT, node_of};
-use crate::hash::Trace;
-use crate::heap::Heap;
+use crate::hash::TraceHash;
+use crate::heap::EventHeap;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use wukong_check::history::Violation;
@@ -19,7 +19,7 @@ use wukong_core::ids::Incarnation;
 use wukong_core::mutants::RaftMutant;
 use wukong_core::raft::config::{Config, Replica};
 use wukong_core::raft::group::{Input, Report};
-use wukong_core::raft::journal::Token;
+use wukong_core::raft::journal::WriteToken;
 use wukong_core::raft::message::Envelope;
 use wukong_core::store::rows::Assignment;
 use wukong_core::tables::assignment::AssignCommand;
@@ -51,19 +51,19 @@ pub struct Header {
 pub enum Event {
     Message { header: Header, message: Box<Envelope> },
     Control { header: Header, control: Control },
-    Synced { node: u16, life: u32 },
-    Timer { node: u16, life: u32, at: u64 },
+    Synced { node: u16, boot_id: u32 },
+    Timer { node: u16, boot_id: u32, at: u64 },
     Resume { node: u16 },
     Client(u32),
-    Begin(u32),
-    End(u32),
-    Ping { node: u16, life: u32 },
+    StartEpisode(u32),
+    EndEpisode(u32),
+    Ping { node: u16, boot_id: u32 },
     Check,
 }
 
 /// How to run a plan.
 #[derive(Clone, Copy, Debug)]
-pub struct Mode {
+pub struct RunOptions {
     pub mutant: Option<RaftMutant>,
     pub oracles: bool,
     /// Print what happens from this many ms on, to that many.
@@ -74,7 +74,7 @@ pub struct Mode {
     pub record: bool,
 }
 
-impl Default for Mode {
+impl Default for RunOptions {
     fn default() -> Self {
         Self { mutant: None, oracles: true, print: None, trace: true, record: false }
     }
@@ -84,161 +84,166 @@ impl Default for Mode {
 #[derive(Clone)]
 pub struct Cluster {
     pub plan: Plan,
-    pub mode: Mode,
+    pub options: RunOptions,
     pub now: u64,
-    pub heap: Heap<Event>,
+    pub heap: EventHeap<Event>,
     pub nodes: Vec<Node>,
     pub links: Vec<Link>,
-    pub weather: Weather,
-    pub net: Rng,
-    pub disk: Rng,
-    pub choice: Rng,
+    pub net_conditions: NetConditions,
+    pub net_rng: Rng,
+    pub disk_rng: Rng,
+    pub choice_rng: Rng,
     pub clients: Vec<Client>,
-    pub idle: u32,
+    pub client_pauses: u32,
     /// Nodes that are to vote: in the slot, and in each channel.
-    pub targets: Vec<Vec<NodeNo>>,
+    pub target_voters: Vec<Vec<NodeNo>>,
     /// Those of the plan, and of its branches that were taken.
     pub episodes: Vec<Episode>,
     /// Episodes in force.
-    pub active: Vec<bool>,
-    pub taken: usize,
+    pub episode_active: Vec<bool>,
+    pub branches_taken: usize,
     pub commands: Vec<(GroupNo, AssignCommand)>,
     /// States behind snapshot ids.
     pub snapshots: BTreeMap<u64, Arc<SlotState>>,
     pub ghost: Ghost,
     /// What stores had that are gone: generation and durable end of each group.
-    pub graves: BTreeMap<(Replica, GroupNo), (u64, wukong_core::ids::Position)>,
-    pub cover: Cover,
-    pub trace: Trace,
+    pub wiped_log_ends: BTreeMap<(Replica, GroupNo), (u64, wukong_core::ids::Position)>,
+    pub coverage: Coverage,
+    pub trace: TraceHash,
     pub violations: Vec<Violation>,
     /// Inputs handled by replicas.
-    pub handled: u64,
+    pub inputs: u64,
     /// When a second began, and how many had been handled by then.
-    pace: (u64, u64),
+    rate_window: (u64, u64),
     /// Of them, messages with entries.
-    pub with_entries: u64,
-    pub begun: u64,
+    pub msgs_with_entries: u64,
+    pub ops_started: u64,
     /// Inputs of replicas that this step caused on the same node.
-    pub local: VecDeque<(NodeNo, GroupNo, FactId, Input)>,
+    pub local_inputs: VecDeque<(NodeNo, GroupNo, FactId, Input)>,
     /// Last write of each group in the sync that completes.
-    pub done: Vec<Option<(u64, Token)>>,
+    pub last_writes: Vec<Option<(u64, WriteToken)>>,
     /// The step in progress handles a fetch.
-    pub answers_fetch: bool,
-    pub healing: bool,
+    pub handling_fetch: bool,
+    pub recovering: bool,
     /// What happened and why, where the run is recorded.
     pub recorder: Option<Box<Recorder>>,
 }
 
 impl Cluster {
     #[must_use]
-    pub fn new(plan: Plan, mode: Mode) -> Self {
+    pub fn new(plan: Plan, options: RunOptions) -> Self {
         let groups = plan.channels + 1;
-        let mut choice = Rng::fork(plan.seed, "choice", 0);
+        let mut choice_rng = Rng::fork(plan.seed, "choice", 0);
         let nodes: Vec<Node> = (0..plan.nodes)
             .map(|n| {
-                let drift = choice.between(0, 2 * plan.drift) as i64 - plan.drift as i64;
+                let drift = choice_rng.between(0, 2 * plan.drift_ppm) as i64 - plan.drift_ppm as i64;
                 Node::new(n, plan.nodes, groups, drift)
             })
             .collect();
-        let mut world = Self {
+        let mut cluster = Self {
             now: MS,
-            heap: Heap::default(),
+            heap: EventHeap::default(),
             links: vec![Link::default(); plan.nodes * plan.nodes],
-            weather: Weather { latency: plan.latency * 1_000, loss: 0, double: 0, reorder: false },
-            net: Rng::fork(plan.seed, "net", 0),
-            disk: Rng::fork(plan.seed, "disk", 0),
-            choice,
+            net_conditions: NetConditions {
+                latency: plan.latency_us * 1_000,
+                loss_rate: 0,
+                duplicate_rate: 0,
+                reorder: false,
+            },
+            net_rng: Rng::fork(plan.seed, "net", 0),
+            disk_rng: Rng::fork(plan.seed, "disk", 0),
+            choice_rng,
             clients: (0..plan.clients).map(|n| Client::new(plan.seed, n)).collect(),
-            idle: 0,
-            targets: vec![(0..plan.voters).collect(); groups],
+            client_pauses: 0,
+            target_voters: vec![(0..plan.voters).collect(); groups],
             episodes: Vec::new(),
-            active: Vec::new(),
-            taken: 0,
+            episode_active: Vec::new(),
+            branches_taken: 0,
             commands: Vec::new(),
             snapshots: BTreeMap::new(),
             ghost: Ghost::default(),
-            graves: BTreeMap::new(),
-            cover: Cover::default(),
-            trace: Trace::default(),
+            wiped_log_ends: BTreeMap::new(),
+            coverage: Coverage::default(),
+            trace: TraceHash::default(),
             violations: Vec::new(),
-            handled: 0,
-            pace: (0, 0),
-            with_entries: 0,
-            begun: 0,
-            local: VecDeque::new(),
-            done: Vec::new(),
-            answers_fetch: false,
-            healing: false,
-            recorder: mode.record.then(Box::default),
+            inputs: 0,
+            rate_window: (0, 0),
+            msgs_with_entries: 0,
+            ops_started: 0,
+            local_inputs: VecDeque::new(),
+            last_writes: Vec::new(),
+            handling_fetch: false,
+            recovering: false,
+            recorder: options.record.then(Box::default),
             nodes,
-            mode,
+            options,
             plan,
         };
-        world.boot();
-        world
+        cluster.boot();
+        cluster
     }
 
     fn boot(&mut self) {
         let voters: Vec<Replica> = (0..self.plan.voters).map(|n| self.nodes[n].me()).collect();
-        let config = Arc::new(Config::of(voters));
+        let config = Arc::new(Config::with_voters(voters));
         for n in 0..self.plan.nodes {
-            self.nodes[n].durable[SLOT] = Some(super::disk::Durable::new(0, Arc::clone(&config)));
+            self.nodes[n].durable[SLOT] = Some(super::disk::DurableState::new(0, Arc::clone(&config)));
             self.start(n);
         }
         for c in 0..self.plan.clients {
-            let at = self.now + self.choice.spread(self.plan.think * MS);
-            self.heap.add(at, Event::Client(c as u32));
+            let at = self.now + self.choice_rng.around(self.plan.think_ms * MS);
+            self.heap.push(at, Event::Client(c as u32));
         }
-        self.schedule(self.plan.episodes.clone());
-        self.heap.add(250 * MS, Event::Check);
+        self.schedule_episodes(self.plan.episodes.clone());
+        self.heap.push(250 * MS, Event::Check);
     }
 
-    fn schedule(&mut self, episodes: Vec<Episode>) {
+    fn schedule_episodes(&mut self, episodes: Vec<Episode>) {
         for e in episodes {
-            self.heap.add((e.at * MS).max(self.now), Event::Begin(self.episodes.len() as u32));
+            self.heap.push((e.at_ms * MS).max(self.now), Event::StartEpisode(self.episodes.len() as u32));
             self.episodes.push(e);
-            self.active.push(false);
+            self.episode_active.push(false);
         }
     }
 
     /// Takes the branches of the plan that are due: from here on draws are others, and there are more faults.
-    fn branch(&mut self) {
-        while let Some(b) = self.plan.branches.get(self.taken).filter(|b| b.event <= self.handled).cloned() {
-            self.taken += 1;
-            self.net = Rng::fork(b.seed, "net", 1);
-            self.disk = Rng::fork(b.seed, "disk", 1);
-            self.choice = Rng::fork(b.seed, "choice", 1);
+    fn take_due_branches(&mut self) {
+        while let Some(b) = self.plan.branches.get(self.branches_taken).filter(|b| b.event <= self.inputs).cloned() {
+            self.branches_taken += 1;
+            self.net_rng = Rng::fork(b.seed, "net", 1);
+            self.disk_rng = Rng::fork(b.seed, "disk", 1);
+            self.choice_rng = Rng::fork(b.seed, "choice", 1);
             for (n, c) in self.clients.iter_mut().enumerate() {
                 c.rng = Rng::fork(b.seed, "client", n as u64);
             }
-            self.schedule(b.episodes);
+            self.schedule_episodes(b.episodes);
         }
     }
 
     #[must_use]
-    pub const fn link(&self, from: NodeNo, to: NodeNo) -> usize {
+    pub const fn link_index(&self, from: NodeNo, to: NodeNo) -> usize {
         from * self.plan.nodes + to
     }
 
-    pub fn violation(&mut self, invariant: &'static str, what: String) {
-        self.violation_about(invariant, what, &[]);
+    pub fn report_violation(&mut self, invariant: &'static str, message: String) {
+        self.report_violation_with_facts(invariant, message, &[]);
     }
 
     /// The same, and whose deeds contradict each other.
-    pub fn violation_about(&mut self, invariant: &'static str, what: String, about: &[Deed]) {
+    pub fn report_violation_with_facts(&mut self, invariant: &'static str, message: String, related: &[FactKind]) {
         if self.violations.len() < 16 {
-            self.record_failure(about);
-            self.violations.push(Violation { at: self.now, invariant, what });
+            self.record_failure(related);
+            self.violations.push(Violation { at: self.now, invariant, message });
         }
     }
 
-    pub fn printing(&self) -> bool {
-        self.mode.print.is_some_and(|(from, to)| (from..=to).contains(&(self.now / MS)))
+    pub fn is_printing(&self) -> bool {
+        self.options.print.is_some_and(|(from, to)| (from..=to).contains(&(self.now / MS)))
     }
 
-    pub fn say(&self, node: NodeNo, what: &dyn std::fmt::Display) {
-        if self.printing() {
-            println!("{:>10.3} n{node} {what}", self.now as f64 / MS as f64);
+    pub fn print_event(&self, node: NodeNo, message: &dyn std::fmt::Display) {
+        if self.is_printing() {
+            println!("{:>10.3} n{node} {message}", self.now as f64 / MS as f64);
         }
     }
 
@@ -250,109 +255,109 @@ impl Cluster {
     }
 
     /// Runs until `until`, or so many inputs were handled, or something is violated. True: `until` it is.
-    pub fn run_until(&mut self, until: u64, events: u64) -> bool {
+    pub fn run_until(&mut self, until: u64, inputs_max: u64) -> bool {
         while self.violations.is_empty() && self.heap.next_at().is_some_and(|at| at <= until) {
-            if self.handled >= events {
+            if self.inputs >= inputs_max {
                 return false;
             }
-            if self.taken < self.plan.branches.len() {
-                self.branch();
+            if self.branches_taken < self.plan.branches.len() {
+                self.take_due_branches();
             }
-            let (at, event) = self.heap.take().expect("just seen");
+            let (at, event) = self.heap.pop().expect("just seen");
             // Messages that breed messages: nothing legal handles so much in so little time.
-            let (since, handled) = self.pace;
-            if at > since + 1_000 * MS {
-                self.pace = (at, self.handled);
-            } else if self.handled > handled + 400_000 {
-                self.violation("storm", format!("{} inputs within a second", self.handled - handled));
+            let (window_start, inputs_before) = self.rate_window;
+            if at > window_start + 1_000 * MS {
+                self.rate_window = (at, self.inputs);
+            } else if self.inputs > inputs_before + 400_000 {
+                self.report_violation("storm", format!("{} inputs within a second", self.inputs - inputs_before));
             }
             self.now = at;
-            self.happen(event);
-            self.drain_local();
+            self.handle_event(event);
+            self.drain_local_inputs();
         }
         true
     }
 
-    fn happen(&mut self, event: Event) {
-        self.because(NONE);
+    fn handle_event(&mut self, event: Event) {
+        self.set_cause(NO_FACT);
         match event {
-            Event::Message { header, message } => self.arrive(header, message),
-            Event::Control { header, control } => self.control_arrives(header, control),
-            Event::Synced { node, life } => self.synced(usize::from(node), life),
-            Event::Timer { node, life, at } => self.timer(usize::from(node), life, at),
+            Event::Message { header, message } => self.on_message(header, message),
+            Event::Control { header, control } => self.on_control(header, control),
+            Event::Synced { node, boot_id } => self.on_synced(usize::from(node), boot_id),
+            Event::Timer { node, boot_id, at } => self.on_timer(usize::from(node), boot_id, at),
             Event::Resume { node } => self.resume(usize::from(node)),
-            Event::Client(c) => self.client_turn(c as usize),
-            Event::Begin(e) => self.begin_episode(e as usize),
-            Event::End(e) => self.end_episode(e as usize),
-            Event::Ping { node, life } => self.ping(usize::from(node), life),
+            Event::Client(c) => self.step_client(c as usize),
+            Event::StartEpisode(e) => self.start_episode(e as usize),
+            Event::EndEpisode(e) => self.end_episode(e as usize),
+            Event::Ping { node, boot_id } => self.send_ping(usize::from(node), boot_id),
             Event::Check => {
                 self.check_all();
-                self.operate();
-                self.heap.add(self.now + 250 * MS, Event::Check);
+                self.run_operator();
+                self.heap.push(self.now + 250 * MS, Event::Check);
             }
         }
     }
 
     /// A process does nothing while it is paused: what comes waits.
-    pub fn deferred(&mut self, node: NodeNo, event: impl FnOnce() -> Event) -> bool {
+    pub fn defer_if_paused(&mut self, node: NodeNo, event: impl FnOnce() -> Event) -> bool {
         let until = self.nodes[node].paused_until;
         if until > self.now {
-            self.heap.add(until, event());
+            self.heap.push(until, event());
             return true;
         }
         false
     }
 
-    fn timer(&mut self, n: NodeNo, life: u32, at: u64) {
-        if !self.nodes[n].alive || self.nodes[n].life != life || self.nodes[n].timer_at != at {
+    fn on_timer(&mut self, n: NodeNo, boot_id: u32, at: u64) {
+        if !self.nodes[n].alive || self.nodes[n].boot_id != boot_id || self.nodes[n].timer_at != at {
             return;
         }
-        if self.deferred(n, || Event::Timer { node: n as u16, life, at }) {
+        if self.defer_if_paused(n, || Event::Timer { node: n as u16, boot_id, at }) {
             return;
         }
         self.nodes[n].timer_at = u64::MAX;
-        self.nodes[n].timer_for = Instant::NEVER;
-        let local = self.nodes[n].local(self.now);
+        self.nodes[n].timer_local_at = Instant::NEVER;
+        let local_now = self.nodes[n].local_time(self.now);
         for g in 0..self.nodes[n].groups.len() {
-            if self.nodes[n].deadlines[g] <= local {
-                self.because_armed(n, g);
-                self.step(n, g, Input::Time);
-                self.check_deadline(n, g, local);
+            if self.nodes[n].deadlines[g] <= local_now {
+                self.set_cause_to_timer(n, g);
+                self.step(n, g, Input::Tick);
+                self.check_deadline(n, g, local_now);
             }
         }
-        self.controllers_time(n);
-        self.arm(n);
+        self.tick_controllers(n);
+        self.arm_timer(n);
     }
 
     /// Schedules the node's next timer.
-    pub fn arm(&mut self, n: NodeNo) {
+    pub fn arm_timer(&mut self, n: NodeNo) {
         let node = &self.nodes[n];
         if !node.alive {
             return;
         }
-        let wanted = node.deadline();
-        if wanted >= node.timer_for {
+        let deadline = node.deadline();
+        if deadline >= node.timer_local_at {
             return;
         }
-        let at = node.world(wanted).max(self.now + 1);
+        let at = node.global_time(deadline).max(self.now + 1);
         if at < node.timer_at {
-            let life = node.life;
+            let boot_id = node.boot_id;
             self.nodes[n].timer_at = at;
-            self.nodes[n].timer_for = wanted;
-            self.heap.add(at, Event::Timer { node: n as u16, life, at });
+            self.nodes[n].timer_local_at = deadline;
+            self.heap.push(at, Event::Timer { node: n as u16, boot_id, at });
         }
     }
 
     /// The node on which a replica lives now; None: that store is gone.
     #[must_use]
-    pub fn place(&self, r: Replica) -> Option<NodeNo> {
+    pub fn locate(&self, r: Replica) -> Option<NodeNo> {
         let n = node_of(r);
         (n < self.nodes.len() && self.nodes[n].me() == r).then_some(n)
     }
 
     /// Whether something of group `g` runs at node `n`.
     #[must_use]
-    pub fn has(&self, n: NodeNo, g: GroupNo) -> bool {
+    pub fn has_replica(&self, n: NodeNo, g: GroupNo) -> bool {
         self.nodes[n].alive && self.nodes[n].groups[g].is_some()
     }
 }

@@ -6,19 +6,19 @@ use std::sync::Arc;
 use wukong_core::ids::{Epoch, Position};
 use wukong_core::raft::Log;
 use wukong_core::raft::config::{Config, Replica};
-use wukong_core::raft::group::{Op, Ops, Stored};
-use wukong_core::raft::journal::Token;
+use wukong_core::raft::group::{Op, Ops, StoredState};
+use wukong_core::raft::journal::WriteToken;
 use wukong_core::raft::message::{Body, Entry, Item, Snapshot};
 
 /// Items of a log with their content.
 #[derive(Clone, Debug, Default)]
-pub struct Items {
+pub struct ItemLog {
     pub log: Log,
     /// Entries above the base.
     entries: VecDeque<Entry>,
 }
 
-impl Items {
+impl ItemLog {
     #[must_use]
     pub fn get(&self, index: u64) -> Option<&Entry> {
         let n = index.checked_sub(self.log.base.index + 1)?;
@@ -28,7 +28,7 @@ impl Items {
     pub fn append(&mut self, items: impl IntoIterator<Item = Item>) {
         for item in items {
             match item {
-                Item::Mark { epoch, at } => self.log.mark(epoch, at),
+                Item::EpochMarker { epoch, at } => self.log.append_marker(epoch, at),
                 Item::Entry(e) => {
                     self.log.extend(e.epoch, 1);
                     self.entries.push_back(e);
@@ -37,14 +37,14 @@ impl Items {
         }
     }
 
-    pub fn cut(&mut self, keep: Position) {
-        self.log.cut(keep);
+    pub fn truncate(&mut self, keep: Position) {
+        self.log.truncate(keep);
         self.entries.truncate((self.log.end().index - self.log.base.index) as usize);
     }
 
-    pub fn rebase(&mut self, base: Position) {
-        let gone = base.index.saturating_sub(self.log.base.index) as usize;
-        self.entries.drain(..gone.min(self.entries.len()));
+    pub fn compact_to(&mut self, base: Position) {
+        let removed = base.index.saturating_sub(self.log.base.index) as usize;
+        self.entries.drain(..removed.min(self.entries.len()));
         self.log.rebase(base);
     }
 
@@ -71,48 +71,48 @@ impl Items {
     pub fn apply(&mut self, op: &Op) {
         match op {
             Op::Append(items) => self.append(items.iter().cloned()),
-            Op::Truncate(keep) => self.cut(*keep),
-            Op::Rebase { snapshot, keep_log: true } => self.rebase(snapshot.base),
-            Op::Rebase { snapshot, keep_log: false } => self.restart_at(snapshot.base),
-            Op::Compact { base, .. } => self.rebase(*base),
-            Op::Hard { .. } | Op::Hint { .. } => {}
+            Op::Truncate(keep) => self.truncate(*keep),
+            Op::ApplySnapshot { snapshot, keep_log: true } => self.compact_to(snapshot.base),
+            Op::ApplySnapshot { snapshot, keep_log: false } => self.restart_at(snapshot.base),
+            Op::Compact { base, .. } => self.compact_to(*base),
+            Op::HardState { .. } | Op::CommitHint { .. } => {}
         }
     }
 }
 
 /// One group's durable state.
 #[derive(Clone, Debug)]
-pub struct Durable {
+pub struct DurableState {
     pub generation: u64,
     pub epoch: Epoch,
     pub voted_for: Option<Replica>,
-    pub items: Items,
+    pub items: ItemLog,
     /// Config at the base, and its index.
     pub base_config: (u64, Arc<Config>),
     pub snapshot: Option<Arc<Snapshot>>,
-    pub hint: u64,
+    pub commit_hint: u64,
     /// A record at this index is damaged; found at the next start.
-    pub damaged_at: Option<u64>,
+    pub corrupt_at: Option<u64>,
     /// Damaged and not yet whole again.
-    pub suspect: bool,
+    pub needs_repair: bool,
     /// Where the log ended before it was damaged: that much may have been acknowledged.
-    pub lost: Option<Position>,
+    pub end_before_corruption: Option<Position>,
 }
 
-impl Durable {
+impl DurableState {
     #[must_use]
     pub fn new(generation: u64, config: Arc<Config>) -> Self {
         Self {
             generation,
             epoch: Epoch(0),
             voted_for: None,
-            items: Items::default(),
+            items: ItemLog::default(),
             base_config: (0, config),
             snapshot: None,
-            hint: 0,
-            damaged_at: None,
-            suspect: false,
-            lost: None,
+            commit_hint: 0,
+            corrupt_at: None,
+            needs_repair: false,
+            end_before_corruption: None,
         }
     }
 
@@ -124,30 +124,30 @@ impl Durable {
             }
             self.items.apply(&op);
             match op {
-                Op::Hard { epoch, voted_for } => (self.epoch, self.voted_for) = (epoch, voted_for),
-                Op::Rebase { snapshot, .. } => {
+                Op::HardState { epoch, voted_for } => (self.epoch, self.voted_for) = (epoch, voted_for),
+                Op::ApplySnapshot { snapshot, .. } => {
                     self.base_config = (snapshot.config_index, Arc::clone(&snapshot.config));
-                    self.hint = self.hint.max(snapshot.base.index);
+                    self.commit_hint = self.commit_hint.max(snapshot.base.index);
                     self.snapshot = Some(snapshot);
                 }
                 Op::Compact { config, config_index, .. } => self.base_config = (config_index, config),
-                Op::Hint { hw } => self.hint = hw.max(self.hint),
+                Op::CommitHint { hw } => self.commit_hint = hw.max(self.commit_hint),
                 Op::Append(_) | Op::Truncate(_) => {}
             }
         }
     }
 
     /// What a process finds at its start. Damage cuts the log below it.
-    pub fn recover(&mut self) -> Stored {
-        if let Some(at) = self.damaged_at.take()
+    pub fn recover(&mut self) -> StoredState {
+        if let Some(at) = self.corrupt_at.take()
             && at > self.items.log.base.index
             && at <= self.items.log.end().index
         {
             let keep = Position { epoch: self.items.log.epoch_of(at), index: at - 1 };
-            self.lost = Some(self.items.log.end());
-            self.items.cut(keep);
-            self.hint = self.hint.min(at - 1);
-            self.suspect = true;
+            self.end_before_corruption = Some(self.items.log.end());
+            self.items.truncate(keep);
+            self.commit_hint = self.commit_hint.min(at - 1);
+            self.needs_repair = true;
         }
         let log = self.items.log.clone();
         let mut configs = vec![self.base_config.clone()];
@@ -156,8 +156,8 @@ impl Durable {
                 configs.push((i, Arc::clone(c)));
             }
         }
-        let hw = self.hint.min(log.end().index).max(log.base.index);
-        Stored {
+        let hw = self.commit_hint.min(log.end().index).max(log.base.index);
+        StoredState {
             epoch: self.epoch.max(log.end().epoch),
             voted_for: self.voted_for,
             hw,
@@ -166,30 +166,30 @@ impl Durable {
             log,
             configs,
             snapshot: self.snapshot.clone(),
-            damaged: self.suspect,
+            corrupt: self.needs_repair,
         }
     }
 }
 
 /// A write that was handed to the disk.
 #[derive(Clone, Debug)]
-pub struct Write {
+pub struct PendingWrite {
     pub group: GroupNo,
     pub generation: u64,
-    pub token: Token,
+    pub token: WriteToken,
     pub ops: Ops,
 }
 
 /// A node's disk: one queue, synced batch by batch.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
-    pub queue: VecDeque<Write>,
+    pub queue: VecDeque<PendingWrite>,
     /// Writes of the batch being synced, at the front of the queue.
     pub syncing: usize,
     /// Added to each sync, in ns.
-    pub slow: u64,
+    pub extra_latency: u64,
     /// The next sync fails.
-    pub fail_next: bool,
+    pub fail_next_sync: bool,
     /// Reads of the log fail, in a thousand.
-    pub read_faults: u32,
+    pub read_fault_rate: u32,
 }

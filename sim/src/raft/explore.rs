@@ -1,14 +1,14 @@
 //! Other futures of one state: the cluster is cloned at an event, and each copy goes on with other draws and other faults.
 
 use super::MS;
-use super::cluster::{Cluster, Mode};
+use super::cluster::{Cluster, RunOptions};
 use super::plan::Plan;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use wukong_check::history::Violation;
 
 /// A future that failed.
 #[derive(Clone, Debug)]
-pub struct Failure {
+pub struct BranchFailure {
     /// Reproduces it from the start.
     pub plan: Plan,
     pub violation: Violation,
@@ -16,11 +16,11 @@ pub struct Failure {
 
 /// What came of the futures.
 #[derive(Clone, Debug, Default)]
-pub struct Futures {
+pub struct ExploreResult {
     pub branches: u64,
     /// Inputs handled in all futures together, without those before the branch.
-    pub handled: u64,
-    pub failures: Vec<Failure>,
+    pub inputs: u64,
+    pub failures: Vec<BranchFailure>,
 }
 
 /// Runs `plan` up to `event`, and from there `branches` futures of at most `steps` inputs each (0: to their end, with the part
@@ -28,38 +28,44 @@ pub struct Futures {
 ///
 /// # Errors
 /// The run fails, or ends, before that event.
-pub fn explore(plan: &Plan, mode: Mode, event: u64, branches: u64, steps: u64) -> Result<Futures, String> {
-    let mut main = Cluster::new(plan.clone(), mode);
-    let ended = main.run_until(plan.lasts * MS, event);
-    if let Some(v) = main.violations.first() {
-        return Err(format!("fails before event {event}: {}: {}", v.invariant, v.what));
+pub fn explore(
+    plan: &Plan,
+    options: RunOptions,
+    event: u64,
+    branches: u64,
+    steps: u64,
+) -> Result<ExploreResult, String> {
+    let mut base = Cluster::new(plan.clone(), options);
+    let ended = base.run_until(plan.duration_ms * MS, event);
+    if let Some(v) = base.violations.first() {
+        return Err(format!("fails before event {event}: {}: {}", v.invariant, v.message));
     }
     if ended {
-        return Err(format!("ends at event {}, before {event}", main.handled));
+        return Err(format!("ends at event {}, before {event}", base.inputs));
     }
-    let (event, now) = (main.handled, main.now / MS);
-    let mut futures = Futures { branches, ..Futures::default() };
+    let (event, now) = (base.inputs, base.now / MS);
+    let mut result = ExploreResult { branches, ..ExploreResult::default() };
     for seed in 1..=branches {
-        let mut world = main.clone();
-        world.plan.branches.truncate(world.taken);
-        world.plan.branches.push(plan.branch(event, now, seed));
-        let plan = world.plan.clone();
+        let mut cluster = base.clone();
+        cluster.plan.branches.truncate(cluster.branches_taken);
+        cluster.plan.branches.push(plan.generate_branch(event, now, seed));
+        let plan = cluster.plan.clone();
         let run = AssertUnwindSafe(|| {
             let limit = if steps == 0 { u64::MAX } else { event + steps };
-            if world.run_until(plan.lasts * MS, limit) && world.violations.is_empty() {
-                world.now = world.now.max(plan.lasts * MS);
-                world.come_together();
+            if cluster.run_until(plan.duration_ms * MS, limit) && cluster.violations.is_empty() {
+                cluster.now = cluster.now.max(plan.duration_ms * MS);
+                cluster.run_recovery();
             }
-            (world.handled - event, world.violations.first().cloned())
+            (cluster.inputs - event, cluster.violations.first().cloned())
         });
-        let (handled, violation) = catch_unwind(run).unwrap_or_else(|why| {
-            let text = why.downcast_ref::<String>().cloned().unwrap_or_else(|| "a panic".to_owned());
-            (0, Some(Violation { at: 0, invariant: "panic", what: text }))
+        let (inputs, violation) = catch_unwind(run).unwrap_or_else(|panic| {
+            let text = panic.downcast_ref::<String>().cloned().unwrap_or_else(|| "a panic".to_owned());
+            (0, Some(Violation { at: 0, invariant: "panic", message: text }))
         });
-        futures.handled += handled;
+        result.inputs += inputs;
         if let Some(violation) = violation {
-            futures.failures.push(Failure { plan, violation });
+            result.failures.push(BranchFailure { plan, violation });
         }
     }
-    Ok(futures)
+    Ok(result)
 }

@@ -2,26 +2,26 @@
 //! machines with failing networks, disks, clocks and processes. docs/consensus.md says what is proven here.
 
 pub mod cluster;
-pub mod cover;
-pub mod deliver;
+pub mod coverage;
 pub mod disk;
+pub mod driver;
+pub mod exhaustive;
 pub mod explain;
 pub mod explore;
 pub mod fault;
 pub mod ghost;
-pub mod judge;
-pub mod load;
+pub mod incarnations;
 pub mod net;
 pub mod node;
+pub mod oracle;
 pub mod plan;
-pub mod quiet;
-pub mod record;
+pub mod plan_text;
+pub mod recorder;
+pub mod recovery;
 pub mod run;
 pub mod slot;
-pub mod small;
-pub mod text;
-pub mod visible;
-pub mod voices;
+pub mod visibility;
+pub mod workload;
 
 use wukong_core::ids::{NodeId, StoreId};
 use wukong_core::raft::config::Replica;

@@ -7,22 +7,22 @@ use wukong_check::rng::Rng;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Link {
     /// Cuts in force.
-    pub cuts: u32,
+    pub partitions: u32,
     /// Nothing arrives before.
     pub stalled_until: u64,
     /// When the last message arrives: later ones come after it.
-    last: u64,
+    last_arrival: u64,
     /// Rises with each reset; what was on its way before is lost.
     pub connection: u32,
 }
 
 /// How all links behave now.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
+pub struct NetConditions {
     pub latency: u64,
     /// In a thousand.
-    pub loss: u32,
-    pub double: u32,
+    pub loss_rate: u32,
+    pub duplicate_rate: u32,
     /// Messages may overtake each other.
     pub reorder: bool,
 }
@@ -31,25 +31,25 @@ pub struct Weather {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Arrivals {
     pub first: Option<u64>,
-    pub second: Option<u64>,
+    pub duplicate: Option<u64>,
 }
 
 impl Link {
     #[must_use]
-    pub const fn is_cut(&self) -> bool {
-        self.cuts > 0
+    pub const fn is_partitioned(&self) -> bool {
+        self.partitions > 0
     }
 
-    pub fn send(&mut self, now: u64, weather: &Weather, rng: &mut Rng) -> Arrivals {
-        if self.is_cut() || rng.chance(weather.loss) {
+    pub fn send(&mut self, now: u64, conditions: &NetConditions, rng: &mut Rng) -> Arrivals {
+        if self.is_partitioned() || rng.chance(conditions.loss_rate) {
             return Arrivals::default();
         }
-        let mut at = (now + rng.spread(weather.latency)).max(self.stalled_until);
-        if !weather.reorder {
-            at = at.max(self.last + 1);
-            self.last = at;
+        let mut at = (now + rng.around(conditions.latency)).max(self.stalled_until);
+        if !conditions.reorder {
+            at = at.max(self.last_arrival + 1);
+            self.last_arrival = at;
         }
-        let second = rng.chance(weather.double).then(|| at + rng.spread(weather.latency * 4));
-        Arrivals { first: Some(at), second }
+        let duplicate = rng.chance(conditions.duplicate_rate).then(|| at + rng.around(conditions.latency * 4));
+        Arrivals { first: Some(at), duplicate }
     }
 }

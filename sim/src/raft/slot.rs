@@ -17,7 +17,7 @@ pub enum Payload {
 }
 
 /// Keys as bytes: copies of them cost nothing.
-static KEYS: [[u8; 8]; 1 << 16] = {
+static ENCODED_KEYS: [[u8; 8]; 1 << 16] = {
     let mut keys = [[0; 8]; 1 << 16];
     let mut n = 0;
     while n < keys.len() {
@@ -31,7 +31,7 @@ impl Payload {
     #[must_use]
     pub fn to_bytes(self) -> Bytes {
         let (tag, n) = match self {
-            Self::Op(n) if n < KEYS.len() as u64 => return Bytes::from_static(&KEYS[n as usize]),
+            Self::Op(n) if n < ENCODED_KEYS.len() as u64 => return Bytes::from_static(&ENCODED_KEYS[n as usize]),
             Self::Op(n) => (0_u64, n),
             Self::Command(n) => (1, n),
         };
@@ -51,7 +51,7 @@ pub struct SlotState {
     pub applied: u64,
     /// Chained over everything applied.
     pub hash: u64,
-    pub table: BTreeMap<GroupNo, Arc<Assignment>>,
+    pub assignments: BTreeMap<GroupNo, Arc<Assignment>>,
 }
 
 impl SlotState {
@@ -65,27 +65,27 @@ impl SlotState {
         assert_eq!(index, self.applied + 1, "entries are applied in order");
         self.applied = index;
         let Some(payload) = payload else {
-            self.mix(3);
+            self.update_hash(3);
             return None;
         };
         match payload {
             Payload::Op(n) => {
-                self.mix(n << 2);
+                self.update_hash(n << 2);
                 None
             }
             Payload::Command(n) => {
-                self.mix(n << 2 | 1);
+                self.update_hash(n << 2 | 1);
                 let (group, command) = &commands[n as usize];
-                if let Some(next) = reduce(self.table.get(group).map(Arc::as_ref), command, index) {
-                    self.table.insert(*group, Arc::new(next));
-                    self.mix(index);
+                if let Some(next) = reduce(self.assignments.get(group).map(Arc::as_ref), command, index) {
+                    self.assignments.insert(*group, Arc::new(next));
+                    self.update_hash(index);
                 }
                 Some(*group)
             }
         }
     }
 
-    fn mix(&mut self, v: u64) {
+    fn update_hash(&mut self, v: u64) {
         self.hash = (self.hash ^ v).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29);
     }
 }

@@ -1,15 +1,15 @@
 //! The simulator's one world over production nodes: its clients, scenario and oracles, while reactors run the shards.
 //!
 //! The world stays one value behind a lock, taken for an instant only. Its heap holds clients, faults and checks; a task runs it to
-//! the simulated time and carries out its orders. Machines and disks of nodes tell it what happens ([`Watched`], [`Shelf`]).
+//! the simulated time and carries out its orders. Machines and disks of nodes tell it what happens ([`ObservedShard`], [`DiskHandle`]).
 //!
-//! [`Watched`]: super::watch::Watched
+//! [`ObservedShard`]: super::watch::Watched
 
-use super::store::{Medium, lock};
-use super::world::{self, Outcome};
+use super::cluster::{self, Outcome};
+use super::store::{DiskBackend, lock};
 use crate::run::finish;
-use crate::world::shell::{Order, Shell, Standing};
-use crate::world::{Mode, Phase};
+use crate::world::runtime_adapter::{RuntimeAdapter, RuntimeCommand, ShardMirror};
+use crate::world::{Phase, RunOptions};
 use bytes::Bytes;
 use madsim::net::NetSim;
 use madsim::runtime::{Handle, NodeHandle};
@@ -22,153 +22,157 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
-use wukong_check::history::LinkIx;
+use wukong_check::history::ConnIx;
 use wukong_check::rng::Rng;
 use wukong_check::scenario::Scenario;
 use wukong_core::Completion;
 use wukong_core::error::StoreFault;
 use wukong_core::ids::Incarnation;
 use wukong_core::store::{Load, WriteBatch};
-use wukong_net::inbox::{Call, Control};
+use wukong_net::inbox::{Control, PendingCall};
 
 /// Between the end of a process and the next start, at least.
-const DOWN: Duration = Duration::from_millis(5);
+const RESTART_DELAY_MIN: Duration = Duration::from_millis(5);
 
 /// The world, whose shards somebody else runs.
-pub type World = crate::world::World<Standing>;
+pub type World = crate::world::World<ShardMirror>;
 
 /// See the module.
 pub struct Bridge {
     world: Mutex<World>,
     start: Instant,
     /// There are orders, or an event that comes earlier.
-    bell: Notify,
+    wakeup: Notify,
     /// What goes up the connections of clients.
-    lines: Mutex<BTreeMap<LinkIx, mpsc::UnboundedSender<Bytes>>>,
+    conn_senders: Mutex<BTreeMap<ConnIx, mpsc::UnboundedSender<Bytes>>>,
     /// Connections by the client's address.
-    by_address: Mutex<BTreeMap<SocketAddr, LinkIx>>,
+    conns_by_address: Mutex<BTreeMap<SocketAddr, ConnIx>>,
 }
 
 impl Bridge {
     #[must_use]
     pub fn new(scenario: Scenario) -> Arc<Self> {
         Arc::new(Self {
-            world: Mutex::new(World::with(scenario, Mode::default(), Some(Shell::default()))),
+            world: Mutex::new(World::with_runtime(scenario, RunOptions::default(), Some(RuntimeAdapter::default()))),
             start: Instant::now(),
-            bell: Notify::new(),
-            lines: Mutex::default(),
-            by_address: Mutex::default(),
+            wakeup: Notify::new(),
+            conn_senders: Mutex::default(),
+            conns_by_address: Mutex::default(),
         })
     }
 
     /// Looks at the world, or changes it, as it is now.
-    pub fn with<T>(&self, look: impl FnOnce(&mut World) -> T) -> T {
+    pub fn with_world<T>(&self, f: impl FnOnce(&mut World) -> T) -> T {
         let mut world = lock(&self.world);
-        world.run_to(self.start.elapsed().as_nanos() as u64);
-        let next = world.next_at();
-        let seen = look(&mut world);
-        let earlier = world.next_at().is_some_and(|at| next.is_none_or(|next| at < next));
-        if earlier || world.shell.as_ref().is_some_and(|s| !s.orders.is_empty()) {
-            self.bell.notify_one();
+        world.run_until(self.start.elapsed().as_nanos() as u64);
+        let next = world.next_event_at();
+        let result = f(&mut world);
+        let has_earlier_event = world.next_event_at().is_some_and(|at| next.is_none_or(|next| at < next));
+        if has_earlier_event || world.runtime.as_ref().is_some_and(|s| !s.commands.is_empty()) {
+            self.wakeup.notify_one();
         }
-        seen
+        result
     }
 
     /// The connection of a client, by its address.
     #[must_use]
-    pub fn line_of(&self, peer: SocketAddr) -> Option<LinkIx> {
-        lock(&self.by_address).get(&peer).copied()
+    pub fn conn_for_address(&self, peer: SocketAddr) -> Option<ConnIx> {
+        lock(&self.conns_by_address).get(&peer).copied()
     }
 
     /// Whether the client still has the connection that was the first to come from this address.
     #[must_use]
-    pub fn is_held(&self, peer: SocketAddr) -> bool {
-        self.line_of(peer).is_some_and(|link| lock(&self.lines).contains_key(&link))
+    pub fn is_conn_open(&self, peer: SocketAddr) -> bool {
+        self.conn_for_address(peer).is_some_and(|conn| lock(&self.conn_senders).contains_key(&conn))
     }
 
-    fn at(&self, ns: u64) -> Instant {
+    fn to_instant(&self, ns: u64) -> Instant {
         self.start + Duration::from_nanos(ns)
     }
 
     /// Runs the heap and carries out what the world wants, until the run is over.
-    async fn direct(self: Arc<Self>, hull: Arc<world::World>, people: NodeHandle) {
+    async fn run_event_loop(self: Arc<Self>, cluster: Arc<cluster::Cluster>, client_host: NodeHandle) {
         loop {
-            let (orders, next, over) = self.with(|w| {
-                let orders = w.shell.as_mut().map(|s| std::mem::take(&mut s.orders)).unwrap_or_default();
-                (orders, w.next_at(), w.phase == Phase::Over)
+            let (commands, next, finished) = self.with_world(|w| {
+                let commands = w.runtime.as_mut().map(|s| std::mem::take(&mut s.commands)).unwrap_or_default();
+                (commands, w.next_event_at(), w.phase == Phase::Finished)
             });
-            for order in orders {
-                self.carry_out(order, &hull, &people);
+            for command in commands {
+                self.execute(command, &cluster, &client_host);
             }
-            let Some(next) = next.filter(|_| !over) else { return };
+            let Some(next) = next.filter(|_| !finished) else { return };
             tokio::select! {
                 biased;
-                () = self.bell.notified() => {}
-                () = sleep_until(self.at(next)) => {}
+                () = self.wakeup.notified() => {}
+                () = sleep_until(self.to_instant(next)) => {}
             }
         }
     }
 
-    fn carry_out(self: &Arc<Self>, order: Order, hull: &Arc<world::World>, people: &NodeHandle) {
-        hull.tape.say(format_args!("{order:?}"));
+    fn execute(self: &Arc<Self>, command: RuntimeCommand, cluster: &Arc<cluster::Cluster>, client_host: &NodeHandle) {
+        cluster.recorder.record_message(format_args!("{command:?}"));
         let (handle, net) = (Handle::current(), NetSim::current());
-        match order {
-            Order::Start(node) => {
-                let (bridge, hull) = (self.clone(), hull.clone());
-                tokio::spawn(async move { bridge.start(node, &hull).await });
+        match command {
+            RuntimeCommand::Start(node) => {
+                let (bridge, cluster) = (self.clone(), cluster.clone());
+                tokio::spawn(async move { bridge.start_process(node, &cluster).await });
             }
-            Order::Kill(node) => {
-                *lock(&hull.sites[node].process) = None;
-                handle.kill(hull.machine(node));
+            RuntimeCommand::Kill(node) => {
+                *lock(&cluster.hosts[node].process) = None;
+                handle.kill(cluster.madsim_id(node));
             }
-            Order::Stop(node) => hull.tell(node, || Control::Stop),
-            Order::Space { node, low } => hull.tell(node, || Control::Space { low }),
-            Order::Pause(node, until) => {
-                let (machine, until) = (hull.machine(node), self.at(until));
-                handle.pause(machine);
+            RuntimeCommand::Shutdown(node) => cluster.send_control(node, || Control::Shutdown),
+            RuntimeCommand::DiskSpace { node, low } => cluster.send_control(node, || Control::DiskSpace { low }),
+            RuntimeCommand::Pause(node, resume_at) => {
+                let (madsim_id, resume_at) = (cluster.madsim_id(node), self.to_instant(resume_at));
+                handle.pause(madsim_id);
                 tokio::spawn(async move {
-                    sleep_until(until).await;
-                    Handle::current().resume(machine);
+                    sleep_until(resume_at).await;
+                    Handle::current().resume(madsim_id);
                 });
             }
-            Order::Cut { from, to, on: true } => net.clog_link(hull.machine(from), hull.machine(to)),
-            Order::Cut { from, to, on: false } => net.unclog_link(hull.machine(from), hull.machine(to)),
-            Order::Reset(a, b) => {
-                let other = lock(&hull.sites[b].process).as_ref().map(|p| p.life);
-                let peers = lock(&hull.sites[a].process).as_ref().and_then(|p| p.peers.clone());
-                if let (Some(life), Some(peers)) = (other, peers) {
-                    peers.reset(hull.replica(b).node, Incarnation(life));
+            RuntimeCommand::Partition { from, to, on: true } => {
+                net.clog_link(cluster.madsim_id(from), cluster.madsim_id(to))
+            }
+            RuntimeCommand::Partition { from, to, on: false } => {
+                net.unclog_link(cluster.madsim_id(from), cluster.madsim_id(to))
+            }
+            RuntimeCommand::ResetLink(a, b) => {
+                let peer_incarnation = lock(&cluster.hosts[b].process).as_ref().map(|p| p.incarnation);
+                let peers = lock(&cluster.hosts[a].process).as_ref().and_then(|p| p.peers.clone());
+                if let (Some(incarnation), Some(peers)) = (peer_incarnation, peers) {
+                    peers.reset(cluster.replica(b).node, Incarnation(incarnation));
                 }
             }
-            Order::Latency(times) => {
-                let (low, high) = hull.plan.latency;
-                let range = Duration::from_micros(low * times)..Duration::from_micros(high * times);
+            RuntimeCommand::LatencyFactor(factor) => {
+                let (low, high) = cluster.plan.latency_us;
+                let range = Duration::from_micros(low * factor)..Duration::from_micros(high * factor);
                 net.update_config(|c| c.send_latency = range);
             }
-            Order::Open(link) => {
-                let (to, from) = mpsc::unbounded_channel();
-                lock(&self.lines).insert(link, to);
-                let (node, shard) = self.with(|w| (w.links[link as usize].node, w.links[link as usize].shard));
-                let addr = hull.sites[node].tcp(shard);
+            RuntimeCommand::Open(conn) => {
+                let (sender, receiver) = mpsc::unbounded_channel();
+                lock(&self.conn_senders).insert(conn, sender);
+                let (node, shard) = self.with_world(|w| (w.conns[conn as usize].node, w.conns[conn as usize].shard));
+                let addr = cluster.hosts[node].tcp_addr(shard);
                 let bridge = self.clone();
-                people.spawn(async move { bridge.line(link, addr, from).await });
+                client_host.spawn(async move { bridge.run_conn(conn, addr, receiver).await });
             }
-            Order::Write(link, bytes) => {
-                if let Some(line) = lock(&self.lines).get(&link) {
+            RuntimeCommand::Write(conn, bytes) => {
+                if let Some(sender) = lock(&self.conn_senders).get(&conn) {
                     // A connection that broke takes nothing more.
-                    let _ = line.send(bytes);
+                    let _ = sender.send(bytes);
                 }
             }
-            Order::HangUp(link) => drop(lock(&self.lines).remove(&link)),
-            Order::Call { node, shard, call, request } => {
-                let inbox = lock(&hull.sites[node].process).as_ref().map(|p| p.inboxes[usize::from(shard)].clone());
-                let (answer, answered) = oneshot::channel();
-                let asked = inbox.is_some_and(|inbox| inbox.call(Call { request, answer }).is_ok());
+            RuntimeCommand::Close(conn) => drop(lock(&self.conn_senders).remove(&conn)),
+            RuntimeCommand::Call { node, shard, call, request } => {
+                let inbox = lock(&cluster.hosts[node].process).as_ref().map(|p| p.inboxes[usize::from(shard)].clone());
+                let (reply_to, response_rx) = oneshot::channel();
+                let submitted = inbox.is_some_and(|inbox| inbox.push_call(PendingCall { request, reply_to }).is_ok());
                 let bridge = self.clone();
                 tokio::spawn(async move {
-                    match answered.await {
-                        Ok(answer) if asked => bridge.with(|w| w.answered(call, answer)),
-                        _ => bridge.with(|w| w.call_lost(call)),
+                    match response_rx.await {
+                        Ok(response) if submitted => bridge.with_world(|w| w.on_api_response(call, response)),
+                        _ => bridge.with_world(|w| w.on_call_lost(call)),
                     }
                 });
             }
@@ -176,50 +180,50 @@ impl Bridge {
     }
 
     /// A process that may run is started, after a moment.
-    async fn start(&self, node: usize, hull: &world::World) {
-        let life = |w: &mut World| w.is_up(node).then(|| w.life(node));
-        let wanted = self.with(life);
+    async fn start_process(&self, node: usize, cluster: &cluster::Cluster) {
+        let running_incarnation = |w: &mut World| w.is_up(node).then(|| w.incarnation(node));
+        let expected = self.with_world(running_incarnation);
         // The first one starts with its machine.
-        if wanted <= Some(1) {
+        if expected <= Some(1) {
             return;
         }
-        sleep(DOWN).await;
-        if self.with(life) == wanted {
-            Handle::current().restart(hull.machine(node));
+        sleep(RESTART_DELAY_MIN).await;
+        if self.with_world(running_incarnation) == expected {
+            Handle::current().restart(cluster.madsim_id(node));
         }
     }
 
     /// A client's connection, to its end.
-    async fn line(&self, link: LinkIx, addr: SocketAddr, out: mpsc::UnboundedReceiver<Bytes>) {
+    async fn run_conn(&self, conn: ConnIx, addr: SocketAddr, outgoing: mpsc::UnboundedReceiver<Bytes>) {
         // However it ends: the client sees the end.
-        let _ = self.talk(link, addr, out).await;
-        lock(&self.lines).remove(&link);
-        self.with(|w| w.hung_up(link));
+        let _ = self.connect_and_relay(conn, addr, outgoing).await;
+        lock(&self.conn_senders).remove(&conn);
+        self.with_world(|w| w.on_client_eof(conn));
     }
 
-    async fn talk(
+    async fn connect_and_relay(
         &self,
-        link: LinkIx,
+        conn: ConnIx,
         addr: SocketAddr,
-        mut out: mpsc::UnboundedReceiver<Bytes>,
+        mut outgoing: mpsc::UnboundedReceiver<Bytes>,
     ) -> std::io::Result<()> {
         // An address names one connection for ever: a server that stood still may hear of an older one of the same address later. Those
         // that come with an address again are kept until there is another.
-        let mut again = Vec::new();
+        let mut duplicates = Vec::new();
         let mut stream = loop {
             let stream = TcpStream::connect(addr).await?;
-            if let Entry::Vacant(free) = lock(&self.by_address).entry(stream.local_addr()?) {
-                free.insert(link);
+            if let Entry::Vacant(entry) = lock(&self.conns_by_address).entry(stream.local_addr()?) {
+                entry.insert(conn);
                 break stream;
             }
-            again.push(stream);
+            duplicates.push(stream);
         };
-        drop(again);
+        drop(duplicates);
         let mut buffer = vec![0; 16 * 1024];
         loop {
             tokio::select! {
                 biased;
-                bytes = out.recv() => match bytes {
+                bytes = outgoing.recv() => match bytes {
                     None => return Ok(()),
                     Some(bytes) => {
                         stream.write_all(&bytes).await?;
@@ -231,7 +235,7 @@ impl Bridge {
                     if n == 0 {
                         return Ok(());
                     }
-                    self.with(|w| w.delivered(link, Bytes::copy_from_slice(&buffer[..n])));
+                    self.with_world(|w| w.on_client_read(conn, Bytes::copy_from_slice(&buffer[..n])));
                 }
             }
         }
@@ -239,52 +243,52 @@ impl Bridge {
 }
 
 /// Runs a scenario to its end, within a simulation of its own.
-pub async fn play(hull: Arc<world::World>, bridge: Arc<Bridge>) -> Outcome {
-    let people = Handle::current().create_node().name("people").ip(Ipv4Addr::new(10, 0, 1, 1).into()).build();
+pub async fn run_scenario(cluster: Arc<cluster::Cluster>, bridge: Arc<Bridge>) -> Outcome {
+    let client_host = Handle::current().create_node().name("people").ip(Ipv4Addr::new(10, 0, 1, 1).into()).build();
     // It ends with the run.
-    let _ = tokio::spawn(bridge.clone().direct(hull.clone(), people)).await;
-    let mut outcome = hull.outcome();
-    let played = finish(&mut lock(&bridge.world));
-    outcome.violations.extend(played.violations.iter().map(ToString::to_string));
-    outcome.starts = played.seen.starts;
-    (outcome.acked, outcome.received) = (played.acked, played.received);
-    outcome.judged = played.judged.iter().map(|(_, n)| n).sum();
-    (outcome.seen, outcome.external) = (played.seen, played.external);
+    let _ = tokio::spawn(bridge.clone().run_event_loop(cluster.clone(), client_host)).await;
+    let mut outcome = cluster.finish();
+    let world_outcome = finish(&mut lock(&bridge.world));
+    outcome.violations.extend(world_outcome.violations.iter().map(ToString::to_string));
+    outcome.starts = world_outcome.coverage.starts;
+    (outcome.acked, outcome.received) = (world_outcome.acked, world_outcome.received);
+    outcome.checks = world_outcome.checks.iter().map(|(_, n)| n).sum();
+    (outcome.coverage, outcome.external) = (world_outcome.coverage, world_outcome.external);
     outcome
 }
 
 /// The disk of a node, as its process `life` sees it.
-pub struct Shelf {
+pub struct DiskHandle {
     pub bridge: Arc<Bridge>,
     pub node: usize,
-    pub life: u64,
+    pub incarnation: u64,
 }
 
-impl Shelf {
+impl DiskHandle {
     /// A process that is dead does nothing, although its tasks may still run within this instant.
-    fn with<T>(&self, otherwise: T, act: impl FnOnce(&mut World) -> T) -> T {
-        self.bridge.with(|w| if w.runs(self.node, self.life) { act(w) } else { otherwise })
+    fn with_world_or<T>(&self, default: T, f: impl FnOnce(&mut World) -> T) -> T {
+        self.bridge.with_world(|w| if w.is_running(self.node, self.incarnation) { f(w) } else { default })
     }
 }
 
-impl Medium for Shelf {
+impl DiskBackend for DiskHandle {
     fn write(&self, batch: &WriteBatch) -> Result<u64, StoreFault> {
-        self.with(Err(StoreFault::Io), |w| w.take_batch(self.node, batch))
+        self.with_world_or(Err(StoreFault::Io), |w| w.write_batch(self.node, batch))
     }
 
-    fn sync_time(&self, _: &mut Rng) -> Duration {
-        self.with(Duration::ZERO, |w| Duration::from_nanos(w.sync_takes(self.node)))
+    fn sync_latency(&self, _: &mut Rng) -> Duration {
+        self.with_world_or(Duration::ZERO, |w| Duration::from_nanos(w.sync_duration(self.node)))
     }
 
-    fn sync(&self, number: u64) -> Result<(), StoreFault> {
-        self.with(Err(StoreFault::Io), |w| {
-            let done = w.sync_to(self.node, number);
-            w.synced(self.node);
-            done
+    fn sync(&self, batch_no: u64) -> Result<(), StoreFault> {
+        self.with_world_or(Err(StoreFault::Io), |w| {
+            let result = w.sync_to(self.node, batch_no);
+            w.on_synced(self.node);
+            result
         })
     }
 
     fn read(&self, load: &Load) -> Completion {
-        self.with(Completion::Loaded(Err(StoreFault::Io)), |w| w.read(self.node, load))
+        self.with_world_or(Completion::Loaded(Err(StoreFault::Io)), |w| w.read_with_faults(self.node, load))
     }
 }

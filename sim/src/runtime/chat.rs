@@ -3,9 +3,9 @@
 //! Each sends numbered messages to its neighbours, repeats what was not acknowledged on every new connection, and answers
 //! what it receives. Whoever is failed by one node goes to the next.
 
+use super::cluster::Cluster;
 use super::plan::Plan;
 use super::store::lock;
-use super::world::World;
 use bytes::{Bytes, BytesMut};
 use madsim::runtime::Handle;
 use std::net::Ipv4Addr;
@@ -18,14 +18,14 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use wukong_check::rng::Rng;
 use wukong_client::crypto::KeyPair;
-use wukong_client::session::{Event, Login, Outgoing, Session};
+use wukong_client::session::{Event, Login, OutgoingMessage, Session};
 use wukong_proto::{Flags, ReasonCode, Recv, SendAck, Text};
 
-const VERSION: u8 = 5;
+const PROTOCOL_VERSION: u8 = 5;
 /// No CONNACK, or no SENDACK although one is owed: the user connects anew.
-const PATIENCE: Duration = Duration::from_secs(4);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Messages of a user without SENDACK.
-const OPEN_MAX: usize = 12;
+const UNACKED_MAX: usize = 12;
 
 /// A message that somebody wants stored.
 #[derive(Clone, Debug)]
@@ -33,34 +33,34 @@ pub struct Intent {
     pub from: usize,
     pub to: usize,
     /// Counts the sender's messages from 1: `client_seq`, and with the sender the `client_msg_no`.
-    pub number: u32,
+    pub client_seq: u32,
     /// The sender's connection that it left on first.
-    line: u64,
+    first_conn_no: u64,
     /// (seq, id) of the first SENDACK.
     pub acked: Option<(u64, i64)>,
 }
 
 /// What all users know.
-pub struct Chat {
+pub struct ChatState {
     pub users: usize,
     pub intents: Mutex<Vec<Intent>>,
     /// No new messages any more.
-    pub winding_down: AtomicBool,
+    pub stop_sending: AtomicBool,
     /// Everybody goes home.
-    pub over: AtomicBool,
+    pub finished: AtomicBool,
     received: AtomicU64,
     pub refused: AtomicU64,
 }
 
 impl Intent {
     #[must_use]
-    pub fn no(&self) -> String {
-        format!("u{}-{}", self.from, self.number)
+    pub fn msg_no(&self) -> String {
+        format!("u{}-{}", self.from, self.client_seq)
     }
 
     #[must_use]
     pub fn payload(&self) -> Vec<u8> {
-        format!("message {} of u{} to u{}", self.number, self.from, self.to).into_bytes()
+        format!("message {} of u{} to u{}", self.client_seq, self.from, self.to).into_bytes()
     }
 }
 
@@ -69,14 +69,14 @@ pub fn uid(user: usize) -> String {
     format!("u{user}")
 }
 
-impl Chat {
+impl ChatState {
     #[must_use]
     pub fn new(plan: &Plan) -> Self {
         Self {
             users: plan.users,
             intents: Mutex::default(),
-            winding_down: AtomicBool::new(false),
-            over: AtomicBool::new(false),
+            stop_sending: AtomicBool::new(false),
+            finished: AtomicBool::new(false),
             received: AtomicU64::new(0),
             refused: AtomicU64::new(0),
         }
@@ -91,18 +91,18 @@ impl Chat {
 
     /// Messages without SENDACK.
     #[must_use]
-    pub fn open(&self) -> usize {
+    pub fn unacked_count(&self) -> usize {
         lock(&self.intents).iter().filter(|i| i.acked.is_none()).count()
     }
 
-    fn open_of(&self, user: usize) -> Vec<Intent> {
+    fn unacked_from(&self, user: usize) -> Vec<Intent> {
         lock(&self.intents).iter().filter(|i| i.from == user && i.acked.is_none()).cloned().collect()
     }
 
-    fn intend(&self, from: usize, to: usize, line: u64) -> Intent {
+    fn add_intent(&self, from: usize, to: usize, first_conn_no: u64) -> Intent {
         let mut intents = lock(&self.intents);
-        let number = intents.iter().filter(|i| i.from == from).count() as u32 + 1;
-        let intent = Intent { from, to, number, line, acked: None };
+        let client_seq = intents.iter().filter(|i| i.from == from).count() as u32 + 1;
+        let intent = Intent { from, to, client_seq, first_conn_no, acked: None };
         intents.push(intent.clone());
         intent
     }
@@ -110,194 +110,209 @@ impl Chat {
 
 /// Everybody, on a machine of their own.
 #[must_use]
-pub fn start(world: &Arc<World>) -> Vec<JoinHandle<()>> {
-    let machine = Handle::current().create_node().name("people").ip(Ipv4Addr::new(10, 0, 1, 1).into()).build();
-    (0..world.plan.users).map(|user| machine.spawn(User::new(world, user).live())).collect()
+pub fn spawn_users(cluster: &Arc<Cluster>) -> Vec<JoinHandle<()>> {
+    let client_host = Handle::current().create_node().name("people").ip(Ipv4Addr::new(10, 0, 1, 1).into()).build();
+    (0..cluster.plan.users).map(|user| client_host.spawn(User::new(cluster, user).run())).collect()
 }
 
 struct User {
-    world: Arc<World>,
-    me: usize,
+    cluster: Arc<Cluster>,
+    index: usize,
     rng: Rng,
     keys: KeyPair,
     /// The node that it tries next.
-    site: usize,
+    host_index: usize,
     /// The last connection was of use.
-    served: bool,
+    conn_healthy: bool,
     /// Counts connections.
-    line: u64,
+    conn_no: u64,
     /// When the oldest unanswered SEND or CONNECT of this connection left.
-    asked: Option<Instant>,
+    waiting_since: Option<Instant>,
 }
 
 /// An open connection.
-struct Line {
+struct Connection {
     stream: TcpStream,
     session: Session,
 }
 
 impl User {
-    fn new(world: &Arc<World>, me: usize) -> Self {
-        let mut rng = Rng::fork(world.plan.seed, "user", me as u64);
+    fn new(cluster: &Arc<Cluster>, index: usize) -> Self {
+        let mut rng = Rng::fork(cluster.plan.seed, "user", index as u64);
         let keys = KeyPair::new(rng.bytes32());
-        let site = me % world.sites.len();
-        Self { world: world.clone(), me, rng, keys, site, served: false, line: 0, asked: None }
+        let host_index = index % cluster.hosts.len();
+        Self {
+            cluster: cluster.clone(),
+            index,
+            rng,
+            keys,
+            host_index,
+            conn_healthy: false,
+            conn_no: 0,
+            waiting_since: None,
+        }
     }
 
-    fn is_over(&self) -> bool {
-        self.world.chat.over.load(Ordering::Relaxed)
+    fn is_finished(&self) -> bool {
+        self.cluster.chat.finished.load(Ordering::Relaxed)
     }
 
-    async fn live(mut self) {
-        while !self.is_over() {
-            let site = &self.world.sites[self.site];
-            let addr = site.tcp(self.rng.below(u64::from(site.shards)) as u8);
-            if let Ok(Ok(stream)) = timeout(PATIENCE, TcpStream::connect(addr)).await {
+    async fn run(mut self) {
+        while !self.is_finished() {
+            let host = &self.cluster.hosts[self.host_index];
+            let addr = host.tcp_addr(self.rng.below(u64::from(host.shards)) as u8);
+            if let Ok(Ok(stream)) = timeout(RESPONSE_TIMEOUT, TcpStream::connect(addr)).await {
                 // How it ended does not matter: all that is unanswered is sent again.
-                let _ = self.talk(stream).await;
+                let _ = self.run_conn(stream).await;
             }
-            if !self.served {
-                self.site = self.rng.index(self.world.sites.len());
+            if !self.conn_healthy {
+                self.host_index = self.rng.index(self.cluster.hosts.len());
             }
-            self.served = false;
+            self.conn_healthy = false;
             sleep(Duration::from_millis(self.rng.between(5, 400))).await;
         }
     }
 
     /// One connection, to its end.
-    async fn talk(&mut self, stream: TcpStream) -> std::io::Result<()> {
+    async fn run_conn(&mut self, stream: TcpStream) -> std::io::Result<()> {
         let mut out = BytesMut::new();
-        self.line += 1;
-        let login = Login { device_id: "d".into(), version: VERSION, ..Login::new(&uid(self.me)) };
-        let session = Session::begin_with(&login, self.keys.clone(), 0, &mut out).map_err(|e| self.broken(&e))?;
-        let mut line = Line { stream, session };
-        self.asked = Some(Instant::now());
-        line.write(&mut out).await?;
-        let mut next = Instant::now();
+        self.conn_no += 1;
+        let login = Login { device_id: "d".into(), version: PROTOCOL_VERSION, ..Login::new(&uid(self.index)) };
+        let session =
+            Session::start_with(&login, self.keys.clone(), 0, &mut out).map_err(|e| self.report_wire_error(&e))?;
+        let mut conn = Connection { stream, session };
+        self.waiting_since = Some(Instant::now());
+        conn.write(&mut out).await?;
+        let mut next_send_at = Instant::now();
         let mut buffer = vec![0; 16 * 1024];
         loop {
             let read = tokio::select! {
                 biased;
-                read = line.stream.read(&mut buffer) => Some(read?),
-                () = sleep_until(next) => None,
+                read = conn.stream.read(&mut buffer) => Some(read?),
+                () = sleep_until(next_send_at) => None,
             };
             match read {
                 Some(0) => return Ok(()),
                 Some(n) => {
-                    line.session.feed(Bytes::copy_from_slice(&buffer[..n]));
-                    while let Some(event) = line.session.poll().map_err(|v| self.broken(&v))? {
-                        if !self.on_event(&line, event, &mut out) {
+                    conn.session.feed(Bytes::copy_from_slice(&buffer[..n]));
+                    while let Some(event) = conn.session.poll().map_err(|v| self.report_wire_error(&v))? {
+                        if !self.on_event(&conn, event, &mut out) {
                             return Ok(());
                         }
                     }
                 }
                 None => {
-                    next = Instant::now() + Duration::from_millis(self.rng.spread(self.world.plan.think));
-                    if self.is_over() || self.asked.is_some_and(|at| at.elapsed() > PATIENCE) {
+                    next_send_at = Instant::now() + Duration::from_millis(self.rng.around(self.cluster.plan.think_ms));
+                    if self.is_finished() || self.waiting_since.is_some_and(|at| at.elapsed() > RESPONSE_TIMEOUT) {
                         return Ok(());
                     }
                     // Some connections just break.
                     if self.rng.chance(5) {
                         return Ok(());
                     }
-                    self.say_something(&line, &mut out);
+                    self.send_messages(&conn, &mut out);
                 }
             }
-            line.write(&mut out).await?;
+            conn.write(&mut out).await?;
         }
     }
 
-    fn broken(&self, what: &dyn std::fmt::Debug) -> std::io::Error {
-        self.world.tape.violation(format!("WIRE u{}: {what:?}", self.me));
+    fn report_wire_error(&self, error: &dyn std::fmt::Debug) -> std::io::Error {
+        self.cluster.recorder.report_violation(format!("WIRE u{}: {error:?}", self.index));
         std::io::ErrorKind::InvalidData.into()
     }
 
-    fn say_something(&mut self, line: &Line, out: &mut BytesMut) {
-        if !line.session.is_open() {
+    fn send_messages(&mut self, conn: &Connection, out: &mut BytesMut) {
+        if !conn.session.is_open() {
             return;
         }
-        let chat = &self.world.chat;
-        if chat.winding_down.load(Ordering::Relaxed) || chat.open_of(self.me).len() >= OPEN_MAX {
+        let chat = &self.cluster.chat;
+        if chat.stop_sending.load(Ordering::Relaxed) || chat.unacked_from(self.index).len() >= UNACKED_MAX {
             return;
         }
         for _ in 0..self.rng.between(1, 4) {
-            let to = (self.me + 1 + self.rng.index(chat.users - 1)) % chat.users;
-            let intent = chat.intend(self.me, to, self.line);
-            send(&line.session, &intent, out);
+            let to = (self.index + 1 + self.rng.index(chat.users - 1)) % chat.users;
+            let intent = chat.add_intent(self.index, to, self.conn_no);
+            send(&conn.session, &intent, out);
         }
-        self.asked.get_or_insert_with(Instant::now);
+        self.waiting_since.get_or_insert_with(Instant::now);
     }
 
     /// False: the connection is of no more use.
-    fn on_event(&mut self, line: &Line, event: Event, out: &mut BytesMut) -> bool {
+    fn on_event(&mut self, conn: &Connection, event: Event, out: &mut BytesMut) -> bool {
         match event {
-            Event::Open { encrypted: true, .. } => self.connected(line, out),
+            Event::Open { encrypted: true, .. } => self.on_connected(conn, out),
             Event::Open { .. } | Event::Refused(_) => {
-                self.world.tape.violation(format!("CONNACK u{}: {event:?}", self.me));
+                self.cluster.recorder.report_violation(format!("CONNACK u{}: {event:?}", self.index));
                 return false;
             }
-            Event::SendAck(ack) => return self.acked(&ack),
-            Event::Recv(recv) => self.received(line, &recv, out),
+            Event::SendAck(ack) => return self.on_send_ack(&ack),
+            Event::Recv(recv) => self.on_recv(conn, &recv, out),
             Event::Disconnect { .. } => return false,
             Event::Pong | Event::Other(_) => {}
         }
         true
     }
 
-    fn connected(&mut self, line: &Line, out: &mut BytesMut) {
-        self.served = true;
-        let open = self.world.chat.open_of(self.me);
-        open.iter().for_each(|intent| send(&line.session, intent, out));
-        self.asked = (!open.is_empty()).then(Instant::now);
+    fn on_connected(&mut self, conn: &Connection, out: &mut BytesMut) {
+        self.conn_healthy = true;
+        let unacked = self.cluster.chat.unacked_from(self.index);
+        unacked.iter().for_each(|intent| send(&conn.session, intent, out));
+        self.waiting_since = (!unacked.is_empty()).then(Instant::now);
     }
 
-    fn acked(&mut self, ack: &SendAck) -> bool {
-        let chat = &self.world.chat;
+    fn on_send_ack(&mut self, ack: &SendAck) -> bool {
+        let chat = &self.cluster.chat;
         if ack.reason != ReasonCode::SUCCESS {
             // Its node may be cut off from the others.
-            self.served = false;
+            self.conn_healthy = false;
             // Not stored, or unknown: said again on the next connection.
             chat.refused.fetch_add(1, Ordering::Relaxed);
             return false;
         }
-        let told = (ack.message_seq, ack.message_id);
+        let seq_and_id = (ack.message_seq, ack.message_id);
         let mut intents = lock(&chat.intents);
-        match intents.iter_mut().find(|i| i.from == self.me && i.number == ack.client_seq) {
-            None => self.world.tape.violation(format!("INV-50 u{}: {ack:?} was never asked for", self.me)),
-            Some(intent) => match intent.acked.replace(told) {
-                Some(before) if before != told => {
-                    let what = format!("INV-9 {}: acknowledged as {before:?} and as {told:?}", intent.no());
-                    self.world.tape.violation(what);
+        match intents.iter_mut().find(|i| i.from == self.index && i.client_seq == ack.client_seq) {
+            None => {
+                self.cluster.recorder.report_violation(format!("INV-50 u{}: {ack:?} was never asked for", self.index))
+            }
+            Some(intent) => match intent.acked.replace(seq_and_id) {
+                Some(previous) if previous != seq_and_id => {
+                    let message =
+                        format!("INV-9 {}: acknowledged as {previous:?} and as {seq_and_id:?}", intent.msg_no());
+                    self.cluster.recorder.report_violation(message);
                 }
-                _ => self.world.tape.say(format_args!("{} is acked as {told:?}", intent.no())),
+                _ => {
+                    self.cluster.recorder.record_message(format_args!("{} is acked as {seq_and_id:?}", intent.msg_no()))
+                }
             },
         }
-        let open = intents.iter().any(|i| i.from == self.me && i.acked.is_none());
-        self.asked = open.then(Instant::now);
+        let has_unacked = intents.iter().any(|i| i.from == self.index && i.acked.is_none());
+        self.waiting_since = has_unacked.then(Instant::now);
         true
     }
 
-    fn received(&mut self, line: &Line, recv: &Recv, out: &mut BytesMut) {
-        let chat = &self.world.chat;
+    fn on_recv(&mut self, conn: &Connection, recv: &Recv, out: &mut BytesMut) {
+        let chat = &self.cluster.chat;
         chat.received.fetch_add(1, Ordering::Relaxed);
-        let _ = line.session.recv_ack(recv, out);
+        let _ = conn.session.recv_ack(recv, out);
         let intents = lock(&chat.intents);
         // What is distributed again after a crash goes to all who are there, also to a new connection of the sender.
-        let mine = |i: &&Intent| i.to == self.me || i.from == self.me && i.line < self.line;
-        let intent = intents.iter().filter(mine).find(|i| i.no() == *recv.client_msg_no);
-        let right = intent.is_some_and(|i| {
+        let is_for_user = |i: &&Intent| i.to == self.index || i.from == self.index && i.first_conn_no < self.conn_no;
+        let intent = intents.iter().filter(is_for_user).find(|i| i.msg_no() == *recv.client_msg_no);
+        let is_valid = intent.is_some_and(|i| {
             !recv.msg_key.is_empty()
                 && recv.payload[..] == i.payload()[..]
                 && *recv.from_uid == uid(i.from)
-                && i.acked.is_none_or(|told| told == (recv.message_seq, recv.message_id))
+                && i.acked.is_none_or(|seq_and_id| seq_and_id == (recv.message_seq, recv.message_id))
         });
-        if !right {
-            self.world.tape.violation(format!("INV-17 u{}: {recv:?} for {intent:?}", self.me));
+        if !is_valid {
+            self.cluster.recorder.report_violation(format!("INV-17 u{}: {recv:?} for {intent:?}", self.index));
         }
     }
 }
 
-impl Line {
+impl Connection {
     async fn write(&mut self, out: &mut BytesMut) -> std::io::Result<()> {
         if !out.is_empty() {
             self.stream.write_all(out).await?;
@@ -309,10 +324,10 @@ impl Line {
 }
 
 fn send(session: &Session, intent: &Intent, out: &mut BytesMut) {
-    let message = Outgoing {
+    let message = OutgoingMessage {
         flags: Flags::RED_DOT,
-        client_seq: intent.number,
-        client_msg_no: &Text::from(intent.no()),
+        client_seq: intent.client_seq,
+        client_msg_no: &Text::from(intent.msg_no()),
         channel_id: &Text::from(uid(intent.to)),
         channel_type: 1,
         payload: &intent.payload(),

@@ -1,23 +1,23 @@
 //! `sim` is the reference: the same scripts without faults give the same history outside, whoever runs the shards. A difference
 //! is a bug of the shell.
 
+use super::cli::run;
 use super::plan::Plan;
-use super::runs::run;
 use crate::cli::load;
-use crate::cli::seeds::{each, said};
-use crate::run::run_caught;
-use crate::world::Mode;
+use crate::cli::seeds::{report_error, run_seeds};
+use crate::run::run_catching_panics;
+use crate::world::RunOptions;
 use clap::Args;
 use std::path::PathBuf;
-use wukong_check::external::External;
+use wukong_check::external::ExternalView;
 use wukong_check::scenario::Scenario;
 use wukong_check::scenario::plan::scripted;
 use wukong_core::Shard;
 
-const NAMES: [&str; 2] = ["sim", "sim-runtime"];
+const SIMULATOR_NAMES: [&str; 2] = ["sim", "sim-runtime"];
 
 #[derive(Args)]
-pub struct Compare {
+pub struct CompareArgs {
     #[arg(long, default_value_t = 50)]
     seeds: u64,
     #[arg(long, default_value_t = 0)]
@@ -32,44 +32,44 @@ pub struct Compare {
 }
 
 /// What a comparison came to: how many facts agree, or what differs.
-pub type Verdict = Result<u64, String>;
+pub type CompareResult = Result<u64, String>;
 
 /// True when nothing differs.
 #[must_use]
-pub fn main(what: &Compare) -> bool {
-    if let Some(file) = &what.file {
+pub fn main(args: &CompareArgs) -> bool {
+    if let Some(file) = &args.file {
         return match load(file).and_then(|sc| compare(&Scenario { faults: Vec::new(), ..sc }, |_| {})) {
-            Ok(facts) => {
-                println!("{}: {facts} facts agree", file.display());
+            Ok(entries) => {
+                println!("{}: {entries} facts agree", file.display());
                 true
             }
-            Err(e) => said(&format!("{}: {e}", file.display())),
+            Err(e) => report_error(&format!("{}: {e}", file.display())),
         };
     }
-    if what.text {
-        print!("{}", scripted(what.from).text());
+    if args.text {
+        print!("{}", scripted(args.from).to_text());
         return true;
     }
-    let (mut facts, mut failed) = (0, 0);
-    each(
-        what.from..what.from + what.seeds,
-        what.jobs,
+    let (mut entries, mut failed) = (0, 0);
+    run_seeds(
+        args.from..args.from + args.seeds,
+        args.jobs,
         |seed| compare(&scripted(seed), |_| {}),
-        |seed, verdict| {
-            match verdict {
-                Ok(n) => facts += n,
-                Err(why) => {
+        |seed, result| {
+            match result {
+                Ok(n) => entries += n,
+                Err(reason) => {
                     failed += 1;
-                    let why: String = why.chars().take(600).collect();
+                    let reason: String = reason.chars().take(600).collect();
                     println!(
-                        "DIFFERENT seed {seed}: {why}\n  sim-runtime compare --from {seed} --text prints its scenario"
+                        "DIFFERENT seed {seed}: {reason}\n  sim-runtime compare --from {seed} --text prints its scenario"
                     );
                 }
             }
             true
         },
     );
-    println!("{} seeds in both kinds of world: {facts} facts agree, {failed} seeds differ", what.seeds);
+    println!("{} seeds in both kinds of world: {entries} facts agree, {failed} seeds differ", args.seeds);
     failed == 0
 }
 
@@ -77,23 +77,23 @@ pub fn main(what: &Compare) -> bool {
 ///
 /// # Errors
 /// One of the runs failed, or they differ: the first difference.
-pub fn compare(scenario: &Scenario, change: impl FnOnce(&mut Plan)) -> Verdict {
-    if scenario.populations.iter().all(|p| p.sends == 0) {
+pub fn compare(scenario: &Scenario, adjust_plan: impl FnOnce(&mut Plan)) -> CompareResult {
+    if scenario.populations.iter().all(|p| p.scripted_sends == 0) {
         return Err("its users have no scripts: `sends` is 0".into());
     }
-    let a = run_caught::<Shard>(scenario, Mode::default());
-    let mut of_b = Plan::of_scenario(scenario.clone());
-    change(&mut of_b);
-    let b = run(of_b, false);
+    let sim_outcome = run_catching_panics::<Shard>(scenario, RunOptions::default());
+    let mut plan = Plan::from_scenario(scenario.clone());
+    adjust_plan(&mut plan);
+    let runtime_outcome = run(plan, false);
     // What differs says more than what a run missed later on.
-    let different = External::difference(&a.external, &b.external, NAMES);
-    if let Some(v) = a.violations.first() {
+    let difference = ExternalView::first_difference(&sim_outcome.external, &runtime_outcome.external, SIMULATOR_NAMES);
+    if let Some(v) = sim_outcome.violations.first() {
         return Err(format!("sim failed: {v}"));
     }
-    match (b.violations.first(), different) {
-        (None, None) => Ok(a.external.facts()),
-        (None, Some(what)) => Err(what),
+    match (runtime_outcome.violations.first(), difference) {
+        (None, None) => Ok(sim_outcome.external.entry_count()),
+        (None, Some(difference)) => Err(difference),
         (Some(v), None) => Err(format!("sim-runtime failed: {v}")),
-        (Some(v), Some(what)) => Err(format!("{what}; sim-runtime failed: {v}")),
+        (Some(v), Some(difference)) => Err(format!("{difference}; sim-runtime failed: {v}")),
     }
 }

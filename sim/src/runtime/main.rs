@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 #[cfg(madsim)]
 fn main() -> ExitCode {
-    wukong_sim::runtime::runs::main()
+    wukong_sim::runtime::cli::main()
 }
 
 #[cfg(not(madsim))]

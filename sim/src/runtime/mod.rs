@@ -5,12 +5,12 @@
 mod bridge;
 mod chat;
 mod check;
+pub mod cli;
+mod cluster;
 pub mod compare;
-mod counter;
+mod link_tester;
 mod node;
+mod observed_shard;
 pub mod plan;
-pub mod runs;
+mod recorder;
 mod store;
-mod tape;
-mod watch;
-mod world;

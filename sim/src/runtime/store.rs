@@ -3,7 +3,7 @@
 //! One queue over all shards; what waits is written together and synced once; tokens complete in order; a load sees every
 //! persist that its shard started before it. Kill the node anywhere: what is not synced may be lost.
 
-use super::plan::Bug;
+use super::plan::RuntimeMutant;
 use crate::disk::Disk;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,15 +14,15 @@ use tokio::time::sleep;
 use wukong_check::rng::Rng;
 use wukong_core::error::StoreFault;
 use wukong_core::ids::{OpId, ShardId};
-use wukong_core::machine::Store;
-use wukong_core::store::{Load, WriteBatch, answer};
+use wukong_core::state_machine::Store;
+use wukong_core::store::{Load, WriteBatch, execute_load};
 use wukong_core::{Completion, PersistClass};
 use wukong_net::inbox::Inbox;
 
 /// Lazy persists wait this long for others.
-const LAZY_HOLD: Duration = Duration::from_secs(1);
+const LAZY_DELAY: Duration = Duration::from_secs(1);
 /// Loads per mille that are answered at once, as from the block cache.
-const INLINE: u32 = 500;
+const INLINE_LOAD_SHARE: u32 = 500;
 /// µs of a write into the database, of a sync and of a read.
 const WRITE_US: (u64, u64) = (5, 60);
 const SYNC_US: (u64, u64) = (50, 3_000);
@@ -33,122 +33,127 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// The disk under the storage task.
-pub trait Medium: Send + Sync + 'static {
+pub trait DiskBackend: Send + Sync + 'static {
     /// Appends a batch; its number.
     ///
     /// # Errors
     /// The disk takes nothing any more.
     fn write(&self, batch: &WriteBatch) -> Result<u64, StoreFault>;
-    fn sync_time(&self, rng: &mut Rng) -> Duration;
+    fn sync_latency(&self, rng: &mut Rng) -> Duration;
     /// Makes the batches up to `number` durable.
     ///
     /// # Errors
     /// The sync failed: nobody knows what is durable of them.
-    fn sync(&self, number: u64) -> Result<(), StoreFault>;
+    fn sync(&self, batch_no: u64) -> Result<(), StoreFault>;
     fn read(&self, load: &Load) -> Completion;
 }
 
 /// A node's disk, which outlives its processes.
 #[derive(Default)]
-pub struct Drive {
-    pub disk: Mutex<Disk>,
+pub struct HostDisk {
+    pub contents: Mutex<Disk>,
     /// Added to each sync, in µs.
-    pub slow_us: AtomicU64,
+    pub extra_sync_us: AtomicU64,
     /// Starts so far.
     pub incarnation: AtomicU64,
 }
 
-impl Medium for Drive {
+impl DiskBackend for HostDisk {
     fn write(&self, batch: &WriteBatch) -> Result<u64, StoreFault> {
-        Ok(lock(&self.disk).write(batch))
+        Ok(lock(&self.contents).write(batch))
     }
 
-    fn sync_time(&self, rng: &mut Rng) -> Duration {
+    fn sync_latency(&self, rng: &mut Rng) -> Duration {
         let (low, high) = SYNC_US;
-        Duration::from_micros(rng.between(low, high) + self.slow_us.load(Ordering::Relaxed))
+        Duration::from_micros(rng.between(low, high) + self.extra_sync_us.load(Ordering::Relaxed))
     }
 
-    fn sync(&self, number: u64) -> Result<(), StoreFault> {
-        lock(&self.disk).sync(number);
+    fn sync(&self, batch_no: u64) -> Result<(), StoreFault> {
+        lock(&self.contents).sync(batch_no);
         Ok(())
     }
 
     fn read(&self, load: &Load) -> Completion {
-        Completion::Loaded(answer(&*lock(&self.disk), load))
+        Completion::Loaded(execute_load(&*lock(&self.contents), load))
     }
 }
 
-struct Persist {
+struct PendingPersist {
     shard: ShardId,
     op: OpId,
     /// Of its batch, if the disk took it.
-    number: Result<u64, StoreFault>,
+    batch_no: Result<u64, StoreFault>,
     class: PersistClass,
 }
 
-struct Waiting {
+struct PendingLoad {
     shard: ShardId,
     op: OpId,
     load: Load,
-    after: u64,
+    required_persists: u64,
 }
 
 struct Queue {
-    persists: VecDeque<Persist>,
-    loads: Vec<Waiting>,
+    persists: VecDeque<PendingPersist>,
+    loads: Vec<PendingLoad>,
     /// Persists of each shard that are on the disk.
-    written: Vec<u64>,
+    persists_written: Vec<u64>,
     rng: Rng,
 }
 
 /// What the shards of one process and its storage task share.
 pub struct Storage {
-    medium: Arc<dyn Medium>,
+    disk: Arc<dyn DiskBackend>,
     inboxes: Vec<Arc<Inbox>>,
     queue: Mutex<Queue>,
-    bell: Notify,
-    bug: Option<Bug>,
+    wakeup: Notify,
+    mutant: Option<RuntimeMutant>,
 }
 
 impl Storage {
     #[must_use]
-    pub fn new(medium: Arc<dyn Medium>, inboxes: Vec<Arc<Inbox>>, rng: Rng, bug: Option<Bug>) -> Arc<Self> {
-        let written = vec![0; inboxes.len()];
-        let queue = Queue { persists: VecDeque::new(), loads: Vec::new(), written, rng };
-        Arc::new(Self { medium, inboxes, queue: Mutex::new(queue), bell: Notify::new(), bug })
+    pub fn new(
+        disk: Arc<dyn DiskBackend>,
+        inboxes: Vec<Arc<Inbox>>,
+        rng: Rng,
+        mutant: Option<RuntimeMutant>,
+    ) -> Arc<Self> {
+        let persists_written = vec![0; inboxes.len()];
+        let queue = Queue { persists: VecDeque::new(), loads: Vec::new(), persists_written, rng };
+        Arc::new(Self { disk, inboxes, queue: Mutex::new(queue), wakeup: Notify::new(), mutant })
     }
 
     /// The hand of one shard.
     #[must_use]
-    pub fn shard(self: &Arc<Self>, shard: ShardId) -> ShardStore {
-        ShardStore { storage: self.clone(), shard, started: 0 }
+    pub fn shard_store(self: &Arc<Self>, shard: ShardId) -> ShardStore {
+        ShardStore { storage: self.clone(), shard, persists_started: 0 }
     }
 
     /// The storage task.
     pub async fn run(self: Arc<Self>) {
         loop {
-            self.wait().await;
-            self.pause(WRITE_US).await;
-            let round: Vec<Persist> = lock(&self.queue).persists.drain(..).collect();
-            self.write(&round);
+            self.wait_for_work().await;
+            self.sleep_random(WRITE_US).await;
+            let round: Vec<PendingPersist> = lock(&self.queue).persists.drain(..).collect();
+            self.mark_written(&round);
             self.release_loads();
-            if self.bug == Some(Bug::CompleteBeforeSync) {
+            if self.mutant == Some(RuntimeMutant::CompleteBeforeSync) {
                 self.complete(&round, Ok(()));
             }
             let mut synced = Ok(());
-            if let Some(number) = round.iter().filter_map(|p| p.number.ok()).max() {
-                let takes = self.medium.sync_time(&mut lock(&self.queue).rng);
-                sleep(takes).await;
-                synced = self.medium.sync(number);
+            if let Some(batch_no) = round.iter().filter_map(|p| p.batch_no.ok()).max() {
+                let latency = self.disk.sync_latency(&mut lock(&self.queue).rng);
+                sleep(latency).await;
+                synced = self.disk.sync(batch_no);
             }
-            if self.bug != Some(Bug::CompleteBeforeSync) {
+            if self.mutant != Some(RuntimeMutant::CompleteBeforeSync) {
                 self.complete(&round, synced);
             }
         }
     }
 
     /// Until something is due.
-    async fn wait(&self) {
+    async fn wait_for_work(&self) {
         loop {
             let (urgent, lazy) = {
                 let queue = lock(&self.queue);
@@ -160,54 +165,55 @@ impl Storage {
                 (false, true) => {
                     tokio::select! {
                         biased;
-                        () = self.bell.notified() => {}
-                        () = sleep(LAZY_HOLD) => return,
+                        () = self.wakeup.notified() => {}
+                        () = sleep(LAZY_DELAY) => return,
                     }
                 }
-                (false, false) => self.bell.notified().await,
+                (false, false) => self.wakeup.notified().await,
             }
         }
     }
 
-    async fn pause(&self, (low, high): (u64, u64)) {
+    async fn sleep_random(&self, (low, high): (u64, u64)) {
         let us = lock(&self.queue).rng.between(low, high);
         sleep(Duration::from_micros(us)).await;
     }
 
     /// From now on loads see them.
-    fn write(&self, round: &[Persist]) {
+    fn mark_written(&self, round: &[PendingPersist]) {
         let mut queue = lock(&self.queue);
         for persist in round {
-            queue.written[usize::from(persist.shard.0)] += 1;
+            queue.persists_written[usize::from(persist.shard.0)] += 1;
         }
     }
 
     fn release_loads(self: &Arc<Self>) {
-        let ready: Vec<Waiting> = {
-            let Queue { loads, written, .. } = &mut *lock(&self.queue);
-            loads.extract_if(.., |load| written[usize::from(load.shard.0)] >= load.after).collect()
+        let ready: Vec<PendingLoad> = {
+            let Queue { loads, persists_written, .. } = &mut *lock(&self.queue);
+            loads.extract_if(.., |load| persists_written[usize::from(load.shard.0)] >= load.required_persists).collect()
         };
-        for Waiting { shard, op, load, .. } in ready {
-            self.read(shard, op, load);
+        for PendingLoad { shard, op, load, .. } in ready {
+            self.spawn_read(shard, op, load);
         }
     }
 
     /// A reader answers in a while.
-    fn read(self: &Arc<Self>, shard: ShardId, op: OpId, load: Load) {
+    fn spawn_read(self: &Arc<Self>, shard: ShardId, op: OpId, load: Load) {
         let storage = self.clone();
         tokio::spawn(async move {
-            storage.pause(READ_US).await;
-            let found = storage.medium.read(&load);
-            storage.inboxes[usize::from(shard.0)].complete([(op, found)]);
+            storage.sleep_random(READ_US).await;
+            let completion = storage.disk.read(&load);
+            storage.inboxes[usize::from(shard.0)].push_completions([(op, completion)]);
         });
     }
 
-    fn complete(&self, round: &[Persist], synced: Result<(), StoreFault>) {
+    fn complete(&self, round: &[PendingPersist], synced: Result<(), StoreFault>) {
         for (shard, inbox) in (0..).map(ShardId).zip(&self.inboxes) {
-            let of_shard = round.iter().filter(|p| p.shard == shard);
-            let done: Vec<_> = of_shard.map(|p| (p.op, Completion::Persisted(p.number.and(synced)))).collect();
-            if !done.is_empty() {
-                inbox.complete(done);
+            let shard_persists = round.iter().filter(|p| p.shard == shard);
+            let completions: Vec<_> =
+                shard_persists.map(|p| (p.op, Completion::Persisted(p.batch_no.and(synced)))).collect();
+            if !completions.is_empty() {
+                inbox.push_completions(completions);
             }
         }
     }
@@ -217,33 +223,38 @@ impl Storage {
 pub struct ShardStore {
     storage: Arc<Storage>,
     shard: ShardId,
-    started: u64,
+    persists_started: u64,
 }
 
 impl Store for ShardStore {
     fn persist(&mut self, op: OpId, batch: WriteBatch, class: PersistClass) {
-        self.started += 1;
+        self.persists_started += 1;
         // Loads do not look at it before the storage task comes to it; a crash may keep it all the same.
-        let number = self.storage.medium.write(&batch);
-        lock(&self.storage.queue).persists.push_back(Persist { shard: self.shard, op, number, class });
-        self.storage.bell.notify_one();
+        let batch_no = self.storage.disk.write(&batch);
+        lock(&self.storage.queue).persists.push_back(PendingPersist { shard: self.shard, op, batch_no, class });
+        self.storage.wakeup.notify_one();
     }
 
     fn load(&mut self, op: OpId, load: Load) -> Option<Completion> {
         let storage = &self.storage;
         let (all_written, inline) = {
             let mut queue = lock(&storage.queue);
-            let all_written = queue.written[usize::from(self.shard.0)] == self.started;
-            (all_written || load.needs_only_durable(), queue.rng.chance(INLINE))
+            let all_written = queue.persists_written[usize::from(self.shard.0)] == self.persists_started;
+            (all_written || load.needs_only_durable(), queue.rng.chance(INLINE_LOAD_SHARE))
         };
         if all_written && inline {
-            return Some(storage.medium.read(&load));
+            return Some(storage.disk.read(&load));
         }
         if all_written {
-            storage.read(self.shard, op, load);
+            storage.spawn_read(self.shard, op, load);
         } else {
-            lock(&storage.queue).loads.push(Waiting { shard: self.shard, op, load, after: self.started });
-            storage.bell.notify_one();
+            lock(&storage.queue).loads.push(PendingLoad {
+                shard: self.shard,
+                op,
+                load,
+                required_persists: self.persists_started,
+            });
+            storage.wakeup.notify_one();
         }
         None
     }
@@ -254,7 +265,7 @@ mod tests {
     use super::*;
     use madsim::Config;
     use madsim::runtime::Runtime;
-    use wukong_core::store::{Family, Found, Query};
+    use wukong_core::store::{Family, Query, QueryResult};
 
     fn put(key: &'static [u8], value: &'static [u8]) -> WriteBatch {
         let mut batch = WriteBatch::new();
@@ -266,10 +277,10 @@ mod tests {
         Load { queries: vec![Query::Get { family: Family::Log, key: key.into() }] }
     }
 
-    fn found(completion: Completion) -> Option<bytes::Bytes> {
+    fn loaded_value(completion: Completion) -> Option<bytes::Bytes> {
         match completion {
-            Completion::Loaded(Ok(found)) => match &found[..] {
-                [Found::Point(value)] => value.clone(),
+            Completion::Loaded(Ok(results)) => match &results[..] {
+                [QueryResult::Point(value)] => value.clone(),
                 other => panic!("{other:?}"),
             },
             other => panic!("{other:?}"),
@@ -278,26 +289,27 @@ mod tests {
 
     /// Two shards write; each then loads what both wrote, at once.
     #[test]
-    fn a_load_sees_what_its_shard_wrote_before_and_one_sync_serves_all() {
+    fn load_sees_earlier_writes_and_sync_covers_all_shards() {
         for seed in 0..20 {
             Runtime::with_seed_and_config(seed, Config::default()).block_on(async move {
-                let (drive, inboxes) = (Arc::new(Drive::default()), vec![Arc::<Inbox>::default(), Arc::default()]);
-                let storage = Storage::new(drive.clone(), inboxes.clone(), Rng::new(seed), None);
+                let (host_disk, inboxes) =
+                    (Arc::new(HostDisk::default()), vec![Arc::<Inbox>::default(), Arc::default()]);
+                let storage = Storage::new(host_disk.clone(), inboxes.clone(), Rng::new(seed), None);
                 tokio::spawn(storage.clone().run());
-                let [mut a, mut b] = [0, 1].map(|shard| storage.shard(ShardId(shard)));
+                let [mut a, mut b] = [0, 1].map(|shard| storage.shard_store(ShardId(shard)));
                 a.persist(OpId(1), put(b"a", b"1"), PersistClass::Lazy);
                 b.persist(OpId(1), put(b"b", b"1"), PersistClass::Sync);
                 a.persist(OpId(2), put(b"a", b"2"), PersistClass::Sync);
                 let inline = a.load(OpId(3), get(b"a"));
                 assert!(inline.is_none(), "nothing is written yet");
                 sleep(Duration::from_millis(20)).await;
-                let disk = lock(&drive.disk).clone();
+                let disk = lock(&host_disk.contents).clone();
                 assert_eq!((disk.written(), disk.synced()), (3, 3), "all is synced");
-                let mut done = inboxes[0].take_completions();
-                done.sort_by_key(|(op, _)| *op);
-                let ops: Vec<u64> = done.iter().map(|(op, _)| op.0).collect();
+                let mut completions = inboxes[0].take_completions();
+                completions.sort_by_key(|(op, _)| *op);
+                let ops: Vec<u64> = completions.iter().map(|(op, _)| op.0).collect();
                 assert_eq!(ops, [1, 2, 3]);
-                assert_eq!(done.pop().and_then(|(_, load)| found(load)).as_deref(), Some(&b"2"[..]));
+                assert_eq!(completions.pop().and_then(|(_, load)| loaded_value(load)).as_deref(), Some(&b"2"[..]));
                 assert_eq!(inboxes[1].take_completions().len(), 1);
             });
         }

@@ -1,140 +1,154 @@
 //! Fault episodes as they begin and end.
 
-use super::process::Armed;
-use super::shell::Order;
+use super::process::ArmedCrash;
+use super::runtime_adapter::RuntimeCommand;
 use super::{Event, Phase, World};
-use crate::machine::Machine;
+use crate::state_machine::SimStateMachine;
 use wukong_check::clock::{MS, SEC};
-use wukong_check::scenario::fault::{Fields, Kind, Of, Where};
-use wukong_check::scenario::line::Span;
+use wukong_check::scenario::fault::{FaultFields, FaultKind, Target, Trigger};
+use wukong_check::scenario::line::Nanos;
 use wukong_check::scenario::plan::HOUR_MS;
 use wukong_core::Input;
 use wukong_core::api::ApiRequest;
 use wukong_core::ids::{ChannelKey, SlotId};
 
 /// A graceful stop that takes longer is cut short.
-const STOP: u64 = 9 * SEC;
+const SHUTDOWN_TIMEOUT: u64 = 9 * SEC;
 
-impl<M: Machine> World<M> {
-    pub(super) fn fault(&mut self, index: u32, ends: bool) {
+impl<M: SimStateMachine> World<M> {
+    pub(super) fn on_fault_event(&mut self, index: u32, is_end: bool) {
         if self.phase != Phase::Active {
             return;
         }
-        let Some(fault) = self.sc.faults.get(index as usize).cloned() else { return };
-        self.seen.faults += u64::from(!ends);
+        let Some(fault) = self.scenario.faults.get(index as usize).cloned() else { return };
+        self.coverage.faults += u64::from(!is_end);
         // Receivers look for theirs at each call. It is no excuse for anything else.
-        if fault.kind == Kind::Hook {
+        if fault.kind == FaultKind::Hook {
             return;
         }
-        if !ends {
-            self.history.faults.push((fault.kind, self.now, self.now + fault.fields.span.0));
+        if !is_end {
+            self.history.faults.push((fault.kind, self.now, self.now + fault.fields.duration.0));
         }
-        let hit = if ends { std::mem::take(&mut self.hit[index as usize]) } else { self.targets(&fault.fields) };
-        self.narrate(format_args!("{} {} at nodes {hit:?}", fault.line(), if ends { "ends" } else { "begins" }));
-        if let (Kind::Pause | Kind::Isolate, [n], false) = (fault.kind, &hit[..], ends) {
-            self.note_still(*n);
+        let targets = if is_end {
+            std::mem::take(&mut self.fault_targets[index as usize])
+        } else {
+            self.resolve_fault_targets(&fault.fields)
+        };
+        self.log_event(format_args!(
+            "{} {} at nodes {targets:?}",
+            fault.line(),
+            if is_end { "ends" } else { "begins" }
+        ));
+        if let (FaultKind::Pause | FaultKind::Isolate, [n], false) = (fault.kind, &targets[..], is_end) {
+            self.record_stalled_node(*n);
         }
-        for n in &hit {
-            self.fault_of(*n, fault.kind, &fault.fields, ends);
-            self.fault_between(*n, fault.kind, &fault.fields, !ends);
+        for n in &targets {
+            self.apply_node_fault(*n, fault.kind, &fault.fields, is_end);
+            self.apply_link_fault(*n, fault.kind, &fault.fields, !is_end);
         }
-        if !ends {
-            self.hit[index as usize] = hit;
-            self.fault_of_clients(fault.kind, &fault.fields);
-        } else if fault.kind == Kind::Freeze {
-            self.freeze_some(fault.fields.share, false);
+        if !is_end {
+            self.fault_targets[index as usize] = targets;
+            self.apply_client_fault(fault.kind, &fault.fields);
+        } else if fault.kind == FaultKind::Freeze {
+            self.freeze_random_conns(fault.fields.share, false);
         }
     }
 
     /// The last fault keeps this node, and no other, from answering.
-    fn note_still(&mut self, n: usize) {
+    fn record_stalled_node(&mut self, n: usize) {
         if self.nodes.len() > 1 {
-            self.history.cluster.stills.push((self.history.faults.len() - 1, n as u8));
+            self.history.cluster.stalled_nodes.push((self.history.faults.len() - 1, n as u8));
         }
     }
 
     /// A node has written a RECV, and may have waited for that to stand still.
-    pub(super) fn countdown_to_hang(&mut self, n: usize, of_group: bool) {
-        match self.nodes[n].hangs.take().filter(|_| self.phase == Phase::Active) {
-            Some(hang @ (_, Of::GroupRecvs, _)) if !of_group => self.nodes[n].hangs = Some(hang),
-            Some((0, _, span)) => {
-                self.narrate(format_args!("fault hang: n{n} stands still"));
-                if of_group {
-                    self.seen.hit("stood still in a fan-out");
+    pub(super) fn count_down_hang(&mut self, n: usize, is_group: bool) {
+        match self.nodes[n].armed_hang.take().filter(|_| self.phase == Phase::Active) {
+            Some(hang @ (_, Trigger::GroupRecvs, _)) if !is_group => self.nodes[n].armed_hang = Some(hang),
+            Some((0, _, duration)) => {
+                self.log_event(format_args!("fault hang: n{n} stands still"));
+                if is_group {
+                    self.coverage.hit("stood still in a fan-out");
                 }
-                self.history.faults.push((Kind::Pause, self.now, self.now + span));
-                self.note_still(n);
-                self.fault_of(n, Kind::Pause, &Fields { span: Span(span), ..Fields::default() }, false);
+                self.history.faults.push((FaultKind::Pause, self.now, self.now + duration));
+                self.record_stalled_node(n);
+                self.apply_node_fault(
+                    n,
+                    FaultKind::Pause,
+                    &FaultFields { duration: Nanos(duration), ..FaultFields::default() },
+                    false,
+                );
             }
-            Some((left, of, span)) => self.nodes[n].hangs = Some((left - 1, of, span)),
+            Some((remaining, trigger, duration)) => self.nodes[n].armed_hang = Some((remaining - 1, trigger, duration)),
             None => {}
         }
     }
 
     /// One step of a rolling restart.
-    pub(super) fn roll(&mut self, node: usize, rest: u64) {
+    pub(super) fn continue_rolling_restart(&mut self, node: usize, interval: u64) {
         if self.phase != Phase::Active {
             return;
         }
-        if !self.is_whole() {
-            return self.later(100 * MS, Event::Roll { node, rest });
+        if !self.is_cluster_healthy() {
+            return self.schedule(100 * MS, Event::RollingRestart { node, interval });
         }
         if node == self.nodes.len() {
-            return self.seen.hit("rolling restart completed");
+            return self.coverage.hit("rolling restart completed");
         }
-        self.fault_of(node, Kind::Stop, &Fields::default(), false);
-        self.later(rest, Event::Roll { node: node + 1, rest });
+        self.apply_node_fault(node, FaultKind::Shutdown, &FaultFields::default(), false);
+        self.schedule(interval, Event::RollingRestart { node: node + 1, interval });
     }
 
     /// The nodes that a fault means, as it begins.
-    fn targets(&mut self, f: &Fields) -> Vec<usize> {
+    fn resolve_fault_targets(&mut self, f: &FaultFields) -> Vec<usize> {
         match f.node {
-            Where::Node(n) => vec![usize::from(n) % self.nodes.len()],
-            Where::All => (0..self.nodes.len()).collect(),
-            Where::Leader => {
+            Target::Node(n) => vec![usize::from(n) % self.nodes.len()],
+            Target::All => (0..self.nodes.len()).collect(),
+            Target::Leader => {
                 let slot = SlotId(f.slot);
-                vec![self.serving(slot).unwrap_or(usize::from(f.slot) % self.nodes.len())]
+                vec![self.pick_slot_leader(slot).unwrap_or(usize::from(f.slot) % self.nodes.len())]
             }
         }
     }
 
     /// A process starts: one shard of it later than the others, or on a disk that is not warm yet.
-    pub(super) fn begin_badly(&mut self, n: usize) {
-        let (late, cold, shards) = (self.sc.node.late.0, self.sc.node.cold.0, self.shards_up(n));
+    pub(super) fn apply_startup_faults(&mut self, n: usize) {
+        let (shard_delay, cold_sync, shards) =
+            (self.scenario.node.shard_delay.0, self.scenario.node.cold_sync.0, self.running_shard_count(n));
         if self.phase > Phase::Active {
             return;
         }
         // The production shell starts all shards at once.
-        if late > 0 && shards > 1 && self.shell.is_none() {
-            let shard = (self.life(n) % u64::from(shards)) as u8;
-            self.seen.late_starts += 1;
-            self.history.faults.push((Kind::Pause, self.now, self.now + late));
-            self.pause(n, shard, self.now + late);
+        if shard_delay > 0 && shards > 1 && self.runtime.is_none() {
+            let shard = (self.incarnation(n) % u64::from(shards)) as u8;
+            self.coverage.late_starts += 1;
+            self.history.faults.push((FaultKind::Pause, self.now, self.now + shard_delay));
+            self.pause_shard(n, shard, self.now + shard_delay);
         }
-        if cold > 0 {
-            self.history.faults.push((Kind::Slow, self.now, self.now + SEC));
+        if cold_sync > 0 {
+            self.history.faults.push((FaultKind::SlowDisk, self.now, self.now + SEC));
             self.nodes[n].storage.slow_until = self.now + SEC;
-            self.nodes[n].storage.slow_by = cold;
+            self.nodes[n].storage.extra_sync_latency = cold_sync;
         }
     }
 
     /// What happens to clients, whatever node they are connected to.
-    fn fault_of_clients(&mut self, kind: Kind, f: &Fields) {
+    fn apply_client_fault(&mut self, kind: FaultKind, f: &FaultFields) {
         match kind {
-            Kind::Delete if !self.history.channels.is_empty() => {
+            FaultKind::DeleteChannel if !self.history.channels.is_empty() => {
                 let channel = f.after as usize % self.history.channels.len();
                 let ChannelKey { id, kind } =
                     self.history.channels[self.history.origin(channel as u32) as usize].key.clone();
-                self.until_done(ApiRequest::DeleteChannel { channel_id: id, channel_type: kind }, Vec::new(), 0);
+                self.call_until_done(ApiRequest::DeleteChannel { channel_id: id, channel_type: kind }, Vec::new(), 0);
             }
-            Kind::Freeze => self.freeze_some(f.share, true),
-            Kind::Roll => self.roll(0, f.span.0),
-            Kind::Flood => self.flood(f.after, f.by.unsigned_abs() as u32),
-            Kind::Storm => {
-                for link in 0..self.links.len() as u32 {
-                    if self.links[link as usize].client_open && self.rng.fault.chance(f.share) {
-                        let heard = self.rng.fault.chance(800);
-                        self.cut(link, heard);
+            FaultKind::Freeze => self.freeze_random_conns(f.share, true),
+            FaultKind::RollingRestart => self.continue_rolling_restart(0, f.duration.0),
+            FaultKind::Flood => self.flood(f.after, f.amount.unsigned_abs() as u32),
+            FaultKind::Storm => {
+                for conn in 0..self.conns.len() as u32 {
+                    if self.conns[conn as usize].client_open && self.rng.fault.chance(f.share) {
+                        let server_notified = self.rng.fault.chance(800);
+                        self.abort_conn(conn, server_notified);
                     }
                 }
             }
@@ -142,155 +156,162 @@ impl<M: Machine> World<M> {
         }
     }
 
-    fn fault_of(&mut self, n: usize, kind: Kind, f: &Fields, ends: bool) {
-        let until = self.now + f.span.0;
+    fn apply_node_fault(&mut self, n: usize, kind: FaultKind, f: &FaultFields, is_end: bool) {
+        let until = self.now + f.duration.0;
         match kind {
-            Kind::Low => {
+            FaultKind::LowSpace => {
                 let storage = &mut self.nodes[n].storage;
-                storage.low_until = storage.low_until.max(if ends { 0 } else { until });
-                self.tell_space(n);
+                storage.low_space_until = storage.low_space_until.max(if is_end { 0 } else { until });
+                self.notify_disk_space(n);
             }
-            _ if ends => {}
-            Kind::Hang => self.nodes[n].hangs = Some((f.after, f.of, f.span.0)),
-            Kind::Crash => self.arm_crash(n, f),
-            Kind::Stop if self.is_up(n) && !self.nodes[n].process.stopping => {
-                self.stop_all(n);
-                let life = self.life(n);
-                self.later(STOP, Event::Exit { node: n, life });
+            _ if is_end => {}
+            FaultKind::Hang => self.nodes[n].armed_hang = Some((f.after, f.trigger, f.duration.0)),
+            FaultKind::Crash => self.arm_crash(n, f),
+            FaultKind::Shutdown if self.is_up(n) && !self.nodes[n].process.stopping => {
+                self.start_shutdown(n);
+                let incarnation = self.incarnation(n);
+                self.schedule(SHUTDOWN_TIMEOUT, Event::Exit { node: n, incarnation });
             }
-            Kind::Stall => {
-                self.history.stall_max += f.span.0;
+            FaultKind::DiskStall => {
+                self.history.stall_max += f.duration.0;
                 let storage = &mut self.nodes[n].storage;
                 storage.stall_until = storage.stall_until.max(until);
             }
-            Kind::Slow => {
+            FaultKind::SlowDisk => {
                 self.nodes[n].storage.slow_until = until;
-                self.nodes[n].storage.slow_by = f.by.unsigned_abs() * MS;
+                self.nodes[n].storage.extra_sync_latency = f.amount.unsigned_abs() * MS;
             }
-            Kind::Full => self.nodes[n].storage.full_until = until,
-            Kind::Io => self.nodes[n].storage.io_until = until,
-            Kind::Read => self.nodes[n].storage.read_until = until,
-            Kind::Miss => self.nodes[n].storage.misses.push((f.rows, f.after)),
-            Kind::Jump => {
-                self.nodes[n].clock.jump(f.by);
-                self.seen.clock_back += u64::from(f.by < 0);
-                self.seen.clock_hour_back += u64::from(f.by == -HOUR_MS);
-                self.seen.clock_hour_ahead += u64::from(f.by == HOUR_MS);
+            FaultKind::DiskFull => self.nodes[n].storage.full_until = until,
+            FaultKind::SyncError => self.nodes[n].storage.sync_error_until = until,
+            FaultKind::ReadError => self.nodes[n].storage.read_error_until = until,
+            FaultKind::LoadError => self.nodes[n].storage.load_errors.push((f.rows, f.after)),
+            FaultKind::ClockJump => {
+                self.nodes[n].clock.jump(f.amount);
+                self.coverage.clock_back += u64::from(f.amount < 0);
+                self.coverage.clock_hour_back += u64::from(f.amount == -HOUR_MS);
+                self.coverage.clock_hour_ahead += u64::from(f.amount == HOUR_MS);
             }
-            Kind::Pause => {
+            FaultKind::Pause => {
                 // Pauses may overlap and follow each other: their sum is the safe bound.
-                self.history.pause_max += f.span.0;
-                let shards = self.shards_up(n);
+                self.history.pause_max += f.duration.0;
+                let shards = self.running_shard_count(n);
                 // The production shell stands still as a whole.
-                if self.order(Order::Pause(n, until)) {
+                if self.send_to_runtime(RuntimeCommand::Pause(n, until)) {
                     return;
                 }
                 for shard in (0..shards).filter(|s| f.shard == 255 || *s == f.shard) {
-                    self.pause(n, shard, until);
+                    self.pause_shard(n, shard, until);
                 }
             }
             _ => {}
         }
     }
 
-    fn fault_between(&mut self, n: usize, kind: Kind, f: &Fields, on: bool) {
-        let count = self.nodes.len();
+    fn apply_link_fault(&mut self, n: usize, kind: FaultKind, f: &FaultFields, on: bool) {
+        let node_count = self.nodes.len();
         // Whoever is hit, the other end is somebody else.
-        let other = if usize::from(f.to) % count == n { (n + 1) % count } else { usize::from(f.to) % count };
-        if kind == Kind::Idle {
-            self.idle = if on { self.idle + 1 } else { self.idle.saturating_sub(1) };
+        let other =
+            if usize::from(f.to) % node_count == n { (n + 1) % node_count } else { usize::from(f.to) % node_count };
+        if kind == FaultKind::Idle {
+            self.idle_faults = if on { self.idle_faults + 1 } else { self.idle_faults.saturating_sub(1) };
         }
         if n == other {
             return;
         }
         match kind {
-            Kind::Cut => {
-                self.cut_wire(n, other, on);
-                self.cut_wire(other, n, on);
+            FaultKind::Partition => {
+                self.set_partition(n, other, on);
+                self.set_partition(other, n, on);
             }
-            Kind::MailCut if self.shell.is_none() => self.cut_mail(n, other, on),
+            FaultKind::BlockShardMsgs if self.runtime.is_none() => self.set_shard_msgs_blocked(n, other, on),
             // The network under the production shell cannot tell streams apart.
-            Kind::OneWay | Kind::MailCut => self.cut_wire(n, other, on),
-            Kind::Isolate => {
-                for other in (0..count).filter(|o| *o != n) {
-                    self.cut_wire(n, other, on);
-                    self.cut_wire(other, n, on);
+            FaultKind::OneWay | FaultKind::BlockShardMsgs => self.set_partition(n, other, on),
+            FaultKind::Isolate => {
+                for other in (0..node_count).filter(|o| *o != n) {
+                    self.set_partition(n, other, on);
+                    self.set_partition(other, n, on);
                 }
             }
-            Kind::SlowNet => {
-                self.slow_net = if on { f.by.unsigned_abs().max(1) } else { 1 };
-                self.order(Order::Latency(self.slow_net));
+            FaultKind::SlowNet => {
+                self.latency_factor = if on { f.amount.unsigned_abs().max(1) } else { 1 };
+                self.send_to_runtime(RuntimeCommand::LatencyFactor(self.latency_factor));
             }
             // A real stream that is stopped delivers later.
-            Kind::Late if self.shell.is_some() => {
-                self.cut_wire(n, other, on);
-                self.cut_wire(other, n, on);
+            FaultKind::Delay if self.runtime.is_some() => {
+                self.set_partition(n, other, on);
+                self.set_partition(other, n, on);
             }
-            Kind::Late if on => {
-                let wire = self.wire(n, other).0;
-                self.wires[wire].stalled_until = self.now + f.span.0;
+            FaultKind::Delay if on => {
+                let link = self.link_between(n, other).0;
+                self.node_links[link].stalled_until = self.now + f.duration.0;
             }
-            Kind::Reset if on && self.order(Order::Reset(n, other)) => {}
-            Kind::Reset if on => {
-                let wire = self.wire(n, other).0;
-                self.break_wire(wire, 5 * MS, true);
+            FaultKind::Reset if on && self.send_to_runtime(RuntimeCommand::ResetLink(n, other)) => {}
+            FaultKind::Reset if on => {
+                let link = self.link_between(n, other).0;
+                self.break_link(link, 5 * MS, true);
             }
             _ => {}
         }
     }
 
     /// Something has to be undone when a fault of this kind is over.
-    pub(super) const fn has_end(&self, kind: Kind) -> bool {
-        kind.ends() || (self.shell.is_some() && matches!(kind, Kind::Late))
+    pub(super) const fn needs_end_event(&self, kind: FaultKind) -> bool {
+        kind.needs_undo() || (self.runtime.is_some() && matches!(kind, FaultKind::Delay))
     }
 
     /// All that is between nodes is over.
-    pub(super) fn mend_wires(&mut self) {
-        (self.idle, self.slow_net) = (0, 1);
-        for index in 0..self.hit.len() {
-            let (kind, f) = (self.sc.faults[index].kind, self.sc.faults[index].fields.clone());
-            for n in std::mem::take(&mut self.hit[index]) {
-                if self.has_end(kind) {
-                    self.fault_between(n, kind, &f, false);
+    pub(super) fn end_link_faults(&mut self) {
+        (self.idle_faults, self.latency_factor) = (0, 1);
+        for index in 0..self.fault_targets.len() {
+            let (kind, f) = (self.scenario.faults[index].kind, self.scenario.faults[index].fields.clone());
+            for n in std::mem::take(&mut self.fault_targets[index]) {
+                if self.needs_end_event(kind) {
+                    self.apply_link_fault(n, kind, &f, false);
                 }
             }
         }
     }
 
     /// Tells every shard of a node how much space there is.
-    pub(super) fn tell_space(&mut self, n: usize) {
-        let low = self.now < self.nodes[n].storage.low_until;
-        for shard in 0..self.shards_up(n) {
-            self.arrive(n, shard, Input::Space { low });
+    pub(super) fn notify_disk_space(&mut self, n: usize) {
+        let low = self.now < self.nodes[n].storage.low_space_until;
+        for shard in 0..self.running_shard_count(n) {
+            self.deliver_input(n, shard, Input::DiskSpace { low });
         }
     }
 
-    fn arm_crash(&mut self, n: usize, f: &Fields) {
+    fn arm_crash(&mut self, n: usize, f: &FaultFields) {
         if !self.is_up(n) {
             return;
         }
-        self.arms += 1;
-        let armed = Armed { id: self.arms, of: f.of, left: f.after, keep: f.keep, down: f.down.0 };
-        self.nodes[n].armed = Some(armed);
-        if f.after == 0 && f.of == Of::Outputs {
-            self.crash_armed(n);
+        self.last_crash_id += 1;
+        let armed = ArmedCrash {
+            id: self.last_crash_id,
+            trigger: f.trigger,
+            remaining: f.after,
+            keep: f.keep,
+            downtime: f.down.0,
+        };
+        self.nodes[n].armed_crash = Some(armed);
+        if f.after == 0 && f.trigger == Trigger::Outputs {
+            self.fire_armed_crash(n);
             return;
         }
         // A quiet moment must not delay it for ever.
-        self.later(5 * SEC, Event::CrashNow { node: n, arm: armed.id });
+        self.schedule(5 * SEC, Event::CrashDeadline { node: n, crash_id: armed.id });
     }
 
-    pub(super) fn crash_now(&mut self, n: usize, arm: u64) {
-        if self.nodes[n].armed.is_some_and(|a| a.id == arm) && self.phase == Phase::Active {
-            self.crash_armed(n);
+    pub(super) fn on_crash_deadline(&mut self, n: usize, crash_id: u64) {
+        if self.nodes[n].armed_crash.is_some_and(|a| a.id == crash_id) && self.phase == Phase::Active {
+            self.fire_armed_crash(n);
         }
     }
 
-    fn freeze_some(&mut self, share: u32, on: bool) {
-        for link in 0..self.links.len() as u32 {
-            let l = &self.links[link as usize];
-            if l.client_open && (!on || self.rng.fault.chance(share)) {
-                self.freeze(link, on);
+    fn freeze_random_conns(&mut self, share: u32, on: bool) {
+        for conn in 0..self.conns.len() as u32 {
+            let c = &self.conns[conn as usize];
+            if c.client_open && (!on || self.rng.fault.chance(share)) {
+                self.set_frozen(conn, on);
             }
         }
     }

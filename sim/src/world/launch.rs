@@ -1,159 +1,169 @@
 //! How a world begins: the node, its clients, the fault episodes.
 
+use super::node_links::NodeLink;
 use super::process::Node;
-use super::shell::Shell;
-use super::wires::Wire;
-use super::{Event, Mode, Phase, Rngs, World};
-use crate::hash::Trace;
-use crate::heap::Heap;
-use crate::machine::Machine;
-use crate::world::client::{Device, State};
+use super::runtime_adapter::RuntimeAdapter;
+use super::{Event, Phase, Rngs, RunOptions, World};
+use crate::hash::TraceHash;
+use crate::heap::EventHeap;
+use crate::state_machine::SimStateMachine;
+use crate::world::client::{Device, DeviceState};
 use std::collections::BTreeMap;
 use wukong_check::clock::{MS, SEC};
 use wukong_check::history::model::verdict::is_visitor;
 use wukong_check::history::{History, UserIx};
 use wukong_check::rng::Rng;
-use wukong_check::scenario::fault::Kind;
+use wukong_check::scenario::fault::FaultKind;
 use wukong_check::scenario::{Population, Scenario};
 use wukong_client::crypto::KeyPair;
 use wukong_core::ids::SlotId;
 use wukong_core::ids::channel::MANAGER_UID;
 use wukong_proto::Text;
 
-impl<M: Machine> World<M> {
+impl<M: SimStateMachine> World<M> {
     #[must_use]
-    pub fn new(sc: Scenario, mode: Mode) -> Self {
-        Self::with(sc, mode, None)
+    pub fn new(scenario: Scenario, options: RunOptions) -> Self {
+        Self::with_runtime(scenario, options, None)
     }
 
     /// With a shell that runs the shards, if there is one.
     #[must_use]
-    pub fn with(sc: Scenario, mode: Mode, shell: Option<Shell>) -> Self {
+    pub fn with_runtime(scenario: Scenario, options: RunOptions, runtime: Option<RuntimeAdapter>) -> Self {
         // No receivers are attached to the production shell, and no back end that deletes.
-        let sc = if shell.is_some() { Scenario { retention: <_>::default(), ..sc.without_hooks() } } else { sc };
-        let seed = sc.seed;
+        let scenario = if runtime.is_some() {
+            Scenario { retention: <_>::default(), ..scenario.without_hooks() }
+        } else {
+            scenario
+        };
+        let seed = scenario.seed;
         let fork = |name| Rng::fork(seed, name, 0);
         let mut key_rng = fork("client keys");
-        let nodes = usize::from(sc.node.nodes);
-        let pairs = (0..nodes).flat_map(|a| (a + 1..nodes).map(move |b| Wire::new(a, b)));
+        let nodes = usize::from(scenario.node.nodes);
+        let pairs = (0..nodes).flat_map(|a| (a + 1..nodes).map(move |b| NodeLink::new(a, b)));
         // One clock runs as the scenario says, the others in between.
-        let drift =
-            |n: usize| sc.run.drift * (nodes - n) as i64 / nodes as i64 * if n.is_multiple_of(2) { 1 } else { -1 };
+        let drift = |n: usize| {
+            scenario.run.drift * (nodes - n) as i64 / nodes as i64 * if n.is_multiple_of(2) { 1 } else { -1 }
+        };
         let mut world = Self {
             now: 0,
-            heap: Heap::default(),
-            mode,
+            heap: EventHeap::default(),
+            options,
             rng: Rngs {
                 net: fork("net"),
-                mail: fork("mail"),
+                shard_msg: fork("mail"),
                 disk: fork("disk"),
                 turn: fork("turn"),
                 fault: fork("fault"),
                 clients: fork("clients"),
             },
             nodes: (0..nodes).map(|n| Node::new(drift(n))).collect(),
-            shell,
-            wires: pairs.collect(),
-            in_transit: super::mail::InTransit::default(),
-            replicas: super::replicas::Replicas::new(nodes, sc.faults.iter().any(|f| f.kind == Kind::Delete)),
+            runtime,
+            node_links: pairs.collect(),
+            in_flight_msgs: super::shard_msgs::InFlightMsgs::default(),
+            replicas: super::replicas::ReplicaTracker::new(
+                nodes,
+                scenario.faults.iter().any(|f| f.kind == FaultKind::DeleteChannel),
+            ),
             placement: Vec::new(),
-            idle: 0,
-            slow_net: 1,
-            hit: vec![Vec::new(); sc.faults.len()],
-            links: Vec::new(),
+            idle_faults: 0,
+            latency_factor: 1,
+            fault_targets: vec![Vec::new(); scenario.faults.len()],
+            conns: Vec::new(),
             devices: Vec::new(),
-            keys: (0..3).map(|_| KeyPair::new(key_rng.bytes32())).collect(),
-            tokens_due: Vec::new(),
-            due: Vec::new(),
-            assembled: false,
-            admins: Vec::new(),
+            key_pairs: (0..3).map(|_| KeyPair::new(key_rng.bytes32())).collect(),
+            pending_tokens: Vec::new(),
+            retried_calls: Vec::new(),
+            scripts_started: false,
+            backends: Vec::new(),
             operator: crate::world::hooks::Operator::default(),
-            archivist: crate::world::retention::Archivist::of(&sc),
-            history: History { hooks: wukong_check::history::hooks::Hooked::of(&sc), ..History::default() },
-            seen: crate::sometimes::Seen::default(),
+            retention: crate::world::retention::RetentionWorkload::new(&scenario),
+            history: History { hooks: wukong_check::history::hooks::HookHistory::new(&scenario), ..History::default() },
+            coverage: crate::sometimes::Coverage::default(),
             phase: Phase::Active,
-            arms: 0,
-            acked: Vec::new(),
-            quiet: super::quiet::Progress::default(),
-            found: Vec::new(),
-            trace: Trace::default(),
-            visible: Trace::default(),
+            last_crash_id: 0,
+            acked_seqs: Vec::new(),
+            recovery: super::recovery::RecoveryState::default(),
+            violations: Vec::new(),
+            trace: TraceHash::default(),
+            visible_trace: TraceHash::default(),
             checkpoints: Vec::new(),
-            handled: 0,
-            popped: 0,
-            sc,
+            inputs: 0,
+            heap_events: 0,
+            scenario,
         };
         world.launch();
         world
     }
 
     fn launch(&mut self) {
-        self.history.deletes = self.sc.faults.iter().any(|f| f.kind == Kind::Delete);
-        self.history.calm = self.sc.faults.iter().all(|f| f.kind == Kind::Hook) && self.sc.node.late.0 == 0;
+        self.history.has_deletes = self.scenario.faults.iter().any(|f| f.kind == FaultKind::DeleteChannel);
+        self.history.fault_free =
+            self.scenario.faults.iter().all(|f| f.kind == FaultKind::Hook) && self.scenario.node.shard_delay.0 == 0;
         // Each process stands still in this way once.
-        self.history.pause_max = self.sc.node.late.0;
-        self.history.mail_max = self.sc.time.mail.1;
+        self.history.pause_max = self.scenario.node.shard_delay.0;
+        self.history.shard_msg_latency_max = self.scenario.time.shard_msg.1;
         let config = self.shard_config(0, 0);
-        self.history.outbound = (config.outbound_lagging as u64, config.outbound_max as u64);
-        let few = config.conversations_max < wukong_core::limits::CONVERSATIONS_MAX;
-        self.history.conversations_max = few.then_some(config.conversations_max as usize);
+        self.history.output_buffer_limits = (config.outbound_lagging as u64, config.outbound_max as u64);
+        let is_reduced = config.conversations_max < wukong_core::limits::CONVERSATIONS_MAX;
+        self.history.conversations_max = is_reduced.then_some(config.conversations_max as usize);
         // As drawn: pages of lists and snapshots are small in other worlds, too, and hold up no message.
-        (self.history.pages, self.history.shards) = (self.sc.node.pages(), self.sc.node.shards);
-        (self.history.backlog, self.history.pace) = (config.backlog_max as u64, config.user_limits);
-        (self.history.nodes, self.history.slots) = (self.nodes.len(), self.sc.node.slots);
-        self.placement = (0..self.sc.node.slots).map(|slot| self.hosts(SlotId(slot))).collect();
-        self.history.tokens = self.sc.node.tokens;
-        self.history.manager = self.sc.node.manager;
-        self.history.person_whitelist = self.sc.node.allowing;
+        (self.history.page_sizes, self.history.shards) = (self.scenario.node.page_sizes(), self.scenario.node.shards);
+        (self.history.shard_output_buffer_max, self.history.rate_limits) =
+            (config.output_buffer_max as u64, config.user_limits);
+        (self.history.nodes, self.history.slots) = (self.nodes.len(), self.scenario.node.slots);
+        self.placement = (0..self.scenario.node.slots).map(|slot| self.slot_hosts(SlotId(slot))).collect();
+        self.history.token_auth = self.scenario.node.token_auth;
+        self.history.manager_token = self.scenario.node.manager_token;
+        self.history.person_whitelist = self.scenario.node.person_whitelist;
         (0..self.nodes.len()).for_each(|n| self.boot(n));
-        for line in self.sc.devices.clone() {
-            let user = self.history.user(&line.fields.uid);
+        for line in self.scenario.devices.clone() {
+            let user = self.history.intern_user(&line.fields.uid);
             let id = if line.fields.id.is_empty() { &line.name } else { &line.fields.id };
-            let d = self.device(user, id, line.fields.flag, line.fields.version);
+            let d = self.add_device(user, id, line.fields.flag, line.fields.version);
             d.json = line.fields.json;
             d.shard = (line.fields.shard != 255).then_some(line.fields.shard);
         }
-        for (i, p) in self.sc.populations.clone().iter().enumerate() {
-            self.populate(i, p);
+        for (i, p) in self.scenario.populations.clone().iter().enumerate() {
+            self.add_population(i, p);
         }
-        for (i, g) in self.sc.groups.clone().iter().enumerate() {
-            self.found(i, g);
+        for (i, g) in self.scenario.groups.clone().iter().enumerate() {
+            self.create_groups(i, g);
         }
-        for (i, p) in self.sc.populations.clone().iter().enumerate() {
-            self.write_scripts(i, p);
+        for (i, p) in self.scenario.populations.clone().iter().enumerate() {
+            self.generate_scripts(i, p);
         }
-        self.appoint();
-        if self.sc.retention.channels > 0 {
-            self.later(self.sc.retention.think.0, Event::Archivist);
+        self.add_backends();
+        if self.scenario.retention.channels > 0 {
+            self.schedule(self.scenario.retention.think.0, Event::RetentionAction);
         }
-        if self.sc.hooks.operator.0 > 0 {
-            self.later(self.sc.hooks.operator.0, Event::Operator);
+        if self.scenario.hooks.operator_interval.0 > 0 {
+            self.schedule(self.scenario.hooks.operator_interval.0, Event::OperatorAction);
         }
-        if self.sc.node.tokens {
-            self.first_tokens();
+        if self.scenario.node.token_auth {
+            self.set_initial_tokens();
         }
-        for index in 0..self.sc.steps.len() as u32 {
-            let at = self.sc.steps[index as usize].at.0;
-            self.heap.add(at, Event::Step { index });
+        for index in 0..self.scenario.steps.len() as u32 {
+            let at = self.scenario.steps[index as usize].at.0;
+            self.heap.push(at, Event::ScenarioStep { index });
         }
-        for index in 0..self.sc.faults.len() as u32 {
-            let (kind, f) = (self.sc.faults[index as usize].kind, &self.sc.faults[index as usize].fields);
-            self.heap.add(f.at.0, Event::Fault { index, ends: false });
-            if self.has_end(kind) {
-                self.heap.add(f.at.0 + f.span.0, Event::Fault { index, ends: true });
+        for index in 0..self.scenario.faults.len() as u32 {
+            let (kind, f) = (self.scenario.faults[index as usize].kind, &self.scenario.faults[index as usize].fields);
+            self.heap.push(f.at.0, Event::Fault { index, is_end: false });
+            if self.needs_end_event(kind) {
+                self.heap.push(f.at.0 + f.duration.0, Event::Fault { index, is_end: true });
             }
         }
-        if self.sc.populations.is_empty() && self.sc.steps.is_empty() {
-            self.heap.add(self.sc.run.length.0, Event::Check { phase: 0 });
+        if self.scenario.populations.is_empty() && self.scenario.steps.is_empty() {
+            self.heap.push(self.scenario.run.length.0, Event::Check { stage: 0 });
         }
         // Something must end the active phase of a script.
-        let end = self.sc.run.length.0;
-        self.heap.add(end, Event::Check { phase: 0 });
+        let end = self.scenario.run.length.0;
+        self.heap.push(end, Event::Check { stage: 0 });
     }
 
-    fn device(&mut self, user: UserIx, id: &str, flag: u8, version: u8) -> &mut Device {
+    fn add_device(&mut self, user: UserIx, id: &str, flag: u8, version: u8) -> &mut Device {
         let n = self.devices.len();
-        let seed = self.sc.seed;
+        let seed = self.scenario.seed;
         self.devices.push(Device {
             user,
             id: Text::from(id),
@@ -164,36 +174,36 @@ impl<M: Machine> World<M> {
             shard: None,
             population: None,
             peers: Vec::new(),
-            rooms: Vec::new(),
-            state: State::Off,
-            wanted: false,
-            failures: 0,
-            stranger: false,
-            pings: true,
-            acks: 1000,
+            groups: Vec::new(),
+            state: DeviceState::Disconnected,
+            wants_connection: false,
+            connect_failures: 0,
+            is_impostor: false,
+            sends_pings: true,
+            ack_share: 1000,
             rng: Rng::fork(seed, "device", n as u64),
-            key: n % self.keys.len(),
-            sent: Vec::new(),
+            key_pair_index: n % self.key_pairs.len(),
+            sent_intents: Vec::new(),
             pending: BTreeMap::new(),
-            again: 0,
-            seen: BTreeMap::new(),
+            pending_resends: 0,
+            last_received_seqs: BTreeMap::new(),
             unacked: Vec::new(),
-            life: 0,
-            follows: false,
+            timer_generation: 0,
+            is_scripted: false,
             script: std::collections::VecDeque::new(),
-            read: std::collections::BTreeSet::new(),
+            received_msg_nos: std::collections::BTreeSet::new(),
         });
         &mut self.devices[n]
     }
 
-    fn populate(&mut self, index: usize, p: &Population) {
-        let mut rng = Rng::fork(self.sc.seed, "population", index as u64);
-        let mut json = Rng::fork(self.sc.seed, "speaks json", index as u64);
-        let users: Vec<UserIx> = (0..p.users).map(|u| self.user_of(index, u)).collect();
+    fn add_population(&mut self, index: usize, p: &Population) {
+        let mut rng = Rng::fork(self.scenario.seed, "population", index as u64);
+        let mut json_rng = Rng::fork(self.scenario.seed, "speaks json", index as u64);
+        let users: Vec<UserIx> = (0..p.users).map(|u| self.population_user(index, u)).collect();
         if p.storm.0 > 0 {
-            self.later(p.storm.0, Event::Storm { population: index });
+            self.schedule(p.storm.0, Event::ReconnectStorm { population: index });
         }
-        *self.seen.populations.entry(p.kind).or_default() += 1;
+        *self.coverage.populations.entry(p.kind).or_default() += 1;
         for (u, user) in users.iter().enumerate() {
             // Neighbours on a ring, so that both sides of a channel speak.
             let n = users.len();
@@ -201,81 +211,86 @@ impl<M: Machine> World<M> {
                 .map(|d| users[(u + d.div_ceil(2) * if d % 2 == 0 { n - 1 } else { 1 }) % n])
                 .collect();
             // Scripts are for as many as there may be: whoever leaves has another device that listens.
-            let least = if p.sends > 0 { u64::from(p.devices.max(1)) } else { 1 };
-            for dev in 0..rng.between(least, u64::from(p.devices.max(1))) {
+            let devices_min = if p.scripted_sends > 0 { u64::from(p.devices.max(1)) } else { 1 };
+            for dev in 0..rng.between(devices_min, u64::from(p.devices.max(1))) {
                 let flag = if rng.chance(500) { dev as u8 % 3 } else { 0 };
                 let version = *rng.pick(&[1, 2, 3, 4, 5, 5, 5, 6, 6]);
-                let (pings, first) = (rng.chance(p.ping), rng.below(2_000) * MS / 2);
-                let d = self.device(*user, &format!("dev{dev}"), flag, version);
+                let (sends_pings, connect_at) = (rng.chance(p.ping), rng.below(2_000) * MS / 2);
+                let d = self.add_device(*user, &format!("dev{dev}"), flag, version);
                 d.population = Some(index);
                 d.peers.clone_from(&peers);
-                d.pings = pings;
-                d.json = json.chance(p.json);
-                d.acks = p.ack;
-                d.follows = p.sends > 0;
-                d.wanted = true;
+                d.sends_pings = sends_pings;
+                d.json = json_rng.chance(p.json);
+                d.ack_share = p.ack;
+                d.is_scripted = p.scripted_sends > 0;
+                d.wants_connection = true;
                 let device = (self.devices.len() - 1) as u32;
-                self.heap.add(first, Event::Reconnect { device, life: 0 });
-                let think = rng.spread(p.think.0);
-                self.heap.add(first + think, Event::Act { device, life: 0 });
+                self.heap.push(connect_at, Event::Reconnect { device, timer_generation: 0 });
+                let think = rng.around(p.think.0);
+                self.heap.push(connect_at + think, Event::DeviceAction { device, timer_generation: 0 });
             }
         }
-        self.strangers(index, p, &users);
+        self.add_impostors(index, p, &users);
     }
 
     /// Some say that they are one of the users, or the manager, and keep trying.
-    fn strangers(&mut self, index: usize, p: &Population, users: &[UserIx]) {
-        for n in 0..p.strangers {
-            let poses = self.sc.node.tokens && n % 3 != 1;
+    fn add_impostors(&mut self, index: usize, p: &Population, users: &[UserIx]) {
+        for n in 0..p.impostors {
+            let poses_as_user = self.scenario.node.token_auth && n % 3 != 1;
             let user = match users.get(n as usize % users.len().max(1)) {
-                Some(user) if poses => *user,
-                _ => self.history.user(MANAGER_UID),
+                Some(user) if poses_as_user => *user,
+                _ => self.history.intern_user(MANAGER_UID),
             };
-            let d = self.device(user, &format!("stranger{n}"), 0, 5);
-            (d.population, d.wanted, d.stranger) = (Some(index), true, true);
+            let d = self.add_device(user, &format!("stranger{n}"), 0, 5);
+            (d.population, d.wants_connection, d.is_impostor) = (Some(index), true, true);
             let device = (self.devices.len() - 1) as u32;
-            self.heap.add(SEC, Event::Reconnect { device, life: 0 });
+            self.heap.push(SEC, Event::Reconnect { device, timer_generation: 0 });
         }
     }
 
     /// A user of a population; the first ones are visitors.
-    pub(crate) fn user_of(&mut self, population: usize, number: u32) -> UserIx {
-        let p = &self.sc.populations[population];
-        let visitor = if number * 1000 < p.visitors * p.users { "___vstr" } else { "" };
-        self.history.user(&format!("p{population}u{number}{visitor}"))
+    pub(crate) fn population_user(&mut self, population: usize, number: u32) -> UserIx {
+        let p = &self.scenario.populations[population];
+        let suffix = if number * 1000 < p.visitors * p.users { "___vstr" } else { "" };
+        self.history.intern_user(&format!("p{population}u{number}{suffix}"))
     }
 
     /// The back ends of the run, and what each is concerned with.
-    fn appoint(&mut self) {
-        for (index, b) in self.sc.backends.clone().iter().enumerate() {
-            let of = b.of as usize;
-            let users: Vec<UserIx> = (0..self.sc.populations[of].users).map(|u| self.user_of(of, u)).collect();
-            let rooms = self.devices.iter().find(|d| d.population == Some(of)).map(|d| d.rooms.clone());
-            let rng = Rng::fork(self.sc.seed, "backend", index as u64);
-            self.admins.push(crate::world::client::backend::Admin::new(rng, rooms.unwrap_or_default(), users));
-            self.later(500 * MS, Event::Backend { index });
+    fn add_backends(&mut self) {
+        for (index, config) in self.scenario.backends.clone().iter().enumerate() {
+            let population = config.population as usize;
+            let users: Vec<UserIx> =
+                (0..self.scenario.populations[population].users).map(|u| self.population_user(population, u)).collect();
+            let groups = self.devices.iter().find(|d| d.population == Some(population)).map(|d| d.groups.clone());
+            let rng = Rng::fork(self.scenario.seed, "backend", index as u64);
+            self.backends.push(crate::world::client::backend::BackendState::new(
+                rng,
+                groups.unwrap_or_default(),
+                users,
+            ));
+            self.schedule(500 * MS, Event::BackendAction { index });
         }
     }
 
-    fn first_tokens(&mut self) {
+    fn set_initial_tokens(&mut self) {
         // Of the visitors every other one needs none.
-        let open = |user: UserIx| user % 2 == 1 && is_visitor(&self.history.users[user as usize]);
-        let needs = self.devices.iter().filter(|d| !d.stranger && !open(d.user));
-        let mut wanted: Vec<(UserIx, u8)> = needs.map(|d| (d.user, d.flag)).collect();
-        wanted.sort_unstable();
-        wanted.dedup();
-        for (user, flag) in wanted {
-            let index = self.tokens_due.len() as u32;
+        let is_tokenless = |user: UserIx| user % 2 == 1 && is_visitor(&self.history.users[user as usize]);
+        let devices = self.devices.iter().filter(|d| !d.is_impostor && !is_tokenless(d.user));
+        let mut logins: Vec<(UserIx, u8)> = devices.map(|d| (d.user, d.flag)).collect();
+        logins.sort_unstable();
+        logins.dedup();
+        for (user, flag) in logins {
+            let index = self.pending_tokens.len() as u32;
             let token = Text::from(format!("first {index}"));
-            for d in self.devices.iter_mut().filter(|d| d.user == user && d.flag == flag && !d.stranger) {
+            for d in self.devices.iter_mut().filter(|d| d.user == user && d.flag == flag && !d.is_impostor) {
                 d.token = token.clone();
             }
-            self.tokens_due.push((user, flag, token));
-            self.heap.add(20 * MS, Event::Token { index });
+            self.pending_tokens.push((user, flag, token));
+            self.heap.push(20 * MS, Event::SetToken { index });
         }
     }
 
     pub(crate) fn key_pair(&self, device: u32) -> KeyPair {
-        self.keys[self.devices[device as usize].key].clone()
+        self.key_pairs[self.devices[device as usize].key_pair_index].clone()
     }
 }

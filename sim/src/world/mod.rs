@@ -1,37 +1,37 @@
 //! The world of `sim`: shards, disk, clocks, streams and clients under one event heap. No executor, no threads.
 
 pub mod client;
+pub mod cluster;
+mod cluster_state;
+pub mod deferred_inputs;
 pub mod faults;
-pub mod held;
+pub mod ground_truth;
 mod hooks;
+pub mod idle_checks;
 pub mod indexes;
 pub mod launch;
-mod mail;
 pub mod net;
+pub mod node_links;
 pub mod process;
-pub mod quiet;
+pub mod recovery;
 pub mod replicas;
-pub mod rest;
 pub mod retention;
-pub mod shell;
-pub mod sites;
-mod state;
+pub mod runtime_adapter;
+mod shard_msgs;
 pub mod storage;
 pub mod tap;
 pub mod tap_recv;
-pub mod truth;
-pub mod wires;
 
-use crate::hash::Trace;
-use crate::heap::Heap;
-use crate::machine::Machine;
-use crate::sometimes::Seen;
+use crate::hash::TraceHash;
+use crate::heap::EventHeap;
+use crate::sometimes::Coverage;
+use crate::state_machine::SimStateMachine;
 use client::Device;
-use net::Link;
+use net::ClientConn;
+use node_links::{NodeLink, Packet};
 use process::Node;
-use wires::{Parcel, Wire};
 use wukong_check::clock::SEC;
-use wukong_check::history::{Event as Happened, History, LinkIx, Violation};
+use wukong_check::history::{ConnIx, Event as HistoryEvent, History, Violation};
 use wukong_check::rng::Rng;
 use wukong_check::scenario::Scenario;
 use wukong_client::crypto::KeyPair;
@@ -40,7 +40,7 @@ use wukong_core::store::Load;
 use wukong_core::{Completion, Input};
 
 /// Users come to the end of their scripts within this, behind the part with faults.
-const SCRIPTS: u64 = 120 * SEC;
+const SCRIPT_TIMEOUT: u64 = 120 * SEC;
 
 /// What waits in the heap. Events of a process name its incarnation; those of an earlier one mean nothing.
 #[derive(Debug)]
@@ -49,168 +49,168 @@ pub enum Event {
     Turn {
         node: usize,
         shard: u8,
-        life: u64,
+        incarnation: u64,
     },
     /// `poll_timeout` has passed.
     Wake {
         node: usize,
         shard: u8,
-        life: u64,
+        incarnation: u64,
     },
     /// An input arrives at a shard.
     Arrive {
         node: usize,
         shard: u8,
-        life: u64,
+        incarnation: u64,
         input: Input,
     },
     /// A load is answered from the disk as it is then.
     LoadDone {
         node: usize,
         shard: u8,
-        life: u64,
+        incarnation: u64,
         op: OpId,
         load: Load,
     },
     SyncDone {
         node: usize,
-        life: u64,
+        incarnation: u64,
     },
     LazySync {
         node: usize,
-        life: u64,
+        incarnation: u64,
     },
     /// The head of a stream arrives at the server, or at the client.
-    Up {
-        link: LinkIx,
+    DeliverToServer {
+        conn: ConnIx,
     },
-    Down {
-        link: LinkIx,
+    DeliverToClient {
+        conn: ConnIx,
     },
     /// The kernel took bytes.
-    Credit {
-        link: LinkIx,
+    WriteCredit {
+        conn: ConnIx,
     },
     /// The server closes what the core asked for.
     ServerClose {
-        link: LinkIx,
+        conn: ConnIx,
     },
     /// A device does something of its own accord.
-    Act {
+    DeviceAction {
         device: u32,
-        life: u32,
+        timer_generation: u32,
     },
     /// A device connects if it still wants to.
     Reconnect {
         device: u32,
-        life: u32,
+        timer_generation: u32,
     },
     Ping {
         device: u32,
-        link: LinkIx,
+        conn: ConnIx,
     },
-    Step {
+    ScenarioStep {
         index: u32,
     },
-    Token {
+    SetToken {
         index: u32,
     },
     /// A call that is made until it is done.
-    Due {
+    PollRetriedCall {
         index: u32,
     },
     /// A back end does something.
-    Backend {
+    BackendAction {
         index: usize,
     },
     /// A list changes, whatever else the back end does.
-    Upset,
+    ChangeMembers,
     /// The operator looks at dead letters.
-    Operator,
+    OperatorAction,
     /// The back end that deletes does something.
-    Archivist,
+    RetentionAction,
     /// All connections of a population break.
-    Storm {
+    ReconnectStorm {
         population: usize,
     },
-    Again {
+    Resend {
         device: u32,
         intent: wukong_check::history::IntentIx,
     },
     Fault {
         index: u32,
-        ends: bool,
+        is_end: bool,
     },
     /// A rolling restart has come to this node.
-    Roll {
+    RollingRestart {
         node: usize,
-        rest: u64,
+        interval: u64,
     },
     /// The armed crash waited long enough.
-    CrashNow {
+    CrashDeadline {
         node: usize,
-        arm: u64,
+        crash_id: u64,
     },
     /// The process exits (after a halt or a stop) or starts.
     Exit {
         node: usize,
-        life: u64,
+        incarnation: u64,
     },
     Boot {
         node: usize,
-        life: u64,
+        incarnation: u64,
     },
     Check {
-        phase: u8,
+        stage: u8,
     },
     /// Two nodes try to connect.
     Dial {
-        wire: usize,
+        link: usize,
     },
-    WireUp {
-        wire: usize,
+    LinkUp {
+        link: usize,
         session: u64,
         side: usize,
     },
-    WireDown {
-        wire: usize,
+    LinkDown {
+        link: usize,
         session: u64,
         side: usize,
     },
-    Frame {
-        wire: usize,
+    LinkFrame {
+        link: usize,
         side: usize,
-        parcel: Parcel,
+        packet: Packet,
     },
     /// Nothing was heard of the other end for long.
-    Doubt {
-        wire: usize,
+    LinkTimeout {
+        link: usize,
         session: u64,
     },
 }
 
 /// How a run is observed.
 #[derive(Clone, Copy, Debug)]
-pub struct Mode {
+pub struct RunOptions {
     /// Gather the history and judge it.
     pub oracles: bool,
     /// Print events with these numbers.
     pub print: Option<(u64, u64)>,
     /// Tell what happens between these times, ns.
-    pub story: Option<(u64, u64)>,
+    pub event_log: Option<(u64, u64)>,
     /// Keep the trace hash every so many events; 0 = never.
-    pub checkpoints: u64,
+    pub checkpoint_interval: u64,
     #[cfg(feature = "mutants")]
     pub mutant: Option<wukong_core::mutants::Mutant>,
 }
 
-impl Default for Mode {
+impl Default for RunOptions {
     fn default() -> Self {
         Self {
             oracles: true,
             print: None,
-            story: None,
-            checkpoints: 0,
+            event_log: None,
+            checkpoint_interval: 0,
             #[cfg(feature = "mutants")]
             mutant: None,
         }
@@ -221,7 +221,7 @@ impl Default for Mode {
 #[derive(Clone, Debug)]
 pub struct Rngs {
     net: Rng,
-    mail: Rng,
+    shard_msg: Rng,
     disk: Rng,
     turn: Rng,
     fault: Rng,
@@ -234,127 +234,129 @@ pub enum Phase {
     /// Clients and faults.
     Active,
     /// Faults ended; clients reconnect and get their answers.
-    Settling,
+    Recovering,
     /// Final checks are under way.
     Checking,
-    Over,
+    Finished,
 }
 
 /// One run.
 pub struct World<M> {
     pub now: u64,
-    heap: Heap<Event>,
-    pub sc: Scenario,
-    pub mode: Mode,
+    heap: EventHeap<Event>,
+    pub scenario: Scenario,
+    pub options: RunOptions,
     pub rng: Rngs,
     pub nodes: Vec<Node<M>>,
     /// None: the heap runs the shards.
-    pub shell: Option<shell::Shell>,
-    pub wires: Vec<Wire>,
-    in_transit: mail::InTransit,
-    pub(crate) replicas: replicas::Replicas,
+    pub runtime: Option<runtime_adapter::RuntimeAdapter>,
+    pub node_links: Vec<NodeLink>,
+    in_flight_msgs: shard_msgs::InFlightMsgs,
+    pub(crate) replicas: replicas::ReplicaTracker,
     /// By slot: the nodes that have a replica of it.
     placement: Vec<Vec<usize>>,
     /// Faults in force that have everybody pause.
-    idle: u32,
+    idle_faults: u32,
     /// Latency between nodes is this many times higher.
-    slow_net: u64,
+    latency_factor: u64,
     /// By fault: the nodes that it hit.
-    hit: Vec<Vec<usize>>,
-    pub links: Vec<Link>,
+    fault_targets: Vec<Vec<usize>>,
+    pub conns: Vec<ClientConn>,
     pub devices: Vec<Device>,
-    keys: Vec<KeyPair>,
+    key_pairs: Vec<KeyPair>,
     /// Tokens to store again after a refusal: user, device flag, token.
-    pub tokens_due: Vec<(wukong_check::history::UserIx, u8, wukong_proto::Text)>,
+    pub pending_tokens: Vec<(wukong_check::history::UserIx, u8, wukong_proto::Text)>,
     /// Calls that are made until they are done.
-    pub due: Vec<client::founding::Due>,
+    pub retried_calls: Vec<client::channel_setup::RetriedCall>,
     /// Everybody was connected once: scripts begin.
-    pub(crate) assembled: bool,
-    pub admins: Vec<client::backend::Admin>,
+    pub(crate) scripts_started: bool,
+    pub backends: Vec<client::backend::BackendState>,
     pub(crate) operator: hooks::Operator,
-    pub(crate) archivist: retention::Archivist,
+    pub(crate) retention: retention::RetentionWorkload,
     pub history: History,
-    pub seen: Seen,
+    pub coverage: Coverage,
     pub phase: Phase,
-    arms: u64,
+    last_crash_id: u64,
     /// Highest acknowledged seq of each channel.
-    acked: Vec<u64>,
-    quiet: quiet::Progress,
+    acked_seqs: Vec<u64>,
+    recovery: recovery::RecoveryState,
     /// Found while running, before the oracles judge.
-    pub found: Vec<Violation>,
-    pub trace: Trace,
+    pub violations: Vec<Violation>,
+    pub trace: TraceHash,
     /// Only what clients see.
-    pub visible: Trace,
+    pub visible_trace: TraceHash,
     pub checkpoints: Vec<u64>,
     /// Inputs handled by machines.
-    pub handled: u64,
-    pub popped: u64,
+    pub inputs: u64,
+    pub heap_events: u64,
 }
 
-impl<M: Machine> World<M> {
+impl<M: SimStateMachine> World<M> {
     /// Runs until the run is over.
     pub fn run(&mut self) {
-        while self.phase != Phase::Over && self.step() {}
+        while self.phase != Phase::Finished && self.step() {}
     }
 
     /// One event; false when nothing is left.
     pub fn step(&mut self) -> bool {
-        let Some((at, event)) = self.heap.take() else { return false };
+        let Some((at, event)) = self.heap.pop() else { return false };
         debug_assert!(at >= self.now, "time runs backwards");
         self.now = at;
-        self.popped += 1;
+        self.heap_events += 1;
         self.dispatch(event);
-        if self.phase == Phase::Active && self.active_is_over() {
-            self.begin_quiet();
+        if self.phase == Phase::Active && self.is_active_phase_over() {
+            self.start_recovery();
         }
         true
     }
 
-    fn active_is_over(&self) -> bool {
-        let length = self.sc.run.length.0;
-        if self.now < length || (self.now < length + SCRIPTS && self.has_more_to_say()) {
+    fn is_active_phase_over(&self) -> bool {
+        let length = self.scenario.run.length.0;
+        if self.now < length || (self.now < length + SCRIPT_TIMEOUT && self.has_unfinished_script()) {
             return false;
         }
-        self.handled >= self.sc.run.events || self.now >= 10 * length
+        self.inputs >= self.scenario.run.events || self.now >= 10 * length
     }
 
     fn dispatch(&mut self, event: Event) {
         match event {
-            Event::Turn { node, shard, life } if self.lives(node, life) => self.turn(node, shard),
-            Event::Wake { node, shard, life } if self.lives(node, life) => self.wake(node, shard),
-            Event::Arrive { node, shard, life, input } if self.lives(node, life) => self.arrive(node, shard, input),
-            Event::LoadDone { node, shard, life, op, load } if self.lives(node, life) => {
-                self.load_done(node, shard, op, &load);
+            Event::Turn { node, shard, incarnation } if self.is_alive(node, incarnation) => self.run_turn(node, shard),
+            Event::Wake { node, shard, incarnation } if self.is_alive(node, incarnation) => self.wake(node, shard),
+            Event::Arrive { node, shard, incarnation, input } if self.is_alive(node, incarnation) => {
+                self.deliver_input(node, shard, input)
             }
-            Event::SyncDone { node, life } if self.lives(node, life) => self.sync_done(node),
-            Event::LazySync { node, life } if self.lives(node, life) => self.lazy_sync(node),
-            Event::Exit { node, life } if self.lives(node, life) => self.exit(node),
-            Event::Boot { node, life } if self.life(node) == life => self.boot(node),
-            Event::Up { link } => self.up_arrives(link),
-            Event::Down { link } => self.down_arrives(link),
-            Event::Credit { link } => self.credit(link),
-            Event::ServerClose { link } => self.server_closes(link),
-            Event::Act { device, life } => self.act(device, life),
-            Event::Reconnect { device, life } => self.reconnect(device, life),
-            Event::Ping { device, link } => self.ping_timer(device, link),
-            Event::Step { index } => self.scripted(index),
-            Event::Token { index } => self.token_again(index),
-            Event::Due { index } => self.due(index),
-            Event::Backend { index } => self.administer(index),
-            Event::Operator => self.operate(),
-            Event::Archivist => self.archive(),
-            Event::Upset => self.upset(),
-            Event::Storm { population } => self.storm(population),
-            Event::Again { device, intent } => self.again(device, intent),
-            Event::Fault { index, ends } => self.fault(index, ends),
-            Event::CrashNow { node, arm } => self.crash_now(node, arm),
-            Event::Roll { node, rest } => self.roll(node, rest),
-            Event::Check { phase } => self.check(phase),
-            Event::Dial { wire } => self.dial(wire),
-            Event::WireUp { wire, session, side } => self.wire_up(wire, session, side),
-            Event::WireDown { wire, session, side } => self.wire_down(wire, session, side),
-            Event::Frame { wire, side, parcel } => self.frame(wire, side, parcel),
-            Event::Doubt { wire, session } => self.doubt(wire, session),
+            Event::LoadDone { node, shard, incarnation, op, load } if self.is_alive(node, incarnation) => {
+                self.on_load_done(node, shard, op, &load);
+            }
+            Event::SyncDone { node, incarnation } if self.is_alive(node, incarnation) => self.on_sync_done(node),
+            Event::LazySync { node, incarnation } if self.is_alive(node, incarnation) => self.on_lazy_sync(node),
+            Event::Exit { node, incarnation } if self.is_alive(node, incarnation) => self.exit(node),
+            Event::Boot { node, incarnation } if self.incarnation(node) == incarnation => self.boot(node),
+            Event::DeliverToServer { conn } => self.deliver_to_server(conn),
+            Event::DeliverToClient { conn } => self.deliver_to_client(conn),
+            Event::WriteCredit { conn } => self.on_write_credit(conn),
+            Event::ServerClose { conn } => self.on_server_close(conn),
+            Event::DeviceAction { device, timer_generation } => self.on_device_action(device, timer_generation),
+            Event::Reconnect { device, timer_generation } => self.reconnect(device, timer_generation),
+            Event::Ping { device, conn } => self.on_ping_timer(device, conn),
+            Event::ScenarioStep { index } => self.run_scenario_step(index),
+            Event::SetToken { index } => self.set_pending_token(index),
+            Event::PollRetriedCall { index } => self.poll_retried_call(index),
+            Event::BackendAction { index } => self.on_backend_action(index),
+            Event::OperatorAction => self.on_operator_action(),
+            Event::RetentionAction => self.on_retention_action(),
+            Event::ChangeMembers => self.change_random_members(),
+            Event::ReconnectStorm { population } => self.on_reconnect_storm(population),
+            Event::Resend { device, intent } => self.resend(device, intent),
+            Event::Fault { index, is_end } => self.on_fault_event(index, is_end),
+            Event::CrashDeadline { node, crash_id } => self.on_crash_deadline(node, crash_id),
+            Event::RollingRestart { node, interval } => self.continue_rolling_restart(node, interval),
+            Event::Check { stage } => self.run_check_stage(stage),
+            Event::Dial { link } => self.dial(link),
+            Event::LinkUp { link, session, side } => self.on_link_up(link, session, side),
+            Event::LinkDown { link, session, side } => self.on_link_down(link, session, side),
+            Event::LinkFrame { link, side, packet } => self.on_link_frame(link, side, packet),
+            Event::LinkTimeout { link, session } => self.on_link_timeout(link, session),
             // Of an earlier process.
             Event::Turn { .. }
             | Event::Wake { .. }
@@ -367,34 +369,34 @@ impl<M: Machine> World<M> {
         }
     }
 
-    pub(crate) fn later(&mut self, after: u64, event: Event) {
-        self.heap.add(self.now + after, event);
+    pub(crate) fn schedule(&mut self, delay: u64, event: Event) {
+        self.heap.push(self.now + delay, event);
     }
 
     /// Whether somebody wants to read what happens now.
-    pub(crate) fn narrates(&self) -> bool {
-        let within = |span: Option<(u64, u64)>, at| span.is_some_and(|(from, to)| (from..=to).contains(&at));
-        within(self.mode.story, self.now) || within(self.mode.print, self.handled)
+    pub(crate) fn is_event_log_enabled(&self) -> bool {
+        let within = |range: Option<(u64, u64)>, at| range.is_some_and(|(from, to)| (from..=to).contains(&at));
+        within(self.options.event_log, self.now) || within(self.options.print, self.inputs)
     }
 
     /// A line of the story, behind the number of the last input and the time.
-    pub(crate) fn narrate(&self, what: std::fmt::Arguments<'_>) {
-        if self.narrates() {
-            println!("{} {:.6}s {what}", self.handled, self.now as f64 / 1e9);
+    pub(crate) fn log_event(&self, message: std::fmt::Arguments<'_>) {
+        if self.is_event_log_enabled() {
+            println!("{} {:.6}s {message}", self.inputs, self.now as f64 / 1e9);
         }
     }
 
-    pub(crate) fn happened(&mut self, event: Happened) {
-        self.narrate(format_args!("{event:?}"));
-        if self.mode.oracles {
+    pub(crate) fn record_event(&mut self, event: HistoryEvent) {
+        self.log_event(format_args!("{event:?}"));
+        if self.options.oracles {
             self.history.events.push((self.now, event));
         }
     }
 
-    pub(crate) fn violation(&mut self, invariant: &'static str, what: String) {
-        self.narrate(format_args!("VIOLATION {invariant}: {what}"));
-        if self.found.len() < 20 {
-            self.found.push(Violation { invariant, at: self.now, what });
+    pub(crate) fn report_violation(&mut self, invariant: &'static str, message: String) {
+        self.log_event(format_args!("VIOLATION {invariant}: {message}"));
+        if self.violations.len() < 20 {
+            self.violations.push(Violation { invariant, at: self.now, message });
         }
     }
 
@@ -406,18 +408,18 @@ impl<M: Machine> World<M> {
 
     /// The range of true time a timeout of the core may be late or early by, given pauses.
     #[must_use]
-    pub fn slack(&self) -> u64 {
+    pub fn timeout_slack(&self) -> u64 {
         2 * SEC + self.history.pause_max
     }
 
     pub(crate) fn deliver_completion(&mut self, n: usize, shard: u8, op: OpId, completion: Completion) {
-        self.arrive(n, shard, Input::Completed { op, completion });
+        self.deliver_input(n, shard, Input::Completed { op, completion });
     }
 }
 
-impl<M: Machine> World<M> {
+impl<M: SimStateMachine> World<M> {
     /// Adds the counters of the machines that still run.
-    pub fn gather(&mut self) {
-        self.gather_counters();
+    pub fn collect_coverage(&mut self) {
+        self.collect_counters();
     }
 }

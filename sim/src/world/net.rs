@@ -1,13 +1,13 @@
 //! Streams between clients and shards: first in first out, cut anywhere, slow, broken, or not read.
 
-use super::shell::Order;
+use super::runtime_adapter::RuntimeCommand;
 use super::{Event, World};
-use crate::machine::Machine;
+use crate::state_machine::SimStateMachine;
 use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use wukong_check::clock::{MS, SEC};
-use wukong_check::history::{Event as Happened, IntentIx, LinkInfo, LinkIx};
+use wukong_check::history::{ConnInfo, ConnIx, Event as HistoryEvent, IntentIx};
 use wukong_client::crypto::Keys;
 use wukong_client::session::Session;
 use wukong_core::error::CloseReason;
@@ -17,21 +17,21 @@ use wukong_core::{CloseCause, Input, Transport};
 use wukong_proto::Frame;
 
 /// Bytes that a shell reads at once.
-const READ_MAX: usize = 64 * 1024;
+const READ_BYTES_MAX: usize = 64 * 1024;
 
 /// Oracles know shards by one number: those of different nodes have different ones.
-pub const fn seat_number(node: usize, shard: u8) -> u8 {
+pub const fn global_shard_id(node: usize, shard: u8) -> u8 {
     (node as u8) << 4 | shard
 }
 
 /// The same of processes.
-pub const fn process_number(node: usize, life: u64) -> u64 {
-    (node as u64) << 32 | life
+pub const fn global_process_id(node: usize, incarnation: u64) -> u64 {
+    (node as u64) << 32 | incarnation
 }
 
 /// Something the server is about to have read completely.
 #[derive(Clone, Copy, Debug)]
-pub enum Mark {
+pub enum InputMarker {
     Send(IntentIx),
     RecvAck(i64),
     Ping,
@@ -40,26 +40,26 @@ pub enum Mark {
 }
 
 #[derive(Clone, Debug)]
-enum Up {
+enum ToServer {
     Open,
     Bytes(Bytes),
     Fin,
 }
 
 #[derive(Clone, Debug)]
-pub enum Down {
+pub enum ToClient {
     Frames(Vec<Frame>),
     Fin,
 }
 
 /// One connection, both ends.
 #[derive(Clone, Debug)]
-pub struct Link {
+pub struct ClientConn {
     pub device: u32,
     pub node: usize,
     pub shard: u8,
     /// Process it belongs to.
-    pub life: u64,
+    pub incarnation: u64,
     /// The client still holds it.
     pub client_open: bool,
     /// The shard was told of it and not of its end.
@@ -70,311 +70,324 @@ pub struct Link {
     /// It speaks JSON-RPC.
     pub json: bool,
     /// Error responses that are due for what its client broke.
-    pub errors_due: u32,
-    pub connected: bool,
+    pub expected_errors: u32,
+    pub logged_in: bool,
     pub keys: Option<Keys>,
     /// The client's side of the binary protocol, from CONNECT on.
     pub session: Option<Box<Session>>,
     pub frozen: bool,
     /// Inputs of it that the shard has left in the socket.
-    pub held: u32,
+    pub deferred_inputs: u32,
     /// Its CONNECT carried a token that was never stored.
     pub wrong_token: bool,
     /// When the shard last heard of it.
-    pub heard: u64,
+    pub last_input_at: u64,
     /// After the end of what the server reads.
-    pub ended: bool,
-    up: VecDeque<Up>,
-    up_last: u64,
-    down: VecDeque<Down>,
-    down_last: u64,
+    pub input_ended: bool,
+    to_server: VecDeque<ToServer>,
+    last_server_arrival: u64,
+    to_client: VecDeque<ToClient>,
+    last_client_arrival: u64,
     /// Arrivals that found a client that does not read.
-    stuck: u32,
-    room: u64,
+    deferred_arrivals: u32,
+    socket_buffer_free: u64,
     /// Written, not taken by the kernel.
-    waiting: u64,
+    blocked_bytes: u64,
     /// Written, and not credited by the last write; credited since.
-    uncredited: u64,
-    credited: u64,
+    uncredited_bytes: u64,
+    credited_bytes: u64,
     /// Bytes written to it, and those that the kernel has reported as taken.
-    sent: u64,
-    taken: u64,
+    server_written: u64,
+    server_drained: u64,
     /// The writes that were not reported whole: when, and up to which byte.
-    left: VecDeque<(u64, u64)>,
-    credit: u32,
-    credit_waits: bool,
-    marks: VecDeque<(u64, Mark)>,
-    written: u64,
-    read: u64,
-    out: BytesMut,
+    undrained_writes: VecDeque<(u64, u64)>,
+    pending_credit: u32,
+    credit_scheduled: bool,
+    markers: VecDeque<(u64, InputMarker)>,
+    client_written: u64,
+    server_read: u64,
+    client_buffer: BytesMut,
 }
 
-impl Link {
+impl ClientConn {
     /// Bytes written to it that its shard was not told to have left.
-    fn waits(&self) -> u64 {
-        self.uncredited.saturating_sub(self.credited)
+    fn buffered_bytes(&self) -> u64 {
+        self.uncredited_bytes.saturating_sub(self.credited_bytes)
     }
 }
 
-impl<M: Machine> World<M> {
+impl<M: SimStateMachine> World<M> {
     /// How the bytes of a link travel. The production shell is given streams alone.
-    pub(crate) const fn transport(&self, link: LinkIx) -> Transport {
-        if link.is_multiple_of(2) || self.shell.is_some() { Transport::Tcp } else { Transport::WebSocket }
+    pub(crate) const fn transport(&self, conn: ConnIx) -> Transport {
+        if conn.is_multiple_of(2) || self.runtime.is_some() { Transport::Tcp } else { Transport::WebSocket }
     }
 
     /// A device opens a connection; its first bytes may follow at once.
-    pub(crate) fn open(&mut self, device: u32) -> Option<LinkIx> {
-        let n = self.node_for(device)?;
+    pub(crate) fn open_conn(&mut self, device: u32) -> Option<ConnIx> {
+        let n = self.pick_node_for_device(device)?;
         if !self.is_up(n) || self.nodes[n].process.stopping {
             return None;
         }
         let d = &self.devices[device as usize];
-        let shards = self.shards_up(n);
+        let shards = self.running_shard_count(n);
         let shard = d.shard.map_or_else(|| self.rng.net.below(u64::from(shards)) as u8, |s| s % shards);
-        let ix = self.links.len() as LinkIx;
-        let life = self.life(n);
-        self.history.links.push(LinkInfo {
+        let ix = self.conns.len() as ConnIx;
+        let incarnation = self.incarnation(n);
+        self.history.conns.push(ConnInfo {
             device,
             user: d.user,
             version: d.version,
-            shard: seat_number(n, shard),
-            incarnation: process_number(n, life),
+            shard: global_shard_id(n, shard),
+            incarnation: global_process_id(n, incarnation),
             opened: self.now,
             flag: d.flag,
             device_id: d.id.clone(),
             token: None,
-            most_waiting: 0,
-            waits_since: 0,
-            pushed: 0,
+            peak_buffered: 0,
+            buffered_since: 0,
+            buffered_push_bytes: 0,
         });
-        self.links.push(Link {
+        self.conns.push(ClientConn {
             device,
             node: n,
             shard,
-            life,
+            incarnation,
             client_open: true,
             server_open: false,
             closing: false,
             version: d.version,
             json: d.json,
-            errors_due: 0,
-            connected: false,
+            expected_errors: 0,
+            logged_in: false,
             keys: None,
             session: None,
             frozen: false,
-            held: 0,
+            deferred_inputs: 0,
             wrong_token: false,
-            heard: self.now,
-            ended: false,
-            up: VecDeque::new(),
-            up_last: 0,
-            down: VecDeque::new(),
-            down_last: 0,
-            stuck: 0,
-            room: self.kernel_room(),
-            waiting: 0,
-            uncredited: 0,
-            credited: 0,
-            sent: 0,
-            taken: 0,
-            left: VecDeque::new(),
-            credit: 0,
-            credit_waits: false,
-            marks: VecDeque::new(),
-            written: 0,
-            read: 0,
-            out: BytesMut::new(),
+            last_input_at: self.now,
+            input_ended: false,
+            to_server: VecDeque::new(),
+            last_server_arrival: 0,
+            to_client: VecDeque::new(),
+            last_client_arrival: 0,
+            deferred_arrivals: 0,
+            socket_buffer_free: self.socket_buffer_size(),
+            blocked_bytes: 0,
+            uncredited_bytes: 0,
+            credited_bytes: 0,
+            server_written: 0,
+            server_drained: 0,
+            undrained_writes: VecDeque::new(),
+            pending_credit: 0,
+            credit_scheduled: false,
+            markers: VecDeque::new(),
+            client_written: 0,
+            server_read: 0,
+            client_buffer: BytesMut::new(),
         });
-        if self.narrates() {
-            self.narrate(format_args!("{} opens", self.history.show_link(ix)));
+        if self.is_event_log_enabled() {
+            self.log_event(format_args!("{} opens", self.history.show_conn(ix)));
         }
-        self.send_up(ix, Up::Open);
+        self.send_to_server(ix, ToServer::Open);
         Some(ix)
     }
 
     /// Bytes that a kernel takes for a client that does not read.
-    fn kernel_room(&self) -> u64 {
-        let small = self.sc.node.lagging().map_or(64 * 1024, |lagging| lagging / 2);
-        small.min(self.sc.node.backlog_max() / 4) as u64
+    fn socket_buffer_size(&self) -> u64 {
+        let size = self.scenario.node.lag_threshold().map_or(64 * 1024, |lag_threshold| lag_threshold / 2);
+        size.min(self.scenario.node.shard_output_buffer_max() / 4) as u64
     }
 
-    fn latency(&mut self) -> u64 {
-        let (from, to) = self.sc.time.net;
+    fn client_latency(&mut self) -> u64 {
+        let (from, to) = self.scenario.time.net;
         self.rng.net.between(from, to)
     }
 
-    fn send_up(&mut self, link: LinkIx, item: Up) {
-        let at = self.now + self.latency();
-        let l = &mut self.links[link as usize];
-        l.up_last = l.up_last.max(at);
-        l.up.push_back(item);
-        let at = l.up_last;
-        self.heap.add(at, Event::Up { link });
+    fn send_to_server(&mut self, conn: ConnIx, item: ToServer) {
+        let at = self.now + self.client_latency();
+        let c = &mut self.conns[conn as usize];
+        c.last_server_arrival = c.last_server_arrival.max(at);
+        c.to_server.push_back(item);
+        let at = c.last_server_arrival;
+        self.heap.push(at, Event::DeliverToServer { conn });
     }
 
-    pub(super) fn send_down(&mut self, link: LinkIx, item: Down) {
-        let at = self.now + self.latency();
-        let l = &mut self.links[link as usize];
-        l.down_last = l.down_last.max(at);
-        l.down.push_back(item);
-        let at = l.down_last;
-        self.heap.add(at, Event::Down { link });
+    pub(super) fn send_to_client(&mut self, conn: ConnIx, item: ToClient) {
+        let at = self.now + self.client_latency();
+        let c = &mut self.conns[conn as usize];
+        c.last_client_arrival = c.last_client_arrival.max(at);
+        c.to_client.push_back(item);
+        let at = c.last_client_arrival;
+        self.heap.push(at, Event::DeliverToClient { conn });
     }
 
-    /// The buffer a client encodes into; `flush_up` sends it.
-    pub(crate) fn out(&mut self, link: LinkIx) -> &mut BytesMut {
-        &mut self.links[link as usize].out
+    /// The buffer a client encodes into; `flush_to_server` sends it.
+    pub(crate) fn client_buffer(&mut self, conn: ConnIx) -> &mut BytesMut {
+        &mut self.conns[conn as usize].client_buffer
     }
 
     /// What the bytes written so far end with.
-    pub(crate) fn mark(&mut self, link: LinkIx, mark: Mark) {
-        let l = &mut self.links[link as usize];
-        let end = l.written + l.out.len() as u64;
-        l.marks.push_back((end, mark));
+    pub(crate) fn add_marker(&mut self, conn: ConnIx, marker: InputMarker) {
+        let c = &mut self.conns[conn as usize];
+        let end = c.client_written + c.client_buffer.len() as u64;
+        c.markers.push_back((end, marker));
     }
 
     /// Sends what was encoded, cut into chunks now and then.
-    pub(crate) fn flush_up(&mut self, link: LinkIx) {
-        let whole = self.transport(link) == Transport::WebSocket;
-        let l = &mut self.links[link as usize];
-        if !l.client_open {
-            l.out.clear();
-            l.marks.clear();
+    pub(crate) fn flush_to_server(&mut self, conn: ConnIx) {
+        let is_websocket = self.transport(conn) == Transport::WebSocket;
+        let c = &mut self.conns[conn as usize];
+        if !c.client_open {
+            c.client_buffer.clear();
+            c.markers.clear();
             return;
         }
-        let mut bytes = l.out.split().freeze();
-        l.written += bytes.len() as u64;
-        if l.json && whole {
+        let mut bytes = c.client_buffer.split().freeze();
+        c.client_written += bytes.len() as u64;
+        if c.json && is_websocket {
             // A message arrives whole, and its end means something.
             if !bytes.is_empty() {
-                self.send_up(link, Up::Bytes(bytes));
+                self.send_to_server(conn, ToServer::Bytes(bytes));
             }
             return;
         }
-        if self.rng.net.chance(self.sc.time.chunk) {
-            self.seen.chunked += 1;
-            let mut pieces = 0;
-            while bytes.len() > 1 && pieces < 6 {
+        if self.rng.net.chance(self.scenario.time.chunk) {
+            self.coverage.chunked += 1;
+            let mut chunks = 0;
+            while bytes.len() > 1 && chunks < 6 {
                 let n = 1 + self.rng.net.index(bytes.len() - 1);
-                let piece = bytes.split_to(n);
-                self.send_up(link, Up::Bytes(piece));
-                pieces += 1;
+                let chunk = bytes.split_to(n);
+                self.send_to_server(conn, ToServer::Bytes(chunk));
+                chunks += 1;
             }
         }
         while !bytes.is_empty() {
-            let piece = bytes.split_to(bytes.len().min(READ_MAX));
-            self.send_up(link, Up::Bytes(piece));
+            let chunk = bytes.split_to(bytes.len().min(READ_BYTES_MAX));
+            self.send_to_server(conn, ToServer::Bytes(chunk));
         }
     }
 
-    pub(super) fn up_arrives(&mut self, link: LinkIx) {
-        let live = self.has_process(link);
-        let l = &mut self.links[link as usize];
-        let Some(item) = l.up.pop_front() else { return };
-        let (n, shard, conn) = (l.node, l.shard, ConnId(u64::from(link)));
-        if !live {
+    pub(super) fn deliver_to_server(&mut self, conn: ConnIx) {
+        let is_alive = self.is_conn_process_alive(conn);
+        let c = &mut self.conns[conn as usize];
+        let Some(item) = c.to_server.pop_front() else { return };
+        let (n, shard, conn_id) = (c.node, c.shard, ConnId(u64::from(conn)));
+        if !is_alive {
             return;
         }
-        if self.shell.is_some() {
-            self.order(match item {
-                Up::Open => Order::Open(link),
-                Up::Bytes(bytes) => Order::Write(link, bytes),
-                Up::Fin => Order::HangUp(link),
+        if self.runtime.is_some() {
+            self.send_to_runtime(match item {
+                ToServer::Open => RuntimeCommand::Open(conn),
+                ToServer::Bytes(bytes) => RuntimeCommand::Write(conn, bytes),
+                ToServer::Fin => RuntimeCommand::Close(conn),
             });
             return;
         }
-        let transport = self.transport(link);
-        let l = &mut self.links[link as usize];
+        let transport = self.transport(conn);
+        let c = &mut self.conns[conn as usize];
         match item {
-            Up::Open => {
-                l.server_open = true;
-                let device = l.device;
-                let host = if self.devices[device as usize].stranger { 2 + device as u8 % 250 } else { 1 };
-                let peer = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, host)), 10_000 + (link % 50_000) as u16);
-                self.arrive(n, shard, Input::ConnOpened { conn, transport, peer });
+            ToServer::Open => {
+                c.server_open = true;
+                let device = c.device;
+                let host = if self.devices[device as usize].is_impostor { 2 + device as u8 % 250 } else { 1 };
+                let peer = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, host)), 10_000 + (conn % 50_000) as u16);
+                self.deliver_input(n, shard, Input::ConnOpened { conn: conn_id, transport, peer });
             }
-            Up::Bytes(bytes) if l.server_open && !l.closing => {
-                self.arrive(n, shard, Input::ConnReceived { conn, bytes })
+            ToServer::Bytes(bytes) if c.server_open && !c.closing => {
+                self.deliver_input(n, shard, Input::ConnReceived { conn: conn_id, bytes })
             }
-            Up::Fin if l.server_open => self.server_forgets(link, CloseCause::Peer),
-            Up::Bytes(_) | Up::Fin => {}
+            ToServer::Fin if c.server_open => self.notify_conn_closed(conn, CloseCause::Peer),
+            ToServer::Bytes(_) | ToServer::Fin => {}
         }
     }
 
     /// In the end: connections that should have been closed as idle, and were not.
-    pub(crate) fn note_silence(&mut self) {
-        for link in 0..self.links.len() as LinkIx {
-            let l = &self.links[link as usize];
-            let span = self.now - l.heard;
-            if self.life(l.node) == l.life && l.server_open && !l.closing && span > wukong_check::oracle::SILENT {
-                self.happened(Happened::Silent { link, span, closed: false });
+    pub(crate) fn record_idle_conns(&mut self) {
+        for conn in 0..self.conns.len() as ConnIx {
+            let c = &self.conns[conn as usize];
+            let duration = self.now - c.last_input_at;
+            if self.incarnation(c.node) == c.incarnation
+                && c.server_open
+                && !c.closing
+                && duration > wukong_check::oracle::IDLE_TIMEOUT_NS
+            {
+                self.record_event(HistoryEvent::ConnIdle { conn, duration, closed: false });
             }
         }
     }
 
-    pub(super) fn server_forgets(&mut self, link: LinkIx, cause: CloseCause) {
-        let l = &mut self.links[link as usize];
-        l.server_open = false;
-        let (n, shard, conn) = (l.node, l.shard, ConnId(u64::from(link)));
+    pub(super) fn notify_conn_closed(&mut self, conn: ConnIx, cause: CloseCause) {
+        let c = &mut self.conns[conn as usize];
+        c.server_open = false;
+        let (n, shard, conn_id) = (c.node, c.shard, ConnId(u64::from(conn)));
         // Once the core has asked for the close nothing more is read; a broken connection may lose what was not.
-        let closing = l.closing;
+        let closing = c.closing;
         if closing || self.rng.net.chance(300) {
-            self.forget_held(n, shard, conn);
+            self.discard_unread_bytes(n, shard, conn_id);
         }
-        self.arrive(n, shard, Input::ConnClosed { conn, cause });
+        self.deliver_input(n, shard, Input::ConnClosed { conn: conn_id, cause });
     }
 
     /// The machine is about to handle an input: what it then knows of clients.
-    pub(super) fn note_input(&mut self, n: usize, shard: u8, link: Option<LinkIx>, input: &Input) {
-        self.note_links(n, shard, input);
-        match (input, link) {
-            (Input::ConnReceived { bytes, .. }, Some(link)) => {
-                let l = &mut self.links[link as usize];
-                l.read += bytes.len() as u64;
-                let silent = self.now - l.heard;
-                l.heard = self.now;
-                let known = self.history.events.len();
-                while let Some((end, mark)) = l.marks.front().copied()
-                    && end <= l.read
+    pub(super) fn observe_input(&mut self, n: usize, shard: u8, conn: Option<ConnIx>, input: &Input) {
+        self.observe_link_input(n, shard, input);
+        match (input, conn) {
+            (Input::ConnReceived { bytes, .. }, Some(conn)) => {
+                let c = &mut self.conns[conn as usize];
+                c.server_read += bytes.len() as u64;
+                let idle_for = self.now - c.last_input_at;
+                c.last_input_at = self.now;
+                let first_new_event = self.history.events.len();
+                while let Some((end, marker)) = c.markers.front().copied()
+                    && end <= c.server_read
                 {
-                    l.marks.pop_front();
-                    if l.ended || l.closing {
+                    c.markers.pop_front();
+                    if c.input_ended || c.closing {
                         continue;
                     }
-                    let happened = match mark {
-                        Mark::Send(intent) => Happened::SendIn { link, intent },
-                        Mark::RecvAck(id) => Happened::RecvAckIn { link, id },
-                        Mark::Ping => Happened::PingIn { link },
-                        Mark::End => {
-                            l.ended = true;
+                    let event = match marker {
+                        InputMarker::Send(intent) => HistoryEvent::SendIn { conn, intent },
+                        InputMarker::RecvAck(id) => HistoryEvent::RecvAckIn { conn, id },
+                        InputMarker::Ping => HistoryEvent::PingIn { conn },
+                        InputMarker::End => {
+                            c.input_ended = true;
                             continue;
                         }
                     };
-                    if self.mode.oracles {
-                        self.history.events.push((self.now, happened));
+                    if self.options.oracles {
+                        self.history.events.push((self.now, event));
                     }
                 }
-                self.history.events[known..].iter().for_each(|(_, event)| self.narrate(format_args!("{event:?}")));
-                if silent > wukong_check::oracle::SILENT {
-                    self.happened(Happened::Silent { link, span: silent, closed: false });
+                self.history.events[first_new_event..]
+                    .iter()
+                    .for_each(|(_, event)| self.log_event(format_args!("{event:?}")));
+                if idle_for > wukong_check::oracle::IDLE_TIMEOUT_NS {
+                    self.record_event(HistoryEvent::ConnIdle { conn, duration: idle_for, closed: false });
                 }
             }
-            (Input::ConnOpened { .. }, Some(link)) => self.links[link as usize].heard = self.now,
+            (Input::ConnOpened { .. }, Some(conn)) => self.conns[conn as usize].last_input_at = self.now,
             // The production shell numbers them itself.
-            (Input::Call { call, .. }, _) if self.shell.is_none() && call.0 < crate::world::retention::FIRST_CALL => {
-                self.history.calls[call.0 as usize].taken = Some(self.now);
+            (Input::Call { call, .. }, _)
+                if self.runtime.is_none() && call.0 < crate::world::retention::FIRST_CALL_ID =>
+            {
+                self.history.calls[call.0 as usize].accepted = Some(self.now);
             }
-            (Input::ConnDrained { bytes, .. }, Some(link)) => self.links[link as usize].credited += u64::from(*bytes),
-            (Input::Mail { mail, .. }, _) => self.push_arrives(n, mail),
-            (Input::Completed { .. }, _) if self.nodes[n].storage.busy() => self.seen.completions_while_busy += 1,
-            (Input::Space { low }, _) => {
-                self.nodes[n].process.seats[usize::from(shard)].low = *low;
-                let before = self.is_low();
-                self.nodes[n].process.low = self.nodes[n].process.seats.iter().all(|seat| seat.low);
-                let low = self.is_low();
-                if low != before {
-                    self.seen.space_low += u64::from(low);
-                    self.happened(Happened::Space { low });
+            (Input::ConnDrained { bytes, .. }, Some(conn)) => {
+                self.conns[conn as usize].credited_bytes += u64::from(*bytes)
+            }
+            (Input::ShardMsg { msg, .. }, _) => self.on_push_arrived(n, msg),
+            (Input::Completed { .. }, _) if self.nodes[n].storage.is_busy() => {
+                self.coverage.completions_while_busy += 1
+            }
+            (Input::DiskSpace { low }, _) => {
+                self.nodes[n].process.shards[usize::from(shard)].space_low = *low;
+                let was_low = self.is_space_low_everywhere();
+                self.nodes[n].process.space_low =
+                    self.nodes[n].process.shards.iter().all(|sim_shard| sim_shard.space_low);
+                let low = self.is_space_low_everywhere();
+                if low != was_low {
+                    self.coverage.space_low += u64::from(low);
+                    self.record_event(HistoryEvent::DiskSpace { low });
                 }
             }
             _ => {}
@@ -382,194 +395,194 @@ impl<M: Machine> World<M> {
     }
 
     /// The server wrote: decoded frames travel to the client, credit comes back when the kernel took the bytes.
-    pub(super) fn frames_leave(&mut self, link: LinkIx, chunks: &Frames, mut frames: Vec<Frame>, bytes: u32) {
-        let l = &mut self.links[link as usize];
-        let told = &mut self.history.links[link as usize];
-        let waits = l.waits();
-        l.sent += u64::from(bytes);
-        l.left.push_back((self.now, l.sent));
-        told.waits_since = l.left.front().map_or(self.now, |(at, _)| *at);
-        told.pushed = told.pushed.min(waits);
+    pub(super) fn transmit_frames(&mut self, conn: ConnIx, chunks: &Frames, mut frames: Vec<Frame>, bytes: u32) {
+        let c = &mut self.conns[conn as usize];
+        let info = &mut self.history.conns[conn as usize];
+        let buffered = c.buffered_bytes();
+        c.server_written += u64::from(bytes);
+        c.undrained_writes.push_back((self.now, c.server_written));
+        info.buffered_since = c.undrained_writes.front().map_or(self.now, |(at, _)| *at);
+        info.buffered_push_bytes = info.buffered_push_bytes.min(buffered);
         let recvs = frames.iter().filter(|frame| matches!(frame, Frame::Recv(_))).count();
-        told.pushed += u64::from(bytes) * recvs as u64 / frames.len().max(1) as u64;
-        l.uncredited += u64::from(bytes);
-        told.most_waiting = l.uncredited.max(told.most_waiting);
-        l.uncredited -= std::mem::take(&mut l.credited);
-        if self.is_streamed(link, chunks, &mut frames) {
+        info.buffered_push_bytes += u64::from(bytes) * recvs as u64 / frames.len().max(1) as u64;
+        c.uncredited_bytes += u64::from(bytes);
+        info.peak_buffered = c.uncredited_bytes.max(info.peak_buffered);
+        c.uncredited_bytes -= std::mem::take(&mut c.credited_bytes);
+        if self.forward_write_to_runtime(conn, chunks, &mut frames) {
             return;
         }
-        let l = &mut self.links[link as usize];
-        let reads = l.client_open && !l.frozen;
-        let taken = if reads {
+        let c = &mut self.conns[conn as usize];
+        let is_reading = c.client_open && !c.frozen;
+        let drained = if is_reading {
             bytes
         } else {
-            let n = u64::from(bytes).min(l.room);
-            l.room -= n;
-            l.waiting += u64::from(bytes) - n;
+            let n = u64::from(bytes).min(c.socket_buffer_free);
+            c.socket_buffer_free -= n;
+            c.blocked_bytes += u64::from(bytes) - n;
             n as u32
         };
-        l.credit += taken;
-        if l.credit > 0 && !l.credit_waits {
-            l.credit_waits = true;
-            let after = self.rng.net.below(100_000);
-            self.later(after, Event::Credit { link });
+        c.pending_credit += drained;
+        if c.pending_credit > 0 && !c.credit_scheduled {
+            c.credit_scheduled = true;
+            let delay = self.rng.net.below(100_000);
+            self.schedule(delay, Event::WriteCredit { conn });
         }
-        if self.links[link as usize].client_open {
-            self.send_down(link, Down::Frames(frames));
+        if self.conns[conn as usize].client_open {
+            self.send_to_client(conn, ToClient::Frames(frames));
         }
     }
 
     /// The same of all open connections.
-    pub(super) fn waits(&self) -> u64 {
-        let open = |l: &&Link| l.life == self.life(l.node) && l.server_open && !l.closing;
-        self.links.iter().filter(open).map(Link::waits).sum()
+    pub(super) fn total_buffered_bytes(&self) -> u64 {
+        let is_open = |c: &&ClientConn| c.incarnation == self.incarnation(c.node) && c.server_open && !c.closing;
+        self.conns.iter().filter(is_open).map(ClientConn::buffered_bytes).sum()
     }
 
-    pub(super) fn credit(&mut self, link: LinkIx) {
-        let live = self.has_process(link);
-        let l = &mut self.links[link as usize];
-        l.credit_waits = false;
-        let bytes = std::mem::take(&mut l.credit);
-        self.took(link, bytes);
-        let l = &self.links[link as usize];
-        if live && l.server_open && bytes > 0 {
-            let (n, shard, conn) = (l.node, l.shard, ConnId(u64::from(link)));
-            self.arrive(n, shard, Input::ConnDrained { conn, bytes });
+    pub(super) fn on_write_credit(&mut self, conn: ConnIx) {
+        let is_alive = self.is_conn_process_alive(conn);
+        let c = &mut self.conns[conn as usize];
+        c.credit_scheduled = false;
+        let bytes = std::mem::take(&mut c.pending_credit);
+        self.record_drained(conn, bytes);
+        let c = &self.conns[conn as usize];
+        if is_alive && c.server_open && bytes > 0 {
+            let (n, shard, conn_id) = (c.node, c.shard, ConnId(u64::from(conn)));
+            self.deliver_input(n, shard, Input::ConnDrained { conn: conn_id, bytes });
         }
     }
 
     /// The kernel, or the client, took so many bytes more.
-    pub(super) fn took(&mut self, link: LinkIx, bytes: u32) {
-        let l = &mut self.links[link as usize];
-        l.taken += u64::from(bytes);
-        while l.left.pop_front_if(|(_, end)| *end <= l.taken).is_some() {}
+    pub(super) fn record_drained(&mut self, conn: ConnIx, bytes: u32) {
+        let c = &mut self.conns[conn as usize];
+        c.server_drained += u64::from(bytes);
+        while c.undrained_writes.pop_front_if(|(_, end)| *end <= c.server_drained).is_some() {}
     }
 
-    pub(super) fn down_arrives(&mut self, link: LinkIx) {
-        let l = &mut self.links[link as usize];
-        if l.frozen {
-            l.stuck += 1;
+    pub(super) fn deliver_to_client(&mut self, conn: ConnIx) {
+        let c = &mut self.conns[conn as usize];
+        if c.frozen {
+            c.deferred_arrivals += 1;
             return;
         }
-        let Some(item) = l.down.pop_front() else { return };
-        if !l.client_open {
+        let Some(item) = c.to_client.pop_front() else { return };
+        if !c.client_open {
             return;
         }
         match item {
-            Down::Frames(frames) => self.client_receives(link, frames),
-            Down::Fin => {
-                self.links[link as usize].client_open = false;
-                self.client_lost(link);
+            ToClient::Frames(frames) => self.on_client_frames(conn, frames),
+            ToClient::Fin => {
+                self.conns[conn as usize].client_open = false;
+                self.on_client_disconnected(conn);
             }
         }
     }
 
     /// The core asked for the close: what was written goes first.
-    pub(super) fn close(&mut self, conn: ConnId, reason: CloseReason) {
-        let link = conn.0 as LinkIx;
-        let Some(l) = self.links.get_mut(link as usize) else {
-            self.violation("CONN", format!("Close for connection {conn}, which never was"));
+    pub(super) fn on_close_output(&mut self, conn_id: ConnId, reason: CloseReason) {
+        let conn = conn_id.0 as ConnIx;
+        let Some(c) = self.conns.get_mut(conn as usize) else {
+            self.report_violation("CONN", format!("Close for connection {conn_id}, which never was"));
             return;
         };
-        if l.closing {
-            self.happened(Happened::Illegal { link, what: "a second Close" });
+        if c.closing {
+            self.record_event(HistoryEvent::ProtocolViolation { conn, reason: "a second Close" });
             return;
         }
-        l.closing = true;
-        let (n, shard) = (l.node, l.shard);
-        self.forget_held(n, shard, conn);
-        self.seen.closed(reason);
-        self.visible.num(u64::from(link) << 8 | reason as u64);
+        c.closing = true;
+        let (n, shard) = (c.node, c.shard);
+        self.discard_unread_bytes(n, shard, conn_id);
+        self.coverage.record_close(reason);
+        self.visible_trace.add_u64(u64::from(conn) << 8 | reason as u64);
         if matches!(reason, CloseReason::Idle) {
-            let span = self.now - self.links[link as usize].heard;
-            self.happened(Happened::Silent { link, span, closed: true });
+            let duration = self.now - self.conns[conn as usize].last_input_at;
+            self.record_event(HistoryEvent::ConnIdle { conn, duration, closed: true });
         }
-        self.happened(Happened::CloseOut { link, reason });
-        if self.shell.is_some() {
+        self.record_event(HistoryEvent::CloseOut { conn, reason });
+        if self.runtime.is_some() {
             return;
         }
-        let most = if self.links[link as usize].frozen { 2 * SEC } else { 2 * MS };
-        let after = self.rng.net.below(most);
-        self.later(after, Event::ServerClose { link });
+        let delay_max = if self.conns[conn as usize].frozen { 2 * SEC } else { 2 * MS };
+        let delay = self.rng.net.below(delay_max);
+        self.schedule(delay, Event::ServerClose { conn });
     }
 
-    pub(super) fn server_closes(&mut self, link: LinkIx) {
-        if !self.has_process(link) || !self.links[link as usize].server_open {
+    pub(super) fn on_server_close(&mut self, conn: ConnIx) {
+        if !self.is_conn_process_alive(conn) || !self.conns[conn as usize].server_open {
             return;
         }
-        self.server_forgets(link, CloseCause::Asked);
-        if self.links[link as usize].client_open {
-            self.send_down(link, Down::Fin);
+        self.notify_conn_closed(conn, CloseCause::Requested);
+        if self.conns[conn as usize].client_open {
+            self.send_to_client(conn, ToClient::Fin);
         }
     }
 
     /// The client, or its network, ends the connection. `heard`: the server learns of it.
-    pub(crate) fn cut(&mut self, link: LinkIx, heard: bool) {
-        let l = &mut self.links[link as usize];
-        if !l.client_open {
+    pub(crate) fn abort_conn(&mut self, conn: ConnIx, server_notified: bool) {
+        let c = &mut self.conns[conn as usize];
+        if !c.client_open {
             return;
         }
-        l.client_open = false;
-        l.down.clear();
-        self.happened(Happened::Broken { link });
-        if heard {
-            self.send_up(link, Up::Fin);
+        c.client_open = false;
+        c.to_client.clear();
+        self.record_event(HistoryEvent::ConnBroken { conn });
+        if server_notified {
+            self.send_to_server(conn, ToServer::Fin);
         }
-        self.client_lost(link);
+        self.on_client_disconnected(conn);
     }
 
     /// The process at its other end is the one that runs.
-    fn has_process(&self, link: LinkIx) -> bool {
-        let l = &self.links[link as usize];
-        self.lives(l.node, l.life)
+    fn is_conn_process_alive(&self, conn: ConnIx) -> bool {
+        let c = &self.conns[conn as usize];
+        self.is_alive(c.node, c.incarnation)
     }
 
     /// Every shard of every node was told that space is low.
-    fn is_low(&self) -> bool {
-        self.nodes.iter().all(|node| node.process.up && node.process.low)
+    fn is_space_low_everywhere(&self) -> bool {
+        self.nodes.iter().all(|node| node.process.up && node.process.space_low)
     }
 
     /// The process died: every connection of it breaks.
-    pub(super) fn break_all_links(&mut self, n: usize) {
-        let life = self.nodes[n].process.life;
-        for link in 0..self.links.len() as LinkIx {
-            let l = &mut self.links[link as usize];
-            if l.node != n || l.life != life {
+    pub(super) fn break_all_conns(&mut self, n: usize) {
+        let incarnation = self.nodes[n].process.incarnation;
+        for conn in 0..self.conns.len() as ConnIx {
+            let c = &mut self.conns[conn as usize];
+            if c.node != n || c.incarnation != incarnation {
                 continue;
             }
-            l.server_open = false;
-            if !l.client_open {
+            c.server_open = false;
+            if !c.client_open {
                 continue;
             }
-            self.happened(Happened::Broken { link });
+            self.record_event(HistoryEvent::ConnBroken { conn });
             // What the kernel had taken may still arrive.
-            self.send_down(link, Down::Fin);
+            self.send_to_client(conn, ToClient::Fin);
         }
     }
 
-    pub(crate) fn freeze(&mut self, link: LinkIx, on: bool) {
-        let l = &mut self.links[link as usize];
-        if l.frozen == on || !l.client_open {
+    pub(crate) fn set_frozen(&mut self, conn: ConnIx, on: bool) {
+        let c = &mut self.conns[conn as usize];
+        if c.frozen == on || !c.client_open {
             return;
         }
-        l.frozen = on;
-        self.happened(Happened::Frozen { link, on });
+        c.frozen = on;
+        self.record_event(HistoryEvent::Frozen { conn, on });
         if on {
             return;
         }
-        let room = self.kernel_room();
-        let l = &mut self.links[link as usize];
-        let stuck = std::mem::take(&mut l.stuck);
+        let buffer_size = self.socket_buffer_size();
+        let c = &mut self.conns[conn as usize];
+        let deferred_arrivals = std::mem::take(&mut c.deferred_arrivals);
         // Everything that waited is taken at once.
-        l.credit += l.waiting as u32;
-        l.waiting = 0;
-        l.room = room;
-        for _ in 0..stuck {
-            self.later(1, Event::Down { link });
+        c.pending_credit += c.blocked_bytes as u32;
+        c.blocked_bytes = 0;
+        c.socket_buffer_free = buffer_size;
+        for _ in 0..deferred_arrivals {
+            self.schedule(1, Event::DeliverToClient { conn });
         }
-        if !self.links[link as usize].credit_waits {
-            self.links[link as usize].credit_waits = true;
-            self.later(1, Event::Credit { link });
+        if !self.conns[conn as usize].credit_scheduled {
+            self.conns[conn as usize].credit_scheduled = true;
+            self.schedule(1, Event::WriteCredit { conn });
         }
     }
 }

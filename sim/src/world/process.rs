@@ -1,83 +1,83 @@
 //! The server process: its shards, their turns, their clocks; crash and start.
 
-use super::held::Held;
-use super::net::{process_number, seat_number};
-use super::shell::Order;
-use super::sites::node_of;
+use super::cluster::node_index;
+use super::deferred_inputs::DeferredInputs;
+use super::ground_truth::LogLocationCache;
+use super::net::{global_process_id, global_shard_id};
+use super::runtime_adapter::RuntimeCommand;
 use super::storage::Storage;
-use super::truth::Places;
 use super::{Event, Phase, World};
-use crate::machine::Machine;
-use crate::sometimes::Seen;
+use crate::sometimes::Coverage;
+use crate::state_machine::SimStateMachine;
 use core::time::Duration;
 use std::collections::VecDeque;
 use wukong_check::clock::Clock;
-use wukong_check::history::{Event as Happened, History, LinkIx};
+use wukong_check::history::{ConnIx, Event as HistoryEvent, History};
 use wukong_check::scenario::Size;
-use wukong_check::scenario::fault::{Keep, Of};
+use wukong_check::scenario::fault::{CrashSurvival, Trigger};
 use wukong_core::counters::Counters;
 use wukong_core::ids::{ConnId, Incarnation, ShardId, SlotId, shard_of};
-use wukong_core::link::mail::MailFault;
-use wukong_core::mail::Mail;
-use wukong_core::note::Note;
+use wukong_core::link::shard_msg::ShardLinkFault;
+use wukong_core::observation::Observation;
 use wukong_core::raft::group::Alarm;
 use wukong_core::rng::Seed;
+use wukong_core::shard_msg::ShardMsg;
 use wukong_core::time::Instant;
-use wukong_core::{Boot, Completion, Effect, Input, Output, ShardConfig};
+use wukong_core::{BootInfo, Completion, Effect, Input, Output, ShardConfig};
 use wukong_proto::Text;
 
 /// Of every cluster here.
-pub const CLUSTER: u128 = 42;
+pub const CLUSTER_ID: u128 = 42;
 /// Settled channels are compared this often.
-pub const AUDIT_EVERY: Duration = Duration::from_secs(8);
+pub const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(8);
 /// The same after something is new.
-const AUDIT_SOON: Duration = Duration::from_secs(2);
+const ANTI_ENTROPY_DELAY: Duration = Duration::from_secs(2);
 /// Longer than any run.
 const NEVER: Duration = Duration::from_secs(1_000_000);
 
 /// Bytes of answers to what a client says in one turn.
-const ANSWERS: usize = 24 * 1024;
+const TURN_RESPONSE_BYTES: usize = 24 * 1024;
 
 /// A shard and what waits before it.
-pub struct Seat<M> {
+pub struct SimShard<M> {
     pub machine: M,
     /// With the time at which each arrived.
     pub inbox: VecDeque<(u64, Input)>,
     /// New work that the shard did not want yet.
-    pub held: Held,
-    pub turn_waits: bool,
+    pub deferred: DeferredInputs,
+    pub turn_scheduled: bool,
     pub wake_at: u64,
     pub paused_until: u64,
     pub halted: bool,
     /// It was told that space is low.
-    pub low: bool,
+    pub space_low: bool,
     /// It said so after its last turn.
     pub ready: bool,
     /// So many messages it had taken from pages by then, for connections that lag.
-    pub caught_up: u64,
+    pub recvs_caught_up: u64,
     /// The nodes with which it was told that it is linked, each with its process.
-    pub linked: Vec<(usize, u64)>,
+    pub linked_peers: Vec<(usize, u64)>,
     /// Loads that the shard has started and whose completion it has not handled yet.
     loads_in_flight: u32,
     /// Since when every turn has ended with `Pages::loads` loads in flight, ns. `None`: the last turn did not.
     throttled_since: Option<u64>,
 }
 
-impl<M> Seat<M> {
+impl<M> SimShard<M> {
     #[must_use]
     pub fn new(machine: M) -> Self {
         Self {
             machine,
             inbox: VecDeque::new(),
-            held: Held::default(),
-            turn_waits: false,
+            deferred: DeferredInputs::default(),
+            turn_scheduled: false,
             wake_at: u64::MAX,
             paused_until: 0,
             halted: false,
-            low: false,
+            space_low: false,
             ready: false,
-            caught_up: 0,
-            linked: Vec::new(),
+            recvs_caught_up: 0,
+            linked_peers: Vec::new(),
             loads_in_flight: 0,
             throttled_since: None,
         }
@@ -85,56 +85,56 @@ impl<M> Seat<M> {
 
     /// A turn may be scheduled although one waits already; the second finds nothing to do.
     pub(super) const fn allow_turn(&mut self) {
-        self.turn_waits = false;
+        self.turn_scheduled = false;
     }
 }
 
-impl<M: Machine> Seat<M> {
+impl<M: SimStateMachine> SimShard<M> {
     /// The shard wants this now.
-    pub fn takes(&self, input: &Input) -> bool {
-        let bytes = match input {
+    pub fn accepts(&self, input: &Input) -> bool {
+        let wants_bytes = match input {
             Input::ConnReceived { conn, .. } => self.machine.wants_bytes(*conn),
             _ => true,
         };
-        self.machine.wants_input() && bytes
+        self.machine.wants_input() && wants_bytes
     }
 
     /// Where the first input left before is that the shard wants now; those of one connection keep their order.
-    pub fn readable(&self) -> Option<Option<ConnId>> {
-        if self.held.is_empty() || !self.machine.wants_input() {
+    pub fn next_deferred(&self) -> Option<Option<ConnId>> {
+        if self.deferred.is_empty() || !self.machine.wants_input() {
             return None;
         }
-        self.held.first(|input| self.takes(input))
+        self.deferred.first_accepted(|input| self.accepts(input))
     }
 }
 
 /// The process of the node.
 pub struct Process<M> {
-    pub seats: Vec<Seat<M>>,
+    pub shards: Vec<SimShard<M>>,
     pub up: bool,
     /// Counts starts; the incarnation.
-    pub life: u64,
+    pub incarnation: u64,
     pub stopping: bool,
     /// When mail of each pair of shards arrived last, so that it stays in order.
-    mail_last: Vec<u64>,
+    last_msg_arrivals: Vec<u64>,
     /// Pushes on their way between shards, per channel number of `truth`: lowest seqs.
-    pub pushes: Vec<(wukong_check::history::ChannelIx, u64)>,
+    pub pushes_in_flight: Vec<(wukong_check::history::ChannelIx, u64)>,
     pub exit_pending: bool,
     /// All shards were told that space is low.
-    pub low: bool,
+    pub space_low: bool,
 }
 
 impl<M> Default for Process<M> {
     fn default() -> Self {
         Self {
-            seats: Vec::new(),
+            shards: Vec::new(),
             up: false,
-            life: 0,
+            incarnation: 0,
             stopping: false,
-            mail_last: Vec::new(),
-            pushes: Vec::new(),
+            last_msg_arrivals: Vec::new(),
+            pushes_in_flight: Vec::new(),
             exit_pending: false,
-            low: false,
+            space_low: false,
         }
     }
 }
@@ -144,13 +144,13 @@ pub struct Node<M> {
     pub clock: Clock,
     pub storage: Storage,
     pub process: Process<M>,
-    pub armed: Option<Armed>,
+    pub armed_crash: Option<ArmedCrash>,
     /// After so many more RECVs, of any channel or of groups, it stands still for so long.
-    pub(super) hangs: Option<(u32, Of, u64)>,
+    pub(super) armed_hang: Option<(u32, Trigger, u64)>,
     /// Slots that it serves, as far as anybody noticed.
-    pub(super) offices: Vec<SlotId>,
+    pub(super) served_slots: Vec<SlotId>,
     /// Where things are on its disk.
-    pub(super) places: Places,
+    pub(super) log_locations: LogLocationCache,
 }
 
 impl<M> Node<M> {
@@ -160,36 +160,36 @@ impl<M> Node<M> {
             clock: Clock::new(drift),
             storage: Storage::default(),
             process: Process::default(),
-            armed: None,
-            hangs: None,
-            offices: Vec::new(),
-            places: Places::default(),
+            armed_crash: None,
+            armed_hang: None,
+            served_slots: Vec::new(),
+            log_locations: LogLocationCache::default(),
         }
     }
 }
 
-impl<M: Machine> Node<M> {
+impl<M: SimStateMachine> Node<M> {
     /// Whether it leads and serves a slot.
     #[must_use]
     pub fn serves(&self, slot: SlotId) -> bool {
-        let seat = self.process.seats.get(usize::from(shard_of(slot, self.process.seats.len() as u8).0));
-        self.process.up && seat.is_some_and(|s| s.machine.serves(slot))
+        let sim_shard = self.process.shards.get(usize::from(shard_of(slot, self.process.shards.len() as u8).0));
+        self.process.up && sim_shard.is_some_and(|s| s.machine.leads_slot(slot))
     }
 }
 
 /// A crash that waits for its moment.
 #[derive(Clone, Copy, Debug)]
-pub struct Armed {
+pub struct ArmedCrash {
     pub id: u64,
-    pub of: Of,
-    pub left: u32,
-    pub keep: Keep,
-    pub down: u64,
+    pub trigger: Trigger,
+    pub remaining: u32,
+    pub keep: CrashSurvival,
+    pub downtime: u64,
 }
 
-impl<M: Machine> World<M> {
-    pub(super) fn lives(&self, n: usize, life: u64) -> bool {
-        self.nodes[n].process.up && self.nodes[n].process.life == life
+impl<M: SimStateMachine> World<M> {
+    pub(super) fn is_alive(&self, n: usize, incarnation: u64) -> bool {
+        self.nodes[n].process.up && self.nodes[n].process.incarnation == incarnation
     }
 
     #[must_use]
@@ -198,86 +198,92 @@ impl<M: Machine> World<M> {
     }
 
     #[must_use]
-    pub fn life(&self, n: usize) -> u64 {
-        self.nodes[n].process.life
+    pub fn incarnation(&self, n: usize) -> u64 {
+        self.nodes[n].process.incarnation
     }
 
     #[must_use]
-    pub fn looks(&self, n: usize) -> Vec<crate::machine::Look> {
-        self.nodes[n].process.seats.iter().map(|s| s.machine.look()).collect()
+    pub fn shard_statuses(&self, n: usize) -> Vec<crate::state_machine::ShardStatus> {
+        self.nodes[n].process.shards.iter().map(|s| s.machine.status()).collect()
     }
 
     /// The same of all nodes.
     #[must_use]
-    pub fn all_looks(&self) -> Vec<crate::machine::Look> {
-        (0..self.nodes.len()).flat_map(|n| self.looks(n)).collect()
+    pub fn all_shard_statuses(&self) -> Vec<crate::state_machine::ShardStatus> {
+        (0..self.nodes.len()).flat_map(|n| self.shard_statuses(n)).collect()
     }
 
     pub(super) fn boot(&mut self, n: usize) {
-        let life = self.nodes[n].process.life + 1;
+        let incarnation = self.nodes[n].process.incarnation + 1;
         self.nodes[n].clock.restart(self.now);
         let now = self.nodes[n].clock.now(self.now);
-        let shards = self.sc.node.shards;
-        let mut seats = Vec::with_capacity(usize::from(shards));
-        for shard in 0..shards {
-            let seed = self.seed_of(n, shard, life);
-            let boot = Boot { store: self.replica(n).store, incarnation: Incarnation(life) };
+        let shard_count = self.scenario.node.shards;
+        let mut shards = Vec::with_capacity(usize::from(shard_count));
+        for shard in 0..shard_count {
+            let seed = self.shard_seed(n, shard, incarnation);
+            let boot = BootInfo { store: self.node_replica(n).store, incarnation: Incarnation(incarnation) };
             match M::start(self.shard_config(n, shard), boot, seed, now) {
-                Ok(machine) => seats.push(Seat::new(machine)),
-                Err(e) => self.violation("BOOT", format!("the shard refused to start: {e}")),
+                Ok(machine) => shards.push(SimShard::new(machine)),
+                Err(e) => self.report_violation("BOOT", format!("the shard refused to start: {e}")),
             }
         }
-        let mail_last = vec![0; usize::from(shards).pow(2)];
-        self.nodes[n].process = Process { seats, up: true, life, mail_last, ..Process::default() };
+        let last_msg_arrivals = vec![0; usize::from(shard_count).pow(2)];
+        self.nodes[n].process = Process { shards, up: true, incarnation, last_msg_arrivals, ..Process::default() };
         self.nodes[n].storage.restart();
-        self.nodes[n].places.restart();
-        self.seen.starts += 1;
-        self.happened(Happened::Boot { incarnation: process_number(n, life) });
-        self.survey();
-        self.order(Order::Start(n));
-        for shard in 0..shards {
-            self.poke(n, shard);
+        self.nodes[n].log_locations.clear();
+        self.coverage.starts += 1;
+        self.record_event(HistoryEvent::Boot { incarnation: global_process_id(n, incarnation) });
+        self.record_cluster_status();
+        self.send_to_runtime(RuntimeCommand::Start(n));
+        for shard in 0..shard_count {
+            self.schedule_turn(n, shard);
         }
-        self.begin_badly(n);
+        self.apply_startup_faults(n);
         self.dial_all(n);
-        if self.now < self.nodes[n].storage.low_until {
-            self.tell_space(n);
+        if self.now < self.nodes[n].storage.low_space_until {
+            self.notify_disk_space(n);
         }
-        if self.sc.time.lazy.0 > 0 {
-            self.later(self.sc.time.lazy.0, Event::LazySync { node: n, life });
+        if self.scenario.time.lazy_sync.0 > 0 {
+            self.schedule(self.scenario.time.lazy_sync.0, Event::LazySync { node: n, incarnation });
         }
     }
 
-    fn seed_of(&self, n: usize, shard: u8, life: u64) -> Seed {
-        let mut keys =
-            wukong_check::rng::Rng::fork(self.sc.seed, "keys", (n as u64) << 48 | life << 8 | u64::from(shard));
-        let mut jitter =
-            wukong_check::rng::Rng::fork(self.sc.seed, "jitter", (n as u64) << 48 | life << 8 | u64::from(shard));
+    fn shard_seed(&self, n: usize, shard: u8, incarnation: u64) -> Seed {
+        let mut keys = wukong_check::rng::Rng::fork(
+            self.scenario.seed,
+            "keys",
+            (n as u64) << 48 | incarnation << 8 | u64::from(shard),
+        );
+        let mut jitter = wukong_check::rng::Rng::fork(
+            self.scenario.seed,
+            "jitter",
+            (n as u64) << 48 | incarnation << 8 | u64::from(shard),
+        );
         Seed { keys: keys.bytes32(), jitter: jitter.bytes32() }
     }
 
     pub fn shard_config(&self, n: usize, shard: u8) -> ShardConfig {
-        let node = &self.sc.node;
+        let node = &self.scenario.node;
         let mut config = ShardConfig {
-            node: self.replica(n).node,
+            node: self.node_replica(n).node,
             shard: ShardId(shard),
             shards: node.shards,
             slots: node.slots,
-            token_auth: node.tokens,
-            prune_delay: (self.sc.retention.channels > 0)
-                .then(|| std::time::Duration::from_nanos(self.sc.retention.delay.0)),
-            manager_token: node.manager.then(|| Text::from_static(wukong_check::history::MANAGER_TOKEN)),
-            person_whitelist: node.allowing,
+            token_auth: node.token_auth,
+            prune_delay: (self.scenario.retention.channels > 0)
+                .then(|| std::time::Duration::from_nanos(self.scenario.retention.delay.0)),
+            manager_token: node.manager_token.then(|| Text::from_static(wukong_check::history::MANAGER_TOKEN)),
+            person_whitelist: node.person_whitelist,
             user_limits: node.user_limits(),
-            backlog_max: node.backlog_max(),
-            pages: node.pages(),
-            hooks: self.sc.hook_config(),
-            hash_salt: node.hash,
-            mail_coded: if node.nodes == 1 { node.wire } else { 0 },
+            output_buffer_max: node.shard_output_buffer_max(),
+            page_sizes: node.page_sizes(),
+            hooks: self.scenario.hook_config(),
+            hash_salt: node.hash_seed,
+            shard_msg_encode_every: if node.nodes == 1 { node.wire } else { 0 },
             ..ShardConfig::default()
         };
         if node.nodes > 1 {
-            self.join(&mut config);
+            self.add_cluster_config(&mut config);
         }
         match node.overlay {
             Size::Zero => config.overlay_rows_max = 0,
@@ -290,461 +296,472 @@ impl<M: Machine> World<M> {
             Size::Large => {}
         }
         match node.credit {
-            Size::Zero => config.mail_credit = wukong_core::limits::CONNS_PER_UID,
-            Size::Small => config.mail_credit = 200,
+            Size::Zero => config.shard_msg_credit = wukong_core::limits::CONNS_PER_UID,
+            Size::Small => config.shard_msg_credit = 200,
             Size::Large => {}
         }
-        match node.chats {
-            Size::Zero => (config.pages.rows, config.conversations_max) = (2, 3),
-            Size::Small => config.pages.rows = 3,
+        match node.conversations {
+            Size::Zero => (config.page_sizes.rows, config.conversations_max) = (2, 3),
+            Size::Small => config.page_sizes.rows = 3,
             Size::Large => {}
         }
-        if let Some(lagging) = node.lagging() {
+        if let Some(lag_threshold) = node.lag_threshold() {
             // Who says much at once is answered at once, and whoever reads is to catch up even by pages of one message.
-            (config.outbound_lagging, config.outbound_max) = (lagging, 8 * lagging + ANSWERS);
+            (config.outbound_lagging, config.outbound_max) = (lag_threshold, 8 * lag_threshold + TURN_RESPONSE_BYTES);
             // Where a message alone fills a page, somebody who reads may be behind by more.
-            if self.sc.populations.iter().all(|p| p.payload as usize <= lagging) {
-                config.missed_max = (lagging / 64).max(256);
+            if self.scenario.populations.iter().all(|p| p.payload as usize <= lag_threshold) {
+                config.missed_max = (lag_threshold / 64).max(256);
             }
         }
         #[cfg(feature = "mutants")]
         {
-            config.mutant = self.mode.mutant;
+            config.mutant = self.options.mutant;
         }
         config
     }
 
     /// What the shards of several nodes are told besides.
-    fn join(&self, config: &mut ShardConfig) {
-        let node = &self.sc.node;
-        config.replicas = (0..self.nodes.len()).map(|n| self.replica(n)).collect();
-        config.cluster = CLUSTER;
-        config.state = self.cluster_state();
-        (config.audit_every, config.audit_soon) = if node.audit { (AUDIT_EVERY, AUDIT_SOON) } else { (NEVER, NEVER) };
-        config.mail_traced = true;
+    fn add_cluster_config(&self, config: &mut ShardConfig) {
+        let node = &self.scenario.node;
+        config.replicas = (0..self.nodes.len()).map(|n| self.node_replica(n)).collect();
+        config.cluster = CLUSTER_ID;
+        config.state = self.initial_cluster_state();
+        (config.anti_entropy_interval, config.anti_entropy_delay) =
+            if node.anti_entropy { (ANTI_ENTROPY_INTERVAL, ANTI_ENTROPY_DELAY) } else { (NEVER, NEVER) };
+        config.trace_shard_msgs = true;
         if node.wire > 0 {
-            config.mail_part = 256 * node.wire as usize;
+            config.fragment_bytes_max = 256 * node.wire as usize;
         }
         if node.overlay != Size::Large {
-            config.link_pause = 200;
+            config.link_pause_bytes = 200;
         }
-        if node.log > 0 {
-            (config.slot_log_suffix, config.slot_log_max) = (node.log, 2 * node.log);
+        if node.log_entries > 0 {
+            (config.slot_log_suffix, config.slot_log_max) = (node.log_entries, 2 * node.log_entries);
             // Small chunks take long where thousands of members never connect.
-            config.pages.snapshot = if self.sc.groups.iter().any(|g| g.pad > 0) { 100 } else { 3 };
+            config.page_sizes.snapshot = if self.scenario.groups.iter().any(|g| g.offline > 0) { 100 } else { 3 };
         }
     }
 
-    pub(super) fn noted(&mut self, n: usize, note: &Note) {
-        if !matches!(note, Note::MailSent(..) | Note::MailArrived(_)) {
-            self.narrate(format_args!("n{n} notes {note:?}"));
+    pub(super) fn on_observation(&mut self, n: usize, observation: &Observation) {
+        if !matches!(observation, Observation::ShardMsgSent(..) | Observation::ShardMsgReceived(_)) {
+            self.log_event(format_args!("n{n} notes {observation:?}"));
         }
-        match note {
-            Note::MailSent(mail, bundle) => {
-                self.in_transit.sent(mail);
-                self.note_far_mail(mail, bundle);
+        match observation {
+            Observation::ShardMsgSent(trace, batch) => {
+                self.in_flight_msgs.on_sent(trace);
+                self.record_remote_msgs(trace, batch);
             }
-            Note::MailArrived(mail) => {
-                if let Some((rule, how)) = self.in_transit.arrived(mail) {
-                    self.violation(rule, how);
+            Observation::ShardMsgReceived(trace) => {
+                if let Some((rule, message)) = self.in_flight_msgs.on_arrived(trace) {
+                    self.report_violation(rule, message);
                 }
             }
-            Note::Ready if self.all_looks().iter().all(|l| l.ready) => self.happened(Happened::Ready),
-            Note::RaftAlarm { slot, alarm } if *alarm != Alarm::LostAck => {
-                self.violation("ALARM", format!("n{n} slot {}: {alarm:?}", slot.0));
+            Observation::Ready if self.all_shard_statuses().iter().all(|status| status.ready) => {
+                self.record_event(HistoryEvent::Ready)
             }
-            Note::RaftAlarm { .. } => self.seen.hit("alarm LostAck"),
-            Note::MailFailed { node, fault } if *fault != MailFault::Stall => {
-                self.violation("MAIL", format!("n{n} gave up its mail with n{}: {fault:?}", node_of(*node)));
+            Observation::RaftAlarm { slot, alarm } if *alarm != Alarm::AckedEntriesLost => {
+                self.report_violation("ALARM", format!("n{n} slot {}: {alarm:?}", slot.0));
             }
-            Note::PeerBroken { node, error } => {
-                self.violation("LINK", format!("n{n} cannot read what n{} sent: {error:?}", node_of(*node)));
+            Observation::RaftAlarm { .. } => self.coverage.hit("alarm LostAck"),
+            Observation::ShardLinkFailed { node, fault } if *fault != ShardLinkFault::Stall => {
+                self.report_violation("MAIL", format!("n{n} gave up its mail with n{}: {fault:?}", node_index(*node)));
             }
-            Note::SlotRestored { slot, at_boot, .. } => {
-                self.replicas.restored.insert((*slot, n), self.now);
+            Observation::PeerFrameInvalid { node, error } => {
+                self.report_violation("LINK", format!("n{n} cannot read what n{} sent: {error:?}", node_index(*node)));
+            }
+            Observation::SlotRestored { slot, at_boot, .. } => {
+                self.replicas.restored_at.insert((*slot, n), self.now);
                 if *at_boot {
-                    self.seen.hit("snapshot put in place at boot");
+                    self.coverage.hit("snapshot put in place at boot");
                 }
             }
-            Note::SlotStopped { slot, why } => {
-                self.violation("SLOT", format!("n{n} stopped slot {}: {why}", slot.0));
+            Observation::SlotStopped { slot, reason } => {
+                self.report_violation("SLOT", format!("n{n} stopped slot {}: {reason}", slot.0));
             }
             _ => {}
         }
     }
 
     /// An input arrives; the shard handles it in its next turn.
-    pub(crate) fn arrive(&mut self, n: usize, shard: u8, input: Input) {
-        if self.is_ordered(n, shard, &input) {
+    pub(crate) fn deliver_input(&mut self, n: usize, shard: u8, input: Input) {
+        if self.forward_input_to_runtime(n, shard, &input) {
             return;
         }
-        if let Some(seat) = self.nodes[n].process.seats.get_mut(usize::from(shard)) {
-            seat.inbox.push_back((self.now, input));
-            self.poke(n, shard);
+        if let Some(sim_shard) = self.nodes[n].process.shards.get_mut(usize::from(shard)) {
+            sim_shard.inbox.push_back((self.now, input));
+            self.schedule_turn(n, shard);
         }
     }
 
     /// Makes sure that a turn is coming.
-    pub(super) fn poke(&mut self, n: usize, shard: u8) {
-        if self.shell.is_some() {
+    pub(super) fn schedule_turn(&mut self, n: usize, shard: u8) {
+        if self.runtime.is_some() {
             return;
         }
-        let (from, to) = self.sc.time.turn;
-        let wait = if to == 0 { 0 } else { self.rng.turn.between(from, to) };
-        let life = self.nodes[n].process.life;
-        let seat = &mut self.nodes[n].process.seats[usize::from(shard)];
-        if !seat.turn_waits {
-            seat.turn_waits = true;
-            let at = (self.now + wait).max(seat.paused_until);
-            self.heap.add(at, Event::Turn { node: n, shard, life });
+        let (from, to) = self.scenario.time.turn;
+        let delay = if to == 0 { 0 } else { self.rng.turn.between(from, to) };
+        let incarnation = self.nodes[n].process.incarnation;
+        let sim_shard = &mut self.nodes[n].process.shards[usize::from(shard)];
+        if !sim_shard.turn_scheduled {
+            sim_shard.turn_scheduled = true;
+            let at = (self.now + delay).max(sim_shard.paused_until);
+            self.heap.push(at, Event::Turn { node: n, shard, incarnation });
         }
     }
 
     pub(super) fn wake(&mut self, n: usize, shard: u8) {
-        self.nodes[n].process.seats[usize::from(shard)].wake_at = u64::MAX;
-        self.poke(n, shard);
+        self.nodes[n].process.shards[usize::from(shard)].wake_at = u64::MAX;
+        self.schedule_turn(n, shard);
     }
 
     /// Handles a seeded number of inputs, then drains the outputs.
-    pub(super) fn turn(&mut self, n: usize, shard: u8) {
+    pub(super) fn run_turn(&mut self, n: usize, shard: u8) {
         let ix = usize::from(shard);
-        let paused = self.nodes[n].process.seats[ix].paused_until;
-        if paused > self.now {
-            let life = self.nodes[n].process.life;
-            self.heap.add(paused, Event::Turn { node: n, shard, life });
+        let paused_until = self.nodes[n].process.shards[ix].paused_until;
+        if paused_until > self.now {
+            let incarnation = self.nodes[n].process.incarnation;
+            self.heap.push(paused_until, Event::Turn { node: n, shard, incarnation });
             return;
         }
-        self.nodes[n].process.seats[ix].turn_waits = false;
+        self.nodes[n].process.shards[ix].turn_scheduled = false;
         let now = self.nodes[n].clock.now(self.now);
-        let due = self.nodes[n].process.seats[ix].machine.poll_timeout().is_some_and(|(at, _)| at <= now.mono);
-        let most = u64::from(self.sc.time.inputs);
-        let mut left = if most > 1 { self.rng.turn.between(1, most) } else { 1 };
+        let deadline_due =
+            self.nodes[n].process.shards[ix].machine.poll_timeout().is_some_and(|(at, _)| at <= now.mono);
+        let inputs_max = u64::from(self.scenario.time.inputs);
+        let mut remaining = if inputs_max > 1 { self.rng.turn.between(1, inputs_max) } else { 1 };
         // A deadline that is due comes before or after what arrived; sometimes one comes early.
-        let draw = self.rng.turn.below(64);
-        let first = due && draw & 1 == 0;
-        if first || draw == 63 {
-            self.enter(n, shard, Input::Deadline);
+        let choice = self.rng.turn.below(64);
+        let deadline_first = deadline_due && choice & 1 == 0;
+        if deadline_first || choice == 63 {
+            self.handle_input(n, shard, Input::Deadline);
         }
-        while left > 0 {
+        while remaining > 0 {
             let Some(input) = self.next_input(n, shard) else { break };
-            self.enter(n, shard, input);
-            left -= 1;
+            self.handle_input(n, shard, input);
+            remaining -= 1;
         }
-        if due && !first {
-            self.enter(n, shard, Input::Deadline);
+        if deadline_due && !deadline_first {
+            self.handle_input(n, shard, Input::Deadline);
         }
-        self.drain(n, shard);
+        self.drain_outputs(n, shard);
     }
 
     /// What the shard reads next: what it left in a socket before, if it wants that now, else what arrived.
     fn next_input(&mut self, n: usize, shard: u8) -> Option<Input> {
         let ix = usize::from(shard);
-        if let Some(key) = self.nodes[n].process.seats[ix].readable() {
-            let input = self.nodes[n].process.seats[ix].held.pop(key)?;
-            if let Some(conn) = key {
-                self.links[conn.0 as usize].held -= 1;
+        if let Some(key) = self.nodes[n].process.shards[ix].next_deferred() {
+            let input = self.nodes[n].process.shards[ix].deferred.pop(key)?;
+            if let Some(conn_id) = key {
+                self.conns[conn_id.0 as usize].deferred_inputs -= 1;
             }
             return Some(input);
         }
         loop {
-            let seat = &mut self.nodes[n].process.seats[ix];
-            let (arrived, input) = seat.inbox.pop_front()?;
-            self.history.waited(arrived, self.now);
-            if !gated(&input) {
+            let sim_shard = &mut self.nodes[n].process.shards[ix];
+            let (arrived_at, input) = sim_shard.inbox.pop_front()?;
+            self.history.record_input_delay(arrived_at, self.now);
+            if !is_deferrable(&input) {
                 return Some(input);
             }
-            let link = conn_of(&input).map(|c| c.0 as usize);
-            let behind = link.is_some_and(|l| self.links[l].held > 0);
-            if seat.takes(&input) && !behind {
+            let conn = conn_of(&input).map(|c| c.0 as usize);
+            let has_deferred = conn.is_some_and(|index| self.conns[index].deferred_inputs > 0);
+            if sim_shard.accepts(&input) && !has_deferred {
                 return Some(input);
             }
-            seat.held.push(input);
-            if let Some(l) = link {
-                self.links[l].held += 1;
+            sim_shard.deferred.push(input);
+            if let Some(index) = conn {
+                self.conns[index].deferred_inputs += 1;
             }
-            self.seen.held_inputs += 1;
+            self.coverage.held_inputs += 1;
         }
     }
 
     /// One input enters a machine: the unit in which runs are measured.
-    fn enter(&mut self, n: usize, shard: u8, input: Input) {
-        self.handled += 1;
-        self.trace.num(self.now);
-        self.trace.num(u64::from(shard));
-        self.trace.input(&input);
-        if let Some((from, to)) = self.mode.print
-            && (from..=to).contains(&self.handled)
+    fn handle_input(&mut self, n: usize, shard: u8, input: Input) {
+        self.inputs += 1;
+        self.trace.add_u64(self.now);
+        self.trace.add_u64(u64::from(shard));
+        self.trace.add_input(&input);
+        if let Some((from, to)) = self.options.print
+            && (from..=to).contains(&self.inputs)
         {
-            println!("{} {} n{n} shard {shard} <- {input:?}", self.handled, self.now);
+            println!("{} {} n{n} shard {shard} <- {input:?}", self.inputs, self.now);
         }
-        if self.mode.checkpoints > 0 && self.handled.is_multiple_of(self.mode.checkpoints) {
+        if self.options.checkpoint_interval > 0 && self.inputs.is_multiple_of(self.options.checkpoint_interval) {
             self.checkpoints.push(self.trace.value());
         }
-        let link = conn_of(&input).map(|conn| conn.0 as LinkIx);
-        self.note_input(n, shard, link, &input);
-        self.note_for_hooks(n, shard, &input);
+        let conn = conn_of(&input).map(|conn_id| conn_id.0 as ConnIx);
+        self.observe_input(n, shard, conn, &input);
+        self.observe_hook_input(n, shard, &input);
         let now = self.nodes[n].clock.now(self.now);
-        let seat = &mut self.nodes[n].process.seats[usize::from(shard)];
+        let sim_shard = &mut self.nodes[n].process.shards[usize::from(shard)];
         if matches!(input, Input::Completed { completion: Completion::Loaded(_), .. }) {
-            seat.loads_in_flight -= 1;
+            sim_shard.loads_in_flight -= 1;
         }
-        seat.machine.handle(now, input);
+        sim_shard.machine.handle(now, input);
     }
 
     /// Takes all outputs and carries them out; a crash may come between any two.
-    fn drain(&mut self, n: usize, shard: u8) {
+    fn drain_outputs(&mut self, n: usize, shard: u8) {
         let ix = usize::from(shard);
-        let life = self.nodes[n].process.life;
-        while let Some(output) = self.nodes[n].process.seats[ix].machine.poll_output() {
-            self.trace.output(&output);
-            if let Some((from, to)) = self.mode.print
-                && (from..=to).contains(&self.handled)
+        let incarnation = self.nodes[n].process.incarnation;
+        while let Some(output) = self.nodes[n].process.shards[ix].machine.poll_output() {
+            self.trace.add_output(&output);
+            if let Some((from, to)) = self.options.print
+                && (from..=to).contains(&self.inputs)
             {
-                println!("{} {} n{n} shard {shard} -> {output:?}", self.handled, self.now);
+                println!("{} {} n{n} shard {shard} -> {output:?}", self.inputs, self.now);
             }
             if matches!(output, Output::Start { effect: Effect::Load(_), .. }) {
-                self.nodes[n].process.seats[ix].loads_in_flight += 1;
+                self.nodes[n].process.shards[ix].loads_in_flight += 1;
             }
-            let kind = kind_of(&output);
-            self.carry_out(n, shard, output);
-            self.countdown(n, kind);
-            if !self.lives(n, life) {
+            let trigger = trigger_of(&output);
+            self.execute_output(n, shard, output);
+            self.count_down_crash(n, trigger);
+            if !self.is_alive(n, incarnation) {
                 return;
             }
         }
         self.record_throttling(n, shard);
         self.after_turn(n, shard);
-        let seat = &self.nodes[n].process.seats[ix];
-        if !seat.inbox.is_empty() || seat.readable().is_some() {
-            self.poke(n, shard);
+        let sim_shard = &self.nodes[n].process.shards[ix];
+        if !sim_shard.inbox.is_empty() || sim_shard.next_deferred().is_some() {
+            self.schedule_turn(n, shard);
         }
-        self.set_alarm(n, shard);
+        self.schedule_wake(n, shard);
     }
 
     /// Records for how long the shard has had as many loads in flight as it may.
     fn record_throttling(&mut self, n: usize, shard: u8) {
-        let seat = &mut self.nodes[n].process.seats[usize::from(shard)];
-        if seat.loads_in_flight >= self.history.pages.loads {
-            seat.throttled_since.get_or_insert(self.now);
-        } else if let Some(since) = seat.throttled_since.take() {
+        let sim_shard = &mut self.nodes[n].process.shards[usize::from(shard)];
+        if sim_shard.loads_in_flight >= self.history.page_sizes.loads {
+            sim_shard.throttled_since.get_or_insert(self.now);
+        } else if let Some(since) = sim_shard.throttled_since.take() {
             self.history.record_throttled(since, self.now);
         }
     }
 
     /// What a shard says of itself after a turn.
     pub(super) fn after_turn(&mut self, n: usize, shard: u8) {
-        self.note_offices(n);
-        self.look_at_replicas(n, shard);
+        self.record_leadership_changes(n);
+        self.check_replicas(n, shard);
         let ix = usize::from(shard);
-        let look = self.nodes[n].process.seats[ix].machine.look();
-        if std::mem::replace(&mut self.nodes[n].process.seats[ix].ready, look.ready) != look.ready {
-            self.survey();
+        let status = self.nodes[n].process.shards[ix].machine.status();
+        if std::mem::replace(&mut self.nodes[n].process.shards[ix].ready, status.ready) != status.ready {
+            self.record_cluster_status();
         }
-        let backlog_max = self.sc.node.backlog_max();
+        let output_buffer_max = self.scenario.node.shard_output_buffer_max();
         // Sizes are compared in steps, of which each connection may keep one.
-        if look.backlog > backlog_max + look.connections * (backlog_max >> 16).max(1) && !look.halted {
-            self.violation("BACKLOG", format!("{} bytes wait for the clients of shard {shard}", look.backlog));
+        if status.output_buffer_bytes > output_buffer_max + status.connections * (output_buffer_max >> 16).max(1)
+            && !status.halted
+        {
+            self.report_violation(
+                "BACKLOG",
+                format!("{} bytes wait for the clients of shard {shard}", status.output_buffer_bytes),
+            );
         }
-        let seat = &mut self.nodes[n].process.seats[ix];
-        let caught_up = seat.machine.counters().recvs_caught_up;
-        if let messages @ 1.. = caught_up.saturating_sub(std::mem::replace(&mut seat.caught_up, caught_up)) {
-            self.happened(Happened::CaughtUp { shard: seat_number(n, shard), messages });
+        let sim_shard = &mut self.nodes[n].process.shards[ix];
+        let recvs_caught_up = sim_shard.machine.counters().recvs_caught_up;
+        if let messages @ 1.. =
+            recvs_caught_up.saturating_sub(std::mem::replace(&mut sim_shard.recvs_caught_up, recvs_caught_up))
+        {
+            self.record_event(HistoryEvent::CaughtUp { shard: global_shard_id(n, shard), messages });
         }
-        let seat = &mut self.nodes[n].process.seats[ix];
-        if look.halted && !seat.halted {
-            seat.halted = true;
-            self.happened(Happened::Halted { shard: seat_number(n, shard) });
-            self.exit_soon(n);
+        let sim_shard = &mut self.nodes[n].process.shards[ix];
+        if status.halted && !sim_shard.halted {
+            sim_shard.halted = true;
+            self.record_event(HistoryEvent::Halted { shard: global_shard_id(n, shard) });
+            self.schedule_exit(n);
         }
-        if self.nodes[n].process.stopping && self.nodes[n].process.seats.iter().all(|s| s.machine.look().stopped) {
-            self.exit_soon(n);
+        if self.nodes[n].process.stopping && self.nodes[n].process.shards.iter().all(|s| s.machine.status().stopped) {
+            self.schedule_exit(n);
         }
     }
 
-    fn set_alarm(&mut self, n: usize, shard: u8) {
+    fn schedule_wake(&mut self, n: usize, shard: u8) {
         let node = &mut self.nodes[n];
-        let seat = &mut node.process.seats[usize::from(shard)];
-        let Some((at, _)) = seat.machine.poll_timeout() else { return };
+        let sim_shard = &mut node.process.shards[usize::from(shard)];
+        let Some((at, _)) = sim_shard.machine.poll_timeout() else { return };
         if at == Instant::NEVER {
             return;
         }
-        let at = node.clock.when(at).max(self.now);
-        if at < seat.wake_at {
-            seat.wake_at = at;
-            let life = node.process.life;
-            self.heap.add(at, Event::Wake { node: n, shard, life });
+        let at = node.clock.true_time_at(at).max(self.now);
+        if at < sim_shard.wake_at {
+            sim_shard.wake_at = at;
+            let incarnation = node.process.incarnation;
+            self.heap.push(at, Event::Wake { node: n, shard, incarnation });
         }
     }
 
-    fn carry_out(&mut self, n: usize, shard: u8, output: Output) {
+    fn execute_output(&mut self, n: usize, shard: u8, output: Output) {
         match output {
-            Output::Write { conn, frames } => self.write(conn, &frames),
-            Output::Close { conn, reason } => self.close(conn, reason),
-            Output::Mail { to, mail } => self.mail(n, shard, to, mail),
+            Output::Write { conn, frames } => self.on_write_output(conn, &frames),
+            Output::Close { conn, reason } => self.on_close_output(conn, reason),
+            Output::ShardMsg { to, msg } => self.send_shard_msg(n, shard, to, msg),
             Output::Start { op, effect: Effect::Persist { batch, class } } => self.persist(n, shard, op, &batch, class),
-            Output::Start { op, effect: Effect::Load(load) } => self.load(n, shard, op, load),
-            Output::Answer { call, answer } => self.answered(call, answer),
-            Output::PeerFrame { to, class, frame } => self.post(n, node_of(to), class, frame),
-            Output::Hook { id, call } => self.hook_called(n, shard, id, *call),
-            Output::PeerReset { to, incarnation } => self.peer_reset(n, node_of(to), incarnation),
-            Output::Note(note) => self.noted(n, &note),
+            Output::Start { op, effect: Effect::Load(load) } => self.start_load(n, shard, op, load),
+            Output::ApiResponse { call, response } => self.on_api_response(call, response),
+            Output::PeerFrame { to, class, frame } => self.send_peer_frame(n, node_index(to), class, frame),
+            Output::Hook { id, call } => self.on_hook_call(n, shard, id, *call),
+            Output::PeerReset { to, incarnation } => self.on_peer_reset(n, node_index(to), incarnation),
+            Output::Observation(observation) => self.on_observation(n, &observation),
         }
     }
 
-    fn mail(&mut self, n: usize, from: u8, to: ShardId, mail: Mail) {
-        let (low, high) = self.sc.time.mail;
-        let at = self.now + self.rng.mail.between(low, high);
-        let pair = usize::from(from) * self.nodes[n].process.seats.len() + usize::from(to.0);
-        let Some(last) = self.nodes[n].process.mail_last.get_mut(pair) else {
-            self.violation("MAIL", format!("shard {from} wrote to shard {to}, which does not exist"));
+    fn send_shard_msg(&mut self, n: usize, from: u8, to: ShardId, msg: ShardMsg) {
+        let (low, high) = self.scenario.time.shard_msg;
+        let at = self.now + self.rng.shard_msg.between(low, high);
+        let pair = usize::from(from) * self.nodes[n].process.shards.len() + usize::from(to.0);
+        let Some(last) = self.nodes[n].process.last_msg_arrivals.get_mut(pair) else {
+            self.report_violation("MAIL", format!("shard {from} wrote to shard {to}, which does not exist"));
             return;
         };
         *last = (*last).max(at);
         let at = *last;
-        self.push_departs(n, &mail);
-        let life = self.nodes[n].process.life;
-        let input = Input::Mail { from: ShardId(from), mail };
-        self.heap.add(at, Event::Arrive { node: n, shard: to.0, life, input });
+        self.on_push_sent(n, &msg);
+        let incarnation = self.nodes[n].process.incarnation;
+        let input = Input::ShardMsg { from: ShardId(from), msg };
+        self.heap.push(at, Event::Arrive { node: n, shard: to.0, incarnation, input });
     }
 
-    pub(super) fn countdown(&mut self, n: usize, kind: Option<Of>) {
-        let Some(armed) = &mut self.nodes[n].armed else { return };
-        if armed.of != Of::Outputs && kind != Some(armed.of) {
+    pub(super) fn count_down_crash(&mut self, n: usize, trigger: Option<Trigger>) {
+        let Some(armed) = &mut self.nodes[n].armed_crash else { return };
+        if armed.trigger != Trigger::Outputs && trigger != Some(armed.trigger) {
             return;
         }
-        if armed.left > 0 {
-            armed.left -= 1;
+        if armed.remaining > 0 {
+            armed.remaining -= 1;
             return;
         }
-        self.seen.crash_mid_drain += 1;
-        self.crash_armed(n);
+        self.coverage.crash_mid_drain += 1;
+        self.fire_armed_crash(n);
     }
 
     /// Syncs and acks are no outputs of their own; whoever sees one says so.
-    pub(super) fn countdown_of(&mut self, n: usize, of: Of) {
-        if self.nodes[n].armed.is_some_and(|a| a.of == of) {
-            self.countdown(n, Some(of));
+    pub(super) fn count_down_crash_on(&mut self, n: usize, trigger: Trigger) {
+        if self.nodes[n].armed_crash.is_some_and(|a| a.trigger == trigger) {
+            self.count_down_crash(n, Some(trigger));
         }
     }
 
-    pub(super) fn crash_armed(&mut self, n: usize) {
-        if let Some(armed) = self.nodes[n].armed.take() {
-            self.crash(n, armed.keep, armed.down);
+    pub(super) fn fire_armed_crash(&mut self, n: usize) {
+        if let Some(armed) = self.nodes[n].armed_crash.take() {
+            self.crash(n, armed.keep, armed.downtime);
         }
     }
 
     /// The process dies; a prefix of whole batches survives.
-    pub(super) fn crash(&mut self, n: usize, keep: Keep, down: u64) {
+    pub(super) fn crash(&mut self, n: usize, keep: CrashSurvival, downtime: u64) {
         if !self.nodes[n].process.up {
             return;
         }
         let (synced, written) = (self.nodes[n].storage.disk.synced(), self.nodes[n].storage.disk.written());
-        let kept = match keep {
-            Keep::Synced => synced,
-            Keep::All => written,
-            Keep::Some => self.rng.disk.between(synced, written),
+        let last_surviving_batch = match keep {
+            CrashSurvival::Synced => synced,
+            CrashSurvival::All => written,
+            CrashSurvival::Prefix => self.rng.disk.between(synced, written),
         };
-        self.seen.crashes += 1;
+        self.coverage.crashes += 1;
         if written > synced {
-            self.seen.crash_with_unsynced += 1;
+            self.coverage.crash_with_unsynced += 1;
         }
-        if kept < written {
-            self.seen.crash_lost_batches += 1;
+        if last_surviving_batch < written {
+            self.coverage.crash_lost_batches += 1;
         }
-        if kept > synced {
-            self.seen.crash_kept_unsynced += 1;
+        if last_surviving_batch > synced {
+            self.coverage.crash_kept_unsynced += 1;
         }
-        self.nodes[n].storage.disk.crash(kept);
+        self.nodes[n].storage.disk.crash(last_surviving_batch);
         self.check_indexes(n);
-        self.process_ends(n, kept, down);
+        self.on_process_ended(n, last_surviving_batch, downtime);
     }
 
-    fn process_ends(&mut self, n: usize, kept: u64, down: u64) {
-        self.happened(Happened::Crash { node: n as u8, kept });
+    fn on_process_ended(&mut self, n: usize, last_surviving_batch: u64, downtime: u64) {
+        self.record_event(HistoryEvent::Crash { node: n as u8, last_surviving_batch });
         self.nodes[n].process.up = false;
-        for seat in std::mem::take(&mut self.nodes[n].process.seats) {
-            tally(&mut self.seen, &mut self.history, seat.machine.counters());
+        for sim_shard in std::mem::take(&mut self.nodes[n].process.shards) {
+            add_shard_counters(&mut self.coverage, &mut self.history, sim_shard.machine.counters());
         }
-        self.order(Order::Kill(n));
-        self.note_offices(n);
-        self.survey();
+        self.send_to_runtime(RuntimeCommand::Kill(n));
+        self.record_leadership_changes(n);
+        self.record_cluster_status();
+        self.break_all_conns(n);
         self.break_all_links(n);
-        self.hang_up(n);
-        self.lose_calls(n);
-        self.nodes[n].armed = None;
-        let life = self.nodes[n].process.life;
-        self.later(down.max(1), Event::Boot { node: n, life });
+        self.mark_calls_lost(n);
+        self.nodes[n].armed_crash = None;
+        let incarnation = self.nodes[n].process.incarnation;
+        self.schedule(downtime.max(1), Event::Boot { node: n, incarnation });
     }
 
     /// The process will end of itself within milliseconds: it halted, or stopped.
-    fn exit_soon(&mut self, n: usize) {
+    fn schedule_exit(&mut self, n: usize) {
         if !self.nodes[n].process.exit_pending {
             self.nodes[n].process.exit_pending = true;
-            let life = self.nodes[n].process.life;
-            let after = self.rng.fault.between(0, 3_000_000);
-            self.later(after, Event::Exit { node: n, life });
+            let incarnation = self.nodes[n].process.incarnation;
+            let delay = self.rng.fault.between(0, 3_000_000);
+            self.schedule(delay, Event::Exit { node: n, incarnation });
         }
     }
 
     pub(super) fn exit(&mut self, n: usize) {
-        let down = self.rng.fault.between(50_000_000, 2_000_000_000);
+        let downtime = self.rng.fault.between(50_000_000, 2_000_000_000);
         if self.nodes[n].process.stopping {
-            let looks = self.looks(n);
-            if !looks.iter().any(|l| l.halted) {
-                self.happened(Happened::Stopped { node: n as u8 });
+            let statuses = self.shard_statuses(n);
+            if !statuses.iter().any(|status| status.halted) {
+                self.record_event(HistoryEvent::Stopped { node: n as u8 });
             }
-            self.seen.stops += 1;
-            if looks.iter().all(|l| l.sealed) {
-                self.seen.stops_sealed += 1;
-                self.happened(Happened::Sealed);
+            self.coverage.shutdowns += 1;
+            if statuses.iter().all(|status| status.flushed) {
+                self.coverage.shutdowns_flushed += 1;
+                self.record_event(HistoryEvent::Drained);
             }
             let unsynced = self.nodes[n].storage.disk.written() - self.nodes[n].storage.disk.synced();
             if unsynced > 0 && self.phase < Phase::Checking {
-                self.seen.stop_with_unsynced += 1;
+                self.coverage.shutdown_with_unsynced += 1;
             }
         } else {
-            self.seen.halts += 1;
+            self.coverage.halts += 1;
         }
-        self.crash(n, Keep::Some, down);
+        self.crash(n, CrashSurvival::Prefix, downtime);
     }
 
-    pub(crate) fn shards_up(&self, n: usize) -> u8 {
-        self.nodes[n].process.seats.len() as u8
+    pub(crate) fn running_shard_count(&self, n: usize) -> u8 {
+        self.nodes[n].process.shards.len() as u8
     }
 
-    pub(super) fn stop_all(&mut self, n: usize) {
+    pub(super) fn start_shutdown(&mut self, n: usize) {
         self.nodes[n].process.stopping = true;
-        self.happened(Happened::Stopping { node: n as u8 });
-        self.survey();
-        for shard in 0..self.shards_up(n) {
-            self.arrive(n, shard, Input::Stop);
+        self.record_event(HistoryEvent::Stopping { node: n as u8 });
+        self.record_cluster_status();
+        for shard in 0..self.running_shard_count(n) {
+            self.deliver_input(n, shard, Input::Shutdown);
         }
     }
 
-    pub(super) fn pause(&mut self, n: usize, shard: u8, until: u64) {
-        if let Some(seat) = self.nodes[n].process.seats.get_mut(usize::from(shard)) {
-            seat.paused_until = seat.paused_until.max(until);
+    pub(super) fn pause_shard(&mut self, n: usize, shard: u8, until: u64) {
+        if let Some(sim_shard) = self.nodes[n].process.shards.get_mut(usize::from(shard)) {
+            sim_shard.paused_until = sim_shard.paused_until.max(until);
         }
     }
 
-    pub(super) fn gather_counters(&mut self) {
-        for seat in self.nodes.iter().flat_map(|node| &node.process.seats) {
-            tally(&mut self.seen, &mut self.history, seat.machine.counters());
+    pub(super) fn collect_counters(&mut self) {
+        for sim_shard in self.nodes.iter().flat_map(|node| &node.process.shards) {
+            add_shard_counters(&mut self.coverage, &mut self.history, sim_shard.machine.counters());
         }
     }
 
     /// Drops what waits for a connection that broke: the bytes in the kernel are gone.
-    pub(super) fn forget_held(&mut self, n: usize, shard: u8, conn: wukong_core::ids::ConnId) {
-        if let Some(seat) = self.nodes[n].process.seats.get_mut(usize::from(shard)) {
-            self.links[conn.0 as usize].held -= seat.held.forget_bytes(conn) as u32;
+    pub(super) fn discard_unread_bytes(&mut self, n: usize, shard: u8, conn_id: wukong_core::ids::ConnId) {
+        if let Some(sim_shard) = self.nodes[n].process.shards.get_mut(usize::from(shard)) {
+            self.conns[conn_id.0 as usize].deferred_inputs -= sim_shard.deferred.discard_bytes(conn_id) as u32;
             // Later bytes make no sense without the earlier ones.
-            seat.inbox.retain(|(_, i)| !matches!(i, Input::ConnReceived { conn: c, .. } if *c == conn));
+            sim_shard.inbox.retain(|(_, i)| !matches!(i, Input::ConnReceived { conn: c, .. } if *c == conn_id));
         }
     }
 }
 
 /// New work, and the end of a connection, which a shell notices when it reads.
-pub(crate) const fn gated(input: &Input) -> bool {
+pub(crate) const fn is_deferrable(input: &Input) -> bool {
     input.is_new_work() || matches!(input, Input::ConnClosed { .. })
 }
 
@@ -758,18 +775,18 @@ pub(crate) const fn conn_of(input: &Input) -> Option<ConnId> {
     }
 }
 
-pub(super) const fn kind_of(output: &Output) -> Option<Of> {
+pub(super) const fn trigger_of(output: &Output) -> Option<Trigger> {
     match output {
-        Output::Start { effect: Effect::Persist { .. }, .. } => Some(Of::Persists),
-        Output::Mail { .. } => Some(Of::Mails),
+        Output::Start { effect: Effect::Persist { .. }, .. } => Some(Trigger::Persists),
+        Output::ShardMsg { .. } => Some(Trigger::ShardMsgs),
         _ => None,
     }
 }
 
 /// What a shard counted by its end.
-fn tally(seen: &mut Seen, history: &mut History, counters: &Counters) {
-    seen.add_counters(counters);
-    history.no_room += counters.queue_refusals + counters.disk_refusals;
+fn add_shard_counters(coverage: &mut Coverage, history: &mut History, counters: &Counters) {
+    coverage.add_counters(counters);
+    history.overload_refusals += counters.queue_refusals + counters.disk_refusals;
     // That a forward found no room is no excuse: it is what `served` looks for.
-    history.no_room -= if history.is_cluster() { counters.forwards_refused } else { 0 };
+    history.overload_refusals -= if history.is_cluster() { counters.forwards_refused } else { 0 };
 }

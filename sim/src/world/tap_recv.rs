@@ -1,115 +1,122 @@
 //! RECV at the tap: right message, right view, right keys (INV-20, INV-21).
 
 use super::World;
-use crate::machine::Machine;
+use crate::state_machine::SimStateMachine;
 use bytes::Bytes;
 use wukong_check::history::payloads::tag;
-use wukong_check::history::{BACK_END, Event as Happened, IntentIx, LinkIx, UserIx, Wrongs};
+use wukong_check::history::{BACKEND, ConnIx, Event as HistoryEvent, IntentIx, UserIx, ViolationFlags};
 use wukong_core::ids::channel::SYSTEM_UID;
 use wukong_core::ids::channel_type;
 use wukong_proto::{Recv, Setting};
 
-impl<M: Machine> World<M> {
-    pub(super) fn tap_recv(&mut self, link: LinkIx, recv: &Recv) {
-        if !self.mode.oracles {
+impl<M: SimStateMachine> World<M> {
+    pub(super) fn tap_recv(&mut self, conn: ConnIx, recv: &Recv) {
+        if !self.options.oracles {
             return;
         }
-        let mut wrong = Wrongs::default();
-        let l = &self.links[link as usize];
-        let user = self.devices[l.device as usize].user;
-        if l.keys.as_ref().is_some_and(|keys| !keys.is_signed(recv)) {
-            wrong.0 |= Wrongs::SIGNATURE;
+        let mut violations = ViolationFlags::default();
+        let conn_state = &self.conns[conn as usize];
+        let user = self.devices[conn_state.device as usize].user;
+        if conn_state.keys.as_ref().is_some_and(|keys| !keys.has_valid_signature(recv)) {
+            violations.0 |= ViolationFlags::SIGNATURE;
         }
-        let plain = match &l.keys {
+        let plaintext = match &conn_state.keys {
             Some(keys) => keys.decrypt(&recv.payload).ok().map(Bytes::from),
-            None => l.json.then(|| recv.payload.clone()),
+            None => conn_state.json.then(|| recv.payload.clone()),
         };
-        let intent = plain.as_deref().and_then(tag).filter(|i| (*i as usize) < self.history.intents.len());
-        if !plain.as_ref().is_some_and(|plain| self.note_payload(recv.message_id, plain)) {
-            wrong.0 |= Wrongs::PAYLOAD;
+        let intent = plaintext.as_deref().and_then(tag).filter(|i| (*i as usize) < self.history.intents.len());
+        if !plaintext.as_ref().is_some_and(|plaintext| self.check_payload(recv.message_id, plaintext)) {
+            violations.0 |= ViolationFlags::PAYLOAD;
         }
         let Some(intent) = intent else {
-            self.happened(Happened::Illegal { link, what: "a RECV whose payload no client sent, or with other keys" });
+            self.record_event(HistoryEvent::ProtocolViolation {
+                conn,
+                reason: "a RECV whose payload no client sent, or with other keys",
+            });
             return;
         };
-        let intent = self.batched(intent, user, recv);
+        let intent = self.intent_in_batch(intent, user, recv);
         let i = &self.history.intents[intent as usize];
         let Some(channel) = i.channel else {
-            self.happened(Happened::Illegal { link, what: "a RECV of a message that had to be refused" });
+            self.record_event(HistoryEvent::ProtocolViolation {
+                conn,
+                reason: "a RECV of a message that had to be refused",
+            });
             return;
         };
         let c = &self.history.channels[channel as usize];
         let kind = c.key.kind;
         let from = i.from;
-        let parties = matches!(kind, channel_type::PERSON | channel_type::AGENT);
-        let named = if i.only.is_empty() { !parties || c.users.contains(&user) } else { i.only.contains(&user) };
-        if !named {
-            wrong.0 |= Wrongs::NOT_FOR_USER;
+        let is_two_party = matches!(kind, channel_type::PERSON | channel_type::AGENT);
+        let is_recipient =
+            if i.audience.is_empty() { !is_two_party || c.users.contains(&user) } else { i.audience.contains(&user) };
+        if !is_recipient {
+            violations.0 |= ViolationFlags::NOT_FOR_USER;
         }
-        if recv.channel_id != self.history.shown(channel, user) {
-            wrong.0 |= Wrongs::CHANNEL_ID;
+        if recv.channel_id != self.history.client_channel_id(channel, user) {
+            violations.0 |= ViolationFlags::CHANNEL_ID;
         }
         let from_uid = &self.history.users[from as usize];
         if recv.from_uid != if *from_uid == *SYSTEM_UID { "" } else { from_uid } {
-            wrong.0 |= Wrongs::FROM_UID;
+            violations.0 |= ViolationFlags::FROM_UID;
         }
-        let version = self.links[link as usize].version;
-        let no = if i.no.is_empty() {
-            i.device != BACK_END || made_up(&recv.client_msg_no)
+        let version = self.conns[conn as usize].version;
+        let msg_no_ok = if i.msg_no.is_empty() {
+            i.device != BACKEND || is_generated_msg_no(&recv.client_msg_no)
         } else {
-            recv.client_msg_no == i.no
+            recv.client_msg_no == i.msg_no
         };
-        let expire = version < 3 || recv.expire == i.expire;
-        if !no || !expire || recv.channel_type != kind || recv.setting.0 & Setting::NO_ENCRYPT.0 != 0 {
-            wrong.0 |= Wrongs::OTHER_ROW;
+        let expire_ok = version < 3 || recv.expire == i.expire;
+        if !msg_no_ok || !expire_ok || recv.channel_type != kind || recv.setting.0 & Setting::NO_ENCRYPT.0 != 0 {
+            violations.0 |= ViolationFlags::ROW_MISMATCH;
         }
         let flags = (recv.flags.no_persist(), recv.flags.sync_once());
-        let dotted = i.flags.red_dot() && from != user;
-        if recv.flags.red_dot() != dotted || flags != (i.flags.no_persist(), i.flags.sync_once()) {
-            wrong.0 |= Wrongs::FLAGS;
+        let expects_red_dot = i.flags.red_dot() && from != user;
+        if recv.flags.red_dot() != expects_red_dot || flags != (i.flags.no_persist(), i.flags.sync_once()) {
+            violations.0 |= ViolationFlags::FLAGS;
         }
         if i.flags.no_persist() {
             if recv.message_seq != 0 {
-                wrong.0 |= Wrongs::FLAGS;
+                violations.0 |= ViolationFlags::FLAGS;
             }
-        } else if let Some(row) = self.judge_row(channel, recv.message_seq, recv.message_id, &mut wrong) {
-            if plain.as_ref() != Some(&row.payload) {
-                wrong.0 |= Wrongs::PAYLOAD;
+        } else if let Some(row) = self.check_row(channel, recv.message_seq, recv.message_id, &mut violations) {
+            if plaintext.as_ref() != Some(&row.payload) {
+                violations.0 |= ViolationFlags::PAYLOAD;
             }
             if recv.timestamp != row.timestamp() {
-                wrong.0 |= Wrongs::TIMESTAMP;
+                violations.0 |= ViolationFlags::TIMESTAMP;
             }
             if tag(&row.payload).and_then(|t| self.history.intent_of(t, Some(channel))) != Some(intent) {
-                wrong.0 |= Wrongs::OTHER_ROW;
+                violations.0 |= ViolationFlags::ROW_MISMATCH;
             }
         }
-        self.happened(Happened::RecvOut {
-            link,
+        self.record_event(HistoryEvent::RecvOut {
+            conn,
             channel,
             seq: recv.message_seq,
             id: recv.message_id,
             intent,
             dup: recv.flags.dup(),
-            wrong,
+            violations,
         });
     }
 
     /// Which message of a batch it is: that between its sender and whom it names.
-    fn batched(&self, first: IntentIx, user: UserIx, recv: &Recv) -> IntentIx {
+    fn intent_in_batch(&self, first: IntentIx, user: UserIx, recv: &Recv) -> IntentIx {
         let i = &self.history.intents[first as usize];
-        let all = first..first + i.batch.max(1);
-        let is = |ix: &u32| {
+        let intents = first..first + i.batch.max(1);
+        let is_for_user = |ix: &u32| {
             let channel = self.history.intents[*ix as usize].channel;
             channel.is_some_and(|c| {
                 let users = &self.history.channels[c as usize].users;
-                users.contains(&user) && self.history.shown(c, user) == recv.channel_id
+                users.contains(&user) && self.history.client_channel_id(c, user) == recv.channel_id
             })
         };
-        all.clone().find(is).unwrap_or(first)
+        intents.clone().find(is_for_user).unwrap_or(first)
     }
 }
 
 /// A client_msg_no that the server makes: 32 hex digits, and a 0.
-pub(super) fn made_up(no: &str) -> bool {
-    no.len() == 33 && no.bytes().all(|b| b.is_ascii_hexdigit())
+pub(super) fn is_generated_msg_no(msg_no: &str) -> bool {
+    msg_no.len() == 33 && msg_no.bytes().all(|b| b.is_ascii_hexdigit())
 }

@@ -1,9 +1,9 @@
 //! Integration tests of the simulator, in one binary. `../runtime.rs` is separate because it needs `--cfg madsim`.
 
+mod cluster;
 mod hooks;
-#[cfg(feature = "mutants")]
-mod planted;
 mod raft;
+#[cfg(feature = "mutants")]
+mod raft_mutants;
 mod scenarios;
-mod several;
 mod world;

@@ -6,7 +6,7 @@ use wukong_sim::cli::load;
 use wukong_sim::cli::scenarios_in;
 use wukong_sim::run::run;
 use wukong_sim::sometimes::missing;
-use wukong_sim::world::Mode;
+use wukong_sim::world::RunOptions;
 
 /// Runs every `parts`-th scenario of a folder, starting at index `part`. The folder must hold `at_least` scenarios.
 fn check_part(folder: &str, at_least: usize, part: usize, parts: usize) {
@@ -15,7 +15,7 @@ fn check_part(folder: &str, at_least: usize, part: usize, parts: usize) {
     for file in files.iter().skip(part).step_by(parts) {
         // Shown if the core panics.
         println!("running {}", file.display());
-        let outcome = run::<Shard>(load(file).unwrap(), Mode::default());
+        let outcome = run::<Shard>(load(file).unwrap(), RunOptions::default());
         assert_eq!(outcome.violations, [], "{}", file.display());
         assert!(outcome.acked > 20, "{}: only {} acked", file.display(), outcome.acked);
     }
@@ -45,7 +45,7 @@ scenario_tests!(cluster_scenarios_pass, "cluster", 18);
 
 #[test]
 #[ignore = "slow: generated scenarios in full; `make test` runs a short form of each"]
-fn seeds_that_once_failed_pass() {
+fn regression_seeds_pass() {
     check_part("seeds", 2, 0, 1);
 }
 
@@ -57,18 +57,18 @@ fn every_scenario_file_parses() {
 }
 
 #[test]
-fn fresh_seeds_hold_and_repeat() {
+fn generated_seeds_pass_and_are_deterministic() {
     for seed in 1..6 {
-        let outcome = run::<Shard>(plan::generate(seed, 1_000), Mode::default());
+        let outcome = run::<Shard>(plan::generate(seed, 1_000), RunOptions::default());
         assert_eq!(outcome.violations, [], "seed {seed}");
-        let again = run::<Shard>(plan::generate(seed, 1_000), Mode::default());
-        assert_eq!((outcome.trace, outcome.visible), (again.trace, again.visible), "seed {seed}");
+        let second = run::<Shard>(plan::generate(seed, 1_000), RunOptions::default());
+        assert_eq!((outcome.trace_hash, outcome.visible_hash), (second.trace_hash, second.visible_hash), "seed {seed}");
     }
 }
 
 #[test]
-fn who_does_not_read_is_closed_for_either_reason() {
+fn slow_readers_are_closed_with_both_close_reasons() {
     let file = scenarios_in("").into_iter().find(|file| file.ends_with("slow_reader.scn")).expect("it is kept");
-    let seen = run::<Shard>(load(&file).unwrap(), Mode::default()).seen;
-    assert_eq!(missing(&seen, &["core.lagging_too_many_messages", "close.Lagging", "close.SlowReader"]), [""; 0]);
+    let coverage = run::<Shard>(load(&file).unwrap(), RunOptions::default()).coverage;
+    assert_eq!(missing(&coverage, &["core.lagging_too_many_messages", "close.Lagging", "close.SlowReader"]), [""; 0]);
 }

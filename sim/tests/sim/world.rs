@@ -2,8 +2,8 @@
 
 use wukong_check::scenario::Scenario;
 use wukong_sim::run::{Outcome, run};
-use wukong_sim::stub::Stub;
-use wukong_sim::world::{Mode, World};
+use wukong_sim::stub::StubShard;
+use wukong_sim::world::{RunOptions, World};
 
 fn scenario(faults: &str) -> Scenario {
     let text = format!(
@@ -12,52 +12,52 @@ fn scenario(faults: &str) -> Scenario {
     Scenario::parse(&text).unwrap()
 }
 
-fn stub(faults: &str) -> Outcome {
-    run::<Stub>(scenario(faults), Mode { oracles: false, ..Mode::default() })
+fn run_stub(faults: &str) -> Outcome {
+    run::<StubShard>(scenario(faults), RunOptions { oracles: false, ..RunOptions::default() })
 }
 
 #[test]
-fn runs_repeat_exactly() {
+fn runs_are_deterministic() {
     let faults = "fault crash at=2s after=3 keep=some";
-    assert_eq!(stub(faults).trace, stub(faults).trace);
-    assert_ne!(stub(faults).trace, stub("").trace);
+    assert_eq!(run_stub(faults).trace_hash, run_stub(faults).trace_hash);
+    assert_ne!(run_stub(faults).trace_hash, run_stub("").trace_hash);
 }
 
 #[test]
-fn crashes_come_between_outputs_and_the_process_comes_back() {
-    let o = stub("fault crash at=1s after=2 of=outputs\nfault crash at=2s after=1 of=persists\nfault stop at=3s");
-    assert_eq!((o.crashes, o.seen.crash_mid_drain, o.seen.stops), (3, 2, 1));
-    assert_eq!(o.seen.starts, 4);
+fn process_crashes_between_outputs_and_restarts() {
+    let o = run_stub("fault crash at=1s after=2 of=outputs\nfault crash at=2s after=1 of=persists\nfault stop at=3s");
+    assert_eq!((o.crashes, o.coverage.crash_mid_drain, o.coverage.shutdowns), (3, 2, 1));
+    assert_eq!(o.coverage.starts, 4);
 }
 
 #[test]
-fn what_was_synced_survives() {
-    let mut world = World::<Stub>::new(
+fn synced_rows_survive_crash() {
+    let mut world = World::<StubShard>::new(
         scenario("fault crash at=2s keep=synced\nfault crash at=3s keep=all"),
-        Mode { oracles: false, ..Mode::default() },
+        RunOptions { oracles: false, ..RunOptions::default() },
     );
-    let (mut rows, mut life): (Vec<Vec<u8>>, u64) = (Vec::new(), world.life(0));
+    let (mut rows, mut incarnation): (Vec<Vec<u8>>, u64) = (Vec::new(), world.incarnation(0));
     while world.step() {
-        if world.life(0) != life {
-            life = world.life(0);
+        if world.incarnation(0) != incarnation {
+            incarnation = world.incarnation(0);
             for key in &rows {
                 assert!(world.nodes[0].storage.disk.row(wukong_core::store::Family::Log, key).is_some());
             }
         }
         let synced = world.nodes[0].storage.disk.synced();
         if world.is_up(0) && rows.len() < 200 {
-            let all = world.nodes[0].storage.disk.all(wukong_core::store::Family::Log);
-            rows = all.filter(|(_, r)| r.batch <= synced).map(|(k, _)| k.to_vec()).collect();
+            let log_rows = world.nodes[0].storage.disk.all_rows(wukong_core::store::Family::Log);
+            rows = log_rows.filter(|(_, r)| r.batch_no <= synced).map(|(k, _)| k.to_vec()).collect();
         }
         if world.phase > wukong_sim::world::Phase::Active {
             break;
         }
     }
-    assert!(life >= 3 && rows.len() > 50, "{life} {}", rows.len());
+    assert!(incarnation >= 3 && rows.len() > 50, "{incarnation} {}", rows.len());
 }
 
 #[test]
-fn a_failed_sync_ends_the_process() {
-    let o = stub("fault io at=2s span=200ms");
-    assert!(o.seen.halts > 0 && o.seen.sync_failed > 0);
+fn failed_sync_halts_process() {
+    let o = run_stub("fault io at=2s span=200ms");
+    assert!(o.coverage.halts > 0 && o.coverage.sync_failed > 0);
 }

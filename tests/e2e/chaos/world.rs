@@ -1,9 +1,9 @@
 //! The nodes, and all that is around them.
 
 use super::NODES;
-use super::books::{Findings, GROUPS, USERS, uid};
-use super::people::{self, Shared};
+use super::expected_state::{ChaosReport, GROUPS, USERS, uid};
 use super::relay::Relay;
+use super::users::{self, SharedState};
 use serde_json::json;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,57 +16,69 @@ use wukong_tests::support::{Cluster, Options, Server};
 
 /// What has not come after this counts as missing. It is far beyond what a busy machine takes, and below the minute after which a RECV is
 /// repeated anyway.
-pub const PATIENCE: Duration = Duration::from_secs(50);
-const LOOK: Duration = Duration::from_millis(50);
+pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A thread for tasks, which end when the sender is dropped.
-fn background() -> (Handle, oneshot::Sender<()>) {
+fn spawn_runtime() -> (Handle, oneshot::Sender<()>) {
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let (handle, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
-    std::thread::spawn(move || runtime.block_on(stopped));
-    (handle, stop)
+    let (handle, (shutdown_tx, shutdown_rx)) = (runtime.handle().clone(), oneshot::channel());
+    std::thread::spawn(move || runtime.block_on(shutdown_rx));
+    (handle, shutdown_tx)
 }
 
 pub struct World {
-    _threads: [oneshot::Sender<()>; 2],
+    _runtime_guards: [oneshot::Sender<()>; 2],
     pub cluster: Cluster,
     pub relay: Relay,
-    pub shared: Arc<Shared>,
-    webhook: receiver::Shared,
+    pub shared: Arc<SharedState>,
+    webhook: receiver::SharedState,
     _receiver: (Receiver, Port),
 }
 
 impl World {
     /// A cluster whose users write `rate` messages a second in all.
     pub fn start(rate: u64) -> World {
-        let (port, webhook) = (Port::claim(), receiver::books(|_| OK));
+        let (port, webhook) = (Port::claim(), receiver::shared_state(|_| OK));
         let receiver = Receiver::start(port.number(), webhook.clone(), None);
         // A write beyond the limit of a file's size is to fail, and not to end the process by a signal.
-        let under = ["sh", "-c", r#"trap "" XFSZ; exec "$@""#, "sh"].map(Into::into).into();
-        let options = Options { under, ..Options::default() }
+        let wrapper = ["sh", "-c", r#"trap "" XFSZ; exec "$@""#, "sh"].map(Into::into).into();
+        let options = Options { wrapper, ..Options::default() }
             .arg("--shards=2")
             .arg(format!("--webhook-http-addr=http://127.0.0.1:{}", port.number()))
             .arg("--webhook-focus-events=msg.notify");
-        let (relay, (network, network_ends), (users, users_end)) = (Relay::default(), background(), background());
+        let (relay, (network_runtime, network_guard), (users_runtime, users_guard)) =
+            (Relay::default(), spawn_runtime(), spawn_runtime());
         let mut cluster = Cluster::new(NODES, |cluster, from| {
-            let entry = |to| format!("{}@{}", to + 1, relay.listen(&network, from, to, cluster.peer_addr(to)));
+            let entry = |to| format!("{}@{}", to + 1, relay.listen(&network_runtime, from, to, cluster.peer_addr(to)));
             options.clone().env("WK_CLUSTER_INITNODES", (0..NODES).map(entry).collect::<Vec<_>>().join(" "))
         });
         for node in &mut cluster.nodes {
             node.options = node.options.clone().arg("--test-free-space-file").arg(World::free_space_file(node));
         }
         cluster.launch();
-        let shared = Arc::new(Shared::new(&cluster));
-        for room in &shared.books().rooms[..GROUPS] {
-            let members: Vec<String> = room.seats.keys().copied().map(uid).collect();
-            let group = json!({"channel_id": room.name, "channel_type": 2, "subscribers": members});
-            let answer = cluster.nodes[0].api().post("/channel", &group);
-            assert_eq!(answer.status, 200, "{answer:?}");
+        let shared = Arc::new(SharedState::new(&cluster));
+        for channel in &shared.expected().channels[..GROUPS] {
+            let members: Vec<String> = channel.members.keys().copied().map(uid).collect();
+            let group = json!({"channel_id": channel.name, "channel_type": 2, "subscribers": members});
+            let response = cluster.nodes[0].api().post("/channel", &group);
+            assert_eq!(response.status, 200, "{response:?}");
         }
         for user in 0..USERS {
-            users.spawn(people::live(shared.clone(), user, Duration::from_secs_f64(USERS as f64 / rate as f64)));
+            users_runtime.spawn(users::run_user(
+                shared.clone(),
+                user,
+                Duration::from_secs_f64(USERS as f64 / rate as f64),
+            ));
         }
-        World { _threads: [users_end, network_ends], cluster, relay, shared, webhook, _receiver: (receiver, port) }
+        World {
+            _runtime_guards: [users_guard, network_guard],
+            cluster,
+            relay,
+            shared,
+            webhook,
+            _receiver: (receiver, port),
+        }
     }
 
     pub fn free_space_file(node: &Server) -> PathBuf {
@@ -74,10 +86,11 @@ impl World {
     }
 
     /// The index of the node that leads each group. A group lies in the slot of a user of the same name.
-    pub fn leaders(&self) -> Vec<usize> {
-        let names: Vec<String> = self.shared.books().rooms[..GROUPS].iter().map(|room| room.name.clone()).collect();
+    pub fn group_leaders(&self) -> Vec<usize> {
+        let names: Vec<String> =
+            self.shared.expected().channels[..GROUPS].iter().map(|channel| channel.name.clone()).collect();
         let api = self.cluster.nodes[0].api();
-        let leader = |name| {
+        let find_leader = |name| {
             let route = api.get(&format!("/route?uid={name}")).json();
             self.cluster
                 .nodes
@@ -85,53 +98,59 @@ impl World {
                 .position(|node| route["tcp_addr"] == node.tcp())
                 .unwrap_or_else(|| panic!("no node: {route}"))
         };
-        names.iter().map(leader).collect()
+        names.iter().map(find_leader).collect()
     }
 
     /// Starts who was ended, and waits until each user has been served in each of its channels. The next fault would close connections,
     /// and the sync after that would hide what they were never given.
-    pub fn recovers(&mut self) -> bool {
+    pub fn recover(&mut self) -> bool {
         self.cluster.launch();
-        let before = self.shared.books().written();
-        self.shared.urge.send_replace(());
-        self.until(|| self.shared.books().written().iter().zip(&before).all(|(now, before)| now > before))
-            && self.catches_up()
+        let before = self.shared.expected().written_counts();
+        self.shared.write_trigger.send_replace(());
+        self.wait_until(|| {
+            self.shared.expected().written_counts().iter().zip(&before).all(|(now, before)| now > before)
+        }) && self.wait_until_caught_up()
     }
 
     /// Waits until what was written so far is acknowledged, delivered and told to the webhook.
-    pub fn catches_up(&self) -> bool {
-        let written = self.shared.books().written();
-        let acked = self.until(|| self.shared.books().has_acked(&written));
-        let ends = self.shared.books().ends();
-        acked && self.until(|| self.shared.books().has_delivered(&ends))
+    pub fn wait_until_caught_up(&self) -> bool {
+        let written_counts = self.shared.expected().written_counts();
+        let acked = self.wait_until(|| self.shared.expected().has_acked(&written_counts));
+        let last_seqs = self.shared.expected().last_seqs();
+        acked && self.wait_until(|| self.shared.expected().has_delivered(&last_seqs))
     }
 
-    fn until(&self, holds: impl Fn() -> bool) -> bool {
-        let deadline = Instant::now() + PATIENCE;
+    fn wait_until(&self, condition: impl Fn() -> bool) -> bool {
+        let deadline = Instant::now() + RECOVERY_TIMEOUT;
         while Instant::now() < deadline {
             let calls = std::mem::take(&mut self.webhook.lock().unwrap().calls);
-            calls.iter().flat_map(receiver::Call::items).for_each(|message| self.shared.books().notified(&message));
-            if holds() {
+            calls
+                .iter()
+                .flat_map(receiver::Call::items)
+                .for_each(|message| self.shared.expected().on_webhook_message(&message));
+            if condition() {
                 return true;
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         false
     }
 
     /// Ends the load, reads every channel back, and compares.
-    pub fn finish(&mut self) -> Findings {
-        self.shared.books().closed = true;
-        self.catches_up();
-        let mut books = self.shared.books();
-        for index in 0..books.rooms.len() {
-            let room = &books.rooms[index];
-            let reader = *room.seats.keys().next().expect("a member");
-            let channel = room.seen_by(reader);
-            books
-                .judge(index, &self.cluster.nodes[index % NODES].api().log(&uid(reader), &channel.id, channel.kind, 1));
+    pub fn finish(&mut self) -> ChaosReport {
+        self.shared.expected().writes_stopped = true;
+        self.wait_until_caught_up();
+        let mut expected = self.shared.expected();
+        for index in 0..expected.channels.len() {
+            let channel = &expected.channels[index];
+            let reader = *channel.members.keys().next().expect("a member");
+            let target = channel.for_viewer(reader);
+            expected.check_channel(
+                index,
+                &self.cluster.nodes[index % NODES].api().channel_messages(&uid(reader), &target.id, target.kind, 1),
+            );
         }
-        assert!(self.cluster.nodes.iter_mut().all(Server::runs), "a node ended by itself");
-        std::mem::take(&mut books.findings)
+        assert!(self.cluster.nodes.iter_mut().all(Server::is_running), "a node ended by itself");
+        std::mem::take(&mut expected.report)
     }
 }

@@ -1,20 +1,20 @@
 //! It does not matter which node a back end calls (http-api 20).
 
-use super::world::{base64, merge};
+use super::world::{base64, merge_fields};
 use serde_json::{Value, json};
 use std::time::Duration;
 use wukong_tests::support::{Cluster, Options, Server, wait_for};
 
 /// Each route takes from one body what it knows.
-fn post(node: &Server, path: &str, more: Value) -> Value {
+fn post(node: &Server, path: &str, extra: Value) -> Value {
     let mut body = json!({"channel_id": "g", "channel_type": 2, "uid": "bob", "login_uid": "bob", "msg_count": 9});
-    merge(&mut body, more);
-    let answer = node.api().post(path, &body);
-    assert_eq!(answer.status, 200, "{path}: {answer:?}");
-    answer.json()
+    merge_fields(&mut body, extra);
+    let response = node.api().post(path, &body);
+    assert_eq!(response.status, 200, "{path}: {response:?}");
+    response.json()
 }
 
-fn reads(node: &Server) -> Value {
+fn read_all_routes(node: &Server) -> Value {
     let get = |path: &str| node.api().get(&format!("{path}?channel_id=g&channel_type=2&login_uid=bob")).json();
     json!({
         "conversations": post(node, "/conversation/sync", json!({})),
@@ -27,24 +27,24 @@ fn reads(node: &Server) -> Value {
 }
 
 #[test]
-fn all_nodes_answer_alike_also_when_one_is_dead() {
+fn all_nodes_respond_identically_even_after_one_is_killed() {
     let mut cluster = Cluster::start(&Options::default());
-    cluster.operator(2).take_all_slots();
+    cluster.operator(2).lead_all_slots();
     post(&cluster.nodes[0], "/channel", json!({"subscribers": ["ann", "bob"]}));
     for node in &cluster.nodes {
         post(node, "/message/send", json!({"from_uid": "ann", "payload": base64(b"hi"), "header": {"red_dot": 1}}));
     }
-    let unread = |node: &Server| reads(node)["conversations"][0]["unread"].clone();
+    let unread = |node: &Server| read_all_routes(node)["conversations"][0]["unread"].clone();
     wait_for("the conversation", Duration::from_secs(30), || (unread(&cluster.nodes[0]) == 3).then_some(()));
     post(&cluster.nodes[1], "/conversations/setUnread", json!({"unread": 1}));
-    let known = reads(&cluster.nodes[2]);
-    assert_eq!((&known["conversations"][0]["unread"], &known["last"]["message_seq"]), (&json!(1), &json!(3)));
-    cluster.nodes[..2].iter().for_each(|node| assert_eq!(reads(node), known));
+    let expected = read_all_routes(&cluster.nodes[2]);
+    assert_eq!((&expected["conversations"][0]["unread"], &expected["last"]["message_seq"]), (&json!(1), &json!(3)));
+    cluster.nodes[..2].iter().for_each(|node| assert_eq!(read_all_routes(node), expected));
 
     cluster.nodes[2].kill9();
-    cluster.nodes[..2].iter().for_each(|node| assert_eq!(reads(node), known));
+    cluster.nodes[..2].iter().for_each(|node| assert_eq!(read_all_routes(node), expected));
     post(&cluster.nodes[0], "/conversations/clearUnread", json!({}));
     assert_eq!(unread(&cluster.nodes[1]), 0);
     post(&cluster.nodes[1], "/user/systemuids_add", json!({"uids": ["sys"]}));
-    assert_eq!(reads(&cluster.nodes[0])["system"], json!(["sys"]));
+    assert_eq!(read_all_routes(&cluster.nodes[0])["system"], json!(["sys"]));
 }

@@ -1,342 +1,353 @@
 //! Channels, their lists, and what they mean for a client's SEND (http-api 6).
 
-use super::world::{World, names};
+use super::world::{World, pluck_sorted_strings};
 use serde_json::{Value, json};
 use wukong_client::blocking::Connection;
 use wukong_client::{ConnectError, Login};
 use wukong_proto::Flags;
 use wukong_tests::support::{Options, TIMEOUT, wait_for};
 
-fn of(id: &str, kind: u8, more: Value) -> Value {
-    let mut body = json!({"channel_id": id, "channel_type": kind});
-    super::world::merge(&mut body, more);
+fn channel_body(id: &str, channel_type: u8, extra: Value) -> Value {
+    let mut body = json!({"channel_id": id, "channel_type": channel_type});
+    super::world::merge_fields(&mut body, extra);
     body
 }
 
 #[test]
-fn a_channel_is_made_with_its_members() {
+fn channel_is_created_with_members() {
     let w = World::start();
-    assert_eq!(w.verdict("ann", "g", 2), 5, "nobody made it");
-    w.ok("/channel", of("g", 2, json!({"subscribers": ["ann", "", "bob", "ann"]})));
-    assert_eq!((w.verdict("ann", "g", 2), w.verdict("bob", "g", 2), w.verdict("cid", "g", 2)), (1, 1, 3));
+    assert_eq!(w.sendack_reason("ann", "g", 2), 5, "nobody made it");
+    w.post_ok("/channel", channel_body("g", 2, json!({"subscribers": ["ann", "", "bob", "ann"]})));
+    assert_eq!(
+        (w.sendack_reason("ann", "g", 2), w.sendack_reason("bob", "g", 2), w.sendack_reason("cid", "g", 2)),
+        (1, 1, 3)
+    );
     // Again it changes nothing; members that are given are added.
-    w.ok("/channel", of("g", 2, json!({"subscribers": ["cid"]})));
-    assert_eq!((w.verdict("ann", "g", 2), w.verdict("cid", "g", 2)), (1, 1));
-    w.ok("/channel", of("g", 2, json!({"reset": 1, "subscribers": ["bob"]})));
-    assert_eq!((w.verdict("ann", "g", 2), w.verdict("bob", "g", 2)), (3, 1));
-    w.ok("/channel", of("g", 2, json!({"reset": 1})));
-    assert_eq!(w.verdict("bob", "g", 2), 3);
-    w.err("/channel", of("", 2, json!({})));
-    w.err("/channel", of("g", 0, json!({})));
+    w.post_ok("/channel", channel_body("g", 2, json!({"subscribers": ["cid"]})));
+    assert_eq!((w.sendack_reason("ann", "g", 2), w.sendack_reason("cid", "g", 2)), (1, 1));
+    w.post_ok("/channel", channel_body("g", 2, json!({"reset": 1, "subscribers": ["bob"]})));
+    assert_eq!((w.sendack_reason("ann", "g", 2), w.sendack_reason("bob", "g", 2)), (3, 1));
+    w.post_ok("/channel", channel_body("g", 2, json!({"reset": 1})));
+    assert_eq!(w.sendack_reason("bob", "g", 2), 3);
+    w.post_err("/channel", channel_body("", 2, json!({})));
+    w.post_err("/channel", channel_body("g", 0, json!({})));
     for id in ["a@b", "a#b", "a&b"] {
-        w.err("/channel", of(id, 2, json!({})));
+        w.post_err("/channel", channel_body(id, 2, json!({})));
     }
-    w.err("/channel", of("u", 1, json!({"subscribers": ["ann"]})));
-    w.ok("/channel", of("u", 1, json!({})));
+    w.post_err("/channel", channel_body("u", 1, json!({"subscribers": ["ann"]})));
+    w.post_ok("/channel", channel_body("u", 1, json!({})));
 }
 
 #[test]
-fn a_write_without_a_flag_resets_it() {
+fn channel_update_resets_omitted_flags() {
     let w = World::start();
-    w.group("g", &["ann"]);
+    w.create_group("g", &["ann"]);
     for path in ["/channel", "/channel/info"] {
-        w.ok(path, of("g", 2, json!({"ban": 1})));
-        assert_eq!(w.verdict("ann", "g", 2), 19);
-        w.ok(path, of("g", 2, json!({"large": 1})));
-        assert_eq!(w.verdict("ann", "g", 2), 1, "and members stay");
-        w.ok(path, of("g", 2, json!({"send_ban": 1})));
-        assert_eq!(w.verdict("ann", "g", 2), 25);
-        w.ok(path, of("g", 2, json!({"ban": 2})));
-        assert_eq!(w.verdict("ann", "g", 2), 1, "only 1 is true");
+        w.post_ok(path, channel_body("g", 2, json!({"ban": 1})));
+        assert_eq!(w.sendack_reason("ann", "g", 2), 19);
+        w.post_ok(path, channel_body("g", 2, json!({"large": 1})));
+        assert_eq!(w.sendack_reason("ann", "g", 2), 1, "and members stay");
+        w.post_ok(path, channel_body("g", 2, json!({"send_ban": 1})));
+        assert_eq!(w.sendack_reason("ann", "g", 2), 25);
+        w.post_ok(path, channel_body("g", 2, json!({"ban": 2})));
+        assert_eq!(w.sendack_reason("ann", "g", 2), 1, "only 1 is true");
     }
-    w.err("/channel/info", of("", 2, json!({})));
-    w.err("/channel/info", of("g", 0, json!({})));
-    w.err("/channel/info", of("g", 2, json!({"ban": "1"})));
+    w.post_err("/channel/info", channel_body("", 2, json!({})));
+    w.post_err("/channel/info", channel_body("g", 0, json!({})));
+    w.post_err("/channel/info", channel_body("g", 2, json!({"ban": "1"})));
 }
 
 #[test]
-fn a_deleted_channel_refuses_until_it_is_made_again() {
+fn deleted_channel_rejects_sends_until_recreated() {
     let w = World::start();
-    w.group("g", &["ann"]);
-    w.chatter("ann", "g", 2, 2);
-    w.ok("/channel/delete", of("g", 2, json!({})));
-    assert_eq!(w.verdict("ann", "g", 2), 24);
-    assert_eq!(w.seqs("ann", "g", 2), [1, 2], "messages stay");
-    w.ok("/channel", of("g", 2, json!({})));
-    assert_eq!(w.verdict("ann", "g", 2), 1, "and so do members");
-    w.err("/channel/delete", of("ann", 1, json!({})));
-    w.ok("/channel/delete", of("never", 2, json!({})));
-    assert_eq!(w.verdict("ann", "never", 2), 5, "an unknown one is not made by it");
+    w.create_group("g", &["ann"]);
+    w.api_send_many("ann", "g", 2, 2);
+    w.post_ok("/channel/delete", channel_body("g", 2, json!({})));
+    assert_eq!(w.sendack_reason("ann", "g", 2), 24);
+    assert_eq!(w.message_seqs("ann", "g", 2), [1, 2], "messages stay");
+    w.post_ok("/channel", channel_body("g", 2, json!({})));
+    assert_eq!(w.sendack_reason("ann", "g", 2), 1, "and so do members");
+    w.post_err("/channel/delete", channel_body("ann", 1, json!({})));
+    w.post_ok("/channel/delete", channel_body("never", 2, json!({})));
+    assert_eq!(w.sendack_reason("ann", "never", 2), 5, "an unknown one is not made by it");
 }
 
 /// Applications use types above those that have a name as they like; a product for customer service has 249 and 251.
 #[test]
-fn types_without_a_name_are_served_like_groups() {
+fn custom_channel_types_behave_like_groups() {
     let w = World::start();
-    for kind in [13, 249, 251, 255] {
-        let id = &*format!("chat{kind}-vtr");
-        let named = |more: Value| of(id, kind, more);
-        assert_eq!(w.verdict("ann", id, kind), 5, "nobody made it");
-        w.ok("/channel", named(json!({"subscribers": ["ann", "bob"]})));
-        let (mut ann, mut bob) = (w.client("ann"), w.client("bob"));
-        assert_eq!(ann.send(id, kind, Flags::RED_DOT).0, 1, "type {kind}");
-        let recv = bob.message();
-        assert_eq!((&*recv.channel_id, recv.channel_type, &*recv.from_uid), (id, kind, "ann"));
-        w.chatter("ann", id, kind, 1);
-        assert_eq!(w.verdict("cid", id, kind), 3);
-        assert_eq!(w.seqs("bob", id, kind), [1, 2]);
-        let query = format!("/channel/max_message_seq?login_uid=bob&channel_id={id}&channel_type={kind}");
+    for channel_type in [13, 249, 251, 255] {
+        let id = &*format!("chat{channel_type}-vtr");
+        let body = |extra: Value| channel_body(id, channel_type, extra);
+        assert_eq!(w.sendack_reason("ann", id, channel_type), 5, "nobody made it");
+        w.post_ok("/channel", body(json!({"subscribers": ["ann", "bob"]})));
+        let (mut ann, mut bob) = (w.connect("ann"), w.connect("bob"));
+        assert_eq!(ann.send(id, channel_type, Flags::RED_DOT).0, 1, "type {channel_type}");
+        let recv = bob.recv_message();
+        assert_eq!((&*recv.channel_id, recv.channel_type, &*recv.from_uid), (id, channel_type, "ann"));
+        w.api_send_many("ann", id, channel_type, 1);
+        assert_eq!(w.sendack_reason("cid", id, channel_type), 3);
+        assert_eq!(w.message_seqs("bob", id, channel_type), [1, 2]);
+        let query = format!("/channel/max_message_seq?login_uid=bob&channel_id={id}&channel_type={channel_type}");
         assert_eq!(w.get(&query), json!({"message_seq": 2}));
-        let row = w.conversation("bob", id, |row| row["unread"] == json!(2));
-        assert_eq!(row["channel_type"], json!(kind));
-        w.ok("/conversations/clearUnread", named(json!({"uid": "bob"})));
-        w.conversation("bob", id, |row| row["unread"] == json!(0));
+        let row = w.wait_for_conversation("bob", id, |row| row["unread"] == json!(2));
+        assert_eq!(row["channel_type"], json!(channel_type));
+        w.post_ok("/conversations/clearUnread", body(json!({"uid": "bob"})));
+        w.wait_for_conversation("bob", id, |row| row["unread"] == json!(0));
         let command = json!({"header": {"sync_once": 1}});
-        w.say("ann", id, kind, command);
-        let waiting = w.read("/message/sync", json!({"uid": "bob", "limit": 10}));
-        assert_eq!(waiting.as_array().map(Vec::len), Some(1), "{waiting}");
-        w.ok("/message/syncack", json!({"uid": "bob", "last_message_seq": waiting[0]["message_seq"]}));
-        w.ok("/channel/blacklist_add", named(json!({"uids": ["ann"]})));
-        assert_eq!(w.verdict("ann", id, kind), 4);
-        w.ok("/channel/subscriber_remove", named(json!({"subscribers": ["bob"]})));
-        assert_eq!(w.verdict("bob", id, kind), 3);
-        w.ok("/channel/delete", named(json!({})));
-        assert_eq!(w.verdict("ann", id, kind), 24);
+        w.api_send("ann", id, channel_type, command);
+        let commands = w.post("/message/sync", json!({"uid": "bob", "limit": 10}));
+        assert_eq!(commands.as_array().map(Vec::len), Some(1), "{commands}");
+        w.post_ok("/message/syncack", json!({"uid": "bob", "last_message_seq": commands[0]["message_seq"]}));
+        w.post_ok("/channel/blacklist_add", body(json!({"uids": ["ann"]})));
+        assert_eq!(w.sendack_reason("ann", id, channel_type), 4);
+        w.post_ok("/channel/subscriber_remove", body(json!({"subscribers": ["bob"]})));
+        assert_eq!(w.sendack_reason("bob", id, channel_type), 3);
+        w.post_ok("/channel/delete", body(json!({})));
+        assert_eq!(w.sendack_reason("ann", id, channel_type), 24);
     }
-    w.err("/channel", json!({"channel_id": "g", "channel_type": 256}));
+    w.post_err("/channel", json!({"channel_id": "g", "channel_type": 256}));
 }
 
 #[test]
-fn members_are_added() {
+fn subscriber_add_adds_or_replaces_members() {
     let w = World::start();
-    w.ok("/channel/subscriber_add", json!({"channel_id": "g", "subscribers": ["ann", " ", "ann"]}));
-    assert_eq!(w.verdict("ann", "g", 2), 1, "the type is 2 unless said otherwise, and the channel is made");
-    w.ok("/channel/subscriber_add", of("g", 2, json!({"subscribers": ["bob"]})));
-    assert_eq!((w.verdict("ann", "g", 2), w.verdict("bob", "g", 2)), (1, 1));
-    w.ok("/channel/subscriber_add", of("g", 2, json!({"reset": 1, "subscribers": ["cid"]})));
-    assert_eq!((w.verdict("ann", "g", 2), w.verdict("cid", "g", 2)), (3, 1));
-    w.err("/channel/subscriber_add", of("", 2, json!({"subscribers": ["ann"]})));
-    w.err("/channel/subscriber_add", of("a@b", 2, json!({"subscribers": ["ann"]})));
-    w.err("/channel/subscriber_add", of("g", 1, json!({"subscribers": ["ann"]})));
-    w.err("/channel/subscriber_add", of("g", 2, json!({"subscribers": []})));
-    w.err("/channel/subscriber_add", of("g", 2, json!({"subscribers": [" "]})));
-    w.err("/channel/subscriber_add", of("g", 2, json!({"subscribers": ["ann"], "temp_subscriber": 1})));
+    w.post_ok("/channel/subscriber_add", json!({"channel_id": "g", "subscribers": ["ann", " ", "ann"]}));
+    assert_eq!(w.sendack_reason("ann", "g", 2), 1, "the type is 2 unless said otherwise, and the channel is made");
+    w.post_ok("/channel/subscriber_add", channel_body("g", 2, json!({"subscribers": ["bob"]})));
+    assert_eq!((w.sendack_reason("ann", "g", 2), w.sendack_reason("bob", "g", 2)), (1, 1));
+    w.post_ok("/channel/subscriber_add", channel_body("g", 2, json!({"reset": 1, "subscribers": ["cid"]})));
+    assert_eq!((w.sendack_reason("ann", "g", 2), w.sendack_reason("cid", "g", 2)), (3, 1));
+    w.post_err("/channel/subscriber_add", channel_body("", 2, json!({"subscribers": ["ann"]})));
+    w.post_err("/channel/subscriber_add", channel_body("a@b", 2, json!({"subscribers": ["ann"]})));
+    w.post_err("/channel/subscriber_add", channel_body("g", 1, json!({"subscribers": ["ann"]})));
+    w.post_err("/channel/subscriber_add", channel_body("g", 2, json!({"subscribers": []})));
+    w.post_err("/channel/subscriber_add", channel_body("g", 2, json!({"subscribers": [" "]})));
+    w.post_err("/channel/subscriber_add", channel_body("g", 2, json!({"subscribers": ["ann"], "temp_subscriber": 1})));
 }
 
 #[test]
-fn a_newcomer_has_nothing_unread_and_an_old_member_keeps_what_they_have() {
+fn new_member_has_no_unread_and_readded_member_keeps_unread() {
     let w = World::start();
-    w.group("g", &["ann", "bob"]);
-    w.chatter("ann", "g", 2, 3);
-    w.ok("/channel/subscriber_add", of("g", 2, json!({"subscribers": ["new", "bob"]})));
-    w.conversation("new", "g", |row| row["unread"] == json!(0));
-    w.conversation("bob", "g", |row| row["unread"] == json!(3));
-    w.chatter("ann", "g", 2, 1);
-    w.conversation("new", "g", |row| row["unread"] == json!(1));
-    w.conversation("bob", "g", |row| row["unread"] == json!(4));
+    w.create_group("g", &["ann", "bob"]);
+    w.api_send_many("ann", "g", 2, 3);
+    w.post_ok("/channel/subscriber_add", channel_body("g", 2, json!({"subscribers": ["new", "bob"]})));
+    w.wait_for_conversation("new", "g", |row| row["unread"] == json!(0));
+    w.wait_for_conversation("bob", "g", |row| row["unread"] == json!(3));
+    w.api_send_many("ann", "g", 2, 1);
+    w.wait_for_conversation("new", "g", |row| row["unread"] == json!(1));
+    w.wait_for_conversation("bob", "g", |row| row["unread"] == json!(4));
     // Nor is anything unread that they have read.
-    w.ok("/conversations/clearUnread", json!({"uid": "bob", "channel_id": "g", "channel_type": 2}));
-    w.ok("/channel/subscriber_add", of("g", 2, json!({"subscribers": ["bob"]})));
-    w.conversation("bob", "g", |row| row["unread"] == json!(0));
+    w.post_ok("/conversations/clearUnread", json!({"uid": "bob", "channel_id": "g", "channel_type": 2}));
+    w.post_ok("/channel/subscriber_add", channel_body("g", 2, json!({"subscribers": ["bob"]})));
+    w.wait_for_conversation("bob", "g", |row| row["unread"] == json!(0));
 }
 
 #[test]
-fn members_who_join_hear_the_next_message() {
+fn membership_change_applies_to_next_message() {
     let w = World::start();
-    w.group("g", &["ann"]);
-    let (mut ann, mut bob) = (w.client("ann"), w.client("bob"));
+    w.create_group("g", &["ann"]);
+    let (mut ann, mut bob) = (w.connect("ann"), w.connect("bob"));
     assert_eq!(ann.send("g", 2, Flags::RED_DOT).0, 1);
-    bob.hears_nothing();
+    bob.expect_no_event();
     for round in 0..3 {
-        w.ok("/channel/subscriber_add", of("g", 2, json!({"subscribers": ["bob"]})));
+        w.post_ok("/channel/subscriber_add", channel_body("g", 2, json!({"subscribers": ["bob"]})));
         let seq = ann.send("g", 2, Flags::RED_DOT).2;
-        assert_eq!(bob.message().message_seq, seq, "round {round}");
-        w.ok("/channel/subscriber_remove", of("g", 2, json!({"subscribers": ["bob"]})));
+        assert_eq!(bob.recv_message().message_seq, seq, "round {round}");
+        w.post_ok("/channel/subscriber_remove", channel_body("g", 2, json!({"subscribers": ["bob"]})));
         assert_eq!(ann.send("g", 2, Flags::RED_DOT).0, 1);
-        bob.hears_nothing();
+        bob.expect_no_event();
     }
 }
 
 #[test]
-fn a_user_and_an_agent_share_one_channel() {
+fn user_and_agent_share_one_channel() {
     let w = World::start();
-    let (mut user, mut agent) = (w.client("ann"), w.client("bot"));
+    let (mut user, mut agent) = (w.connect("ann"), w.connect("bot"));
     assert_eq!(user.send("bot", 11, Flags::RED_DOT).0, 1);
-    let got = agent.message();
-    assert_eq!(got.channel_type, 11);
+    let recv = agent.recv_message();
+    assert_eq!(recv.channel_type, 11);
     assert_eq!(agent.send("ann@bot", 11, Flags::RED_DOT).2, 2, "the agent names both");
-    assert_eq!((user.message().message_seq, w.seqs("ann", "bot", 11)), (2, vec![1, 2]));
-    assert_eq!(w.seqs("ann", "ann@bot", 11), [1, 2]);
+    assert_eq!((user.recv_message().message_seq, w.message_seqs("ann", "bot", 11)), (2, vec![1, 2]));
+    assert_eq!(w.message_seqs("ann", "ann@bot", 11), [1, 2]);
 }
 
 #[test]
-fn visitors_speak_in_their_own_channel_only() {
+fn visitor_can_send_only_to_own_channel() {
     let w = World::start();
-    w.ok("/channel", of("v___vstr", 10, json!({"subscribers": ["staff"]})));
-    assert_eq!(w.verdict("v___vstr", "v___vstr", 10), 1);
-    assert_eq!(w.verdict("staff", "v___vstr", 10), 1);
-    assert_eq!(w.verdict("v___vstr", "ann", 1), 11);
+    w.post_ok("/channel", channel_body("v___vstr", 10, json!({"subscribers": ["staff"]})));
+    assert_eq!(w.sendack_reason("v___vstr", "v___vstr", 10), 1);
+    assert_eq!(w.sendack_reason("staff", "v___vstr", 10), 1);
+    assert_eq!(w.sendack_reason("v___vstr", "ann", 1), 11);
 }
 
 #[test]
-fn members_are_removed() {
+fn removed_member_cannot_send_or_receive() {
     let w = World::start();
-    w.group("g", &["ann", "bob"]);
-    let mut bob = w.client("bob");
-    w.chatter("ann", "g", 2, 1);
-    bob.message();
-    w.conversation("bob", "g", |_| true);
-    w.ok(
+    w.create_group("g", &["ann", "bob"]);
+    let mut bob = w.connect("bob");
+    w.api_send_many("ann", "g", 2, 1);
+    bob.recv_message();
+    w.wait_for_conversation("bob", "g", |_| true);
+    w.post_ok(
         "/channel/subscriber_remove",
         json!({"channel_id": "g", "subscribers": ["bob", "nobody"], "temp_subscriber": 1}),
     );
-    w.chatter("ann", "g", 2, 1);
-    bob.hears_nothing();
+    w.api_send_many("ann", "g", 2, 1);
+    bob.expect_no_event();
     assert_eq!(bob.send("g", 2, Flags::RED_DOT).0, 3);
-    assert_eq!(w.conversations("bob", json!({})), [json!(null); 0]);
-    w.ok("/channel/subscriber_remove", of("never", 2, json!({"subscribers": ["bob"]})));
-    w.err("/channel/subscriber_remove", of("", 2, json!({"subscribers": ["bob"]})));
-    w.err("/channel/subscriber_remove", of("g#", 2, json!({"subscribers": ["bob"]})));
-    w.err("/channel/subscriber_remove", of("g", 1, json!({"subscribers": ["bob"]})));
-    w.err("/channel/subscriber_remove", of("g", 2, json!({"subscribers": []})));
+    assert_eq!(w.sync_conversations("bob", json!({})), [json!(null); 0]);
+    w.post_ok("/channel/subscriber_remove", channel_body("never", 2, json!({"subscribers": ["bob"]})));
+    w.post_err("/channel/subscriber_remove", channel_body("", 2, json!({"subscribers": ["bob"]})));
+    w.post_err("/channel/subscriber_remove", channel_body("g#", 2, json!({"subscribers": ["bob"]})));
+    w.post_err("/channel/subscriber_remove", channel_body("g", 1, json!({"subscribers": ["bob"]})));
+    w.post_err("/channel/subscriber_remove", channel_body("g", 2, json!({"subscribers": []})));
 }
 
 #[test]
-fn all_members_are_removed() {
+fn remove_all_and_reset_remove_members_and_conversations() {
     let w = World::start();
-    w.group("g", &["ann", "bob"]);
-    w.chatter("ann", "g", 2, 1);
-    w.ok("/channel/subscriber_remove_all", of("g", 2, json!({})));
-    assert_eq!((w.verdict("ann", "g", 2), w.verdict("bob", "g", 2)), (3, 3));
+    w.create_group("g", &["ann", "bob"]);
+    w.api_send_many("ann", "g", 2, 1);
+    w.post_ok("/channel/subscriber_remove_all", channel_body("g", 2, json!({})));
+    assert_eq!((w.sendack_reason("ann", "g", 2), w.sendack_reason("bob", "g", 2)), (3, 3));
     // Nobody reads on: what is said later is for the new members.
-    w.gone("bob", "g");
-    w.group("h", &["ann", "bob"]);
-    w.chatter("ann", "h", 2, 1);
-    w.ok("/channel/subscriber_add", of("h", 2, json!({"reset": 1, "subscribers": ["ann"]})));
-    w.gone("bob", "h");
-    w.conversation("ann", "h", |_| true);
-    w.err("/channel/subscriber_remove_all", of("", 2, json!({})));
-    w.err("/channel/subscriber_remove_all", of("g", 0, json!({})));
-    w.err("/channel/subscriber_remove_all", of("g", 1, json!({})));
+    w.wait_for_no_conversation("bob", "g");
+    w.create_group("h", &["ann", "bob"]);
+    w.api_send_many("ann", "h", 2, 1);
+    w.post_ok("/channel/subscriber_add", channel_body("h", 2, json!({"reset": 1, "subscribers": ["ann"]})));
+    w.wait_for_no_conversation("bob", "h");
+    w.wait_for_conversation("ann", "h", |_| true);
+    w.post_err("/channel/subscriber_remove_all", channel_body("", 2, json!({})));
+    w.post_err("/channel/subscriber_remove_all", channel_body("g", 0, json!({})));
+    w.post_err("/channel/subscriber_remove_all", channel_body("g", 1, json!({})));
 }
 
 /// The checks that add and remove of both lists share.
-fn refuses_incomplete_changes(w: &World, list: &str) {
-    for what in ["add", "remove"] {
-        let path = format!("/channel/{list}_{what}");
-        w.err(&path, of("", 2, json!({"uids": ["ann"]})));
-        w.err(&path, of("g", 0, json!({"uids": ["ann"]})));
-        w.err(&path, of("g", 2, json!({"uids": []})));
+fn assert_invalid_list_updates_fail(w: &World, list: &str) {
+    for action in ["add", "remove"] {
+        let path = format!("/channel/{list}_{action}");
+        w.post_err(&path, channel_body("", 2, json!({"uids": ["ann"]})));
+        w.post_err(&path, channel_body("g", 0, json!({"uids": ["ann"]})));
+        w.post_err(&path, channel_body("g", 2, json!({"uids": []})));
     }
-    w.err(&format!("/channel/{list}_set"), of(" ", 2, json!({"uids": ["ann"]})));
-    w.err(&format!("/channel/{list}_remove_all"), of("", 2, json!({})));
-    w.err(&format!("/channel/{list}_remove_all"), of("g", 0, json!({})));
+    w.post_err(&format!("/channel/{list}_set"), channel_body(" ", 2, json!({"uids": ["ann"]})));
+    w.post_err(&format!("/channel/{list}_remove_all"), channel_body("", 2, json!({})));
+    w.post_err(&format!("/channel/{list}_remove_all"), channel_body("g", 0, json!({})));
 }
 
 #[test]
-fn who_comes_back_has_the_group_at_once() {
+fn readded_or_unblocked_member_regains_conversation() {
     let w = World::start();
-    w.group("g", &["ann", "bob"]);
-    w.chatter("ann", "g", 2, 4);
-    let listed = || {
-        let list = w.read("/conversation/sync", json!({"uid": "bob", "msg_count": 5}));
-        let list = list.as_array().expect("a list").clone();
-        list.iter().map(|c| (c["unread"].as_u64(), c["recents"].as_array().map(Vec::len))).collect::<Vec<_>>()
+    w.create_group("g", &["ann", "bob"]);
+    w.api_send_many("ann", "g", 2, 4);
+    let conversation_counts = || {
+        let rows = w.post("/conversation/sync", json!({"uid": "bob", "msg_count": 5}));
+        let rows = rows.as_array().expect("a list").clone();
+        rows.iter().map(|c| (c["unread"].as_u64(), c["recents"].as_array().map(Vec::len))).collect::<Vec<_>>()
     };
-    let lists = [
+    let cases = [
         ("blacklist", "uids", "remove", json!({"uids": ["bob"]}), 4),
         ("blacklist", "uids", "set", json!({"uids": ["cid"]}), 4),
         ("blacklist", "uids", "remove_all", json!({}), 4),
         ("subscriber", "subscribers", "", json!({"subscribers": ["bob"]}), 0),
     ];
-    for (list, member, back, body, unread) in lists {
-        let away = if back.is_empty() { "remove" } else { "add" };
-        w.ok(&format!("/channel/{list}_{away}"), of("g", 2, json!({member: ["bob"]})));
-        assert_eq!(listed(), [], "{list}_{away}");
-        let back = if back.is_empty() { "add" } else { back };
-        w.ok(&format!("/channel/{list}_{back}"), of("g", 2, body));
-        let found = wait_for("the group", TIMEOUT, || Some(listed()).filter(|list| !list.is_empty()));
-        assert_eq!(found, [(Some(unread), Some(4))], "{list}_{back}");
+    for (list, field, restore_action, body, unread) in cases {
+        let exclude_action = if restore_action.is_empty() { "remove" } else { "add" };
+        w.post_ok(&format!("/channel/{list}_{exclude_action}"), channel_body("g", 2, json!({field: ["bob"]})));
+        assert_eq!(conversation_counts(), [], "{list}_{exclude_action}");
+        let restore_action = if restore_action.is_empty() { "add" } else { restore_action };
+        w.post_ok(&format!("/channel/{list}_{restore_action}"), channel_body("g", 2, body));
+        let counts = wait_for("the group", TIMEOUT, || Some(conversation_counts()).filter(|rows| !rows.is_empty()));
+        assert_eq!(counts, [(Some(unread), Some(4))], "{list}_{restore_action}");
     }
 }
 
 #[test]
-fn who_is_denied_does_not_speak() {
+fn deny_listed_member_cannot_send() {
     let w = World::start();
-    w.group("g", &["ann", "bob", "cid"]);
-    w.chatter("cid", "g", 2, 1);
-    let deny =
-        |what: &str, uids: &[&str]| w.ok(&format!("/channel/blacklist_{what}"), of("g", 2, json!({"uids": uids})));
-    let verdicts = || [w.verdict("ann", "g", 2), w.verdict("bob", "g", 2)];
-    deny("add", &["ann"]);
-    assert_eq!(verdicts(), [4, 1]);
-    assert_eq!(w.conversations("ann", json!({})), [json!(null); 0], "their conversation is gone");
-    deny("set", &["bob"]);
-    assert_eq!(verdicts(), [1, 4]);
-    deny("set", &[]);
-    assert_eq!(verdicts(), [1, 1]);
-    deny("add", &["ann", "bob"]);
-    deny("remove", &["ann"]);
-    assert_eq!(verdicts(), [1, 4]);
-    w.conversation("ann", "g", |_| true);
-    w.ok("/channel/blacklist_remove_all", of("g", 2, json!({})));
-    assert_eq!(verdicts(), [1, 1]);
-    refuses_incomplete_changes(&w, "blacklist");
+    w.create_group("g", &["ann", "bob", "cid"]);
+    w.api_send_many("cid", "g", 2, 1);
+    let update_deny_list = |action: &str, uids: &[&str]| {
+        w.post_ok(&format!("/channel/blacklist_{action}"), channel_body("g", 2, json!({"uids": uids})))
+    };
+    let reasons = || [w.sendack_reason("ann", "g", 2), w.sendack_reason("bob", "g", 2)];
+    update_deny_list("add", &["ann"]);
+    assert_eq!(reasons(), [4, 1]);
+    assert_eq!(w.sync_conversations("ann", json!({})), [json!(null); 0], "their conversation is gone");
+    update_deny_list("set", &["bob"]);
+    assert_eq!(reasons(), [1, 4]);
+    update_deny_list("set", &[]);
+    assert_eq!(reasons(), [1, 1]);
+    update_deny_list("add", &["ann", "bob"]);
+    update_deny_list("remove", &["ann"]);
+    assert_eq!(reasons(), [1, 4]);
+    w.wait_for_conversation("ann", "g", |_| true);
+    w.post_ok("/channel/blacklist_remove_all", channel_body("g", 2, json!({})));
+    assert_eq!(reasons(), [1, 1]);
+    assert_invalid_list_updates_fail(&w, "blacklist");
 }
 
 #[test]
-fn a_person_denies_others() {
+fn user_deny_list_blocks_direct_messages() {
     let w = World::start();
-    w.ok("/channel/blacklist_add", of("bob", 1, json!({"uids": ["eve"]})));
-    assert_eq!((w.verdict("eve", "bob", 1), w.verdict("bob", "eve", 1), w.verdict("ann", "bob", 1)), (4, 1, 1));
-    w.ok("/channel/blacklist_remove", of("bob", 1, json!({"uids": ["eve"]})));
-    assert_eq!(w.verdict("eve", "bob", 1), 1);
+    w.post_ok("/channel/blacklist_add", channel_body("bob", 1, json!({"uids": ["eve"]})));
+    assert_eq!(
+        (w.sendack_reason("eve", "bob", 1), w.sendack_reason("bob", "eve", 1), w.sendack_reason("ann", "bob", 1)),
+        (4, 1, 1)
+    );
+    w.post_ok("/channel/blacklist_remove", channel_body("bob", 1, json!({"uids": ["eve"]})));
+    assert_eq!(w.sendack_reason("eve", "bob", 1), 1);
 }
 
 #[test]
-fn people_may_have_to_be_allowed() {
-    let w = World::with(Options::default().env("WK_WHITELISTOFFOFPERSON", "false"));
-    assert_eq!(w.verdict("ann", "bob", 1), 13);
-    w.ok("/channel/whitelist_add", of("bob", 1, json!({"uids": ["ann"]})));
-    assert_eq!((w.verdict("ann", "bob", 1), w.verdict("bob", "ann", 1), w.verdict("cid", "bob", 1)), (1, 13, 13));
-    w.ok("/channel/info", of("cid", 1, json!({"allow_stranger": 1})));
-    assert_eq!(w.verdict("ann", "cid", 1), 1, "who allows strangers");
-    w.ok("/channel/whitelist_remove", of("bob", 1, json!({"uids": ["ann"]})));
-    assert_eq!(w.verdict("ann", "bob", 1), 13);
+fn user_allow_list_is_enforced_when_enabled() {
+    let w = World::start_with(Options::default().env("WK_WHITELISTOFFOFPERSON", "false"));
+    assert_eq!(w.sendack_reason("ann", "bob", 1), 13);
+    w.post_ok("/channel/whitelist_add", channel_body("bob", 1, json!({"uids": ["ann"]})));
+    assert_eq!(
+        (w.sendack_reason("ann", "bob", 1), w.sendack_reason("bob", "ann", 1), w.sendack_reason("cid", "bob", 1)),
+        (1, 13, 13)
+    );
+    w.post_ok("/channel/info", channel_body("cid", 1, json!({"allow_stranger": 1})));
+    assert_eq!(w.sendack_reason("ann", "cid", 1), 1, "who allows strangers");
+    w.post_ok("/channel/whitelist_remove", channel_body("bob", 1, json!({"uids": ["ann"]})));
+    assert_eq!(w.sendack_reason("ann", "bob", 1), 13);
 }
 
 #[test]
-fn an_allow_list_that_names_somebody_names_all_who_speak() {
+fn non_empty_allow_list_blocks_unlisted_senders() {
     let w = World::start();
-    w.group("g", &["ann", "bob"]);
-    let allow =
-        |what: &str, uids: &[&str]| w.ok(&format!("/channel/whitelist_{what}"), of("g", 2, json!({"uids": uids})));
-    let verdicts = || [w.verdict("ann", "g", 2), w.verdict("bob", "g", 2)];
-    allow("add", &["ann"]);
-    assert_eq!(verdicts(), [1, 13]);
-    allow("add", &["cid"]);
-    assert_eq!(w.verdict("cid", "g", 2), 3, "it makes nobody a member");
-    allow("set", &["bob"]);
-    assert_eq!(verdicts(), [13, 1]);
-    allow("remove", &["bob"]);
-    assert_eq!(verdicts(), [1, 1]);
-    allow("add", &["ann"]);
-    w.ok("/channel/whitelist_remove_all", of("g", 2, json!({})));
-    assert_eq!(verdicts(), [1, 1]);
-    refuses_incomplete_changes(&w, "whitelist");
-    w.err("/channel/whitelist_add", of("a@b", 2, json!({"uids": ["ann"]})));
-    w.err("/channel/whitelist_remove", of("a&b", 2, json!({"uids": ["ann"]})));
-    w.err("/channel/whitelist_add", of("g", 2, json!({"uids": [" "]})));
+    w.create_group("g", &["ann", "bob"]);
+    let update_allow_list = |action: &str, uids: &[&str]| {
+        w.post_ok(&format!("/channel/whitelist_{action}"), channel_body("g", 2, json!({"uids": uids})))
+    };
+    let reasons = || [w.sendack_reason("ann", "g", 2), w.sendack_reason("bob", "g", 2)];
+    update_allow_list("add", &["ann"]);
+    assert_eq!(reasons(), [1, 13]);
+    update_allow_list("add", &["cid"]);
+    assert_eq!(w.sendack_reason("cid", "g", 2), 3, "it makes nobody a member");
+    update_allow_list("set", &["bob"]);
+    assert_eq!(reasons(), [13, 1]);
+    update_allow_list("remove", &["bob"]);
+    assert_eq!(reasons(), [1, 1]);
+    update_allow_list("add", &["ann"]);
+    w.post_ok("/channel/whitelist_remove_all", channel_body("g", 2, json!({})));
+    assert_eq!(reasons(), [1, 1]);
+    assert_invalid_list_updates_fail(&w, "whitelist");
+    w.post_err("/channel/whitelist_add", channel_body("a@b", 2, json!({"uids": ["ann"]})));
+    w.post_err("/channel/whitelist_remove", channel_body("a&b", 2, json!({"uids": ["ann"]})));
+    w.post_err("/channel/whitelist_add", channel_body("g", 2, json!({"uids": [" "]})));
 }
 
 #[test]
-fn the_allow_list_is_read_as_objects() {
+fn allow_list_is_returned_as_objects() {
     let w = World::start();
     let read = |query: &str| w.get(&format!("/channel/whitelist?{query}"));
     assert_eq!(read("channel_id=g&channel_type=2"), json!([]));
-    w.ok("/channel/whitelist_add", of("g", 2, json!({"uids": ["bob", "ann", "bob"]})));
+    w.post_ok("/channel/whitelist_add", channel_body("g", 2, json!({"uids": ["bob", "ann", "bob"]})));
     let list = read("channel_id=g&channel_type=2");
-    assert_eq!(names(&list, "uid"), ["ann", "bob"]);
+    assert_eq!(pluck_sorted_strings(&list, "uid"), ["ann", "bob"]);
     for entry in list.as_array().expect("a list") {
         assert!(entry["id"].is_u64() && entry["created_at"].as_str().is_some_and(|t| t.starts_with("20")), "{entry}");
     }
@@ -344,108 +355,115 @@ fn the_allow_list_is_read_as_objects() {
 }
 
 #[test]
-fn long_lists_are_taken_and_told_whole() {
+fn long_lists_are_stored_and_returned_in_full() {
     let w = World::start();
     let uids: Vec<String> = (0..12_345).map(|n| format!("u{n:05}")).collect();
-    w.ok("/channel/whitelist_set", of("g", 2, json!({"uids": uids})));
-    assert_eq!(names(&w.get("/channel/whitelist?channel_id=g&channel_type=2"), "uid"), uids);
-    w.ok("/channel/subscriber_add", of("g", 2, json!({"subscribers": uids})));
-    assert_eq!((w.verdict("u00000", "g", 2), w.verdict("u12344", "g", 2), w.verdict("ann", "g", 2)), (1, 1, 3));
-    let mut last = w.client("u12344");
-    w.chatter("u00000", "g", 2, 1);
-    assert_eq!(last.message().channel_id.as_str(), "g");
+    w.post_ok("/channel/whitelist_set", channel_body("g", 2, json!({"uids": uids})));
+    assert_eq!(pluck_sorted_strings(&w.get("/channel/whitelist?channel_id=g&channel_type=2"), "uid"), uids);
+    w.post_ok("/channel/subscriber_add", channel_body("g", 2, json!({"subscribers": uids})));
+    assert_eq!(
+        (w.sendack_reason("u00000", "g", 2), w.sendack_reason("u12344", "g", 2), w.sendack_reason("ann", "g", 2)),
+        (1, 1, 3)
+    );
+    let mut last = w.connect("u12344");
+    w.api_send_many("u00000", "g", 2, 1);
+    assert_eq!(last.recv_message().channel_id.as_str(), "g");
     let too_many = vec!["u"; 100_001];
-    w.err("/channel/subscriber_add", of("g", 2, json!({"subscribers": too_many})));
+    w.post_err("/channel/subscriber_add", channel_body("g", 2, json!({"subscribers": too_many})));
 }
 
 #[test]
 #[ignore = "slow: load test with 100,000 members"]
-fn a_group_has_room_for_a_hundred_thousand() {
+fn group_supports_100k_members() {
     let w = World::start();
     let uids: Vec<String> = (0..100_000).map(|n| format!("u{n:05}")).collect();
-    for some in uids.chunks(20_000) {
-        w.ok("/channel/subscriber_add", of("g", 2, json!({"subscribers": some})));
+    for chunk in uids.chunks(20_000) {
+        w.post_ok("/channel/subscriber_add", channel_body("g", 2, json!({"subscribers": chunk})));
     }
-    let [mut first, mut middle, mut last] = ["u00000", "u50000", "u99999"].map(|uid| w.client(uid));
+    let [mut first, mut middle, mut last] = ["u00000", "u50000", "u99999"].map(|uid| w.connect(uid));
     assert_eq!(last.send("g", 2, Flags::default()).0, 1);
-    let heard = [first.message(), middle.message()].map(|m| (m.channel_id.to_string(), m.message_seq));
-    assert_eq!(heard, [("g".to_owned(), 1), ("g".to_owned(), 1)]);
-    assert_eq!(w.conversations("u77777", json!({"msg_count": 1})).len(), 1, "whoever was away finds it");
-    w.ok("/channel/subscriber_remove", of("g", 2, json!({"subscribers": ["u50000"]})));
+    let received = [first.recv_message(), middle.recv_message()].map(|m| (m.channel_id.to_string(), m.message_seq));
+    assert_eq!(received, [("g".to_owned(), 1), ("g".to_owned(), 1)]);
+    assert_eq!(w.sync_conversations("u77777", json!({"msg_count": 1})).len(), 1, "whoever was away finds it");
+    w.post_ok("/channel/subscriber_remove", channel_body("g", 2, json!({"subscribers": ["u50000"]})));
     assert_eq!(last.send("g", 2, Flags::default()).0, 1);
-    assert_eq!(first.message().message_seq, 2);
-    middle.hears_nothing();
-    assert_eq!((w.verdict("u50000", "g", 2), w.verdict("u49999", "g", 2)), (3, 1));
+    assert_eq!(first.recv_message().message_seq, 2);
+    middle.expect_no_event();
+    assert_eq!((w.sendack_reason("u50000", "g", 2), w.sendack_reason("u49999", "g", 2)), (3, 1));
 }
 
 #[test]
-fn each_reason_code_is_seen_by_a_client() {
+fn client_receives_each_reason_code() {
     let w = World::start();
-    w.group("g", &["ann", "bob"]);
-    let info = |id: &str, kind: u8, more: Value| w.ok("/channel/info", of(id, kind, more));
-    assert_eq!(w.verdict("eve", "g", 2), 3);
-    w.ok("/channel/blacklist_add", of("g", 2, json!({"uids": ["bob"]})));
-    assert_eq!(w.verdict("bob", "g", 2), 4);
-    w.ok("/channel/whitelist_add", of("g", 2, json!({"uids": ["other"]})));
-    assert_eq!(w.verdict("ann", "g", 2), 13);
-    info("g", 2, json!({"ban": 1}));
-    assert_eq!(w.verdict("ann", "g", 2), 19);
-    info("g", 2, json!({"disband": 1}));
-    assert_eq!(w.verdict("ann", "g", 2), 24);
-    info("ann", 1, json!({"send_ban": 1}));
-    assert_eq!(w.verdict("ann", "bob", 1), 25, "they may not send at all");
-    assert_eq!(w.verdict("bob", "ann", 1), 1, "but is written to");
-    assert_eq!(w.verdict("bob", "a@b", 1), 16);
-    assert_eq!(w.verdict("bob", "x", 0), 23);
+    w.create_group("g", &["ann", "bob"]);
+    let set_info =
+        |id: &str, channel_type: u8, extra: Value| w.post_ok("/channel/info", channel_body(id, channel_type, extra));
+    assert_eq!(w.sendack_reason("eve", "g", 2), 3);
+    w.post_ok("/channel/blacklist_add", channel_body("g", 2, json!({"uids": ["bob"]})));
+    assert_eq!(w.sendack_reason("bob", "g", 2), 4);
+    w.post_ok("/channel/whitelist_add", channel_body("g", 2, json!({"uids": ["other"]})));
+    assert_eq!(w.sendack_reason("ann", "g", 2), 13);
+    set_info("g", 2, json!({"ban": 1}));
+    assert_eq!(w.sendack_reason("ann", "g", 2), 19);
+    set_info("g", 2, json!({"disband": 1}));
+    assert_eq!(w.sendack_reason("ann", "g", 2), 24);
+    set_info("ann", 1, json!({"send_ban": 1}));
+    assert_eq!(w.sendack_reason("ann", "bob", 1), 25, "they may not send at all");
+    assert_eq!(w.sendack_reason("bob", "ann", 1), 1, "but is written to");
+    assert_eq!(w.sendack_reason("bob", "a@b", 1), 16);
+    assert_eq!(w.sendack_reason("bob", "x", 0), 23);
     // The pair's own record.
-    let pair = w.read("/conversation/channels", json!({"uid": "bob"}));
-    let pair =
-        pair.as_array().expect("a list").iter().find_map(|c| c["channel_id"].as_str().filter(|id| id.contains('@')));
-    info(pair.expect("the pair of ann and bob"), 1, json!({"ban": 1}));
-    assert_eq!(w.verdict("bob", "ann", 1), 19);
+    let channels = w.post("/conversation/channels", json!({"uid": "bob"}));
+    let person_channel_id = channels
+        .as_array()
+        .expect("a list")
+        .iter()
+        .find_map(|c| c["channel_id"].as_str().filter(|id| id.contains('@')));
+    set_info(person_channel_id.expect("the pair of ann and bob"), 1, json!({"ban": 1}));
+    assert_eq!(w.sendack_reason("bob", "ann", 1), 19);
 }
 
 #[test]
-fn a_command_is_stopped_as_its_channel_is() {
+fn ban_and_disband_also_block_commands() {
     let w = World::start();
-    w.group("g", &["ann"]);
-    let command = || w.client("ann").send("g", 2, Flags::SYNC_ONCE).0;
-    assert_eq!(command(), 1);
-    w.ok("/channel/info", of("g", 2, json!({"ban": 1})));
-    assert_eq!(command(), 19);
-    w.ok("/channel/info", of("g", 2, json!({"disband": 1})));
-    assert_eq!(command(), 24);
+    w.create_group("g", &["ann"]);
+    let send_command = || w.connect("ann").send("g", 2, Flags::SYNC_ONCE).0;
+    assert_eq!(send_command(), 1);
+    w.post_ok("/channel/info", channel_body("g", 2, json!({"ban": 1})));
+    assert_eq!(send_command(), 19);
+    w.post_ok("/channel/info", channel_body("g", 2, json!({"disband": 1})));
+    assert_eq!(send_command(), 24);
 }
 
 #[test]
-fn a_banned_user_cannot_connect() {
+fn banned_user_cannot_connect() {
     let w = World::start();
-    w.ok("/channel/info", of("eve", 1, json!({"ban": 1})));
+    w.post_ok("/channel/info", channel_body("eve", 1, json!({"ban": 1})));
     match Connection::connect(&w.server.tcp(), &Login::new("eve")) {
         Err(ConnectError::Refused(reason)) => assert_eq!(reason.0, 19),
         other => panic!("not refused: {:?}", other.map(|_| ())),
     }
-    assert_eq!(w.verdict("ann", "eve", 1), 1, "others still write to them");
-    w.ok("/channel/info", of("eve", 1, json!({})));
-    drop(w.client("eve"));
+    assert_eq!(w.sendack_reason("ann", "eve", 1), 1, "others still write to them");
+    w.post_ok("/channel/info", channel_body("eve", 1, json!({})));
+    drop(w.connect("eve"));
 }
 
 #[test]
-fn temporary_channels_take_a_list() {
+fn temporary_channel_accepts_subscriber_list() {
     let w = World::start();
-    w.ok("/tmpchannel/subscriber_set", json!({"channel_id": "t", "uids": ["ann"]}));
-    assert_eq!((w.verdict("ann", "t", 8), w.verdict("bob", "t", 8)), (1, 3));
-    w.err("/tmpchannel/subscriber_set", json!({"channel_id": "t", "uids": []}));
-    w.err("/tmpchannel/subscriber_set", json!({"channel_id": "", "uids": ["ann"]}));
+    w.post_ok("/tmpchannel/subscriber_set", json!({"channel_id": "t", "uids": ["ann"]}));
+    assert_eq!((w.sendack_reason("ann", "t", 8), w.sendack_reason("bob", "t", 8)), (1, 3));
+    w.post_err("/tmpchannel/subscriber_set", json!({"channel_id": "t", "uids": []}));
+    w.post_err("/tmpchannel/subscriber_set", json!({"channel_id": "", "uids": ["ann"]}));
 }
 
 #[test]
-fn lists_survive_a_crash() {
-    let mut w = World::to_crash();
-    w.group("g", &["ann", "bob"]);
-    w.ok("/channel/blacklist_add", of("g", 2, json!({"uids": ["bob"]})));
-    w.ok("/channel/whitelist_add", of("h", 2, json!({"uids": ["ann"]})));
+fn channel_lists_survive_crash() {
+    let mut w = World::start_for_crash_test();
+    w.create_group("g", &["ann", "bob"]);
+    w.post_ok("/channel/blacklist_add", channel_body("g", 2, json!({"uids": ["bob"]})));
+    w.post_ok("/channel/whitelist_add", channel_body("h", 2, json!({"uids": ["ann"]})));
     w.server.restart();
-    assert_eq!((w.verdict("ann", "g", 2), w.verdict("bob", "g", 2)), (1, 4));
-    assert_eq!(names(&w.get("/channel/whitelist?channel_id=h&channel_type=2"), "uid"), ["ann"]);
+    assert_eq!((w.sendack_reason("ann", "g", 2), w.sendack_reason("bob", "g", 2)), (1, 4));
+    assert_eq!(pluck_sorted_strings(&w.get("/channel/whitelist?channel_id=h&channel_type=2"), "uid"), ["ann"]);
 }

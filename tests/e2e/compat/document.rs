@@ -1,12 +1,12 @@
 //! `docs/compatibility.md` is made from the tables, and every piece of evidence that they name exists.
 
-use super::semantics::{Proof, SEMANTICS};
-use super::table::{CHECKLIST, DEFECTS, Line, OTHERS, ROUTES, Verdict};
+use super::api_table::{API_DEFECTS, CHECKLIST, CompatEntry, CompatStatus, OTHER_ROUTES, P0_ROUTES};
+use super::semantic_defects::{Coverage, SEMANTIC_DEFECTS};
 use std::fmt::Write;
 use std::fs;
 use wukong_tests::workspace_root;
 
-const HEAD: &str = "\
+const INTRO: &str = "\
 # Compatibility
 
 Written by `UPDATE=1 cargo test --test e2e compat::document`, which also holds it to the truth: each line names the \
@@ -18,111 +18,121 @@ the defect below. *Missing*: not there, and why.
 ";
 
 /// The evidence of one line, each piece on its own.
-fn pieces(shown_by: &str) -> impl Iterator<Item = &str> {
-    shown_by.split_whitespace()
+fn split_citations(evidence: &str) -> impl Iterator<Item = &str> {
+    evidence.split_whitespace()
 }
 
-fn cell(shown_by: &str) -> String {
-    pieces(shown_by).map(|piece| format!("`{piece}`")).collect::<Vec<_>>().join(", ")
+fn format_evidence(evidence: &str) -> String {
+    split_citations(evidence).map(|citation| format!("`{citation}`")).collect::<Vec<_>>().join(", ")
 }
 
-fn table(out: &mut String, title: &str, column: &str, lines: &[Line]) {
-    let count = |wanted: fn(&Verdict) -> bool| lines.iter().filter(|l| wanted(&l.verdict)).count();
-    let same = count(|v| matches!(v, Verdict::Same));
-    let better = count(|v| matches!(v, Verdict::Better(_)));
-    let missing = count(|v| matches!(v, Verdict::Missing(_)));
-    let total = lines.len();
+fn write_table(out: &mut String, title: &str, id_column: &str, entries: &[CompatEntry]) {
+    let count = |predicate: fn(&CompatStatus) -> bool| entries.iter().filter(|entry| predicate(&entry.status)).count();
+    let same = count(|v| matches!(v, CompatStatus::Same));
+    let better = count(|v| matches!(v, CompatStatus::Better(_)));
+    let missing = count(|v| matches!(v, CompatStatus::Missing(_)));
+    let total = entries.len();
     // Writing to a string does not fail.
     let _ = writeln!(out, "\n## {title}\n\n{total} lines: {same} same, {better} better, {missing} missing.\n");
-    let _ = writeln!(out, "| {column} | What | Verdict | Shown by |\n|---|---|---|---|");
-    for line in lines {
-        let verdict = match line.verdict {
-            Verdict::Same => "same".to_owned(),
-            Verdict::Better("") => "better".to_owned(),
-            Verdict::Better(defects) => format!("better ({defects})"),
-            Verdict::Missing(why) => format!("missing: {why}"),
+    let _ = writeln!(out, "| {id_column} | What | Verdict | Shown by |\n|---|---|---|---|");
+    for entry in entries {
+        let status = match entry.status {
+            CompatStatus::Same => "same".to_owned(),
+            CompatStatus::Better("") => "better".to_owned(),
+            CompatStatus::Better(defects) => format!("better ({defects})"),
+            CompatStatus::Missing(reason) => format!("missing: {reason}"),
         };
-        let _ = writeln!(out, "| {} | {} | {verdict} | {} |", line.id, line.title, cell(line.shown_by));
+        let _ = writeln!(out, "| {} | {} | {status} | {} |", entry.id, entry.title, format_evidence(entry.evidence));
     }
 }
 
-fn semantics(out: &mut String) {
-    let shown = SEMANTICS.iter().filter(|(_, _, proof)| matches!(proof, Proof::By(_))).count();
-    let total = SEMANTICS.len();
+fn write_semantic_defects(out: &mut String) {
+    let covered = SEMANTIC_DEFECTS.iter().filter(|(_, _, coverage)| matches!(coverage, Coverage::CoveredBy(_))).count();
+    let total = SEMANTIC_DEFECTS.len();
     let _ = writeln!(out, "\n## Defects of the reference's semantics\n");
     let _ = writeln!(
         out,
         "What would fail, should a defect of the reference be repeated: a test, an oracle of the simulator (`sim/check/src/oracle/`), or \
-         what must notice a planted bug (`mutant:`). {shown} of {total} are held so.\n"
+         what must notice a planted bug (`mutant:`). {covered} of {total} are held so.\n"
     );
     let _ = writeln!(out, "| No. | Defect | What would fail |\n|---|---|---|");
-    for (number, title, proof) in SEMANTICS {
-        let told = match proof {
-            Proof::By(shown_by) => cell(shown_by),
-            Proof::Kept(why, shown_by) => format!("kept, because {why}: {}", cell(shown_by)),
-            Proof::Not(why) => format!("nothing: {why}"),
+    for (number, title, coverage) in SEMANTIC_DEFECTS {
+        let cell = match coverage {
+            Coverage::CoveredBy(evidence) => format_evidence(evidence),
+            Coverage::SameAsUpstream(reason, evidence) => {
+                format!("kept, because {reason}: {}", format_evidence(evidence))
+            }
+            Coverage::NotCovered(reason) => format!("nothing: {reason}"),
         };
-        let _ = writeln!(out, "| {number} | {title} | {told} |");
+        let _ = writeln!(out, "| {number} | {title} | {cell} |");
     }
 }
 
-fn document() -> String {
-    let mut out = HEAD.to_owned();
-    table(&mut out, "Routes that every back end uses (P0)", "Section", ROUTES);
-    table(&mut out, "Other routes", "Section", OTHERS);
-    table(&mut out, "Acceptance checklist", "No.", CHECKLIST);
-    table(&mut out, "Defects of the reference's HTTP API", "No.", DEFECTS);
-    semantics(&mut out);
+fn render_document() -> String {
+    let mut out = INTRO.to_owned();
+    write_table(&mut out, "Routes that every back end uses (P0)", "Section", P0_ROUTES);
+    write_table(&mut out, "Other routes", "Section", OTHER_ROUTES);
+    write_table(&mut out, "Acceptance checklist", "No.", CHECKLIST);
+    write_table(&mut out, "Defects of the reference's HTTP API", "No.", API_DEFECTS);
+    write_semantic_defects(&mut out);
     out
 }
 
 #[test]
-fn the_document_is_up_to_date() {
+fn compatibility_document_is_up_to_date() {
     let path = workspace_root().join("docs/compatibility.md");
-    let wanted = document();
+    let expected = render_document();
     if std::env::var_os("UPDATE").is_some() {
-        fs::write(&path, &wanted).expect("written");
+        fs::write(&path, &expected).expect("written");
     }
-    let have = fs::read_to_string(&path).unwrap_or_default();
-    assert!(have == wanted, "docs/compatibility.md is out of date: run this test with UPDATE=1");
+    let actual = fs::read_to_string(&path).unwrap_or_default();
+    assert!(actual == expected, "docs/compatibility.md is out of date: run this test with UPDATE=1");
 }
 
 /// Where a piece of evidence lies, and what must stand there.
-fn place(piece: &str) -> (String, String) {
-    if let Some(mutant) = piece.strip_prefix("mutant:") {
+fn resolve_citation(citation: &str) -> (String, String) {
+    if let Some(mutant) = citation.strip_prefix("mutant:") {
         return ("core/base/src/mutants.rs".to_owned(), format!("    {mutant},"));
     }
-    match piece.split_once("::") {
+    match citation.split_once("::") {
         Some((file, test)) if file.contains('/') => (file.to_owned(), format!("#[test]\nfn {test}() {{")),
         Some((module, test)) => (format!("tests/e2e/compat/{module}.rs"), format!("#[test]\nfn {test}() {{")),
-        None => (piece.to_owned(), String::new()),
+        None => (citation.to_owned(), String::new()),
     }
 }
 
 #[test]
-fn all_evidence_exists() {
-    let lines = [ROUTES, OTHERS, CHECKLIST, DEFECTS].into_iter().flatten();
-    let missing_or_shown = lines.clone().all(|l| matches!(l.verdict, Verdict::Missing(_)) == l.shown_by.is_empty());
-    assert!(missing_or_shown, "a line is missing or shown, not both");
-    let shown = lines.map(|l| l.shown_by).chain(SEMANTICS.iter().map(|(_, _, proof)| match proof {
-        Proof::By(shown_by) | Proof::Kept(_, shown_by) => *shown_by,
-        Proof::Not(_) => "",
-    }));
-    for piece in shown.flat_map(pieces) {
-        let (file, wanted) = place(piece);
-        let text = fs::read_to_string(workspace_root().join(&file)).unwrap_or_else(|e| panic!("{piece}: {file}: {e}"));
+fn all_cited_tests_files_and_mutants_exist() {
+    let entries = [P0_ROUTES, OTHER_ROUTES, CHECKLIST, API_DEFECTS].into_iter().flatten();
+    let evidence_matches_status =
+        entries.clone().all(|entry| matches!(entry.status, CompatStatus::Missing(_)) == entry.evidence.is_empty());
+    assert!(evidence_matches_status, "a line is missing or shown, not both");
+    let all_evidence =
+        entries.map(|entry| entry.evidence).chain(SEMANTIC_DEFECTS.iter().map(|(_, _, coverage)| match coverage {
+            Coverage::CoveredBy(evidence) | Coverage::SameAsUpstream(_, evidence) => *evidence,
+            Coverage::NotCovered(_) => "",
+        }));
+    for citation in all_evidence.flat_map(split_citations) {
+        let (file, expected) = resolve_citation(citation);
+        let text =
+            fs::read_to_string(workspace_root().join(&file)).unwrap_or_else(|e| panic!("{citation}: {file}: {e}"));
         let lines = text.lines().filter(|line| !line.trim_start().starts_with("#[ignore"));
         let text = lines.collect::<Vec<_>>().join("\n");
         // Tests within a module are indented.
         let text = text.replace("    #[test]\n    fn ", "#[test]\nfn ");
-        assert!(text.contains(&wanted), "{piece} is not in {file}");
+        assert!(text.contains(&expected), "{citation} is not in {file}");
     }
 }
 
 #[test]
-fn every_line_of_the_contract_has_its_place() {
-    let numbers = |lines: &[Line]| lines.iter().map(|l| l.id.parse::<usize>().expect("a number")).collect::<Vec<_>>();
+fn tables_cover_every_numbered_spec_item() {
+    let numbers = |entries: &[CompatEntry]| {
+        entries.iter().map(|entry| entry.id.parse::<usize>().expect("a number")).collect::<Vec<_>>()
+    };
     assert_eq!(numbers(CHECKLIST), (1..=14).collect::<Vec<_>>());
-    assert_eq!(numbers(DEFECTS), (1..=27).collect::<Vec<_>>());
-    assert_eq!(SEMANTICS.iter().map(|(n, _, _)| usize::from(*n)).collect::<Vec<_>>(), (1..=68).collect::<Vec<_>>());
+    assert_eq!(numbers(API_DEFECTS), (1..=27).collect::<Vec<_>>());
+    assert_eq!(
+        SEMANTIC_DEFECTS.iter().map(|(n, _, _)| usize::from(*n)).collect::<Vec<_>>(),
+        (1..=68).collect::<Vec<_>>()
+    );
 }

@@ -2,95 +2,95 @@
 //!
 //! The text of an open stream dies with its leader, which the last test is about. The others spare the victim while they need such text.
 
-use super::world::{Person, World, base64, members, merge};
+use super::world::{TestClient, World, base64, field_names, merge_fields};
 use serde_json::{Value, json};
 use wukong_client::{Event, Login};
 use wukong_proto::Frame;
-use wukong_proto::jsonrpc::Said;
+use wukong_proto::jsonrpc::ReplyBody;
 use wukong_tests::support::{JsonClient, TIMEOUT};
 
 /// A message that events will follow: from a bot to bob.
-fn begin(w: &World, no: &str) -> Value {
-    let sent = w.say("bot", "bob", 1, json!({"client_msg_no": no, "is_stream": 1}));
+fn start_stream(w: &World, msg_no: &str) -> Value {
+    let sent = w.api_send("bot", "bob", 1, json!({"client_msg_no": msg_no, "is_stream": 1}));
     assert_eq!(sent["reason"], json!(1), "{sent}");
     sent
 }
 
-fn event(no: &str, id: &str, kind: &str, more: Value) -> Value {
+fn event_body(msg_no: &str, id: &str, event_type: &str, extra: Value) -> Value {
     let mut body = json!({
-        "channel_id": "bob", "channel_type": 1, "client_msg_no": no, "event_id": id, "event_type": kind,
+        "channel_id": "bob", "channel_type": 1, "client_msg_no": msg_no, "event_id": id, "event_type": event_type,
     });
-    merge(&mut body, more);
+    merge_fields(&mut body, extra);
     body
 }
 
-fn delta(no: &str, id: &str, text: &str) -> Value {
-    event(no, id, "stream.delta", json!({"payload": {"kind": "text", "delta": text}}))
+fn delta_body(msg_no: &str, id: &str, text: &str) -> Value {
+    event_body(msg_no, id, "stream.delta", json!({"payload": {"kind": "text", "delta": text}}))
 }
 
 /// The `data` of an answer.
-fn told(w: &World, path: &str, body: Value) -> Value {
-    let mut answer = w.read(path, body);
-    assert_eq!((members(&answer).len(), &answer["status"]), (2, &json!(200)), "{answer}");
-    answer["data"].take()
+fn post_for_data(w: &World, path: &str, body: Value) -> Value {
+    let mut response = w.post(path, body);
+    assert_eq!((field_names(&response).len(), &response["status"]), (2, &json!(200)), "{response}");
+    response["data"].take()
 }
 
-fn add(w: &World, body: Value) -> Value {
-    told(w, "/message/event", body)
+fn add_event(w: &World, body: Value) -> Value {
+    post_for_data(w, "/message/event", body)
 }
 
 /// The message as bob syncs it.
-fn message(w: &World, more: Value) -> Value {
+fn sync_first_message(w: &World, extra: Value) -> Value {
     let mut body = json!({"login_uid": "bob", "channel_id": "bot", "channel_type": 1});
-    merge(&mut body, more);
-    w.read("/channel/messagesync", body)["messages"][0].clone()
+    merge_fields(&mut body, extra);
+    w.post("/channel/messagesync", body)["messages"][0].clone()
 }
 
 /// The next EVENT: type, id, data.
-fn hears(person: &mut Person) -> (String, String, Value) {
+fn recv_event(client: &mut TestClient) -> (String, String, Value) {
     loop {
-        match person.client.recv(TIMEOUT) {
+        match client.conn.recv(TIMEOUT) {
             Ok(Some(Event::Other(Frame::Event(e)))) => {
                 return (e.kind.to_string(), e.id.to_string(), serde_json::from_slice(&e.data).expect("JSON"));
             }
-            Ok(Some(Event::Recv(recv))) => person.client.recv_ack(&recv).expect("acknowledged"),
+            Ok(Some(Event::Recv(recv))) => client.conn.recv_ack(&recv).expect("acknowledged"),
             other => panic!("no EVENT: {other:?}"),
         }
     }
 }
 
 #[test]
-fn a_stream_has_a_session_wherever_its_events_go() {
+fn stream_session_is_found_from_any_shard() {
     let w = World::start();
-    let sent = begin(&w, "m1");
+    let sent = start_stream(&w, "m1");
     // Nobody says who the sender is, or which message it is: the session does, on whatever shard.
-    let mut bob = w.client("bob");
-    w.server.victim.spare();
-    let got = add(&w, delta("m1", "e1", "hel"));
-    assert_eq!((&got["from_uid"], &got["channel_id"]), (&json!("bot"), &json!("bob")));
-    let (_, _, data) = hears(&mut bob);
+    let mut bob = w.connect("bob");
+    w.server.victim.suspend_kills();
+    let result = add_event(&w, delta_body("m1", "e1", "hel"));
+    assert_eq!((&result["from_uid"], &result["channel_id"]), (&json!("bot"), &json!("bob")));
+    let (_, _, data) = recv_event(&mut bob);
     assert_eq!((&data["from_uid"], &data["message_id"]), (&json!("bot"), &sent["message_id"]));
-    assert_eq!(message(&w, json!({}))["setting"].as_u64().map(|s| s & 2), Some(2));
+    assert_eq!(sync_first_message(&w, json!({}))["setting"].as_u64().map(|s| s & 2), Some(2));
     // Without one it is the system's.
-    assert_eq!(add(&w, delta("other", "e1", "x"))["from_uid"], json!("____system"));
+    assert_eq!(add_event(&w, delta_body("other", "e1", "x"))["from_uid"], json!("____system"));
     // A number is that of a message within its channel.
-    w.say("bot", "cid", 1, json!({"client_msg_no": "m1", "is_stream": 1}));
-    let mut of_cid = delta("m1", "e1", "another");
-    merge(&mut of_cid, json!({"channel_id": "cid"}));
-    add(&w, of_cid);
-    assert_eq!(message(&w, json!({}))["stream_data"], json!(base64(b"hel")));
+    w.api_send("bot", "cid", 1, json!({"client_msg_no": "m1", "is_stream": 1}));
+    let mut cid_delta = delta_body("m1", "e1", "another");
+    merge_fields(&mut cid_delta, json!({"channel_id": "cid"}));
+    add_event(&w, cid_delta);
+    assert_eq!(sync_first_message(&w, json!({}))["stream_data"], json!(base64(b"hel")));
 }
 
 #[test]
-fn events_reach_who_is_there_and_are_stored_when_they_end() {
+fn events_are_pushed_live_and_stored_when_stream_closes() {
     let w = World::start();
-    w.server.victim.spare();
-    begin(&w, "m1");
+    w.server.victim.suspend_kills();
+    start_stream(&w, "m1");
     let device = |id: &str| Login { device_id: id.to_owned(), ..Login::new("bob") };
-    let (mut bob, mut old) = (w.login(&device("new")), w.login(&Login { version: 4, ..device("old") }));
-    let (mut easy, _) = JsonClient::connect(&w.server.ws(), &device("easy")).expect("connected");
-    let got = add(&w, delta("m1", "e1", "hel"));
-    let names = [
+    let (mut bob, mut v4_client) = (w.login(&device("new")), w.login(&Login { version: 4, ..device("old") }));
+    let (mut json_client, _) = JsonClient::connect(&w.server.ws(), &device("easy")).expect("connected");
+    let result = add_event(&w, delta_body("m1", "e1", "hel"));
+    let expected_fields = [
         "channel_id",
         "channel_type",
         "client_msg_no",
@@ -100,26 +100,26 @@ fn events_reach_who_is_there_and_are_stored_when_they_end() {
         "msg_event_seq",
         "stream_status",
     ];
-    assert_eq!(members(&got), names);
+    assert_eq!(field_names(&result), expected_fields);
     assert_eq!(
-        (&got["event_key"], &got["msg_event_seq"], &got["stream_status"]),
+        (&result["event_key"], &result["msg_event_seq"], &result["stream_status"]),
         (&json!("main"), &json!(0), &json!("open"))
     );
-    add(&w, delta("m1", "e2", "lo"));
+    add_event(&w, delta_body("m1", "e2", "lo"));
     // An answer that was lost: the same event again.
-    add(&w, delta("m1", "e2", "lo"));
-    let close = event("m1", "e3", "Stream.Close", json!({"payload": {"end_reason": "3"}, "occurred_at": 77}));
-    let got = add(&w, close.clone());
-    assert_eq!((&got["msg_event_seq"], &got["stream_status"]), (&json!(1), &json!("closed")));
-    assert_eq!(add(&w, close), got, "repeated, it changes nothing");
-    w.err("/message/event", delta("m1", "e4", "late"));
-    for (kind, id) in [("stream.delta", "e1"), ("stream.delta", "e2"), ("Stream.Close", "e3")] {
-        let (k, i, data) = hears(&mut bob);
-        assert_eq!((k.as_str(), i.as_str()), (kind, id));
-        match easy.recv(TIMEOUT).expect("open").expect("an event").said {
-            Said::Event(e) => {
-                let same: Value = serde_json::from_slice(&e.data).expect("JSON");
-                assert_eq!((&*e.kind, &*e.id, &same), (kind, id, &data));
+    add_event(&w, delta_body("m1", "e2", "lo"));
+    let close = event_body("m1", "e3", "Stream.Close", json!({"payload": {"end_reason": "3"}, "occurred_at": 77}));
+    let result = add_event(&w, close.clone());
+    assert_eq!((&result["msg_event_seq"], &result["stream_status"]), (&json!(1), &json!("closed")));
+    assert_eq!(add_event(&w, close), result, "repeated, it changes nothing");
+    w.post_err("/message/event", delta_body("m1", "e4", "late"));
+    for (event_type, id) in [("stream.delta", "e1"), ("stream.delta", "e2"), ("Stream.Close", "e3")] {
+        let (actual_type, actual_id, data) = recv_event(&mut bob);
+        assert_eq!((actual_type.as_str(), actual_id.as_str()), (event_type, id));
+        match json_client.recv(TIMEOUT).expect("open").expect("an event").body {
+            ReplyBody::Event(e) => {
+                let json_data: Value = serde_json::from_slice(&e.data).expect("JSON");
+                assert_eq!((&*e.kind, &*e.id, &json_data), (event_type, id, &data));
             }
             other => panic!("{other:?}"),
         }
@@ -129,82 +129,82 @@ fn events_reach_who_is_there_and_are_stored_when_they_end() {
         }
     }
     // Codecs before version 5 fail on it.
-    old.hears_nothing();
+    v4_client.expect_no_event();
     w.server.victim.kill();
-    let shown = message(&w, json!({}));
+    let message = sync_first_message(&w, json!({}));
     assert_eq!(
-        (&shown["end"], &shown["end_reason"], &shown["stream_data"]),
+        (&message["end"], &message["end_reason"], &message["stream_data"]),
         (&json!(1), &json!(3), &json!(base64(b"hello")))
     );
-    assert_eq!(shown["event_sync_hint"], json!({"client_msg_no": "m1", "from_msg_event_seq": 0}));
-    let key = json!({
+    assert_eq!(message["event_sync_hint"], json!({"client_msg_no": "m1", "from_msg_event_seq": 0}));
+    let lane = json!({
         "event_key": "main", "status": "closed", "last_msg_event_seq": 1, "end_reason": 3,
         "snapshot": {"kind": "text", "text": "hello"},
     });
     let meta = json!({
-        "has_events": true, "completed": false, "event_version": 1, "last_msg_event_seq": 1, "event_count": 1, "events": [key],
+        "has_events": true, "completed": false, "event_version": 1, "last_msg_event_seq": 1, "event_count": 1, "events": [lane],
     });
-    assert_eq!(shown["event_meta"], meta);
-    let basic = message(&w, json!({"event_summary_mode": "basic"}));
+    assert_eq!(message["event_meta"], meta);
+    let basic = sync_first_message(&w, json!({"event_summary_mode": "basic"}));
     assert_eq!(basic["event_meta"]["events"][0].get("snapshot"), None);
-    let recent = w.conversation("bob", "bot", |_| true)["recents"][0].clone();
+    let recent = w.wait_for_conversation("bob", "bot", |_| true)["recents"][0].clone();
     assert_eq!(recent["event_meta"], meta);
-    let named = w.read(
+    let conversations = w.post(
         "/conversation/syncByChannels",
         json!({"uid": "bob", "channels": [{"channel_id": "bot", "channel_type": 1}]}),
     );
-    assert_eq!(named[0]["recents"][0]["event_meta"], meta);
+    assert_eq!(conversations[0]["recents"][0]["event_meta"], meta);
 }
 
 #[test]
-fn an_event_that_breaks_a_rule_is_refused() {
+fn invalid_event_requests_are_rejected() {
     let w = World::start();
-    let full = event("m1", "e1", "stream.delta", json!({"payload": 1}));
-    for name in ["channel_id", "client_msg_no", "event_id", "event_type"] {
-        let mut body = full.clone();
-        body[name] = json!(" ");
-        w.err("/message/event", body);
+    let valid = event_body("m1", "e1", "stream.delta", json!({"payload": 1}));
+    for field in ["channel_id", "client_msg_no", "event_id", "event_type"] {
+        let mut body = valid.clone();
+        body[field] = json!(" ");
+        w.post_err("/message/event", body);
     }
-    for more in [
+    for extra in [
         json!({"channel_type": 0}),
         json!({"channel_id": "a@b"}),
         json!({"event_key": "__finish__"}),
         json!({"event_id": 7}),
     ] {
-        let mut body = full.clone();
-        merge(&mut body, more);
-        w.err("/message/event", body);
+        let mut body = valid.clone();
+        merge_fields(&mut body, extra);
+        w.post_err("/message/event", body);
     }
-    for more in [json!({"limit": -1}), json!({"client_msg_no": ""}), json!({"from_uid": ""})] {
+    for extra in [json!({"limit": -1}), json!({"client_msg_no": ""}), json!({"from_uid": ""})] {
         let mut body = json!({"channel_id": "bob", "channel_type": 1, "client_msg_no": "m1", "from_uid": "bot"});
-        merge(&mut body, more);
-        w.err("/message/eventsync", body);
+        merge_fields(&mut body, extra);
+        w.post_err("/message/eventsync", body);
     }
     // What it does not know, it ignores.
-    let mut more = full;
-    merge(&mut more, json!({"headers": {"a": "b"}, "visibility": "anything"}));
-    add(&w, more);
+    let mut with_unknown_fields = valid;
+    merge_fields(&mut with_unknown_fields, json!({"headers": {"a": "b"}, "visibility": "anything"}));
+    add_event(&w, with_unknown_fields);
 }
 
 #[test]
-fn the_lanes_of_a_message_are_synced() {
+fn eventsync_returns_lanes_with_filters_and_pagination() {
     let w = World::start();
-    begin(&w, "m1");
-    let note = |key: &str, more: Value| {
-        let mut body = event("m1", &format!("of {key}"), "note", json!({"event_key": key}));
-        merge(&mut body, more);
-        add(&w, body);
+    start_stream(&w, "m1");
+    let add_note = |key: &str, extra: Value| {
+        let mut body = event_body("m1", &format!("of {key}"), "note", json!({"event_key": key}));
+        merge_fields(&mut body, extra);
+        add_event(&w, body);
     };
-    note("a", json!({"occurred_at": 7}));
-    note("hidden", json!({"visibility": "private"}));
-    note("secret", json!({"visibility": "restricted"}));
-    add(&w, event("m1", "s", "stream.snapshot", json!({"event_key": "b", "payload": {"rows": [1, 2]}})));
-    let ask = |more: Value| {
+    add_note("a", json!({"occurred_at": 7}));
+    add_note("hidden", json!({"visibility": "private"}));
+    add_note("secret", json!({"visibility": "restricted"}));
+    add_event(&w, event_body("m1", "s", "stream.snapshot", json!({"event_key": "b", "payload": {"rows": [1, 2]}})));
+    let sync_events = |extra: Value| {
         let mut body = json!({"channel_id": "bob", "channel_type": 1, "from_uid": "bot", "client_msg_no": "m1"});
-        merge(&mut body, more);
-        told(&w, "/message/eventsync", body)
+        merge_fields(&mut body, extra);
+        post_for_data(&w, "/message/eventsync", body)
     };
-    let all = json!({
+    let expected = json!({
         "client_msg_no": "m1", "from_msg_event_seq": 0, "next_msg_event_seq": 4, "more": 0, "filtered_by_event_key": "",
         "events": [
             {"msg_event_seq": 1, "event_id": "of a", "event_key": "a", "event_type": "note", "visibility": "", "occurred_at": 7,
@@ -213,49 +213,57 @@ fn the_lanes_of_a_message_are_synced() {
              "occurred_at": 0, "payload": {"rows": [1, 2]}},
         ],
     });
-    let mut got = ask(json!({}));
-    assert!(got["events"][1]["occurred_at"].as_i64().is_some_and(|ms| ms > 1_600_000_000_000), "now: {got}");
-    got["events"][1]["occurred_at"] = json!(0);
-    assert_eq!(got, all);
+    let mut actual = sync_events(json!({}));
+    assert!(actual["events"][1]["occurred_at"].as_i64().is_some_and(|ms| ms > 1_600_000_000_000), "now: {actual}");
+    actual["events"][1]["occurred_at"] = json!(0);
+    assert_eq!(actual, expected);
     // Private ones are left out before the page is cut: it is full, and says whether there is more.
-    let page = ask(json!({"limit": 2}));
+    let page = sync_events(json!({"limit": 2}));
     assert_eq!((page["events"].as_array().map(Vec::len), &page["more"]), (Some(2), &json!(0)));
-    let page = ask(json!({"limit": 1}));
+    let page = sync_events(json!({"limit": 1}));
     assert_eq!((&page["next_msg_event_seq"], &page["more"]), (&json!(1), &json!(1)));
-    let rest = ask(json!({"from_msg_event_seq": 1}));
+    let rest = sync_events(json!({"from_msg_event_seq": 1}));
     assert_eq!(rest["events"][0]["event_key"], json!("b"));
-    assert_eq!(ask(json!({"include_private": 1}))["events"].as_array().map(Vec::len), Some(4));
-    let one = ask(json!({"event_key": "b"}));
-    assert_eq!((one["events"].as_array().map(Vec::len), &one["filtered_by_event_key"]), (Some(1), &json!("b")));
+    assert_eq!(sync_events(json!({"include_private": 1}))["events"].as_array().map(Vec::len), Some(4));
+    let filtered = sync_events(json!({"event_key": "b"}));
+    assert_eq!(
+        (filtered["events"].as_array().map(Vec::len), &filtered["filtered_by_event_key"]),
+        (Some(1), &json!("b"))
+    );
     // Nothing is known of what nobody wrote.
-    assert_eq!(ask(json!({"client_msg_no": "m2"}))["events"], json!([]));
+    assert_eq!(sync_events(json!({"client_msg_no": "m2"}))["events"], json!([]));
 }
 
 #[test]
-fn what_was_answered_survives_a_crash_and_what_was_lost_is_said_to_be() {
-    let mut w = World::to_crash();
-    begin(&w, "m1");
-    add(
+fn snapshots_survive_crash_and_lost_deltas_are_reported() {
+    let mut w = World::start_for_crash_test();
+    start_stream(&w, "m1");
+    add_event(
         &w,
-        event("m1", "e1", "stream.snapshot", json!({"event_key": "tool", "payload": {"kind": "text", "text": "4"}})),
+        event_body(
+            "m1",
+            "e1",
+            "stream.snapshot",
+            json!({"event_key": "tool", "payload": {"kind": "text", "text": "4"}}),
+        ),
     );
-    add(&w, delta("m1", "e2", "half"));
+    add_event(&w, delta_body("m1", "e2", "half"));
     w.server.kill9();
     w.server.launch();
     w.api = w.server.api();
     // An empty text in its place would look like the whole one.
-    for kind in ["stream.close", "stream.finish"] {
-        let answer = w.api.post("/message/event", &event("m1", "e3", kind, json!({})));
-        assert_eq!(answer.status, 400);
-        assert!(answer.json()["msg"].as_str().is_some_and(|m| m.contains("stream.snapshot")), "{answer:?}");
+    for event_type in ["stream.close", "stream.finish"] {
+        let response = w.api.post("/message/event", &event_body("m1", "e3", event_type, json!({})));
+        assert_eq!(response.status, 400);
+        assert!(response.json()["msg"].as_str().is_some_and(|m| m.contains("stream.snapshot")), "{response:?}");
     }
-    add(&w, event("m1", "e4", "stream.snapshot", json!({"payload": {"kind": "text", "text": "half"}})));
-    add(&w, delta("m1", "e5", " and whole"));
-    let finish = add(&w, event("m1", "e6", "stream.finish", json!({})));
+    add_event(&w, event_body("m1", "e4", "stream.snapshot", json!({"payload": {"kind": "text", "text": "half"}})));
+    add_event(&w, delta_body("m1", "e5", " and whole"));
+    let finish = add_event(&w, event_body("m1", "e6", "stream.finish", json!({})));
     assert_eq!((&finish["event_key"], &finish["stream_status"]), (&json!("__finish__"), &json!("closed")));
-    let shown = message(&w, json!({}));
-    assert_eq!((&shown["end"], &shown["stream_data"]), (&json!(1), &json!(base64(b"half and whole"))));
-    let meta = &shown["event_meta"];
+    let message = sync_first_message(&w, json!({}));
+    assert_eq!((&message["end"], &message["stream_data"]), (&json!(1), &json!(base64(b"half and whole"))));
+    let meta = &message["event_meta"];
     assert_eq!(
         (&meta["completed"], &meta["event_count"], meta.get("open_event_count")),
         (&json!(true), &json!(2), None)

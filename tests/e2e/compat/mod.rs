@@ -2,14 +2,14 @@
 //! `docs/compatibility.md`, which the module `document` writes and checks.
 
 mod any_node;
+mod api_table;
 mod channels;
 mod conversations;
 mod document;
 mod events;
 mod messages;
 mod node;
-mod rights;
-mod semantics;
-mod table;
+mod permissions;
+mod semantic_defects;
 mod users;
 mod world;

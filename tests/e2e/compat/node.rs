@@ -8,26 +8,26 @@ use wukong_proto::Flags;
 use wukong_tests::support::{Api, Options, TIMEOUT, wait_for};
 
 /// Figures are those of one node: in a cluster the back end names that of the clients.
-fn figures(w: &World, path: &str) -> Value {
+fn get_node_stats(w: &World, path: &str) -> Value {
     if w.server.is_cluster() { w.get(&format!("{path}&node_id={}", w.server.node_id())) } else { w.get(path) }
 }
 
 #[test]
-fn cors_and_preflight() {
+fn responses_have_cors_headers_and_preflight_succeeds() {
     let w = World::start();
-    for answer in [w.api.get("/health"), w.api.get("/nope"), w.api.raw("POST", "/message/send", &[], "{")] {
-        assert_eq!(answer.header("Access-Control-Allow-Origin"), Some("*"), "{answer:?}");
-        assert!(answer.header("Access-Control-Allow-Methods").is_some_and(|m| m.contains("POST")));
+    for response in [w.api.get("/health"), w.api.get("/nope"), w.api.request("POST", "/message/send", &[], "{")] {
+        assert_eq!(response.header("Access-Control-Allow-Origin"), Some("*"), "{response:?}");
+        assert!(response.header("Access-Control-Allow-Methods").is_some_and(|m| m.contains("POST")));
     }
     for path in ["/message/send", "/nope"] {
-        let answer = w.api.raw("OPTIONS", path, &[], "");
-        assert_eq!((answer.status, answer.body.as_str()), (204, ""));
-        assert_eq!(answer.header("Access-Control-Allow-Credentials"), Some("true"));
+        let response = w.api.request("OPTIONS", path, &[], "");
+        assert_eq!((response.status, response.body.as_str()), (204, ""));
+        assert_eq!(response.header("Access-Control-Allow-Credentials"), Some("true"));
     }
 }
 
 #[test]
-fn what_is_not_served_is_404_in_text() {
+fn unknown_route_returns_plain_text_404() {
     let w = World::start();
     for (method, path) in [
         ("GET", "/message/send"),
@@ -36,85 +36,89 @@ fn what_is_not_served_is_404_in_text() {
         ("PUT", "/channel"),
         ("GET", "/bench/v1/snapshot"),
     ] {
-        let answer = w.api.raw(method, path, &[], "");
-        assert_eq!((answer.status, answer.body.as_str()), (404, "404 page not found"), "{method} {path}");
-        assert_eq!(answer.header("content-type"), Some("text/plain"));
+        let response = w.api.request(method, path, &[], "");
+        assert_eq!((response.status, response.body.as_str()), (404, "404 page not found"), "{method} {path}");
+        assert_eq!(response.header("content-type"), Some("text/plain"));
     }
     assert_eq!(w.api.get("/user/systemuids/").header("location"), Some("/user/systemuids"));
-    assert_eq!(w.api.raw("POST", "/message/send/", &[], "{}").status, 307);
+    assert_eq!(w.api.request("POST", "/message/send/", &[], "{}").status, 307);
 }
 
 #[test]
-fn members_match_in_any_case_and_types_are_not_bent() {
+fn json_fields_are_case_insensitive_and_strictly_typed() {
     let w = World::start();
-    w.ok(
+    w.post_ok(
         "/channel",
         json!({"Channel_ID": "g", "CHANNEL_TYPE": 2, "Subscribers": ["ann"], "unknown": {"x": [1]}, "ban": null}),
     );
-    assert_eq!(w.verdict("ann", "g", 2), 1);
-    for wrong in [json!("2"), json!(2.5), json!(true), json!(-1), json!(256)] {
-        w.err("/channel", json!({"channel_id": "g", "channel_type": wrong}));
+    assert_eq!(w.sendack_reason("ann", "g", 2), 1);
+    for invalid in [json!("2"), json!(2.5), json!(true), json!(-1), json!(256)] {
+        w.post_err("/channel", json!({"channel_id": "g", "channel_type": invalid}));
     }
-    let answer =
-        w.api.raw("POST", "/channel", &[("Content-Type", "text/html")], r#"{"channel_id":"g","channel_type":2}"#);
-    assert_eq!((answer.status, answer.header("content-type")), (200, Some("application/json; charset=utf-8")));
+    let response =
+        w.api.request("POST", "/channel", &[("Content-Type", "text/html")], r#"{"channel_id":"g","channel_type":2}"#);
+    assert_eq!((response.status, response.header("content-type")), (200, Some("application/json; charset=utf-8")));
     // Bytes may come as numbers too.
     let sent =
-        w.read("/message/send", json!({"from_uid": "a", "channel_id": "b", "channel_type": 1, "payload": [104, 105]}));
+        w.post("/message/send", json!({"from_uid": "a", "channel_id": "b", "channel_type": 1, "payload": [104, 105]}));
     assert_eq!(sent["data"]["reason"], json!(1));
-    let page = w.read("/channel/messagesync", json!({"login_uid": "b", "channel_id": "a", "channel_type": 1}));
+    let page = w.post("/channel/messagesync", json!({"login_uid": "b", "channel_id": "a", "channel_type": 1}));
     assert_eq!(page["messages"][0]["payload"], json!("aGk="));
 }
 
 #[test]
-fn the_manager_token_guards_all_but_probes_and_preflight() {
-    let w = World::with(Options::default().env("WK_MANAGERTOKEN", "secret"));
+fn manager_token_is_required_except_for_probes_and_preflight() {
+    let w = World::start_with(Options::default().env("WK_MANAGERTOKEN", "secret"));
     for (method, path) in
         [("POST", "/message/send"), ("GET", "/route"), ("GET", "/metrics"), ("GET", "/connz"), ("GET", "/nope")]
     {
-        let answer = w.api.raw(method, path, &[("token", "wrong")], "{}");
-        let told = answer.json()["msg"].to_string();
-        assert!(answer.status == 401 && told.contains("token") && told.contains("managerToken"), "{answer:?}");
+        let response = w.api.request(method, path, &[("token", "wrong")], "{}");
+        let message = response.json()["msg"].to_string();
+        assert!(
+            response.status == 401 && message.contains("token") && message.contains("managerToken"),
+            "{response:?}"
+        );
     }
     for path in ["/health", "/healthz", "/readyz"] {
         assert_eq!(w.api.get(path).status, 200, "{path}");
     }
-    assert_eq!(w.api.raw("OPTIONS", "/message/send", &[], "").status, 204);
-    assert_eq!(w.api.raw("GET", "/route", &[("token", "secret")], "").status, 200);
+    assert_eq!(w.api.request("OPTIONS", "/message/send", &[], "").status, 204);
+    assert_eq!(w.api.request("GET", "/route", &[("token", "secret")], "").status, 200);
     // The other routes that used to fail with it: online status and conversation sync.
     let token = [("token", "secret")];
-    assert_eq!(w.api.raw("POST", "/user/onlinestatus", &token, r#"["ann"]"#).json(), json!([]));
-    assert_eq!(w.api.raw("POST", "/conversation/sync", &token, r#"{"uid":"ann","msg_count":1}"#).json(), json!([]));
+    assert_eq!(w.api.request("POST", "/user/onlinestatus", &token, r#"["ann"]"#).json(), json!([]));
+    assert_eq!(w.api.request("POST", "/conversation/sync", &token, r#"{"uid":"ann","msg_count":1}"#).json(), json!([]));
 }
 
 #[test]
-fn addresses_have_the_formats_of_the_sdks() {
+fn route_addresses_match_sdk_formats() {
     let w = World::start();
-    let outside = json!({"tcp_addr": w.server.tcp(), "ws_addr": format!("ws://{}", w.server.ws()), "wss_addr": ""});
-    assert_eq!(w.get("/route?uid=ann"), outside);
-    assert_eq!(w.get("/route?intranet=2"), outside);
+    let external_addrs =
+        json!({"tcp_addr": w.server.tcp(), "ws_addr": format!("ws://{}", w.server.ws()), "wss_addr": ""});
+    assert_eq!(w.get("/route?uid=ann"), external_addrs);
+    assert_eq!(w.get("/route?intranet=2"), external_addrs);
     assert_eq!(w.get("/route?intranet=1")["ws_addr"], json!(""));
     // A cluster has a group for each leader, so these two are of one slot. Those of several are in ../cluster.rs.
-    let mut many = outside;
-    many["uids"] = json!(["ann", "bob70"]);
-    assert_eq!(w.read("/route/batch", many["uids"].clone()), json!([many]));
+    let mut expected_batch = external_addrs;
+    expected_batch["uids"] = json!(["ann", "bob70"]);
+    assert_eq!(w.post("/route/batch", expected_batch["uids"].clone()), json!([expected_batch]));
     if !w.server.is_cluster() {
-        many["uids"] = json!(["ann", "bob"]);
-        assert_eq!(w.read("/route/batch", many["uids"].clone()), json!([many]));
+        expected_batch["uids"] = json!(["ann", "bob"]);
+        assert_eq!(w.post("/route/batch", expected_batch["uids"].clone()), json!([expected_batch]));
     }
-    assert_eq!(w.read("/route/batch?intranet=1", json!([]))[0]["uids"], json!([]));
-    w.err("/route/batch", json!({}));
+    assert_eq!(w.post("/route/batch?intranet=1", json!([]))[0]["uids"], json!([]));
+    w.post_err("/route/batch", json!({}));
     assert_failed(&w.api.get("/route?node_id=4711"));
-    let wss = World::with(Options::default().env("WK_EXTERNAL_WSSADDR", "wss://im.example:443"));
+    let wss = World::start_with(Options::default().env("WK_EXTERNAL_WSSADDR", "wss://im.example:443"));
     wss.server.victim.kill();
     assert_eq!(wss.get("/route")["wss_addr"], json!("wss://im.example:443"));
 }
 
 #[test]
-fn probes_and_metrics() {
+fn health_probes_and_metrics_respond() {
     let w = World::start();
     // It would tell of a node that is missing.
-    w.server.victim.spare();
+    w.server.victim.suspend_kills();
     assert_eq!(w.get("/health"), json!({"status": "ok"}));
     assert_eq!(w.get("/healthz"), json!({"status": "ok"}));
     assert_eq!(w.get("/readyz"), json!({"ready": true}));
@@ -128,13 +132,13 @@ fn probes_and_metrics() {
 }
 
 #[test]
-fn figures_of_connections_and_of_the_node() {
+fn connz_and_varz_report_connection_and_node_stats() {
     let w = World::start();
-    w.group("g", &["ann", "bob"]);
-    let (mut ann, mut bob) = (w.client("ann"), w.client("bob"));
+    w.create_group("g", &["ann", "bob"]);
+    let (mut ann, mut bob) = (w.connect("ann"), w.connect("bob"));
     assert_eq!(ann.send("g", 2, Flags::RED_DOT).0, 1);
-    bob.message();
-    let connz = figures(&w, "/connz?uid=bob");
+    bob.recv_message();
+    let connz = get_node_stats(&w, "/connz?uid=bob");
     let row = &connz["connections"][0];
     assert_eq!((&connz["total"], connz["connections"].as_array().map(Vec::len)), (&json!(2), Some(1)), "{connz}");
     assert_eq!(
@@ -150,10 +154,10 @@ fn figures_of_connections_and_of_the_node() {
         "{row}"
     );
     assert!(row["port"].as_u64().is_some_and(|p| p > 0) && row["version"].as_u64().is_some_and(|v| v > 0));
-    let sorted = figures(&w, "/connz?sort=inMsgDesc&limit=1");
+    let sorted = get_node_stats(&w, "/connz?sort=inMsgDesc&limit=1");
     assert_eq!(sorted["connections"][0]["uid"], json!("ann"));
     assert_failed(&w.api.get("/connz?node_id=4711"));
-    let varz = figures(&w, "/varz?show=conn");
+    let varz = get_node_stats(&w, "/varz?show=conn");
     assert_eq!(
         (&varz["connections"], &varz["server_id"], &varz["in_msgs"]),
         (&json!(2), &json!(w.server.node_id().to_string()), &json!(1))
@@ -164,63 +168,63 @@ fn figures_of_connections_and_of_the_node() {
 }
 
 #[test]
-fn one_connection_is_ended() {
-    let w = World::with(Options::default().shorten_timeout("kick-close", 100));
+fn conn_kick_and_remove_close_only_target_connection() {
+    let w = World::start_with(Options::default().shorten_timeout("kick-close", 100));
     for (path, reason) in [("/conn/kick", Some(12)), ("/conn/remove", None)] {
-        let (mut ann, mut bob) = (w.client("ann"), w.client("bob"));
-        let id = figures(&w, "/connz?uid=ann")["connections"][0]["id"].clone();
-        w.ok(path, json!({"uid": "bob", "conn_id": id}));
-        ann.hears_nothing();
-        w.ok(path, json!({"uid": "ann", "conn_id": id}));
+        let (mut ann, mut bob) = (w.connect("ann"), w.connect("bob"));
+        let id = get_node_stats(&w, "/connz?uid=ann")["connections"][0]["id"].clone();
+        w.post_ok(path, json!({"uid": "bob", "conn_id": id}));
+        ann.expect_no_event();
+        w.post_ok(path, json!({"uid": "ann", "conn_id": id}));
         if let Some(reason) = reason {
-            assert_eq!(ann.disconnected(), reason);
+            assert_eq!(ann.expect_disconnect(), reason);
         }
-        ann.closed(TIMEOUT);
-        bob.hears_nothing();
-        w.ok(path, json!({"uid": "ann", "conn_id": id}));
-        w.err(path, json!({"uid": "ann", "conn_id": 0}));
-        w.err(path, json!({"uid": "ann", "conn_id": id, "op_node_id": 4711}));
+        ann.expect_closed(TIMEOUT);
+        bob.expect_no_event();
+        w.post_ok(path, json!({"uid": "ann", "conn_id": id}));
+        w.post_err(path, json!({"uid": "ann", "conn_id": 0}));
+        w.post_err(path, json!({"uid": "ann", "conn_id": id, "op_node_id": 4711}));
     }
 }
 
 #[test]
-fn what_this_server_does_not_have_says_so() {
+fn unsupported_features_return_stub_responses() {
     let w = World::start();
     assert_eq!(w.get("/migrate/result")["status"], json!("completed"));
     for path in ["/plugins", "/plugin/bind", "/tags"] {
         assert_eq!(w.get(path), json!([]), "{path}");
     }
     assert_failed(&w.api.get("/tag?tag_key=x"));
-    w.ok("/tag/remove", json!({"tag_key": "x"}));
-    let answer = w.api.get("/plugins/some/path");
-    assert_eq!((answer.status, answer.json()["status"].clone()), (400, json!(404)));
-    w.err("/plugin/bind", json!({"uid": "a"}));
+    w.post_ok("/tag/remove", json!({"tag_key": "x"}));
+    let response = w.api.get("/plugins/some/path");
+    assert_eq!((response.status, response.json()["status"].clone()), (400, json!(404)));
+    w.post_err("/plugin/bind", json!({"uid": "a"}));
 }
 
 #[test]
-fn a_body_or_a_list_that_is_too_long_is_refused() {
+fn oversized_body_or_list_is_rejected() {
     let w = World::start();
-    let head = format!("POST /channel HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n", (32 << 20) + 1);
+    let headers = format!("POST /channel HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n", (32 << 20) + 1);
     let mut stream = TcpStream::connect(w.server.http()).expect("the API listens");
-    stream.write_all(head.as_bytes()).expect("the head is taken");
+    stream.write_all(headers.as_bytes()).expect("the head is taken");
     let mut status = [0; 12];
     stream.read_exact(&mut status).expect("it is not waited for");
     assert_eq!(&status, b"HTTP/1.1 413");
     w.server.victim.kill();
-    let many: Vec<Value> = (0..10_001).map(|n| json!(format!("u{n}"))).collect();
-    assert_failed(&w.api.post("/user/onlinestatus", &json!(many)));
+    let too_many_uids: Vec<Value> = (0..10_001).map(|n| json!(format!("u{n}"))).collect();
+    assert_failed(&w.api.post("/user/onlinestatus", &json!(too_many_uids)));
 }
 
 #[test]
-fn load_generators_prepare_what_they_measure() {
-    let w = World::with(Options::default().env("WK_BENCH_APIENABLE", "true").env("WK_BENCH_APITOKEN", "tok"));
+fn bench_api_creates_users_channels_and_subscribers() {
+    let w = World::start_with(Options::default().env("WK_BENCH_APIENABLE", "true").env("WK_BENCH_APITOKEN", "tok"));
     assert_eq!(w.api.get("/bench/v1/capabilities").status, 401);
     let bearer = [("Authorization", "Bearer tok")];
-    let get = |path: &str| w.api.raw("GET", path, &bearer, "").json();
-    let post = |path: &str, body: Value| w.api.raw("POST", path, &bearer, &body.to_string());
-    let told = get("/bench/v1/capabilities");
+    let get = |path: &str| w.api.request("GET", path, &bearer, "").json();
+    let post = |path: &str, body: Value| w.api.request("POST", path, &bearer, &body.to_string());
+    let capabilities = get("/bench/v1/capabilities");
     for name in ["users_tokens_batch", "channels_batch", "channel_subscribers_batch", "snapshot"] {
-        assert_eq!(told["supports"][name], json!(true), "{name}");
+        assert_eq!(capabilities["supports"][name], json!(true), "{name}");
     }
     assert_eq!(get("/bench/v1/capacity-target")["gateway"]["tcp_addr"], json!(w.server.tcp()));
     let batch = |name: &str, items: Value| json!({"run_id": "r", "batch_id": "b", name: items});
@@ -231,12 +235,12 @@ fn load_generators_prepare_what_they_measure() {
     assert_eq!(post("/bench/v1/channels", channels).json()["accepted"], json!(1));
     let items = batch("items", json!([{"channel_id": "g", "channel_type": 2, "subscribers": ["u0", "u1"]}]));
     assert_eq!(post("/bench/v1/channels/subscribers", items.clone()).json()["accepted_subscribers"], json!(2));
-    assert_eq!((w.verdict("u0", "g", 2), w.verdict("u2", "g", 2)), (1, 3));
+    assert_eq!((w.sendack_reason("u0", "g", 2), w.sendack_reason("u2", "g", 2)), (1, 3));
     assert_eq!(post("/bench/v1/channels/subscribers/remove", items).json()["accepted_subscribers"], json!(2));
-    assert_eq!(w.verdict("u0", "g", 2), 3);
+    assert_eq!(w.sendack_reason("u0", "g", 2), 3);
     let reset = batch("items", json!([{"channel_id": "g", "channel_type": 2, "subscribers": ["u0"], "reset": true}]));
     assert_failed(&post("/bench/v1/channels/subscribers", reset));
     // SENDs are counted at the node of their connection.
-    let snapshot = Api::new(&w.server.own_http()).raw("GET", "/bench/v1/snapshot", &bearer, "").json();
+    let snapshot = Api::new(&w.server.own_http()).request("GET", "/bench/v1/snapshot", &bearer, "").json();
     assert!(snapshot["counts"]["sends"].as_u64().is_some_and(|n| n >= 3));
 }

@@ -5,44 +5,44 @@ use wukong_tests::support::{Api, Cluster, Options, Server, TIMEOUT, wait_for};
 
 const GROUPS: usize = 24;
 
-fn all(api: &Api, path: &str, name: &str) -> Value {
-    let (mut found, mut next) = (Vec::new(), String::new());
+fn read_all_pages(api: &Api, path: &str, field: &str) -> Value {
+    let (mut values, mut next) = (Vec::new(), String::new());
     for _ in 0..100 {
         let page = api.get(&format!("{path}&after={next}")).json();
         let Some(items) = page["items"].as_array() else { return page };
-        found.extend(items.iter().map(|item| item[name].clone()));
+        values.extend(items.iter().map(|item| item[field].clone()));
         next = page["next"].as_str().unwrap_or_default().to_owned();
         if next.is_empty() {
-            return found.into();
+            return values.into();
         }
     }
     panic!("the pages of {path} do not end");
 }
 
 /// These routes may be a second behind.
-fn becomes(expected: &Value, read: impl Fn() -> Value) {
+fn wait_for_value(expected: &Value, read: impl Fn() -> Value) {
     let mut last = Value::Null;
     wait_for(&expected.to_string(), TIMEOUT, || {
-        let now = read();
-        if now != *expected && now != last {
-            println!("not yet: {now}");
+        let current = read();
+        if current != *expected && current != last {
+            println!("not yet: {current}");
         }
-        last = now;
+        last = current;
         (last == *expected).then_some(())
     });
 }
 
 /// Gives the id of the second message of `g7`.
-fn fill(api: &Api) -> String {
+fn populate(api: &Api) -> String {
     let post = |path, body: Value| {
-        let answer = api.post(path, &body);
-        assert_eq!(answer.status, 200, "{path}: {answer:?}");
-        answer.json()
+        let response = api.post(path, &body);
+        assert_eq!(response.status, 200, "{path}: {response:?}");
+        response.json()
     };
-    let send = |to, kind, no| {
+    let send = |to, kind, msg_no| {
         post(
             "/message/send",
-            json!({"from_uid": "u1", "channel_id": to, "channel_type": kind, "client_msg_no": no, "payload": "aGk="}),
+            json!({"from_uid": "u1", "channel_id": to, "channel_type": kind, "client_msg_no": msg_no, "payload": "aGk="}),
         )
     };
     for n in 0..GROUPS {
@@ -70,55 +70,57 @@ fn fill(api: &Api) -> String {
     send("g7", 2, "12345")["data"]["message_id"].to_string()
 }
 
-fn check(api: &Api, id: &str) {
-    let numbered = |letter| (0..GROUPS).map(|n| format!("{letter}{n}")).collect::<Vec<_>>();
+fn check_routes(api: &Api, id: &str) {
+    let numbered = |prefix| (0..GROUPS).map(|n| format!("{prefix}{n}")).collect::<Vec<_>>();
     let (mut channels, mut users) = (numbered('g'), numbered('u'));
     channels.insert(7, "g7".into());
     channels.extend(["gone", "u1@u1", "eve@u1"].map(String::from));
     users.insert(10, "eve".into());
     users.push("loner".into());
     for limit in [4, 100] {
-        becomes(&json!(channels), || all(api, &format!("/channels?limit={limit}"), "channel_id"));
-        becomes(&json!(users), || all(api, &format!("/users?limit={limit}"), "uid"));
+        wait_for_value(&json!(channels), || read_all_pages(api, &format!("/channels?limit={limit}"), "channel_id"));
+        wait_for_value(&json!(users), || read_all_pages(api, &format!("/users?limit={limit}"), "uid"));
     }
-    becomes(&json!(["u2", "u20", "u21", "u22", "u23"]), || all(api, "/users?prefix=u2&limit=1", "uid"));
-    becomes(&json!([2, 0]), || all(api, "/channels?prefix=g7&limit=1", "last_seq"));
+    wait_for_value(&json!(["u2", "u20", "u21", "u22", "u23"]), || {
+        read_all_pages(api, "/users?prefix=u2&limit=1", "uid")
+    });
+    wait_for_value(&json!([2, 0]), || read_all_pages(api, "/channels?prefix=g7&limit=1", "last_seq"));
 
     let get = |path: &str| api.get(path).json();
-    let place = json!({"channel_id": "g7", "channel_type": 2, "message_seq": 2, "message_idstr": id});
-    for (known, items) in [(id, json!([place])), ("12345", json!([place])), ("1234", json!([]))] {
-        becomes(&json!({"items": items, "complete": true}), || get(&format!("/message/locate?id={known}")));
+    let location = json!({"channel_id": "g7", "channel_type": 2, "message_seq": 2, "message_idstr": id});
+    for (lookup_id, items) in [(id, json!([location])), ("12345", json!([location])), ("1234", json!([]))] {
+        wait_for_value(&json!({"items": items, "complete": true}), || get(&format!("/message/locate?id={lookup_id}")));
     }
-    becomes(&json!([1, 1]), || all(api, "/message/locate?id=twice", "message_seq"));
+    wait_for_value(&json!([1, 1]), || read_all_pages(api, "/message/locate?id=twice", "message_seq"));
 
-    becomes(&json!([{"device_flag": 1, "device_level": 0, "has_token": true}]), || get("/user/devices?uid=u1"));
+    wait_for_value(&json!([{"device_flag": 1, "device_level": 0, "has_token": true}]), || get("/user/devices?uid=u1"));
     assert!(!api.get("/users").body.contains("secret"));
     for (query, expected) in [
         ("uid=u7&channel_id=g7&channel_type=2", json!([true, false, 1])),
         ("uid=u8&channel_id=g7&channel_type=2", json!([false, false, null])),
         ("uid=u3&channel_id=u2&channel_type=1", json!([false, true, null])),
     ] {
-        becomes(&expected, || {
-            let found = get(&format!("/user/membership?{query}"));
-            json!([found["subscriber"], found["blacklisted"], found["position"]["read_seq"]])
+        wait_for_value(&expected, || {
+            let membership = get(&format!("/user/membership?{query}"));
+            json!([membership["subscriber"], membership["blacklisted"], membership["position"]["read_seq"]])
         });
     }
-    for wrong in ["/channels?after=x".to_owned(), format!("/users?prefix={}", "x".repeat(2_000))] {
-        assert_eq!(api.get(&wrong).status, 400);
+    for invalid_path in ["/channels?after=x".to_owned(), format!("/users?prefix={}", "x".repeat(2_000))] {
+        assert_eq!(api.get(&invalid_path).status, 400);
     }
 }
 
 #[test]
-fn one_node_lists_and_finds_everything_and_tells_no_token() {
+fn single_node_serves_lists_and_lookups_without_exposing_tokens() {
     let server = Server::start(Options::default());
-    check(&server.api(), &fill(&server.api()));
+    check_routes(&server.api(), &populate(&server.api()));
 }
 
 #[test]
-fn each_of_three_nodes_does_and_so_do_two() {
+fn every_node_serves_lists_and_lookups_even_with_one_node_down() {
     let mut cluster = Cluster::start(&Options::default());
-    let id = fill(&cluster.nodes[0].api());
-    cluster.nodes.iter().for_each(|node| check(&node.api(), &id));
+    let id = populate(&cluster.nodes[0].api());
+    cluster.nodes.iter().for_each(|node| check_routes(&node.api(), &id));
     cluster.nodes[0].kill9();
-    check(&cluster.nodes[1].api(), &id);
+    check_routes(&cluster.nodes[1].api(), &id);
 }

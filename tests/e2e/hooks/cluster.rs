@@ -5,153 +5,158 @@ use std::collections::BTreeSet;
 use wukong_client::blocking::Connection;
 use wukong_client::{Event, Flags};
 use wukong_proto::Frame;
-use wukong_tests::support::hooks::cluster::{get, groups, kill_third, list, login, message, post, send, start};
-use wukong_tests::support::hooks::receiver::{Call, OK, Receiver, Reply, Shared, books};
-use wukong_tests::support::hooks::{NOTIFY, OFFLINE, PATIENCE, STATUS, base64, say, with, wukongim};
+use wukong_tests::support::hooks::cluster::{create_groups, get, kill_third, list, login, message, post, send, start};
+use wukong_tests::support::hooks::receiver::{Call, OK, Receiver, Reply, SharedState, shared_state};
+use wukong_tests::support::hooks::{HOOK_TIMEOUT, NOTIFY, OFFLINE, STATUS, base64, send_text, with_fields, wukongim};
 use wukong_tests::support::ports::Port;
-use wukong_tests::support::{Cluster, Server, until, wait_for};
+use wukong_tests::support::{Cluster, Server, wait_for, wait_until};
 
 /// A stream whose parts go to different nodes.
-fn stream(c: &Cluster, group: &str, words: &str) {
-    let call = |at: usize, path, more| post(&c.nodes[at], path, with(&message(group, "s"), more));
+fn send_stream(cluster: &Cluster, group: &str, text: &str) {
+    let call = |node_index: usize, path, extra| {
+        post(&cluster.nodes[node_index], path, with_fields(&message(group, "s"), extra))
+    };
     call(0, "/message/send", json!({"is_stream": 1}));
-    let delta = json!({"kind": "text", "delta": words});
+    let delta = json!({"kind": "text", "delta": text});
     call(1, "/message/event", json!({"event_id": "1", "event_type": "stream.delta", "payload": delta}));
     call(2, "/message/event", json!({"event_id": "2", "event_type": "stream.close", "payload": {}}));
 }
 
-fn back_end(call: &Call) -> Reply {
-    let allow = |yes: bool| Reply::Yes(json!({"allow": yes, "reason": 77}).to_string());
+fn backend_handler(call: &Call) -> Reply {
+    let allow = |allowed: bool| Reply::Success(json!({"allow": allowed, "reason": 77}).to_string());
     match call.event.as_str() {
         "user.check_token" => allow(call.body["token"] == "key"),
         "msg.before_send" => allow(call.body["payload"] != base64("darn")),
-        "" => Reply::Yes(r#"["notices"]"#.to_owned()),
+        "" => Reply::Success(r#"["notices"]"#.to_owned()),
         NOTIFY if call.text.contains("poison") => Reply::Error,
         _ => OK,
     }
 }
 
-fn with_back_end(options: &str) -> (Cluster, Shared, (Receiver, Port)) {
-    let (port, books) = (Port::claim(), books(back_end));
-    let receiver = Receiver::start(port.number(), books.clone(), None);
+fn start_with_backend(options: &str) -> (Cluster, SharedState, (Receiver, Port)) {
+    let (port, state) = (Port::claim(), shared_state(backend_handler));
+    let receiver = Receiver::start(port.number(), state.clone(), None);
     let options = format!("--webhook-http-addr=URL --webhook-max-pause=100ms {options}");
-    (start(&options.replace("URL", &format!("http://127.0.0.1:{}/", port.number()))), books, (receiver, port))
+    (start(&options.replace("URL", &format!("http://127.0.0.1:{}/", port.number()))), state, (receiver, port))
 }
 
 /// The accepted items that hold these words, each once, as soon as they are so many.
-fn told(books: &Shared, event: &str, words: &str, least: usize) -> BTreeSet<String> {
-    wait_for(&format!("{least} of {event} with {words}"), PATIENCE, || {
-        let books = books.lock().unwrap();
-        let items = books.calls.iter().filter(|call| call.accepted && call.event == event).flat_map(Call::items);
-        let found: BTreeSet<_> = items.map(|item| item.to_string()).filter(|item| item.contains(words)).collect();
-        (found.len() >= least).then_some(found)
+fn wait_for_accepted_items(state: &SharedState, event: &str, substring: &str, count_min: usize) -> BTreeSet<String> {
+    wait_for(&format!("{count_min} of {event} with {substring}"), HOOK_TIMEOUT, || {
+        let state = state.lock().unwrap();
+        let items = state.calls.iter().filter(|call| call.accepted && call.event == event).flat_map(Call::items);
+        let found: BTreeSet<_> = items.map(|item| item.to_string()).filter(|item| item.contains(substring)).collect();
+        (found.len() >= count_min).then_some(found)
     })
 }
 
 #[test]
-fn every_node_asks_the_back_end_and_has_ids_of_its_own() {
-    let (mut c, books, _listening) = with_back_end(
+fn every_node_calls_backend_and_has_unique_conn_ids() {
+    let (mut cluster, state, _receiver) = start_with_backend(
         "--before-send-http-addr=URL --before-send-timeout=4s --token-check-http-addr=URL --datasource-addr=URL --webhook-stream-event",
     );
-    let groups = groups(&c, "g");
+    let groups = create_groups(&cluster, "g");
     // Each is the first connection of its node.
-    let mut anns: Vec<_> = c.nodes.iter().zip(0..).map(|(at, flag)| login(at, "ann", "key", flag).unwrap()).collect();
-    let ids: Vec<_> = c.nodes.iter().map(|at| get(at, "/connz")["connections"][0]["id"].as_u64().unwrap()).collect();
-    assert_eq!(BTreeSet::from_iter(&ids).len(), 3);
-    until("the data source", || c.nodes.iter().all(|at| at.log().contains("datasource names: 1")));
-    for (n, at) in c.nodes.iter().enumerate() {
-        told(&books, STATUS, &format!("ann-{n}-1-{}-", ids[n]), 1);
-        assert!(login(at, "ann", "wrong", 0).is_none());
-        let mut notices = login(at, "notices", "key", 0).unwrap();
+    let mut ann_conns: Vec<_> =
+        cluster.nodes.iter().zip(0..).map(|(node, flag)| login(node, "ann", "key", flag).unwrap()).collect();
+    let conn_ids: Vec<_> =
+        cluster.nodes.iter().map(|node| get(node, "/connz")["connections"][0]["id"].as_u64().unwrap()).collect();
+    assert_eq!(BTreeSet::from_iter(&conn_ids).len(), 3);
+    wait_until("the data source", || cluster.nodes.iter().all(|node| node.log().contains("datasource names: 1")));
+    for (n, node) in cluster.nodes.iter().enumerate() {
+        wait_for_accepted_items(&state, STATUS, &format!("ann-{n}-1-{}-", conn_ids[n]), 1);
+        assert!(login(node, "ann", "wrong", 0).is_none());
+        let mut system_conn = login(node, "notices", "key", 0).unwrap();
         for group in &groups {
-            let reason = |who: &mut Connection, words: &str| say(who, group, 2, Flags::default(), words).reason.0;
-            assert_eq!(["darn", &format!("fine {n}")].map(|words| reason(&mut anns[n], words)), [77, 1]);
-            assert_eq!(reason(&mut notices, &format!("no member {n}")), 1);
+            let reason = |conn: &mut Connection, text: &str| send_text(conn, group, 2, Flags::default(), text).reason.0;
+            assert_eq!(["darn", &format!("fine {n}")].map(|text| reason(&mut ann_conns[n], text)), [77, 1]);
+            assert_eq!(reason(&mut system_conn, &format!("no member {n}")), 1);
         }
     }
-    told(&books, NOTIFY, "fine", 9);
-    told(&books, OFFLINE, "fine", 9);
-    for at in &c.nodes {
-        let checker = &get(at, "/hooks")["checkers"][0];
-        assert_eq!((&checker["receiver"], &checker["denied"]), (&json!("beforeSend"), &json!(9)));
-        assert!(at.metrics().contains("wukongim_far_mail_out_total{"));
+    wait_for_accepted_items(&state, NOTIFY, "fine", 9);
+    wait_for_accepted_items(&state, OFFLINE, "fine", 9);
+    for node in &cluster.nodes {
+        let interceptor = &get(node, "/hooks")["checkers"][0];
+        assert_eq!((&interceptor["receiver"], &interceptor["denied"]), (&json!("beforeSend"), &json!(9)));
+        assert!(node.metrics().contains("wukongim_remote_msgs_out_total{"));
     }
-    let mut bobs: Vec<_> = c.nodes.iter().zip(0..).map(|(at, flag)| login(at, "bob", "key", flag).unwrap()).collect();
-    stream(&c, &groups[0], "word by word");
-    told(&books, "msg.stream", "word by word", 1);
-    for bob in &mut bobs {
-        while !matches!(bob.recv(PATIENCE).unwrap().unwrap(), Event::Other(Frame::Event(e)) if e.kind == "stream.close")
+    let mut bob_conns: Vec<_> =
+        cluster.nodes.iter().zip(0..).map(|(node, flag)| login(node, "bob", "key", flag).unwrap()).collect();
+    send_stream(&cluster, &groups[0], "word by word");
+    wait_for_accepted_items(&state, "msg.stream", "word by word", 1);
+    for bob in &mut bob_conns {
+        while !matches!(bob.recv(HOOK_TIMEOUT).unwrap().unwrap(), Event::Other(Frame::Event(e)) if e.kind == "stream.close")
         {
         }
     }
-    post(&c.nodes[0], "/conn/remove", json!({"uid": "ann", "conn_id": ids[1]}));
-    told(&books, STATUS, &format!("ann-1-0-{}-0-2", ids[1]), 1);
-    kill_third(&mut c);
-    told(&books, STATUS, &format!("ann-2-0-{}-0-1", ids[2]), 1);
+    post(&cluster.nodes[0], "/conn/remove", json!({"uid": "ann", "conn_id": conn_ids[1]}));
+    wait_for_accepted_items(&state, STATUS, &format!("ann-1-0-{}-0-2", conn_ids[1]), 1);
+    kill_third(&mut cluster);
+    wait_for_accepted_items(&state, STATUS, &format!("ann-2-0-{}-0-1", conn_ids[2]), 1);
 }
 
 #[test]
-fn debts_and_dead_letters_outlive_their_node() {
-    let (mut c, books, _listening) = with_back_end("");
-    let (groups, others, mut round) = (groups(&c, "g"), groups(&c, "h"), 0);
-    send(&c.nodes[0], &groups[2..], "poison");
-    let id = wait_for("a dead letter", PATIENCE, || {
+fn hook_tasks_and_dead_letters_survive_node_failure() {
+    let (mut cluster, state, _receiver) = start_with_backend("");
+    let (groups, other_groups, mut round) = (create_groups(&cluster, "g"), create_groups(&cluster, "h"), 0);
+    send(&cluster.nodes[0], &groups[2..], "poison");
+    let id = wait_for("a dead letter", HOOK_TIMEOUT, || {
         round += 1;
-        send(&c.nodes[0], &others[2..], &format!("good {round}"));
-        told(&books, NOTIFY, "good", round);
-        get(&c.nodes[0], "/hooks/letters")["items"][0]["id"].as_str().map(str::to_owned)
+        send(&cluster.nodes[0], &other_groups[2..], &format!("good {round}"));
+        wait_for_accepted_items(&state, NOTIFY, "good", round);
+        get(&cluster.nodes[0], "/hooks/letters")["items"][0]["id"].as_str().map(str::to_owned)
     });
-    books.lock().unwrap().rule = Box::new(|_| Reply::Busy);
-    send(&c.nodes[0], &groups, "owed");
-    until("the debts of all nodes", || get(&c.nodes[1], "/hooks")["feeds"][0]["waiting"] == 3);
-    kill_third(&mut c);
-    books.lock().unwrap().rule = Box::new(|_| OK);
-    told(&books, NOTIFY, "owed", 3);
-    for (at, words, wanted) in [
+    state.lock().unwrap().handler = Box::new(|_| Reply::Busy);
+    send(&cluster.nodes[0], &groups, "owed");
+    wait_until("the debts of all nodes", || get(&cluster.nodes[1], "/hooks")["feeds"][0]["waiting"] == 3);
+    kill_third(&mut cluster);
+    state.lock().unwrap().handler = Box::new(|_| OK);
+    wait_for_accepted_items(&state, NOTIFY, "owed", 3);
+    for (node_index, args, expected) in [
         (0, "status", "node 3 are not counted"),
         (0, &format!("show {id}"), "poison"),
         (1, &format!("show {id}"), "poison"),
         (1, "retry --all", "1 will be tried again"),
         (0, "list", "no dead letters"),
     ] {
-        let said = wukongim(&format!("hooks {words} --http {}", c.nodes[at].http()), &[]);
-        assert!(said.0 == 0 && said.1.contains(wanted), "{words}: {said:?}");
+        let output = wukongim(&format!("hooks {args} --http {}", cluster.nodes[node_index].http()), &[]);
+        assert!(output.0 == 0 && output.1.contains(expected), "{args}: {output:?}");
     }
-    told(&books, NOTIFY, "poison", 1);
+    wait_for_accepted_items(&state, NOTIFY, "poison", 1);
 }
 
-fn search(at: &Server, uid: &str) -> Value {
-    post(at, "/plugins/wk.plugin.search/usersearch", json!({"uid": uid, "keyword": "needle"}))
+fn search(node: &Server, uid: &str) -> Value {
+    post(node, "/plugins/wk.plugin.search/usersearch", json!({"uid": uid, "keyword": "needle"}))
 }
 
 #[test]
-fn every_node_finds_everything() {
-    let mut c = start("--search");
-    let groups = groups(&c, "g");
-    let all_find = |nodes: &[Server], count| {
-        let is_whole = |found: Value| list(&found["messages"]).len() == count && found["rebuilding"] == false;
-        until("whole indexes", || nodes.iter().all(|at| is_whole(search(at, "bob"))));
+fn search_finds_all_messages_from_every_node() {
+    let mut cluster = start("--search");
+    let groups = create_groups(&cluster, "g");
+    let wait_for_hits = |nodes: &[Server], count| {
+        let is_complete = |result: Value| list(&result["messages"]).len() == count && result["rebuilding"] == false;
+        wait_until("whole indexes", || nodes.iter().all(|node| is_complete(search(node, "bob"))));
     };
-    all_find(&c.nodes, 0);
-    send(&c.nodes[0], &groups, "needle one");
-    stream(&c, &groups[2], "a streamed needle");
-    all_find(&c.nodes, 4);
-    send(&c.nodes[0], &groups, "needle two");
-    kill_third(&mut c);
-    send(&c.nodes[1], &groups, "needle three");
-    all_find(&c.nodes[..2], 10);
-    let first_whole = |at: &Server| {
-        wait_for("an index", PATIENCE, || Some(search(at, "bob")).filter(|found| found["rebuilding"] == false))
+    wait_for_hits(&cluster.nodes, 0);
+    send(&cluster.nodes[0], &groups, "needle one");
+    send_stream(&cluster, &groups[2], "a streamed needle");
+    wait_for_hits(&cluster.nodes, 4);
+    send(&cluster.nodes[0], &groups, "needle two");
+    kill_third(&mut cluster);
+    send(&cluster.nodes[1], &groups, "needle three");
+    wait_for_hits(&cluster.nodes[..2], 10);
+    let first_complete_result = |node: &Server| {
+        wait_for("an index", HOOK_TIMEOUT, || Some(search(node, "bob")).filter(|result| result["rebuilding"] == false))
     };
-    c.launch();
-    assert_eq!(first_whole(&c.nodes[2])["total"], 10, "it says so as long as it lacks something");
-    post(&c.nodes[1], "/search/rebuild", json!({}));
-    assert_eq!(first_whole(&c.nodes[1])["total"], 10);
-    assert_eq!(search(&c.nodes[2], "eve")["total"], 0);
+    cluster.launch();
+    assert_eq!(first_complete_result(&cluster.nodes[2])["total"], 10, "it says so as long as it lacks something");
+    post(&cluster.nodes[1], "/search/rebuild", json!({}));
+    assert_eq!(first_complete_result(&cluster.nodes[1])["total"], 10);
+    assert_eq!(search(&cluster.nodes[2], "eve")["total"], 0);
 
-    kill_third(&mut c);
-    c.nodes[2].options.args.retain(|arg| arg != "--search");
-    c.nodes[2].spawn().unwrap();
-    assert_eq!(c.nodes[2].wait_exit().code(), Some(1));
-    assert!(c.nodes[2].log().contains("search.on"));
+    kill_third(&mut cluster);
+    cluster.nodes[2].options.args.retain(|arg| arg != "--search");
+    cluster.nodes[2].spawn().unwrap();
+    assert_eq!(cluster.nodes[2].wait_exit().code(), Some(1));
+    assert!(cluster.nodes[2].log().contains("search.on"));
 }

@@ -6,39 +6,39 @@ use wukong_tests::support::hooks::*;
 use wukong_tests::support::run_in_parallel;
 
 #[test]
-fn everything_arrives_in_order_when_the_back_end_is_back() {
-    let both = [
+fn events_arrive_in_order_after_backend_recovers() {
+    let common_failures = [
         (None, "no connection"),
         (Some(Reply::Error), "out of order"),
-        (Some(Reply::HangUp), "broke"),
-        (Some(Reply::Silence), ""),
+        (Some(Reply::CloseConnection), "broke"),
+        (Some(Reply::NoResponse), ""),
     ];
     let cases = [
         (HTTP, [(Some(Reply::Status(307)), "redirects"), (Some(Reply::Busy), "503")]),
         (GRPC, [(Some(Reply::Empty), "status is 0"), (Some(Reply::Busy), "Unavailable")]),
     ];
-    run_in_parallel(cases, |(way, own)| {
-        let mut w = World::new(&format!("{way} --webhook-timeout=2s"));
+    run_in_parallel(cases, |(transport, transport_failures)| {
+        let mut w = World::new(&format!("{transport} --webhook-timeout=2s"));
         let mut sent = Vec::new();
-        for (reply, words) in both.clone().into_iter().chain(own) {
+        for (reply, expected_error) in common_failures.clone().into_iter().chain(transport_failures) {
             match reply {
-                Some(reply) => w.answer(move |_| reply.clone()),
+                Some(reply) => w.respond_with(move |_| reply.clone()),
                 None => w.receiver = None,
             }
             sent.extend((0..3).map(|_| w.send(json!({}))["message_id"].take()));
             for event in [NOTIFY, OFFLINE] {
-                w.feed(event, |feed| feed["error"] != "" && text(&feed["error"]).contains(words));
+                w.wait_for_feed(event, |feed| feed["error"] != "" && text(&feed["error"]).contains(expected_error));
             }
-            w.answer(|_| OK);
+            w.respond_with(|_| OK);
             if w.receiver.is_none() {
-                w.listen();
+                w.restart_receiver();
             }
             for event in [NOTIFY, OFFLINE] {
-                w.feed(event, |feed| feed["accepted"] == sent.len() && feed["error"] == "");
+                w.wait_for_feed(event, |feed| feed["accepted"] == sent.len() && feed["error"] == "");
             }
         }
-        assert_eq!(each(&w.told(NOTIFY, 0), "message_id"), sent);
-        let mut offline = each(&w.told(OFFLINE, 0), "message_id");
+        assert_eq!(pluck(&w.wait_for_items(NOTIFY, 0), "message_id"), sent);
+        let mut offline = pluck(&w.wait_for_items(OFFLINE, 0), "message_id");
         offline.sort_by_key(Value::as_i64);
         assert_eq!(offline, sent);
         assert!(w.calls("").is_empty(), "a redirect was followed");
@@ -46,57 +46,57 @@ fn everything_arrives_in_order_when_the_back_end_is_back() {
 }
 
 #[test]
-fn an_outage_is_two_lines_in_the_log_and_splits_no_batch() {
+fn outage_is_logged_once_and_does_not_split_batches() {
     let cases = [(HTTP, Reply::Status(429)), (HTTP, Reply::Busy), (GRPC, Reply::Busy)];
-    run_in_parallel(cases, |(way, reply)| {
+    run_in_parallel(cases, |(transport, reply)| {
         let options = "--webhook-batch=4 --test-timeout=hook-recovery=500ms";
-        let w = World::new(&format!("{way} --webhook-focus-events={NOTIFY} {options}"));
-        w.answer(move |_| reply.clone());
+        let w = World::new(&format!("{transport} --webhook-focus-events={NOTIFY} {options}"));
+        w.respond_with(move |_| reply.clone());
         for n in 0..20 {
             w.send(json!({"channel_id": format!("u{n}")}));
         }
-        let failed = w.feed(NOTIFY, |feed| feed["waiting"] == 20)["failed_calls"].as_u64().unwrap();
-        w.feed(NOTIFY, |feed| feed["failed_calls"].as_u64() > Some(failed + 10));
-        w.answer(|_| OK);
-        w.told(NOTIFY, 20);
+        let failed_calls = w.wait_for_feed(NOTIFY, |feed| feed["waiting"] == 20)["failed_calls"].as_u64().unwrap();
+        w.wait_for_feed(NOTIFY, |feed| feed["failed_calls"].as_u64() > Some(failed_calls + 10));
+        w.respond_with(|_| OK);
+        w.wait_for_items(NOTIFY, 20);
         assert_eq!(w.calls(NOTIFY).iter().find(|call| call.accepted).unwrap().items().len(), 4);
-        w.logs("webhook takes msg.notify again");
+        w.wait_for_log("webhook takes msg.notify again");
         assert_eq!(w.server.log().matches("webhook fails on msg.notify").count(), 1);
     });
 }
 
 #[test]
-fn what_is_owed_outlives_a_crash_and_a_stop() {
+fn pending_events_survive_crash_and_shutdown() {
     let mut w = World::new(GRPC);
-    w.answer(|_| Reply::Error);
+    w.respond_with(|_| Reply::Error);
     let send = |w: &World| (0..20).map(|_| w.send(json!({}))["message_id"].take()).collect::<Vec<_>>();
     let mut sent = send(&w);
     w.server.restart();
     sent.extend(send(&w));
     assert!(w.server.sigterm().success());
-    w.answer(|_| OK);
+    w.respond_with(|_| OK);
     w.server.launch();
-    assert_eq!(each(&w.told(NOTIFY, 40), "message_id"), sent);
-    w.feed(OFFLINE, |_| {
-        let told = each(&w.told(OFFLINE, 0), "message_id");
-        sent.iter().all(|id| told.contains(id))
+    assert_eq!(pluck(&w.wait_for_items(NOTIFY, 40), "message_id"), sent);
+    w.wait_for_feed(OFFLINE, |_| {
+        let delivered = pluck(&w.wait_for_items(OFFLINE, 0), "message_id");
+        sent.iter().all(|id| delivered.contains(id))
     });
 
     w.server.sigterm();
     w.server.launch();
     sent.extend(send(&w));
-    assert_eq!(each(&w.told(NOTIFY, 60), "message_id"), sent, "a stop repeats nothing that was accepted");
+    assert_eq!(pluck(&w.wait_for_items(NOTIFY, 60), "message_id"), sent, "a stop repeats nothing that was accepted");
 }
 
 #[test]
-fn after_a_crash_those_who_were_online_go_offline_first() {
+fn crash_reports_old_connections_offline_before_new_logins() {
     let mut w = World::new(HTTP);
-    let _before = w.connect("bob", 0);
-    let online = w.told(STATUS, 1).remove(0);
+    let _old_conn = w.connect("bob", 0);
+    let online = w.wait_for_items(STATUS, 1).remove(0);
     w.server.restart();
-    let _after = w.connect("bob", 1);
-    w.feed(STATUS, |_| w.told(STATUS, 1).iter().any(|line| text(line).starts_with("bob-1-1-")));
-    let mut lines = w.told(STATUS, 0);
+    let _new_conn = w.connect("bob", 1);
+    w.wait_for_feed(STATUS, |_| w.wait_for_items(STATUS, 1).iter().any(|line| text(line).starts_with("bob-1-1-")));
+    let mut lines = w.wait_for_items(STATUS, 0);
     // That the first was accepted may not have reached the disk.
     lines.dedup();
     let id = text(&online).split('-').nth(3).unwrap();

@@ -6,19 +6,19 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use wukong_tests::support::hooks::receiver::{OK, Reply};
 use wukong_tests::support::hooks::*;
-use wukong_tests::support::{tls, until};
+use wukong_tests::support::{tls, wait_until};
 
 #[test]
-fn calls_over_http_are_signed_and_keep_what_the_url_says() {
+fn http_calls_are_signed_and_keep_url_query_and_credentials() {
     let w =
         World::new("--webhook-http-addr=http://im:pass%40word@ADDR/q?key=sesame&event=x --webhook-secret=hush-hush");
-    w.answer(|_| Reply::Error);
+    w.respond_with(|_| Reply::Error);
     w.send(json!({}));
-    w.fails(NOTIFY, "status 500");
-    w.answer(|_| OK);
-    w.told(NOTIFY, 1);
+    w.wait_for_error(NOTIFY, "status 500");
+    w.respond_with(|_| OK);
+    w.wait_for_items(NOTIFY, 1);
     w.send(json!({}));
-    w.told(NOTIFY, 2);
+    w.wait_for_items(NOTIFY, 2);
     let calls = w.calls(NOTIFY);
     for call in &calls {
         let mac = Hmac::<sha2::Sha256>::new_from_slice(b"hush-hush").unwrap().chain_update(&call.text);
@@ -35,11 +35,11 @@ fn calls_over_http_are_signed_and_keep_what_the_url_says() {
 }
 
 #[test]
-fn grpc_goes_before_http_and_carries_the_secret() {
+fn grpc_takes_precedence_over_http_and_sends_secret() {
     let w = World::new(&format!("{HTTP} {GRPC} --webhook-secret=hush-hush"));
-    say(&mut w.connect("ann", 0), "bob", 1, wukong_client::Flags(0), "hi");
+    send_text(&mut w.connect("ann", 0), "bob", 1, wukong_client::Flags(0), "hi");
     for event in [NOTIFY, OFFLINE, STATUS] {
-        w.told(event, 1);
+        w.wait_for_items(event, 1);
         for call in w.calls(event) {
             assert_eq!((call.header("content-type"), call.header("auth_token")), ("application/grpc", "hush-hush"));
             assert_eq!(call.header("x-call-id").len(), 32);
@@ -48,25 +48,25 @@ fn grpc_goes_before_http_and_carries_the_secret() {
 }
 
 #[test]
-fn a_shard_has_four_calls_of_stored_messages_under_way() {
+fn notify_calls_in_flight_are_limited_to_four_per_shard() {
     let w = World::new(&format!("{HTTP} --webhook-focus-events={NOTIFY} --shards=1"));
-    w.answer(|_| Reply::Silence);
+    w.respond_with(|_| Reply::NoResponse);
     let send_to = |n: usize| w.send(json!({"channel_id": format!("bob{n}")}));
     for n in 1..=4 {
         send_to(n);
-        w.feed(NOTIFY, |feed| feed["calls"] == n);
+        w.wait_for_feed(NOTIFY, |feed| feed["calls"] == n);
     }
     for n in 5..=7 {
         send_to(n);
-        assert_eq!(w.feed(NOTIFY, |feed| feed["waiting"] == n)["calls"], 4);
+        assert_eq!(w.wait_for_feed(NOTIFY, |feed| feed["waiting"] == n)["calls"], 4);
     }
 }
 
 #[test]
-fn webhooks_yield_the_processor_and_checks_do_not() {
+fn webhook_thread_has_lower_cpu_priority_than_interceptors() {
     let w = World::new(HTTP);
     w.send(json!({}));
-    w.told(NOTIFY, 1);
+    w.wait_for_items(NOTIFY, 1);
     let nice = |name: &str| -> i32 {
         let tasks = std::fs::read_dir(format!("/proc/{}/task", w.server.pid())).unwrap();
         let mut stats = tasks.filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("stat")).ok());
@@ -78,41 +78,41 @@ fn webhooks_yield_the_processor_and_checks_do_not() {
 
 /// Whether any socket that called this port has not been closed by the caller.
 fn is_connected_to(port: u16) -> bool {
-    const OPEN: [&str; 2] = ["01", "08"]; // ESTABLISHED, CLOSE_WAIT
+    const OPEN_STATES: [&str; 2] = ["01", "08"]; // ESTABLISHED, CLOSE_WAIT
     let remote = format!(":{port:04X}");
     std::fs::read_to_string("/proc/net/tcp").unwrap().lines().any(|row| {
         let row: Vec<&str> = row.split_whitespace().collect();
-        row[2].ends_with(&remote) && OPEN.contains(&row[3])
+        row[2].ends_with(&remote) && OPEN_STATES.contains(&row[3])
     })
 }
 
 #[test]
-fn connections_are_used_again_and_a_closed_one_costs_no_call() {
-    /// The server drops an HTTP connection that is idle for this long (`webhook::limits::HTTP_IDLE`).
-    const HTTP_IDLE: Duration = Duration::from_secs(1);
-    for way in [HTTP, GRPC] {
-        let mut w = World::new(&format!("{way} --webhook-focus-events={NOTIFY}"));
-        w.answer(|_| Reply::Yes("[\"read to its end\"]".into()));
+fn connections_are_reused_and_closed_connection_fails_no_call() {
+    /// The server drops an HTTP connection that is idle for this long (`webhook::limits::HTTP_IDLE_TIMEOUT`).
+    const HTTP_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+    for transport in [HTTP, GRPC] {
+        let mut w = World::new(&format!("{transport} --webhook-focus-events={NOTIFY}"));
+        w.respond_with(|_| Reply::Success("[\"read to its end\"]".into()));
         let mut sent = 0_u64;
         let mut deliver = |w: &World| {
             sent += 1;
             w.send(json!({}));
-            assert_eq!(w.feed(NOTIFY, |feed| feed["accepted"] == sent)["calls"], sent, "{way}");
+            assert_eq!(w.wait_for_feed(NOTIFY, |feed| feed["accepted"] == sent)["calls"], sent, "{transport}");
         };
-        until(&format!("three of ten calls to reuse a connection ({way})"), || {
+        wait_until(&format!("three of ten calls to reuse a connection ({transport})"), || {
             deliver(&w);
             let calls = w.calls(NOTIFY);
             let recent: BTreeSet<usize> = calls.iter().rev().take(10).map(|call| call.connection).collect();
             calls.len() >= 10 && recent.len() <= 7
         });
         for _ in 0..2 {
-            until(&format!("a close before the idle timeout ({way})"), || {
-                let begun = Instant::now();
+            wait_until(&format!("a close before the idle timeout ({transport})"), || {
+                let started = Instant::now();
                 deliver(&w);
-                w.listen();
-                until("the server to close its end", || !is_connected_to(w.port.number()));
+                w.restart_receiver();
+                wait_until("the server to close its end", || !is_connected_to(w.port.number()));
                 // A slower attempt is inconclusive: the idle timeout may have removed the connection.
-                let conclusive = begun.elapsed() < HTTP_IDLE;
+                let conclusive = started.elapsed() < HTTP_IDLE_TIMEOUT;
                 deliver(&w);
                 conclusive
             });
@@ -121,16 +121,16 @@ fn connections_are_used_again_and_a_closed_one_costs_no_call() {
 }
 
 #[test]
-fn any_success_counts_whatever_its_body_is() {
+fn any_2xx_response_is_success_regardless_of_body() {
     let w = World::new(&format!("{HTTP} --webhook-focus-events={NOTIFY}"));
-    for (n, reply) in (1..).zip([Reply::Status(201), Reply::Status(204), Reply::Yes("x".repeat(3 << 20))]) {
-        w.answer(move |_| reply.clone());
+    for (n, reply) in (1..).zip([Reply::Status(201), Reply::Status(204), Reply::Success("x".repeat(3 << 20))]) {
+        w.respond_with(move |_| reply.clone());
         w.send(json!({}));
-        assert_eq!(w.feed(NOTIFY, |feed| feed["accepted"] == n)["calls"], n);
+        assert_eq!(w.wait_for_feed(NOTIFY, |feed| feed["accepted"] == n)["calls"], n);
     }
 }
 
 #[test]
-fn over_tls_only_a_trusted_back_end_is_told() {
+fn tls_webhook_calls_only_trusted_backend() {
     assert_only_trusted_backend_is_called(tls::self_signed);
 }

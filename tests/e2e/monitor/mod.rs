@@ -1,5 +1,5 @@
 //! What operators see of real servers (docs/monitoring.md): figures, health, history, the trail and traces.
 
-mod figures;
-mod manual;
-mod trail;
+mod metric_docs;
+mod stats;
+mod timeline;

@@ -1,4 +1,4 @@
 //! Safe by default: what strangers and neighbours must not achieve, tried on the real server with harmless input, from this machine only.
 
-mod pages;
-mod requests;
+mod cross_origin;
+mod http_limits;

@@ -1,5 +1,5 @@
 //! TLS with real handshakes at every port, of one node and of three, and what is reloaded without a restart (docs/tls.md).
 
-mod nodes;
+mod cluster;
 mod ports;
 mod reload;

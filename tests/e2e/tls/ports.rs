@@ -8,35 +8,35 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
 use wukong_tests::support::process::lock_many_sockets;
-use wukong_tests::support::tls::{Authority, Person, Stream, connect, get, login, plain, port, start};
+use wukong_tests::support::tls::{CertAuthority, Stream, WsClient, addr_of, connect, connect_plain, get, login, start};
 use wukong_tests::support::{Options, Server};
 
 #[test]
-fn people_with_and_without_tls_write_to_each_other() {
-    let (server, authority) = start(Options::default().arg("--shards=2"));
-    let wss = port(&server, "wss");
+fn tls_and_plaintext_clients_exchange_messages() {
+    let (server, ca) = start(Options::default().arg("--shards=2"));
+    let wss = addr_of(&server, "wss");
     assert_eq!(server.api().get("/route").json()["wss_addr"], format!("wss://{wss}"));
-    let mut bob = Person::new(plain(&server.ws()), "bob");
-    for config in [&TLS12, &TLS13].map(|version| authority.config(version)) {
+    let mut bob = WsClient::new(connect_plain(&server.ws()), "bob");
+    for config in [&TLS12, &TLS13].map(|version| ca.config(version)) {
         for kind in [HandshakeKind::Full, HandshakeKind::Resumed] {
-            let mut ann = Person::new(connect(&config, &wss), "ann");
+            let mut ann = WsClient::new(connect(&config, &wss), "ann");
             assert_eq!(ann.0.get_ref().conn.handshake_kind(), Some(kind));
-            ann.say("bob", "hello");
-            bob.hears("hello");
-            bob.say("ann", "hello yourself");
-            ann.hears("hello yourself");
+            ann.send("bob", "hello");
+            bob.expect_message("hello");
+            bob.send("ann", "hello yourself");
+            ann.expect_message("hello yourself");
         }
     }
 }
 
 #[test]
-fn who_reads_late_gets_everything_and_a_proper_end() {
-    let (mut server, authority) = start(Options::default());
-    let [mut ann, mut bob] = ["ann", "bob"].map(|uid| Person::at(&server, &authority, uid));
+fn slow_reader_gets_all_messages_and_close_notify() {
+    let (mut server, ca) = start(Options::default());
+    let [mut ann, mut bob] = ["ann", "bob"].map(|uid| WsClient::connect(&server, &ca, uid));
     // More than the kernel holds, and each longer than a record.
     let texts = || (0..200).map(|n| format!("{n:03}").repeat(10_000));
-    texts().for_each(|text| ann.say("bob", &text));
-    texts().for_each(|text| bob.hears(&text));
+    texts().for_each(|text| ann.send("bob", &text));
+    texts().for_each(|text| bob.expect_message(&text));
     server.signal(Signal::TERM);
     bob.0.get_mut().read_to_end(&mut Vec::new()).expect("the end is announced");
     drop((ann, bob));
@@ -44,84 +44,84 @@ fn who_reads_late_gets_everything_and_a_proper_end() {
 }
 
 /// A connection whose hello has left in one piece with the header of a proxy.
-fn proxied(authority: &Authority, addr: &str, client: &str) -> Stream {
-    let (mut stream, mut first) =
-        (authority.connect(addr), format!("PROXY TCP4 {client} 10.0.0.1 7 8\r\n").into_bytes());
-    stream.conn.write_tls(&mut first).unwrap();
-    stream.sock.write_all(&first).unwrap();
+fn connect_via_proxy(ca: &CertAuthority, addr: &str, client_ip: &str) -> Stream {
+    let (mut stream, mut first_packet) =
+        (ca.connect(addr), format!("PROXY TCP4 {client_ip} 10.0.0.1 7 8\r\n").into_bytes());
+    stream.conn.write_tls(&mut first_packet).unwrap();
+    stream.sock.write_all(&first_packet).unwrap();
     stream
 }
 
 #[test]
-fn the_header_of_a_proxy_comes_before_tls_and_counts_if_that_is_trusted() {
-    for (proxies, believed) in [("127.0.0.0/8", true), ("10.0.0.0/8", false)] {
-        let (server, authority) = start(Options::default().env("WK_TRUSTEDPROXIES", proxies));
-        let mut ann = Person::new(proxied(&authority, &port(&server, "wss"), "203.0.113.7"), "ann");
-        let mut bob = proxied(&authority, &port(&server, "tls_tcp"), "203.0.113.8");
+fn proxy_header_precedes_tls_and_applies_only_if_proxy_is_trusted() {
+    for (proxies, is_trusted) in [("127.0.0.0/8", true), ("10.0.0.0/8", false)] {
+        let (server, ca) = start(Options::default().env("WK_TRUSTEDPROXIES", proxies));
+        let mut ann = WsClient::new(connect_via_proxy(&ca, &addr_of(&server, "wss"), "203.0.113.7"), "ann");
+        let mut bob = connect_via_proxy(&ca, &addr_of(&server, "tls_tcp"), "203.0.113.8");
         bob.write_all(login("bob").to_string().as_bytes()).unwrap();
-        let mut heard = Deserializer::from_reader(bob).into_iter::<Value>().map(Result::unwrap);
-        assert_eq!(heard.next().unwrap()["result"]["reasonCode"], 1);
-        ann.say("bob", "hello");
-        assert_eq!(heard.next().unwrap()["params"]["payload"]["content"], "hello");
-        let all = server.api().get("/connz").body;
-        assert_eq!(["203.0.113.7", "203.0.113.8"].map(|ip| all.contains(ip)), [believed; 2], "{all}");
+        let mut received = Deserializer::from_reader(bob).into_iter::<Value>().map(Result::unwrap);
+        assert_eq!(received.next().unwrap()["result"]["reasonCode"], 1);
+        ann.send("bob", "hello");
+        assert_eq!(received.next().unwrap()["params"]["payload"]["content"], "hello");
+        let connz = server.api().get("/connz").body;
+        assert_eq!(["203.0.113.7", "203.0.113.8"].map(|ip| connz.contains(ip)), [is_trusted; 2], "{connz}");
     }
 }
 
 #[test]
-fn the_log_says_what_was_wrong_with_a_handshake() {
+fn log_explains_each_kind_of_handshake_failure() {
     let (server, _) = start(Options::default());
-    let wss = port(&server, "wss");
-    let say = |client: &str, bytes: &[u8]| {
-        let mut stream = plain(&wss);
+    let wss = addr_of(&server, "wss");
+    let send_raw = |client_ip: &str, bytes: &[u8]| {
+        let mut stream = connect_plain(&wss);
         // The server may close before it has all.
-        let _ = stream.write_all(&[format!("PROXY TCP4 {client} 10.0.0.1 7 8\r\n").as_bytes(), bytes].concat());
+        let _ = stream.write_all(&[format!("PROXY TCP4 {client_ip} 10.0.0.1 7 8\r\n").as_bytes(), bytes].concat());
         stream
     };
-    let _plain = say("203.0.113.1", b"GET / HTTP/1.1\r\n\r\n");
+    let _plain = send_raw("203.0.113.1", b"GET / HTTP/1.1\r\n\r\n");
     server.wait_for_log("203.0.113.1 (TLS: this port wants it, and the client speaks without)");
 
     // A hello of 60 KiB, which the library alone would wait for.
     let record = [&[0x16, 3, 1, 0x10, 0, 1, 0, 0xF0, 0][..], &[0; 4_092]].concat();
-    let _long = say("203.0.113.2", &record.repeat(12));
+    let _oversized = send_raw("203.0.113.2", &record.repeat(12));
     server.wait_for_log("203.0.113.2 (TLS: it sends much and says nothing)");
 
-    let mut doubter = proxied(&Authority::new(), &wss, "203.0.113.3");
-    assert!(doubter.conn.complete_io(&mut doubter.sock).is_err());
+    let mut wrong_ca_client = connect_via_proxy(&CertAuthority::new(), &wss, "203.0.113.3");
+    assert!(wrong_ca_client.conn.complete_io(&mut wrong_ca_client.sock).is_err());
     server.wait_for_log("203.0.113.3 (TLS: the client refuses our certificate");
 }
 
-/// Starts a server that has too few file descriptors for [`begin_handshakes`].
-fn start_with_few_files(options: Options) -> (Server, Authority) {
-    let few_files = ["sh", "-c", "ulimit -n 300 && exec \"$@\"", "sh"].map(Into::into).into();
-    start(Options { under: few_files, ..options }.arg("--shards=1"))
+/// Starts a server that has too few file descriptors for [`start_handshakes`].
+fn start_with_low_fd_limit(options: Options) -> (Server, CertAuthority) {
+    let ulimit_wrapper = ["sh", "-c", "ulimit -n 300 && exec \"$@\"", "sh"].map(Into::into).into();
+    start(Options { wrapper: ulimit_wrapper, ..options }.arg("--shards=1"))
 }
 
 /// Opens 500 connections, each of which sends nothing, half of a ClientHello, or all of it.
-fn begin_handshakes(server: &Server, authority: &Authority) -> Vec<TcpStream> {
+fn start_handshakes(server: &Server, ca: &CertAuthority) -> Vec<TcpStream> {
     let mut hello = Vec::new();
-    authority.connect(&server.http()).conn.write_tls(&mut hello).unwrap();
-    let begin = |(n, addr): (usize, &String)| {
-        let mut stream = plain(addr);
+    ca.connect(&server.http()).conn.write_tls(&mut hello).unwrap();
+    let start_handshake = |(n, addr): (usize, &String)| {
+        let mut stream = connect_plain(addr);
         // The server may have closed the connection already.
         let _ = stream.write_all(&hello[..hello.len() * (n % 3) / 2]);
         stream
     };
-    (0..500).zip([port(server, "wss"), server.http()].iter().cycle()).map(begin).collect()
+    (0..500).zip([addr_of(server, "wss"), server.http()].iter().cycle()).map(start_handshake).collect()
 }
 
 #[test]
 fn unfinished_handshakes_do_not_block_other_clients() {
     let _sockets = lock_many_sockets();
-    let (server, authority) = start_with_few_files(Options::default());
-    let mut ann = Person::at(&server, &authority, "ann");
-    let _unfinished = begin_handshakes(&server, &authority);
-    let mut bob = Person::at(&server, &authority, "bob");
-    ann.say("bob", "still here");
-    bob.hears("still here");
-    Person::new(plain(&server.ws()), "carol").say("ann", "so am I");
-    ann.hears("so am I");
-    assert!(get(authority.connect(&server.http()), "/health").starts_with("HTTP/1.1 200"));
+    let (server, ca) = start_with_low_fd_limit(Options::default());
+    let mut ann = WsClient::connect(&server, &ca, "ann");
+    let _unfinished = start_handshakes(&server, &ca);
+    let mut bob = WsClient::connect(&server, &ca, "bob");
+    ann.send("bob", "still here");
+    bob.expect_message("still here");
+    WsClient::new(connect_plain(&server.ws()), "carol").send("ann", "so am I");
+    ann.expect_message("so am I");
+    assert!(get(ca.connect(&server.http()), "/health").starts_with("HTTP/1.1 200"));
     assert!(!server.log().contains("cannot accept"), "files ran out");
 }
 
@@ -129,48 +129,48 @@ fn unfinished_handshakes_do_not_block_other_clients() {
 fn unfinished_handshakes_time_out() {
     let _sockets = lock_many_sockets();
     let options = Options::default().shorten_timeout("handshake", 500).shorten_timeout("http-head", 500);
-    let (server, authority) = start_with_few_files(options);
-    for mut stream in begin_handshakes(&server, &authority) {
-        let end = stream.read_to_end(&mut Vec::new());
-        assert!(!end.is_err_and(|e| e.kind() == std::io::ErrorKind::WouldBlock), "a connection is still open");
+    let (server, ca) = start_with_low_fd_limit(options);
+    for mut stream in start_handshakes(&server, &ca) {
+        let result = stream.read_to_end(&mut Vec::new());
+        assert!(!result.is_err_and(|e| e.kind() == std::io::ErrorKind::WouldBlock), "a connection is still open");
     }
     assert!(!server.log().contains("cannot accept"), "files ran out");
 }
 
 #[test]
-fn each_page_has_tls_if_it_is_listed() {
-    let pages = Options::default().env("WK_DEMO_ON", "true").env("WK_DEMO_ADDR", "127.0.0.2:0");
-    let pages = pages.env("WK_MANAGER_ON", "true").env("WK_MANAGER_ADDR", "127.0.0.2:0");
-    for page in ["demo", "manager"] {
-        let (server, authority) = start(pages.clone().arg(format!("--https={page}")));
-        let at = port(&server, page);
-        assert!(server.log().contains(&format!("https://{at}")), "the banner names the scheme");
-        let answer = get(authority.connect(&at), "/");
-        assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("<html"), "{answer}");
-        assert!(get(plain(&at), "/").contains("this port wants TLS"));
-        assert!(authority.handshake(&server.http()).is_err());
+fn https_flag_enables_tls_only_on_listed_ports() {
+    let options = Options::default().env("WK_DEMO_ON", "true").env("WK_DEMO_ADDR", "127.0.0.2:0");
+    let options = options.env("WK_MANAGER_ON", "true").env("WK_MANAGER_ADDR", "127.0.0.2:0");
+    for port_name in ["demo", "manager"] {
+        let (server, ca) = start(options.clone().arg(format!("--https={port_name}")));
+        let addr = addr_of(&server, port_name);
+        assert!(server.log().contains(&format!("https://{addr}")), "the banner names the scheme");
+        let response = get(ca.connect(&addr), "/");
+        assert!(response.starts_with("HTTP/1.1 200") && response.contains("<html"), "{response}");
+        assert!(get(connect_plain(&addr), "/").contains("this port wants TLS"));
+        assert!(ca.handshake(&server.http()).is_err());
     }
 }
 
 #[test]
-fn the_api_wants_tls_from_other_machines_and_commands_speak_it() {
+fn api_requires_tls_from_remote_hosts_and_cli_supports_it() {
     // Connections to this address come from 127.0.0.1, as if that were another machine.
-    let (server, authority) = start(Options::default().env("WK_HTTPADDR", "127.0.0.2:0"));
-    let api = port(&server, "http");
-    let answer = get(authority.connect(&api), "/openapi.json");
-    let description: Value = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
-    assert!(description["paths"]["/route"].is_object());
-    let hooks = |scheme: &str, believed: &Authority| {
+    let (server, ca) = start(Options::default().env("WK_HTTPADDR", "127.0.0.2:0"));
+    let api = addr_of(&server, "http");
+    let response = get(ca.connect(&api), "/openapi.json");
+    let openapi: Value = serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
+    assert!(openapi["paths"]["/route"].is_object());
+    let run_hooks_command = |scheme: &str, trusted_ca: &CertAuthority| {
         let mut command = Command::new(wukong_tests::server_binary());
-        command.args(["hooks", "--http", &format!("{scheme}{api}")]).env("SSL_CERT_FILE", believed.file("ca.pem"));
-        let out = command.output().unwrap();
-        (out.status.success(), String::from_utf8([out.stdout, out.stderr].concat()).unwrap())
+        command.args(["hooks", "--http", &format!("{scheme}{api}")]).env("SSL_CERT_FILE", trusted_ca.file("ca.pem"));
+        let output = command.output().unwrap();
+        (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
     };
-    for (outcome, done, words) in [
-        (hooks("https://", &authority), true, "Nobody is told or asked"),
-        (hooks("https://", &Authority::new()), false, "invalid peer certificate"),
-        (hooks("", &authority), false, "this port wants TLS"),
+    for (outcome, should_succeed, expected_text) in [
+        (run_hooks_command("https://", &ca), true, "Nobody is told or asked"),
+        (run_hooks_command("https://", &CertAuthority::new()), false, "invalid peer certificate"),
+        (run_hooks_command("", &ca), false, "this port wants TLS"),
     ] {
-        assert!(outcome.0 == done && outcome.1.contains(words), "{outcome:?}");
+        assert!(outcome.0 == should_succeed && outcome.1.contains(expected_text), "{outcome:?}");
     }
 }

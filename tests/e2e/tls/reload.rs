@@ -4,64 +4,64 @@ use rustix::process::Signal;
 use std::fs;
 use std::io::{Read, Write};
 use std::process::Command;
-use wukong_tests::support::tls::{Authority, PATIENCE, Person, certificate, plain, port, start};
+use wukong_tests::support::tls::{CertAuthority, READ_TIMEOUT, WsClient, addr_of, certificate, connect_plain, start};
 use wukong_tests::support::{Options, Server, TempDir, wait_for};
 
 #[test]
-fn a_new_certificate_is_taken_and_a_bad_one_is_not() {
-    let (mut server, old) = start(Options::default());
-    let (new, dir) = (Authority::new(), server.dir().to_owned());
+fn sighup_loads_valid_certificate_and_rejects_invalid_one() {
+    let (mut server, old_ca) = start(Options::default());
+    let (new_ca, dir) = (CertAuthority::new(), server.dir().to_owned());
     let (mut ann, ports) =
-        (Person::at(&server, &old, "ann"), ["wss", "tls_tcp", "http"].map(|name| port(&server, name)));
-    let mut refused = |why: &str| {
+        (WsClient::connect(&server, &old_ca, "ann"), ["wss", "tls_tcp", "http"].map(|name| addr_of(&server, name)));
+    let mut assert_reload_rejected = |reason: &str| {
         server.signal(Signal::HUP);
-        server.wait_for_log(why);
-        ports.iter().for_each(|addr| old.handshake(addr).unwrap());
+        server.wait_for_log(reason);
+        ports.iter().for_each(|addr| old_ca.handshake(addr).unwrap());
     };
-    fs::copy(new.file("ca.key"), dir.join("key.pem")).unwrap();
-    refused("does not belong to the key");
+    fs::copy(new_ca.file("ca.key"), dir.join("key.pem")).unwrap();
+    assert_reload_rejected("does not belong to the key");
     fs::remove_file(dir.join("key.pem")).unwrap();
-    refused("key.pem: No such file");
+    assert_reload_rejected("key.pem: No such file");
     fs::write(dir.join("cert.pem"), "-----BEGIN CERTIFICATE-----\nMIIB").unwrap();
-    refused("cert.pem: it has no certificate, or a broken one");
+    assert_reload_rejected("cert.pem: it has no certificate, or a broken one");
     let mut expired = certificate();
     expired.not_after = rcgen::date_time_ymd(2020, 1, 1);
-    new.certify(&dir, expired);
-    refused("has expired");
+    new_ca.issue(&dir, expired);
+    assert_reload_rejected("has expired");
 
-    new.certify(&dir, certificate());
+    new_ca.issue(&dir, certificate());
     server.signal(Signal::HUP);
     server.wait_for_log("the certificates of wssConfig are reloaded");
-    assert!(ports.iter().all(|addr| new.handshake(addr).is_ok() && old.handshake(addr).is_err()));
-    Person::at(&server, &new, "bob").say("ann", "new here");
-    ann.hears("new here");
+    assert!(ports.iter().all(|addr| new_ca.handshake(addr).is_ok() && old_ca.handshake(addr).is_err()));
+    WsClient::connect(&server, &new_ca, "bob").send("ann", "new here");
+    ann.expect_message("new here");
 
-    let own = fs::read(dir.join("cert.pem")).unwrap();
-    fs::write(dir.join("cert.pem"), [&own[..], &fs::read(new.file("ca.pem")).unwrap()].concat()).unwrap();
+    let leaf_cert = fs::read(dir.join("cert.pem")).unwrap();
+    fs::write(dir.join("cert.pem"), [&leaf_cert[..], &fs::read(new_ca.file("ca.pem")).unwrap()].concat()).unwrap();
     server.signal(Signal::HUP);
-    wait_for("the longer chain", PATIENCE, || (server.log().matches("are reloaded").count() > 1).then_some(()));
-    fs::write(dir.join("cert.pem"), own).unwrap();
+    wait_for("the longer chain", READ_TIMEOUT, || (server.log().matches("are reloaded").count() > 1).then_some(()));
+    fs::write(dir.join("cert.pem"), leaf_cert).unwrap();
     server.signal(Signal::HUP);
     server.wait_for_log("is shorter than the one before");
 }
 
 #[test]
-fn changed_certificate_is_loaded_without_a_signal() {
-    let (server, old) = start(Options::default().shorten_timeout("tls-reload", 100));
-    let (mut ann, new) = (Person::at(&server, &old, "ann"), Authority::new());
+fn changed_certificate_is_loaded_without_signal() {
+    let (server, old_ca) = start(Options::default().shorten_timeout("tls-reload", 100));
+    let (mut ann, new_ca) = (WsClient::connect(&server, &old_ca, "ann"), CertAuthority::new());
     fs::remove_file(server.dir().join("key.pem")).unwrap();
     server.wait_for_log("key.pem: No such file");
-    new.certify(server.dir(), certificate());
+    new_ca.issue(server.dir(), certificate());
     server.wait_for_log("the certificates of wssConfig are reloaded");
-    for addr in ["wss", "tls_tcp", "http"].map(|name| port(&server, name)) {
-        assert!(new.handshake(&addr).is_ok() && old.handshake(&addr).is_err(), "{addr}");
+    for addr in ["wss", "tls_tcp", "http"].map(|name| addr_of(&server, name)) {
+        assert!(new_ca.handshake(&addr).is_ok() && old_ca.handshake(&addr).is_err(), "{addr}");
     }
-    Person::at(&server, &new, "bob").say("ann", "new here");
-    ann.hears("new here");
+    WsClient::connect(&server, &new_ca, "bob").send("ann", "new here");
+    ann.expect_message("new here");
 }
 
 /// A server with this configuration file.
-fn configured(text: &str) -> Server {
+fn start_with_config(text: &str) -> Server {
     let mut server = Server::new(Options::default());
     fs::write(server.dir().join("wk.yaml"), text).unwrap();
     server.options = Options::default().arg("--shards=2").env("WK_CONFIG", server.dir().join("wk.yaml"));
@@ -70,73 +70,81 @@ fn configured(text: &str) -> Server {
 }
 
 /// What the log says to this new file.
-fn reload(server: &mut Server, text: &str) -> String {
-    let before = server.log().len();
+fn reload_config(server: &mut Server, text: &str) -> String {
+    let log_offset = server.log().len();
     fs::write(server.dir().join("wk.yaml"), text).unwrap();
     server.signal(Signal::HUP);
-    let whole = |said: &String| said.contains("SIGHUP: ") && said.ends_with('\n');
-    wait_for("the reload", PATIENCE, || Some(server.log().split_off(before)).filter(whole))
+    let is_complete = |log: &String| log.contains("SIGHUP: ") && log.ends_with('\n');
+    wait_for("the reload", READ_TIMEOUT, || Some(server.log().split_off(log_offset)).filter(is_complete))
 }
 
 #[test]
-fn the_level_of_the_log_follows_the_file_unless_that_has_a_mistake() {
-    let mut server = configured("log: warn");
+fn log_level_is_reloaded_unless_config_is_invalid() {
+    let mut server = start_with_config("log: warn");
     // That is told at level info, before the connection ends.
     let is_logged = |server: &Server, ip: &str| {
-        let mut stream = plain(&server.ws());
+        let mut stream = connect_plain(&server.ws());
         stream.write_all(format!("PROXY TCP4 {ip} 10.0.0.1 7 8\r\n\0\0").as_bytes()).unwrap();
         stream.read_to_end(&mut Vec::new()).unwrap();
         server.log().contains(ip)
     };
     assert!(!is_logged(&server, "203.0.113.1"));
-    let said = reload(&mut server, "log: info\nmanagerToken: sesame\ntokenAuthOn: true\nshards: 7");
-    assert!(said.contains("log is info (was warn)") && !said.contains("sesame"), "{said}");
-    assert!(said.contains("need a restart: tokenAuthOn, managerToken\n"), "a flag wins over shards: {said}");
+    let log = reload_config(&mut server, "log: info\nmanagerToken: sesame\ntokenAuthOn: true\nshards: 7");
+    assert!(log.contains("log is info (was warn)") && !log.contains("sesame"), "{log}");
+    assert!(log.contains("need a restart: tokenAuthOn, managerToken\n"), "a flag wins over shards: {log}");
     assert!(is_logged(&server, "203.0.113.2"));
-    for (n, wrong) in
+    for (n, invalid_config) in
         (3..).zip(["log: wran", "log: warn\nlimits:\n  unwritten: much", "log: [", "log: warn\nwssAddr: :1"])
     {
-        assert!(reload(&mut server, wrong).contains("all settings stay as they were"), "{wrong}");
-        assert!(is_logged(&server, &format!("203.0.113.{n}")), "{wrong}");
+        assert!(
+            reload_config(&mut server, invalid_config).contains("all settings stay as they were"),
+            "{invalid_config}"
+        );
+        assert!(is_logged(&server, &format!("203.0.113.{n}")), "{invalid_config}");
     }
-    for slip in ["", "\n", "lgo: warn"] {
-        assert!(reload(&mut server, slip).contains("all settings stay as they were"), "{slip}");
+    for accidental_config in ["", "\n", "lgo: warn"] {
+        assert!(
+            reload_config(&mut server, accidental_config).contains("all settings stay as they were"),
+            "{accidental_config}"
+        );
     }
-    let said = reload(&mut server, "log: error");
-    assert!(said.contains("log is error (was info)") && !said.contains("restart"), "{said}");
+    let log = reload_config(&mut server, "log: error");
+    assert!(log.contains("log is error (was info)") && !log.contains("restart"), "{log}");
     assert!(!is_logged(&server, "203.0.113.9"));
 }
 
 #[test]
-fn limits_follow_the_file_also_for_those_who_are_connected() {
-    let mut server = configured("log: info");
-    let count = |server: &Server, name: &str| -> u64 {
+fn reloaded_limits_apply_to_existing_connections() {
+    let mut server = start_with_config("log: info");
+    let sum_metric = |server: &Server, name: &str| -> u64 {
         let metrics = server.metrics();
         let lines = metrics.lines().filter(|line| line.starts_with("wukongim_") && line.contains(name));
         lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
     };
-    let mut ann = Person::new(plain(&server.ws()), "ann");
-    let long = "x".repeat(20_000);
-    ann.say("bob", &long);
-    assert_eq!(count(&server, "connections_paused"), 0);
+    let mut ann = WsClient::new(connect_plain(&server.ws()), "ann");
+    let long_text = "x".repeat(20_000);
+    ann.send("bob", &long_text);
+    assert_eq!(sum_metric(&server, "connections_paused"), 0);
 
-    let said = reload(&mut server, "limits:\n  bytesPerUser: 1\n  connectsPerAddress: 1\n  connectBurstPerAddress: 1");
-    assert!(said.contains("limits.bytesPerUser is 1 (was 8MiB)"), "{said}");
-    wait_for("both limits to be met", PATIENCE, || {
-        ann.say("bob", &long);
-        (0..5).for_each(|_| plain(&server.tcp()).write_all(b"{").unwrap());
-        (count(&server, "connections_paused") > 0 && count(&server, "connections_over_address_rate") > 0).then_some(())
+    let log =
+        reload_config(&mut server, "limits:\n  bytesPerUser: 1\n  connectsPerAddress: 1\n  connectBurstPerAddress: 1");
+    assert!(log.contains("limits.bytesPerUser is 1 (was 8MiB)"), "{log}");
+    wait_for("both limits to be met", READ_TIMEOUT, || {
+        ann.send("bob", &long_text);
+        (0..5).for_each(|_| connect_plain(&server.tcp()).write_all(b"{").unwrap());
+        (sum_metric(&server, "connections_paused") > 0 && sum_metric(&server, "connections_over_address_rate") > 0)
+            .then_some(())
     });
 }
 
 #[test]
-fn what_cannot_work_is_refused_before_the_start() {
-    let (dir, authority) = (TempDir::new(), Authority::new());
+fn invalid_tls_and_log_options_are_rejected_before_startup() {
+    let (dir, ca) = (TempDir::new(), CertAuthority::new());
     let mut server_only = certificate();
     server_only.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
-    authority.certify(dir.path(), server_only);
-    fs::copy(authority.file("ca.pem"), dir.path().join("ca.pem")).unwrap();
-    for (options, why) in [
+    ca.issue(dir.path(), server_only);
+    fs::copy(ca.file("ca.pem"), dir.path().join("ca.pem")).unwrap();
+    for (options, reason) in [
         ("--https=api", "need a certificate"),
         ("--https=api --cert-file=cert.pem --key-file=cert.pem", "it has no private key"),
         ("--https=api --cert-file=/dev/zero --key-file=key.pem", "more than 1 MiB"),
@@ -145,10 +153,10 @@ fn what_cannot_work_is_refused_before_the_start() {
         ("--log=inof", "\"inof\" is none of error, warn, info"),
     ] {
         let mut command = Command::new(wukong_tests::server_binary());
-        let out = command.arg("config").args(options.split(' ')).current_dir(dir.path()).output().unwrap();
+        let output = command.arg("config").args(options.split(' ')).current_dir(dir.path()).output().unwrap();
         assert!(
-            out.status.code() == Some(2) && String::from_utf8_lossy(&out.stderr).contains(why),
-            "{options}: {out:?}"
+            output.status.code() == Some(2) && String::from_utf8_lossy(&output.stderr).contains(reason),
+            "{options}: {output:?}"
         );
     }
 }

@@ -1,106 +1,108 @@
 //! The consequences that the vectors name, looked for on a live connection.
 
-use super::wire::{Got, Wire};
+use super::raw_conn::{RawConn, ReadResult};
 use std::time::Duration;
 use wukong_proto::{Frame, ReasonCode};
 use wukong_tests::support::TIMEOUT;
 
 /// What must not happen would do so within this.
-const QUIET: Duration = Duration::from_millis(400);
+const SILENCE_WINDOW: Duration = Duration::from_millis(400);
 
 /// The `refused-close` timeout of the server. It must exceed `QUIET`.
 pub const REFUSED_CLOSE_MS: u64 = 600;
 
-type Found = Result<(), String>;
+type CheckResult = Result<(), String>;
 
-pub fn closed(wire: &mut Wire) -> Found {
-    match wire.next(TIMEOUT) {
-        Got::Closed => Ok(()),
-        got => Err(format!("expected the connection to close, got {got:?}")),
+pub fn closed(conn: &mut RawConn) -> CheckResult {
+    match conn.read_frame(TIMEOUT) {
+        ReadResult::Closed => Ok(()),
+        result => Err(format!("expected the connection to close, got {result:?}")),
     }
 }
 
 /// A login was refused: the client is given time to go.
-pub fn closed_later(wire: &mut Wire) -> Found {
-    match wire.next(TIMEOUT) {
-        Got::Closed if wire.last_write.elapsed() < QUIET => Err("the server closed the connection too early".into()),
-        Got::Closed => Ok(()),
-        got => Err(format!("expected the connection to close in the end, got {got:?}")),
+pub fn delayed_close(conn: &mut RawConn) -> CheckResult {
+    match conn.read_frame(TIMEOUT) {
+        ReadResult::Closed if conn.last_write.elapsed() < SILENCE_WINDOW => {
+            Err("the server closed the connection too early".into())
+        }
+        ReadResult::Closed => Ok(()),
+        result => Err(format!("expected the connection to close in the end, got {result:?}")),
     }
 }
 
-pub fn frame(wire: &mut Wire) -> Result<Frame, String> {
-    match wire.next(TIMEOUT) {
-        Got::Frame(frame) => Ok(*frame),
-        got => Err(format!("expected a frame, got {got:?}")),
+pub fn frame(conn: &mut RawConn) -> Result<Frame, String> {
+    match conn.read_frame(TIMEOUT) {
+        ReadResult::Frame(frame) => Ok(*frame),
+        result => Err(format!("expected a frame, got {result:?}")),
     }
 }
 
-pub fn conn_ack(wire: &mut Wire, reason: u8) -> Result<wukong_proto::ConnAck, String> {
-    match frame(wire)? {
+pub fn conn_ack(conn: &mut RawConn, reason: u8) -> Result<wukong_proto::ConnAck, String> {
+    match frame(conn)? {
         Frame::ConnAck(ack) if ack.reason == ReasonCode(reason) => Ok(ack),
         other => Err(format!("expected CONNACK {reason}, got {other:?}")),
     }
 }
 
-pub fn send_ack(wire: &mut Wire, allowed: impl Fn(u8) -> bool) -> Result<wukong_proto::SendAck, String> {
-    match frame(wire)? {
-        Frame::SendAck(ack) if allowed(ack.reason.0) => Ok(ack),
+pub fn send_ack(conn: &mut RawConn, is_allowed: impl Fn(u8) -> bool) -> Result<wukong_proto::SendAck, String> {
+    match frame(conn)? {
+        Frame::SendAck(ack) if is_allowed(ack.reason.0) => Ok(ack),
         other => Err(format!("expected another SENDACK, got {other:?}")),
     }
 }
 
-fn pong(wire: &mut Wire) -> Found {
-    match frame(wire)? {
+fn pong(conn: &mut RawConn) -> CheckResult {
+    match frame(conn)? {
         Frame::Pong => Ok(()),
         other => Err(format!("expected PONG, got {other:?}")),
     }
 }
 
 /// The connection is open and owes nothing: a PING gives one PONG and nothing else.
-pub fn alive(wire: &mut Wire) -> Found {
-    wire.write(&[0x70]);
-    pong(wire)
+pub fn alive(conn: &mut RawConn) -> CheckResult {
+    conn.write(&[0x70]);
+    pong(conn)
 }
 
-fn quiet(wire: &mut Wire) -> Found {
-    match wire.next(QUIET) {
-        Got::Nothing => Ok(()),
-        got => Err(format!("expected silence, got {got:?}")),
+fn silence(conn: &mut RawConn) -> CheckResult {
+    match conn.read_frame(SILENCE_WINDOW) {
+        ReadResult::Timeout => Ok(()),
+        result => Err(format!("expected silence, got {result:?}")),
     }
 }
 
 /// `expected` as the vectors write it; `sends` tells that the bytes hold a SEND.
-pub fn consequence(wire: &mut Wire, expected: &str, unauthenticated: bool, sends: bool) -> Found {
-    let number = |prefix: &str| expected.strip_prefix(prefix)?.split(',').next()?.parse::<u8>().ok();
-    if let Some(reason) = number("connack:") {
-        let ack = conn_ack(wire, reason)?;
+pub fn outcome(conn: &mut RawConn, expected: &str, unauthenticated: bool, has_send: bool) -> CheckResult {
+    let parse_reason = |prefix: &str| expected.strip_prefix(prefix)?.split(',').next()?.parse::<u8>().ok();
+    if let Some(reason) = parse_reason("connack:") {
+        let ack = conn_ack(conn, reason)?;
         if !ack.server_key.is_empty() || !ack.salt.is_empty() || ack.time_diff != 0 {
             return Err(format!("a refusal gives nothing away: {ack:?}"));
         }
-        return closed_later(wire);
+        return delayed_close(conn);
     }
-    if let Some(reason) = number("sendack:") {
-        let ack = send_ack(wire, |r| r == reason)?;
+    if let Some(reason) = parse_reason("sendack:") {
+        let ack = send_ack(conn, |r| r == reason)?;
         if ack.message_seq != 0 {
             return Err(format!("a refused message has no seq: {ack:?}"));
         }
-        return alive(wire);
+        return alive(conn);
     }
     match expected {
-        "close" => closed(wire),
-        "wait" => quiet(wire),
-        "ignore" => quiet(wire).and_then(|()| alive(wire)),
-        "pong" => pong(wire).and_then(|()| alive(wire)),
-        "pong, then close (type 0)" => pong(wire).and_then(|()| closed(wire)),
-        "accept" if unauthenticated => conn_ack(wire, 1).and_then(|_| alive(wire)),
-        "accept" if sends => send_ack(wire, |r| r == 1).and_then(|_| alive(wire)),
-        "accept" => alive(wire),
-        _ if expected.starts_with("hold:") => conn_ack(wire, 1).and_then(|_| pong(wire)).and_then(|()| alive(wire)),
+        "close" => closed(conn),
+        "wait" => silence(conn),
+        "ignore" => silence(conn).and_then(|()| alive(conn)),
+        "pong" => pong(conn).and_then(|()| alive(conn)),
+        "pong, then close (type 0)" => pong(conn).and_then(|()| closed(conn)),
+        "accept" if unauthenticated => conn_ack(conn, 1).and_then(|_| alive(conn)),
+        "accept" if has_send => send_ack(conn, |r| r == 1).and_then(|_| alive(conn)),
+        "accept" => alive(conn),
+        _ if expected.starts_with("hold:") => conn_ack(conn, 1).and_then(|_| pong(conn)).and_then(|()| alive(conn)),
         _ if expected.starts_with("suback or ignore") => {
-            wire.write(&[0x70]);
-            match frame(wire)? {
-                Frame::SubAck(_) => pong(wire),
+            conn.write(&[0x70]);
+            match frame(conn)? {
+                Frame::SubAck(_) => pong(conn),
                 Frame::Pong => Ok(()),
                 other => Err(format!("expected SUBACK or PONG, got {other:?}")),
             }

@@ -1,7 +1,7 @@
 //! Sessions made with the fixed key pair of the vectors on the client's side: what was signed and encrypted for the server's
 //! fixed pair is translated to the key that the live server drew.
 
-use super::wire::{Got, Transport, Wire};
+use super::raw_conn::{RawConn, ReadResult, Transport};
 use aes::cipher::block_padding::NoPadding;
 use aes::cipher::{BlockDecryptMut, KeyIvInit};
 use base64::Engine;
@@ -13,7 +13,7 @@ use wukong_proto::{ConnAck, Connect, Frame, ReasonCode, Send, Text, decode_one, 
 use wukong_tests::support::{Server, TIMEOUT};
 
 /// The exchange of keys that the vectors were made with.
-pub struct Fixed {
+pub struct FixedKeys {
     secret: [u8; 32],
     pub client_key: String,
     aes_key: String,
@@ -21,57 +21,58 @@ pub struct Fixed {
     keys: Keys,
 }
 
-impl Fixed {
-    pub fn new(exchange: &Value) -> Fixed {
-        let text = |name: &str| exchange[name].as_str().unwrap_or_else(|| panic!("no {name}")).to_owned();
-        let secret: [u8; 32] = unhex(&text("clientPrivHex")).try_into().expect("32 bytes");
-        let keys = KeyPair::new(secret).keys(&text("serverKey"), &text("salt")).expect("usable keys");
-        let (client_key, aes_key, salt) = (text("clientKey"), text("aesKey"), text("salt"));
-        Fixed { secret, client_key, aes_key, salt, keys }
+impl FixedKeys {
+    pub fn new(exchange: &Value) -> FixedKeys {
+        let field = |name: &str| exchange[name].as_str().unwrap_or_else(|| panic!("no {name}")).to_owned();
+        let secret: [u8; 32] = unhex(&field("clientPrivHex")).try_into().expect("32 bytes");
+        let keys = KeyPair::new(secret).derive_keys(&field("serverKey"), &field("salt")).expect("usable keys");
+        let (client_key, aes_key, salt) = (field("clientKey"), field("aesKey"), field("salt"));
+        FixedKeys { secret, client_key, aes_key, salt, keys }
     }
 
-    pub fn live(&self, ack: &ConnAck) -> Keys {
-        KeyPair::new(self.secret).keys(&ack.server_key, &ack.salt).expect("usable keys in CONNACK")
+    pub fn derive_live_keys(&self, ack: &ConnAck) -> Keys {
+        KeyPair::new(self.secret).derive_keys(&ack.server_key, &ack.salt).expect("usable keys in CONNACK")
     }
 
     /// Without any look at the padding.
-    fn decrypt(&self, cipher: &[u8]) -> Option<Vec<u8>> {
+    fn decrypt(&self, ciphertext: &[u8]) -> Option<Vec<u8>> {
         let (key, iv) = (self.aes_key.as_bytes().try_into().ok()?, self.salt.as_bytes().try_into().ok()?);
         let (key, iv): ([u8; 16], [u8; 16]) = (key, iv);
         let decryptor = cbc::Decryptor::<aes::Aes128>::new(&key.into(), &iv.into());
-        decryptor.decrypt_padded_vec_mut::<NoPadding>(cipher).ok()
+        decryptor.decrypt_padded_vec_mut::<NoPadding>(ciphertext).ok()
     }
 
     /// A SEND with the same strengths and defects under the live keys; anything else as it is.
-    pub fn translate(&self, bytes: &[u8], version: u8, live: &Keys) -> Vec<u8> {
-        let Ok(Some((Frame::Send(old), used))) = decode_one(&Bytes::copy_from_slice(bytes), version) else {
+    pub fn reencrypt_send(&self, bytes: &[u8], version: u8, live_keys: &Keys) -> Vec<u8> {
+        let Ok(Some((Frame::Send(old), consumed))) = decode_one(&Bytes::copy_from_slice(bytes), version) else {
             return bytes.to_vec();
         };
-        let mut new = Send { payload: self.translate_payload(&old.payload, live), ..old.clone() };
-        let (was, is) = (text(self.keys.send_signature(&old)), text(live.send_signature(&new)));
-        if *old.msg_key == *was {
-            new.msg_key = is.as_str().into();
-        } else if *old.msg_key == *was.to_uppercase() {
-            new.msg_key = is.to_uppercase().as_str().into();
+        let mut new = Send { payload: self.reencrypt_payload(&old.payload, live_keys), ..old.clone() };
+        let (old_signature, new_signature) =
+            (signature_to_string(self.keys.send_signature(&old)), signature_to_string(live_keys.send_signature(&new)));
+        if *old.msg_key == *old_signature {
+            new.msg_key = new_signature.as_str().into();
+        } else if *old.msg_key == *old_signature.to_uppercase() {
+            new.msg_key = new_signature.to_uppercase().as_str().into();
         }
         let mut out = BytesMut::new();
         encode_send(&new, version, &mut out).expect("as long as before");
-        out.extend_from_slice(&bytes[used..]);
+        out.extend_from_slice(&bytes[consumed..]);
         out.to_vec()
     }
 
-    fn translate_payload(&self, payload: &Bytes, live: &Keys) -> Bytes {
-        let cipher = STANDARD.decode(payload).ok().filter(|c| !c.is_empty() && c.len() % 16 == 0);
-        let Some(plain) = cipher.and_then(|c| self.decrypt(&c)) else {
+    fn reencrypt_payload(&self, payload: &Bytes, live_keys: &Keys) -> Bytes {
+        let ciphertext = STANDARD.decode(payload).ok().filter(|c| !c.is_empty() && c.len() % 16 == 0);
+        let Some(plaintext) = ciphertext.and_then(|c| self.decrypt(&c)) else {
             return payload.clone();
         };
         // CBC: without the block that the padding adds it is the cipher of the plain blocks as they are.
-        let cipher = STANDARD.decode(live.encrypt(&plain)).expect("base64");
-        STANDARD.encode(&cipher[..plain.len()]).into()
+        let ciphertext = STANDARD.decode(live_keys.encrypt(&plaintext)).expect("base64");
+        STANDARD.encode(&ciphertext[..plaintext.len()]).into()
     }
 }
 
-fn text(hex: [u8; 32]) -> String {
+fn signature_to_string(hex: [u8; 32]) -> String {
     String::from_utf8(hex.to_vec()).expect("hexadecimal digits")
 }
 
@@ -81,14 +82,14 @@ pub fn unhex(hex: &str) -> Vec<u8> {
 }
 
 /// A CONNECT of `uid` with the client's fixed key.
-pub fn connect_frame(fixed: &Fixed, uid: &str, version: u8) -> Vec<u8> {
+pub fn connect_frame(fixed_keys: &FixedKeys, uid: &str, version: u8) -> Vec<u8> {
     let connect = Connect {
         version,
         device_flag: 1,
         device_id: Text::from(format!("device of {uid}").as_str()),
         uid: Text::from(uid),
-        client_timestamp: wukong_client::fresh::wall_ms(),
-        client_key: Text::from(fixed.client_key.as_str()),
+        client_timestamp: wukong_client::sys::wall_ms(),
+        client_key: Text::from(fixed_keys.client_key.as_str()),
         ..Connect::default()
     };
     let mut out = BytesMut::new();
@@ -97,14 +98,14 @@ pub fn connect_frame(fixed: &Fixed, uid: &str, version: u8) -> Vec<u8> {
 }
 
 /// A connection that is logged in.
-pub fn open(server: &Server, transport: Transport, fixed: &Fixed, uid: &str, version: u8) -> (Wire, Keys) {
-    let mut wire = Wire::open(server, transport, version);
-    wire.write(&connect_frame(fixed, uid, version));
-    match wire.next(TIMEOUT) {
-        Got::Frame(frame) => match *frame {
+pub fn login(server: &Server, transport: Transport, fixed_keys: &FixedKeys, uid: &str, version: u8) -> (RawConn, Keys) {
+    let mut conn = RawConn::open(server, transport, version);
+    conn.write(&connect_frame(fixed_keys, uid, version));
+    match conn.read_frame(TIMEOUT) {
+        ReadResult::Frame(frame) => match *frame {
             Frame::ConnAck(ack) if ack.reason == ReasonCode::SUCCESS => {
-                let live = fixed.live(&ack);
-                (wire, live)
+                let live_keys = fixed_keys.derive_live_keys(&ack);
+                (conn, live_keys)
             }
             other => panic!("{uid} is not let in: {other:?}"),
         },

@@ -1,36 +1,36 @@
 //! The chat page (`web/tests/chat*.mjs`).
 
 use serde_json::json;
-use wukong_tests::support::pages::{page_addr, with_page};
+use wukong_tests::support::pages::{demo_addr, with_demo};
 use wukong_tests::support::tls::self_signed;
 use wukong_tests::support::{Cluster, Server, TempDir, browser};
 
 fn page_url(server: &Server) -> String {
-    format!("http://{}/", page_addr(server).expect("the page is served"))
+    format!("http://{}/", demo_addr(server).expect("the page is served"))
 }
 
 #[test]
 #[ignore = "needs Node.js and Chromium"]
-fn people_chat_at_one_node() {
-    let server = Server::start(with_page());
+fn users_chat_on_one_node() {
+    let server = Server::start(with_demo());
     server.wait_for_log(&format!("\n    {}\n", page_url(&server)));
     browser::run("chat.mjs", &json!({"pages": [page_url(&server)], "api": server.http()}));
 }
 
 #[test]
 #[ignore = "needs Node.js and Chromium"]
-fn people_chat_across_three_nodes() {
-    let cluster = Cluster::start(&with_page());
+fn users_chat_across_three_nodes() {
+    let cluster = Cluster::start(&with_demo());
     let pages: Vec<String> = cluster.nodes.iter().map(page_url).collect();
     browser::run("chat.mjs", &json!({"pages": pages, "api": cluster.nodes[2].http()}));
 }
 
 #[test]
 #[ignore = "needs Node.js and Chromium"]
-fn the_page_works_over_tls_and_gets_past_no_token() {
+fn page_works_over_tls_and_does_not_bypass_tokens() {
     let (secret, dir) = ("of the manager", TempDir::new());
     self_signed(dir.path());
-    let options = with_page()
+    let options = with_demo()
         .arg("--token-auth")
         .env("WK_MANAGERTOKEN", secret)
         .env("WK_WSSADDR", "127.0.0.1:0")

@@ -10,67 +10,67 @@ use wukong_tests::support::{Cluster, Options, Server, TempDir, browser};
 use wukong_tests::workspace_root;
 
 /// Where the script plays the back end, and two plugins: one that prints its secret, and one that never starts.
-struct Surroundings {
-    back_end: Port,
-    plugins: TempDir,
+struct Fixture {
+    backend_port: Port,
+    plugin_dir: TempDir,
 }
 
-impl Surroundings {
+impl Fixture {
     fn new() -> Self {
         require_python();
         let example = fs::read_to_string(workspace_root().join("docs/example_plugin.py")).expect("the example");
-        let talkative =
+        let verbose =
             example.replace(r#""The word to hide")"#, r#""The word to hide"), ("key", "secret", "API key")"#).replace(
                 "self.config = json.loads(body)",
                 "self.config = json.loads(body); print('configured:', self.config, flush=True)",
             );
         let broken = "#!/bin/sh\necho 'cannot read dictionary.txt'\nexit 3\n";
-        let plugins = TempDir::new();
-        for (name, text) in [("example.wkp", talkative.as_str()), ("translate.wkp", broken)] {
-            let path = plugins.path().join(name);
+        let plugin_dir = TempDir::new();
+        for (name, text) in [("example.wkp", verbose.as_str()), ("translate.wkp", broken)] {
+            let path = plugin_dir.path().join(name);
             fs::write(&path, text).expect("written");
             fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).expect("executable");
         }
-        Self { back_end: Port::claim(), plugins }
+        Self { backend_port: Port::claim(), plugin_dir }
     }
 
     fn options(&self) -> Options {
         with_console()
             .arg("--token-auth")
             .env("WK_HISTORY_INTERVAL", "1s")
-            .env("WK_PLUGIN_DIR", self.plugins.path())
+            .env("WK_PLUGIN_DIR", self.plugin_dir.path())
             .env("WK_PLUGIN_FAILOPEN", "wk.plugin.example")
-            .env("WK_WEBHOOK_HTTPADDR", format!("http://127.0.0.1:{}/", self.back_end.number()))
+            .env("WK_WEBHOOK_HTTPADDR", format!("http://127.0.0.1:{}/", self.backend_port.number()))
             .env("WK_WEBHOOK_HORIZON", "1s")
     }
 
     fn run(&self, script: &str, nodes: &[Server]) {
         browser::run(
             script,
-            &json!({"nodes": nodes.iter().map(Server::ready).collect::<Value>(), "backEnd": self.back_end.number()}),
+            &json!({"nodes": nodes.iter().map(Server::ready_info).collect::<Value>(), "backEnd": self.backend_port.number()}),
         );
     }
 }
 
 #[test]
 #[ignore = "needs Node.js and Chromium, and Python 3"]
-fn every_page_shows_what_happens_in_a_cluster() {
-    let around = Surroundings::new();
-    around.run("console-pages.mjs", &Cluster::start(&around.options()).nodes);
+fn every_page_shows_cluster_activity() {
+    let fixture = Fixture::new();
+    fixture.run("console-pages.mjs", &Cluster::start(&fixture.options()).nodes);
 }
 
 #[test]
 #[ignore = "needs Node.js and Chromium, and Python 3"]
-fn a_reader_signs_in_by_keyboard_and_goes_on_in_chinese_on_a_dark_phone() {
-    let around = Surroundings::new();
-    around.run("console-reader.mjs", &[Server::start(around.options().arg("--auth-user=rita:her password:[*:r]"))]);
+fn read_only_user_works_with_keyboard_chinese_and_dark_mobile_view() {
+    let fixture = Fixture::new();
+    fixture.run("console-reader.mjs", &[Server::start(fixture.options().arg("--auth-user=rita:her password:[*:r]"))]);
 }
 
 /// `CHANNELS=100000` and `--nocapture` make it the measurement of docs/console.md.
 #[test]
 #[ignore = "needs Node.js and Chromium"]
-fn the_start_page_is_small_and_asks_for_no_list() {
+fn start_page_is_small_and_requests_no_lists() {
     let channels: u32 = std::env::var("CHANNELS").map_or(200, |n| n.parse().expect("CHANNELS is a number"));
     let server = Server::start(with_console());
-    print!("{}", browser::run("console-load.mjs", &json!({"nodes": [server.ready()], "channels": channels})));
+    print!("{}", browser::run("console-load.mjs", &json!({"nodes": [server.ready_info()], "channels": channels})));
 }

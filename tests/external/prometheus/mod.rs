@@ -5,65 +5,67 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use wukong_tests::support::TempDir;
-use wukong_tests::support::monitor::{PAGE, series, served};
+use wukong_tests::support::monitor::{SAMPLE_METRICS, series, served_metrics};
 use wukong_tests::workspace_root;
 
-fn read(path: &str) -> String {
+fn read_workspace_file(path: &str) -> String {
     fs::read_to_string(workspace_root().join(path)).unwrap()
 }
 
 fn promtool() -> Command {
-    let found = Command::new(workspace_root().join("scripts/promtool.sh")).stderr(Stdio::inherit()).output().unwrap();
-    assert!(found.status.success(), "scripts/promtool.sh failed");
-    Command::new(String::from_utf8(found.stdout).unwrap().trim())
+    let output = Command::new(workspace_root().join("scripts/promtool.sh")).stderr(Stdio::inherit()).output().unwrap();
+    assert!(output.status.success(), "scripts/promtool.sh failed");
+    Command::new(String::from_utf8(output.stdout).unwrap().trim())
 }
 
-fn passes(tests: &Path) {
+fn assert_rule_tests_pass(tests: &Path) {
     let out = promtool().args(["test", "rules"]).arg(tests).output().unwrap();
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&[out.stdout, out.stderr].concat()));
 }
 
 #[test]
 #[ignore = "needs promtool"]
-fn prometheus_reads_the_page() {
-    let folder = TempDir::new();
-    let path = folder.path().join("page");
-    fs::write(&path, &*PAGE).unwrap();
+fn metrics_pass_promtool_check() {
+    let dir = TempDir::new();
+    let path = dir.path().join("page");
+    fs::write(&path, &*SAMPLE_METRICS).unwrap();
     let out = promtool().args(["check", "metrics"]).stdin(File::open(path).unwrap()).output().unwrap();
-    let said = String::from_utf8([out.stdout, out.stderr].concat()).unwrap();
+    let output = String::from_utf8([out.stdout, out.stderr].concat()).unwrap();
     // The one remark is about the unit of a name that the reference chose.
-    assert!(said.trim().lines().count() == 1 && said.starts_with("app_message_latency_milliseconds"), "{said}");
+    assert!(output.trim().lines().count() == 1 && output.starts_with("app_message_latency_milliseconds"), "{output}");
 }
 
 #[test]
 #[ignore = "needs promtool"]
-fn each_query_of_the_board_finds_a_number() {
-    let board: Value = serde_json::from_str(&read("packaging/grafana.json")).unwrap();
-    let targets = board["panels"].as_array().unwrap().iter().flat_map(|panel| panel["targets"].as_array().unwrap());
+fn every_dashboard_query_returns_value() {
+    let dashboard: Value = serde_json::from_str(&read_workspace_file("packaging/grafana.json")).unwrap();
+    let targets = dashboard["panels"].as_array().unwrap().iter().flat_map(|panel| panel["targets"].as_array().unwrap());
     let test = |target: &Value| {
         let query = target["expr"].as_str().unwrap().replace("$__rate_interval", "5m").replace("$instance", ".*");
         json!({"expr": format!("group(({query}) >= 0)"), "eval_time": "1m", "exp_samples": [{"labels": "{}", "value": 1}]})
     };
     let tests: Vec<Value> = targets.map(test).collect();
     assert!(tests.len() > 20);
-    let input: Value =
-        series(&PAGE).map(|(series, value)| json!({"series": series, "values": format!("0 {value}")})).collect();
-    let folder = TempDir::new();
-    let path = folder.path().join("board.yml");
+    let input: Value = series(&SAMPLE_METRICS)
+        .map(|(series, value)| json!({"series": series, "values": format!("0 {value}")}))
+        .collect();
+    let dir = TempDir::new();
+    let path = dir.path().join("board.yml");
     fs::write(
         &path,
         json!({"tests": [{"interval": "1m", "input_series": input, "promql_expr_test": tests}]}).to_string(),
     )
     .unwrap();
-    passes(&path);
+    assert_rule_tests_pass(&path);
 }
 
 #[test]
 #[ignore = "needs promtool"]
-fn each_alert_fires_and_names_what_is_served() {
-    let (rules, tests) = (read("packaging/alerts.yml"), read("tests/external/prometheus/alerts.yml"));
-    passes(&workspace_root().join("tests/external/prometheus/alerts.yml"));
-    let served = served();
+fn every_alert_fires_and_uses_only_served_metrics() {
+    let (rules, tests) =
+        (read_workspace_file("packaging/alerts.yml"), read_workspace_file("tests/external/prometheus/alerts.yml"));
+    assert_rule_tests_pass(&workspace_root().join("tests/external/prometheus/alerts.yml"));
+    let served = served_metrics();
     for word in rules.split(|c: char| !c.is_alphanumeric() && c != '_') {
         if word.starts_with("WuKongIM") {
             assert!(tests.contains(&format!("\"{word}\"")), "no test makes {word} fire");

@@ -37,15 +37,15 @@ impl Client {
     pub fn command(self) -> Command {
         /// For each SDK, the program and its script if it has one.
         static DRIVERS: [OnceLock<(PathBuf, Option<PathBuf>)>; 5] = [const { OnceLock::new() }; 5];
-        let node = |driver, name, more| (PathBuf::from("node"), Some(bundle(driver, name, more)));
+        let node = |driver, name, alias| (PathBuf::from("node"), Some(bundle(driver, name, alias)));
         let (program, script) = DRIVERS[self as usize].get_or_init(|| match self {
             Client::JavaScript => node("driver.mjs", "sdk-1.3.cjs", None),
             Client::OldJavaScript => {
                 node("driver.mjs", "sdk-1.0.cjs", Some("--alias:wukongimjssdk=./wukongimjssdk-1.0.mjs"))
             }
             Client::EasyJavaScript => node("easy.mjs", "sdk-easy.cjs", None),
-            Client::EasyPython => (locate("python").join("bin/python"), Some(folder().join("easy.py"))),
-            Client::Go => (locate("go"), None),
+            Client::EasyPython => (installed_path("python").join("bin/python"), Some(drivers_dir().join("easy.py"))),
+            Client::Go => (installed_path("go"), None),
         });
         let mut command = Command::new(program);
         command.args(script);
@@ -54,25 +54,25 @@ impl Client {
 }
 
 /// The folder of the drivers.
-fn folder() -> PathBuf {
+fn drivers_dir() -> PathBuf {
     wukong_tests::workspace_root().join("tests/external/sdk")
 }
 
 /// The path at which `scripts/clients.sh` installed a part. Panics with the remedy if it is missing or out of date.
-fn locate(part: &str) -> PathBuf {
+fn installed_path(component: &str) -> PathBuf {
     let script = wukong_tests::workspace_root().join("scripts/clients.sh");
-    PathBuf::from(run(Command::new(script).args(["--locate", part])).trim_end())
+    PathBuf::from(run(Command::new(script).args(["--locate", component])).trim_end())
 }
 
 /// A driver and its SDK in one file that Node can run.
 fn bundle(driver: &str, name: &str, alias: Option<&str>) -> PathBuf {
-    let esbuild = locate("js").join("esbuild/bin/esbuild");
+    let esbuild = installed_path("js").join("esbuild/bin/esbuild");
     let out = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     // Two runs of the tests at the same time do not write into each other's files.
     let lock = File::create(out.with_extension("lock")).expect("a lock file");
     lock.lock().expect("a lock");
     run(Command::new("node")
-        .current_dir(folder())
+        .current_dir(drivers_dir())
         .arg(esbuild)
         .arg(driver)
         .args(["--bundle", "--platform=node", "--format=cjs", "--log-level=warning"])

@@ -8,12 +8,12 @@
 macro_rules! shared_cases {
     (#[$ignore:meta] $client:ident) => {
         shared_cases!(#[$ignore] $client:
-            two_people_chat,
-            a_group_talks,
-            who_may_not_is_refused,
-            who_is_kicked_stays_away,
-            a_crash_loses_nothing,
-            what_is_sent_again_is_there_once
+            two_users_exchange_messages,
+            group_members_receive_messages_in_order,
+            non_member_and_wrong_token_are_rejected,
+            kicked_client_does_not_reconnect,
+            server_crash_loses_no_messages,
+            resent_message_is_stored_once
         );
     };
     (#[$ignore:meta] $client:ident: $($case:ident),*) => {$(
@@ -29,8 +29,8 @@ mod cases;
 mod client;
 mod helpers;
 mod mixed;
-mod person;
 mod proxy;
+mod user;
 mod wukongimjssdk_1_0_4;
 
 mod wukongimjssdk_1_3_5 {

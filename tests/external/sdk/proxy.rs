@@ -9,39 +9,39 @@ use std::time::Duration;
 
 pub struct Proxy {
     address: String,
-    shared: Arc<Shared>,
+    state: Arc<ProxyState>,
 }
 
-struct Shared {
-    server: String,
-    silence_max: Duration,
-    mute: AtomicBool,
+struct ProxyState {
+    server_addr: String,
+    idle_timeout: Duration,
+    drop_responses: AtomicBool,
     /// Connections that were silent for too long.
-    silent: AtomicUsize,
+    idle_timeouts: AtomicUsize,
     /// The server's side of each connection so far.
-    servers: Mutex<Vec<TcpStream>>,
+    server_conns: Mutex<Vec<TcpStream>>,
 }
 
 impl Proxy {
     /// In front of the port of a server.
-    pub fn start(server: &str, silence_max: Duration) -> Proxy {
+    pub fn start(server_addr: &str, idle_timeout: Duration) -> Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
-        let shared = Arc::new(Shared {
-            server: server.to_owned(),
-            silence_max,
-            mute: AtomicBool::new(false),
-            silent: AtomicUsize::new(0),
-            servers: Mutex::default(),
+        let state = Arc::new(ProxyState {
+            server_addr: server_addr.to_owned(),
+            idle_timeout,
+            drop_responses: AtomicBool::new(false),
+            idle_timeouts: AtomicUsize::new(0),
+            server_conns: Mutex::default(),
         });
-        let own = shared.clone();
+        let acceptor_state = state.clone();
         // Ends with the process; a listener has no time-out.
         std::thread::spawn(move || {
             for client in listener.incoming().map_while(Result::ok) {
-                own.join(client);
+                acceptor_state.spawn_relay(client);
             }
         });
-        Proxy { address, shared }
+        Proxy { address, state }
     }
 
     /// Where clients connect.
@@ -50,52 +50,52 @@ impl Proxy {
     }
 
     /// How many connections were cut off for their silence.
-    pub fn silent(&self) -> usize {
-        self.shared.silent.load(Ordering::Relaxed)
+    pub fn idle_timeouts(&self) -> usize {
+        self.state.idle_timeouts.load(Ordering::Relaxed)
     }
 
     /// From now on nothing that the server says arrives, or everything again.
-    pub fn mute(&self, mute: bool) {
-        self.shared.mute.store(mute, Ordering::Relaxed);
+    pub fn set_drop_responses(&self, enabled: bool) {
+        self.state.drop_responses.store(enabled, Ordering::Relaxed);
     }
 
     /// Cuts every connection.
-    pub fn cut(&self) {
-        for server in self.shared.servers.lock().expect("nobody panics with it").drain(..) {
+    pub fn close_all(&self) {
+        for server in self.state.server_conns.lock().expect("nobody panics with it").drain(..) {
             let _ = server.shutdown(Shutdown::Both);
         }
     }
 }
 
-impl Shared {
+impl ProxyState {
     /// Joins a client with the server. Without a server the client is closed.
-    fn join(self: &Arc<Shared>, client: TcpStream) {
-        let Ok(server) = TcpStream::connect(&self.server) else { return };
+    fn spawn_relay(self: &Arc<ProxyState>, client: TcpStream) {
+        let Ok(server) = TcpStream::connect(&self.server_addr) else { return };
         let copy = |stream: &TcpStream| stream.try_clone().expect("a second handle");
-        self.servers.lock().expect("nobody panics with it").push(copy(&server));
-        server.set_read_timeout(Some(self.silence_max)).expect("a time-out");
-        let (mut up, mut down) = ((copy(&client), copy(&server)), (server, client));
+        self.server_conns.lock().expect("nobody panics with it").push(copy(&server));
+        server.set_read_timeout(Some(self.idle_timeout)).expect("a time-out");
+        let (mut to_server, mut to_client) = ((copy(&client), copy(&server)), (server, client));
         std::thread::spawn(move || {
-            let _ = std::io::copy(&mut up.0, &mut up.1);
-            let _ = up.1.shutdown(Shutdown::Both);
+            let _ = std::io::copy(&mut to_server.0, &mut to_server.1);
+            let _ = to_server.1.shutdown(Shutdown::Both);
         });
-        let shared = self.clone();
+        let state = self.clone();
         std::thread::spawn(move || {
-            shared.pass_on(&mut down.0, &mut down.1);
-            let _ = down.0.shutdown(Shutdown::Both);
-            let _ = down.1.shutdown(Shutdown::Both);
+            state.relay_to_client(&mut to_client.0, &mut to_client.1);
+            let _ = to_client.0.shutdown(Shutdown::Both);
+            let _ = to_client.1.shutdown(Shutdown::Both);
         });
     }
 
-    fn pass_on(&self, server: &mut TcpStream, client: &mut TcpStream) {
+    fn relay_to_client(&self, server: &mut TcpStream, client: &mut TcpStream) {
         let mut buffer = [0; 16 << 10];
         loop {
             match server.read(&mut buffer) {
                 Ok(0) => return,
-                Ok(_) if self.mute.load(Ordering::Relaxed) => {}
+                Ok(_) if self.drop_responses.load(Ordering::Relaxed) => {}
                 Ok(length) if client.write_all(&buffer[..length]).is_ok() => {}
                 Err(error) if matches!(error.kind(), std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut) => {
-                    self.silent.fetch_add(1, Ordering::Relaxed);
+                    self.idle_timeouts.fetch_add(1, Ordering::Relaxed);
                     return;
                 }
                 _ => return,

@@ -1,7 +1,7 @@
 //! Helpers for tests of hooks, search and plugins on three nodes.
 
-use super::{PATIENCE, base64};
-use crate::support::{Cluster, Options, Server, until, wait_for};
+use super::{HOOK_TIMEOUT, base64};
+use crate::support::{Cluster, Options, Server, wait_for, wait_until};
 use serde_json::{Value, json};
 use wukong_client::Login;
 use wukong_client::blocking::Connection;
@@ -10,8 +10,8 @@ pub fn start(options: &str) -> Cluster {
     Cluster::start(&options.split_whitespace().fold(Options::default().env("WK_SHARDS", "1"), Options::arg))
 }
 
-pub fn get(at: &Server, path: &str) -> Value {
-    at.api().get(path).json()
+pub fn get(server: &Server, path: &str) -> Value {
+    server.api().get(path).json()
 }
 
 pub fn list(value: &Value) -> &[Value] {
@@ -19,37 +19,39 @@ pub fn list(value: &Value) -> &[Value] {
 }
 
 #[track_caller]
-pub fn post(at: &Server, path: &str, body: Value) -> Value {
-    let answer = at.api().post(path, &body);
-    assert_eq!(answer.status, 200, "{path} {body}: {answer:?}");
-    answer.json()
+pub fn post(server: &Server, path: &str, body: Value) -> Value {
+    let response = server.api().post(path, &body);
+    assert_eq!(response.status, 200, "{path} {body}: {response:?}");
+    response.json()
 }
 
 /// For each node a group of ann and bob that it leads.
-pub fn groups(c: &Cluster, name: &str) -> Vec<String> {
+pub fn create_groups(c: &Cluster, name: &str) -> Vec<String> {
     let group = |node: &Server| {
-        let (mut ids, own) = ((0..).map(|n| format!("{name}{n}")), get(node, "/route"));
-        let id = wait_for("a slot", PATIENCE, || ids.next().filter(|id| get(node, &format!("/route?uid={id}")) == own));
+        let (mut ids, own_route) = ((0..).map(|n| format!("{name}{n}")), get(node, "/route"));
+        let id = wait_for("a slot", HOOK_TIMEOUT, || {
+            ids.next().filter(|id| get(node, &format!("/route?uid={id}")) == own_route)
+        });
         post(node, "/channel", json!({"channel_id": id, "channel_type": 2, "subscribers": ["ann", "bob"]}));
         id
     };
     c.nodes.iter().map(group).collect()
 }
 
-pub fn message(group: &str, words: &str) -> Value {
-    json!({"from_uid": "ann", "channel_id": group, "channel_type": 2, "client_msg_no": words, "payload": base64(words)})
+pub fn message(group: &str, text: &str) -> Value {
+    json!({"from_uid": "ann", "channel_id": group, "channel_type": 2, "client_msg_no": text, "payload": base64(text)})
 }
 
-pub fn send(at: &Server, groups: &[String], words: &str) {
-    groups.iter().for_each(|group| assert_eq!(post(at, "/message/send", message(group, words))["reason"], 1));
+pub fn send(server: &Server, groups: &[String], text: &str) {
+    groups.iter().for_each(|group| assert_eq!(post(server, "/message/send", message(group, text))["reason"], 1));
 }
 
 pub fn kill_third(c: &mut Cluster) {
     c.nodes[2].kill9();
     let is_led = |slot: &Value| slot["leader_id"] == 1 || slot["leader_id"] == 2;
-    until("new leaders", || (0..2).all(|at| list(&c.status(at)["slots"]).iter().all(is_led)));
+    wait_until("new leaders", || (0..2).all(|index| list(&c.status(index)["slots"]).iter().all(is_led)));
 }
 
-pub fn login(at: &Server, uid: &str, token: &str, device_flag: u8) -> Option<Connection> {
-    Connection::connect(&at.tcp(), &Login { device_flag, token: token.into(), ..Login::new(uid) }).ok()
+pub fn login(server: &Server, uid: &str, token: &str, device_flag: u8) -> Option<Connection> {
+    Connection::connect(&server.tcp(), &Login { device_flag, token: token.into(), ..Login::new(uid) }).ok()
 }

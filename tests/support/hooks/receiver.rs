@@ -20,7 +20,7 @@ use tokio_rustls::TlsAcceptor;
 #[derive(Clone, Debug)]
 pub enum Reply {
     /// Success, with this data.
-    Yes(String),
+    Success(String),
     /// Success after a while.
     Slow(Duration),
     /// 500; the error Unknown of gRPC.
@@ -33,11 +33,11 @@ pub enum Reply {
     Body(u16, String),
     /// Of gRPC: an `EventResp` without any field.
     Empty,
-    Silence,
-    HangUp,
+    NoResponse,
+    CloseConnection,
 }
 
-pub const OK: Reply = Reply::Yes(String::new());
+pub const OK: Reply = Reply::Success(String::new());
 
 #[derive(Clone, Debug)]
 pub struct Call {
@@ -60,15 +60,15 @@ impl Call {
     }
 }
 
-pub struct Books {
+pub struct ReceiverState {
     pub calls: Vec<Call>,
-    pub rule: Box<dyn FnMut(&Call) -> Reply + Send>,
+    pub handler: Box<dyn FnMut(&Call) -> Reply + Send>,
 }
 
-pub type Shared = Arc<Mutex<Books>>;
+pub type SharedState = Arc<Mutex<ReceiverState>>;
 
-pub fn books(rule: impl FnMut(&Call) -> Reply + Send + 'static) -> Shared {
-    Arc::new(Mutex::new(Books { calls: Vec::new(), rule: Box::new(rule) }))
+pub fn shared_state(handler: impl FnMut(&Call) -> Reply + Send + 'static) -> SharedState {
+    Arc::new(Mutex::new(ReceiverState { calls: Vec::new(), handler: Box::new(handler) }))
 }
 
 /// Its port and all its connections close when it is dropped.
@@ -78,12 +78,12 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    pub fn start(port: u16, books: Shared, tls: Option<TlsAcceptor>) -> Self {
+    pub fn start(port: u16, state: SharedState, tls: Option<TlsAcceptor>) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let port = Listener::bind(port).unwrap();
         let handle = port.handle().unwrap();
         handle.set_nonblocking(true).unwrap();
-        runtime.spawn(async { accept(TcpListener::from_std(handle).unwrap(), books, tls).await });
+        runtime.spawn(async { accept(TcpListener::from_std(handle).unwrap(), state, tls).await });
         let (stop, stopped) = oneshot::channel();
         let thread = std::thread::spawn(move || runtime.block_on(stopped).unwrap());
         Self { serving: Some((stop, thread)), _port: port }
@@ -98,13 +98,13 @@ impl Drop for Receiver {
     }
 }
 
-async fn accept(listener: TcpListener, books: Shared, tls: Option<TlsAcceptor>) {
+async fn accept(listener: TcpListener, state: SharedState, tls: Option<TlsAcceptor>) {
     for connection in 0.. {
         let Ok((stream, _)) = listener.accept().await else { continue };
-        let (books, tls) = (books.clone(), tls.clone());
+        let (state, tls) = (state.clone(), tls.clone());
         tokio::spawn(async move {
             stream.set_nodelay(true)?;
-            let service = hyper::service::service_fn(move |request| serve(request, connection, books.clone()));
+            let service = hyper::service::service_fn(move |request| serve(request, connection, state.clone()));
             let server = auto::Builder::new(TokioExecutor::new());
             match tls {
                 Some(tls) => server.serve_connection(TokioIo::new(tls.accept(stream).await?), service).await,
@@ -114,9 +114,9 @@ async fn accept(listener: TcpListener, books: Shared, tls: Option<TlsAcceptor>) 
     }
 }
 
-type Answer = Response<BoxBody<Bytes, Infallible>>;
+type BoxResponse = Response<BoxBody<Bytes, Infallible>>;
 
-async fn serve(request: Request<Incoming>, connection: usize, books: Shared) -> Result<Answer, &'static str> {
+async fn serve(request: Request<Incoming>, connection: usize, state: SharedState) -> Result<BoxResponse, &'static str> {
     let (head, body) = request.into_parts();
     let bytes = body.collect().await.map_err(|_| "cut off")?.to_bytes();
     let grpc = head.version == Version::HTTP_2;
@@ -124,7 +124,7 @@ async fn serve(request: Request<Incoming>, connection: usize, books: Shared) -> 
         assert_eq!(head.uri.path(), "/wkhook.WebhookService/SendWebhook");
         assert_eq!(bytes[..5], (bytes.len() as u64 - 5).to_be_bytes()[3..]);
         let mut rest = &bytes[5..];
-        (field(1, &mut rest), field(2, &mut rest))
+        (read_field(1, &mut rest), read_field(2, &mut rest))
     } else {
         let event = head.uri.query().and_then(|q| q.split('&').find_map(|pair| pair.strip_prefix("event=")));
         (event.unwrap_or_default().to_owned(), String::from_utf8(bytes.into()).unwrap())
@@ -132,33 +132,34 @@ async fn serve(request: Request<Incoming>, connection: usize, books: Shared) -> 
     let call =
         Call { head, connection, event, body: serde_json::from_str(&text).unwrap_or_default(), text, accepted: false };
     let reply = {
-        let mut books = books.lock().unwrap();
-        let reply = (books.rule)(&call);
-        books
-            .calls
-            .push(Call { accepted: matches!(reply, Reply::Yes(_) | Reply::Slow(_) | Reply::Status(..300)), ..call });
+        let mut state = state.lock().unwrap();
+        let reply = (state.handler)(&call);
+        state.calls.push(Call {
+            accepted: matches!(reply, Reply::Success(_) | Reply::Slow(_) | Reply::Status(..300)),
+            ..call
+        });
         reply
     };
     match reply {
         Reply::Slow(time) => tokio::time::sleep(time).await,
-        Reply::Silence => std::future::pending().await,
-        Reply::HangUp => return Err("hung up"),
+        Reply::NoResponse => std::future::pending().await,
+        Reply::CloseConnection => return Err("hung up"),
         _ => {}
     }
-    Ok(if grpc { over_grpc(reply) } else { over_http(reply) })
+    Ok(if grpc { grpc_response(reply) } else { http_response(reply) })
 }
 
 /// Takes a field of text off the front of a protobuf message.
-fn field(number: u8, rest: &mut &[u8]) -> String {
+fn read_field(number: u8, rest: &mut &[u8]) -> String {
     assert_eq!(rest.split_off_first(), Some(&(number << 3 | 2)));
     let digits = rest.split_off(..=rest.iter().position(|byte| *byte < 0x80).unwrap()).unwrap();
     let length = digits.iter().rev().fold(0, |sum, byte| sum << 7 | usize::from(byte & 0x7f));
     String::from_utf8(rest.split_off(..length).unwrap().to_vec()).unwrap()
 }
 
-fn over_http(reply: Reply) -> Answer {
+fn http_response(reply: Reply) -> BoxResponse {
     let (status, text) = match reply {
-        Reply::Yes(text) => (200, text),
+        Reply::Success(text) => (200, text),
         Reply::Error => (500, "out of order".to_owned()),
         Reply::Busy => (503, String::new()),
         Reply::Status(status) => (status, String::new()),
@@ -168,13 +169,15 @@ fn over_http(reply: Reply) -> Answer {
     Response::builder().status(status).header("location", "/elsewhere").body(Full::from(text).boxed()).unwrap()
 }
 
-fn over_grpc(reply: Reply) -> Answer {
+fn grpc_response(reply: Reply) -> BoxResponse {
     let head = || Response::builder().header("content-type", "application/grpc");
     let error = |status: u16| head().header("grpc-status", status).header("grpc-message", "out%20of order");
     let message = match reply {
         Reply::Error => return error(2).body(BoxBody::default()).unwrap(),
         Reply::Busy => return error(14).body(BoxBody::default()).unwrap(),
-        Reply::Yes(text) => [&[8, 1, 0x12, i8::try_from(text.len()).expect("short") as u8], text.as_bytes()].concat(),
+        Reply::Success(text) => {
+            [&[8, 1, 0x12, i8::try_from(text.len()).expect("short") as u8], text.as_bytes()].concat()
+        }
         Reply::Empty => Vec::new(),
         _ => vec![8, 1],
     };

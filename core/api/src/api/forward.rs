@@ -2,16 +2,16 @@
 
 use super::hooks::HookRequest;
 use super::retention::RetentionRequest;
-use super::{ApiAnswer, ApiRequest};
+use super::{ApiRequest, ApiResponse};
 use wukong_base::error::Refusal;
 use wukong_base::ids::SlotId;
 use wukong_proto::ReasonCode;
 
 /// Whether something is asked again when nobody knows what became of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Repeat {
+pub enum RetryPolicy {
     /// Neither how often it is done matters, nor in which order.
-    Freely,
+    AnyOrder,
     /// It is done once however often it is asked, and what was asked after it stays behind it.
     InOrder,
     Never,
@@ -20,32 +20,32 @@ pub enum Repeat {
 impl ApiRequest {
     /// The slot whose leader serves it. None: the shard that was handed the call does.
     #[must_use]
-    pub fn served_by(&self, slots: u16) -> Option<SlotId> {
+    pub fn serving_slot(&self, slots: u16) -> Option<SlotId> {
         match self {
-            Self::EndConn { .. } | Self::Hooks(HookRequest::State { .. }) => None,
-            Self::Retention(request) if matches!(**request, RetentionRequest::Local { .. }) => None,
+            Self::CloseConn { .. } | Self::Hooks(HookRequest::State { .. }) => None,
+            Self::Retention(request) if matches!(**request, RetentionRequest::LocalStatus { .. }) => None,
             // Each part goes to a leader of its own, and would be forwarded twice.
             Self::OnlineStatus { .. } | Self::SendBatch { .. } => None,
             _ => Some(self.slot(slots)).filter(|slot| slot.0 < slots),
         }
     }
 
-    pub(crate) fn repeat(&self) -> Repeat {
+    pub(crate) fn retry_policy(&self) -> RetryPolicy {
         match self {
             // Only a log knows a number again.
-            Self::Send(s) if s.flags.no_persist() || s.client_msg_no.trim().is_empty() => Repeat::Never,
-            Self::Send(_) => Repeat::InOrder,
+            Self::Send(s) if s.flags.no_persist() || s.client_msg_no.trim().is_empty() => RetryPolicy::Never,
+            Self::Send(_) => RetryPolicy::InOrder,
             // These wait for no space on the disk, and change something all the same.
             Self::SendBatch { .. }
             | Self::CommandSync { .. }
-            | Self::Hooks(HookRequest::Retry(_) | HookRequest::Drop(_)) => Repeat::Never,
+            | Self::Hooks(HookRequest::Retry(_) | HookRequest::Drop(_)) => RetryPolicy::Never,
             Self::Retention(request)
-                if matches!(**request, RetentionRequest::SetRule { .. } | RetentionRequest::Forget { .. }) =>
+                if matches!(**request, RetentionRequest::SetRule { .. } | RetentionRequest::EraseUser { .. }) =>
             {
-                Repeat::Never
+                RetryPolicy::Never
             }
-            _ if self.writes() => Repeat::Never,
-            _ => Repeat::Freely,
+            _ if self.is_write() => RetryPolicy::Never,
+            _ => RetryPolicy::AnyOrder,
         }
     }
 
@@ -70,7 +70,7 @@ impl ApiRequest {
             | Self::Hooks(_) => true,
             Self::SetToken { .. }
             | Self::QuitDevices { .. }
-            | Self::EndConn { .. }
+            | Self::CloseConn { .. }
             | Self::OnlineStatus { .. }
             | Self::ChangeSystemUids { .. }
             | Self::SendBatch { .. }
@@ -87,12 +87,12 @@ impl ApiRequest {
     }
 }
 
-impl ApiAnswer {
+impl ApiResponse {
     /// An earlier attempt may have stored the message: a no to this one does not mean that it is not stored.
-    pub fn doubt(&mut self) {
+    pub fn mark_outcome_unknown(&mut self) {
         match self {
             Self::Refused(Refusal::Invalid(_)) => {}
-            Self::Refused(why) => *why = Refusal::Timeout,
+            Self::Refused(reason) => *reason = Refusal::Timeout,
             Self::Sent(sent) if sent.reason != ReasonCode::SUCCESS => sent.reason = ReasonCode::SYSTEM_ERROR,
             _ => {}
         }

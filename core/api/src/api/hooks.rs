@@ -6,34 +6,34 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
-use wukong_base::ids::{ChannelKey, ConnRef, Feed, LetterId, Receiver, ShardId, SlotId};
+use wukong_base::ids::{ChannelKey, ConnRef, DeadLetterId, Feed, Receiver, ShardId, SlotId};
 use wukong_proto::{Flags, ReasonCode, Setting, Text};
 use wukong_store::Record;
-use wukong_store::hooks::{Absent, DeadLetter, EndedStream, StatusLine};
+use wukong_store::hooks::{DeadLetter, EndedStream, OfflineRecipient, StatusLine};
 
-/// A call to the outside, answered by one [`HookAnswer`].
+/// A call to the outside, answered by one [`HookResult`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HookCall {
     pub to: Receiver,
     /// After this time the call has failed, and the shell may give it up.
-    pub within: Duration,
-    pub what: Asked,
+    pub timeout: Duration,
+    pub payload: HookPayload,
 }
 
 /// What a call is about.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum HookPayload {
     /// These happened: at least one, all of the feed's kind, in order for each channel or user. Answer: `Accepted`.
-    Tell { feed: Feed, items: Vec<Item> },
+    Notify { feed: Feed, items: Vec<HookItem> },
     /// May this message be sent? Answer: `Allowed` or `Denied`.
-    Send(Box<SendCheck>),
+    CheckSend(Box<SendCheck>),
     /// May this device log in? Answer: `LoggedIn` or `Denied`.
-    Token(Box<TokenCheck>),
+    CheckToken(Box<TokenCheck>),
 }
 
 /// One thing that a receiver is told. Channels are in stored form.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Item {
+pub enum HookItem {
     Stored {
         channel: ChannelKey,
         record: Record,
@@ -42,7 +42,7 @@ pub enum Item {
     Offline {
         channel: ChannelKey,
         record: Record,
-        to: Vec<Absent>,
+        to: Vec<OfflineRecipient>,
     },
     Status {
         uid: Text,
@@ -91,7 +91,7 @@ pub struct TokenCheck {
 
 /// How a call ended. An answer that does not fit its call counts as `Failed`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum HookAnswer {
+pub enum HookResult {
     /// The receiver has all items.
     Accepted,
     /// The message may be sent, with this payload if there is one.
@@ -113,17 +113,17 @@ pub enum HookRequest {
     State {
         shard: ShardId,
     },
-    /// A slot's dead letters behind `after`, oldest first; none: that was all. Answer: [`HookReport::Letters`].
-    Letters {
+    /// A slot's dead letters behind `after`, oldest first; none: that was all. Answer: [`HookReport::DeadLetters`].
+    DeadLetters {
         slot: SlotId,
-        after: Option<LetterId>,
+        after: Option<DeadLetterId>,
     },
-    /// Answer: [`HookReport::Letter`]. Here and below, an id that is no letter's is `Refusal::Invalid`.
-    Letter(LetterId),
+    /// Answer: [`HookReport::DeadLetter`]. Here and below, an id that is no letter's is `Refusal::Invalid`.
+    DeadLetter(DeadLetterId),
     /// It is owed again, with a new horizon.
-    Retry(LetterId),
-    Drop(LetterId),
-    /// Channels of a slot that have a log, behind `after`; none: that was all. Answer: `ApiAnswer::Channels`.
+    Retry(DeadLetterId),
+    Drop(DeadLetterId),
+    /// Channels of a slot that have a log, behind `after`; none: that was all. Answer: `ApiResponse::Channels`.
     Channels {
         slot: SlotId,
         after: Option<ChannelKey>,
@@ -140,11 +140,11 @@ pub enum HookRequest {
 pub enum HookReport {
     State {
         feeds: Vec<FeedState>,
-        checkers: Vec<CheckerState>,
+        interceptors: Vec<InterceptorState>,
     },
-    Letters(Vec<(LetterId, DeadLetter)>),
+    DeadLetters(Vec<(DeadLetterId, DeadLetter)>),
     /// With what the receiver was to be told, as far as it can be read.
-    Letter(DeadLetter, Vec<Item>),
+    DeadLetter(DeadLetter, Vec<HookItem>),
 }
 
 /// How a feed does at one shard. Counts are since the process began.
@@ -152,7 +152,7 @@ pub enum HookReport {
 pub struct FeedState {
     pub feed: Feed,
     /// Items that are owed, as far as memory knows them; `more`: the disk may know of others.
-    pub waiting: u64,
+    pub pending: u64,
     pub more: bool,
     pub counts: FeedCounts,
     /// Why the last call failed; empty if it did not.
@@ -166,17 +166,17 @@ pub struct FeedCounts {
     pub failed_calls: u64,
     /// Items.
     pub accepted: u64,
-    pub dead: u64,
+    pub dead_lettered: u64,
     /// Items that were in memory only and could not be told in time, and status lines that later ones pushed out.
     pub lost: u64,
 }
 
 /// How a checker does at one shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CheckerState {
+pub struct InterceptorState {
     pub receiver: Receiver,
     /// Its circuit breaker is open: it is asked only now and then.
-    pub open: bool,
+    pub breaker_open: bool,
     pub allowed: u64,
     pub denied: u64,
     /// Messages of which it said nothing, asked or not.

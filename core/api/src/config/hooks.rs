@@ -14,11 +14,11 @@ pub struct HookConfig {
     /// Nothing becomes owed to a feed while it is not here; what was owed before waits until it is back.
     pub feeds: Vec<FeedConfig>,
     /// Asked before a message is accepted, in this order.
-    pub checkers: Vec<Checker>,
+    pub interceptors: Vec<Interceptor>,
     /// [`Receiver::TOKEN_CHECK`] judges logins in place of the stored tokens, and has so long for it.
     pub token_check: Option<Duration>,
-    /// Stored messages gather for so long when others were told of just before; `None`: `limits::HOOK_GATHER`.
-    pub gather: Option<Duration>,
+    /// Stored messages gather for so long when others were told of just before; `None`: `limits::HOOK_BATCH_DELAY`.
+    pub batch_delay: Option<Duration>,
     /// System accounts of the data source, sorted.
     pub system_uids: Vec<Text>,
 }
@@ -29,7 +29,7 @@ impl HookConfig {
     }
 
     #[must_use]
-    pub fn has(&self, kind: FeedKind) -> bool {
+    pub fn has_feed(&self, kind: FeedKind) -> bool {
         self.feeds_of(kind).next().is_some()
     }
 }
@@ -38,17 +38,17 @@ impl HookConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChannelTypes {
     Only(Vec<u8>),
-    AllBut(Vec<u8>),
+    Except(Vec<u8>),
 }
 
 impl ChannelTypes {
-    pub const ALL: Self = Self::AllBut(Vec::new());
+    pub const ALL: Self = Self::Except(Vec::new());
 
     #[must_use]
-    pub fn has(&self, kind: u8) -> bool {
+    pub fn contains(&self, kind: u8) -> bool {
         match self {
             Self::Only(kinds) => kinds.contains(&kind),
-            Self::AllBut(kinds) => !kinds.contains(&kind),
+            Self::Except(kinds) => !kinds.contains(&kind),
         }
     }
 }
@@ -58,14 +58,14 @@ impl ChannelTypes {
 pub struct FeedConfig {
     pub feed: Feed,
     /// Items of one call, and calls of one shard that are under way at once.
-    pub batch: u32,
-    pub calls: u32,
+    pub batch_size: u32,
+    pub concurrency: u32,
     /// For one call.
     pub timeout: Duration,
     /// The longest pause after failures.
-    pub pause_max: Duration,
+    pub max_backoff: Duration,
     /// What fails when it is older than this becomes a dead letter.
-    pub horizon: Duration,
+    pub max_retry_age: Duration,
     pub channel_types: ChannelTypes,
     /// `None`: commands are told like other messages. Else only those whose payload has one of these names as its `cmd`.
     pub commands: Option<Vec<Text>>,
@@ -79,19 +79,19 @@ impl FeedConfig {
     /// As a webhook has it unless the operator says otherwise.
     #[must_use]
     pub fn new(to: Receiver, kind: FeedKind) -> Self {
-        let (batch, calls) = match kind {
+        let (batch_size, concurrency) = match kind {
             FeedKind::Stored | FeedKind::Status => (limits::HOOK_BATCH, 1),
-            FeedKind::Offline | FeedKind::Stream => (1, limits::HOOK_CALLS),
+            FeedKind::Offline | FeedKind::Stream => (1, limits::HOOK_CONCURRENCY),
         };
-        let without = (kind == FeedKind::Offline).then_some(channel_type::AGENT);
+        let excluded = (kind == FeedKind::Offline).then_some(channel_type::AGENT);
         Self {
             feed: Feed { to, kind },
-            batch,
-            calls,
+            batch_size,
+            concurrency,
             timeout: limits::HOOK_TIMEOUT,
-            pause_max: limits::HOOK_PAUSE_MAX,
-            horizon: limits::HOOK_HORIZON,
-            channel_types: ChannelTypes::AllBut(without.into_iter().collect()),
+            max_backoff: limits::HOOK_BACKOFF_MAX,
+            max_retry_age: limits::HOOK_RETRY_AGE_MAX,
+            channel_types: ChannelTypes::Except(excluded.into_iter().collect()),
             commands: None,
             any_connection: false,
             bots: None,
@@ -100,14 +100,14 @@ impl FeedConfig {
 
     /// Whether any message of this channel may be told.
     #[must_use]
-    pub fn takes_channel(&self, key: &ChannelKey) -> bool {
-        let none = self.commands.as_ref().is_some_and(Vec::is_empty);
-        self.channel_types.has(key.kind) && !(none && channel::origin(&key.id).len() < key.id.len())
+    pub fn accepts_channel(&self, key: &ChannelKey) -> bool {
+        let no_commands = self.commands.as_ref().is_some_and(Vec::is_empty);
+        self.channel_types.contains(key.kind) && !(no_commands && channel::base_id(&key.id).len() < key.id.len())
     }
 
     /// Whether this message of such a channel is.
     #[must_use]
-    pub fn takes(&self, record: &Record) -> bool {
+    pub fn accepts_record(&self, record: &Record) -> bool {
         if record.is_imported() && self.feed.to != Receiver::SEARCH {
             return false;
         }
@@ -118,9 +118,9 @@ impl FeedConfig {
 
 /// Somebody who is asked before a message is accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Checker {
+pub struct Interceptor {
     pub receiver: Receiver,
-    /// For one message. All checkers together have `limits::CHECKS_TIMEOUT`.
+    /// For one message. All checkers together have `limits::INTERCEPT_TIMEOUT`.
     pub timeout: Duration,
     /// Where it is asked.
     pub channel_types: ChannelTypes,

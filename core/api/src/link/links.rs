@@ -1,7 +1,7 @@
 //! The links of a shard to all other nodes.
 
-use super::circuit::{Broken, Circuit, Me, Route};
-use super::read::Ends;
+use super::from_wire::Endpoints;
+use super::raft_link::{LinkBroken, LinkRoute, LocalEndpoint, RaftLink};
 use super::{FrameError, Group, Item, LinkCounters, Output};
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
@@ -20,7 +20,7 @@ struct Peer {
     /// Rises with each link to it.
     session: u64,
     /// By its shard. With equal counts of shards there is one.
-    circuits: BTreeMap<u8, Circuit>,
+    links: BTreeMap<u8, RaftLink>,
 }
 
 impl Peer {
@@ -29,11 +29,11 @@ impl Peer {
     }
 
     /// The link is over. What waits is lost, and counted.
-    fn end(&mut self, counters: &mut LinkCounters) {
+    fn close(&mut self, counters: &mut LinkCounters) {
         self.up = false;
-        for circuit in self.circuits.values_mut() {
-            counters.dropped_reset += circuit.waiting() as u64;
-            circuit.restart();
+        for link in self.links.values_mut() {
+            counters.dropped_reset += link.queued_items() as u64;
+            link.restart();
         }
     }
 }
@@ -41,7 +41,7 @@ impl Peer {
 /// See the module above.
 #[derive(Clone, Debug)]
 pub struct Links {
-    me: Me,
+    local: LocalEndpoint,
     shards: u8,
     peers: BTreeMap<NodeId, Peer>,
     /// Links that cannot go on.
@@ -49,9 +49,9 @@ pub struct Links {
     /// Something was queued, or credited.
     dirty: bool,
     /// Nodes for which so much data waits that no more of it is to be made.
-    full: Vec<NodeId>,
+    full_peers: Vec<NodeId>,
     /// Bytes that make a node full.
-    pause: usize,
+    pause_bytes: usize,
     /// One of them is not full any more.
     drained: bool,
     /// Frames are cut from it.
@@ -62,15 +62,15 @@ pub struct Links {
 impl Links {
     /// The links of the shard `shard` of `shards`, of the process `incarnation` of the store `me`.
     #[must_use]
-    pub fn new(me: Replica, incarnation: Incarnation, cluster: u128, shards: u8, shard: ShardId) -> Self {
+    pub fn new(local: Replica, incarnation: Incarnation, cluster: u128, shards: u8, shard: ShardId) -> Self {
         Self {
-            me: Me { replica: me, incarnation, cluster, shard },
+            local: LocalEndpoint { replica: local, incarnation, cluster, shard },
             shards,
             peers: BTreeMap::new(),
             broken: Vec::new(),
             dirty: false,
-            full: Vec::new(),
-            pause: limits::LINK_DATA_PAUSE,
+            full_peers: Vec::new(),
+            pause_bytes: limits::LINK_DATA_PAUSE_BYTES,
             drained: false,
             buf: BytesMut::new(),
             counters: LinkCounters::default(),
@@ -95,9 +95,9 @@ impl Links {
 
     /// A link is open. What was sent on an older one counts as lost. An older process of a store that a newer one is known of
     /// is ignored.
-    pub fn up(&mut self, process: PeerProcess) {
+    pub fn on_link_up(&mut self, process: PeerProcess) {
         let Some(peer) = self.peers.get_mut(&process.node) else {
-            let peer = Peer { process, up: true, session: 1, circuits: BTreeMap::new() };
+            let peer = Peer { process, up: true, session: 1, links: BTreeMap::new() };
             self.peers.insert(process.node, peer);
             return;
         };
@@ -106,24 +106,24 @@ impl Links {
             return;
         }
         self.broken.retain(|n| *n != process.node);
-        peer.end(&mut self.counters);
+        peer.close(&mut self.counters);
         if !same_store || process.incarnation > peer.process.incarnation || process.shards != peer.process.shards {
-            peer.circuits.clear();
+            peer.links.clear();
         }
         peer.process = process;
         peer.up = true;
         peer.session += 1;
-        self.note_drained();
+        self.update_drained();
     }
 
     /// The link to that process is closed. One to another process of the node is not touched.
-    pub fn down(&mut self, node: NodeId, incarnation: Incarnation) {
+    pub fn on_link_down(&mut self, node: NodeId, incarnation: Incarnation) {
         if let Some(peer) = self.peers.get_mut(&node)
             && peer.up
             && peer.process.incarnation == incarnation
         {
-            peer.end(&mut self.counters);
-            self.note_drained();
+            peer.close(&mut self.counters);
+            self.update_drained();
         }
     }
 
@@ -133,37 +133,37 @@ impl Links {
             self.counters.dropped_not_up += 1;
             return;
         };
-        if item.wire() > peer.process.wire {
+        if item.wire_version() > peer.process.wire_version {
             self.counters.dropped_version += 1;
             return;
         }
-        if !is_ours(&self.me, to, &item) {
+        if !has_valid_endpoints(&self.local, to, &item) {
             self.counters.dropped_foreign += 1;
             return;
         }
         let shard = shard_of(slot, peer.process.shards);
-        let circuit = peer.circuits.entry(shard.0).or_insert_with(Circuit::new);
-        let route = Route { me: &self.me, peer: &peer.process, shard, session: peer.session };
+        let link = peer.links.entry(shard.0).or_insert_with(RaftLink::new);
+        let route = LinkRoute { local: &self.local, peer: &peer.process, shard, session: peer.session };
         self.dirty = true;
-        if circuit.push(route, item, &mut self.counters).is_err() {
-            peer.end(&mut self.counters);
+        if link.push(route, item, &mut self.counters).is_err() {
+            peer.close(&mut self.counters);
             self.broken.push(to);
-        } else if circuit.data() >= self.pause && !self.full.contains(&to) {
-            self.full.push(to);
+        } else if link.queued_data_bytes() >= self.pause_bytes && !self.full_peers.contains(&to) {
+            self.full_peers.push(to);
             self.counters.data_pauses += 1;
         }
     }
 
     /// Bytes of data waiting for a peer that make it full.
     #[must_use]
-    pub fn with_pause(self, bytes: usize) -> Self {
-        Self { pause: bytes, ..self }
+    pub fn with_pause_bytes(self, bytes: usize) -> Self {
+        Self { pause_bytes: bytes, ..self }
     }
 
     /// Nodes that groups give no data for the time being.
     #[must_use]
-    pub fn full(&self) -> &[NodeId] {
-        &self.full
+    pub fn full_peers(&self) -> &[NodeId] {
+        &self.full_peers
     }
 
     /// True once after one of them took what waited: groups that paused go on.
@@ -171,12 +171,12 @@ impl Links {
         core::mem::take(&mut self.drained)
     }
 
-    fn note_drained(&mut self) {
-        let Self { full, pause, peers, drained, .. } = self;
-        let before = full.len();
-        let waits = |circuit: &Circuit| circuit.data() >= *pause / 2;
-        full.retain(|n| peers.get(n).is_some_and(|p| p.up && p.circuits.values().any(waits)));
-        *drained |= full.len() < before;
+    fn update_drained(&mut self) {
+        let Self { full_peers, pause_bytes, peers, drained, .. } = self;
+        let before = full_peers.len();
+        let is_congested = |link: &RaftLink| link.queued_data_bytes() >= *pause_bytes / 2;
+        full_peers.retain(|n| peers.get(n).is_some_and(|p| p.up && p.links.values().any(is_congested)));
+        *drained |= full_peers.len() < before;
     }
 
     /// End of a step: at most one frame for each (peer, class, shard of the peer), as far as credit allows.
@@ -186,11 +186,11 @@ impl Links {
         }
         self.dirty = false;
         for (node, peer) in self.peers.iter_mut().filter(|(_, p)| p.up) {
-            if write(now, &self.me, peer, &mut self.buf, &mut self.counters, out).is_err() {
-                peer.end(&mut self.counters);
+            if write_frames(now, &self.local, peer, &mut self.buf, &mut self.counters, out).is_err() {
+                peer.close(&mut self.counters);
                 self.broken.push(*node);
             }
-            self.dirty |= peer.circuits.values().any(Circuit::backlog);
+            self.dirty |= peer.links.values().any(RaftLink::has_sendable);
         }
         for node in self.broken.drain(..) {
             if let Some(peer) = self.peers.get(&node) {
@@ -198,8 +198,8 @@ impl Links {
                 out.push(Output::Reset { node, incarnation: peer.process.incarnation });
             }
         }
-        if !self.full.is_empty() {
-            self.note_drained();
+        if !self.full_peers.is_empty() {
+            self.update_drained();
         }
     }
 
@@ -209,8 +209,8 @@ impl Links {
         if self.dirty {
             return Instant(0);
         }
-        let circuits = self.peers.values().filter(|p| p.up).flat_map(|p| p.circuits.values());
-        circuits.map(Circuit::deadline).min().unwrap_or(Instant::NEVER)
+        let links = self.peers.values().filter(|p| p.up).flat_map(|p| p.links.values());
+        links.map(RaftLink::deadline).min().unwrap_or(Instant::NEVER)
     }
 
     /// What a frame holds is added to `into`, in the order in which it was sent; nothing, if the frame is not for this process or
@@ -223,29 +223,29 @@ impl Links {
         node: NodeId,
         incarnation: Incarnation,
         frame: &Bytes,
-        into: &mut Vec<Item>,
+        items: &mut Vec<Item>,
     ) -> Result<(), FrameError> {
-        let before = into.len();
-        let result = self.read(node, incarnation, frame, into);
+        let before = items.len();
+        let result = self.read(node, incarnation, frame, items);
         if result.is_err() {
-            into.truncate(before);
+            items.truncate(before);
             self.counters.frames_refused += 1;
             if let Some(peer) = self.peers.get_mut(&node)
                 && peer.up
                 && peer.process.incarnation == incarnation
             {
-                peer.end(&mut self.counters);
+                peer.close(&mut self.counters);
                 self.broken.push(node);
                 self.dirty = true;
             }
         }
-        self.counters.items_in += (into.len() - before) as u64;
+        self.counters.items_in += (items.len() - before) as u64;
         result
     }
 
     /// For a planted bug: no peer hears how much of its snapshots has arrived.
-    pub fn keep_bulk_credit(&mut self) {
-        self.peers.values_mut().flat_map(|p| p.circuits.values_mut()).for_each(Circuit::keep_bulk_credit);
+    pub fn withhold_bulk_credit(&mut self) {
+        self.peers.values_mut().flat_map(|p| p.links.values_mut()).for_each(RaftLink::withhold_bulk_credit);
     }
 
     fn read(
@@ -253,12 +253,12 @@ impl Links {
         node: NodeId,
         incarnation: Incarnation,
         bytes: &Bytes,
-        into: &mut Vec<Item>,
+        items: &mut Vec<Item>,
     ) -> Result<(), FrameError> {
         self.counters.frames_in += 1;
         self.counters.bytes_in += bytes.len() as u64;
         let frame = decode_frame(bytes)?;
-        if !self.is_for_me(node, &frame) {
+        if !self.check_addressing(node, &frame) {
             return Ok(());
         }
         let sender = Incarnation(frame.head.from_incarnation);
@@ -278,43 +278,43 @@ impl Links {
         if shard >= peer.process.shards {
             return Err(FrameError::Malformed);
         }
-        let ends = Ends { from: peer.replica(), from_incarnation: sender, to: self.me.replica };
-        let circuit = peer.circuits.entry(shard).or_insert_with(Circuit::new);
-        let before = into.len();
-        let current = circuit.receive(&ends, peer.session, frame, bytes.len(), &mut self.counters, into)?;
+        let endpoints = Endpoints { from: peer.replica(), from_incarnation: sender, to: self.local.replica };
+        let link = peer.links.entry(shard).or_insert_with(RaftLink::new);
+        let before = items.len();
+        let current = link.receive(&endpoints, peer.session, frame, bytes.len(), &mut self.counters, items)?;
         if !current {
             self.counters.frames_stale += 1;
         }
-        self.dirty |= circuit.backlog();
-        self.drop_misrouted(before, into);
+        self.dirty |= link.has_sendable();
+        self.drop_misrouted(before, items);
         Ok(())
     }
 
-    fn is_for_me(&mut self, node: NodeId, frame: &Frame) -> bool {
+    fn check_addressing(&mut self, node: NodeId, frame: &Frame) -> bool {
         let head = &frame.head;
         let cluster = u128::from(head.cluster_high) << 64 | u128::from(head.cluster_low);
-        if cluster != self.me.cluster {
+        if cluster != self.local.cluster {
             self.counters.frames_other_cluster += 1;
             return false;
         }
-        let mine = head.to == u32::from(self.me.replica.node.0)
-            && head.to_incarnation == self.me.incarnation.0
+        let addressed_here = head.to == u32::from(self.local.replica.node.0)
+            && head.to_incarnation == self.local.incarnation.0
             && head.from == u32::from(node.0)
-            && frame.shard == self.me.shard.0;
-        self.counters.frames_misrouted += u64::from(!mine);
-        mine
+            && frame.shard == self.local.shard.0;
+        self.counters.frames_misrouted += u64::from(!addressed_here);
+        addressed_here
     }
 
     /// Slot groups that live in another shard here.
-    fn drop_misrouted(&mut self, from: usize, into: &mut Vec<Item>) {
-        let (shard, shards) = (self.me.shard, self.shards);
-        let stranger =
+    fn drop_misrouted(&mut self, from: usize, items: &mut Vec<Item>) {
+        let (shard, shards) = (self.local.shard, self.shards);
+        let is_misrouted =
             |item: &Item| matches!(item, Item::Group { group: Group::Slot(s), .. } if shard_of(*s, shards) != shard);
-        if into[from..].iter().any(stranger) {
+        if items[from..].iter().any(is_misrouted) {
             let mut at = 0;
-            into.retain(|item| {
+            items.retain(|item| {
                 at += 1;
-                at <= from || !stranger(item)
+                at <= from || !is_misrouted(item)
             });
             self.counters.frames_misrouted += 1;
         }
@@ -322,28 +322,28 @@ impl Links {
 }
 
 /// Whether an item says of itself that it goes from this process to that node.
-fn is_ours(me: &Me, to: NodeId, item: &Item) -> bool {
+fn has_valid_endpoints(local: &LocalEndpoint, to: NodeId, item: &Item) -> bool {
     match item {
         Item::Group { envelope, .. } => {
-            envelope.from == me.replica && envelope.from_incarnation == me.incarnation && envelope.to.node == to
+            envelope.from == local.replica && envelope.from_incarnation == local.incarnation && envelope.to.node == to
         }
-        Item::Report { from, .. } => *from == me.replica,
+        Item::Report { from, .. } => *from == local.replica,
         _ => true,
     }
 }
 
-fn write(
+fn write_frames(
     now: Instant,
-    me: &Me,
+    local: &LocalEndpoint,
     peer: &mut Peer,
     buf: &mut BytesMut,
     counters: &mut LinkCounters,
     out: &mut Vec<Output>,
-) -> Result<(), Broken> {
-    for (shard, circuit) in &mut peer.circuits {
-        let route = Route { me, peer: &peer.process, shard: ShardId(*shard), session: peer.session };
-        for class in LinkClass::OF_GROUPS {
-            if let Some(frame) = circuit.frame(now, class, route, buf, counters)? {
+) -> Result<(), LinkBroken> {
+    for (shard, link) in &mut peer.links {
+        let route = LinkRoute { local, peer: &peer.process, shard: ShardId(*shard), session: peer.session };
+        for class in LinkClass::RAFT {
+            if let Some(frame) = link.next_frame(now, class, route, buf, counters)? {
                 out.push(Output::Frame { to: peer.process.node, class, frame });
             }
         }

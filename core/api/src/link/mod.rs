@@ -4,13 +4,13 @@
 //! [`Links`] is the machine of a shard. Nothing here is reliable, and nothing has to be: a link delivers each item at most once,
 //! and in order within a group and class, or not at all; replication repeats what matters. [`mail`] is the one class that loses nothing.
 
-mod circuit;
+pub mod anti_entropy;
+mod from_wire;
 mod links;
-pub mod mail;
 mod pack;
-mod read;
-pub mod said;
-mod wire;
+mod raft_link;
+pub mod shard_msg;
+mod to_wire;
 
 pub use links::Links;
 pub use wukong_proto::peer::FrameError;
@@ -61,12 +61,12 @@ pub enum Item {
         report: Report,
     },
     /// Between the leader of a slot and a member: their settled channels are compared.
-    Audit {
+    AntiEntropy {
         slot: SlotId,
         from: Replica,
         /// Number of the comparison, given by the slot's leader.
         scan: u64,
-        said: said::Said,
+        msg: anti_entropy::AntiEntropyMsg,
     },
     Ping(Ping),
 }
@@ -82,7 +82,7 @@ pub struct Ping {
 }
 
 /// The newest version of items that is spoken here (4.26).
-pub const WIRE: u16 = wukong_proto::hello::WIRE_MAX;
+pub const WIRE_VERSION: u16 = wukong_proto::hello::WIRE_VERSION_MAX;
 
 impl Item {
     /// The class that it travels by.
@@ -94,56 +94,56 @@ impl Item {
                 Message::SnapshotChunk { .. } => LinkClass::Bulk,
                 _ => LinkClass::Control,
             },
-            Self::Audit { .. } => LinkClass::Bulk,
+            Self::AntiEntropy { .. } => LinkClass::Bulk,
             _ => LinkClass::Control,
         }
     }
 
     /// The version since which it exists: a link that speaks an older one does not carry it.
     #[must_use]
-    pub const fn wire(&self) -> u16 {
+    pub const fn wire_version(&self) -> u16 {
         match self {
             Self::Group { .. }
             | Self::Assign { .. }
             | Self::Handover { .. }
             | Self::Report { .. }
-            | Self::Audit { .. }
+            | Self::AntiEntropy { .. }
             | Self::Ping(_) => 1,
         }
     }
 
     /// About how many bytes it takes.
     #[must_use]
-    pub fn weight(&self) -> usize {
-        const SMALL: usize = 64;
-        const REPLICA: usize = 24;
+    pub fn estimated_size(&self) -> usize {
+        const BASE_BYTES: usize = 64;
+        const REPLICA_BYTES: usize = 24;
         match self {
             Self::Group { envelope, .. } => match &envelope.message {
-                Message::Items { items, .. } => SMALL + items.iter().map(log_weight).sum::<usize>(),
-                Message::SnapshotChunk { bytes, .. } => SMALL + bytes.len(),
-                Message::EndEpoch { successors } => SMALL + REPLICA * successors.len(),
-                Message::Begin { assignment: Some(a), .. } => SMALL + assignment_weight(a),
-                _ => SMALL,
+                Message::Items { items, .. } => BASE_BYTES + items.iter().map(log_item_size).sum::<usize>(),
+                Message::SnapshotChunk { bytes, .. } => BASE_BYTES + bytes.len(),
+                Message::EndEpoch { successors } => BASE_BYTES + REPLICA_BYTES * successors.len(),
+                Message::BeginEpoch { assignment: Some(a), .. } => BASE_BYTES + assignment_size(a),
+                _ => BASE_BYTES,
             },
-            Self::Assign { assignment, .. } => SMALL + assignment_weight(assignment),
-            Self::Audit { said: said::Said::Sums(sums), .. } => SMALL + 16 * sums.len(),
-            Self::Audit { said: said::Said::Rows { rows, .. }, .. } => {
-                SMALL + rows.iter().map(|r| SMALL + r.channel.id.len()).sum::<usize>()
+            Self::Assign { assignment, .. } => BASE_BYTES + assignment_size(assignment),
+            Self::AntiEntropy { msg: anti_entropy::AntiEntropyMsg::Sums(sums), .. } => BASE_BYTES + 16 * sums.len(),
+            Self::AntiEntropy { msg: anti_entropy::AntiEntropyMsg::Rows { rows, .. }, .. } => {
+                BASE_BYTES + rows.iter().map(|r| BASE_BYTES + r.channel.id.len()).sum::<usize>()
             }
-            Self::Audit { .. } => 4 * SMALL,
-            _ => SMALL,
+            Self::AntiEntropy { .. } => 4 * BASE_BYTES,
+            _ => BASE_BYTES,
         }
     }
 }
 
-fn log_weight(item: &LogItem) -> usize {
+fn log_item_size(item: &LogItem) -> usize {
     match item {
-        LogItem::Mark { .. } => 16,
+        LogItem::EpochMarker { .. } => 16,
         LogItem::Entry(e) => e.size(),
     }
 }
 
-fn assignment_weight(a: &Assignment) -> usize {
+fn assignment_size(a: &Assignment) -> usize {
     64 + 24 * (a.voters.len() + a.voters_out.len() + a.learners.len())
 }
 

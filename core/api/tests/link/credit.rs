@@ -1,6 +1,6 @@
 //! Flow control of a link (cluster-and-raft 4.21).
 
-use super::pair::{A, B, Pair, chunk, replica, said};
+use super::pair::{A, B, Pair, chunk, group_item, replica};
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -11,7 +11,7 @@ use wukong_api::link::Item;
 use wukong_api::raft::message::{Body, Entry, Item as LogItem, Message};
 
 #[derive(Clone, Debug)]
-enum Move {
+enum Action {
     /// So many bytes in a class.
     Send(LinkClass, usize),
     /// The oldest frames of a class arrive.
@@ -24,26 +24,26 @@ fn class() -> impl Strategy<Value = LinkClass> {
     prop_oneof![2 => Just(LinkClass::Data), 1 => Just(LinkClass::Bulk), 1 => Just(LinkClass::Control)]
 }
 
-fn moves() -> impl Strategy<Value = Vec<Move>> {
+fn actions() -> impl Strategy<Value = Vec<Action>> {
     let size = prop_oneof![0..2_000_usize, 300_000..1_400_000_usize];
-    let one = prop_oneof![
-        6 => (class(), size).prop_map(|(class, size)| Move::Send(class, size)),
-        2 => (class(), 1..4_usize).prop_map(|(class, n)| Move::Arrive(class, n)),
-        1 => Just(Move::Credit),
+    let action = prop_oneof![
+        6 => (class(), size).prop_map(|(class, size)| Action::Send(class, size)),
+        2 => (class(), 1..4_usize).prop_map(|(class, n)| Action::Arrive(class, n)),
+        1 => Just(Action::Credit),
     ];
-    vec(one, 1..80)
+    vec(action, 1..80)
 }
 
 fn item(class: LinkClass, number: u64, size: usize) -> Item {
     match class {
-        LinkClass::Control => said(A, 1, Message::ReadReq { ctx: number }),
+        LinkClass::Control => group_item(A, 1, Message::ReadReq { ctx: number }),
         LinkClass::Bulk => chunk(1, number, size),
-        LinkClass::Mail => unreachable!("no class of groups"),
+        LinkClass::ShardMsg => unreachable!("no class of groups"),
         LinkClass::Data => {
             let body = Body::Data(Bytes::from(vec![3; size]));
             let items = vec![LogItem::Entry(Entry { index: number, epoch: Epoch(1), body })];
             let prev = Position::default();
-            said(A, 1, Message::Items { prev, items, hw: 0, distributed: 0, leader_last: 0, fetch_seq: 0 })
+            group_item(A, 1, Message::Items { prev, items, hw: 0, distributed: 0, leader_last_index: 0, fetch_seq: 0 })
         }
     }
 }
@@ -53,7 +53,7 @@ fn window(class: LinkClass) -> usize {
         LinkClass::Control => limits::LINK_CONTROL_WINDOW,
         LinkClass::Data => limits::LINK_DATA_WINDOW,
         LinkClass::Bulk => limits::LINK_BULK_WINDOW,
-        LinkClass::Mail => unreachable!("no class of groups"),
+        LinkClass::ShardMsg => unreachable!("no class of groups"),
     }
 }
 
@@ -71,7 +71,7 @@ impl Wire {
             assert!(frame.len() <= limits::LINK_FRAME_BYTES + limits::LINK_ITEM_MAX + limits::LINK_PACK_BYTES);
             self.queues[class as usize].push_back(frame);
         }
-        for class in LinkClass::OF_GROUPS {
+        for class in LinkClass::RAFT {
             let bytes: usize = self.queues[class as usize].iter().map(Bytes::len).sum();
             assert!(bytes <= window(class), "{class:?}: {bytes} bytes under way");
         }
@@ -80,7 +80,7 @@ impl Wire {
     fn arrive(&mut self, class: LinkClass, n: usize) {
         for _ in 0..n {
             let Some(frame) = self.queues[class as usize].pop_front() else { return };
-            let items = self.pair.b_gets(&frame);
+            let items = self.pair.deliver_to_b(&frame);
             self.arrived[class as usize].extend(items);
         }
     }
@@ -88,7 +88,7 @@ impl Wire {
     fn credit(&mut self) {
         for (class, frame) in self.pair.frames_of_b() {
             assert_eq!(class, LinkClass::Control, "credit rides in small frames");
-            self.pair.a_gets(&frame);
+            self.pair.deliver_to_a(&frame);
         }
         self.flush();
     }
@@ -99,11 +99,11 @@ proptest! {
 
     /// Never more than the window is under way, and when everything that left has arrived, everything that was sent has.
     #[test]
-    fn windows_hold_and_all_arrives(moves in moves()) {
+    fn windows_are_respected_and_all_items_arrive(actions in actions()) {
         let mut wire = Wire { pair: Pair::new(), queues: Default::default(), sent: Default::default(), arrived: Default::default() };
-        for (number, step) in (0..).zip(moves) {
-            match step {
-                Move::Send(class, size) => {
+        for (number, action) in (0..).zip(actions) {
+            match action {
+                Action::Send(class, size) => {
                     let item = item(class, number, size);
                     wire.sent[class as usize].push(item.clone());
                     wire.pair.send([item]);
@@ -112,13 +112,13 @@ proptest! {
                         return Ok(());
                     }
                 }
-                Move::Arrive(class, n) => wire.arrive(class, n),
-                Move::Credit => wire.credit(),
+                Action::Arrive(class, n) => wire.arrive(class, n),
+                Action::Credit => wire.credit(),
             }
             wire.flush();
         }
         for _ in 0..100 {
-            LinkClass::OF_GROUPS.into_iter().for_each(|class| wire.arrive(class, usize::MAX));
+            LinkClass::RAFT.into_iter().for_each(|class| wire.arrive(class, usize::MAX));
             wire.credit();
         }
         prop_assert_eq!(&wire.arrived, &wire.sent);
@@ -128,25 +128,25 @@ proptest! {
 
 /// Both sides are out of credit in class Control: what says so is exempt, or neither would ever speak again.
 #[test]
-fn credit_itself_needs_none() {
+fn credit_updates_need_no_credit() {
     let mut pair = Pair::new();
     let long = |slot: u16, from| {
         let successors = vec![replica(A); 255];
-        said(from, slot, Message::EndEpoch { successors })
+        group_item(from, slot, Message::EndEpoch { successors })
     };
-    let (mut waits, mut held) = (0, Vec::new());
+    let (mut waits, mut in_flight) = (0, Vec::new());
     while waits < 2 {
         (0..200).for_each(|slot| pair.a.send(B, SlotId(0), long(slot, A)));
         (0..200).for_each(|slot| pair.b.send(A, SlotId(0), long(slot, B)));
         let (from_a, from_b) = (pair.frames_of_a(), pair.frames_of_b());
         waits = pair.a.counters().credit_waits + pair.b.counters().credit_waits;
         // Delivered only at the end: until then both are under way.
-        held.extend(from_a.into_iter().map(|(_, frame)| (true, frame)));
-        held.extend(from_b.into_iter().map(|(_, frame)| (false, frame)));
+        in_flight.extend(from_a.into_iter().map(|(_, frame)| (true, frame)));
+        in_flight.extend(from_b.into_iter().map(|(_, frame)| (false, frame)));
     }
     let sent = pair.a.counters().items_out;
-    for (from_a, frame) in held {
-        if from_a { drop(pair.b_gets(&frame)) } else { drop(pair.a_gets(&frame)) }
+    for (from_a, frame) in in_flight {
+        if from_a { drop(pair.deliver_to_b(&frame)) } else { drop(pair.deliver_to_a(&frame)) }
     }
     pair.exchange();
     assert!(pair.a.counters().items_out > sent, "what waited has left");

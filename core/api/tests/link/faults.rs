@@ -13,9 +13,9 @@ use wukong_api::time::Instant;
 const SLOTS: u16 = 12;
 
 #[derive(Clone, Debug)]
-enum Move {
+enum Action {
     /// One step of a node: rows of these slots, of which some changed more than their counters.
-    Say {
+    Send {
         from: NodeId,
         slots: u16,
         changed: u16,
@@ -24,12 +24,12 @@ enum Move {
     /// The oldest frame arrives.
     Arrive,
     /// Any frame arrives, before older ones.
-    Jump(prop::sample::Index),
+    Reorder(prop::sample::Index),
     /// Any frame arrives, and will again.
-    Twice(prop::sample::Index),
+    Duplicate(prop::sample::Index),
     Lose(prop::sample::Index),
     /// A node opens its link anew; the other one may not have noticed.
-    Up(NodeId),
+    Reconnect(NodeId),
     Restart(NodeId),
 }
 
@@ -37,23 +37,23 @@ fn node() -> impl Strategy<Value = NodeId> {
     prop_oneof![Just(A), Just(B)]
 }
 
-fn moves() -> impl Strategy<Value = Vec<Move>> {
+fn actions() -> impl Strategy<Value = Vec<Action>> {
     let all = (1 << SLOTS) - 1;
     let slots = prop_oneof![4 => Just(all), 1 => 0..=all];
     let changed = prop_oneof![4 => Just(0), 1 => 0..=all];
     let busy = prop_oneof![4 => Just(None), 1 => (0..SLOTS).prop_map(Some)];
-    let say = (node(), slots, changed, busy);
+    let send = (node(), slots, changed, busy);
     let at = any::<prop::sample::Index>;
-    let one = prop_oneof![
-        40 => say.prop_map(|(from, slots, changed, busy)| Move::Say { from, slots, changed, busy }),
-        40 => Just(Move::Arrive),
-        3 => at().prop_map(Move::Jump),
-        2 => at().prop_map(Move::Twice),
-        3 => at().prop_map(Move::Lose),
-        1 => node().prop_map(Move::Up),
-        1 => node().prop_map(Move::Restart),
+    let action = prop_oneof![
+        40 => send.prop_map(|(from, slots, changed, busy)| Action::Send { from, slots, changed, busy }),
+        40 => Just(Action::Arrive),
+        3 => at().prop_map(Action::Reorder),
+        2 => at().prop_map(Action::Duplicate),
+        3 => at().prop_map(Action::Lose),
+        1 => node().prop_map(Action::Reconnect),
+        1 => node().prop_map(Action::Restart),
     ];
-    vec(one, 1..300)
+    vec(action, 1..300)
 }
 
 struct Node {
@@ -64,20 +64,20 @@ struct Node {
     ctx: u64,
 }
 
-struct Flight {
+struct InFlightFrame {
     from: NodeId,
     incarnation: u64,
     frame: Bytes,
 }
 
 /// Everything that was said by a node about a slot, and up to where it was heard.
-type Said = BTreeMap<(NodeId, u16), (Vec<Item>, usize)>;
+type SentItems = BTreeMap<(NodeId, u16), (Vec<Item>, usize)>;
 
 struct World {
     nodes: [Node; 2],
-    flights: Vec<Flight>,
-    said: Said,
-    heard: usize,
+    in_flight: Vec<InFlightFrame>,
+    sent: SentItems,
+    received: usize,
 }
 
 const fn other(node: NodeId) -> NodeId {
@@ -93,8 +93,12 @@ impl Node {
 
 impl World {
     fn new() -> Self {
-        let mut world =
-            Self { nodes: [Node::new(A, 1), Node::new(B, 1)], flights: Vec::new(), said: Said::new(), heard: 0 };
+        let mut world = Self {
+            nodes: [Node::new(A, 1), Node::new(B, 1)],
+            in_flight: Vec::new(),
+            sent: SentItems::new(),
+            received: 0,
+        };
         world.up(A);
         world.up(B);
         world
@@ -106,7 +110,7 @@ impl World {
 
     fn up(&mut self, node: NodeId) {
         let peer = process(other(node), self.node(other(node)).incarnation, 1);
-        self.node(node).links.up(peer);
+        self.node(node).links.on_link_up(peer);
     }
 
     fn send(&mut self, from: NodeId, slot: u16, message: Message) {
@@ -120,27 +124,27 @@ impl World {
         };
         let item = Item::Group { group: Group::Slot(SlotId(slot)), envelope };
         node.links.send(other(from), SlotId(slot), item.clone());
-        self.said.entry((from, slot)).or_default().0.push(item);
+        self.sent.entry((from, slot)).or_default().0.push(item);
     }
 
-    fn say(&mut self, from: NodeId, slots: u16, changed: u16, busy: Option<u16>) {
+    fn send_round(&mut self, from: NodeId, slots: u16, changed: u16, busy: Option<u16>) {
         for slot in (0..SLOTS).filter(|s| slots & (1 << s) != 0) {
-            let (seq, fixed) = &mut self.node(from).rows[usize::from(slot)];
+            let (seq, hw) = &mut self.node(from).rows[usize::from(slot)];
             *seq += 1;
-            *fixed += u64::from(changed >> slot & 1);
-            let (seq, fixed) = (*seq, *fixed);
-            let pos = Position { epoch: Epoch(2), index: fixed };
+            *hw += u64::from(changed >> slot & 1);
+            let (seq, hw) = (*seq, *hw);
+            let pos = Position { epoch: Epoch(2), index: hw };
             let message = if from == A {
-                Message::Beat { seq, hw: fixed }
+                Message::Heartbeat { seq, hw }
             } else {
                 Message::Fetch(Fetch {
                     seq,
                     pos,
                     durable: pos,
-                    hw: fixed,
-                    beat: seq,
-                    answer_now: false,
-                    damaged: false,
+                    hw,
+                    heartbeat_seq: seq,
+                    respond_now: false,
+                    corrupt: false,
                 })
             };
             self.send(from, slot, message);
@@ -160,7 +164,7 @@ impl World {
         node.links.flush(Instant(0), &mut out);
         for output in out {
             let Output::Frame { frame, .. } = output else { panic!("nothing breaks a link here: {output:?}") };
-            self.flights.push(Flight { from, incarnation, frame });
+            self.in_flight.push(InFlightFrame { from, incarnation, frame });
         }
     }
 
@@ -168,43 +172,43 @@ impl World {
         let to = other(from);
         let mut items = Vec::new();
         self.node(to).links.receive(from, Incarnation(incarnation), frame, &mut items).expect("a frame of our own");
-        self.heard += items.len();
+        self.received += items.len();
         for item in items {
             let Item::Group { group: Group::Slot(slot), .. } = &item else { panic!("never sent: {item:?}") };
-            let (said, heard) = self.said.get_mut(&(from, slot.0)).expect("something was said of that slot");
-            let at = said[*heard..].iter().position(|s| *s == item);
-            *heard += 1 + at.unwrap_or_else(|| panic!("not sent, or late: {item:?}"));
+            let (sent, received) = self.sent.get_mut(&(from, slot.0)).expect("something was said of that slot");
+            let at = sent[*received..].iter().position(|s| *s == item);
+            *received += 1 + at.unwrap_or_else(|| panic!("not sent, or late: {item:?}"));
         }
         self.flush(to);
     }
 
-    fn take(&mut self, at: &prop::sample::Index) -> Option<Flight> {
-        (!self.flights.is_empty()).then(|| self.flights.remove(at.index(self.flights.len())))
+    fn take(&mut self, at: &prop::sample::Index) -> Option<InFlightFrame> {
+        (!self.in_flight.is_empty()).then(|| self.in_flight.remove(at.index(self.in_flight.len())))
     }
 
-    fn run(&mut self, step: &Move) {
-        match step {
-            Move::Say { from, slots, changed, busy } => self.say(*from, *slots, *changed, *busy),
-            Move::Arrive => {
-                if !self.flights.is_empty() {
-                    let flight = self.flights.remove(0);
+    fn run(&mut self, action: &Action) {
+        match action {
+            Action::Send { from, slots, changed, busy } => self.send_round(*from, *slots, *changed, *busy),
+            Action::Arrive => {
+                if !self.in_flight.is_empty() {
+                    let flight = self.in_flight.remove(0);
                     self.arrive(flight.from, flight.incarnation, &flight.frame);
                 }
             }
-            Move::Jump(at) => {
+            Action::Reorder(at) => {
                 if let Some(flight) = self.take(at) {
                     self.arrive(flight.from, flight.incarnation, &flight.frame);
                 }
             }
-            Move::Twice(at) => {
+            Action::Duplicate(at) => {
                 if let Some(flight) = self.take(at) {
                     self.arrive(flight.from, flight.incarnation, &flight.frame);
-                    self.flights.push(flight);
+                    self.in_flight.push(flight);
                 }
             }
-            Move::Lose(at) => drop(self.take(at)),
-            Move::Up(node) => self.up(*node),
-            Move::Restart(node) => {
+            Action::Lose(at) => drop(self.take(at)),
+            Action::Reconnect(node) => self.up(*node),
+            Action::Restart(node) => {
                 let incarnation = self.node(*node).incarnation + 1;
                 *self.node(*node) = Node::new(*node, incarnation);
                 self.up(*node);
@@ -212,9 +216,9 @@ impl World {
         }
     }
 
-    fn all_arrive(&mut self) {
-        while !self.flights.is_empty() {
-            self.run(&Move::Arrive);
+    fn deliver_all(&mut self) {
+        while !self.in_flight.is_empty() {
+            self.run(&Action::Arrive);
         }
     }
 }
@@ -223,21 +227,21 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
-    fn what_arrives_was_sent_and_in_order(moves in moves()) {
+    fn received_items_were_sent_and_keep_order(actions in actions()) {
         let mut world = World::new();
-        moves.iter().for_each(|step| world.run(step));
+        actions.iter().for_each(|action| world.run(action));
         // Both links are opened anew: from then on all is said in full, then by digest, and all arrives.
-        world.all_arrive();
+        world.deliver_all();
         world.up(A);
         world.up(B);
         let hits = |w: &World| w.nodes.each_ref().map(|n| n.links.counters().digests_hit);
-        let (heard, before) = (world.heard, hits(&world));
+        let (received, before) = (world.received, hits(&world));
         for _ in 0..5 {
-            world.say(A, (1 << SLOTS) - 1, 0, None);
-            world.say(B, (1 << SLOTS) - 1, 0, None);
-            world.all_arrive();
+            world.send_round(A, (1 << SLOTS) - 1, 0, None);
+            world.send_round(B, (1 << SLOTS) - 1, 0, None);
+            world.deliver_all();
         }
-        prop_assert_eq!(world.heard - heard, 5 * 2 * usize::from(SLOTS));
+        prop_assert_eq!(world.received - received, 5 * 2 * usize::from(SLOTS));
         let after = hits(&world);
         prop_assert!(after[0] >= before[0] + 3 && after[1] >= before[1] + 3, "{before:?} {after:?}");
     }
@@ -245,15 +249,15 @@ proptest! {
 
 /// The same without faults: nothing is lost, and the lists are offered once.
 #[test]
-fn a_quiet_link_offers_one_list() {
+fn fault_free_link_offers_list_once() {
     let mut world = World::new();
     for _ in 0..50 {
-        world.say(A, (1 << SLOTS) - 1, 0, None);
-        world.all_arrive();
-        world.say(B, (1 << SLOTS) - 1, 0, None);
-        world.all_arrive();
+        world.send_round(A, (1 << SLOTS) - 1, 0, None);
+        world.deliver_all();
+        world.send_round(B, (1 << SLOTS) - 1, 0, None);
+        world.deliver_all();
     }
-    assert_eq!(world.heard, 100 * usize::from(SLOTS));
+    assert_eq!(world.received, 100 * usize::from(SLOTS));
     for node in &mut world.nodes {
         assert!(frames(&mut node.links, Instant(0)).is_empty());
         assert_eq!((node.links.counters().lists_offered, node.links.counters().digests_missed), (1, 0));

@@ -4,11 +4,11 @@
 
 mod credit;
 mod faults;
-mod kinds;
+mod generators;
 mod pair;
 mod rules;
 
-use pair::{A, B, Pair, beat, fetch, links, process};
+use pair::{A, B, Pair, fetch, heartbeat, links, process};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -41,10 +41,10 @@ fn by_group(items: &[Item]) -> Vec<(String, Vec<Item>)> {
 #[test]
 fn every_kind_is_generated() {
     let mut runner = TestRunner::deterministic();
-    let names: BTreeSet<&str> = (0..kinds::MESSAGES)
-        .map(|kind| kinds::message(kind).new_tree(&mut runner).expect("a message").current().name())
+    let names: BTreeSet<&str> = (0..generators::MESSAGE_KINDS)
+        .map(|kind| generators::message(kind).new_tree(&mut runner).expect("a message").current().name())
         .collect();
-    assert_eq!(names.len(), kinds::MESSAGES, "each number is another kind: {names:?}");
+    assert_eq!(names.len(), generators::MESSAGE_KINDS, "each number is another kind: {names:?}");
 }
 
 proptest! {
@@ -52,7 +52,7 @@ proptest! {
 
     /// Encoding and decoding give back every item, each group's in order.
     #[test]
-    fn what_is_sent_arrives(items in vec(kinds::item(), 1..40), steps in vec(1..10_usize, 1..10)) {
+    fn items_round_trip_in_group_order(items in vec(generators::item(), 1..40), steps in vec(1..10_usize, 1..10)) {
         let mut pair = Pair::new();
         let (mut arrived, mut rest) = (Vec::new(), items.as_slice());
         for n in steps.iter().cycle() {
@@ -69,41 +69,41 @@ proptest! {
 
     /// Whatever comes in is refused or read, never a panic, and a frame that was changed brings nothing down.
     #[test]
-    fn garbage_is_refused(
-        items in vec(kinds::item(), 0..5),
+    fn malformed_frames_do_not_panic(
+        items in vec(generators::item(), 0..5),
         changes in vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
         cut in any::<prop::sample::Index>(),
         noise in vec(any::<u8>(), 0..200),
     ) {
         let mut pair = Pair::new();
         pair.send(items);
-        pair.send((0..4).map(|slot| beat(slot, 1, 1)));
+        pair.send((0..4).map(|slot| heartbeat(slot, 1, 1)));
         for (_, frame) in pair.frames_of_a() {
             let mut bytes = frame.to_vec();
             changes.iter().for_each(|(at, to)| { let at = at.index(bytes.len()); bytes[at] = *to });
             let mut b = pair.b.clone();
-            let mut into = Vec::new();
-            let _ = b.receive(A, Incarnation(1), &bytes.clone().into(), &mut into);
+            let mut received = Vec::new();
+            let _ = b.receive(A, Incarnation(1), &bytes.clone().into(), &mut received);
             bytes.truncate(cut.index(bytes.len()));
             let mut b = pair.b.clone();
-            let _ = b.receive(A, Incarnation(1), &bytes.into(), &mut into);
+            let _ = b.receive(A, Incarnation(1), &bytes.into(), &mut received);
             b.flush(pair.now, &mut Vec::new());
         }
-        let mut into = Vec::new();
+        let mut received = Vec::new();
         let headed = [&[1, 0, 0][..], &noise].concat();
-        let _ = pair.b.receive(A, Incarnation(1), &noise.into(), &mut into);
-        let _ = pair.b.receive(A, Incarnation(1), &headed.into(), &mut into);
+        let _ = pair.b.receive(A, Incarnation(1), &noise.into(), &mut received);
+        let _ = pair.b.receive(A, Incarnation(1), &headed.into(), &mut received);
     }
 }
 
 /// 64 slot groups, led half here and half there, ten beats a second.
 #[test]
-fn idle_groups_cost_little() {
+fn idle_groups_use_little_bandwidth() {
     let mut pair = Pair::new();
     let step = |pair: &mut Pair, seq: u64| {
-        pair.send((0..64).map(|slot| beat(slot, seq, 40_000 + u64::from(slot))));
-        let (_, beats) = pair.exchange();
-        assert_eq!(beats, (0..64).map(|slot| beat(slot, seq, 40_000 + u64::from(slot))).collect::<Vec<_>>());
+        pair.send((0..64).map(|slot| heartbeat(slot, seq, 40_000 + u64::from(slot))));
+        let (_, heartbeats) = pair.exchange();
+        assert_eq!(heartbeats, (0..64).map(|slot| heartbeat(slot, seq, 40_000 + u64::from(slot))).collect::<Vec<_>>());
         (0..64).for_each(|slot| pair.b.send(A, SlotId(slot), fetch(slot, seq)));
         let (fetches, _) = pair.exchange();
         assert_eq!(fetches, (0..64).map(|slot| fetch(slot, seq)).collect::<Vec<_>>());
@@ -122,11 +122,11 @@ fn idle_groups_cost_little() {
 }
 
 #[test]
-fn shards_are_told_apart() {
+fn each_peer_shard_gets_its_own_frame() {
     let mut a = links(A, 1);
-    a.up(process(B, 1, 4));
+    a.on_link_up(process(B, 1, 4));
     for slot in 0..8 {
-        a.send(B, SlotId(slot), beat(slot, 1, 1));
+        a.send(B, SlotId(slot), heartbeat(slot, 1, 1));
     }
     let frames = pair::frames(&mut a, wukong_api::time::Instant(0));
     let shards: Vec<u8> = frames.iter().map(|(_, f)| wukong_proto::peer::frame_shard(f).expect("ours")).collect();

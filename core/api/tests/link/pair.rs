@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use wukong_api::ids::{Epoch, Incarnation, LinkClass, NodeId, PeerProcess, ShardId, SlotId, StoreId};
-use wukong_api::link::{Group, Item, Links, Output, WIRE};
+use wukong_api::link::{Group, Item, Links, Output, WIRE_VERSION};
 use wukong_api::raft::config::Replica;
 use wukong_api::raft::message::{Envelope, Fetch, Message};
 use wukong_api::time::Instant;
@@ -18,7 +18,7 @@ pub fn replica(node: NodeId) -> Replica {
 
 pub fn process(node: NodeId, incarnation: u64, shards: u8) -> PeerProcess {
     let Replica { node, store } = replica(node);
-    PeerProcess { node, store, incarnation: Incarnation(incarnation), shards, wire: WIRE, link: 1 }
+    PeerProcess { node, store, incarnation: Incarnation(incarnation), shards, wire_version: WIRE_VERSION, link: 1 }
 }
 
 pub fn links(node: NodeId, incarnation: u64) -> Links {
@@ -31,21 +31,21 @@ pub fn envelope(from: NodeId, message: Message) -> Envelope {
     Envelope { from: replica(from), to: replica(to), from_incarnation: Incarnation(1), epoch: Epoch(3), message }
 }
 
-pub fn said(from: NodeId, slot: u16, message: Message) -> Item {
+pub fn group_item(from: NodeId, slot: u16, message: Message) -> Item {
     Item::Group { group: Group::Slot(SlotId(slot)), envelope: envelope(from, message) }
 }
 
-pub fn beat(slot: u16, seq: u64, hw: u64) -> Item {
-    said(A, slot, Message::Beat { seq, hw })
+pub fn heartbeat(slot: u16, seq: u64, hw: u64) -> Item {
+    group_item(A, slot, Message::Heartbeat { seq, hw })
 }
 
 pub fn fetch(slot: u16, seq: u64) -> Item {
-    said(B, slot, Message::Fetch(Fetch { seq, beat: seq, ..Fetch::default() }))
+    group_item(B, slot, Message::Fetch(Fetch { seq, heartbeat_seq: seq, ..Fetch::default() }))
 }
 
 /// A chunk of a snapshot: class Bulk.
 pub fn chunk(slot: u16, id: u64, bytes: usize) -> Item {
-    said(A, slot, Message::SnapshotChunk { id, offset: 0, bytes: Bytes::from(vec![7; bytes]), last: false })
+    group_item(A, slot, Message::SnapshotChunk { id, offset: 0, bytes: Bytes::from(vec![7; bytes]), last: false })
 }
 
 /// Both ends of a link that loses nothing.
@@ -58,8 +58,8 @@ pub struct Pair {
 impl Pair {
     pub fn new() -> Self {
         let (mut a, mut b) = (links(A, 1), links(B, 1));
-        a.up(process(B, 1, 1));
-        b.up(process(A, 1, 1));
+        a.on_link_up(process(B, 1, 1));
+        b.on_link_up(process(A, 1, 1));
         Self { now: Instant(0), a, b }
     }
 
@@ -76,13 +76,13 @@ impl Pair {
         frames(&mut self.b, self.now)
     }
 
-    pub fn b_gets(&mut self, frame: &Bytes) -> Vec<Item> {
+    pub fn deliver_to_b(&mut self, frame: &Bytes) -> Vec<Item> {
         let mut items = Vec::new();
         self.b.receive(A, Incarnation(1), frame, &mut items).expect("a frame of our own");
         items
     }
 
-    pub fn a_gets(&mut self, frame: &Bytes) -> Vec<Item> {
+    pub fn deliver_to_a(&mut self, frame: &Bytes) -> Vec<Item> {
         let mut items = Vec::new();
         self.a.receive(B, Incarnation(1), frame, &mut items).expect("a frame of our own");
         items
@@ -96,8 +96,8 @@ impl Pair {
             if from_a.is_empty() && from_b.is_empty() {
                 return (at_a, at_b);
             }
-            from_a.iter().for_each(|(_, f)| at_b.extend(self.b_gets(f)));
-            from_b.iter().for_each(|(_, f)| at_a.extend(self.a_gets(f)));
+            from_a.iter().for_each(|(_, f)| at_b.extend(self.deliver_to_b(f)));
+            from_b.iter().for_each(|(_, f)| at_a.extend(self.deliver_to_a(f)));
         }
     }
 }

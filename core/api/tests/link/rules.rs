@@ -1,6 +1,8 @@
 //! One rule each.
 
-use super::pair::{A, B, CLUSTER, MS, Pair, beat, chunk, envelope, fetch, frames, links, process, replica, said};
+use super::pair::{
+    A, B, CLUSTER, MS, Pair, chunk, envelope, fetch, frames, group_item, heartbeat, links, process, replica,
+};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::sync::Arc;
 use wukong_api::ids::{ChannelKey, Epoch, Incarnation, LinkClass, Position, ShardId, SlotId, StoreId};
@@ -18,7 +20,7 @@ const SLOT: SlotId = SlotId(0);
 fn data(slot: u16, index: u64, bytes: usize) -> Item {
     let entry = Entry { index, epoch: Epoch(3), body: Body::Data(Bytes::from(vec![1; bytes])) };
     let (prev, items) = (Position::default(), vec![LogItem::Entry(entry)]);
-    said(A, slot, Message::Items { prev, items, hw: 0, distributed: 0, leader_last: index, fetch_seq: 1 })
+    group_item(A, slot, Message::Items { prev, items, hw: 0, distributed: 0, leader_last_index: index, fetch_seq: 1 })
 }
 
 fn resets(links: &mut Links, now: Instant) -> Vec<Output> {
@@ -32,22 +34,22 @@ fn reset_of(node: wukong_api::ids::NodeId) -> Vec<Output> {
 }
 
 #[test]
-fn each_item_has_its_class() {
+fn items_map_to_expected_link_class() {
     let key = ChannelKey { id: Text::from("g"), kind: 2 };
-    let none = Message::Items {
+    let no_entries = Message::Items {
         prev: Position::default(),
         items: vec![],
         hw: 1,
         distributed: 1,
-        leader_last: 1,
+        leader_last_index: 1,
         fetch_seq: 1,
     };
     for (item, class) in [
         (data(1, 1, 10), LinkClass::Data),
-        (said(A, 1, none), LinkClass::Control),
+        (group_item(A, 1, no_entries), LinkClass::Control),
         (chunk(1, 1, 10), LinkClass::Bulk),
         (fetch(1, 1), LinkClass::Control),
-        (beat(1, 1, 1), LinkClass::Control),
+        (heartbeat(1, 1, 1), LinkClass::Control),
         (Item::Assign { channel: key, assignment: Arc::new(Assignment::default()) }, LinkClass::Control),
     ] {
         assert_eq!(item.class(), class, "{item:?}");
@@ -55,31 +57,31 @@ fn each_item_has_its_class() {
 }
 
 #[test]
-fn without_a_link_items_are_dropped_and_counted() {
+fn items_without_link_are_dropped_and_counted() {
     let mut a = links(A, 1);
-    a.send(B, SLOT, beat(1, 1, 1));
-    a.up(process(B, 1, 1));
-    a.send(B, SLOT, beat(1, 2, 1));
-    a.down(B, Incarnation(9));
+    a.send(B, SLOT, heartbeat(1, 1, 1));
+    a.on_link_up(process(B, 1, 1));
+    a.send(B, SLOT, heartbeat(1, 2, 1));
+    a.on_link_down(B, Incarnation(9));
     assert!(a.process(B).is_some(), "another process than that one is up");
-    a.down(B, Incarnation(1));
-    a.send(B, SLOT, beat(1, 3, 1));
+    a.on_link_down(B, Incarnation(1));
+    a.send(B, SLOT, heartbeat(1, 3, 1));
     assert!(frames(&mut a, Instant(0)).is_empty());
     assert_eq!((a.counters().dropped_not_up, a.counters().dropped_reset), (2, 1));
 }
 
 /// What is newer than a link's version is not sent by it; there is only version 1 so far.
 #[test]
-fn a_link_carries_nothing_newer_than_it_speaks() {
+fn link_drops_items_newer_than_its_wire_version() {
     let mut a = links(A, 1);
-    a.up(wukong_api::ids::PeerProcess { wire: 0, ..process(B, 1, 1) });
-    a.send(B, SLOT, beat(1, 1, 1));
+    a.on_link_up(wukong_api::ids::PeerProcess { wire_version: 0, ..process(B, 1, 1) });
+    a.send(B, SLOT, heartbeat(1, 1, 1));
     assert!(frames(&mut a, Instant(0)).is_empty());
     assert_eq!(a.counters().dropped_version, 1);
 }
 
 #[test]
-fn only_what_this_process_says_is_sent() {
+fn items_from_other_processes_are_not_sent() {
     let mut pair = Pair::new();
     pair.send([fetch(1, 1)]);
     let mut older = envelope(A, Message::Fence);
@@ -91,9 +93,9 @@ fn only_what_this_process_says_is_sent() {
 
 /// A message to a store that was on that node before reaches the node with the name of that store.
 #[test]
-fn the_addressed_store_is_kept() {
+fn target_store_id_is_preserved() {
     let mut pair = Pair::new();
-    let mut envelope = envelope(A, Message::Beat { seq: 1, hw: 1 });
+    let mut envelope = envelope(A, Message::Heartbeat { seq: 1, hw: 1 });
     envelope.to = Replica { node: B, store: StoreId(99) };
     let item = Item::Group { group: Group::Slot(SLOT), envelope };
     pair.send([item.clone()]);
@@ -101,73 +103,73 @@ fn the_addressed_store_is_kept() {
 }
 
 #[test]
-fn frames_for_others_are_dropped_and_counted() {
+fn misaddressed_and_stale_frames_are_dropped_and_counted() {
     let mut pair = Pair::new();
-    pair.send([beat(1, 1, 1)]);
+    pair.send([heartbeat(1, 1, 1)]);
     let frame = pair.frames_of_a().remove(0).1;
-    let mut into = Vec::new();
+    let mut received = Vec::new();
 
-    let mut stranger = Links::new(replica(B), Incarnation(1), CLUSTER + 1, 1, ShardId(0));
-    stranger.up(process(A, 1, 1));
-    stranger.receive(A, Incarnation(1), &frame, &mut into).expect("dropped");
-    let mut reborn = links(B, 2);
-    reborn.up(process(A, 1, 1));
-    reborn.receive(A, Incarnation(1), &frame, &mut into).expect("dropped");
-    let mut later = links(B, 1);
-    later.up(process(A, 2, 1));
-    later.receive(A, Incarnation(1), &frame, &mut into).expect("dropped");
-    later.up(process(A, 1, 1));
-    later.receive(A, Incarnation(1), &frame, &mut into).expect("dropped");
-    let mut alone = links(B, 1);
-    alone.receive(A, Incarnation(1), &frame, &mut into).expect("dropped");
+    let mut other_cluster = Links::new(replica(B), Incarnation(1), CLUSTER + 1, 1, ShardId(0));
+    other_cluster.on_link_up(process(A, 1, 1));
+    other_cluster.receive(A, Incarnation(1), &frame, &mut received).expect("dropped");
+    let mut restarted = links(B, 2);
+    restarted.on_link_up(process(A, 1, 1));
+    restarted.receive(A, Incarnation(1), &frame, &mut received).expect("dropped");
+    let mut knows_newer_peer = links(B, 1);
+    knows_newer_peer.on_link_up(process(A, 2, 1));
+    knows_newer_peer.receive(A, Incarnation(1), &frame, &mut received).expect("dropped");
+    knows_newer_peer.on_link_up(process(A, 1, 1));
+    knows_newer_peer.receive(A, Incarnation(1), &frame, &mut received).expect("dropped");
+    let mut unlinked = links(B, 1);
+    unlinked.receive(A, Incarnation(1), &frame, &mut received).expect("dropped");
     let mut other_shard = Links::new(replica(B), Incarnation(1), CLUSTER, 2, ShardId(1));
-    other_shard.up(process(A, 1, 1));
-    other_shard.receive(A, Incarnation(1), &frame, &mut into).expect("dropped");
+    other_shard.on_link_up(process(A, 1, 1));
+    other_shard.receive(A, Incarnation(1), &frame, &mut received).expect("dropped");
 
-    assert_eq!(into, []);
-    assert_eq!(stranger.counters().frames_other_cluster, 1);
-    assert_eq!(reborn.counters().frames_misrouted, 1);
-    assert_eq!(later.counters().frames_old_sender, 2, "a newer process of that store is known");
-    assert_eq!(alone.counters().frames_not_up, 1);
+    assert_eq!(received, []);
+    assert_eq!(other_cluster.counters().frames_other_cluster, 1);
+    assert_eq!(restarted.counters().frames_misrouted, 1);
+    assert_eq!(knows_newer_peer.counters().frames_old_sender, 2, "a newer process of that store is known");
+    assert_eq!(unlinked.counters().frames_not_up, 1);
     assert_eq!(other_shard.counters().frames_misrouted, 1);
-    assert_eq!(pair.b_gets(&frame), [beat(1, 1, 1)]);
-    assert_eq!(pair.b_gets(&frame), []);
+    assert_eq!(pair.deliver_to_b(&frame), [heartbeat(1, 1, 1)]);
+    assert_eq!(pair.deliver_to_b(&frame), []);
     assert_eq!(pair.b.counters().frames_stale, 1);
 }
 
 /// The wiped disk of a node is another store, and counts its processes from 1 again.
 #[test]
-fn a_new_store_may_count_from_one() {
+fn new_store_may_restart_incarnation_at_one() {
     let mut a = links(A, 1);
-    a.up(process(B, 7, 1));
-    let reborn = wukong_api::ids::PeerProcess { store: StoreId(3), ..process(B, 1, 1) };
-    a.up(reborn);
-    assert_eq!(a.process(B), Some(&reborn));
+    a.on_link_up(process(B, 7, 1));
+    let wiped = wukong_api::ids::PeerProcess { store: StoreId(3), ..process(B, 1, 1) };
+    a.on_link_up(wiped);
+    assert_eq!(a.process(B), Some(&wiped));
 }
 
 #[test]
 fn unknown_kinds_are_refused_and_unknown_fields_are_skipped() {
     let mut pair = Pair::new();
-    pair.send([beat(1, 1, 1), data(1, 1, 10)]);
+    pair.send([heartbeat(1, 1, 1), data(1, 1, 10)]);
     let frame = pair.frames_of_a().remove(0).1;
     let mut longer = BytesMut::from(&frame[..]);
     longer.put_slice(&[0xC2, 0x3E, 3, 1, 2, 3]);
-    assert_eq!(pair.b_gets(&longer.freeze()), [beat(1, 1, 1)], "field 1000 means nothing here");
+    assert_eq!(pair.deliver_to_b(&longer.freeze()), [heartbeat(1, 1, 1)], "field 1000 means nothing here");
 
     let mut read = decode_frame(&frame).expect("ours");
     read.head.seq += 1;
     read.items.push(peer::Item { kind: None });
-    let mut into = vec![beat(9, 9, 9)];
-    let refused = pair.b.receive(A, Incarnation(1), &encode_frame(&read), &mut into);
-    assert_eq!((refused, into), (Err(FrameError::Version), vec![beat(9, 9, 9)]));
+    let mut received = vec![heartbeat(9, 9, 9)];
+    let refused = pair.b.receive(A, Incarnation(1), &encode_frame(&read), &mut received);
+    assert_eq!((refused, received), (Err(FrameError::Version), vec![heartbeat(9, 9, 9)]));
     assert_eq!(resets(&mut pair.b, Instant(0)), reset_of(A), "the link is of no use");
     assert!(pair.b.process(A).is_none());
 }
 
 #[test]
-fn a_frame_of_another_format_is_refused() {
+fn frame_with_unknown_format_is_refused() {
     let mut pair = Pair::new();
-    let mut into = Vec::new();
+    let mut received = Vec::new();
     for (bytes, error) in [
         (vec![], FrameError::Malformed),
         (vec![1, 0], FrameError::Malformed),
@@ -175,30 +177,30 @@ fn a_frame_of_another_format_is_refused() {
         (vec![1, 0, 0, 0xFF], FrameError::Malformed),
         (vec![1; peer::FRAME_MAX + 1], FrameError::TooLarge),
     ] {
-        assert_eq!(pair.b.receive(A, Incarnation(1), &bytes.into(), &mut into), Err(error));
+        assert_eq!(pair.b.receive(A, Incarnation(1), &bytes.into(), &mut received), Err(error));
     }
-    let class = encode_frame(&Frame { class: 3, ..decode_frame(&sample()).expect("ours") });
-    pair.b.up(process(A, 1, 1));
-    assert_eq!(pair.b.receive(A, Incarnation(1), &class, &mut into), Err(FrameError::Version));
+    let class = encode_frame(&Frame { class: 3, ..decode_frame(&sample_frame()).expect("ours") });
+    pair.b.on_link_up(process(A, 1, 1));
+    assert_eq!(pair.b.receive(A, Incarnation(1), &class, &mut received), Err(FrameError::Version));
 }
 
-fn sample() -> Bytes {
+fn sample_frame() -> Bytes {
     let mut pair = Pair::new();
-    pair.send([beat(1, 1, 1)]);
+    pair.send([heartbeat(1, 1, 1)]);
     pair.frames_of_a().remove(0).1
 }
 
 #[test]
-fn a_group_is_not_overtaken_by_its_own_messages() {
+fn packed_heartbeats_keep_order_within_group() {
     let mut pair = Pair::new();
     let items = [
-        said(A, 1, Message::Fence),
-        beat(1, 1, 1),
-        said(A, 1, Message::Wake),
-        beat(1, 2, 1),
-        beat(1, 3, 1),
-        said(A, 1, Message::ReadReq { ctx: 4 }),
-        beat(1, 4, 1),
+        group_item(A, 1, Message::Fence),
+        heartbeat(1, 1, 1),
+        group_item(A, 1, Message::Wake),
+        heartbeat(1, 2, 1),
+        heartbeat(1, 3, 1),
+        group_item(A, 1, Message::ReadReq { ctx: 4 }),
+        heartbeat(1, 4, 1),
     ];
     pair.send(items.clone());
     assert_eq!(pair.frames_of_a().len(), 1, "one step, one frame");
@@ -208,7 +210,7 @@ fn a_group_is_not_overtaken_by_its_own_messages() {
 
 /// A full queue of snapshots and of items holds up neither the class before it.
 #[test]
-fn no_class_waits_for_another() {
+fn link_classes_do_not_block_each_other() {
     let mut pair = Pair::new();
     (0..4).for_each(|id| pair.send([chunk(1, id, limits::PAYLOAD_MAX)]));
     let first = pair.frames_of_a();
@@ -216,18 +218,18 @@ fn no_class_waits_for_another() {
     for i in 0..14 {
         pair.send([data(1, i, limits::PAYLOAD_MAX)]);
     }
-    pair.send([beat(1, 1, 1)]);
-    let then: Vec<LinkClass> = pair.frames_of_a().iter().map(|(c, _)| *c).collect();
-    assert_eq!(then, [LinkClass::Control, LinkClass::Data], "bulk waits for credit");
-    let then: Vec<LinkClass> = pair.frames_of_a().iter().map(|(c, _)| *c).collect();
-    assert_eq!(then, [LinkClass::Data], "the rest of a window, in a frame of its own");
-    pair.send([beat(1, 2, 1), data(1, 20, 10)]);
-    let then: Vec<LinkClass> = pair.frames_of_a().iter().map(|(c, _)| *c).collect();
-    assert_eq!(then, [LinkClass::Control], "data waits too");
+    pair.send([heartbeat(1, 1, 1)]);
+    let classes: Vec<LinkClass> = pair.frames_of_a().iter().map(|(c, _)| *c).collect();
+    assert_eq!(classes, [LinkClass::Control, LinkClass::Data], "bulk waits for credit");
+    let classes: Vec<LinkClass> = pair.frames_of_a().iter().map(|(c, _)| *c).collect();
+    assert_eq!(classes, [LinkClass::Data], "the rest of a window, in a frame of its own");
+    pair.send([heartbeat(1, 2, 1), data(1, 20, 10)]);
+    let classes: Vec<LinkClass> = pair.frames_of_a().iter().map(|(c, _)| *c).collect();
+    assert_eq!(classes, [LinkClass::Control], "data waits too");
 }
 
 #[test]
-fn what_no_frame_can_hold_is_dropped() {
+fn oversized_item_is_dropped() {
     let mut pair = Pair::new();
     pair.send([chunk(1, 1, limits::LINK_ITEM_MAX), chunk(1, 2, 10)]);
     assert_eq!(pair.exchange().1, [chunk(1, 2, 10)]);
@@ -235,7 +237,7 @@ fn what_no_frame_can_hold_is_dropped() {
 }
 
 #[test]
-fn a_full_data_queue_drops_the_oldest() {
+fn full_data_queue_drops_oldest_items() {
     let mut pair = Pair::new();
     let count = 100;
     (0..count).for_each(|i| pair.send([data(1, i, 1_000_000)]));
@@ -246,39 +248,39 @@ fn a_full_data_queue_drops_the_oldest() {
 }
 
 #[test]
-fn a_peer_that_takes_nothing_is_said_to_be_full_until_half_is_gone() {
+fn stalled_peer_is_reported_full_until_queue_drains() {
     let mut pair = Pair::new();
-    let piece = limits::PAYLOAD_MAX;
-    let window = limits::LINK_DATA_WINDOW / piece;
-    (0..window as u64).for_each(|i| pair.send([data(1, i, piece)]));
+    let item_bytes = limits::PAYLOAD_MAX;
+    let window = limits::LINK_DATA_WINDOW / item_bytes;
+    (0..window as u64).for_each(|i| pair.send([data(1, i, item_bytes)]));
     while !pair.frames_of_a().is_empty() {}
-    let told = |links: &mut Links| (links.full().to_vec(), links.take_drained());
-    assert_eq!(told(&mut pair.a), (vec![], true), "a window of it left at once");
+    let poll_backpressure = |links: &mut Links| (links.full_peers().to_vec(), links.take_drained());
+    assert_eq!(poll_backpressure(&mut pair.a), (vec![], true), "a window of it left at once");
     let mut sent = 0;
-    while pair.a.full().is_empty() {
-        pair.send([data(1, sent, piece)]);
+    while pair.a.full_peers().is_empty() {
+        pair.send([data(1, sent, item_bytes)]);
         sent += 1;
-        assert!(sent as usize * piece < limits::LINK_DATA_QUEUE_MAX, "long before anything is dropped");
+        assert!(sent as usize * item_bytes < limits::LINK_DATA_QUEUE_MAX, "long before anything is dropped");
     }
-    assert_eq!(told(&mut pair.a), (vec![B], false));
-    assert_eq!((frames(&mut pair.a, Instant(0)), pair.a.full()), (vec![], &[B][..]), "there is no credit");
-    pair.a.down(B, Incarnation(1));
+    assert_eq!(poll_backpressure(&mut pair.a), (vec![B], false));
+    assert_eq!((frames(&mut pair.a, Instant(0)), pair.a.full_peers()), (vec![], &[B][..]), "there is no credit");
+    pair.a.on_link_down(B, Incarnation(1));
     assert_eq!(frames(&mut pair.a, Instant(0)), []);
-    assert_eq!(told(&mut pair.a), (vec![], true), "the link ended");
-    assert_eq!(told(&mut pair.a), (vec![], false), "said once");
-    pair.a.up(process(B, 1, 1));
-    (0..8).for_each(|i| pair.send([data(1, i, piece)]));
-    assert_eq!(pair.a.full(), [B]);
+    assert_eq!(poll_backpressure(&mut pair.a), (vec![], true), "the link ended");
+    assert_eq!(poll_backpressure(&mut pair.a), (vec![], false), "said once");
+    pair.a.on_link_up(process(B, 1, 1));
+    (0..8).for_each(|i| pair.send([data(1, i, item_bytes)]));
+    assert_eq!(pair.a.full_peers(), [B]);
     pair.exchange();
-    assert_eq!(told(&mut pair.a), (vec![], true), "all arrived");
+    assert_eq!(poll_backpressure(&mut pair.a), (vec![], true), "all arrived");
     assert_eq!(pair.a.counters().dropped_full, 0);
 }
 
 #[test]
-fn a_full_control_queue_resets_the_link() {
+fn full_control_queue_resets_link() {
     let mut pair = Pair::new();
     for ctx in 0..1_000_000 {
-        pair.send([said(A, 1, Message::ReadReq { ctx })]);
+        pair.send([group_item(A, 1, Message::ReadReq { ctx })]);
         if pair.a.process(B).is_none() {
             break;
         }
@@ -286,18 +288,18 @@ fn a_full_control_queue_resets_the_link() {
     assert_eq!(resets(&mut pair.a, Instant(0)), reset_of(B));
     assert!(pair.a.counters().dropped_reset > 1000);
     assert_eq!((frames(&mut pair.a, Instant(0)), pair.a.counters().resets), (vec![], 1));
-    pair.a.up(process(B, 1, 1));
-    pair.send([beat(1, 1, 1)]);
-    assert_eq!(pair.exchange().1, [beat(1, 1, 1)], "a new link starts over");
+    pair.a.on_link_up(process(B, 1, 1));
+    pair.send([heartbeat(1, 1, 1)]);
+    assert_eq!(pair.exchange().1, [heartbeat(1, 1, 1)], "a new link starts over");
 }
 
 #[test]
-fn a_link_without_credit_for_long_is_reset() {
+fn link_is_reset_after_credit_stall_timeout() {
     let mut pair = Pair::new();
     (0..12).for_each(|i| pair.send([data(1, i, limits::PAYLOAD_MAX)]));
     pair.frames_of_a();
     pair.frames_of_a();
-    let stall = limits::LINK_STALL.as_nanos() as u64;
+    let stall = limits::LINK_STALL_TIMEOUT.as_nanos() as u64;
     assert_eq!(pair.a.deadline(), Instant(stall));
     pair.now = Instant(stall - MS);
     assert_eq!(pair.frames_of_a(), []);
@@ -307,34 +309,34 @@ fn a_link_without_credit_for_long_is_reset() {
 
 /// What a peer says of an older session of mine gives no credit to the newer one.
 #[test]
-fn credit_belongs_to_a_session() {
+fn credit_from_previous_session_is_ignored() {
     let mut pair = Pair::new();
     let fill = |pair: &mut Pair| {
         (0..14).for_each(|i| pair.send([data(1, i, limits::PAYLOAD_MAX)]));
         [pair.frames_of_a(), pair.frames_of_a()].concat()
     };
     for (_, frame) in fill(&mut pair) {
-        pair.b_gets(&frame);
+        pair.deliver_to_b(&frame);
     }
     let credit = pair.frames_of_b().remove(0).1;
-    pair.a.up(process(B, 1, 1));
+    pair.a.on_link_up(process(B, 1, 1));
     let second = fill(&mut pair);
-    pair.a_gets(&credit);
+    pair.deliver_to_a(&credit);
     assert_eq!(pair.frames_of_a(), [], "the window of this session is full");
     for (_, frame) in second {
-        pair.b_gets(&frame);
+        pair.deliver_to_b(&frame);
     }
     let credit = pair.frames_of_b().remove(0).1;
-    pair.a_gets(&credit);
+    pair.deliver_to_a(&credit);
     assert_eq!(pair.frames_of_a().len(), 1);
 }
 
 /// A peer that keeps another list than it is asked for says so, delivers nothing wrong, and is sent everything.
 #[test]
-fn a_list_that_is_missed_is_sent_again() {
+fn list_is_resent_after_digest_miss() {
     let mut pair = Pair::new();
-    let round = |seq| (0..10).map(|slot| beat(slot, seq, 1)).collect::<Vec<_>>();
-    let mut forgetful = pair.b.clone();
+    let round = |seq| (0..10).map(|slot| heartbeat(slot, seq, 1)).collect::<Vec<_>>();
+    let mut without_list = pair.b.clone();
     pair.send(round(1));
     pair.exchange();
     // Any frame back says that the list is kept.
@@ -342,14 +344,14 @@ fn a_list_that_is_missed_is_sent_again() {
     pair.exchange();
     // Its frames go on with the numbers of the process that it stands for.
     for _ in 0..5 {
-        forgetful.send(A, SLOT, fetch(1, 1));
-        frames(&mut forgetful, pair.now);
+        without_list.send(A, SLOT, fetch(1, 1));
+        frames(&mut without_list, pair.now);
     }
-    pair.b = forgetful;
+    pair.b = without_list;
     pair.send(round(2));
     let frame = pair.frames_of_a().remove(0).1;
     assert!(frame.len() < 120, "a digest, not ten beats: {} bytes", frame.len());
-    assert_eq!(pair.b_gets(&frame), []);
+    assert_eq!(pair.deliver_to_b(&frame), []);
     assert_eq!(pair.b.counters().digests_missed, 1);
     let (_, nothing) = pair.exchange();
     assert_eq!(nothing, []);
@@ -360,7 +362,7 @@ fn a_list_that_is_missed_is_sent_again() {
 
 /// Groups that beat out of step, and groups that are busy, cost their own bytes and no more lists.
 #[test]
-fn some_busy_groups_do_not_undo_the_list() {
+fn few_busy_groups_rarely_trigger_new_list() {
     let mut pair = Pair::new();
     let mut seqs = [100_u64; 64];
     for step in 0..200_u64 {
@@ -369,11 +371,11 @@ fn some_busy_groups_do_not_undo_the_list() {
             .map(|slot: u16| {
                 let s = usize::from(slot);
                 seqs[s] += if slot < 4 { 3 } else { 1 };
-                beat(slot, seqs[s], if slot < 4 { step } else { 7 })
+                heartbeat(slot, seqs[s], if slot < 4 { step } else { 7 })
             })
             .collect();
         pair.send(items.clone());
-        pair.b.send(A, SLOT, said(B, 1, Message::Wake));
+        pair.b.send(A, SLOT, group_item(B, 1, Message::Wake));
         let mut arrived = pair.exchange().1;
         arrived.sort_by_key(|item| match item {
             Item::Group { group, .. } => Some(group.clone()),

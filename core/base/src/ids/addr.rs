@@ -14,12 +14,12 @@ pub struct ShardAddr(pub u64);
 
 impl ShardAddr {
     /// Of a slot whose leader is not known. It has no credit, and mail to it is dropped.
-    pub const NOWHERE: Self = Self(0);
+    pub const NONE: Self = Self(0);
 
     #[must_use]
     pub const fn new(node: NodeId, incarnation: Incarnation, shard: ShardId) -> Self {
         let process = (node.0 as u64) << INCARNATION_BITS | incarnation.0 & ((1 << INCARNATION_BITS) - 1);
-        Self(process << SHARD_BITS).beside(shard)
+        Self(process << SHARD_BITS).with_shard(shard)
     }
 
     #[must_use]
@@ -34,13 +34,13 @@ impl ShardAddr {
 
     /// Stands for whoever asked the question that this shard has taken under this number, from 1 on. No node has the id 0.
     #[must_use]
-    pub const fn of_question(number: u64) -> Self {
-        Self(number)
+    pub const fn for_request(request_id: u64) -> Self {
+        Self(request_id)
     }
 
-    /// The number, if this is [`Self::of_question`].
+    /// The number, if this is [`Self::for_request`].
     #[must_use]
-    pub const fn question(self) -> Option<u64> {
+    pub const fn request_id(self) -> Option<u64> {
         if self.node().0 == 0 && self.0 != 0 { Some(self.0) } else { None }
     }
 
@@ -52,13 +52,13 @@ impl ShardAddr {
 
     /// Another shard of the same process.
     #[must_use]
-    pub const fn beside(self, shard: ShardId) -> Self {
+    pub const fn with_shard(self, shard: ShardId) -> Self {
         Self((self.0 >> SHARD_BITS << SHARD_BITS) + shard.0 as u64 % (1 << SHARD_BITS))
     }
 
     /// Whether both are shards of one process.
     #[must_use]
-    pub const fn is_beside(self, other: Self) -> bool {
+    pub const fn is_same_process(self, other: Self) -> bool {
         self.0 >> SHARD_BITS == other.0 >> SHARD_BITS
     }
 }

@@ -52,21 +52,21 @@ pub fn split(id: &str) -> Option<(&str, &str)> {
 
 /// The id without the command suffix.
 #[must_use]
-pub fn origin(id: &str) -> &str {
+pub fn base_id(id: &str) -> &str {
     id.strip_suffix(CMD_SUFFIX).unwrap_or(id)
 }
 
 /// The channel whose record and lists count: a command channel has none of its own (4.6.1).
 #[must_use]
-pub fn original(key: &ChannelKey) -> ChannelKey {
-    let own = origin(&key.id);
-    let id = if own.len() == key.id.len() { key.id.clone() } else { Text::from(own) };
+pub fn base_key(key: &ChannelKey) -> ChannelKey {
+    let base = base_id(&key.id);
+    let id = if base.len() == key.id.len() { key.id.clone() } else { Text::from(base) };
     ChannelKey { id, kind: key.kind }
 }
 
 /// The command channel of a stored id (4.2.8).
 #[must_use]
-pub fn command(id: &str) -> Text {
+pub fn command_id(id: &str) -> Text {
     if id.ends_with(CMD_SUFFIX) {
         return Text::from(id);
     }
@@ -81,12 +81,12 @@ pub fn peer<'a>(id: &'a str, uid: &str) -> Option<&'a str> {
 }
 
 /// The online-command channel's id, and the uids that no client may name.
-fn is_the_servers(id: &str) -> bool {
+fn is_reserved_id(id: &str) -> bool {
     id == ONLINE_CMD || id == MANAGER_UID || id == SYSTEM_DEVICE
 }
 
 /// Whether the part of an id may be given by a client: reserved characters aside, which depend on the type.
-fn is_plain(part: &str) -> bool {
+fn is_valid_part(part: &str) -> bool {
     !part.is_empty() && !has_reserved(part)
 }
 
@@ -94,25 +94,25 @@ fn is_plain(part: &str) -> bool {
 ///
 /// # Errors
 /// `ChannelIDError` for an id that breaks a rule, `NotSupportChannelType` for type 0.
-pub fn stored(from: &str, id: &str, kind: u8) -> Result<ChannelKey, ReasonCode> {
+pub fn stored_key(from: &str, id: &str, kind: u8) -> Result<ChannelKey, ReasonCode> {
     use channel_type as t;
     if kind == 0 {
         return Err(ReasonCode::NOT_SUPPORT_CHANNEL_TYPE);
     }
     let too_long = id.len() > limits::CHANNEL_ID_MAX || (kind == t::PERSON && id.len() > limits::UID_MAX);
-    if too_long || id.ends_with(CMD_SUFFIX) || is_the_servers(id) {
+    if too_long || id.ends_with(CMD_SUFFIX) || is_reserved_id(id) {
         return Err(ReasonCode::CHANNEL_ID_ERROR);
     }
     let id = match kind {
-        t::PERSON if is_plain(id) => compose(from, id),
+        t::PERSON if is_valid_part(id) => compose(from, id),
         // A user names the agent; an agent names both (4.2.3).
-        t::AGENT if is_plain(id) && id.len() <= limits::UID_MAX => Text::concat([from, "@", id]),
+        t::AGENT if is_valid_part(id) && id.len() <= limits::UID_MAX => Text::concat([from, "@", id]),
         t::AGENT | t::COMMUNITY_TOPIC => match split(id) {
-            Some((a, b)) if is_plain(a) && is_plain(b) => Text::from(id),
-            None if kind == t::COMMUNITY_TOPIC && is_plain(id) => Text::from(id),
+            Some((a, b)) if is_valid_part(a) && is_valid_part(b) => Text::from(id),
+            None if kind == t::COMMUNITY_TOPIC && is_valid_part(id) => Text::from(id),
             _ => return Err(ReasonCode::CHANNEL_ID_ERROR),
         },
-        _ if kind != t::PERSON && is_plain(id) => Text::from(id),
+        _ if kind != t::PERSON && is_valid_part(id) => Text::from(id),
         _ => return Err(ReasonCode::CHANNEL_ID_ERROR),
     };
     Ok(ChannelKey { id, kind })
@@ -122,39 +122,39 @@ pub fn stored(from: &str, id: &str, kind: u8) -> Result<ChannelKey, ReasonCode> 
 ///
 /// # Errors
 /// As [`stored`].
-pub fn read_form(login_uid: &str, id: &str, kind: u8) -> Result<ChannelKey, ReasonCode> {
-    let own = origin(id);
-    if own.len() > limits::CHANNEL_ID_MAX {
+pub fn stored_key_for_read(login_uid: &str, id: &str, kind: u8) -> Result<ChannelKey, ReasonCode> {
+    let base = base_id(id);
+    if base.len() > limits::CHANNEL_ID_MAX {
         return Err(ReasonCode::CHANNEL_ID_ERROR);
     }
-    let composed = matches!(kind, channel_type::PERSON | channel_type::AGENT) && split(own).is_some();
+    let composed = matches!(kind, channel_type::PERSON | channel_type::AGENT) && split(base).is_some();
     let mut key = if composed && login_uid.is_empty() {
-        let (a, b) = split(own).expect("just looked at");
-        if !is_plain(a) || !is_plain(b) {
+        let (a, b) = split(base).expect("just looked at");
+        if !is_valid_part(a) || !is_valid_part(b) {
             return Err(ReasonCode::CHANNEL_ID_ERROR);
         }
-        let id = if kind == channel_type::PERSON { compose(a, b) } else { Text::from(own) };
+        let id = if kind == channel_type::PERSON { compose(a, b) } else { Text::from(base) };
         ChannelKey { id, kind }
     } else if composed && kind == channel_type::PERSON {
         // Some back ends name the pair although they name the reader.
-        match split(own) {
+        match split(base) {
             Some((a, b)) if a == login_uid || b == login_uid => ChannelKey { id: compose(a, b), kind },
             _ => return Err(ReasonCode::CHANNEL_ID_ERROR),
         }
     } else if login_uid.is_empty() && matches!(kind, channel_type::PERSON | channel_type::AGENT) {
         return Err(ReasonCode::CHANNEL_ID_ERROR);
     } else {
-        stored(login_uid, own, kind)?
+        stored_key(login_uid, base, kind)?
     };
-    if own.len() != id.len() {
-        key.id = command(&key.id);
+    if base.len() != id.len() {
+        key.id = command_id(&key.id);
     }
     Ok(key)
 }
 
 /// Id of the temporary channel of exactly these users, in any order: the decimal FNV-1a 64 of their sorted uids (4.11.3).
 #[must_use]
-pub fn of_list(uids: &[Text]) -> Text {
+pub fn temp_channel_id(uids: &[Text]) -> Text {
     let mut sorted: Vec<&Text> = uids.iter().collect();
     sorted.sort_unstable();
     sorted.dedup();
@@ -170,7 +170,7 @@ pub fn of_list(uids: &[Text]) -> Text {
 
 /// The "channel" that a person's record and lists are kept under.
 #[must_use]
-pub fn person(uid: &Text) -> ChannelKey {
+pub fn person_key(uid: &Text) -> ChannelKey {
     ChannelKey { id: uid.clone(), kind: channel_type::PERSON }
 }
 
@@ -179,7 +179,7 @@ mod tests {
     use crate::ids::channel::*;
 
     #[test]
-    fn compose_is_symmetric_and_splits_back() {
+    fn compose_is_symmetric_and_split_reverses_it() {
         for (a, b) in [("u1", "u2"), ("a", "a"), ("群一", "x"), ("plumless", "buckeroo")] {
             let id = compose(a, b);
             assert_eq!(id, compose(b, a));
@@ -194,21 +194,21 @@ mod tests {
     }
 
     #[test]
-    fn reserved_ids_are_refused() {
+    fn reserved_ids_are_rejected() {
         for id in ["", "a@b", "x#", "y____cmd", "systemcmdonline", "____manager", "____device"] {
-            assert_eq!(stored("u", id, 1), Err(ReasonCode::CHANNEL_ID_ERROR), "{id}");
+            assert_eq!(stored_key("u", id, 1), Err(ReasonCode::CHANNEL_ID_ERROR), "{id}");
         }
-        assert!(stored("u", SYSTEM_UID, 1).is_ok());
-        assert_eq!(stored("u", "g", 0), Err(ReasonCode::NOT_SUPPORT_CHANNEL_TYPE));
+        assert!(stored_key("u", SYSTEM_UID, 1).is_ok());
+        assert_eq!(stored_key("u", "g", 0), Err(ReasonCode::NOT_SUPPORT_CHANNEL_TYPE));
         for kind in 2..=255 {
-            assert_eq!(stored("u", "g____cmd", kind), Err(ReasonCode::CHANNEL_ID_ERROR), "type {kind}");
-            assert_eq!(stored("u", "systemcmdonline", kind), Err(ReasonCode::CHANNEL_ID_ERROR), "type {kind}");
+            assert_eq!(stored_key("u", "g____cmd", kind), Err(ReasonCode::CHANNEL_ID_ERROR), "type {kind}");
+            assert_eq!(stored_key("u", "systemcmdonline", kind), Err(ReasonCode::CHANNEL_ID_ERROR), "type {kind}");
         }
     }
 
     #[test]
-    fn every_type_has_its_stored_form() {
-        let id = |from: &str, id: &str, kind| stored(from, id, kind).map(|k| k.id);
+    fn each_channel_type_maps_to_stored_key() {
+        let id = |from: &str, id: &str, kind| stored_key(from, id, kind).map(|k| k.id);
         assert_eq!(id("u", "g", 2), Ok("g".into()));
         for kind in 12..=255 {
             assert_eq!(id("u", "g-vtr", kind), Ok("g-vtr".into()), "type {kind}");
@@ -219,13 +219,13 @@ mod tests {
         // A user names the agent, the agent the pair.
         assert_eq!(id("u", "bot", 11), Ok("u@bot".into()));
         assert_eq!(id("bot", "u@bot", 11), Ok("u@bot".into()));
-        let read = |uid: &str, id: &str, kind| read_form(uid, id, kind).map(|k| k.id);
+        let read = |uid: &str, id: &str, kind| stored_key_for_read(uid, id, kind).map(|k| k.id);
         let ab = compose("a", "b");
         assert_eq!(read("a", "b", 1), Ok(ab.clone()));
         assert_eq!(read("", &ab, 1), Ok(ab.clone()));
         assert!(read("", "b", 1).is_err());
         assert_eq!(read("a", "g____cmd", 2), Ok("g____cmd".into()));
         assert_eq!(read("c", &ab, 1), Err(ReasonCode::CHANNEL_ID_ERROR));
-        assert_eq!(of_list(&["b".into(), "a".into(), "b".into()]), of_list(&["a".into(), "b".into()]));
+        assert_eq!(temp_channel_id(&["b".into(), "a".into(), "b".into()]), temp_channel_id(&["a".into(), "b".into()]));
     }
 }

@@ -61,27 +61,27 @@ pub struct HookId(pub u64);
 
 /// A dead letter, by the entry of its slot that made it and its place in that. As text: `12-3456-0`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct LetterId {
+pub struct DeadLetterId {
     pub slot: SlotId,
     pub index: u64,
     pub part: u16,
 }
 
-impl fmt::Display for LetterId {
+impl fmt::Display for DeadLetterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}-{}", self.slot.0, self.index, self.part)
     }
 }
 
-impl FromStr for LetterId {
+impl FromStr for DeadLetterId {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let read = || {
+        let parse = || {
             let (slot, rest) = text.split_once('-')?;
             let (index, part) = rest.split_once('-')?;
             Some(Self { slot: SlotId(slot.parse().ok()?), index: index.parse().ok()?, part: part.parse().ok()? })
         };
-        read().ok_or("the id of a dead letter is three numbers, such as 12-3456-0: `wukongim hooks list` shows them")
+        parse().ok_or("the id of a dead letter is three numbers, such as 12-3456-0: `wukongim hooks list` shows them")
     }
 }

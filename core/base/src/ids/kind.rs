@@ -5,7 +5,7 @@ use wukong_proto::Text;
 
 /// Who may send, the system aside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rule {
+pub enum SendPermission {
     Everyone,
     /// Members who are not denied, and allowed if anybody is (4.6.3).
     Members,
@@ -19,50 +19,67 @@ pub enum Rule {
 
 /// The rules of one type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Kind {
-    pub rule: Rule,
+pub struct ChannelRules {
+    pub permission: SendPermission,
     /// `ban` and `disband` of its record are binding.
-    pub flags: bool,
+    pub enforces_flags: bool,
     /// Who is not on record may not be written to: reason 5.
-    pub record: bool,
+    pub requires_record: bool,
     /// Shown in conversation lists.
-    pub listed: bool,
+    pub in_conversations: bool,
 }
 
 /// The rules of a type; those of groups for one that has no name (13 to 255), which applications use as they like (wire-protocol 6.4).
 #[must_use]
-pub const fn of(kind: u8) -> Kind {
-    let group = Kind { rule: Rule::Members, flags: true, record: true, listed: true };
+pub const fn rules(kind: u8) -> ChannelRules {
+    let group = ChannelRules {
+        permission: SendPermission::Members,
+        enforces_flags: true,
+        requires_record: true,
+        in_conversations: true,
+    };
     match kind {
-        t::PERSON => Kind { rule: Rule::Person, record: false, ..group },
-        t::CUSTOMER_SERVICE | t::INFO => Kind { rule: Rule::Everyone, flags: false, record: false, ..group },
-        t::TEMP => Kind { record: false, listed: false, ..group },
-        t::LIVE => Kind { listed: false, ..group },
-        t::VISITORS => Kind { rule: Rule::Visitors, flags: false, record: false, ..group },
-        t::AGENT => Kind { rule: Rule::Pair, flags: false, record: false, ..group },
+        t::PERSON => ChannelRules { permission: SendPermission::Person, requires_record: false, ..group },
+        t::CUSTOMER_SERVICE | t::INFO => ChannelRules {
+            permission: SendPermission::Everyone,
+            enforces_flags: false,
+            requires_record: false,
+            ..group
+        },
+        t::TEMP => ChannelRules { requires_record: false, in_conversations: false, ..group },
+        t::LIVE => ChannelRules { in_conversations: false, ..group },
+        t::VISITORS => ChannelRules {
+            permission: SendPermission::Visitors,
+            enforces_flags: false,
+            requires_record: false,
+            ..group
+        },
+        t::AGENT => {
+            ChannelRules { permission: SendPermission::Pair, enforces_flags: false, requires_record: false, ..group }
+        }
         _ => group,
     }
 }
 
 /// Whether a message of such a channel may be for some only (semantics 4.11.7): not where two talk.
 #[must_use]
-pub const fn takes_audience(kind: u8) -> bool {
+pub const fn supports_audience(kind: u8) -> bool {
     !matches!(kind, t::PERSON | t::AGENT)
 }
 
 /// The two whose channel it is, who need no list: of types 1 and 11.
 #[must_use]
 pub fn pair(key: &ChannelKey) -> Option<(&str, &str)> {
-    matches!(key.kind, t::PERSON | t::AGENT).then(|| channel::split(channel::origin(&key.id))).flatten()
+    matches!(key.kind, t::PERSON | t::AGENT).then(|| channel::split(channel::base_id(&key.id))).flatten()
 }
 
 /// Who takes part beside the members: the visitor of types 3 and 10 (4.2.4, 4.2.6).
 #[must_use]
 pub fn visitor(key: &ChannelKey) -> Option<&str> {
-    let own = channel::origin(&key.id);
+    let base = channel::base_id(&key.id);
     match key.kind {
-        t::CUSTOMER_SERVICE => own.split_once('|').map(|(visitor, _)| visitor).filter(|v| !v.is_empty()),
-        t::VISITORS => Some(own),
+        t::CUSTOMER_SERVICE => base.split_once('|').map(|(visitor, _)| visitor).filter(|v| !v.is_empty()),
+        t::VISITORS => Some(base),
         _ => None,
     }
 }
@@ -70,9 +87,9 @@ pub fn visitor(key: &ChannelKey) -> Option<&str> {
 /// Whose membership rows its first message makes (6.2.3, 6.2.8).
 pub fn participants(key: &ChannelKey, person_whitelist: bool) -> impl Iterator<Item = &str> {
     // With allow lists a person's row comes with the list.
-    let two = pair(key).filter(|_| key.kind == t::AGENT || !person_whitelist);
+    let parties = pair(key).filter(|_| key.kind == t::AGENT || !person_whitelist);
     let visitor = (key.kind == t::CUSTOMER_SERVICE).then(|| visitor(key)).flatten();
-    let (a, b) = two.map_or((visitor, None), |(a, b)| (Some(a), (a != b).then_some(b)));
+    let (a, b) = parties.map_or((visitor, None), |(a, b)| (Some(a), (a != b).then_some(b)));
     a.into_iter().chain(b)
 }
 
@@ -84,7 +101,7 @@ pub fn is_visitor(uid: &Text) -> bool {
 
 /// Whether a visitor may send there (3.2.4).
 #[must_use]
-pub fn open_to_visitor(key: &ChannelKey, uid: &Text) -> bool {
+pub fn is_open_to_visitor(key: &ChannelKey, uid: &Text) -> bool {
     match key.kind {
         t::VISITORS => true,
         t::CUSTOMER_SERVICE => visitor(key) == Some(&**uid),

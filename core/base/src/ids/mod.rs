@@ -7,7 +7,7 @@ pub mod kind;
 mod slot_set;
 
 pub use addr::ShardAddr;
-pub use hook::{Feed, FeedKind, HookId, LetterId, Receiver};
+pub use hook::{DeadLetterId, Feed, FeedKind, HookId, Receiver};
 pub use slot_set::SlotSet;
 
 use core::fmt;
@@ -40,7 +40,7 @@ pub struct PeerProcess {
     /// How many shards it has: the owner of a slot there is `slot mod shards`.
     pub shards: u8,
     /// The version that both ends speak.
-    pub wire: u16,
+    pub wire_version: u16,
     /// The number of this link: the same at both ends, and another one for each link between the two processes.
     pub link: u64,
 }
@@ -71,16 +71,16 @@ pub enum LinkClass {
     /// Snapshots, anti-entropy.
     Bulk,
     /// Mail between machines. It loses nothing while the link lives.
-    Mail,
+    ShardMsg,
 }
 
 impl LinkClass {
-    pub const ALL: [Self; 4] = [Self::Control, Self::Data, Self::Bulk, Self::Mail];
+    pub const ALL: [Self; 4] = [Self::Control, Self::Data, Self::Bulk, Self::ShardMsg];
     /// Those that carry what replication groups say.
-    pub const OF_GROUPS: [Self; 3] = [Self::Control, Self::Data, Self::Bulk];
+    pub const RAFT: [Self; 3] = [Self::Control, Self::Data, Self::Bulk];
 
     #[must_use]
-    pub fn of(number: u8) -> Option<Self> {
+    pub fn from_u8(number: u8) -> Option<Self> {
         Self::ALL.get(usize::from(number)).copied()
     }
 }
@@ -126,15 +126,15 @@ id!(
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Address<T> {
     pub shard: ShardAddr,
-    pub who: T,
+    pub id: T,
 }
 
 /// A socket as other shards know it.
 pub type ConnRef = Address<ConnId>;
 
-/// Where a key is at home: the slot that its rows lie in, and the shard that leads the slot, or [`ShardAddr::NOWHERE`].
+/// Where a key is at home: the slot that its rows lie in, and the shard that leads the slot, or [`ShardAddr::NONE`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Home {
+pub struct SlotLeader {
     pub slot: SlotId,
     pub shard: ShardAddr,
 }
@@ -164,18 +164,18 @@ pub mod channel_type {
 
 impl ConnId {
     /// Set for what stands in the place of a connection.
-    const CALL: u64 = 1 << 63;
+    const CALL_BIT: u64 = 1 << 63;
 
     /// An API call that sends: its acks come back under this name.
     #[must_use]
-    pub const fn of_call(call: u64) -> Self {
-        Self(call | Self::CALL)
+    pub const fn for_call(call: u64) -> Self {
+        Self(call | Self::CALL_BIT)
     }
 
     /// The call, if it is one.
     #[must_use]
     pub const fn call(self) -> Option<u64> {
-        if self.0 & Self::CALL == 0 { None } else { Some(self.0 & !Self::CALL) }
+        if self.0 & Self::CALL_BIT == 0 { None } else { Some(self.0 & !Self::CALL_BIT) }
     }
 }
 

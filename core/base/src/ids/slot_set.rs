@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SlotSet(SmallVec<[u64; 1]>);
 
-const fn place(slot: SlotId) -> (usize, u64) {
+const fn word_and_bit(slot: SlotId) -> (usize, u64) {
     (slot.0 as usize / 64, 1 << (slot.0 % 64))
 }
 
@@ -25,18 +25,18 @@ impl SlotSet {
 
     #[must_use]
     pub fn contains(&self, slot: SlotId) -> bool {
-        let (word, bit) = place(slot);
+        let (word, bit) = word_and_bit(slot);
         self.0.get(word).is_some_and(|bits| bits & bit != 0)
     }
 
     pub fn insert(&mut self, slot: SlotId) {
-        let (word, bit) = place(slot);
+        let (word, bit) = word_and_bit(slot);
         self.0.resize(self.0.len().max(word + 1), 0);
         self.0[word] |= bit;
     }
 
     pub fn remove(&mut self, slot: SlotId) {
-        let (word, bit) = place(slot);
+        let (word, bit) = word_and_bit(slot);
         if let Some(bits) = self.0.get_mut(word) {
             *bits &= !bit;
         }
@@ -48,8 +48,8 @@ impl SlotSet {
     /// Ascending.
     pub fn iter(&self) -> impl Iterator<Item = SlotId> {
         self.0.iter().zip(0u16..).flat_map(|(bits, word)| {
-            let rests = core::iter::successors(Some(*bits), |rest| Some(rest & rest.wrapping_sub(1)));
-            rests.take_while(|rest| *rest != 0).map(move |rest| SlotId(word * 64 + rest.trailing_zeros() as u16))
+            let remainders = core::iter::successors(Some(*bits), |rest| Some(rest & rest.wrapping_sub(1)));
+            remainders.take_while(|rest| *rest != 0).map(move |rest| SlotId(word * 64 + rest.trailing_zeros() as u16))
         })
     }
 }

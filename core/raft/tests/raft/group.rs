@@ -5,31 +5,31 @@ use std::sync::Arc;
 use wukong_base::ids::{Epoch, Incarnation, NodeId, Position, StoreId};
 use wukong_base::time::Instant;
 use wukong_raft::Log;
-use wukong_raft::config::{Change, Config, Replica};
-use wukong_raft::group::{Bounds, GroupConfig, GroupCore, Input, Mode, Outcome, Output, Role, Stored, Timing};
+use wukong_raft::config::{ConfChange, Config, Replica};
+use wukong_raft::group::{Bounds, GroupConfig, Input, Mode, Outcome, Output, RaftGroup, Role, StoredState, Timing};
 use wukong_raft::message::{Body, Entry, Envelope};
 
 fn replica(n: u16) -> Replica {
     Replica { node: NodeId(n), store: StoreId(u128::from(n)) }
 }
 
-struct Trio {
+struct Cluster {
     now: Instant,
-    groups: Vec<GroupCore>,
-    cut: Vec<u16>,
-    seen: Vec<(u16, Output)>,
+    groups: Vec<RaftGroup>,
+    partitioned: Vec<u16>,
+    outputs: Vec<(u16, Output)>,
 }
 
-impl Trio {
-    fn new(all: u16, voters: u16) -> Self {
-        Self::within(all, voters, Bounds::default())
+impl Cluster {
+    fn new(nodes: u16, voters: u16) -> Self {
+        Self::with_bounds(nodes, voters, Bounds::default())
     }
 
-    fn within(all: u16, voters: u16, bounds: Bounds) -> Self {
-        let config = Arc::new(Config::of((1..=voters).map(replica).collect()));
-        let groups = (1..=all)
+    fn with_bounds(nodes: u16, voters: u16, bounds: Bounds) -> Self {
+        let config = Arc::new(Config::with_voters((1..=voters).map(replica).collect()));
+        let groups = (1..=nodes)
             .map(|n| {
-                let stored = Stored {
+                let stored = StoredState {
                     epoch: Epoch(0),
                     voted_for: None,
                     log: Log::default(),
@@ -38,7 +38,7 @@ impl Trio {
                     tail: Vec::new(),
                     configs: vec![(0, Arc::clone(&config))],
                     snapshot: None,
-                    damaged: false,
+                    corrupt: false,
                 };
                 let config = GroupConfig {
                     me: replica(n),
@@ -51,31 +51,31 @@ impl Trio {
                     seed: u64::from(n),
                     mutant: None,
                 };
-                GroupCore::new(config, stored, Instant(0))
+                RaftGroup::new(config, stored, Instant(0))
             })
             .collect();
-        Self { now: Instant(0), groups, cut: Vec::new(), seen: Vec::new() }
+        Self { now: Instant(0), groups, partitioned: Vec::new(), outputs: Vec::new() }
     }
 
     fn step(&mut self, n: u16, input: Input) {
         self.groups[usize::from(n) - 1].step(self.now, input);
-        self.settle();
+        self.run_until_idle();
     }
 
-    fn settle(&mut self) {
-        let mut mail: VecDeque<Envelope> = VecDeque::new();
+    fn run_until_idle(&mut self) {
+        let mut messages: VecDeque<Envelope> = VecDeque::new();
         loop {
             for (n, group) in (1..).zip(&mut self.groups) {
                 while let Some(output) = group.poll_output() {
                     match output {
-                        Output::Send(m) => mail.push_back(m),
+                        Output::Send(m) => messages.push_back(m),
                         Output::Persist { token, .. } => group.step(self.now, Input::Persisted(token)),
-                        other => self.seen.push((n, other)),
+                        other => self.outputs.push((n, other)),
                     }
                 }
             }
-            let Some(m) = mail.pop_front() else { return };
-            if !self.cut.contains(&m.from.node.0) && !self.cut.contains(&m.to.node.0) {
+            let Some(m) = messages.pop_front() else { return };
+            if !self.partitioned.contains(&m.from.node.0) && !self.partitioned.contains(&m.to.node.0) {
                 self.groups[usize::from(m.to.node.0) - 1].step(self.now, Input::Message(m));
             }
         }
@@ -87,7 +87,7 @@ impl Trio {
             && at <= end
         {
             self.now = self.now.max(at);
-            self.step(n, Input::Time);
+            self.step(n, Input::Tick);
         }
         self.now = end;
     }
@@ -95,7 +95,7 @@ impl Trio {
     fn leader(&self) -> u16 {
         let leaders: Vec<u16> = (1..)
             .zip(&self.groups)
-            .filter(|(n, g)| g.role() == Role::Leader && !self.cut.contains(n))
+            .filter(|(n, g)| g.role() == Role::Leader && !self.partitioned.contains(n))
             .map(|(n, _)| n)
             .collect();
         assert_eq!(leaders.len(), 1, "{leaders:?}");
@@ -108,7 +108,7 @@ impl Trio {
     }
 
     fn outcome(&self, ctx: u64) -> Option<Outcome> {
-        self.seen.iter().find_map(|(_, o)| match o {
+        self.outputs.iter().find_map(|(_, o)| match o {
             Output::Outcome { ctx: c, outcome } if *c == ctx => Some(*outcome),
             _ => None,
         })
@@ -116,8 +116,8 @@ impl Trio {
 }
 
 #[test]
-fn a_leader_is_elected_and_its_first_append_has_index_one() {
-    let mut t = Trio::new(3, 3);
+fn leader_is_elected_and_first_append_has_index_one() {
+    let mut t = Cluster::new(3, 3);
     t.run(3_000);
     let leader = t.leader();
     let epoch = t.groups[usize::from(leader) - 1].epoch();
@@ -129,48 +129,48 @@ fn a_leader_is_elected_and_its_first_append_has_index_one() {
 }
 
 #[test]
-fn the_majority_goes_on_and_the_minority_steps_down() {
-    let mut t = Trio::new(3, 3);
+fn majority_makes_progress_and_minority_leader_steps_down() {
+    let mut t = Cluster::new(3, 3);
     t.run(3_000);
     let old = t.leader();
     t.propose(old, 1);
-    t.cut = vec![old];
+    t.partitioned = vec![old];
     assert_eq!(t.propose(old, 2), None);
     t.run(4_000);
     assert_eq!(t.outcome(2), Some(Outcome::Unknown));
     let new = t.leader();
     assert!(matches!(t.propose(new, 3), Some(Outcome::Committed { first: 2, .. })));
-    t.cut.clear();
+    t.partitioned.clear();
     t.run(4_000);
     let end = t.groups[usize::from(new) - 1].log().end();
     assert!(t.groups.iter().all(|g| g.log().end() == end && g.hw() == 2));
     t.step(new, Input::Read { ctx: 9 });
-    assert!(t.seen.iter().any(|(_, o)| matches!(o, Output::ReadReady { ctx: 9, index: Ok(2) })));
+    assert!(t.outputs.iter().any(|(_, o)| matches!(o, Output::ReadReady { ctx: 9, index: Ok(2) })));
 }
 
 #[test]
-fn members_change_by_a_joint_config_and_the_leader_that_leaves_resigns() {
-    let mut t = Trio::new(4, 3);
+fn joint_config_replaces_voters_and_removed_leader_resigns() {
+    let mut t = Cluster::new(4, 3);
     t.run(3_000);
     let old = t.leader();
     t.propose(old, 1);
-    t.step(old, Input::ProposeConfig { ctx: 2, change: Change::AddLearner(replica(4)) });
+    t.step(old, Input::ProposeConfig { ctx: 2, change: ConfChange::AddLearner(replica(4)) });
     t.run(500);
     assert!(matches!(t.outcome(2), Some(Outcome::Committed { .. })), "{:?}", t.outcome(2));
     let voters: Vec<Replica> = (1..=4).filter(|n| *n != old).map(replica).collect();
-    t.step(old, Input::ProposeConfig { ctx: 3, change: Change::Replace(voters.clone()) });
+    t.step(old, Input::ProposeConfig { ctx: 3, change: ConfChange::ReplaceVoters(voters.clone()) });
     t.run(3_000);
     assert!(matches!(t.outcome(3), Some(Outcome::Committed { .. })), "{:?}", t.outcome(3));
     let new = t.leader();
     assert_ne!(new, old);
-    let config = t.groups[usize::from(new) - 1].members();
+    let config = t.groups[usize::from(new) - 1].membership();
     assert_eq!((&config.voters, config.is_joint()), (&voters, false));
     assert!(matches!(t.propose(new, 4), Some(Outcome::Committed { .. })));
 }
 
 #[test]
 fn leadership_is_transferred() {
-    let mut t = Trio::new(3, 3);
+    let mut t = Cluster::new(3, 3);
     t.run(3_000);
     let old = t.leader();
     let target = if old == 1 { 2 } else { 1 };
@@ -179,25 +179,29 @@ fn leadership_is_transferred() {
 }
 
 #[test]
-fn entries_that_were_dropped_while_they_were_read_are_not_sent() {
-    let mut t = Trio::within(3, 3, Bounds { tail: 0, ..Bounds::default() });
+fn entries_compacted_during_log_read_are_not_sent() {
+    let mut t = Cluster::with_bounds(3, 3, Bounds { tail_bytes: 0, ..Bounds::default() });
     t.run(3_000);
     let old = t.leader();
-    let (new, away) = (old % 3 + 1, (old + 1) % 3 + 1);
-    t.cut = vec![away];
+    let (new, lagging) = (old % 3 + 1, (old + 1) % 3 + 1);
+    t.partitioned = vec![lagging];
     t.step(old, Input::Transfer { ctx: 5, target: replica(new) });
-    let Some(Outcome::Committed { epoch, .. }) = t.propose(new, 1) else { panic!("{:?}", t.seen) };
+    let Some(Outcome::Committed { epoch, .. }) = t.propose(new, 1) else { panic!("{:?}", t.outputs) };
     t.run(200);
-    t.cut.clear();
+    t.partitioned.clear();
     t.run(2_000);
-    let read = t.seen.iter().find_map(|(n, output)| match output {
+    let read = t.outputs.iter().find_map(|(n, output)| match output {
         Output::ReadLog { request, from: 1, .. } if *n == new => Some(*request),
         _ => None,
     });
     // The mark of the new epoch goes with its entry.
     t.step(new, Input::Compact { upto: 1, keep: 0 });
-    t.seen.clear();
+    t.outputs.clear();
     let entries = Some(vec![Entry { index: 1, epoch, body: Body::Data("m1".into()) }]);
     t.step(new, Input::LogRead { request: read.expect("the leader reads for the one that was away"), entries });
-    assert!(matches!(t.seen[..], [(_, Output::SnapshotWanted { to }), ..] if to == replica(away)), "{:?}", t.seen);
+    assert!(
+        matches!(t.outputs[..], [(_, Output::SnapshotNeeded { to }), ..] if to == replica(lagging)),
+        "{:?}",
+        t.outputs
+    );
 }

@@ -8,47 +8,47 @@ use crate::transcript;
 
 use std::ops::Range;
 use std::path::PathBuf;
-use transcript::chaos::{Dice, after, elected};
+use transcript::chaos::{Rng, run_after_transcript, run_elected};
 use transcript::command;
 use transcript::file::{Mismatch, Transcript};
-use transcript::slot::assigned;
+use transcript::slot::run_assigned;
 use transcript::world::World;
 
-fn variable(name: &str) -> Option<String> {
+fn env_var(name: &str) -> Option<String> {
     std::env::var_os(name).map(|s| s.to_string_lossy().into_owned())
 }
 
 /// `7` or `0..5000`, as the variable says.
-fn seeds(name: &str, otherwise: &str) -> Range<u64> {
-    let given = variable(name).unwrap_or_else(|| otherwise.to_owned());
-    match given.split_once("..") {
+fn seeds(name: &str, default: &str) -> Range<u64> {
+    let value = env_var(name).unwrap_or_else(|| default.to_owned());
+    match value.split_once("..") {
         Some((a, b)) => a.parse().unwrap()..b.parse().unwrap(),
-        None => given.parse().unwrap()..given.parse::<u64>().unwrap() + 1,
+        None => value.parse().unwrap()..value.parse::<u64>().unwrap() + 1,
     }
 }
 
 fn files() -> Vec<PathBuf> {
-    let only = variable("TRANSCRIPT").unwrap_or_default();
+    let filter = env_var("TRANSCRIPT").unwrap_or_default();
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/transcripts");
     let mut paths: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
-    paths.retain(|p| p.file_name().unwrap().to_string_lossy().contains(&only));
+    paths.retain(|p| p.file_name().unwrap().to_string_lossy().contains(&filter));
     paths.sort();
-    assert!(!paths.is_empty(), "no transcript is called {only}");
+    assert!(!paths.is_empty(), "no transcript is called {filter}");
     paths
 }
 
 #[test]
-fn transcripts() {
-    let update = variable("UPDATE").is_some();
+fn transcripts_match_recorded_output() {
+    let update = env_var("UPDATE").is_some();
     let mut failures = String::new();
     for path in files() {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         let mut transcript = Transcript::parse(&std::fs::read_to_string(&path).unwrap());
-        let found = transcript.run(&mut World::default(), update);
+        let mismatches = transcript.run(&mut World::default(), update);
         if update {
             std::fs::write(&path, transcript.print()).unwrap();
         }
-        for Mismatch { line, text } in found {
+        for Mismatch { line, text } in mismatches {
             failures += &format!("\n{name}:{line}\n{text}");
         }
     }
@@ -58,46 +58,46 @@ fn transcripts() {
 /// S99: whatever is cut, crashes, stops or is delivered twice, no index changes its content, no proposal has two outcomes, no read is
 /// older than it may be, and afterwards everything is equal. `CHAOS=7` runs seed 7 alone, `CHAOS=0..5000` many.
 #[test]
-fn random_faults_break_nothing() {
-    let run = |seed: u64| elected(seed, None).and_then(|()| assigned(seed, None));
+fn invariants_hold_under_random_faults() {
+    let run = |seed: u64| run_elected(seed, None).and_then(|()| run_assigned(seed, None));
     let failure = seeds("CHAOS", "0..150").find_map(|seed| run(seed).err());
     assert!(failure.is_none(), "{}", failure.unwrap_or_default());
 }
 
 /// What a transcript ends with is where random futures begin: states that no run reaches by chance. `FUTURES=0..500`: as many of each.
 #[test]
-fn nothing_breaks_after_a_transcript_ends() {
+fn invariants_hold_under_random_faults_after_each_transcript() {
     let seeds = seeds("FUTURES", "0..12");
-    let of = |path: PathBuf| {
+    let run_file = |path: PathBuf| {
         let (name, text) = (path.file_name().unwrap().to_string_lossy().into_owned(), std::fs::read_to_string(&path));
         let text = text.unwrap();
-        seeds.clone().find_map(|seed| after(&name, &text, seed).err())
+        seeds.clone().find_map(|seed| run_after_transcript(&name, &text, seed).err())
     };
-    let failures: Vec<String> = files().into_iter().filter_map(of).collect();
+    let failures: Vec<String> = files().into_iter().filter_map(run_file).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 /// S98: one by one, in one batch, in random batches: the same content at the same places of every replica.
 #[test]
-fn batches_make_no_difference() {
+fn batching_does_not_change_log_contents() {
     let words: Vec<String> = (0..60).map(|i| format!("m{i}")).collect();
-    let mut dice = Dice(1);
+    let mut rng = Rng(1);
     let mut contents = Vec::new();
-    for most in [1, 60, 7] {
+    for batch_max in [1, 60, 7] {
         let mut world = World::default();
         for line in ["cluster voters=A,B,C fetch=300 tail=500", "timeout A", "stabilize"] {
             command::run(&mut world, line);
         }
         let mut rest = &words[..];
         while !rest.is_empty() {
-            let count = if most == 7 { 1 + dice.below(7).min(rest.len() - 1) } else { most };
+            let count = if batch_max == 7 { 1 + rng.below(7).min(rest.len() - 1) } else { batch_max };
             command::run(&mut world, &format!("propose A {}", rest[..count].join(" ")));
             rest = &rest[count..];
         }
         for line in ["time 1s", "expect hw 60", "expect equal"] {
             command::run(&mut world, line);
         }
-        assert!(world.check.violations.is_empty(), "{:?}", world.check.violations);
+        assert!(world.invariants.violations.is_empty(), "{:?}", world.invariants.violations);
         contents.extend(world.nodes.iter().map(|n| n.memory.entries.clone()));
     }
     assert!(contents.iter().all(|c| *c == contents[0]));
@@ -106,7 +106,7 @@ fn batches_make_no_difference() {
 /// S76, S81, S84 with two hundred groups: while nobody writes nothing is sent and nobody waits; when their leader's node dies each
 /// is writable after one fence and one word to the new leader.
 #[test]
-fn many_quiet_groups_cost_nothing() {
+fn quiesced_groups_send_nothing_and_fail_over_quickly() {
     let mut groups: Vec<World> = (0..200).map(|_| World::default()).collect();
     for (seed, world) in groups.iter_mut().enumerate() {
         let first = format!("cluster mode=assigned voters=A,B,C seed={seed}");
@@ -128,33 +128,33 @@ fn many_quiet_groups_cost_nothing() {
         for line in ["expect committed y", "expect leader B", "time 60s", "expect settled B,C", "expect idle B,C"] {
             command::run(world, line);
         }
-        assert!(world.check.violations.is_empty(), "{:?}", world.check.violations);
+        assert!(world.invariants.violations.is_empty(), "{:?}", world.invariants.violations);
     }
 }
 
 /// A bug that none of these tests notices is a gap in them.
 #[cfg(feature = "mutants")]
 #[test]
-fn planted_bugs_are_noticed() {
+fn transcripts_and_chaos_detect_mutants() {
     use wukong_base::mutants::RaftMutant as M;
     // Not here: bugs of the slot leader and of the owner (fences, generations, the end of joint, entries read per batch).
-    let planted = [
-        M::VoteBeforeHard,
-        M::VoteForgotten,
+    let mutants = [
+        M::VoteSentBeforeDurable,
+        M::VoteLost,
         M::CommitByCount,
-        M::AckBeforeCheck,
+        M::AckBeforeLogMatch,
         M::LearnerCounted,
         M::HwUnvalidated,
         M::SingleRoundRepair,
         M::EpochStale,
         M::LostEpoch,
         M::HandoverKeepsWriting,
-        M::OneStepSwap,
+        M::JointConsensusSkipped,
         M::EagerPromote,
         M::WaiterByIndex,
         M::ReadUnconfirmed,
         M::SameEpochRestart,
-        M::DurableIsEnd,
+        M::LogEndTreatedAsDurable,
         M::LateCompletion,
         M::ElectionByIndex,
         M::PromiseVolatile,
@@ -168,25 +168,28 @@ fn planted_bugs_are_noticed() {
         M::CreditLeak,
         M::RemovedNotServed,
         M::SnapshotBelowHw,
-        M::SettleEarly,
+        M::QuiesceBeforeDurable,
         M::WakeStorm,
         M::SyncErrorIgnored,
         M::PreVoteRefusalIgnored,
     ];
     let files: Vec<String> = files().iter().map(|p| std::fs::read_to_string(p).unwrap()).collect();
-    let scripted = |m| {
-        let broken = |text: &String| !Transcript::parse(text).run(&mut World::planted(Some(m)), true).is_empty();
-        files.iter().any(|text| noticed(|| broken(text)))
+    let detected_by_transcript = |m| {
+        let fails = |text: &String| !Transcript::parse(text).run(&mut World::with_mutant(Some(m)), true).is_empty();
+        files.iter().any(|text| detects(|| fails(text)))
     };
-    let random = |m| {
-        (0..400).any(|seed| noticed(|| elected(seed, Some(m)).is_err()) || noticed(|| assigned(seed, Some(m)).is_err()))
+    let detected_by_chaos = |m| {
+        (0..400).any(|seed| {
+            detects(|| run_elected(seed, Some(m)).is_err()) || detects(|| run_assigned(seed, Some(m)).is_err())
+        })
     };
-    let survivors: Vec<M> = planted.into_iter().filter(|m| !scripted(*m) && !random(*m)).collect();
+    let survivors: Vec<M> =
+        mutants.into_iter().filter(|m| !detected_by_transcript(*m) && !detected_by_chaos(*m)).collect();
     assert!(survivors.is_empty(), "{survivors:?}");
 }
 
 /// A panic of the core is noticed as well.
 #[cfg(feature = "mutants")]
-fn noticed(run: impl FnOnce() -> bool) -> bool {
+fn detects(run: impl FnOnce() -> bool) -> bool {
     std::panic::catch_unwind(std::panic::AssertUnwindSafe(run)).unwrap_or(true)
 }

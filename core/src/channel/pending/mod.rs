@@ -5,15 +5,17 @@
 
 mod memory;
 
-use super::recipients::Targets;
+use super::recipients::PushTargets;
 use crate::ctx::Ctx;
 use crate::ids::{ConnRef, Epoch, Feed, ShardAddr, ShardId, SlotId, SlotSet, slot_of};
 use crate::limits;
-use crate::mail::{ChannelRef, Deliveries, PushId, PushOutcome, Receipt, Share, SlotPush, Work, WorkClass};
 use crate::map::BTreeMap;
 use crate::mutants::Mutant;
 use crate::route::Route;
-use crate::store::hooks::Absent;
+use crate::shard_msg::{
+    ChannelRef, Deliveries, PushAck, PushId, PushOutcome, SlotPush, SlotRecipients, Work, WorkClass,
+};
+use crate::store::hooks::OfflineRecipient;
 use crate::time::Instant;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -25,7 +27,7 @@ use wukong_proto::Text;
 
 /// Receipts of one slot that have not come.
 #[derive(Clone, Copy, Debug)]
-struct Awaited {
+struct AwaitedAck {
     slot: SlotId,
     /// Under which the push left. It may have been cut in two since.
     number: u64,
@@ -34,43 +36,43 @@ struct Awaited {
 
 /// Messages with the same recipients, either all stored or none.
 #[derive(Clone, Debug, Default)]
-pub(super) struct OpenPush {
+pub(super) struct PendingPush {
     /// That of its first message, counting all that were pushed.
     number: u64,
     /// Empty if they are not stored.
     pub seqs: Range<u64>,
     /// Empty while they are in the log only.
     pub deliveries: Deliveries,
-    pub absent: Vec<(Feed, Absent)>,
+    pub offline: Vec<(Feed, OfflineRecipient)>,
     /// Of a push without a channel.
-    pub targets: Targets,
+    pub targets: PushTargets,
     /// Since when the deliveries are in memory.
-    since: Instant,
+    in_memory_since: Instant,
     /// The connections that they came from, by seq, while they are not: the log does not say.
     origins: Vec<(u64, ConnRef)>,
     /// Slots to which it has to be sent, and those whose users may have had it.
-    lacking: SlotSet,
-    doubtful: SlotSet,
+    missing_slots: SlotSet,
+    maybe_delivered: SlotSet,
     /// Lacking slots whose members up to this one were sent it.
-    reached: BTreeMap<SlotId, Text>,
+    sent_up_to: BTreeMap<SlotId, Text>,
     paged: bool,
-    awaited: SmallVec<[Awaited; 2]>,
+    awaited_acks: SmallVec<[AwaitedAck; 2]>,
 }
 
 /// What is unanswered of one slot.
 #[derive(Clone, Copy, Debug)]
-struct InFlight {
+struct SlotInFlight {
     route: Route,
     /// Receipts of earlier attempts were given up.
     first_attempt: u64,
-    receipts: u32,
+    unacked: u32,
     /// Set when the route has refused or changed: nothing more takes it, and until then its receipts are waited for.
-    ends_at: Option<Instant>,
+    ack_deadline: Option<Instant>,
 }
 
 /// Who pushes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Source<'a> {
+pub(super) struct PushSource<'a> {
     pub channel: ChannelRef,
     pub slot: SlotId,
     /// Who comes with the first page of members, whatever their uid.
@@ -79,51 +81,53 @@ pub(super) struct Source<'a> {
 
 /// See the module.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Pending {
-    pushes: VecDeque<OpenPush>,
+pub(super) struct PendingPushes {
+    pushes: VecDeque<PendingPush>,
     next_number: u64,
     /// Slots that are behind: they lack no push before this number.
-    behind: BTreeMap<SlotId, u64>,
-    in_flight: BTreeMap<SlotId, InFlight>,
+    first_missed: BTreeMap<SlotId, u64>,
+    in_flight: BTreeMap<SlotId, SlotInFlight>,
     /// The push that is being sent, and to which slots.
     current: Option<(u64, SlotSet)>,
     /// The ticket of a read of the log, and the push that it is for.
-    reading: Option<(u64, u64)>,
-    read_at: Instant,
+    loading: Option<(u64, u64)>,
+    retry_at: Instant,
     /// Of all deliveries and targets in memory; names of absent users.
     bytes: usize,
-    absent: usize,
+    offline_count: usize,
 }
 
 /// The shard that is sent what is for this leader. At another node it is always the same one, so that no push overtakes another.
 fn relay_for(ctx: &Ctx, leader: ShardAddr) -> ShardAddr {
-    let far = ctx.peer(leader.node()).filter(|_| !ctx.is_near(leader));
-    far.map_or(leader, |peer| leader.beside(ShardId(ctx.me().id().0 % peer.shards.max(1))))
+    let remote_peer = ctx.peer(leader.node()).filter(|_| !ctx.is_local(leader));
+    remote_peer.map_or(leader, |peer| leader.with_shard(ShardId(ctx.me().id().0 % peer.shards.max(1))))
 }
 
-fn lacks_far_credit(ctx: &Ctx, leader: ShardAddr) -> bool {
-    !ctx.is_near(leader) && !ctx.has_credit(relay_for(ctx, leader), WorkClass::Push)
+fn is_out_of_remote_credit(ctx: &Ctx, leader: ShardAddr) -> bool {
+    !ctx.is_local(leader) && !ctx.has_credit(relay_for(ctx, leader), WorkClass::Push)
 }
 
-impl OpenPush {
+impl PendingPush {
     /// Those of these members of a slot who were not sent it yet.
-    fn unreached(&self, slot: SlotId, uids: &Arc<[Text]>, visitor: Option<&str>) -> Arc<[Text]> {
-        let Some(last) = self.reached.get(&slot).filter(|last| !last.is_empty()) else { return uids.clone() };
+    fn unsent_uids(&self, slot: SlotId, uids: &Arc<[Text]>, visitor: Option<&str>) -> Arc<[Text]> {
+        let Some(last) = self.sent_up_to.get(&slot).filter(|last| !last.is_empty()) else { return uids.clone() };
         uids.iter().filter(|uid| *uid > last && Some(uid.as_str()) != visitor).cloned().collect()
     }
 
     /// Counts a receipt. False: none such is awaited.
-    fn take_awaited(&mut self, slot: SlotId, number: u64) -> bool {
-        let Some(at) = self.awaited.iter().position(|a| (a.slot, a.number) == (slot, number)) else { return false };
-        self.awaited[at].pages -= 1;
-        if self.awaited[at].pages == 0 {
-            self.awaited.swap_remove(at);
+    fn take_awaited_ack(&mut self, slot: SlotId, number: u64) -> bool {
+        let Some(position) = self.awaited_acks.iter().position(|a| (a.slot, a.number) == (slot, number)) else {
+            return false;
+        };
+        self.awaited_acks[position].pages -= 1;
+        if self.awaited_acks[position].pages == 0 {
+            self.awaited_acks.swap_remove(position);
         }
         true
     }
 }
 
-impl Pending {
+impl PendingPushes {
     pub fn len(&self) -> usize {
         self.pushes.len()
     }
@@ -133,94 +137,114 @@ impl Pending {
     }
 
     /// Whether some slot is behind.
-    pub fn is_lacked(&self) -> bool {
-        !self.behind.is_empty()
+    pub fn has_missed(&self) -> bool {
+        !self.first_missed.is_empty()
     }
 
     /// Whether it waits for more than receipts.
     pub fn needs_timer(&self) -> bool {
-        self.is_lacked() || self.is_full() || self.in_flight.values().any(|f| f.ends_at.is_some())
+        self.has_missed() || self.is_full() || self.in_flight.values().any(|f| f.ack_deadline.is_some())
     }
 
     /// Far shards whose credit would let a slot catch up.
-    pub fn short_of(&self, ctx: &Ctx) -> impl Iterator<Item = ShardAddr> {
-        let leaders = self.behind.keys().map(|slot| ctx.routes.get(*slot).leader);
-        leaders.filter(|to| ctx.reaches(*to) && lacks_far_credit(ctx, *to)).map(|to| relay_for(ctx, to))
+    pub fn shards_without_credit(&self, ctx: &Ctx) -> impl Iterator<Item = ShardAddr> {
+        let leaders = self.first_missed.keys().map(|slot| ctx.routes.get(*slot).leader);
+        leaders.filter(|to| ctx.is_reachable(*to) && is_out_of_remote_credit(ctx, *to)).map(|to| relay_for(ctx, to))
     }
 
     /// The place of the push of this number, or of the next one.
-    fn place(&self, number: u64) -> usize {
+    fn position_of(&self, number: u64) -> usize {
         self.pushes.partition_point(|push| push.number < number)
     }
 
-    pub fn get(&self, at: usize) -> &OpenPush {
-        &self.pushes[at]
+    pub fn get(&self, position: usize) -> &PendingPush {
+        &self.pushes[position]
     }
 
     /// A new push, for which [`Self::begin`] has to follow. Returns its place.
-    pub fn add(&mut self, ctx: &Ctx, deliveries: Deliveries, lacking: SlotSet, targets: Targets) -> usize {
+    pub fn add(&mut self, ctx: &Ctx, deliveries: Deliveries, missing_slots: SlotSet, targets: PushTargets) -> usize {
         let (number, count) = (self.next_number, deliveries.len() as u64);
-        let first = deliveries.first().map_or(0, |d| d.record.seq);
-        let seqs = first..deliveries.last().filter(|_| first > 0).map_or(0, |d| d.record.seq + 1);
+        let first_seq = deliveries.first().map_or(0, |d| d.record.seq);
+        let seqs = first_seq..deliveries.last().filter(|_| first_seq > 0).map_or(0, |d| d.record.seq + 1);
         self.next_number += count.max(seqs.end - seqs.start);
-        let push = OpenPush { number, seqs, deliveries, targets, lacking, since: ctx.now.mono, ..OpenPush::default() };
+        let push = PendingPush {
+            number,
+            seqs,
+            deliveries,
+            targets,
+            missing_slots,
+            in_memory_since: ctx.now.mono,
+            ..PendingPush::default()
+        };
         self.bytes += push.bytes();
         self.pushes.push_back(push);
         self.pushes.len() - 1
     }
 
     /// Entries of earlier leaders: every slot may lack them, and may have had them.
-    pub fn add_arrears(&mut self, ctx: &Ctx, seqs: Range<u64>) {
-        let (number, lacking) = (self.next_number, SlotSet::all(ctx.config.slots));
+    pub fn add_redelivery(&mut self, ctx: &Ctx, seqs: Range<u64>) {
+        let (number, missing_slots) = (self.next_number, SlotSet::all(ctx.config.slots));
         self.next_number += seqs.end - seqs.start;
-        lacking.iter().for_each(|slot| self.fall_behind(slot, number));
-        self.pushes.push_back(OpenPush { number, seqs, doubtful: lacking.clone(), lacking, ..OpenPush::default() });
+        missing_slots.iter().for_each(|slot| self.mark_missed(slot, number));
+        self.pushes.push_back(PendingPush {
+            number,
+            seqs,
+            maybe_delivered: missing_slots.clone(),
+            missing_slots,
+            ..PendingPush::default()
+        });
     }
 
-    fn fall_behind(&mut self, slot: SlotId, number: u64) {
-        let from = self.behind.entry(slot).or_insert(number);
-        *from = number.min(*from);
+    fn mark_missed(&mut self, slot: SlotId, number: u64) {
+        let first_missed = self.first_missed.entry(slot).or_insert(number);
+        *first_missed = number.min(*first_missed);
     }
 
     /// Whether the push of this number may leave for the slot now: the rule of the module.
-    fn may_send(&self, ctx: &Ctx, slot: SlotId, number: u64) -> bool {
+    fn can_send(&self, ctx: &Ctx, slot: SlotId, number: u64) -> bool {
         let route = ctx.routes.get(slot);
-        let clear = |f: &InFlight| if f.route == route { f.ends_at.is_none() } else { f.receipts == 0 };
-        self.behind.get(&slot).is_none_or(|from| *from >= number)
-            && self.in_flight.get(&slot).is_none_or(clear)
-            && !lacks_far_credit(ctx, route.leader)
+        let is_route_usable =
+            |f: &SlotInFlight| if f.route == route { f.ack_deadline.is_none() } else { f.unacked == 0 };
+        self.first_missed.get(&slot).is_none_or(|first_missed| *first_missed >= number)
+            && self.in_flight.get(&slot).is_none_or(is_route_usable)
+            && !is_out_of_remote_credit(ctx, route.leader)
     }
 
     /// The places of the oldest pushes with which slots could catch up now: of those in memory, and of those in the log only.
-    pub fn next_lacking(&mut self, ctx: &Ctx) -> [Option<usize>; 2] {
+    pub fn next_missed(&mut self, ctx: &Ctx) -> [Option<usize>; 2] {
         let mut oldest = [None; 2];
-        let ready: SlotSet = self.behind.keys().copied().filter(|slot| self.may_send(ctx, *slot, 0)).collect();
+        let ready: SlotSet = self.first_missed.keys().copied().filter(|slot| self.can_send(ctx, *slot, 0)).collect();
         for slot in ready.iter() {
-            let from = self.behind.remove(&slot).map_or(0, |number| self.place(number));
-            let Some(at) = (from..self.len()).find(|at| self.pushes[*at].lacking.contains(slot)) else { continue };
-            self.behind.insert(slot, self.pushes[at].number);
-            let oldest = &mut oldest[usize::from(self.pushes[at].deliveries.is_empty())];
-            *oldest = Some(oldest.map_or(at, |other| at.min(other)));
+            let start = self.first_missed.remove(&slot).map_or(0, |number| self.position_of(number));
+            let Some(position) =
+                (start..self.len()).find(|position| self.pushes[*position].missing_slots.contains(slot))
+            else {
+                continue;
+            };
+            self.first_missed.insert(slot, self.pushes[position].number);
+            let oldest = &mut oldest[usize::from(self.pushes[position].deliveries.is_empty())];
+            *oldest = Some(oldest.map_or(position, |other| position.min(other)));
         }
         oldest
     }
 
     /// Begins to send a push to the slots that lack it and can take it. False: there are none. `all`: its recipients, if they are one page.
-    pub fn begin(&mut self, ctx: &mut Ctx, at: usize, all: Option<&Targets>) -> bool {
-        let push = &mut self.pushes[at];
-        let (number, mut lacking) = (push.number, core::mem::take(&mut push.lacking));
-        push.paged |= all.is_none();
-        if let Some(all) = all {
-            lacking = all.iter().map(|(slot, _)| *slot).filter(|slot| lacking.contains(*slot)).collect();
+    pub fn start_send(&mut self, ctx: &mut Ctx, position: usize, all_targets: Option<&PushTargets>) -> bool {
+        let push = &mut self.pushes[position];
+        let (number, mut missing_slots) = (push.number, core::mem::take(&mut push.missing_slots));
+        push.paged |= all_targets.is_none();
+        if let Some(all_targets) = all_targets {
+            missing_slots =
+                all_targets.iter().map(|(slot, _)| *slot).filter(|slot| missing_slots.contains(*slot)).collect();
         }
-        let ready: SlotSet = lacking.iter().filter(|slot| self.may_send(ctx, *slot, number)).collect();
-        ready.iter().for_each(|slot| lacking.remove(slot));
-        if ctx.mutant(Mutant::LackingSlotsForgotten) {
-            lacking = SlotSet::default();
+        let ready: SlotSet = missing_slots.iter().filter(|slot| self.can_send(ctx, *slot, number)).collect();
+        ready.iter().for_each(|slot| missing_slots.remove(slot));
+        if ctx.mutant(Mutant::DeferredPushLost) {
+            missing_slots = SlotSet::default();
         }
-        ctx.counters.pushes_deferred += u64::from(!lacking.is_empty());
-        lacking.iter().for_each(|slot| self.fall_behind(slot, number));
-        self.pushes[at].lacking = lacking;
+        ctx.counters.pushes_deferred += u64::from(!missing_slots.is_empty());
+        missing_slots.iter().for_each(|slot| self.mark_missed(slot, number));
+        self.pushes[position].missing_slots = missing_slots;
         self.current = Some((number, ready));
         self.is_sending()
     }
@@ -231,171 +255,186 @@ impl Pending {
     }
 
     /// Sends the current push to a page of its recipients, which begins behind the member `after`: once to each near shard or far node.
-    pub fn send(&mut self, ctx: &mut Ctx, source: Source<'_>, page: &Targets, after: &Text) {
+    pub fn send_page(&mut self, ctx: &mut Ctx, source: PushSource<'_>, page: &PushTargets, after: &Text) {
         let Some((number, mut slots)) = self.current.take() else { return };
-        let (at, attempt) = (self.place(number), ctx.debtors.next_ticket());
-        let mut mails: SmallVec<[(ShardAddr, Vec<Share>); 2]> = SmallVec::new();
+        let (position, attempt) = (self.position_of(number), ctx.hook_sources.next_attempt_id());
+        let mut msgs: SmallVec<[(ShardAddr, Vec<SlotRecipients>); 2]> = SmallVec::new();
         for (slot, uids) in page {
-            let (slot, uids) = (*slot, self.pushes[at].unreached(*slot, uids, source.visitor));
+            let (slot, uids) = (*slot, self.pushes[position].unsent_uids(*slot, uids, source.visitor));
             if !slots.contains(slot) || uids.is_empty() {
                 continue;
             }
-            if !self.may_send(ctx, slot, number) {
+            if !self.can_send(ctx, slot, number) {
                 slots.remove(slot);
-                self.fall_behind(slot, number);
-                self.pushes[at].lacking.insert(slot);
-                let reached = self.pushes[at].reached.entry(slot).or_default();
-                *reached = after.max(reached).clone();
+                self.mark_missed(slot, number);
+                self.pushes[position].missing_slots.insert(slot);
+                let sent_up_to = self.pushes[position].sent_up_to.entry(slot).or_default();
+                *sent_up_to = after.max(sent_up_to).clone();
                 continue;
             }
             let route = ctx.routes.get(slot);
-            self.await_receipt(at, slot, route, attempt);
-            let share = Share { slot, epoch: route.epoch, again: self.pushes[at].doubtful.contains(slot), uids };
+            self.expect_ack(position, slot, route, attempt);
+            let slot_recipients = SlotRecipients {
+                slot,
+                epoch: route.epoch,
+                redelivered: self.pushes[position].maybe_delivered.contains(slot),
+                uids,
+            };
             let to = relay_for(ctx, route.leader);
-            match mails.iter_mut().find(|(other, _)| *other == to) {
-                Some((_, shares)) => shares.push(share),
-                None => mails.push((to, alloc::vec![share])),
+            match msgs.iter_mut().find(|(other, _)| *other == to) {
+                Some((_, recipients)) => recipients.push(slot_recipients),
+                None => msgs.push((to, alloc::vec![slot_recipients])),
             }
         }
         self.current = Some((number, slots));
-        let (id, own) = (PushId { back: ctx.here(source.channel), number, attempt }, ctx.routes.get(source.slot));
-        let source = (source.slot, if own.leader == ctx.me() { own.epoch } else { Epoch(0) });
-        for (to, shares) in mails {
-            ctx.counters.pushes_far += u64::from(!ctx.is_near(to));
-            let deliveries = self.pushes[at].deliveries.clone();
-            ctx.work(to, Work::SlotPush(Box::new(SlotPush { id, source, shares, deliveries })));
+        let (id, source_route) =
+            (PushId { reply_to: ctx.local_address(source.channel), number, attempt }, ctx.routes.get(source.slot));
+        let source = (source.slot, if source_route.leader == ctx.me() { source_route.epoch } else { Epoch(0) });
+        for (to, recipients) in msgs {
+            ctx.counters.pushes_remote += u64::from(!ctx.is_local(to));
+            let deliveries = self.pushes[position].deliveries.clone();
+            ctx.send_work(to, Work::SlotPush(Box::new(SlotPush { id, source, recipients, deliveries })));
         }
     }
 
-    fn await_receipt(&mut self, at: usize, slot: SlotId, route: Route, first_attempt: u64) {
-        let fresh = InFlight { route, first_attempt, receipts: 0, ends_at: None };
+    fn expect_ack(&mut self, position: usize, slot: SlotId, route: Route, first_attempt: u64) {
+        let fresh = SlotInFlight { route, first_attempt, unacked: 0, ack_deadline: None };
         let in_flight = self.in_flight.entry(slot).or_insert(fresh);
-        if in_flight.receipts == 0 {
+        if in_flight.unacked == 0 {
             *in_flight = fresh;
         }
-        in_flight.receipts += 1;
-        let OpenPush { number, awaited, .. } = &mut self.pushes[at];
-        match awaited.iter_mut().find(|a| (a.slot, a.number) == (slot, *number)) {
+        in_flight.unacked += 1;
+        let PendingPush { number, awaited_acks, .. } = &mut self.pushes[position];
+        match awaited_acks.iter_mut().find(|a| (a.slot, a.number) == (slot, *number)) {
             Some(a) => a.pages += 1,
-            None => awaited.push(Awaited { slot, number: *number, pages: 1 }),
+            None => awaited_acks.push(AwaitedAck { slot, number: *number, pages: 1 }),
         }
     }
 
     /// The last page of the current push has left.
-    pub fn end(&mut self) {
+    pub fn finish_send(&mut self) {
         let Some((number, slots)) = self.current.take() else { return };
-        let at = self.place(number);
-        let push = &mut self.pushes[at];
-        push.reached.retain(|slot, _| !slots.contains(*slot));
-        if self.bytes > limits::PENDING_STORED_BYTES && !push.seqs.is_empty() {
+        let position = self.position_of(number);
+        let push = &mut self.pushes[position];
+        push.sent_up_to.retain(|slot, _| !slots.contains(*slot));
+        if self.bytes > limits::PENDING_PUSH_EVICT_BYTES && !push.seqs.is_empty() {
             self.bytes -= push.evict();
         }
     }
 
     /// Sends a push whose recipients are one page.
-    pub fn send_whole(&mut self, ctx: &mut Ctx, at: usize, source: Source<'_>, all: &Targets) {
-        self.begin(ctx, at, Some(all));
-        self.send(ctx, source, all, &Text::default());
-        self.end();
+    pub fn send_single_page(
+        &mut self,
+        ctx: &mut Ctx,
+        position: usize,
+        source: PushSource<'_>,
+        all_targets: &PushTargets,
+    ) {
+        self.start_send(ctx, position, Some(all_targets));
+        self.send_page(ctx, source, all_targets, &Text::default());
+        self.finish_send();
     }
 
-    pub fn on_receipt(&mut self, ctx: &mut Ctx, receipt: Receipt) {
-        let Receipt { id, slots, outcome, absent } = receipt;
-        let mut slots: SlotSet = slots.into_iter().filter(|slot| self.count_receipt(ctx, *slot, id, outcome)).collect();
+    pub fn on_ack(&mut self, ctx: &mut Ctx, ack: PushAck) {
+        let PushAck { id, slots, outcome, offline } = ack;
+        let mut slots: SlotSet = slots.into_iter().filter(|slot| self.count_ack(ctx, *slot, id, outcome)).collect();
         // More than one only if the push was cut in two while the receipt was awaited.
-        for at in self.place(id.number)..self.len() {
-            let push = &mut self.pushes[at];
-            slots = slots.iter().filter(|slot| push.take_awaited(*slot, id.number)).collect();
+        for position in self.position_of(id.number)..self.len() {
+            let push = &mut self.pushes[position];
+            slots = slots.iter().filter(|slot| push.take_awaited_ack(*slot, id.number)).collect();
             if slots.is_empty() {
                 return;
             }
             if outcome != PushOutcome::Accepted {
-                slots.iter().for_each(|slot| self.fail(ctx, at, slot, outcome));
+                slots.iter().for_each(|slot| self.fail_push(ctx, position, slot, outcome));
                 continue;
             }
             // Where another page failed, all members are judged anew.
-            let counts =
-                |slot| slots.contains(slot) && (!push.lacking.contains(slot) || push.reached.contains_key(&slot));
-            let before = push.absent.len();
-            push.absent.extend(absent.iter().filter(|(_, a)| counts(slot_of(&a.uid, ctx.config.slots))).cloned());
-            self.absent += push.absent.len() - before;
+            let should_count = |slot| {
+                slots.contains(slot) && (!push.missing_slots.contains(slot) || push.sent_up_to.contains_key(&slot))
+            };
+            let before = push.offline.len();
+            push.offline
+                .extend(offline.iter().filter(|(_, a)| should_count(slot_of(&a.uid, ctx.config.slots))).cloned());
+            self.offline_count += push.offline.len() - before;
         }
     }
 
     /// False: it was given up.
-    fn count_receipt(&mut self, ctx: &Ctx, slot: SlotId, id: PushId, outcome: PushOutcome) -> bool {
-        let awaits = |f: &&mut InFlight| f.first_attempt <= id.attempt && f.receipts > 0;
-        let Some(in_flight) = self.in_flight.get_mut(&slot).filter(awaits) else { return false };
-        in_flight.receipts -= 1;
+    fn count_ack(&mut self, ctx: &Ctx, slot: SlotId, id: PushId, outcome: PushOutcome) -> bool {
+        let expects_ack = |f: &&mut SlotInFlight| f.first_attempt <= id.attempt && f.unacked > 0;
+        let Some(in_flight) = self.in_flight.get_mut(&slot).filter(expects_ack) else { return false };
+        in_flight.unacked -= 1;
         if outcome != PushOutcome::Accepted {
-            in_flight.ends_at.get_or_insert(ctx.now.mono + limits::RECEIPT_PATIENCE);
+            in_flight.ack_deadline.get_or_insert(ctx.now.mono + limits::PUSH_ACK_GRACE);
         }
         true
     }
 
     /// The slot lacks a push that it was sent.
-    fn fail(&mut self, ctx: &mut Ctx, at: usize, slot: SlotId, outcome: PushOutcome) {
-        let push = &mut self.pushes[at];
-        let (number, doubtful) = (push.number, outcome == PushOutcome::Unknown || push.paged);
+    fn fail_push(&mut self, ctx: &mut Ctx, position: usize, slot: SlotId, outcome: PushOutcome) {
+        let push = &mut self.pushes[position];
+        let (number, maybe_delivered) = (push.number, outcome == PushOutcome::Unknown || push.paged);
         if let Some((_, slots)) = self.current.as_mut().filter(|(current, _)| *current == number) {
             slots.remove(slot);
         }
-        push.reached.remove(&slot);
+        push.sent_up_to.remove(&slot);
         // What is not stored is written at most once (INV-12).
-        if push.seqs.is_empty() && (doubtful || push.deliveries.is_empty()) {
-            ctx.counters.pushes_given_up += 1;
-            return push.lacking.remove(slot);
+        if push.seqs.is_empty() && (maybe_delivered || push.deliveries.is_empty()) {
+            ctx.counters.pushes_abandoned += 1;
+            return push.missing_slots.remove(slot);
         }
-        ctx.counters.pushes_repeated += 1;
-        self.absent -= push.absent.extract_if(.., |(_, a)| slot_of(&a.uid, ctx.config.slots) == slot).count();
-        push.lacking.insert(slot);
-        if doubtful {
-            push.doubtful.insert(slot);
+        ctx.counters.pushes_retried += 1;
+        self.offline_count -= push.offline.extract_if(.., |(_, a)| slot_of(&a.uid, ctx.config.slots) == slot).count();
+        push.missing_slots.insert(slot);
+        if maybe_delivered {
+            push.maybe_delivered.insert(slot);
         }
-        self.fall_behind(slot, number);
+        self.mark_missed(slot, number);
     }
 
-    fn give_up_receipts(&mut self, ctx: &mut Ctx, which: impl Fn(&InFlight) -> bool) {
-        let slots: SlotSet = self.in_flight.iter().filter(|(_, f)| which(f)).map(|(slot, _)| *slot).collect();
+    fn abandon_acks(&mut self, ctx: &mut Ctx, predicate: impl Fn(&SlotInFlight) -> bool) {
+        let slots: SlotSet = self.in_flight.iter().filter(|(_, f)| predicate(f)).map(|(slot, _)| *slot).collect();
         if slots.is_empty() {
             return;
         }
         self.in_flight.retain(|slot, _| !slots.contains(*slot));
-        for at in 0..self.len() {
-            for awaited in core::mem::take(&mut self.pushes[at].awaited) {
+        for position in 0..self.len() {
+            for awaited in core::mem::take(&mut self.pushes[position].awaited_acks) {
                 if slots.contains(awaited.slot) {
-                    self.fail(ctx, at, awaited.slot, PushOutcome::Unknown);
+                    self.fail_push(ctx, position, awaited.slot, PushOutcome::Unknown);
                 } else {
-                    self.pushes[at].awaited.push(awaited);
+                    self.pushes[position].awaited_acks.push(awaited);
                 }
             }
         }
     }
 
-    pub fn on_unlinked(&mut self, ctx: &mut Ctx, process: ShardAddr) {
-        self.give_up_receipts(ctx, |f| f.route.leader.is_beside(process));
+    pub fn on_link_down(&mut self, ctx: &mut Ctx, process: ShardAddr) {
+        self.abandon_acks(ctx, |f| f.route.leader.is_same_process(process));
     }
 
     /// A former leader is given a moment to say what it did not deliver: that needs no `again`, and may be sent anew though not stored.
-    pub fn on_routes(&mut self, ctx: &Ctx) {
+    pub fn on_routes_changed(&mut self, ctx: &Ctx) {
         for (_, in_flight) in self.in_flight.iter_mut().filter(|(slot, f)| f.route != ctx.routes.get(**slot)) {
-            in_flight.ends_at.get_or_insert(ctx.now.mono + limits::RECEIPT_PATIENCE);
+            in_flight.ack_deadline.get_or_insert(ctx.now.mono + limits::PUSH_ACK_GRACE);
         }
     }
 
     pub fn on_timer(&mut self, ctx: &mut Ctx) {
         let now = ctx.now.mono;
-        self.give_up_receipts(ctx, |f| f.ends_at.is_some_and(|at| at <= now));
+        self.abandon_acks(ctx, |f| f.ack_deadline.is_some_and(|position| position <= now));
         self.compact(ctx);
     }
 
     /// The oldest push, if every slot has accepted it.
-    pub fn take_accepted(&mut self) -> Option<OpenPush> {
+    pub fn pop_accepted(&mut self) -> Option<PendingPush> {
         let current = self.current.as_ref().map(|(number, _)| *number);
-        let push =
-            self.pushes.pop_front_if(|p| p.lacking.is_empty() && p.awaited.is_empty() && Some(p.number) != current)?;
+        let push = self
+            .pushes
+            .pop_front_if(|p| p.missing_slots.is_empty() && p.awaited_acks.is_empty() && Some(p.number) != current)?;
         self.bytes -= push.bytes();
-        self.absent -= push.absent.len();
+        self.offline_count -= push.offline.len();
         Some(push)
     }
 }

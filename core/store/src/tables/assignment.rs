@@ -1,7 +1,8 @@
 //! Assignments of channel groups in the slot state machine: compare-and-set commands (cluster-and-raft 4.18).
 
 use crate::rows::{
-    Assignment, Damaged, REPLICAS_MAX, Replica, Row, get_replica, get_replicas, put_replica, put_replicas, put_u64,
+    Assignment, CorruptRow, REPLICAS_MAX, Replica, RowReader, get_replica, get_replicas, put_replica, put_replicas,
+    put_u64,
 };
 use alloc::vec::Vec;
 use wukong_base::ids::{Epoch, Incarnation, Position};
@@ -20,7 +21,7 @@ pub enum AssignCommand {
         generation: u64,
         epoch: Epoch,
     },
-    Lead {
+    SetLeader {
         generation: u64,
         epoch: Epoch,
         leader: Replica,
@@ -57,7 +58,7 @@ pub enum AssignCommand {
         epoch: Epoch,
     },
     /// Everything up to `floor` may go; the leader reported it as committed.
-    Retain {
+    SetRetentionFloor {
         generation: u64,
         epoch: Epoch,
         floor: u64,
@@ -92,24 +93,24 @@ pub fn reduce(current: Option<&Assignment>, command: &AssignCommand, index: u64)
         return None;
     }
     // Numbers that cannot rise any more are nobody's: the row is left as it is.
-    let (above, config_version) = (Epoch(a.epoch.0.checked_add(1)?), a.config_version.checked_add(1)?);
+    let (next_epoch, config_version) = (Epoch(a.epoch.0.checked_add(1)?), a.config_version.checked_add(1)?);
     let mut next = a.clone();
     let electing = a.leader.is_none();
     let joint = !a.voters_out.is_empty();
     let is_voter = |r: &Replica| a.voters.contains(r) || a.voters_out.contains(r);
-    let fits = match command {
+    let is_valid = match command {
         AssignCommand::Create { .. } => false,
         AssignCommand::Elect { .. } => {
-            next.epoch = above;
+            next.epoch = next_epoch;
             next.leader = None;
             true
         }
-        AssignCommand::Lead { leader, incarnation, .. } => {
+        AssignCommand::SetLeader { leader, incarnation, .. } => {
             next.leader = Some((*leader, *incarnation));
             electing && is_voter(leader)
         }
         AssignCommand::Handover { from, to, incarnation, .. } => {
-            next.epoch = above;
+            next.epoch = next_epoch;
             next.leader = Some((*to, *incarnation));
             a.leader.is_some_and(|(r, _)| r == *from) && is_voter(to)
         }
@@ -124,7 +125,7 @@ pub fn reduce(current: Option<&Assignment>, command: &AssignCommand, index: u64)
             next.learners.len() < a.learners.len()
         }
         AssignCommand::EnterJoint { voters, .. } => {
-            next.epoch = above;
+            next.epoch = next_epoch;
             next.voters_out = core::mem::replace(&mut next.voters, voters.clone());
             next.learners.retain(|r| !voters.contains(r));
             next.config_version = config_version;
@@ -132,12 +133,12 @@ pub fn reduce(current: Option<&Assignment>, command: &AssignCommand, index: u64)
             !electing && !joint && known && !voters.is_empty()
         }
         AssignCommand::LeaveJoint { .. } => {
-            next.epoch = above;
+            next.epoch = next_epoch;
             next.voters_out.clear();
             next.config_version = config_version;
             !electing && joint
         }
-        AssignCommand::Retain { floor, .. } => {
+        AssignCommand::SetRetentionFloor { floor, .. } => {
             next.retention_floor = *floor;
             *floor > a.retention_floor
         }
@@ -147,7 +148,7 @@ pub fn reduce(current: Option<&Assignment>, command: &AssignCommand, index: u64)
             true
         }
     };
-    fits.then_some(next)
+    is_valid.then_some(next)
 }
 
 impl AssignCommand {
@@ -156,13 +157,13 @@ impl AssignCommand {
         out.push(match self {
             Self::Create { .. } => 1,
             Self::Elect { .. } => 2,
-            Self::Lead { .. } => 3,
+            Self::SetLeader { .. } => 3,
             Self::Handover { .. } => 4,
             Self::AddLearner { .. } => 5,
             Self::DropLearner { .. } => 6,
             Self::EnterJoint { .. } => 7,
             Self::LeaveJoint { .. } => 8,
-            Self::Retain { .. } => 9,
+            Self::SetRetentionFloor { .. } => 9,
             Self::Delete { .. } => 10,
         });
         put_u64(self.generation(), out);
@@ -173,7 +174,7 @@ impl AssignCommand {
                 put_replica(*leader, out);
                 put_u64(incarnation.0, out);
             }
-            Self::Lead { leader, incarnation, .. } => {
+            Self::SetLeader { leader, incarnation, .. } => {
                 put_replica(*leader, out);
                 put_u64(incarnation.0, out);
             }
@@ -186,18 +187,18 @@ impl AssignCommand {
             }
             Self::AddLearner { learner, .. } | Self::DropLearner { learner, .. } => put_replica(*learner, out),
             Self::EnterJoint { voters, .. } => put_replicas(voters, out),
-            Self::Retain { floor, .. } => put_u64(*floor, out),
+            Self::SetRetentionFloor { floor, .. } => put_u64(*floor, out),
             Self::Delete { last_seq, .. } => put_u64(*last_seq, out),
             Self::Elect { .. } | Self::LeaveJoint { .. } => {}
         }
     }
 
-    pub(super) fn get(r: &mut Row) -> Result<Self, Damaged> {
+    pub(super) fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
         let (kind, generation, epoch) = (r.u8()?, r.u64()?, Epoch(r.u64()?));
         let command = match kind {
             1 => Self::Create { voters: get_replicas(r)?, leader: get_replica(r)?, incarnation: Incarnation(r.u64()?) },
             2 => Self::Elect { generation, epoch },
-            3 => Self::Lead { generation, epoch, leader: get_replica(r)?, incarnation: Incarnation(r.u64()?) },
+            3 => Self::SetLeader { generation, epoch, leader: get_replica(r)?, incarnation: Incarnation(r.u64()?) },
             4 => Self::Handover {
                 generation,
                 epoch,
@@ -210,26 +211,26 @@ impl AssignCommand {
             6 => Self::DropLearner { generation, epoch, learner: get_replica(r)? },
             7 => Self::EnterJoint { generation, epoch, voters: get_replicas(r)? },
             8 => Self::LeaveJoint { generation, epoch },
-            9 => Self::Retain { generation, epoch, floor: r.u64()? },
+            9 => Self::SetRetentionFloor { generation, epoch, floor: r.u64()? },
             10 => Self::Delete { generation, last_seq: r.u64()? },
-            _ => return Err(Damaged),
+            _ => return Err(CorruptRow),
         };
         // Kinds without them have zeros there.
-        let whole = command.generation() == generation && command.epoch().unwrap_or_default() == epoch;
-        if whole { Ok(command) } else { Err(Damaged) }
+        let is_canonical = command.generation() == generation && command.epoch().unwrap_or_default() == epoch;
+        if is_canonical { Ok(command) } else { Err(CorruptRow) }
     }
 
     const fn generation(&self) -> u64 {
         match self {
             Self::Create { .. } => 0,
             Self::Elect { generation, .. }
-            | Self::Lead { generation, .. }
+            | Self::SetLeader { generation, .. }
             | Self::Handover { generation, .. }
             | Self::AddLearner { generation, .. }
             | Self::DropLearner { generation, .. }
             | Self::EnterJoint { generation, .. }
             | Self::LeaveJoint { generation, .. }
-            | Self::Retain { generation, .. }
+            | Self::SetRetentionFloor { generation, .. }
             | Self::Delete { generation, .. } => *generation,
         }
     }
@@ -238,13 +239,13 @@ impl AssignCommand {
         match self {
             Self::Create { .. } | Self::Delete { .. } => None,
             Self::Elect { epoch, .. }
-            | Self::Lead { epoch, .. }
+            | Self::SetLeader { epoch, .. }
             | Self::Handover { epoch, .. }
             | Self::AddLearner { epoch, .. }
             | Self::DropLearner { epoch, .. }
             | Self::EnterJoint { epoch, .. }
             | Self::LeaveJoint { epoch, .. }
-            | Self::Retain { epoch, .. } => Some(*epoch),
+            | Self::SetRetentionFloor { epoch, .. } => Some(*epoch),
         }
     }
 }
@@ -258,68 +259,69 @@ mod tests {
         Replica { node: NodeId(n), store: StoreId(u128::from(n)) }
     }
 
-    fn made() -> Assignment {
+    fn new_assignment() -> Assignment {
         let voters = alloc::vec![r(1), r(2), r(3)];
         reduce(None, &AssignCommand::Create { voters, leader: r(1), incarnation: Incarnation(1) }, 9).expect("created")
     }
 
     #[test]
-    fn an_epoch_has_one_leader_and_stale_commands_change_nothing() {
-        let a = made();
+    fn epoch_has_one_leader_and_stale_commands_are_ignored() {
+        let a = new_assignment();
         assert_eq!((a.generation, a.epoch), (9, Epoch(1)));
         let elect = AssignCommand::Elect { generation: 9, epoch: Epoch(1) };
         let b = reduce(Some(&a), &elect, 10).expect("elects");
         assert_eq!((b.epoch, b.leader), (Epoch(2), None));
         assert_eq!(reduce(Some(&b), &elect, 11), None);
-        let lead =
-            |n| AssignCommand::Lead { generation: 9, epoch: Epoch(2), leader: r(n), incarnation: Incarnation(1) };
-        let c = reduce(Some(&b), &lead(2), 12).expect("leads");
-        assert_eq!(reduce(Some(&c), &lead(3), 13), None);
-        assert_eq!(reduce(Some(&b), &lead(7), 12), None, "a stranger leads nothing");
+        let set_leader =
+            |n| AssignCommand::SetLeader { generation: 9, epoch: Epoch(2), leader: r(n), incarnation: Incarnation(1) };
+        let c = reduce(Some(&b), &set_leader(2), 12).expect("leads");
+        assert_eq!(reduce(Some(&c), &set_leader(3), 13), None);
+        assert_eq!(reduce(Some(&b), &set_leader(7), 12), None, "a stranger leads nothing");
         assert_eq!(reduce(Some(&a), &AssignCommand::Elect { generation: 8, epoch: Epoch(1) }, 14), None);
     }
 
     #[test]
-    fn every_command_survives_the_log() {
+    fn assign_commands_round_trip() {
         let (generation, epoch, incarnation, end) =
             (9, Epoch(4), Incarnation(7), Position { epoch: Epoch(3), index: 11 });
         let all = [
             AssignCommand::Create { voters: alloc::vec![r(1), r(2)], leader: r(1), incarnation },
             AssignCommand::Elect { generation, epoch },
-            AssignCommand::Lead { generation, epoch, leader: r(2), incarnation },
+            AssignCommand::SetLeader { generation, epoch, leader: r(2), incarnation },
             AssignCommand::Handover { generation, epoch, from: r(1), end, to: r(2), incarnation },
             AssignCommand::AddLearner { generation, epoch, learner: r(4) },
             AssignCommand::DropLearner { generation, epoch, learner: r(4) },
             AssignCommand::EnterJoint { generation, epoch, voters: alloc::vec![r(2)] },
             AssignCommand::LeaveJoint { generation, epoch },
-            AssignCommand::Retain { generation, epoch, floor: 5 },
+            AssignCommand::SetRetentionFloor { generation, epoch, floor: 5 },
             AssignCommand::Delete { generation, last_seq: 12 },
         ];
         for command in all {
             let mut row = alloc::vec![1];
             command.put(&mut row);
-            crate::rows::seal(&mut row, 0);
-            let mut row = Row::open(&row.into(), 1).expect("sealed");
+            crate::rows::append_checksum(&mut row, 0);
+            let mut row = RowReader::open(&row.into(), 1).expect("sealed");
             assert_eq!(AssignCommand::get(&mut row), Ok(command));
         }
     }
 
     #[test]
-    fn numbers_at_their_end_are_left_alone() {
+    fn commands_that_would_overflow_are_ignored() {
         let elect = AssignCommand::Elect { generation: 9, epoch: Epoch(u64::MAX) };
-        assert_eq!(reduce(Some(&Assignment { epoch: Epoch(u64::MAX), ..made() }), &elect, 10), None);
+        assert_eq!(reduce(Some(&Assignment { epoch: Epoch(u64::MAX), ..new_assignment() }), &elect, 10), None);
         let add = AssignCommand::AddLearner { generation: 9, epoch: Epoch(1), learner: r(300) };
         let learners = (4..259).map(r).collect::<Vec<_>>();
-        assert_eq!(reduce(Some(&Assignment { learners: learners.clone(), ..made() }), &add, 10), None);
-        let full = reduce(Some(&Assignment { learners: learners[1..].to_vec(), ..made() }), &add, 10).expect("room");
+        assert_eq!(reduce(Some(&Assignment { learners: learners.clone(), ..new_assignment() }), &add, 10), None);
+        let full =
+            reduce(Some(&Assignment { learners: learners[1..].to_vec(), ..new_assignment() }), &add, 10).expect("room");
         assert_eq!(full.learners.len(), REPLICAS_MAX);
-        let last = Assignment { config_version: u64::MAX, ..made() };
+        let last = Assignment { config_version: u64::MAX, ..new_assignment() };
         assert_eq!(reduce(Some(&last), &add, 10), None);
     }
 
     #[test]
-    fn joint_is_entered_with_known_newcomers_and_left_once() {
-        let a = made();
+    fn joint_config_needs_known_replicas_and_cannot_nest() {
+        let a = new_assignment();
         let enter = |voters: &[u16], e| AssignCommand::EnterJoint {
             generation: 9,
             epoch: Epoch(e),
@@ -337,11 +339,12 @@ mod tests {
     }
 
     #[test]
-    fn a_channel_made_anew_has_another_generation_and_remembers_its_last_seq() {
-        let gone = reduce(Some(&made()), &AssignCommand::Delete { generation: 9, last_seq: 5 }, 20).expect("deleted");
-        assert_eq!(reduce(Some(&gone), &AssignCommand::Elect { generation: 9, epoch: Epoch(1) }, 21), None);
+    fn recreated_channel_gets_new_generation_and_keeps_last_seq() {
+        let deleted = reduce(Some(&new_assignment()), &AssignCommand::Delete { generation: 9, last_seq: 5 }, 20)
+            .expect("deleted");
+        assert_eq!(reduce(Some(&deleted), &AssignCommand::Elect { generation: 9, epoch: Epoch(1) }, 21), None);
         let create = AssignCommand::Create { voters: alloc::vec![r(1)], leader: r(1), incarnation: Incarnation(2) };
-        let again = reduce(Some(&gone), &create, 22).expect("created");
-        assert_eq!((again.generation, again.last_seq, again.epoch), (22, 5, Epoch(1)));
+        let recreated = reduce(Some(&deleted), &create, 22).expect("created");
+        assert_eq!((recreated.generation, recreated.last_seq, recreated.epoch), (22, 5, Epoch(1)));
     }
 }

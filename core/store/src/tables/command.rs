@@ -5,25 +5,25 @@
 
 use super::assignment::{AssignCommand, reduce};
 use super::events::{EventCommand, EventOutcome};
-use super::hooks::{ChangedDebt, HookCommand};
+use super::hooks::{ChangedHookTask, HookCommand};
 use super::lists::ListCommand;
 use super::retention::RetentionCommand;
 use super::user::{UserCommand, reduce_membership};
 use crate::cluster::ClusterState;
-use crate::hooks::{get_all, put_all};
+use crate::hooks::{get_vec, put_vec};
 use crate::keys;
-use crate::lists::{ChannelRecord, Dead, Join, Owed};
-use crate::roll::{Roll, Stamp};
+use crate::lists::{ChannelRecord, MembershipChange, ObsoleteList, OutboxEntry};
+use crate::presence::{LoginSeq, PresenceWatermarks};
 use crate::rows::{
-    Assignment, ChannelMeta, Damaged, Device, Format, Membership, Replica, Row, get_channel, get_replica, put_channel,
-    put_replica, put_text, put_u64, seal,
+    Assignment, ChannelMeta, CorruptRow, Device, Membership, Replica, RowFormat, RowReader, append_checksum,
+    get_channel, get_replica, put_channel, put_replica, put_text, put_u64,
 };
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use wukong_base::ids::channel::person;
+use wukong_base::ids::channel::person_key;
 use wukong_base::ids::{ChannelKey, Epoch, Incarnation, ShardAddr, SlotId};
 use wukong_base::limits;
 use wukong_proto::{ReasonCode, Text};
@@ -44,7 +44,7 @@ pub enum Command {
     /// 63: a user takes part in a channel (semantics 6.2.7).
     UpsertMembership { uid: Text, channel: ChannelKey, version: u64, join_seq: u64, now_ms: u64 },
     /// 75: the registry of the slot goes on with these owners alone (semantics 3.8.6).
-    Roll { owners: Vec<ShardAddr>, next: Stamp },
+    UpdatePresenceWatermarks { owners: Vec<ShardAddr>, next: LoginSeq },
     /// 76: what a leader of the cluster's slot was started with (4.22).
     Cluster(Box<ClusterState>),
     /// A channel's record and lists, and the system accounts.
@@ -61,14 +61,14 @@ pub enum Command {
 
 /// In mail it is what it is in a log.
 impl Serialize for Command {
-    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        self.to_entry(Epoch(0)).serialize(to)
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.to_entry(Epoch(0)).serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for Command {
-    fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let entry = Self::from_entry(&Bytes::deserialize(from)?);
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let entry = Self::from_entry(&Bytes::deserialize(deserializer)?);
         entry.map(|(_, command)| command).map_err(|_| serde::de::Error::custom("not a command"))
     }
 }
@@ -83,14 +83,14 @@ pub enum Outcome {
         stale: bool,
     },
     /// A list was edited: the generation that the edit was about, and the index of the command.
-    Listed {
+    ListEdited {
         generation: u64,
         index: u64,
     },
     /// What became of an event of a message.
     Event(Box<EventOutcome>),
     /// The roll now in force.
-    Roll(Box<Roll>),
+    PresenceWatermarks(Box<PresenceWatermarks>),
     /// Policy forbids it: nothing changed.
     Refused(ReasonCode),
     /// What the proposer saw was not so any more: nothing changed.
@@ -98,46 +98,51 @@ pub enum Outcome {
     /// Its leader ended before it was committed: it may be applied or not.
     Unknown,
     /// A row the command needs is damaged: the slot must stop.
-    Damaged,
+    Corrupt,
 }
 
-/// Rows that a command reads, in the order of [`Command::reads`]; `None` = absent.
+/// Rows that a command reads, in the order of [`Command::read_keys`]; `None` = absent.
 pub type ReadRows = [Option<Bytes>];
 /// A row that a command writes; `None` = it goes.
 pub type WrittenRow = (Bytes, Option<Bytes>);
 
 /// Something that others keep in memory changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Touched {
+pub enum AppliedChange {
     /// A channel's record or a list of it; the record as it is now, what is owed to users, and lists, by generation, that came to
     /// their end.
-    Channel { channel: ChannelKey, record: Box<ChannelRecord>, owed: Option<Box<Owed>>, died: Vec<(u64, Dead)> },
+    Channel {
+        channel: ChannelKey,
+        record: Box<ChannelRecord>,
+        outbox_entry: Option<Box<OutboxEntry>>,
+        obsolete_lists: Vec<(u64, ObsoleteList)>,
+    },
     /// The system accounts.
     System,
     /// The state of the cluster.
     Cluster,
     /// What is owed to receivers, in the order of the changes.
-    Debts(Vec<ChangedDebt>),
+    HookTasks(Vec<ChangedHookTask>),
     /// More of this log is deleted, and the events of these client_msg_nos.
-    Deletions { channel: ChannelKey, generation: u64, numbers: Vec<Text> },
+    Deletions { channel: ChannelKey, generation: u64, client_msg_nos: Vec<Text> },
 }
 
 /// What applying a command gives.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Applied {
+pub struct ApplyResult {
     pub outcome: Outcome,
     /// Each key once.
     pub written: Vec<WrittenRow>,
-    pub touched: Option<Touched>,
+    pub applied_change: Option<AppliedChange>,
 }
 
-impl Applied {
+impl ApplyResult {
     pub(super) const fn done(written: Vec<WrittenRow>) -> Self {
-        Self::with(Outcome::Done, written)
+        Self::new(Outcome::Done, written)
     }
 
-    const fn with(outcome: Outcome, written: Vec<WrittenRow>) -> Self {
-        Self { outcome, written, touched: None }
+    const fn new(outcome: Outcome, written: Vec<WrittenRow>) -> Self {
+        Self { outcome, written, applied_change: None }
     }
 }
 
@@ -146,7 +151,7 @@ fn put_leader(leader: Replica, incarnation: Incarnation, out: &mut Vec<u8>) {
     put_u64(incarnation.0, out);
 }
 
-fn get_leader(r: &mut Row) -> Result<(Replica, Incarnation), Damaged> {
+fn get_leader(r: &mut RowReader) -> Result<(Replica, Incarnation), CorruptRow> {
     Ok((get_replica(r)?, Incarnation(r.u64()?)))
 }
 
@@ -164,7 +169,7 @@ impl Command {
             Self::ElectSole { .. } => 61,
             Self::SetDirectoryReady { .. } => 62,
             Self::UpsertMembership { .. } => 63,
-            Self::Roll { .. } => 75,
+            Self::UpdatePresenceWatermarks { .. } => 75,
             Self::Cluster(_) => 76,
             Self::Lists(c) => c.kind(),
             Self::User(c) => c.kind(),
@@ -198,29 +203,29 @@ impl Command {
                     out.extend_from_slice(&v.to_be_bytes());
                 }
             }
-            Self::Roll { owners, next } => {
-                put_all(owners, &mut out, |owner, out| put_u64(owner.0, out));
+            Self::UpdatePresenceWatermarks { owners, next } => {
+                put_vec(owners, &mut out, |owner, out| put_u64(owner.0, out));
                 next.put(&mut out);
             }
-            Self::Cluster(state) => state.body(&mut out),
+            Self::Cluster(state) => state.encode_body(&mut out),
             Self::Lists(c) => c.put(&mut out),
             Self::User(c) => c.put(&mut out),
             Self::Hooks(c) => c.put(&mut out),
             Self::Events(c) => c.put(&mut out),
             Self::Retention(c) => c.put(&mut out),
         }
-        seal(&mut out, 0);
+        append_checksum(&mut out, 0);
         Bytes::from(out)
     }
 
     /// # Errors
     /// The entry is damaged, or of a kind this version does not know: the slot must stop (4.13).
-    pub fn from_entry(entry: &Bytes) -> Result<(Epoch, Self), Damaged> {
-        let mut row = Row::open(entry, 1)?;
+    pub fn from_entry(entry: &Bytes) -> Result<(Epoch, Self), CorruptRow> {
+        let mut row = RowReader::open(entry, 1)?;
         let r = &mut row;
         let epoch = Epoch(r.u64()?);
         if r.u16()? != VERSION {
-            return Err(Damaged);
+            return Err(CorruptRow);
         }
         let command = match r.u16()? {
             1 => Self::UpsertDevice {
@@ -242,30 +247,33 @@ impl Command {
                 join_seq: r.u64()?,
                 now_ms: r.u64()?,
             },
-            75 => Self::Roll { owners: get_all(r, |r| r.u64().map(ShardAddr))?, next: Stamp::get(r)? },
-            76 => Self::Cluster(Box::new(ClusterState::parse(r)?)),
+            75 => Self::UpdatePresenceWatermarks {
+                owners: get_vec(r, |r| r.u64().map(ShardAddr))?,
+                next: LoginSeq::get(r)?,
+            },
+            76 => Self::Cluster(Box::new(ClusterState::decode_body(r)?)),
             HookCommand::KIND => Self::Hooks(HookCommand::get(r)?),
             kind @ 80..=82 => Self::Retention(RetentionCommand::get(kind, r)?),
             kind @ (43 | 68 | 69) => Self::Events(EventCommand::get(kind, r)?),
             kind => match ListCommand::get(kind, r)? {
                 Some(command) => Self::Lists(command),
-                None => Self::User(UserCommand::get(kind, r)?.ok_or(Damaged)?),
+                None => Self::User(UserCommand::get(kind, r)?.ok_or(CorruptRow)?),
             },
         };
-        row.end()?;
+        row.finish()?;
         // A key takes a byte at least.
-        if entry.len() > limits::READ_SET_MAX && command.reads(SlotId(0)).len() > limits::READ_SET_MAX {
-            return Err(Damaged);
+        if entry.len() > limits::READ_SET_MAX && command.read_keys(SlotId(0)).len() > limits::READ_SET_MAX {
+            return Err(CorruptRow);
         }
         Ok((epoch, command))
     }
 
     /// The `meta` keys that deciding and applying this command need (decisions A4).
     #[must_use]
-    pub fn reads(&self, slot: SlotId) -> Vec<Bytes> {
+    pub fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
             Self::UpsertDevice { uid, flag, .. } => {
-                vec![keys::record(slot, &person(uid)), keys::device(slot, uid, *flag)]
+                vec![keys::record(slot, &person_key(uid)), keys::device(slot, uid, *flag)]
             }
             Self::Assign { channel, .. } | Self::ElectSole { channel, .. } => {
                 vec![keys::assignment(slot, channel)]
@@ -274,19 +282,19 @@ impl Command {
             Self::UpsertMembership { uid, channel, .. } => {
                 vec![keys::membership(slot, uid, channel)]
             }
-            Self::Roll { .. } => vec![keys::single(slot, keys::table::ROLL)],
-            Self::Cluster(_) => vec![keys::single(slot, keys::table::CLUSTER)],
-            Self::Lists(c) => c.reads(slot),
-            Self::User(c) => c.reads(slot),
-            Self::Hooks(c) => c.reads(slot),
-            Self::Events(c) => c.reads(slot),
-            Self::Retention(c) => c.reads(slot),
+            Self::UpdatePresenceWatermarks { .. } => vec![keys::singleton(slot, keys::table::PRESENCE_WATERMARKS)],
+            Self::Cluster(_) => vec![keys::singleton(slot, keys::table::CLUSTER)],
+            Self::Lists(c) => c.read_keys(slot),
+            Self::User(c) => c.read_keys(slot),
+            Self::Hooks(c) => c.read_keys(slot),
+            Self::Events(c) => c.read_keys(slot),
+            Self::Retention(c) => c.read_keys(slot),
         }
     }
 
     /// The channel that it deleted, as `outcome` says, and which generation of it.
     #[must_use]
-    pub fn deleted(&self, outcome: &Outcome) -> Option<(ChannelKey, u64)> {
+    pub fn deleted_channel(&self, outcome: &Outcome) -> Option<(ChannelKey, u64)> {
         match (self, outcome) {
             (
                 Self::Assign { channel, command: AssignCommand::Delete { generation, .. } },
@@ -299,25 +307,25 @@ impl Command {
     /// Applies the command of entry `index`. `rows` answers [`Self::reads`]. What it writes, it has read, or the key holds `index`,
     /// so that there was no such row.
     #[must_use]
-    pub fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Applied {
-        self.try_apply(slot, index, rows).unwrap_or_else(|Damaged| Applied::with(Outcome::Damaged, Vec::new()))
+    pub fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> ApplyResult {
+        self.try_apply(slot, index, rows).unwrap_or_else(|CorruptRow| ApplyResult::new(Outcome::Corrupt, Vec::new()))
     }
 
-    fn try_apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<Applied, Damaged> {
+    fn try_apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
         let row = rows.first().cloned().flatten();
         let assigned = |channel: &ChannelKey, assignment: Option<Assignment>, stale: bool| {
             let assignment = assignment.unwrap_or_default();
             let written = (!stale).then(|| (keys::assignment(slot, channel), Some(assignment.to_bytes())));
-            Applied::with(Outcome::Assigned { assignment, stale }, written.into_iter().collect())
+            ApplyResult::new(Outcome::Assigned { assignment, stale }, written.into_iter().collect())
         };
         Ok(match self {
             Self::UpsertDevice { uid, flag, device } => {
                 let flags = row.map(|r| ChannelRecord::decode(&r)).transpose()?.unwrap_or_default().flags;
                 if flags.ban || flags.disband {
                     let reason = if flags.ban { ReasonCode::BAN } else { ReasonCode::DISBAND };
-                    return Ok(Applied::with(Outcome::Refused(reason), Vec::new()));
+                    return Ok(ApplyResult::new(Outcome::Refused(reason), Vec::new()));
                 }
-                Applied::done(vec![(keys::device(slot, uid, *flag), Some(device.to_bytes()))])
+                ApplyResult::done(vec![(keys::device(slot, uid, *flag), Some(device.to_bytes()))])
             }
             Self::Assign { channel, command } => {
                 let old = row.map(|r| Assignment::decode(&r)).transpose()?;
@@ -330,35 +338,46 @@ impl Command {
                 let Some(mut a) = row.map(|r| Assignment::decode(&r)).transpose()? else {
                     return Ok(assigned(channel, None, true));
                 };
-                let holds = a.generation == *generation && a.epoch == *epoch && !a.deleted && a.voters == [*leader];
-                let above = epoch.0.checked_add(1).filter(|_| holds);
-                if let Some(above) = above {
-                    a.epoch = Epoch(above);
+                let precondition_holds =
+                    a.generation == *generation && a.epoch == *epoch && !a.deleted && a.voters == [*leader];
+                let next_epoch = epoch.0.checked_add(1).filter(|_| precondition_holds);
+                if let Some(next_epoch) = next_epoch {
+                    a.epoch = Epoch(next_epoch);
                     a.leader = Some((*leader, *incarnation));
                 }
-                assigned(channel, Some(a), above.is_none())
+                assigned(channel, Some(a), next_epoch.is_none())
             }
             Self::SetDirectoryReady { channel } => {
                 let meta = ChannelMeta { directory_ready: true };
-                Applied::done(vec![(keys::channel_meta(slot, channel), Some(meta.to_bytes()))])
+                ApplyResult::done(vec![(keys::channel_meta(slot, channel), Some(meta.to_bytes()))])
             }
             Self::UpsertMembership { uid, channel, version, join_seq, now_ms } => {
                 let old = row.map(|r| Membership::decode(&r)).transpose()?;
-                let join = Join { live: true, last: join_seq.saturating_sub(1), unread: true, ..Join::default() };
-                let m = reduce_membership(old, *version, join, *now_ms);
+                let change = MembershipChange {
+                    live: true,
+                    last_seq: join_seq.saturating_sub(1),
+                    unread: true,
+                    ..MembershipChange::default()
+                };
+                let m = reduce_membership(old, *version, change, *now_ms);
                 let written = m.map(|m| (keys::membership(slot, uid, channel), Some(m.to_bytes())));
-                Applied::done(written.into_iter().collect())
+                ApplyResult::done(written.into_iter().collect())
             }
-            Self::Roll { owners, next } => {
-                let roll = row.map(|r| Roll::decode(&r)).transpose()?.unwrap_or_default().with_only(owners, *next);
-                let written = vec![(keys::single(slot, keys::table::ROLL), Some(roll.to_bytes()))];
-                Applied::with(Outcome::Roll(Box::new(roll)), written)
+            Self::UpdatePresenceWatermarks { owners, next } => {
+                let watermarks = row
+                    .map(|r| PresenceWatermarks::decode(&r))
+                    .transpose()?
+                    .unwrap_or_default()
+                    .with_owners(owners, *next);
+                let written =
+                    vec![(keys::singleton(slot, keys::table::PRESENCE_WATERMARKS), Some(watermarks.to_bytes()))];
+                ApplyResult::new(Outcome::PresenceWatermarks(Box::new(watermarks)), written)
             }
-            Self::Cluster(state) => match state.after(row.map(|r| ClusterState::decode(&r)).transpose()?.as_ref()) {
-                None => Applied::with(Outcome::Stale, Vec::new()),
+            Self::Cluster(state) => match state.apply_to(row.map(|r| ClusterState::decode(&r)).transpose()?.as_ref()) {
+                None => ApplyResult::new(Outcome::Stale, Vec::new()),
                 Some(new) => {
-                    let written = vec![(keys::single(slot, keys::table::CLUSTER), Some(new.to_bytes()))];
-                    Applied { touched: Some(Touched::Cluster), ..Applied::done(written) }
+                    let written = vec![(keys::singleton(slot, keys::table::CLUSTER), Some(new.to_bytes()))];
+                    ApplyResult { applied_change: Some(AppliedChange::Cluster), ..ApplyResult::done(written) }
                 }
             },
             Self::Lists(c) => c.apply(slot, index, rows)?,
@@ -374,35 +393,35 @@ impl Command {
 mod tests {
     use crate::tables::command::*;
 
-    use crate::lists::{ChannelFlags, HandOut, List, ListHead};
+    use crate::lists::{ChannelFlags, ListHead, ListKind, UnackedCommands};
     use crate::tables::lists::{ListEdit, ListOp};
     use wukong_base::ids::{NodeId, StoreId};
 
     const SLOT: SlotId = SlotId(3);
 
     fn create(incarnation: u64) -> Command {
-        let voters = vec![me()];
-        let command = AssignCommand::Create { voters, leader: me(), incarnation: Incarnation(incarnation) };
+        let voters = vec![local_replica()];
+        let command = AssignCommand::Create { voters, leader: local_replica(), incarnation: Incarnation(incarnation) };
         Command::Assign { channel: channel(), command }
     }
 
     fn edit(op: ListOp) -> Command {
-        let (list, uids) = (List::Denied, vec!["u".into()]);
-        let join = Join { last: 3, last_command: 2, ..Join::default() };
+        let (list, uids) = (ListKind::Denied, vec!["u".into()]);
+        let change = MembershipChange { last_seq: 3, last_command_seq: 2, ..MembershipChange::default() };
         let channel = channel();
-        Command::Lists(ListCommand::Change(ListEdit {
+        Command::Lists(ListCommand::Edit(ListEdit {
             channel,
             list,
             op,
             generation: 6,
-            members: 7,
-            join,
+            members_generation: 7,
+            membership_change: change,
             now_ms: 5,
             uids,
         }))
     }
 
-    fn me() -> Replica {
+    fn local_replica() -> Replica {
         Replica { node: NodeId(1), store: StoreId(5) }
     }
 
@@ -411,46 +430,47 @@ mod tests {
     }
 
     /// The entry with other bytes at its end.
-    fn ended(command: &Command, cut: usize, end: &[u8]) -> Bytes {
+    fn entry_with_tail(command: &Command, truncate_by: usize, tail: &[u8]) -> Bytes {
         let mut entry = command.to_entry(Epoch(7)).to_vec();
-        entry.truncate(entry.len() - 4 - cut);
-        entry.extend_from_slice(end);
-        seal(&mut entry, 0);
+        entry.truncate(entry.len() - 4 - truncate_by);
+        entry.extend_from_slice(tail);
+        append_checksum(&mut entry, 0);
         entry.into()
     }
 
     #[test]
-    fn an_entry_has_one_form() {
-        let read = |back: &[u8]| {
-            let command = UserCommand::Read { uid: "u".into(), channel: channel(), to: 1, back: true, now_ms: 5 };
-            Command::from_entry(&ended(&Command::User(command), 9, &[back, &[0; 8]].concat()))
+    fn non_canonical_or_oversized_entry_is_rejected() {
+        let read = |allow_rewind: &[u8]| {
+            let command =
+                UserCommand::SetReadSeq { uid: "u".into(), channel: channel(), to: 1, allow_rewind: true, now_ms: 5 };
+            Command::from_entry(&entry_with_tail(&Command::User(command), 9, &[allow_rewind, &[0; 8]].concat()))
         };
         assert!(read(&[0]).is_ok() && read(&[1]).is_ok());
-        assert_eq!(read(&[2]), Err(Damaged));
-        assert_eq!(Command::from_entry(&ended(&create(2), 0, &[0])), Err(Damaged), "nothing follows");
+        assert_eq!(read(&[2]), Err(CorruptRow));
+        assert_eq!(Command::from_entry(&entry_with_tail(&create(2), 0, &[0])), Err(CorruptRow), "nothing follows");
         let system = |n| Command::Lists(ListCommand::System { uids: vec![Text::EMPTY; n], add: true });
         assert!(Command::from_entry(&system(limits::READ_SET_MAX).to_entry(Epoch(7))).is_ok());
-        let many = system(limits::READ_SET_MAX + 1).to_entry(Epoch(7));
-        assert_eq!(Command::from_entry(&many), Err(Damaged), "more than a slot reads for one");
+        let oversized = system(limits::READ_SET_MAX + 1).to_entry(Epoch(7));
+        assert_eq!(Command::from_entry(&oversized), Err(CorruptRow), "more than a slot reads for one");
     }
 
     #[test]
-    fn counts_at_their_end_do_not_wrap() {
+    fn counters_do_not_wrap_at_maximum() {
         let mut record = ChannelRecord::default();
-        *record.list_mut(List::Denied) = ListHead { generation: 6, count: u64::MAX, ..ListHead::default() };
+        *record.list_mut(ListKind::Denied) = ListHead { generation: 6, count: u64::MAX, ..ListHead::default() };
         let rows = [Some(record.to_bytes()), None];
-        assert_eq!(edit(ListOp::Add).apply(SLOT, 9, &rows).outcome, Outcome::Listed { generation: 6, index: 9 });
-        let leader = Some((me(), Incarnation(1)));
-        let voters = vec![me()];
+        assert_eq!(edit(ListOp::Add).apply(SLOT, 9, &rows).outcome, Outcome::ListEdited { generation: 6, index: 9 });
+        let leader = Some((local_replica(), Incarnation(1)));
+        let voters = vec![local_replica()];
         let last = Assignment { generation: 4, epoch: Epoch(u64::MAX), leader, voters, ..Assignment::default() };
         let (generation, epoch, incarnation) = (4, Epoch(u64::MAX), Incarnation(2));
-        let sole = Command::ElectSole { channel: channel(), generation, epoch, leader: me(), incarnation };
+        let sole = Command::ElectSole { channel: channel(), generation, epoch, leader: local_replica(), incarnation };
         let applied = sole.apply(SLOT, 9, &[Some(last.to_bytes())]);
         assert_eq!((applied.outcome, applied.written), (Outcome::Assigned { assignment: last, stale: true }, vec![]));
     }
 
     #[test]
-    fn commands_survive_the_log() {
+    fn commands_round_trip() {
         let all = [
             Command::UpsertDevice { uid: "u".into(), flag: 1, device: Device { token: "t".into(), level: 1 } },
             create(2),
@@ -458,7 +478,7 @@ mod tests {
                 channel: channel(),
                 generation: 4,
                 epoch: Epoch(1),
-                leader: me(),
+                leader: local_replica(),
                 incarnation: Incarnation(2),
             },
             Command::SetDirectoryReady { channel: channel() },
@@ -472,61 +492,80 @@ mod tests {
             edit(ListOp::Add),
             edit(ListOp::Remove),
             edit(ListOp::Replaced),
-            edit(ListOp::Set { by: 8, first: true, last: false }),
+            edit(ListOp::Set { staged_by: 8, first: true, last: false }),
             Command::Lists(ListCommand::System { uids: vec!["u".into()], add: true }),
-            Command::Lists(ListCommand::Paid { indexes: vec![4, 5] }),
-            Command::Lists(ListCommand::Sweep {
+            Command::Lists(ListCommand::CompleteOutbox { indexes: vec![4, 5] }),
+            Command::Lists(ListCommand::PurgeObsolete {
                 generation: 4,
-                dead: Dead { channel: channel(), list: List::Members },
+                obsolete: ObsoleteList { channel: channel(), list: ListKind::Members },
                 uids: vec!["u".into()],
                 last: true,
             }),
             Command::User(UserCommand::ClearTokens { uid: "u".into(), flags: vec![0, 1, 2] }),
-            Command::User(UserCommand::Memberships {
+            Command::User(UserCommand::UpdateMemberships {
                 channel: channel(),
                 version: 4,
-                join: Join { live: true, last: 3, last_command: 2, unread: true, anew: true },
+                membership_change: MembershipChange {
+                    live: true,
+                    last_seq: 3,
+                    last_command_seq: 2,
+                    unread: true,
+                    newly_added: true,
+                },
                 now_ms: 5,
                 uids: vec!["u".into(), "v".into()],
             }),
-            Command::User(UserCommand::Read { uid: "u".into(), channel: channel(), to: 4, back: true, now_ms: 5 }),
+            Command::User(UserCommand::SetReadSeq {
+                uid: "u".into(),
+                channel: channel(),
+                to: 4,
+                allow_rewind: true,
+                now_ms: 5,
+            }),
             Command::User(UserCommand::Hide { uid: "u".into(), channel: channel(), to: 4, now_ms: 5 }),
-            Command::User(UserCommand::Taken { uid: "u".into(), upto: vec![(channel(), 4)], handed: true }),
-            Command::User(UserCommand::HandOut { uid: "u".into(), handed: HandOut { upto: vec![(channel(), 4)] } }),
+            Command::User(UserCommand::AckCommands {
+                uid: "u".into(),
+                up_to: vec![(channel(), 4)],
+                clear_unacked: true,
+            }),
+            Command::User(UserCommand::SetUnackedCommands {
+                uid: "u".into(),
+                unacked: UnackedCommands { up_to: vec![(channel(), 4)] },
+            }),
         ];
         for c in all {
             assert_eq!(Command::from_entry(&c.to_entry(Epoch(7))), Ok((Epoch(7), c.clone())));
-            assert!(!c.reads(SLOT).is_empty());
+            assert!(!c.read_keys(SLOT).is_empty());
         }
     }
 
     #[test]
-    fn a_channel_is_created_once_and_elected_by_compare_and_set() {
+    fn channel_is_created_once_and_elected_by_compare_and_set() {
         let create = create(1);
-        let Applied { outcome, written, .. } = create.apply(SLOT, 9, &[None]);
+        let ApplyResult { outcome, written, .. } = create.apply(SLOT, 9, &[None]);
         let Outcome::Assigned { assignment, stale: false } = outcome else { panic!("{outcome:?}") };
         assert_eq!((assignment.generation, assignment.epoch), (9, Epoch(1)));
         let row = written[0].1.clone();
-        let again = create.apply(SLOT, 10, core::slice::from_ref(&row));
-        assert_eq!((again.outcome, again.written.len()), (Outcome::Assigned { assignment, stale: true }, 0));
+        let repeated = create.apply(SLOT, 10, core::slice::from_ref(&row));
+        assert_eq!((repeated.outcome, repeated.written.len()), (Outcome::Assigned { assignment, stale: true }, 0));
 
         let elect = |epoch| Command::ElectSole {
             channel: channel(),
             generation: 9,
             epoch: Epoch(epoch),
-            leader: me(),
+            leader: local_replica(),
             incarnation: Incarnation(2),
         };
-        let Applied { outcome, .. } = elect(1).apply(SLOT, 11, core::slice::from_ref(&row));
+        let ApplyResult { outcome, .. } = elect(1).apply(SLOT, 11, core::slice::from_ref(&row));
         let Outcome::Assigned { assignment, stale: false } = outcome else { panic!("{outcome:?}") };
-        assert_eq!((assignment.epoch, assignment.leader), (Epoch(2), Some((me(), Incarnation(2)))));
-        let Applied { outcome, written, .. } = elect(5).apply(SLOT, 12, &[row]);
+        assert_eq!((assignment.epoch, assignment.leader), (Epoch(2), Some((local_replica(), Incarnation(2)))));
+        let ApplyResult { outcome, written, .. } = elect(5).apply(SLOT, 12, &[row]);
         assert!(matches!(outcome, Outcome::Assigned { stale: true, .. }) && written.is_empty());
     }
 
     #[test]
-    fn a_damaged_row_stops_rather_than_guesses() {
+    fn corrupt_row_yields_corrupt_outcome() {
         let create = create(1);
-        assert_eq!(create.apply(SLOT, 1, &[Some(Bytes::from_static(b"junk"))]).outcome, Outcome::Damaged);
+        assert_eq!(create.apply(SLOT, 1, &[Some(Bytes::from_static(b"junk"))]).outcome, Outcome::Corrupt);
     }
 }

@@ -3,12 +3,13 @@
 //! A list's rows are keyed by its generation, which a command names as its proposer saw it: what it reads is known from its bytes.
 //! Should the list have begun anew meanwhile, nothing happens, and the proposer looks again.
 
-use super::command::{Applied, Outcome, ReadRows, Touched};
+use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows};
 use crate::keys;
 use crate::lists::{
-    ChannelFlags, ChannelRecord, Dead, Join, List, Listed, Owed, get_flags, get_join, get_uids, put_join, put_uids,
+    ChannelFlags, ChannelRecord, ListEntryRow, ListKind, MembershipChange, ObsoleteList, OutboxEntry, get_flags,
+    get_membership_change, get_uids, put_membership_change, put_uids,
 };
-use crate::rows::{Damaged, Format, Row, get_channel, put_channel, put_u64};
+use crate::rows::{CorruptRow, RowFormat, RowReader, get_channel, put_channel, put_u64};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -23,28 +24,28 @@ pub enum ListCommand {
     /// 10: sets `disband`, if there is a record.
     Disband { channel: ChannelKey, now_ms: u64 },
     /// 7: who is on a list.
-    Change(ListEdit),
+    Edit(ListEdit),
     /// 23, 24: system accounts.
     System { uids: Vec<Text>, add: bool },
     /// 64: the rows that these commands owed are committed.
-    Paid { indexes: Vec<u64> },
+    CompleteOutbox { indexes: Vec<u64> },
     /// 66: rows of a list that another one took the place of go; with the last ones, what is known of it.
-    Sweep { generation: u64, dead: Dead, uids: Vec<Text>, last: bool },
+    PurgeObsolete { generation: u64, obsolete: ObsoleteList, uids: Vec<Text>, last: bool },
 }
 
 /// An edit of a list: at most `limits::COMMAND_UIDS_MAX` uids, each once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListEdit {
     pub channel: ChannelKey,
-    pub list: List,
+    pub list: ListKind,
     pub op: ListOp,
     /// The generation that it is about; 0: the list has not begun.
     pub generation: u64,
     /// The generation of the members, where the edit asks who is one; 0: nobody is. Where members were replaced: that of the list being
     /// staged, whose members take part already.
-    pub members: u64,
+    pub members_generation: u64,
     /// The channel's end, for the membership rows of who joins.
-    pub join: Join,
+    pub membership_change: MembershipChange,
     pub now_ms: u64,
     pub uids: Vec<Text>,
 }
@@ -57,7 +58,7 @@ pub enum ListOp {
     /// Adds to a list that is to take the place of the one in force. The first edit begins it, and its index is the generation of the
     /// following ones; the last one puts it in force.
     Set {
-        by: u64,
+        staged_by: u64,
         first: bool,
         last: bool,
     },
@@ -72,25 +73,25 @@ impl ListOp {
             Self::Add => out.push(0),
             Self::Remove => out.push(1),
             Self::Replaced => out.push(2),
-            Self::Set { by, first, last } => {
+            Self::Set { staged_by, first, last } => {
                 out.push(4 | u8::from(first) | u8::from(last) << 1);
-                put_u64(by, out);
+                put_u64(staged_by, out);
             }
         }
     }
 
-    fn get(r: &mut Row) -> Result<Self, Damaged> {
+    fn get(r: &mut RowReader) -> Result<Self, CorruptRow> {
         match r.u8()? {
             0 => Ok(Self::Add),
             1 => Ok(Self::Remove),
             2 => Ok(Self::Replaced),
-            n @ 4..=7 => Ok(Self::Set { by: r.u64()?, first: n & 1 != 0, last: n & 2 != 0 }),
-            _ => Err(Damaged),
+            n @ 4..=7 => Ok(Self::Set { staged_by: r.u64()?, first: n & 1 != 0, last: n & 2 != 0 }),
+            _ => Err(CorruptRow),
         }
     }
 }
 
-fn decoded<T: Format>(row: Option<&Option<Bytes>>) -> Result<Option<T>, Damaged> {
+fn decode_row<T: RowFormat>(row: Option<&Option<Bytes>>) -> Result<Option<T>, CorruptRow> {
     row.and_then(Option::as_ref).map(T::decode).transpose()
 }
 
@@ -98,11 +99,11 @@ impl ListCommand {
     pub(super) const fn kind(&self) -> u16 {
         match self {
             Self::SetRecord { .. } => 6,
-            Self::Change(_) => 7,
+            Self::Edit(_) => 7,
             Self::Disband { .. } => 10,
             Self::System { .. } => 23,
-            Self::Paid { .. } => 64,
-            Self::Sweep { .. } => 66,
+            Self::CompleteOutbox { .. } => 64,
+            Self::PurgeObsolete { .. } => 66,
         }
     }
 
@@ -117,13 +118,13 @@ impl ListCommand {
                 put_channel(channel, out);
                 put_u64(*now_ms, out);
             }
-            Self::Change(e) => {
+            Self::Edit(e) => {
                 put_channel(&e.channel, out);
                 out.push(e.list as u8);
                 e.op.put(out);
                 put_u64(e.generation, out);
-                put_u64(e.members, out);
-                put_join(&e.join, out);
+                put_u64(e.members_generation, out);
+                put_membership_change(&e.membership_change, out);
                 put_u64(e.now_ms, out);
                 put_uids(&e.uids, out);
             }
@@ -131,158 +132,171 @@ impl ListCommand {
                 out.push(u8::from(*add));
                 put_uids(uids, out);
             }
-            Self::Paid { indexes } => {
+            Self::CompleteOutbox { indexes } => {
                 put_u64(indexes.len() as u64, out);
                 indexes.iter().for_each(|i| put_u64(*i, out));
             }
-            Self::Sweep { generation, dead, uids, last } => {
+            Self::PurgeObsolete { generation, obsolete, uids, last } => {
                 put_u64(*generation, out);
-                put_channel(&dead.channel, out);
-                out.extend_from_slice(&[dead.list as u8, u8::from(*last)]);
+                put_channel(&obsolete.channel, out);
+                out.extend_from_slice(&[obsolete.list as u8, u8::from(*last)]);
                 put_uids(uids, out);
             }
         }
     }
 
     /// `None`: of no kind that is known here.
-    pub(super) fn get(kind: u16, r: &mut Row) -> Result<Option<Self>, Damaged> {
+    pub(super) fn get(kind: u16, r: &mut RowReader) -> Result<Option<Self>, CorruptRow> {
         Ok(Some(match kind {
             6 => Self::SetRecord { channel: get_channel(r)?, flags: get_flags(r)?, now_ms: r.u64()? },
-            7 => Self::Change(ListEdit {
+            7 => Self::Edit(ListEdit {
                 channel: get_channel(r)?,
-                list: List::of(r.u8()?).ok_or(Damaged)?,
+                list: ListKind::from_u8(r.u8()?).ok_or(CorruptRow)?,
                 op: ListOp::get(r)?,
                 generation: r.u64()?,
-                members: r.u64()?,
-                join: get_join(r)?,
+                members_generation: r.u64()?,
+                membership_change: get_membership_change(r)?,
                 now_ms: r.u64()?,
                 uids: get_uids(r)?,
             }),
             10 => Self::Disband { channel: get_channel(r)?, now_ms: r.u64()? },
             23 => Self::System { add: r.flag()?, uids: get_uids(r)? },
-            64 => Self::Paid { indexes: (0..r.u64()?).map(|_| r.u64()).collect::<Result<_, _>>()? },
+            64 => Self::CompleteOutbox { indexes: (0..r.u64()?).map(|_| r.u64()).collect::<Result<_, _>>()? },
             66 => {
                 let (generation, channel) = (r.u64()?, get_channel(r)?);
-                let dead = Dead { channel, list: List::of(r.u8()?).ok_or(Damaged)? };
+                let obsolete = ObsoleteList { channel, list: ListKind::from_u8(r.u8()?).ok_or(CorruptRow)? };
                 let last = r.flag()?;
-                Self::Sweep { generation, dead, uids: get_uids(r)?, last }
+                Self::PurgeObsolete { generation, obsolete, uids: get_uids(r)?, last }
             }
             _ => return Ok(None),
         }))
     }
 
     /// The keys that it reads. Rows keyed by the index of the entry itself are known to be absent.
-    pub(super) fn reads(&self, slot: SlotId) -> Vec<Bytes> {
+    pub(super) fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
             Self::SetRecord { channel, .. } | Self::Disband { channel, .. } => vec![keys::record(slot, channel)],
-            Self::Change(e) => e.reads(slot),
+            Self::Edit(e) => e.read_keys(slot),
             Self::System { uids, .. } => uids.iter().map(|u| keys::system(slot, u)).collect(),
-            Self::Paid { indexes } => indexes.iter().map(|i| keys::owed(slot, *i)).collect(),
-            Self::Sweep { generation, dead, uids, .. } => {
-                let row = |u| keys::listed(slot, &dead.channel, dead.list, *generation, u);
-                core::iter::once(keys::dead(slot, *generation)).chain(uids.iter().map(|u| row(u))).collect()
+            Self::CompleteOutbox { indexes } => indexes.iter().map(|i| keys::outbox_entry(slot, *i)).collect(),
+            Self::PurgeObsolete { generation, obsolete, uids, .. } => {
+                let row = |u| keys::list_entry(slot, &obsolete.channel, obsolete.list, *generation, u);
+                core::iter::once(keys::obsolete_list(slot, *generation)).chain(uids.iter().map(|u| row(u))).collect()
             }
         }
     }
 
-    pub(super) fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<Applied, Damaged> {
-        let record = || decoded::<ChannelRecord>(rows.first());
+    pub(super) fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        let record = || decode_row::<ChannelRecord>(rows.first());
         Ok(match self {
             Self::SetRecord { channel, flags, now_ms } => {
                 let mut record = record()?.unwrap_or_default();
                 record.flags = *flags;
-                written(slot, channel, record, index, *now_ms, Vec::new())
+                write_record(slot, channel, record, index, *now_ms, Vec::new())
             }
             Self::Disband { channel, now_ms } => match record()? {
-                None => Applied::done(Vec::new()),
+                None => ApplyResult::done(Vec::new()),
                 Some(mut record) => {
                     record.flags.disband = true;
-                    written(slot, channel, record, index, *now_ms, Vec::new())
+                    write_record(slot, channel, record, index, *now_ms, Vec::new())
                 }
             },
-            Self::Change(e) => e.apply(slot, index, rows)?,
+            Self::Edit(e) => e.apply(slot, index, rows)?,
             Self::System { uids, add } => {
-                let row = add.then(|| Listed::default().to_bytes());
+                let row = add.then(|| ListEntryRow::default().to_bytes());
                 let written = uids.iter().map(|u| (keys::system(slot, u), row.clone())).collect();
-                Applied { touched: Some(Touched::System), ..Applied::done(written) }
+                ApplyResult { applied_change: Some(AppliedChange::System), ..ApplyResult::done(written) }
             }
-            Self::Paid { indexes } => Applied::done(indexes.iter().map(|i| (keys::owed(slot, *i), None)).collect()),
-            Self::Sweep { last, .. } => {
+            Self::CompleteOutbox { indexes } => {
+                ApplyResult::done(indexes.iter().map(|i| (keys::outbox_entry(slot, *i), None)).collect())
+            }
+            Self::PurgeObsolete { last, .. } => {
                 let keep = usize::from(!*last);
-                Applied::done(self.reads(slot).into_iter().skip(keep).map(|key| (key, None)).collect())
+                ApplyResult::done(self.read_keys(slot).into_iter().skip(keep).map(|key| (key, None)).collect())
             }
         })
     }
 }
 
 /// The record with what else changes.
-fn written(
+fn write_record(
     slot: SlotId,
     channel: &ChannelKey,
     mut record: ChannelRecord,
     index: u64,
     now_ms: u64,
     mut rows: Vec<(Bytes, Option<Bytes>)>,
-) -> Applied {
+) -> ApplyResult {
     if record.version == 0 {
         record.created_ms = now_ms;
     }
     record.version = index;
     record.updated_ms = now_ms;
     rows.push((keys::record(slot, channel), Some(record.to_bytes())));
-    let touched =
-        Some(Touched::Channel { channel: channel.clone(), record: record.into(), owed: None, died: Vec::new() });
-    Applied { touched, ..Applied::done(rows) }
+    let applied_change = Some(AppliedChange::Channel {
+        channel: channel.clone(),
+        record: record.into(),
+        outbox_entry: None,
+        obsolete_lists: Vec::new(),
+    });
+    ApplyResult { applied_change, ..ApplyResult::done(rows) }
 }
 
 impl ListEdit {
     /// Whether the edit asks which of the uids are members.
-    fn asks_members(&self) -> bool {
-        let asks = match self.list {
-            List::Denied => matches!(self.op, ListOp::Remove | ListOp::Replaced),
-            List::Members => self.op == ListOp::Replaced,
-            List::Allowed => false,
+    fn needs_member_rows(&self) -> bool {
+        let needs = match self.list {
+            ListKind::Denied => matches!(self.op, ListOp::Remove | ListOp::Replaced),
+            ListKind::Members => self.op == ListOp::Replaced,
+            ListKind::Allowed => false,
         };
-        asks && self.members != 0
+        needs && self.members_generation != 0
     }
 
-    fn begins(&self) -> bool {
+    fn starts_generation(&self) -> bool {
         self.generation == 0 || matches!(self.op, ListOp::Set { first: true, .. })
     }
 
-    fn reads(&self, slot: SlotId) -> Vec<Bytes> {
+    fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         let mut keys = vec![keys::record(slot, &self.channel)];
-        if !self.begins() {
-            keys.extend(self.uids.iter().map(|u| keys::listed(slot, &self.channel, self.list, self.generation, u)));
+        if !self.starts_generation() {
+            keys.extend(self.uids.iter().map(|u| keys::list_entry(slot, &self.channel, self.list, self.generation, u)));
         }
-        if self.asks_members() {
-            keys.extend(self.uids.iter().map(|u| keys::listed(slot, &self.channel, List::Members, self.members, u)));
+        if self.needs_member_rows() {
+            keys.extend(
+                self.uids
+                    .iter()
+                    .map(|u| keys::list_entry(slot, &self.channel, ListKind::Members, self.members_generation, u)),
+            );
         }
         keys
     }
 
-    fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<Applied, Damaged> {
-        let mut record = decoded::<ChannelRecord>(rows.first())?.unwrap_or_default();
-        let members = record.list(List::Members);
-        let members = if self.list == List::Members { members.staged } else { members.generation };
+    fn apply(&self, slot: SlotId, index: u64, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        let mut record = decode_row::<ChannelRecord>(rows.first())?.unwrap_or_default();
+        let members = record.list(ListKind::Members);
+        let members_generation = if self.list == ListKind::Members { members.staged } else { members.generation };
         let head = record.list_mut(self.list);
-        let holds = match self.op {
-            ListOp::Set { by, first, .. } => first || (head.staged == self.generation && head.staged_by == by),
+        let precondition_holds = match self.op {
+            ListOp::Set { staged_by, first, .. } => {
+                first || (head.staged == self.generation && head.staged_by == staged_by)
+            }
             _ => head.generation == self.generation,
         };
-        let of_members = self.asks_members() || (self.list == List::Members && self.op == ListOp::Replaced);
-        if !holds || (of_members && members != self.members) {
-            return Ok(Applied { outcome: Outcome::Stale, ..Applied::done(Vec::new()) });
+        let depends_on_members =
+            self.needs_member_rows() || (self.list == ListKind::Members && self.op == ListOp::Replaced);
+        if !precondition_holds || (depends_on_members && members_generation != self.members_generation) {
+            return Ok(ApplyResult { outcome: Outcome::Stale, ..ApplyResult::done(Vec::new()) });
         }
-        let generation = if self.begins() { index } else { self.generation };
-        let there = if self.begins() { &[][..] } else { &rows[1..=self.uids.len()] };
+        let generation = if self.starts_generation() { index } else { self.generation };
+        let existing = if self.starts_generation() { &[][..] } else { &rows[1..=self.uids.len()] };
         let add = self.op != ListOp::Remove;
-        let (mut changed, mut died) = (Vec::new(), Vec::new());
-        let row = add.then(|| Listed { since_ms: self.now_ms }.to_bytes());
+        let (mut changed, mut obsolete_generations) = (Vec::new(), Vec::new());
+        let row = add.then(|| ListEntryRow { since_ms: self.now_ms }.to_bytes());
         let edited = if self.op == ListOp::Replaced { &[][..] } else { &self.uids[..] };
         for (i, uid) in edited.iter().enumerate() {
-            if there.get(i).is_some_and(Option::is_some) != add {
-                changed.push((keys::listed(slot, &self.channel, self.list, generation, uid), row.clone()));
+            if existing.get(i).is_some_and(Option::is_some) != add {
+                changed.push((keys::list_entry(slot, &self.channel, self.list, generation, uid), row.clone()));
             }
         }
         let n = changed.len() as u64;
@@ -290,80 +304,87 @@ impl ListEdit {
             ListOp::Add => (head.generation, head.count) = (generation, head.count.saturating_add(n)),
             ListOp::Remove => head.count = head.count.saturating_sub(n),
             ListOp::Replaced => {}
-            ListOp::Set { by, first, last } => {
+            ListOp::Set { staged_by, first, last } => {
                 let count = if first { n } else { head.staged_count.saturating_add(n) };
-                died.extend((first && head.staged != 0).then_some(head.staged));
-                died.extend((last && head.generation != 0).then_some(head.generation));
-                (head.staged, head.staged_by, head.staged_count) = (generation, by, count);
+                obsolete_generations.extend((first && head.staged != 0).then_some(head.staged));
+                obsolete_generations.extend((last && head.generation != 0).then_some(head.generation));
+                (head.staged, head.staged_by, head.staged_count) = (generation, staged_by, count);
                 if last {
                     (head.generation, head.count) = (generation, count);
                     (head.staged, head.staged_by, head.staged_count) = (0, 0, 0);
                 }
             }
         }
-        let join = Join { anew: self.list == List::Members && self.op == ListOp::Add, ..self.join };
-        let owed = self.owed(rows).map(|uids| Owed { channel: self.channel.clone(), join, uids });
-        if let Some(owed) = &owed {
-            changed.push((keys::owed(slot, index), Some(owed.to_bytes())));
+        let membership_change = MembershipChange {
+            newly_added: self.list == ListKind::Members && self.op == ListOp::Add,
+            ..self.membership_change
+        };
+        let outbox_entry =
+            self.outbox_uids(rows).map(|uids| OutboxEntry { channel: self.channel.clone(), membership_change, uids });
+        if let Some(outbox_entry) = &outbox_entry {
+            changed.push((keys::outbox_entry(slot, index), Some(outbox_entry.to_bytes())));
         }
-        let dead = Dead { channel: self.channel.clone(), list: self.list };
-        changed.extend(died.iter().map(|g| (keys::dead(slot, *g), Some(dead.to_bytes()))));
-        let mut applied = written(slot, &self.channel, record, index, self.now_ms, changed);
-        if let Some(Touched::Channel { owed: owes, died: dies, .. }) = &mut applied.touched {
-            *owes = owed.map(Into::into);
-            *dies = died.into_iter().map(|generation| (generation, dead.clone())).collect();
+        let obsolete = ObsoleteList { channel: self.channel.clone(), list: self.list };
+        changed.extend(obsolete_generations.iter().map(|g| (keys::obsolete_list(slot, *g), Some(obsolete.to_bytes()))));
+        let mut applied = write_record(slot, &self.channel, record, index, self.now_ms, changed);
+        if let Some(AppliedChange::Channel { outbox_entry: entry_field, obsolete_lists: obsolete_field, .. }) =
+            &mut applied.applied_change
+        {
+            *entry_field = outbox_entry.map(Into::into);
+            *obsolete_field =
+                obsolete_generations.into_iter().map(|generation| (generation, obsolete.clone())).collect();
         }
-        applied.outcome = Outcome::Listed { generation, index };
+        applied.outcome = Outcome::ListEdited { generation, index };
         Ok(applied)
     }
 
     /// Whose membership rows follow (6.2.4, 6.2.5, 6.2.8).
-    fn owed(&self, rows: &ReadRows) -> Option<Vec<Text>> {
-        let of_person = self.channel.kind == channel_type::PERSON;
+    fn outbox_uids(&self, rows: &ReadRows) -> Option<Vec<Text>> {
+        let is_person = self.channel.kind == channel_type::PERSON;
         if self.channel.kind == channel_type::LIVE || self.uids.is_empty() {
             return None;
         }
         match (self.list, self.op) {
             // Who is a member already keeps what they have.
-            (List::Members, ListOp::Add) if !of_person && !self.begins() => {
+            (ListKind::Members, ListOp::Add) if !is_person && !self.starts_generation() => {
                 let new = self.uids.iter().zip(&rows[1..]).filter(|(_, row)| row.is_none());
                 Some(new.map(|(u, _)| u.clone()).collect::<Vec<_>>()).filter(|new| !new.is_empty())
             }
-            (List::Members, ListOp::Replaced) if !of_person => {
-                let gone = self.uids.iter().enumerate().filter(|(i, _)| !self.is_listed(rows, *i));
-                Some(gone.map(|(_, u)| u.clone()).collect::<Vec<_>>()).filter(|gone| !gone.is_empty())
+            (ListKind::Members, ListOp::Replaced) if !is_person => {
+                let removed = self.uids.iter().enumerate().filter(|(i, _)| !self.is_listed(rows, *i));
+                Some(removed.map(|(_, u)| u.clone()).collect::<Vec<_>>()).filter(|removed| !removed.is_empty())
             }
-            (List::Members, _) if !of_person => Some(self.uids.clone()),
-            (List::Denied, ListOp::Add | ListOp::Set { .. }) if !of_person => Some(self.uids.clone()),
-            (List::Denied, ListOp::Remove | ListOp::Replaced) if !of_person => {
+            (ListKind::Members, _) if !is_person => Some(self.uids.clone()),
+            (ListKind::Denied, ListOp::Add | ListOp::Set { .. }) if !is_person => Some(self.uids.clone()),
+            (ListKind::Denied, ListOp::Remove | ListOp::Replaced) if !is_person => {
                 let uids: Vec<Text> = self
                     .uids
                     .iter()
                     .enumerate()
-                    .filter(|(i, u)| self.comes_back(rows, *i, u))
+                    .filter(|(i, u)| self.rejoins(rows, *i, u))
                     .map(|(_, u)| u.clone())
                     .collect();
                 (!uids.is_empty()).then_some(uids)
             }
-            (List::Allowed, ListOp::Add) if of_person => Some(self.uids.clone()),
+            (ListKind::Allowed, ListOp::Add) if is_person => Some(self.uids.clone()),
             _ => None,
         }
     }
 
     /// Whether the uid at `i`, who was on a list of members, is on the one in force, or on the one being staged.
     fn is_listed(&self, rows: &ReadRows, i: usize) -> bool {
-        let lists = usize::from(!self.begins()) + usize::from(self.asks_members());
+        let lists = usize::from(!self.starts_generation()) + usize::from(self.needs_member_rows());
         (0..lists).any(|list| rows.get(1 + list * self.uids.len() + i).is_some_and(Option::is_some))
     }
 
     /// Whether the uid at `i`, who was denied, takes part in the channel again.
-    fn comes_back(&self, rows: &ReadRows, i: usize, uid: &Text) -> bool {
-        let there = |at: usize| rows.get(at + i).is_some_and(Option::is_some);
-        let behind = if self.begins() { 1 } else { 1 + self.uids.len() };
-        let still_denied = self.op == ListOp::Replaced && !self.begins() && there(1);
-        let takes_part =
-            (self.asks_members() && there(behind)) || kind::participants(&self.channel, false).any(|p| *p == **uid);
-        takes_part && !still_denied
+    fn rejoins(&self, rows: &ReadRows, i: usize, uid: &Text) -> bool {
+        let exists = |at: usize| rows.get(at + i).is_some_and(Option::is_some);
+        let members_offset = if self.starts_generation() { 1 } else { 1 + self.uids.len() };
+        let still_denied = self.op == ListOp::Replaced && !self.starts_generation() && exists(1);
+        let is_participant = (self.needs_member_rows() && exists(members_offset))
+            || kind::participants(&self.channel, false).any(|p| *p == **uid);
+        is_participant && !still_denied
     }
 }
 
@@ -379,8 +400,18 @@ mod tests {
 
     fn edit(op: ListOp, generation: u64, uids: &[&str]) -> ListEdit {
         let uids = uids.iter().map(|u| Text::from(*u)).collect();
-        let join = Join { live: op != ListOp::Remove, last: 4, ..Join::default() };
-        ListEdit { channel: group(), list: List::Members, op, generation, members: 0, join, now_ms: 9, uids }
+        let membership_change =
+            MembershipChange { live: op != ListOp::Remove, last_seq: 4, ..MembershipChange::default() };
+        ListEdit {
+            channel: group(),
+            list: ListKind::Members,
+            op,
+            generation,
+            members_generation: 0,
+            membership_change,
+            now_ms: 9,
+            uids,
+        }
     }
 
     /// A table of rows, as the slot keeps them.
@@ -389,7 +420,7 @@ mod tests {
 
     impl Rows {
         fn apply(&mut self, index: u64, command: &ListCommand) -> Outcome {
-            let rows: Vec<_> = command.reads(SLOT).iter().map(|k| self.0.get(k).cloned()).collect();
+            let rows: Vec<_> = command.read_keys(SLOT).iter().map(|k| self.0.get(k).cloned()).collect();
             let applied = command.apply(SLOT, index, &rows).expect("whole rows");
             for (key, row) in applied.written {
                 match row {
@@ -401,7 +432,7 @@ mod tests {
         }
 
         fn edit(&mut self, index: u64, e: ListEdit) -> Outcome {
-            self.apply(index, &ListCommand::Change(e))
+            self.apply(index, &ListCommand::Edit(e))
         }
 
         fn record(&self) -> ChannelRecord {
@@ -409,16 +440,16 @@ mod tests {
         }
 
         fn members(&self) -> Vec<Text> {
-            let (from, to) = keys::listed_range(SLOT, &group(), List::Members, self.record().lists[0].generation, "");
-            self.0.range(from..to).map(|(k, _)| keys::parse_listed(k, &group()).expect("a uid")).collect()
+            let (from, to) = keys::list_range(SLOT, &group(), ListKind::Members, self.record().lists[0].generation, "");
+            self.0.range(from..to).map(|(k, _)| keys::parse_list_entry(k, &group()).expect("a uid")).collect()
         }
     }
 
     #[test]
-    fn lists_count_who_is_on_them() {
+    fn list_count_tracks_adds_and_removes() {
         let mut rows = Rows::default();
-        assert_eq!(rows.edit(5, edit(ListOp::Add, 0, &["a", "b"])), Outcome::Listed { generation: 5, index: 5 });
-        assert_eq!(rows.edit(6, edit(ListOp::Add, 5, &["b", "c"])), Outcome::Listed { generation: 5, index: 6 });
+        assert_eq!(rows.edit(5, edit(ListOp::Add, 0, &["a", "b"])), Outcome::ListEdited { generation: 5, index: 5 });
+        assert_eq!(rows.edit(6, edit(ListOp::Add, 5, &["b", "c"])), Outcome::ListEdited { generation: 5, index: 6 });
         assert_eq!((rows.members(), rows.record().lists[0].count), (vec!["a".into(), "b".into(), "c".into()], 3));
         rows.edit(7, edit(ListOp::Remove, 5, &["a", "x"]));
         assert_eq!((rows.members(), rows.record().lists[0].count), (vec!["b".into(), "c".into()], 2));
@@ -428,13 +459,13 @@ mod tests {
     }
 
     #[test]
-    fn a_staged_list_is_in_force_at_once_or_not() {
+    fn staged_list_replaces_current_list_atomically() {
         let mut rows = Rows::default();
         rows.edit(5, edit(ListOp::Add, 0, &["a", "b"]));
-        let part = |first, last| ListOp::Set { by: 77, first, last };
-        assert_eq!(rows.edit(6, edit(part(true, false), 0, &["c"])), Outcome::Listed { generation: 6, index: 6 });
+        let part = |first, last| ListOp::Set { staged_by: 77, first, last };
+        assert_eq!(rows.edit(6, edit(part(true, false), 0, &["c"])), Outcome::ListEdited { generation: 6, index: 6 });
         assert_eq!(rows.members(), vec![Text::from("a"), "b".into()]);
-        let other = ListOp::Set { by: 78, first: false, last: true };
+        let other = ListOp::Set { staged_by: 78, first: false, last: true };
         assert_eq!(rows.edit(7, edit(other, 6, &["x"])), Outcome::Stale);
         rows.edit(8, edit(part(false, true), 6, &["d"]));
         assert_eq!((rows.members(), rows.record().lists[0].count), (vec!["c".into(), "d".into()], 2));
@@ -442,43 +473,59 @@ mod tests {
         assert_eq!((rows.members(), rows.record().lists[0].count), (vec![], 0));
         // What they took the place of is swept, and nothing is left of it.
         for generation in [5, 6] {
-            let dead = Dead::decode(&rows.0[&keys::dead(SLOT, generation)]).expect("known as dead");
+            let obsolete =
+                ObsoleteList::decode(&rows.0[&keys::obsolete_list(SLOT, generation)]).expect("known as dead");
             let uids = ["a", "b", "c", "d"].map(Text::from).to_vec();
-            rows.apply(10, &ListCommand::Sweep { generation, dead, uids, last: true });
+            rows.apply(10, &ListCommand::PurgeObsolete { generation, obsolete, uids, last: true });
         }
-        assert_eq!(rows.0.keys().filter(|k| k[2] == keys::table::MEMBERS || k[2] == keys::table::DEAD).count(), 0);
+        assert_eq!(
+            rows.0.keys().filter(|k| k[2] == keys::table::MEMBERS || k[2] == keys::table::OBSOLETE_LIST).count(),
+            0
+        );
     }
 
     #[test]
-    fn changes_of_members_owe_membership_rows_until_they_are_paid() {
+    fn member_changes_stay_in_outbox_until_completed() {
         let mut rows = Rows::default();
         rows.edit(5, edit(ListOp::Add, 0, &["a"]));
-        let owed = Owed::decode(&rows.0[&keys::owed(SLOT, 5)]).expect("owed");
-        assert_eq!((owed.uids, owed.join.live, owed.join.last), (vec!["a".into()], true, 4));
-        rows.apply(6, &ListCommand::Paid { indexes: vec![5] });
-        assert!(!rows.0.contains_key(&keys::owed(SLOT, 5)));
+        let outbox_entry = OutboxEntry::decode(&rows.0[&keys::outbox_entry(SLOT, 5)]).expect("owed");
+        assert_eq!(
+            (outbox_entry.uids, outbox_entry.membership_change.live, outbox_entry.membership_change.last_seq),
+            (vec!["a".into()], true, 4)
+        );
+        rows.apply(6, &ListCommand::CompleteOutbox { indexes: vec![5] });
+        assert!(!rows.0.contains_key(&keys::outbox_entry(SLOT, 5)));
         // Off the deny list: only members have a row again.
-        let deny =
-            |op, generation, members| ListEdit { list: List::Denied, members, ..edit(op, generation, &["a", "s"]) };
+        let deny = |op, generation, members_generation| ListEdit {
+            list: ListKind::Denied,
+            members_generation,
+            ..edit(op, generation, &["a", "s"])
+        };
         rows.edit(7, deny(ListOp::Add, 0, 0));
         rows.edit(8, deny(ListOp::Remove, 7, 5));
-        assert_eq!(Owed::decode(&rows.0[&keys::owed(SLOT, 8)]).expect("owed").uids, vec![Text::from("a")]);
+        assert_eq!(
+            OutboxEntry::decode(&rows.0[&keys::outbox_entry(SLOT, 8)]).expect("owed").uids,
+            vec![Text::from("a")]
+        );
         // Another deny list took the place of theirs: who is on the new one stays denied.
         rows.edit(9, edit(ListOp::Add, 5, &["b"]));
         let denied = ListEdit { uids: vec!["b".into()], ..deny(ListOp::Add, 7, 0) };
         rows.edit(10, denied);
-        let again = |uids: &[&str]| {
+        let replaced = |uids: &[&str]| {
             let uids = uids.iter().map(|u| Text::from(*u)).collect();
             ListEdit { uids, ..deny(ListOp::Replaced, 7, 5) }
         };
         let before = rows.record().lists;
-        rows.edit(11, again(&["a", "b", "s"]));
-        assert_eq!(Owed::decode(&rows.0[&keys::owed(SLOT, 11)]).expect("owed").uids, vec![Text::from("a")]);
+        rows.edit(11, replaced(&["a", "b", "s"]));
+        assert_eq!(
+            OutboxEntry::decode(&rows.0[&keys::outbox_entry(SLOT, 11)]).expect("owed").uids,
+            vec![Text::from("a")]
+        );
         assert_eq!(rows.record().lists, before, "the lists are as they were");
     }
 
     #[test]
-    fn records_keep_lists_and_flags_are_replaced() {
+    fn set_record_replaces_flags_and_keeps_lists() {
         let mut rows = Rows::default();
         let flags = ChannelFlags { ban: true, ..ChannelFlags::default() };
         let disband = ListCommand::Disband { channel: group(), now_ms: 1 };

@@ -9,4 +9,4 @@ pub mod registry;
 pub mod retention;
 pub mod user;
 
-pub use command::{Command, Outcome, Touched};
+pub use command::{AppliedChange, Command, Outcome};

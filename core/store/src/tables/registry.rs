@@ -4,14 +4,14 @@
 use super::Command;
 use crate::cluster::ClusterState;
 use crate::events::{MessageEvents, StreamSession};
-use crate::hooks::{DeadLetter, Debt, FeedCursor, Reported};
+use crate::hooks::{DeadLetter, FeedCursor, HookTask, ReportedConns};
 use crate::keys::{NODE_SLOT, parse_log_seq, table};
-use crate::lists::{ChannelRecord, CommandCursor, Dead, HandOut, Listed, Owed};
-use crate::retention::{Deletions, Rule, SeqSet};
-use crate::roll::Roll;
+use crate::lists::{ChannelRecord, CommandCursor, ListEntryRow, ObsoleteList, OutboxEntry, UnackedCommands};
+use crate::presence::PresenceWatermarks;
+use crate::retention::{Deletions, RetentionRule, SeqSet};
 use crate::rows::{
-    Applied, Assignment, ChannelHead, ChannelMeta, Counter, DedupRow, Device, Format, HardState, Hint, Mark,
-    Membership, Place, SnapshotRow, SteadyRow,
+    AppliedIndex, Assignment, ChannelHead, ChannelMeta, CommitHint, Counter, DedupRow, Device, EpochMarkerRow,
+    HardState, Membership, MessageLocation, RowFormat, SnapshotRow, SteadyTimeRow,
 };
 use crate::{Family, Record};
 use alloc::vec::Vec;
@@ -24,7 +24,7 @@ pub struct Table {
     /// The byte behind the slot. `None`: the family is one table.
     pub byte: Option<u8>,
     /// Its rows belong to the node, not to a slot.
-    pub of_node: bool,
+    pub is_node_scoped: bool,
     /// Its rows in words, as `check-data` counts them.
     pub name: &'static str,
     /// What follows the slot and the byte.
@@ -32,204 +32,303 @@ pub struct Table {
     /// The form of its rows, and what they are for if that is not clear.
     pub row: &'static str,
     /// Reads a row, by its key and itself, and writes it again. `None`: its form or its checksum is wrong.
-    pub again: Again,
+    pub reencode: ReencodeFn,
 }
 
-fn row<R: Format>(_: &[u8], row: &Bytes) -> Option<Bytes> {
-    R::decode(row).ok().map(|read| read.to_bytes())
+fn reencode_row<R: RowFormat>(_: &[u8], reencode_row: &Bytes) -> Option<Bytes> {
+    R::decode(reencode_row).ok().map(|decoded| decoded.to_bytes())
 }
 
-fn empty(_: &[u8], row: &Bytes) -> Option<Bytes> {
+fn reencode_empty(_: &[u8], row: &Bytes) -> Option<Bytes> {
     row.is_empty().then(Bytes::new)
 }
 
-fn message(key: &[u8], row: &Bytes) -> Option<Bytes> {
-    let read = Record::decode(parse_log_seq(key)?, row).ok()?;
-    let mut again = Vec::with_capacity(row.len());
-    read.encode(&mut again);
-    Some(again.into())
+fn reencode_message(key: &[u8], row: &Bytes) -> Option<Bytes> {
+    let decoded = Record::decode(parse_log_seq(key)?, row).ok()?;
+    let mut encoded = Vec::with_capacity(row.len());
+    decoded.encode(&mut encoded);
+    Some(encoded.into())
 }
 
-fn entry(_: &[u8], row: &Bytes) -> Option<Bytes> {
+fn reencode_entry(_: &[u8], row: &Bytes) -> Option<Bytes> {
     Command::from_entry(row).ok().map(|(epoch, command)| command.to_entry(epoch))
 }
 
 /// A row of `meta` that waits for the rest of its snapshot.
-fn aside(key: &[u8], row: &Bytes) -> Option<Bytes> {
+fn reencode_snapshot_row(key: &[u8], row: &Bytes) -> Option<Bytes> {
     let byte = Some(*key.get(3)?);
-    (TABLES.iter().find(|t| t.family == Family::Meta && t.byte == byte)?.again)(key, row)
+    (TABLES.iter().find(|t| t.family == Family::Meta && t.byte == byte)?.reencode)(key, row)
 }
 
-/// See [`Table::again`].
-pub type Again = fn(&[u8], &Bytes) -> Option<Bytes>;
+/// See [`Table::reencode`].
+pub type ReencodeFn = fn(&[u8], &Bytes) -> Option<Bytes>;
 
-const fn of(family: Family, byte: u8, name: &'static str, key: &'static str, row: &'static str, again: Again) -> Table {
-    Table { family, byte: Some(byte), of_node: false, name, key, row, again }
+const fn slot_table(
+    family: Family,
+    byte: u8,
+    name: &'static str,
+    key: &'static str,
+    row: &'static str,
+    reencode: ReencodeFn,
+) -> Table {
+    Table { family, byte: Some(byte), is_node_scoped: false, name, key, row, reencode }
 }
 
 impl Table {
-    const fn whole(family: Family, name: &'static str, key: &'static str, row: &'static str, again: Again) -> Self {
-        Self { byte: None, ..of(family, 0, name, key, row, again) }
+    const fn whole_family(
+        family: Family,
+        name: &'static str,
+        key: &'static str,
+        row: &'static str,
+        reencode: ReencodeFn,
+    ) -> Self {
+        Self { byte: None, ..slot_table(family, 0, name, key, row, reencode) }
     }
 
-    const fn node(self) -> Self {
-        Self { of_node: true, ..self }
+    const fn node_scoped(self) -> Self {
+        Self { is_node_scoped: true, ..self }
     }
 
     /// The table of a key.
     #[must_use]
-    pub fn of(family: Family, key: &[u8]) -> Option<&'static Self> {
-        let of_node = key.get(..2)? == NODE_SLOT.0.to_be_bytes();
+    pub fn for_key(family: Family, key: &[u8]) -> Option<&'static Self> {
+        let is_node_scoped = key.get(..2)? == NODE_SLOT.0.to_be_bytes();
         let byte = key.get(2).copied();
-        TABLES.iter().find(|t| t.family == family && t.of_node == of_node && (t.byte.is_none() || t.byte == byte))
+        TABLES
+            .iter()
+            .find(|t| t.family == family && t.is_node_scoped == is_node_scoped && (t.byte.is_none() || t.byte == byte))
     }
 }
 
-use Family::{Index, Log, Marks, Meta, Raft};
+use Family::{EpochMarkers, Index, Log, Meta, Raft};
 
 /// In the order of docs/storage.md.
 pub const TABLES: &[Table] = &[
-    of(Meta, table::APPLIED, "applied", "", "Applied", row::<Applied>),
-    of(Meta, table::DEVICE, "devices", "text16(uid) u8 flag", "Device", row::<Device>),
-    of(Meta, table::ASSIGNMENT, "assignments", "channel", "Assignment", row::<Assignment>),
-    of(Meta, table::CHANNEL_META, "channel settings", "channel", "ChannelMeta", row::<ChannelMeta>),
-    of(
+    slot_table(Meta, table::APPLIED, "applied", "", "Applied", reencode_row::<AppliedIndex>),
+    slot_table(Meta, table::DEVICE, "devices", "text16(uid) u8 flag", "Device", reencode_row::<Device>),
+    slot_table(Meta, table::ASSIGNMENT, "assignments", "channel", "Assignment", reencode_row::<Assignment>),
+    slot_table(Meta, table::CHANNEL_META, "channel settings", "channel", "ChannelMeta", reencode_row::<ChannelMeta>),
+    slot_table(
         Meta,
         table::RECORD,
         "channel records",
         "channel",
         "ChannelRecord; for type 1 the id is a uid, whose record and lists these are",
-        row::<ChannelRecord>,
+        reencode_row::<ChannelRecord>,
     ),
-    of(Meta, table::MEMBERS, "members", "channel u64 generation uid", "Listed: a member", row::<Listed>),
-    of(Meta, table::DENIED, "denied", "channel u64 generation uid", "Listed: on the deny list", row::<Listed>),
-    of(Meta, table::ALLOWED, "allowed", "channel u64 generation uid", "Listed: on the allow list", row::<Listed>),
-    of(
+    slot_table(
         Meta,
-        table::OWED,
+        table::MEMBERS,
+        "members",
+        "channel u64 generation uid",
+        "Listed: a member",
+        reencode_row::<ListEntryRow>,
+    ),
+    slot_table(
+        Meta,
+        table::DENIED,
+        "denied",
+        "channel u64 generation uid",
+        "Listed: on the deny list",
+        reencode_row::<ListEntryRow>,
+    ),
+    slot_table(
+        Meta,
+        table::ALLOWED,
+        "allowed",
+        "channel u64 generation uid",
+        "Listed: on the allow list",
+        reencode_row::<ListEntryRow>,
+    ),
+    slot_table(
+        Meta,
+        table::OUTBOX,
         "owed memberships",
         "u64 index",
         "Owed: membership rows that this command owes to users",
-        row::<Owed>,
+        reencode_row::<OutboxEntry>,
     ),
-    of(Meta, table::SYSTEM, "system accounts", "uid", "Listed: a system account, in slot 0", row::<Listed>),
-    of(
+    slot_table(
         Meta,
-        table::DEAD,
+        table::SYSTEM,
+        "system accounts",
+        "uid",
+        "Listed: a system account, in slot 0",
+        reencode_row::<ListEntryRow>,
+    ),
+    slot_table(
+        Meta,
+        table::OBSOLETE_LIST,
         "dead lists",
         "u64 generation",
         "Dead: a list that another one took the place of, and whose rows are on their way out",
-        row::<Dead>,
+        reencode_row::<ObsoleteList>,
     ),
-    of(Meta, table::EVENTS, "message events", "channel client_msg_no", "MessageEvents", row::<MessageEvents>),
-    of(
+    slot_table(
+        Meta,
+        table::EVENTS,
+        "message events",
+        "channel client_msg_no",
+        "MessageEvents",
+        reencode_row::<MessageEvents>,
+    ),
+    slot_table(
         Meta,
         table::STREAM,
         "stream sessions",
         "channel client_msg_no",
         "StreamSession; `channel` is named as the message's sender does, in the slot of that name",
-        row::<StreamSession>,
+        reencode_row::<StreamSession>,
     ),
-    of(Meta, table::DELETIONS, "logs with deleted messages", "u64 generation", "Deletions", row::<Deletions>),
-    of(
+    slot_table(
         Meta,
-        table::RULE,
+        table::DELETIONS,
+        "logs with deleted messages",
+        "u64 generation",
+        "Deletions",
+        reencode_row::<Deletions>,
+    ),
+    slot_table(
+        Meta,
+        table::RETENTION_RULE,
         "rules of retention",
         "channel",
         "Rule; with an empty id that of a type, or of all (type 0)",
-        row::<Rule>,
+        reencode_row::<RetentionRule>,
     ),
-    of(Meta, table::MEMBERSHIP, "memberships", "text16(uid) channel", "Membership", row::<Membership>),
-    of(
+    slot_table(Meta, table::MEMBERSHIP, "memberships", "text16(uid) channel", "Membership", reencode_row::<Membership>),
+    slot_table(
         Meta,
         table::COMMAND_CURSOR,
         "command cursors",
         "text16(uid) channel",
         "CommandCursor; `channel` is the one that the commands belong to",
-        row::<CommandCursor>,
+        reencode_row::<CommandCursor>,
     ),
-    of(Meta, table::HAND_OUT, "commands handed out", "uid", "HandOut", row::<HandOut>),
-    of(Meta, table::ROLL, "rolls", "", "Roll", row::<Roll>),
-    of(
+    slot_table(Meta, table::UNACKED_COMMANDS, "commands handed out", "uid", "HandOut", reencode_row::<UnackedCommands>),
+    slot_table(Meta, table::PRESENCE_WATERMARKS, "rolls", "", "Roll", reencode_row::<PresenceWatermarks>),
+    slot_table(
         Meta,
-        table::DEBT,
+        table::HOOK_TASK,
         "debts to receivers",
         "feed, then 0 channel u64 generation, or 1 uid, or 2 u64 index u16 part",
         "Debt; a feed is u16 receiver u8 kind",
-        row::<Debt>,
+        reencode_row::<HookTask>,
     ),
-    of(
+    slot_table(
         Meta,
         table::FEED_CURSOR,
         "cursors of feeds",
         "feed channel",
         "FeedCursor: how far the log was ever owed",
-        row::<FeedCursor>,
+        reencode_row::<FeedCursor>,
     ),
-    of(Meta, table::LETTER, "dead letters", "u64 index u16 part", "DeadLetter", row::<DeadLetter>),
-    of(Meta, table::REPORTED, "users reported online", "feed uid", "Reported", row::<Reported>),
-    of(Meta, table::CLUSTER, "state of the cluster", "", "ClusterState, in the cluster's slot", row::<ClusterState>),
-    Table::whole(Log, "messages", "u64 channel_no u64 seq", "Record", message),
-    Table::whole(Marks, "marks", "u64 channel_no u64 epoch", "Mark", row::<Mark>),
-    of(Index, table::DEDUP, "dedup rows", "u64 channel_no text16(client_msg_no) uid", "Dedup", row::<DedupRow>),
-    of(Index, table::MESSAGE_ID, "message ids", "i64 message_id", "Place", row::<Place>),
-    of(
+    slot_table(
+        Meta,
+        table::DEAD_LETTER,
+        "dead letters",
+        "u64 index u16 part",
+        "DeadLetter",
+        reencode_row::<DeadLetter>,
+    ),
+    slot_table(
+        Meta,
+        table::REPORTED_CONNS,
+        "users reported online",
+        "feed uid",
+        "Reported",
+        reencode_row::<ReportedConns>,
+    ),
+    slot_table(
+        Meta,
+        table::CLUSTER,
+        "state of the cluster",
+        "",
+        "ClusterState, in the cluster's slot",
+        reencode_row::<ClusterState>,
+    ),
+    Table::whole_family(Log, "messages", "u64 channel_no u64 seq", "Record", reencode_message),
+    Table::whole_family(EpochMarkers, "marks", "u64 channel_no u64 epoch", "Mark", reencode_row::<EpochMarkerRow>),
+    slot_table(
+        Index,
+        table::DEDUP,
+        "dedup rows",
+        "u64 channel_no text16(client_msg_no) uid",
+        "Dedup",
+        reencode_row::<DedupRow>,
+    ),
+    slot_table(Index, table::MESSAGE_ID, "message ids", "i64 message_id", "Place", reencode_row::<MessageLocation>),
+    slot_table(
         Index,
         table::SENDER,
         "senders",
         "u64 channel_no uid",
         "Counter: the sender's last own seq, as of the head row",
-        row::<Counter>,
+        reencode_row::<Counter>,
     ),
-    of(
+    slot_table(
         Index,
         table::AUDIENCE,
         "audience rows",
         "u64 channel_no uid ff u64 seq",
         "empty: this user sees that message; without a uid: it has an audience",
-        empty,
+        reencode_empty,
     ),
-    of(Raft, table::HARD, "hard states", "", "HardState", row::<HardState>),
-    of(Raft, table::MARK, "marks", "u64 epoch", "Mark", row::<Mark>),
-    of(Raft, table::ENTRY, "slot entries", "u64 index", "Entry", entry),
-    of(Raft, table::HINT, "hints", "", "Hint", row::<Hint>),
-    of(Raft, table::NEXT_CHANNEL_NO, "counters", "", "Counter: next channel number", row::<Counter>),
-    of(Raft, table::SNAPSHOT, "snapshots", "", "SnapshotRow: a snapshot lies aside, whole", row::<SnapshotRow>),
-    of(Raft, table::SNAPSHOT_ROW, "rows of snapshots", "and the rest of a key of meta", "its rows", aside),
-    of(Raft, table::HEAD, "channels", "channel", "ChannelHead", row::<ChannelHead>),
-    of(Raft, table::DIRTY, "dirty channels", "channel", "empty: the channel is *dirty*", empty),
-    of(
+    slot_table(Raft, table::HARD_STATE, "hard states", "", "HardState", reencode_row::<HardState>),
+    slot_table(Raft, table::EPOCH_MARKER, "marks", "u64 epoch", "Mark", reencode_row::<EpochMarkerRow>),
+    slot_table(Raft, table::ENTRY, "slot entries", "u64 index", "Entry", reencode_entry),
+    slot_table(Raft, table::COMMIT_HINT, "hints", "", "Hint", reencode_row::<CommitHint>),
+    slot_table(Raft, table::NEXT_CHANNEL_NO, "counters", "", "Counter: next channel number", reencode_row::<Counter>),
+    slot_table(
         Raft,
-        table::DOOMED,
+        table::SNAPSHOT,
+        "snapshots",
+        "",
+        "SnapshotRow: a snapshot lies aside, whole",
+        reencode_row::<SnapshotRow>,
+    ),
+    slot_table(
+        Raft,
+        table::SNAPSHOT_ROW,
+        "rows of snapshots",
+        "and the rest of a key of meta",
+        "its rows",
+        reencode_snapshot_row,
+    ),
+    slot_table(Raft, table::HEAD, "channels", "channel", "ChannelHead", reencode_row::<ChannelHead>),
+    slot_table(Raft, table::DIRTY, "dirty channels", "channel", "empty: the channel is *dirty*", reencode_empty),
+    slot_table(
+        Raft,
+        table::OBSOLETE_LOG,
         "doomed logs",
         "u64 channel_no",
         "empty: the log of this number is *doomed*, its rows are on their way out",
-        empty,
+        reencode_empty,
     ),
-    of(
+    slot_table(
         Raft,
         table::PRUNED,
         "pruned logs",
         "u64 generation",
         "SeqSet: deleted messages whose rows are gone here",
-        row::<SeqSet>,
+        reencode_row::<SeqSet>,
     ),
-    of(
+    slot_table(
         Raft,
         table::ID_BLOCK,
         "blocks of message ids",
         "u8 shard",
         "Counter: end of the reserved message ids, in ms",
-        row::<Counter>,
+        reencode_row::<Counter>,
     )
-    .node(),
-    of(
+    .node_scoped(),
+    slot_table(
         Raft,
-        table::STEADY,
+        table::STEADY_TIME,
         "steady times",
         "",
         "Steady: milliseconds that rise always, as the shards of this process have them",
-        row::<SteadyRow>,
+        reencode_row::<SteadyTimeRow>,
     )
-    .node(),
+    .node_scoped(),
 ];

@@ -1,10 +1,10 @@
 //! Commands of retention (semantics 6.9). They say what is deleted; the rows of logs go later, at each replica (`channel/prune.rs`).
 
-use super::command::{Applied, Outcome, ReadRows, Touched};
-use crate::hooks::{get_all, put_all};
+use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows};
+use crate::hooks::{get_vec, put_vec};
 use crate::keys;
-use crate::retention::{Deletions, Rule};
-use crate::rows::{Assignment, Damaged, Format, Row, get_channel, put_channel, put_text, put_u64};
+use crate::retention::{Deletions, RetentionRule};
+use crate::rows::{Assignment, CorruptRow, RowFormat, RowReader, get_channel, put_channel, put_text, put_u64};
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -16,11 +16,11 @@ use wukong_proto::{ReasonCode, Text};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RetentionCommand {
     /// 80: the rule of a channel. With an empty id: of its type, or with type 0 of all. `None` removes it.
-    SetRule { scope: ChannelKey, rule: Option<Rule> },
+    SetRule { scope: ChannelKey, rule: Option<RetentionRule> },
     /// 81: committed messages are deleted, and with them the events of these client_msg_nos.
-    Delete { generation: u64, more: Deletions, numbers: Vec<Text> },
+    Delete { generation: u64, deletions: Deletions, client_msg_nos: Vec<Text> },
     /// 82: a user's devices go, what they were handed out, and their rows of these channels.
-    Forget { uid: Text, flags: Vec<u8>, channels: Vec<ChannelKey> },
+    EraseUser { uid: Text, flags: Vec<u8>, channels: Vec<ChannelKey> },
 }
 
 impl RetentionCommand {
@@ -28,7 +28,7 @@ impl RetentionCommand {
         match self {
             Self::SetRule { .. } => 80,
             Self::Delete { .. } => 81,
-            Self::Forget { .. } => 82,
+            Self::EraseUser { .. } => 82,
         }
     }
 
@@ -37,79 +37,97 @@ impl RetentionCommand {
             Self::SetRule { scope, rule } => {
                 put_channel(scope, out);
                 out.push(u8::from(rule.is_some()));
-                rule.iter().for_each(|rule| rule.body(out));
+                rule.iter().for_each(|rule| rule.encode_body(out));
             }
-            Self::Delete { generation, more, numbers } => {
+            Self::Delete { generation, deletions, client_msg_nos } => {
                 put_u64(*generation, out);
-                more.body(out);
-                put_all(numbers, out, |number, out| put_text(out, number));
+                deletions.encode_body(out);
+                put_vec(client_msg_nos, out, |client_msg_no, out| put_text(out, client_msg_no));
             }
-            Self::Forget { uid, flags, channels } => {
+            Self::EraseUser { uid, flags, channels } => {
                 put_text(out, uid);
                 put_text(out, flags);
-                put_all(channels, out, put_channel);
+                put_vec(channels, out, put_channel);
             }
         }
     }
 
-    pub(super) fn get(kind: u16, r: &mut Row) -> Result<Self, Damaged> {
+    pub(super) fn get(kind: u16, r: &mut RowReader) -> Result<Self, CorruptRow> {
         Ok(match kind {
-            80 => Self::SetRule { scope: get_channel(r)?, rule: r.flag()?.then(|| Rule::parse(r)).transpose()? },
-            81 => Self::Delete { generation: r.u64()?, more: Deletions::parse(r)?, numbers: get_all(r, Row::text)? },
-            _ => Self::Forget { uid: r.text()?, flags: r.short()?, channels: get_all(r, get_channel)? },
+            80 => Self::SetRule {
+                scope: get_channel(r)?,
+                rule: r.flag()?.then(|| RetentionRule::decode_body(r)).transpose()?,
+            },
+            81 => Self::Delete {
+                generation: r.u64()?,
+                deletions: Deletions::decode_body(r)?,
+                client_msg_nos: get_vec(r, RowReader::text)?,
+            },
+            _ => Self::EraseUser { uid: r.text()?, flags: r.bytes16()?, channels: get_vec(r, get_channel)? },
         })
     }
 
-    pub(super) fn reads(&self, slot: SlotId) -> Vec<Bytes> {
+    pub(super) fn read_keys(&self, slot: SlotId) -> Vec<Bytes> {
         match self {
-            Self::SetRule { scope, .. } => vec![keys::rule(slot, scope)],
-            Self::Delete { generation, more, numbers } => {
-                let original = channel::original(&more.channel);
-                let own = [keys::assignment(slot, &more.channel), keys::deletions(slot, *generation)];
-                own.into_iter().chain(numbers.iter().map(|number| keys::events(slot, &original, number))).collect()
+            Self::SetRule { scope, .. } => vec![keys::retention_rule(slot, scope)],
+            Self::Delete { generation, deletions, client_msg_nos } => {
+                let original = channel::base_key(&deletions.channel);
+                let fixed_keys = [keys::assignment(slot, &deletions.channel), keys::deletions(slot, *generation)];
+                fixed_keys
+                    .into_iter()
+                    .chain(client_msg_nos.iter().map(|client_msg_no| keys::events(slot, &original, client_msg_no)))
+                    .collect()
             }
-            Self::Forget { uid, flags, channels } => {
-                let of = |channel| [keys::membership(slot, uid, channel), keys::command_cursor(slot, uid, channel)];
+            Self::EraseUser { uid, flags, channels } => {
+                let channel_keys =
+                    |channel| [keys::membership(slot, uid, channel), keys::command_cursor(slot, uid, channel)];
                 let devices = flags.iter().map(|flag| keys::device(slot, uid, *flag));
-                devices.chain([keys::hand_out(slot, uid)]).chain(channels.iter().flat_map(of)).collect()
+                devices
+                    .chain([keys::unacked_commands(slot, uid)])
+                    .chain(channels.iter().flat_map(channel_keys))
+                    .collect()
             }
         }
     }
 
-    pub(super) fn apply(&self, slot: SlotId, rows: &ReadRows) -> Result<Applied, Damaged> {
-        let keys = self.reads(slot);
+    pub(super) fn apply(&self, slot: SlotId, rows: &ReadRows) -> Result<ApplyResult, CorruptRow> {
+        let keys = self.read_keys(slot);
         let removed = |from: usize| {
-            let there = keys.iter().zip(rows).skip(from).filter(|(_, row)| row.is_some());
-            let mut written: Vec<_> = there.map(|(key, _)| (key.clone(), None)).collect();
+            let existing = keys.iter().zip(rows).skip(from).filter(|(_, row)| row.is_some());
+            let mut written: Vec<_> = existing.map(|(key, _)| (key.clone(), None)).collect();
             written.sort_unstable();
             written.dedup();
             written
         };
-        let unchanged = |outcome| Ok(Applied { outcome, ..Applied::done(Vec::new()) });
+        let unchanged = |outcome| Ok(ApplyResult { outcome, ..ApplyResult::done(Vec::new()) });
         match self {
-            Self::SetRule { rule, .. } => Ok(Applied::done(vec![(keys[0].clone(), rule.map(|r| r.to_bytes()))])),
-            Self::Forget { .. } => Ok(Applied::done(removed(0))),
-            Self::Delete { generation, more, numbers } => {
+            Self::SetRule { rule, .. } => Ok(ApplyResult::done(vec![(keys[0].clone(), rule.map(|r| r.to_bytes()))])),
+            Self::EraseUser { .. } => Ok(ApplyResult::done(removed(0))),
+            Self::Delete { generation, deletions, client_msg_nos } => {
                 let assignment = rows[0].as_ref().map(Assignment::decode).transpose()?;
                 let Some(assignment) = assignment.filter(|a| a.generation == *generation && !a.deleted) else {
                     return unchanged(Outcome::Stale);
                 };
-                let mut all = more.clone();
+                let mut merged = deletions.clone();
                 if let Some(old) = rows[1].as_ref().map(Deletions::decode).transpose()? {
-                    (all.seqs, all.lasting_to) = (old.seqs.union(&more.seqs), old.lasting_to.max(more.lasting_to));
+                    (merged.seqs, merged.non_expiring_to) =
+                        (old.seqs.union(&deletions.seqs), old.non_expiring_to.max(deletions.non_expiring_to));
                 }
                 // What goes from the beginning does not count, so that there is always a way back below the limit.
-                if all.seqs.runs().len() - usize::from(all.seqs.floor() > 0) > limits::HOLES_MAX {
+                if merged.seqs.runs().len() - usize::from(merged.seqs.floor() > 0) > limits::DELETED_RANGES_MAX {
                     return unchanged(Outcome::Refused(ReasonCode::RATE_LIMIT));
                 }
                 let mut written = removed(2);
-                written.push((keys[1].clone(), Some(all.to_bytes())));
+                written.push((keys[1].clone(), Some(merged.to_bytes())));
                 if !assignment.has_deletions {
                     written.push((keys[0].clone(), Some(Assignment { has_deletions: true, ..assignment }.to_bytes())));
                 }
-                let touched =
-                    Touched::Deletions { channel: all.channel, generation: *generation, numbers: numbers.clone() };
-                Ok(Applied { touched: Some(touched), ..Applied::done(written) })
+                let applied_change = AppliedChange::Deletions {
+                    channel: merged.channel,
+                    generation: *generation,
+                    client_msg_nos: client_msg_nos.clone(),
+                };
+                Ok(ApplyResult { applied_change: Some(applied_change), ..ApplyResult::done(written) })
             }
         }
     }

@@ -1,4 +1,4 @@
 //! Integration tests of cluster bootstrap and of the table registry.
 
-mod founding;
+mod bootstrap;
 mod tables;

@@ -1,30 +1,30 @@
 //! Several nodes of real shards: slots elect, channels are replicated, and what was acknowledged survives whoever dies.
 
-mod absurd;
 mod calls;
-mod facts;
 mod failover;
-mod laggards;
-mod leftovers;
+mod interrupted_work;
+mod invalid_input;
+mod lagging_followers;
+mod leases;
 mod presence;
 mod push;
-mod quiet;
-mod rereads;
-mod sends;
+mod quiesced_reads;
+mod read_retries;
+mod send_forwarding;
 mod state;
 mod transfer;
 
-use crate::support::{Disk, Node, SECOND, WALL, config};
+use crate::support::{Disk, Node, SECOND, START_WALL_MS, config};
 use std::collections::BTreeSet;
-use wukong_core::api::{ApiAnswer, ApiRequest};
+use wukong_core::api::{ApiRequest, ApiResponse};
 use wukong_core::ids::channel::compose;
 use wukong_core::ids::{
     CallId, ChannelKey, Epoch, Incarnation, LinkEnd, NodeId, PeerProcess, Position, SlotId, StoreId,
 };
-use wukong_core::link::WIRE;
+use wukong_core::link::WIRE_VERSION;
 use wukong_core::mutants::Mutant;
 use wukong_core::raft::config::Replica;
-use wukong_core::store::rows::{Format, Hint, SnapshotRow};
+use wukong_core::store::rows::{CommitHint, RowFormat, SnapshotRow};
 use wukong_core::store::{Family, Record, keys};
 use wukong_core::{Input, ShardConfig};
 use wukong_proto::ReasonCode;
@@ -36,18 +36,18 @@ fn replica(n: usize) -> Replica {
 }
 
 #[cfg(feature = "mutants")]
-fn plant(config: &mut ShardConfig, mutant: Option<Mutant>) {
+fn set_mutant(config: &mut ShardConfig, mutant: Option<Mutant>) {
     config.mutant = mutant;
 }
 
 #[cfg(not(feature = "mutants"))]
-fn plant(_: &mut ShardConfig, mutant: Option<Mutant>) {
+fn set_mutant(_: &mut ShardConfig, mutant: Option<Mutant>) {
     assert!(mutant.is_none());
 }
 
 /// The test passes without a bug, and fails with each of these.
 #[cfg(feature = "mutants")]
-fn catches(test: fn(Option<Mutant>), mutants: &[Mutant]) {
+fn assert_detects_mutants(test: fn(Option<Mutant>), mutants: &[Mutant]) {
     test(None);
     for &mutant in mutants {
         assert!(std::panic::catch_unwind(move || test(Some(mutant))).is_err(), "{mutant:?} was not noticed");
@@ -60,37 +60,37 @@ struct Cluster {
     nodes: Vec<Option<Node>>,
     disks: Vec<Disk>,
     incarnations: Vec<u64>,
-    cut: BTreeSet<(usize, usize)>,
+    partitions: BTreeSet<(usize, usize)>,
     /// Frames from the first to the second wait at their sender.
     delayed: BTreeSet<(usize, usize)>,
     config: ShardConfig,
     time: u64,
-    links: u64,
+    link_count: u64,
     /// Bytes of all frames.
-    carried: usize,
+    bytes_sent: usize,
 }
 
 impl Cluster {
     /// One slot, so that whoever leads it is the authority of everything.
     fn new(nodes: usize, shards: u8) -> Self {
-        Self::with(nodes, shards, |_| {})
+        Self::with_config(nodes, shards, |_| {})
     }
 
-    fn with(nodes: usize, shards: u8, change: impl FnOnce(&mut ShardConfig)) -> Self {
+    fn with_config(nodes: usize, shards: u8, configure: impl FnOnce(&mut ShardConfig)) -> Self {
         let replicas = (0..nodes).map(replica).collect();
         let mut config = ShardConfig { slots: u16::from(shards), replicas, cluster: 42, ..config(shards) };
-        config.state = (nodes > 1).then(|| state::founded(nodes));
-        change(&mut config);
+        config.state = (nodes > 1).then(|| state::initial_state(nodes));
+        configure(&mut config);
         let mut c = Self {
             nodes: (0..nodes).map(|_| None).collect(),
             disks: vec![Disk::default(); nodes],
             incarnations: vec![0; nodes],
-            cut: BTreeSet::new(),
+            partitions: BTreeSet::new(),
             delayed: BTreeSet::new(),
             config,
             time: 0,
-            links: 0,
-            carried: 0,
+            link_count: 0,
+            bytes_sent: 0,
         };
         (0..nodes).for_each(|n| c.start(n));
         c
@@ -100,20 +100,20 @@ impl Cluster {
         self.start_with(n, |_| {});
     }
 
-    fn start_with(&mut self, n: usize, change: impl FnOnce(&mut Node)) {
+    fn start_with(&mut self, n: usize, configure: impl FnOnce(&mut Node)) {
         self.incarnations[n] += 1;
         let config = ShardConfig { node: replica(n).node, ..self.config.clone() };
         let disk = std::mem::take(&mut self.disks[n]);
-        let mut node = Node::cold(disk, self.incarnations[n], config, WALL);
+        let mut node = Node::unstarted(disk, self.incarnations[n], config, START_WALL_MS);
         node.store = replica(n).store;
         node.now.mono.0 = self.time;
-        change(&mut node);
+        configure(&mut node);
         node.boot_all();
         self.nodes[n] = Some(node);
         for other in 0..self.nodes.len() {
-            self.join(n, other);
+            self.link_up(n, other);
         }
-        self.run();
+        self.run_until_idle();
     }
 
     /// The process dies; what was durable stays.
@@ -121,65 +121,75 @@ impl Cluster {
         let node = self.nodes[n].take().expect("a running node");
         self.disks[n] = node.disk;
         for other in 0..self.nodes.len() {
-            self.part(n, other);
+            self.link_down(n, other);
         }
-        self.run();
+        self.run_until_idle();
     }
 
-    fn tell(&mut self, n: usize, input: &Input) {
+    fn feed_all_shards(&mut self, n: usize, input: &Input) {
         if let Some(node) = self.nodes[n].as_mut() {
             (0..node.shards.len()).for_each(|s| node.feed(s, input.clone()));
         }
     }
 
-    fn join(&mut self, a: usize, b: usize) {
-        if a == b || self.cut.contains(&(a.min(b), a.max(b))) || self.nodes[a].is_none() || self.nodes[b].is_none() {
+    fn link_up(&mut self, a: usize, b: usize) {
+        if a == b
+            || self.partitions.contains(&(a.min(b), a.max(b)))
+            || self.nodes[a].is_none()
+            || self.nodes[b].is_none()
+        {
             return;
         }
-        self.links += 1;
+        self.link_count += 1;
         for (n, peer) in [(a, b), (b, a)] {
             let Replica { node, store } = replica(peer);
             let incarnation = Incarnation(self.incarnations[peer]);
-            let peer =
-                PeerProcess { node, store, incarnation, shards: self.config.shards, wire: WIRE, link: self.links };
-            self.tell(n, &Input::PeerUp { peer });
+            let peer = PeerProcess {
+                node,
+                store,
+                incarnation,
+                shards: self.config.shards,
+                wire_version: WIRE_VERSION,
+                link: self.link_count,
+            };
+            self.feed_all_shards(n, &Input::PeerUp { peer });
         }
     }
 
-    fn part(&mut self, a: usize, b: usize) {
+    fn link_down(&mut self, a: usize, b: usize) {
         for (n, peer) in [(a, b), (b, a)] {
             let incarnation = Incarnation(self.incarnations[peer]);
-            self.tell(n, &Input::PeerDown { node: replica(peer).node, incarnation, end: LinkEnd::Lost });
+            self.feed_all_shards(n, &Input::PeerDown { node: replica(peer).node, incarnation, end: LinkEnd::Lost });
         }
     }
 
     /// Nothing passes between these two.
-    fn cut(&mut self, a: usize, b: usize) {
-        self.cut.insert((a.min(b), a.max(b)));
-        self.part(a, b);
+    fn partition(&mut self, a: usize, b: usize) {
+        self.partitions.insert((a.min(b), a.max(b)));
+        self.link_down(a, b);
     }
 
     /// A node stands still: its links stay open, and nothing passes.
     fn freeze(&mut self, n: usize) {
         let others = (0..self.nodes.len()).filter(|o| *o != n);
-        self.cut.extend(others.map(|o| (n.min(o), n.max(o))));
+        self.partitions.extend(others.map(|o| (n.min(o), n.max(o))));
     }
 
     fn heal(&mut self) {
-        for (a, b) in std::mem::take(&mut self.cut) {
-            self.join(a, b);
+        for (a, b) in std::mem::take(&mut self.partitions) {
+            self.link_up(a, b);
         }
     }
 
-    fn run(&mut self) {
-        let links = self.links;
+    fn run_until_idle(&mut self) {
+        let link_count = self.link_count;
         for _ in 0..100_000 {
-            assert!(self.links < links + 10, "links are reset again and again while no time passes");
-            let mut moved = false;
+            assert!(self.link_count < link_count + 10, "links are reset again and again while no time passes");
+            let mut progressed = false;
             for from in 0..self.nodes.len() {
-                moved |= self.carry(from);
+                progressed |= self.forward_frames(from);
             }
-            if !moved {
+            if !progressed {
                 return;
             }
         }
@@ -187,25 +197,25 @@ impl Cluster {
     }
 
     /// One node does what it can, and its frames go their way. False if there were none.
-    fn carry(&mut self, from: usize) -> bool {
+    fn forward_frames(&mut self, from: usize) -> bool {
         let Some(node) = self.nodes[from].as_mut() else { return false };
-        node.run();
+        node.run_until_idle();
         let incarnation = Incarnation(self.incarnations[from]);
-        for to in std::mem::take(&mut node.resets) {
+        for to in std::mem::take(&mut node.link_resets) {
             let to = usize::from(to.0) - 1;
-            self.part(from, to);
-            self.join(from, to);
+            self.link_down(from, to);
+            self.link_up(from, to);
         }
-        let mut moved = false;
-        for (to, frame) in std::mem::take(&mut self.node(from).frames) {
+        let mut progressed = false;
+        for (to, frame) in std::mem::take(&mut self.node(from).peer_frames) {
             if self.delayed.contains(&(from, usize::from(to.0) - 1)) {
-                self.node(from).frames.push_back((to, frame));
+                self.node(from).peer_frames.push_back((to, frame));
                 continue;
             }
-            moved = true;
-            self.carried += frame.len();
+            progressed = true;
+            self.bytes_sent += frame.len();
             let to = usize::from(to.0) - 1;
-            if self.cut.contains(&(from.min(to), from.max(to))) {
+            if self.partitions.contains(&(from.min(to), from.max(to))) {
                 continue;
             }
             let shard = wukong_proto::peer::frame_shard(&frame).expect("a header");
@@ -214,35 +224,35 @@ impl Cluster {
                 target.feed(usize::from(shard), Input::PeerFrame { node, incarnation, frame });
             }
         }
-        moved
+        progressed
     }
 
-    fn pass(&mut self, ns: u64) {
-        let until = self.time + ns;
-        while self.time < until {
+    fn advance(&mut self, ns: u64) {
+        let end_time = self.time + ns;
+        while self.time < end_time {
             self.time += TICK;
             for node in self.nodes.iter_mut().flatten() {
-                node.pass(TICK);
+                node.advance(TICK);
             }
-            self.run();
+            self.run_until_idle();
         }
     }
 
     /// Who serves everything, once it does.
-    fn gateway(&mut self) -> usize {
+    fn wait_for_leader(&mut self) -> usize {
         for _ in 0..40 {
-            let leads = |n: &Option<Node>| {
+            let leads_all_slots = |n: &Option<Node>| {
                 n.as_ref().is_some_and(|n| {
                     n.shards
                         .iter()
                         .flatten()
-                        .all(|s| (0..self.config.slots).all(|slot| s.view().slot_served(SlotId(slot)) != Some(false)))
+                        .all(|s| (0..self.config.slots).all(|slot| s.view().leads_slot(SlotId(slot)) != Some(false)))
                 })
             };
-            if let Some(n) = self.nodes.iter().position(leads) {
+            if let Some(n) = self.nodes.iter().position(leads_all_slots) {
                 return n;
             }
-            self.pass(SECOND / 4);
+            self.advance(SECOND / 4);
         }
         panic!("nobody leads");
     }
@@ -252,7 +262,7 @@ impl Cluster {
     }
 
     /// The rows of all logs that a node has: (key, message id, payload).
-    fn log(&self, n: usize) -> Vec<(u64, i64, String)> {
+    fn log_rows(&self, n: usize) -> Vec<(u64, i64, String)> {
         let disk = self.nodes[n].as_ref().map_or(&self.disks[n], |n| &n.disk);
         let rows = disk.0.iter().filter(|((family, _), _)| *family == Family::Log);
         rows.map(|((_, key), row)| {
@@ -264,262 +274,262 @@ impl Cluster {
     }
 
     /// Deletes the channel of two users.
-    fn delete(&mut self, gateway: usize, a: &str, b: &str) {
+    fn delete_channel(&mut self, node_index: usize, a: &str, b: &str) {
         let request = ApiRequest::DeleteChannel { channel_id: compose(a, b), channel_type: 1 };
-        let home = request.home(self.config.slots, self.config.shards);
-        self.node(gateway).input(usize::from(home.0), Input::Call { call: CallId(1), request });
+        let shard = request.target_shard(self.config.slots, self.config.shards);
+        self.node(node_index).feed_and_run(usize::from(shard.0), Input::Call { call: CallId(1), request });
         for _ in 0..400 {
-            self.run();
-            if let Some(answer) = self.node(gateway).answers.pop() {
-                return assert_eq!(answer, ApiAnswer::Done);
+            self.run_until_idle();
+            if let Some(response) = self.node(node_index).responses.pop() {
+                return assert_eq!(response, ApiResponse::Done);
             }
-            self.pass(TICK);
+            self.advance(TICK);
         }
         panic!("no answer");
     }
 
     /// Logs in, and waits for the answer.
-    fn connected(&mut self, n: usize, conn: u64, uid: &str) {
+    fn log_in(&mut self, n: usize, conn: u64, uid: &str) {
         self.node(n).connect(0, conn, uid, "dev");
         for _ in 0..1_000 {
-            self.run();
-            if let [wukong_proto::Frame::ConnAck(ack)] = &self.node(n).take(conn)[..] {
+            self.run_until_idle();
+            if let [wukong_proto::Frame::ConnAck(ack)] = &self.node(n).take_frames(conn)[..] {
                 return assert_eq!(ack.reason, ReasonCode::SUCCESS);
             }
-            self.pass(TICK);
+            self.advance(TICK);
         }
         panic!("{uid}: no answer");
     }
 
     /// Sends, and waits for the answer.
-    fn send(&mut self, gateway: usize, conn: u64, to: &str, no: &str) -> (ReasonCode, u64, i64) {
-        self.node(gateway).send(conn, to, no, no);
+    fn send_acked(&mut self, node_index: usize, conn: u64, to: &str, msg_no: &str) -> (ReasonCode, u64, i64) {
+        self.node(node_index).send(conn, to, msg_no, msg_no);
         for _ in 0..2_400 {
-            self.run();
-            if let Some(ack) = self.node(gateway).acks(conn).first() {
+            self.run_until_idle();
+            if let Some(ack) = self.node(node_index).take_acks(conn).first() {
                 return *ack;
             }
-            self.pass(TICK);
+            self.advance(TICK);
         }
-        panic!("{no}: no answer");
+        panic!("{msg_no}: no answer");
     }
 }
 
 #[test]
-fn three_nodes_hold_what_one_acknowledges() {
+fn acked_messages_are_replicated_to_all_three_nodes() {
     let mut c = Cluster::new(3, 1);
-    let g = c.gateway();
-    c.connected(g, 1, "alice");
+    let leader = c.wait_for_leader();
+    c.log_in(leader, 1, "alice");
     for i in 1..=20 {
-        let ack = c.send(g, 1, "bob", &format!("m{i}"));
+        let ack = c.send_acked(leader, 1, "bob", &format!("m{i}"));
         assert_eq!((ack.0, ack.1), (ReasonCode::SUCCESS, i));
     }
-    c.pass(SECOND);
-    assert_eq!(c.log(0).len(), 20);
-    assert_eq!((c.log(0), c.log(0)), (c.log(1), c.log(2)));
+    c.advance(SECOND);
+    assert_eq!(c.log_rows(0).len(), 20);
+    assert_eq!((c.log_rows(0), c.log_rows(0)), (c.log_rows(1), c.log_rows(2)));
 }
 
 #[test]
-fn whoever_dies_nothing_acknowledged_is_lost_doubled_or_reordered() {
+fn leader_crashes_do_not_lose_duplicate_or_reorder_acked_messages() {
     let mut c = Cluster::new(3, 1);
     let mut acked = Vec::new();
     for round in 0..6 {
-        let g = c.gateway();
+        let leader = c.wait_for_leader();
         let conn = 10 + round;
-        c.connected(g, conn, "alice");
+        c.log_in(leader, conn, "alice");
         for i in 0..5 {
-            let no = format!("r{round}-{i}");
-            let (reason, seq, id) = c.send(g, conn, "bob", &no);
-            assert_eq!(reason, ReasonCode::SUCCESS, "{no}");
-            acked.push((seq, id, no));
+            let msg_no = format!("r{round}-{i}");
+            let (reason, seq, id) = c.send_acked(leader, conn, "bob", &msg_no);
+            assert_eq!(reason, ReasonCode::SUCCESS, "{msg_no}");
+            acked.push((seq, id, msg_no));
         }
         // Once more: the same answer.
-        let (seq, id, no) = acked[acked.len() - 3].clone();
-        assert_eq!(c.send(g, conn, "bob", &no), (ReasonCode::SUCCESS, seq, id));
-        c.crash(g);
-        c.pass(SECOND * 4);
-        c.start(g);
-        c.pass(SECOND);
+        let (seq, id, msg_no) = acked[acked.len() - 3].clone();
+        assert_eq!(c.send_acked(leader, conn, "bob", &msg_no), (ReasonCode::SUCCESS, seq, id));
+        c.crash(leader);
+        c.advance(SECOND * 4);
+        c.start(leader);
+        c.advance(SECOND);
     }
     let seqs: Vec<u64> = acked.iter().map(|(seq, ..)| *seq).collect();
     assert_eq!(seqs, (1..=30).collect::<Vec<u64>>());
-    c.pass(SECOND * 5);
+    c.advance(SECOND * 5);
     for n in 0..3 {
-        assert_eq!(c.log(n), acked, "node {n}");
+        assert_eq!(c.log_rows(n), acked, "node {n}");
     }
 }
 
 #[test]
-fn a_leader_cut_off_acknowledges_nothing() {
+fn partitioned_leader_acks_nothing() {
     let mut c = Cluster::new(3, 1);
-    let g = c.gateway();
-    c.connected(g, 1, "alice");
-    assert_eq!(c.send(g, 1, "bob", "before").1, 1);
-    let others: Vec<usize> = (0..3).filter(|n| *n != g).collect();
-    others.iter().for_each(|n| c.cut(g, *n));
-    c.node(g).send(1, "bob", "alone", "alone");
-    c.pass(SECOND * 4);
-    let answers = c.node(g).acks(1);
-    assert!(answers.iter().all(|a| a.0 != ReasonCode::SUCCESS), "{answers:?}");
-    let h = c.gateway();
-    assert_ne!(h, g, "the majority has a leader of its own");
-    c.connected(h, 2, "alice");
-    assert_eq!(c.send(h, 2, "bob", "after").1, 2);
+    let leader = c.wait_for_leader();
+    c.log_in(leader, 1, "alice");
+    assert_eq!(c.send_acked(leader, 1, "bob", "before").1, 1);
+    let others: Vec<usize> = (0..3).filter(|n| *n != leader).collect();
+    others.iter().for_each(|n| c.partition(leader, *n));
+    c.node(leader).send(1, "bob", "alone", "alone");
+    c.advance(SECOND * 4);
+    let acks = c.node(leader).take_acks(1);
+    assert!(acks.iter().all(|a| a.0 != ReasonCode::SUCCESS), "{acks:?}");
+    let new_leader = c.wait_for_leader();
+    assert_ne!(new_leader, leader, "the majority has a leader of its own");
+    c.log_in(new_leader, 2, "alice");
+    assert_eq!(c.send_acked(new_leader, 2, "bob", "after").1, 2);
     c.heal();
-    c.pass(SECOND * 5);
-    let payloads: Vec<String> = c.log(g).into_iter().map(|(.., payload)| payload).collect();
+    c.advance(SECOND * 5);
+    let payloads: Vec<String> = c.log_rows(leader).into_iter().map(|(.., payload)| payload).collect();
     assert_eq!(payloads, ["before", "after", "alone"], "what was never committed is cut, and its owner repeats it");
-    assert_eq!((c.log(0), c.log(0)), (c.log(1), c.log(2)));
+    assert_eq!((c.log_rows(0), c.log_rows(0)), (c.log_rows(1), c.log_rows(2)));
 }
 
 #[test]
-fn a_channel_is_led_where_its_slot_is() {
-    for times in 1..=6 {
+fn channel_leader_follows_slot_leader_after_cluster_restart() {
+    for restarts in 1..=6 {
         let mut c = Cluster::new(3, 1);
-        let g = c.gateway();
-        c.connected(g, 1, "alice");
-        assert_eq!(c.send(g, 1, "bob", "before").1, 1);
-        for _ in 0..times {
+        let leader = c.wait_for_leader();
+        c.log_in(leader, 1, "alice");
+        assert_eq!(c.send_acked(leader, 1, "bob", "before").1, 1);
+        for _ in 0..restarts {
             (0..3).for_each(|n| c.crash(n));
-            c.pass(SECOND / 10);
+            c.advance(SECOND / 10);
             (0..3).for_each(|n| c.start(n));
-            let g = c.gateway();
-            c.connected(g, 2, "alice");
-            let asked = c.time;
-            assert_eq!(c.send(g, 2, "bob", "before").1, 1);
-            assert!(c.time - asked < SECOND, "{times}: it took {} ms", (c.time - asked) / 1_000_000);
+            let leader = c.wait_for_leader();
+            c.log_in(leader, 2, "alice");
+            let started = c.time;
+            assert_eq!(c.send_acked(leader, 2, "bob", "before").1, 1);
+            assert!(c.time - started < SECOND, "{restarts}: it took {} ms", (c.time - started) / 1_000_000);
         }
     }
 }
 
 #[test]
-fn a_leader_that_stands_still_while_its_links_are_open_is_replaced() {
+fn stalled_leader_with_open_links_is_replaced() {
     let mut c = Cluster::new(3, 1);
-    let g = c.gateway();
-    c.connected(g, 1, "alice");
-    assert_eq!(c.send(g, 1, "bob", "before").1, 1);
-    c.pass(SECOND);
-    c.freeze(g);
-    c.pass(SECOND * 8);
-    let other = c.gateway();
-    assert_ne!(other, g, "somebody else leads the slot");
-    c.connected(other, 2, "alice");
-    assert_eq!(c.send(other, 2, "bob", "after").1, 2, "and its channels");
+    let leader = c.wait_for_leader();
+    c.log_in(leader, 1, "alice");
+    assert_eq!(c.send_acked(leader, 1, "bob", "before").1, 1);
+    c.advance(SECOND);
+    c.freeze(leader);
+    c.advance(SECOND * 8);
+    let new_leader = c.wait_for_leader();
+    assert_ne!(new_leader, leader, "somebody else leads the slot");
+    c.log_in(new_leader, 2, "alice");
+    assert_eq!(c.send_acked(new_leader, 2, "bob", "after").1, 2, "and its channels");
     c.heal();
-    c.pass(SECOND * 3);
-    assert_eq!((c.log(0), c.log(0)), (c.log(1), c.log(2)));
-    assert_eq!(c.log(g).len(), 2);
+    c.advance(SECOND * 3);
+    assert_eq!((c.log_rows(0), c.log_rows(0)), (c.log_rows(1), c.log_rows(2)));
+    assert_eq!(c.log_rows(leader).len(), 2);
 }
 
 /// A process ended between the log's new beginning and the rows of its snapshot: the next one puts them in place before it serves.
 #[test]
-fn rows_of_a_snapshot_are_put_in_place_at_boot() {
+fn staged_snapshot_is_restored_at_boot() {
     let token = |n: &Node| n.disk.0.get(&(Family::Meta, keys::device(SlotId(0), "u", 1).to_vec())).cloned();
-    let mut donor = Node::new(ShardConfig { slots: 1, ..config(1) });
-    let set = ApiRequest::SetToken { uid: "u".into(), token: "t".into(), device_flag: 1, device_level: 0 };
-    assert_eq!(donor.call(set), ApiAnswer::Done);
-    let row = token(&donor).expect("it is stored");
+    let mut source_node = Node::new(ShardConfig { slots: 1, ..config(1) });
+    let set_token = ApiRequest::SetToken { uid: "u".into(), token: "t".into(), device_flag: 1, device_level: 0 };
+    assert_eq!(source_node.call(set_token), ApiResponse::Done);
+    let row = token(&source_node).expect("it is stored");
 
     let base = Position { epoch: Epoch(4), index: 70 };
-    let aside = keys::snapshot_row(SlotId(0), &keys::device(SlotId(0), "u", 1)[2..]);
-    let whole = SnapshotRow { base }.to_bytes();
-    let single = |table| keys::single(SlotId(0), table).to_vec();
+    let staged_key = keys::snapshot_row(SlotId(0), &keys::device(SlotId(0), "u", 1)[2..]);
+    let snapshot_row = SnapshotRow { base }.to_bytes();
+    let singleton_key = |table| keys::singleton(SlotId(0), table).to_vec();
     let put = |disk: &mut Disk, family, key: Vec<u8>, row: &[u8]| disk.0.insert((family, key), row.to_vec());
     let mut disk = Disk::default();
-    put(&mut disk, Family::Raft, single(keys::table::HINT), &Hint { hw: 70, base }.to_bytes());
-    put(&mut disk, Family::Raft, aside.to_vec(), &row);
+    put(&mut disk, Family::Raft, singleton_key(keys::table::COMMIT_HINT), &CommitHint { hw: 70, base }.to_bytes());
+    put(&mut disk, Family::Raft, staged_key.to_vec(), &row);
     put(&mut disk, Family::Meta, keys::device(SlotId(0), "gone", 1).to_vec(), b"a row of before");
     let boot = |disk: Disk| {
-        let mut node = Node::cold(disk, 1, ShardConfig { slots: 1, ..config(1) }, WALL);
+        let mut node = Node::unstarted(disk, 1, ShardConfig { slots: 1, ..config(1) }, START_WALL_MS);
         node.boot_all();
-        node.run();
+        node.run_until_idle();
         node
     };
-    let served = |n: &Node| n.shards[0].as_ref().and_then(|s| s.view().slot_served(SlotId(0)));
+    let leads_slot = |n: &Node| n.shards[0].as_ref().and_then(|s| s.view().leads_slot(SlotId(0)));
     assert_eq!(
-        served(&boot(disk.clone())),
+        leads_slot(&boot(disk.clone())),
         Some(false),
         "without the last chunk there is nothing to begin with: the slot stops"
     );
 
-    put(&mut disk, Family::Raft, single(keys::table::SNAPSHOT), &whole);
+    put(&mut disk, Family::Raft, singleton_key(keys::table::SNAPSHOT), &snapshot_row);
     let node = boot(disk);
-    assert_eq!((served(&node), token(&node).as_deref()), (Some(true), Some(&row[..])));
+    assert_eq!((leads_slot(&node), token(&node).as_deref()), (Some(true), Some(&row[..])));
     let rows = |family| node.disk.0.keys().filter(|(f, _)| *f == family).map(|(_, k)| k.clone()).collect::<Vec<_>>();
     assert_eq!(rows(Family::Meta).len(), 2, "the token's, and how much is applied");
     assert!(!rows(Family::Raft).iter().any(|k| [0x06, 0x07].contains(&k[2])), "nothing lies aside any more");
 }
 
 #[test]
-fn a_channel_made_anew_begins_at_one_and_nobody_keeps_the_old_one() {
+fn recreated_channel_starts_at_seq_1_and_replicas_drop_old_log() {
     let mut c = Cluster::new(3, 1);
-    let g = c.gateway();
-    c.connected(g, 1, "alice");
+    let leader = c.wait_for_leader();
+    c.log_in(leader, 1, "alice");
     for i in 1..=5 {
-        assert_eq!(c.send(g, 1, "bob", &format!("old{i}")).1, i);
+        assert_eq!(c.send_acked(leader, 1, "bob", &format!("old{i}")).1, i);
     }
-    c.pass(SECOND);
-    let away = (g + 1) % 3;
-    c.crash(away);
-    assert_eq!(c.log(away).len(), 5);
-    c.pass(SECOND);
-    c.delete(g, "alice", "bob");
-    assert_eq!(c.log(g), [], "what is deleted is gone when the call is answered, or soon");
+    c.advance(SECOND);
+    let offline = (leader + 1) % 3;
+    c.crash(offline);
+    assert_eq!(c.log_rows(offline).len(), 5);
+    c.advance(SECOND);
+    c.delete_channel(leader, "alice", "bob");
+    assert_eq!(c.log_rows(leader), [], "what is deleted is gone when the call is answered, or soon");
     // What was sent before is a new message now.
-    for (i, no) in ["new1", "old1", "new2"].into_iter().enumerate() {
-        assert_eq!(c.send(g, 1, "bob", no).1, i as u64 + 1, "{no}");
+    for (i, msg_no) in ["new1", "old1", "new2"].into_iter().enumerate() {
+        assert_eq!(c.send_acked(leader, 1, "bob", msg_no).1, i as u64 + 1, "{msg_no}");
     }
-    c.start(away);
-    c.pass(SECOND * 3);
-    assert_eq!(c.log(g).len(), 3);
-    assert_eq!((c.log(0), c.log(0)), (c.log(1), c.log(2)));
+    c.start(offline);
+    c.advance(SECOND * 3);
+    assert_eq!(c.log_rows(leader).len(), 3);
+    assert_eq!((c.log_rows(0), c.log_rows(0)), (c.log_rows(1), c.log_rows(2)));
     // Deleted and not used again: nothing is left of it anywhere, and to delete it once more is no mistake.
-    c.delete(g, "alice", "bob");
-    c.delete(g, "alice", "bob");
-    c.pass(SECOND * 2);
+    c.delete_channel(leader, "alice", "bob");
+    c.delete_channel(leader, "alice", "bob");
+    c.advance(SECOND * 2);
     for n in 0..3 {
-        let left = c.node(n).disk.0.keys().filter(|(family, key)| match family {
-            Family::Log | Family::Index | Family::Marks => true,
-            Family::Raft => (keys::table::HEAD..=keys::table::DOOMED).contains(&key[2]),
+        let remaining = c.node(n).disk.0.keys().filter(|(family, key)| match family {
+            Family::Log | Family::Index | Family::EpochMarkers => true,
+            Family::Raft => (keys::table::HEAD..=keys::table::OBSOLETE_LOG).contains(&key[2]),
             Family::Meta | Family::Outbox => false,
         });
-        assert_eq!(left.collect::<Vec<_>>(), Vec::<&(Family, Vec<u8>)>::new(), "node {n}");
+        assert_eq!(remaining.collect::<Vec<_>>(), Vec::<&(Family, Vec<u8>)>::new(), "node {n}");
     }
-    assert_eq!(c.send(g, 1, "bob", "once more").1, 1);
+    assert_eq!(c.send_acked(leader, 1, "bob", "once more").1, 1);
 }
 
 #[test]
-fn who_was_away_while_all_settled_is_found_though_nobody_remembers() {
+fn anti_entropy_repairs_replica_that_missed_quiesced_writes() {
     let mut c = Cluster::new(3, 1);
-    let g = c.gateway();
-    c.connected(g, 1, "alice");
-    assert_eq!(c.send(g, 1, "bob", "m1").1, 1);
+    let leader = c.wait_for_leader();
+    c.log_in(leader, 1, "alice");
+    assert_eq!(c.send_acked(leader, 1, "bob", "m1").1, 1);
     // It leaves settled, so that it has no dirty row to tell of.
-    c.pass(SECOND * 12);
-    let away = (g + 1) % 3;
-    c.crash(away);
+    c.advance(SECOND * 12);
+    let offline = (leader + 1) % 3;
+    c.crash(offline);
     for i in 2..=6 {
-        assert_eq!(c.send(g, 1, "bob", &format!("m{i}")).1, i);
+        assert_eq!(c.send_acked(leader, 1, "bob", &format!("m{i}")).1, i);
     }
     // Settled, with what is remembered of the one that is away; then the others restart, and forget it.
-    c.pass(SECOND * 25);
-    for n in (0..3).filter(|n| *n != away) {
+    c.advance(SECOND * 25);
+    for n in (0..3).filter(|n| *n != offline) {
         c.crash(n);
         c.start(n);
-        c.pass(SECOND * 4);
+        c.advance(SECOND * 4);
     }
-    c.start(away);
-    c.pass(SECOND * 10);
-    assert_eq!(c.log(away).len(), 1, "nobody calls it");
-    c.pass(SECOND * 55);
-    assert_eq!(c.log(away).len(), 6);
-    assert_eq!((c.log(0), c.log(0)), (c.log(1), c.log(2)));
+    c.start(offline);
+    c.advance(SECOND * 10);
+    assert_eq!(c.log_rows(offline).len(), 1, "nobody calls it");
+    c.advance(SECOND * 55);
+    assert_eq!(c.log_rows(offline).len(), 6);
+    assert_eq!((c.log_rows(0), c.log_rows(0)), (c.log_rows(1), c.log_rows(2)));
 }
 
 #[test]
-fn a_slot_that_stopped_wants_no_time() {
+fn stopped_slot_leaves_no_expired_timer() {
     let mut c = Cluster::new(3, 1);
-    let leader = c.gateway();
+    let leader = c.wait_for_leader();
     let follower = (leader + 1) % 3;
     // A row that the next command reads is damaged there.
     let channel = ChannelKey { id: "u".into(), kind: 1 };
@@ -528,8 +538,8 @@ fn a_slot_that_stopped_wants_no_time() {
     let request = ApiRequest::SetToken { uid: "u".into(), token: "t".into(), device_flag: 0, device_level: 1 };
     c.node(leader).feed(0, Input::Call { call: CallId(1), request });
     // Half a beat: what elections wait for is not due yet.
-    c.pass(50_000_000);
-    assert_eq!(c.node(leader).answers.pop(), Some(ApiAnswer::Done));
+    c.advance(50_000_000);
+    assert_eq!(c.node(leader).responses.pop(), Some(ApiResponse::Done));
     let mut now = c.node(follower).now;
     let mut shard = c.node(follower).shards[0].clone().expect("it runs");
     now.mono.0 += 60 * SECOND;

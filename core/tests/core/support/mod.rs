@@ -6,30 +6,32 @@ use bytes::{Bytes, BytesMut};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use wukong_core::api::hooks::HookCall;
-use wukong_core::api::{ApiAnswer, ApiRequest, MessageSync};
+use wukong_core::api::{ApiRequest, ApiResponse, MessageSync};
 use wukong_core::error::StoreFault;
 use wukong_core::ids::{CallId, ConnId, HookId, Incarnation, NodeId, OpId, ShardId, StoreId, shard_of, slot_of};
-use wukong_core::mail::Mail;
 use wukong_core::rng::Seed;
-use wukong_core::store::{Family, Load, Query, Snapshot, WriteBatch, answer};
+use wukong_core::shard_msg::ShardMsg;
+use wukong_core::store::{Family, Load, Query, Snapshot, WriteBatch, execute_load};
 use wukong_core::time::{Instant, Now, WallTime};
-use wukong_core::{Boot, CloseCause, CloseReason, Completion, Effect, Input, Output, Shard, ShardConfig, Transport};
+use wukong_core::{
+    BootInfo, CloseCause, CloseReason, Completion, Effect, Input, Output, Shard, ShardConfig, Transport,
+};
 use wukong_proto::{Connect, Decoder, Flags, Frame, ReasonCode, Send, Setting, Text, encode_connect, encode_send};
 
 pub use wukong_core::store::MemoryStore as Disk;
 
 pub const SECOND: u64 = 1_000_000_000;
-pub const WALL: u64 = 1_700_000_000_000;
+pub const START_WALL_MS: u64 = 1_700_000_000_000;
 
 /// A disk of which some rows cannot be read.
-struct View<'a> {
+struct FaultyDiskView<'a> {
     disk: Cow<'a, Disk>,
-    bad: Option<&'a (Family, Vec<u8>)>,
+    unreadable_prefix: Option<&'a (Family, Vec<u8>)>,
 }
 
-impl Snapshot for View<'_> {
+impl Snapshot for FaultyDiskView<'_> {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreFault> {
-        match self.bad {
+        match self.unreadable_prefix {
             Some((f, prefix)) if *f == family && key.starts_with(prefix) => Err(StoreFault::Corrupt),
             _ => self.disk.get(family, key),
         }
@@ -43,7 +45,7 @@ impl Snapshot for View<'_> {
         reverse: bool,
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreFault> {
-        if self.bad.is_some_and(|(f, prefix)| *f == family && from.starts_with(prefix)) {
+        if self.unreadable_prefix.is_some_and(|(f, prefix)| *f == family && from.starts_with(prefix)) {
             return Err(StoreFault::Io);
         }
         self.disk.scan(family, from, to, reverse, visit)
@@ -58,8 +60,8 @@ struct Client {
     inbox: Vec<Frame>,
     /// What a JSON-RPC client was told; none of a binary one.
     documents: Option<Vec<Bytes>>,
-    /// Bytes written to it that it has not taken: see [`Node::read`].
-    unread: u32,
+    /// Bytes written to it that it has not taken: see [`Node::drain_socket`].
+    unread_bytes: u32,
 }
 
 /// All shards of one node.
@@ -71,29 +73,29 @@ pub struct Node {
     pub incarnation: u64,
     pub disk: Disk,
     pub now: Now,
-    /// Writes are kept until [`Node::sync_one`], in the order in which they started.
-    pub hold: bool,
-    pub held: VecDeque<(usize, OpId, WriteBatch)>,
-    /// Loads are kept until [`Node::load_one`].
+    /// Writes are kept until [`Node::sync_next_write`], in the order in which they started.
+    pub hold_writes: bool,
+    pub held_writes: VecDeque<(usize, OpId, WriteBatch)>,
+    /// Loads are kept until [`Node::complete_next_load`].
     pub hold_loads: bool,
     pub loads: VecDeque<(usize, OpId, Load)>,
     /// What a held load answers: the store as of its start, not of its completion.
-    pub early_loads: bool,
-    early: BTreeMap<(usize, OpId), Completion>,
-    /// Mail is kept until [`Node::mail_one`]; otherwise it travels at once.
-    pub hold_mail: bool,
-    pub mail: BTreeMap<(usize, usize), VecDeque<Mail>>,
+    pub evaluate_loads_early: bool,
+    early_results: BTreeMap<(usize, OpId), Completion>,
+    /// Mail is kept until [`Node::deliver_shard_msg`]; otherwise it travels at once.
+    pub hold_shard_msgs: bool,
+    pub shard_msgs: BTreeMap<(usize, usize), VecDeque<ShardMsg>>,
     /// Ranges that were read: where each begins and ends.
-    pub ranges: Vec<(Family, Bytes, Bytes)>,
+    pub scanned_ranges: Vec<(Family, Bytes, Bytes)>,
     /// Rows of this family and key prefix cannot be read.
-    pub unreadable: Option<(Family, Vec<u8>)>,
+    pub unreadable_prefix: Option<(Family, Vec<u8>)>,
     /// Frames for other nodes, in the order in which they left.
-    pub frames: VecDeque<(NodeId, Bytes)>,
+    pub peer_frames: VecDeque<(NodeId, Bytes)>,
     /// Nodes whose link is to be closed.
-    pub resets: Vec<NodeId>,
+    pub link_resets: Vec<NodeId>,
     clients: BTreeMap<u64, Client>,
     pub closed: BTreeMap<u64, CloseReason>,
-    pub answers: Vec<ApiAnswer>,
+    pub responses: Vec<ApiResponse>,
     /// Calls to the outside that nobody has answered, with their shards.
     pub hook_calls: VecDeque<(usize, HookId, HookCall)>,
     /// Persists started.
@@ -106,14 +108,14 @@ pub fn config(shards: u8) -> ShardConfig {
 
 impl Node {
     pub fn new(config: ShardConfig) -> Self {
-        let mut n = Self::cold(Disk::default(), 1, config, WALL);
+        let mut n = Self::unstarted(Disk::default(), 1, config, START_WALL_MS);
         n.boot_all();
-        assert!(n.ready(), "every shard is ready once its slots lead");
+        assert!(n.is_ready(), "every shard is ready once its slots lead");
         n
     }
 
     /// A node none of whose shards has started.
-    pub fn cold(disk: Disk, incarnation: u64, config: ShardConfig, wall_ms: u64) -> Self {
+    pub fn unstarted(disk: Disk, incarnation: u64, config: ShardConfig, wall_ms: u64) -> Self {
         Self {
             shards: (0..config.shards).map(|_| None).collect(),
             store: StoreId(7),
@@ -121,48 +123,48 @@ impl Node {
             incarnation,
             disk,
             now: Now { mono: Instant(0), wall: WallTime(wall_ms) },
-            hold: false,
-            held: VecDeque::new(),
+            hold_writes: false,
+            held_writes: VecDeque::new(),
             hold_loads: false,
             loads: VecDeque::new(),
-            early_loads: false,
-            early: BTreeMap::new(),
-            hold_mail: false,
-            mail: BTreeMap::new(),
-            ranges: Vec::new(),
-            unreadable: None,
-            frames: VecDeque::new(),
-            resets: Vec::new(),
+            evaluate_loads_early: false,
+            early_results: BTreeMap::new(),
+            hold_shard_msgs: false,
+            shard_msgs: BTreeMap::new(),
+            scanned_ranges: Vec::new(),
+            unreadable_prefix: None,
+            peer_frames: VecDeque::new(),
+            link_resets: Vec::new(),
             clients: BTreeMap::new(),
             closed: BTreeMap::new(),
-            answers: Vec::new(),
+            responses: Vec::new(),
             hook_calls: VecDeque::new(),
             persists: 0,
         }
     }
 
     pub fn boot(&mut self, shard: usize) {
-        let boot = Boot { store: self.store, incarnation: Incarnation(self.incarnation) };
+        let boot = BootInfo { store: self.store, incarnation: Incarnation(self.incarnation) };
         // Another one for each process, so that elections do not always end the same.
-        let own = (16 * self.store.0 as u8) ^ (self.incarnation as u8).wrapping_mul(37);
-        let jitter = [(101 + shard as u8).wrapping_add(own); 32];
+        let process_salt = (16 * self.store.0 as u8) ^ (self.incarnation as u8).wrapping_mul(37);
+        let jitter = [(101 + shard as u8).wrapping_add(process_salt); 32];
         let seed = Seed { keys: [1 + shard as u8; 32], jitter };
         let config = ShardConfig { shard: ShardId(shard as u8), ..self.config.clone() };
         self.shards[shard] = Some(Shard::new(config, boot, seed, self.now).unwrap());
-        self.run();
+        self.run_until_idle();
     }
 
     pub fn boot_all(&mut self) {
         (0..self.shards.len()).for_each(|s| self.boot(s));
     }
 
-    pub fn ready(&self) -> bool {
-        self.shards.iter().all(|s| s.as_ref().is_some_and(|s| s.view().ready()))
+    pub fn is_ready(&self) -> bool {
+        self.shards.iter().all(|s| s.as_ref().is_some_and(|s| s.view().is_ready()))
     }
 
     /// The same disk after a crash: writes that were held are lost.
-    pub fn crash(self) -> Self {
-        let mut n = Self::cold(self.disk, self.incarnation + 1, self.config, self.now.wall.0);
+    pub fn crash_and_restart(self) -> Self {
+        let mut n = Self::unstarted(self.disk, self.incarnation + 1, self.config, self.now.wall.0);
         n.boot_all();
         n
     }
@@ -174,60 +176,60 @@ impl Node {
         }
     }
 
-    pub fn input(&mut self, shard: usize, input: Input) {
+    pub fn feed_and_run(&mut self, shard: usize, input: Input) {
         self.feed(shard, input);
-        self.run();
+        self.run_until_idle();
     }
 
     /// Drains everything that is not held back.
-    pub fn run(&mut self) {
+    pub fn run_until_idle(&mut self) {
         loop {
-            let mut moved = false;
+            let mut progressed = false;
             for s in 0..self.shards.len() {
                 while let Some(output) = self.shards[s].as_mut().and_then(Shard::poll_output) {
-                    moved = true;
-                    self.output(s, output);
+                    progressed = true;
+                    self.handle_output(s, output);
                 }
             }
             if !self.hold_loads {
-                while self.load_one() {
-                    moved = true;
+                while self.complete_next_load() {
+                    progressed = true;
                 }
             }
-            if !self.hold {
-                while let Some((s, op, _)) = self.held.pop_front() {
-                    moved = true;
+            if !self.hold_writes {
+                while let Some((s, op, _)) = self.held_writes.pop_front() {
+                    progressed = true;
                     let completion = Completion::Persisted(Ok(()));
                     self.feed(s, Input::Completed { op, completion });
                 }
             }
-            if !self.hold_mail {
-                let pairs: Vec<_> = self.mail.keys().copied().collect();
+            if !self.hold_shard_msgs {
+                let pairs: Vec<_> = self.shard_msgs.keys().copied().collect();
                 for (from, to) in pairs {
-                    while self.shards[to].is_some() && self.pass_mail(from, to) {
-                        moved = true;
+                    while self.shards[to].is_some() && self.feed_shard_msg(from, to) {
+                        progressed = true;
                     }
                 }
             }
             for s in 0..self.shards.len() {
-                let due = self.shards[s].as_ref().and_then(Shard::poll_timeout);
-                if due.is_some_and(|(at, _)| at <= self.now.mono) {
-                    moved = true;
+                let timeout = self.shards[s].as_ref().and_then(Shard::poll_timeout);
+                if timeout.is_some_and(|(deadline, _)| deadline <= self.now.mono) {
+                    progressed = true;
                     self.feed(s, Input::Deadline);
                 }
             }
-            if !moved {
+            if !progressed {
                 return;
             }
         }
     }
 
-    fn output(&mut self, s: usize, output: Output) {
+    fn handle_output(&mut self, s: usize, output: Output) {
         match output {
             Output::Write { conn, frames } => {
                 let c = self.clients.get_mut(&conn.0).expect("an open connection");
                 for f in frames {
-                    c.unread += f.len() as u32;
+                    c.unread_bytes += f.len() as u32;
                     if let Some(documents) = &mut c.documents {
                         documents.push(f);
                         continue;
@@ -240,52 +242,52 @@ impl Node {
             }
             Output::Close { conn, reason } => {
                 self.closed.insert(conn.0, reason);
-                let cause = CloseCause::Asked;
+                let cause = CloseCause::Requested;
                 self.feed(s, Input::ConnClosed { conn, cause });
             }
-            Output::Mail { to, mail } => {
+            Output::ShardMsg { to, msg } => {
                 let pair = (s, usize::from(to.0));
-                self.mail.entry(pair).or_default().push_back(mail);
+                self.shard_msgs.entry(pair).or_default().push_back(msg);
             }
             Output::Start { op, effect: Effect::Persist { batch, .. } } => {
                 self.persists += 1;
-                if !self.hold {
+                if !self.hold_writes {
                     self.disk.write(&batch);
                 }
-                self.held.push_back((s, op, batch));
+                self.held_writes.push_back((s, op, batch));
             }
             Output::Start { op, effect: Effect::Load(load) } => {
-                if self.early_loads {
-                    let completion = self.answered(&load);
-                    self.early.insert((s, op), completion);
+                if self.evaluate_loads_early {
+                    let completion = self.evaluate_load(&load);
+                    self.early_results.insert((s, op), completion);
                 }
                 self.loads.push_back((s, op, load));
             }
-            Output::Answer { answer, .. } => self.answers.push(answer),
-            Output::PeerFrame { to, frame, .. } => self.frames.push_back((to, frame)),
+            Output::ApiResponse { response, .. } => self.responses.push(response),
+            Output::PeerFrame { to, frame, .. } => self.peer_frames.push_back((to, frame)),
             Output::Hook { id, call } => self.hook_calls.push_back((s, id, *call)),
-            Output::PeerReset { to, .. } => self.resets.push(to),
-            Output::Note(_) => {}
+            Output::PeerReset { to, .. } => self.link_resets.push(to),
+            Output::Observation(_) => {}
         }
     }
 
     /// Answers the oldest load. It sees every write started before it.
-    pub fn load_one(&mut self) -> bool {
-        self.load_at(0)
+    pub fn complete_next_load(&mut self) -> bool {
+        self.complete_load_at(0)
     }
 
     /// Answers any load.
-    pub fn load_at(&mut self, at: usize) -> bool {
-        let Some((s, op, load)) = self.loads.remove(at) else {
+    pub fn complete_load_at(&mut self, index: usize) -> bool {
+        let Some((s, op, load)) = self.loads.remove(index) else {
             return false;
         };
         for query in &load.queries {
             if let Query::Range { family, from, to, .. } = query {
-                self.ranges.push((*family, from.clone(), to.clone()));
+                self.scanned_ranges.push((*family, from.clone(), to.clone()));
             }
         }
-        let early = self.early.remove(&(s, op));
-        let completion = early.unwrap_or_else(|| self.answered(&load));
+        let early_result = self.early_results.remove(&(s, op));
+        let completion = early_result.unwrap_or_else(|| self.evaluate_load(&load));
         self.feed(s, Input::Completed { op, completion });
         true
     }
@@ -295,73 +297,73 @@ impl Node {
         for (s, op, _) in core::mem::take(&mut self.loads) {
             self.feed(s, Input::Completed { op, completion: Completion::Loaded(Err(StoreFault::Io)) });
         }
-        self.run();
+        self.run_until_idle();
     }
 
-    fn answered(&self, load: &Load) -> Completion {
+    fn evaluate_load(&self, load: &Load) -> Completion {
         let mut disk = Cow::Borrowed(&self.disk);
-        if self.hold {
-            self.held.iter().for_each(|(_, _, b)| disk.to_mut().write(b));
+        if self.hold_writes {
+            self.held_writes.iter().for_each(|(_, _, b)| disk.to_mut().write(b));
         }
-        let bad = self.unreadable.as_ref();
-        Completion::Loaded(answer(&View { disk, bad }, load))
+        let unreadable_prefix = self.unreadable_prefix.as_ref();
+        Completion::Loaded(execute_load(&FaultyDiskView { disk, unreadable_prefix }, load))
     }
 
     /// Lets the oldest held write become durable.
-    pub fn sync_one(&mut self) {
-        let (s, op, batch) = self.held.pop_front().expect("a held write");
+    pub fn sync_next_write(&mut self) {
+        let (s, op, batch) = self.held_writes.pop_front().expect("a held write");
         self.disk.write(&batch);
         let completion = Completion::Persisted(Ok(()));
-        self.input(s, Input::Completed { op, completion });
+        self.feed_and_run(s, Input::Completed { op, completion });
     }
 
     /// Everything held becomes durable together, and so does what follows.
-    pub fn release(&mut self) {
-        self.hold = false;
-        for (s, op, batch) in core::mem::take(&mut self.held) {
+    pub fn release_writes(&mut self) {
+        self.hold_writes = false;
+        for (s, op, batch) in core::mem::take(&mut self.held_writes) {
             self.disk.write(&batch);
             let completion = Completion::Persisted(Ok(()));
             self.feed(s, Input::Completed { op, completion });
         }
-        self.run();
+        self.run_until_idle();
     }
 
-    fn pass_mail(&mut self, from: usize, to: usize) -> bool {
-        let Some(mail) = self.mail.get_mut(&(from, to)).and_then(VecDeque::pop_front) else {
+    fn feed_shard_msg(&mut self, from: usize, to: usize) -> bool {
+        let Some(msg) = self.shard_msgs.get_mut(&(from, to)).and_then(VecDeque::pop_front) else {
             return false;
         };
         let from = ShardId(from as u8);
-        self.feed(to, Input::Mail { from, mail });
+        self.feed(to, Input::ShardMsg { from, msg });
         true
     }
 
     /// Delivers the oldest mail from one shard to another.
-    pub fn mail_one(&mut self, from: usize, to: usize) -> bool {
-        let passed = self.shards[to].is_some() && self.pass_mail(from, to);
-        self.run();
-        passed
+    pub fn deliver_shard_msg(&mut self, from: usize, to: usize) -> bool {
+        let delivered = self.shards[to].is_some() && self.feed_shard_msg(from, to);
+        self.run_until_idle();
+        delivered
     }
 
     /// Time passes on every shard at once.
-    pub fn pass(&mut self, ns: u64) {
+    pub fn advance(&mut self, ns: u64) {
         self.now.mono.0 += ns;
         self.now.wall.0 += ns / 1_000_000;
         for s in 0..self.shards.len() {
             self.feed(s, Input::Deadline);
         }
-        self.run();
+        self.run_until_idle();
     }
 
     /// Seconds pass one at a time while every open client pings.
-    pub fn idle(&mut self, seconds: u64) {
+    pub fn idle_for_secs(&mut self, seconds: u64) {
         for s in 0..seconds {
             if s % 20 == 0 {
                 let open: Vec<u64> = self.clients.keys().copied().collect();
                 for c in open.into_iter().filter(|c| !self.closed.contains_key(c)).collect::<Vec<_>>() {
-                    self.bytes(c, &[0x70]);
+                    self.send_bytes(c, &[0x70]);
                 }
             }
-            self.pass(SECOND);
+            self.advance(SECOND);
         }
         for c in self.clients.values_mut() {
             c.inbox.retain(|f| *f != Frame::Pong);
@@ -373,7 +375,7 @@ impl Node {
         let shard = self.clients[&conn].shard;
         self.closed.insert(conn, CloseReason::PeerDisconnect);
         let (conn, cause) = (ConnId(conn), CloseCause::Peer);
-        self.input(shard, Input::ConnClosed { conn, cause });
+        self.feed_and_run(shard, Input::ConnClosed { conn, cause });
     }
 
     pub fn open(&mut self, shard: usize, conn: u64) {
@@ -381,65 +383,66 @@ impl Node {
     }
 
     pub fn open_from(&mut self, shard: usize, conn: u64, peer: &str) {
-        self.opened(shard, conn, Transport::Tcp, None, peer);
+        self.open_conn(shard, conn, Transport::Tcp, None, peer);
     }
 
     pub fn open_json(&mut self, shard: usize, conn: u64, transport: Transport) {
-        self.opened(shard, conn, transport, Some(Vec::new()), "127.0.0.1:1");
+        self.open_conn(shard, conn, transport, Some(Vec::new()), "127.0.0.1:1");
     }
 
-    fn opened(&mut self, shard: usize, conn: u64, transport: Transport, documents: Option<Vec<Bytes>>, peer: &str) {
-        self.clients.insert(conn, Client { shard, decoder: Decoder::new(5), inbox: Vec::new(), documents, unread: 0 });
+    fn open_conn(&mut self, shard: usize, conn: u64, transport: Transport, documents: Option<Vec<Bytes>>, peer: &str) {
+        self.clients
+            .insert(conn, Client { shard, decoder: Decoder::new(5), inbox: Vec::new(), documents, unread_bytes: 0 });
         let peer = peer.parse().unwrap();
-        self.input(shard, Input::ConnOpened { conn: ConnId(conn), transport, peer });
+        self.feed_and_run(shard, Input::ConnOpened { conn: ConnId(conn), transport, peer });
     }
 
     /// What a JSON-RPC client was told since.
-    pub fn documents(&mut self, conn: u64) -> Vec<Bytes> {
+    pub fn take_documents(&mut self, conn: u64) -> Vec<Bytes> {
         self.clients.get_mut(&conn).and_then(|c| c.documents.as_mut()).map(std::mem::take).unwrap_or_default()
     }
 
-    pub fn bytes(&mut self, conn: u64, bytes: &[u8]) {
+    pub fn send_bytes(&mut self, conn: u64, bytes: &[u8]) {
         let bytes = Bytes::copy_from_slice(bytes);
         let shard = self.clients[&conn].shard;
         let conn = ConnId(conn);
-        self.input(shard, Input::ConnReceived { conn, bytes });
+        self.feed_and_run(shard, Input::ConnReceived { conn, bytes });
     }
 
     /// Connects on `shard`; `conn` must be unique over the node.
     pub fn connect(&mut self, shard: usize, conn: u64, uid: &str, device: &str) {
         self.open(shard, conn);
         let frame = connect_frame(uid, device, "");
-        self.bytes(conn, &frame);
+        self.send_bytes(conn, &frame);
     }
 
-    pub fn connected(&mut self, shard: usize, conn: u64, uid: &str) {
+    pub fn log_in(&mut self, shard: usize, conn: u64, uid: &str) {
         self.connect(shard, conn, uid, "dev");
-        match self.take(conn).as_slice() {
+        match self.take_frames(conn).as_slice() {
             [Frame::ConnAck(a)] if a.reason == ReasonCode::SUCCESS => {}
             other => panic!("{uid}: {other:?}"),
         }
     }
 
-    pub fn send(&mut self, conn: u64, to: &str, no: &str, payload: &str) {
-        let frame = send_frame(to, no, payload);
-        self.bytes(conn, &frame);
+    pub fn send(&mut self, conn: u64, to: &str, msg_no: &str, payload: &str) {
+        let frame = send_frame(to, msg_no, payload);
+        self.send_bytes(conn, &frame);
     }
 
-    pub fn take(&mut self, conn: u64) -> Vec<Frame> {
+    pub fn take_frames(&mut self, conn: u64) -> Vec<Frame> {
         self.clients.get_mut(&conn).map(|c| std::mem::take(&mut c.inbox)).unwrap_or_default()
     }
 
     /// The client takes what was written so far; without this nothing is ever taken.
-    pub fn read(&mut self, conn: u64) {
+    pub fn drain_socket(&mut self, conn: u64) {
         let c = self.clients.get_mut(&conn).expect("an open connection");
-        let (shard, bytes) = (c.shard, std::mem::take(&mut c.unread));
-        self.input(shard, Input::ConnDrained { conn: ConnId(conn), bytes });
+        let (shard, bytes) = (c.shard, std::mem::take(&mut c.unread_bytes));
+        self.feed_and_run(shard, Input::ConnDrained { conn: ConnId(conn), bytes });
     }
 
     /// SENDACKs written since: (reason, seq, message id). Other frames are dropped.
-    pub fn acks(&mut self, conn: u64) -> Vec<(ReasonCode, u64, i64)> {
-        self.take(conn)
+    pub fn take_acks(&mut self, conn: u64) -> Vec<(ReasonCode, u64, i64)> {
+        self.take_frames(conn)
             .iter()
             .filter_map(|f| match f {
                 Frame::SendAck(a) => Some((a.reason, a.message_seq, a.message_id)),
@@ -449,8 +452,8 @@ impl Node {
     }
 
     /// RECVs written since: (seq, dup). Other frames are dropped.
-    pub fn recvs(&mut self, conn: u64) -> Vec<(u64, bool)> {
-        self.take(conn)
+    pub fn take_recvs(&mut self, conn: u64) -> Vec<(u64, bool)> {
+        self.take_frames(conn)
             .iter()
             .filter_map(|f| match f {
                 Frame::Recv(r) => Some((r.message_seq, r.flags.dup())),
@@ -459,53 +462,53 @@ impl Node {
             .collect()
     }
 
-    pub fn call_at(&mut self, shard: usize, request: ApiRequest) -> Option<ApiAnswer> {
+    pub fn call_on_shard(&mut self, shard: usize, request: ApiRequest) -> Option<ApiResponse> {
         let call = CallId(1);
-        self.input(shard, Input::Call { call, request });
-        self.answers.pop()
+        self.feed_and_run(shard, Input::Call { call, request });
+        self.responses.pop()
     }
 
-    pub fn call(&mut self, request: ApiRequest) -> ApiAnswer {
-        let home = request.home(self.config.slots, self.config.shards);
-        self.call_at(usize::from(home.0), request).expect("an answer")
+    pub fn call(&mut self, request: ApiRequest) -> ApiResponse {
+        let shard = request.target_shard(self.config.slots, self.config.shards);
+        self.call_on_shard(usize::from(shard.0), request).expect("an answer")
     }
 
     pub fn history(&mut self, uid: &str, peer: &str) -> Vec<(u64, String)> {
-        let q = MessageSync {
+        let query = MessageSync {
             login_uid: uid.into(),
             channel_id: peer.into(),
             channel_type: 1,
             limit: 10_000,
             ..MessageSync::default()
         };
-        match self.call(ApiRequest::MessageSync(q)) {
-            ApiAnswer::Messages(page) => {
+        match self.call(ApiRequest::MessageSync(query)) {
+            ApiResponse::Messages(page) => {
                 page.messages.iter().map(|m| (m.seq, String::from_utf8(m.payload.to_vec()).unwrap())).collect()
             }
             other => panic!("{other:?}"),
         }
     }
 
-    pub fn channels(&self) -> usize {
+    pub fn channel_count(&self) -> usize {
         self.shards.iter().flatten().map(|s| s.view().channels()).sum()
     }
 
     /// The shard that owns a key.
-    pub fn home(&self, key: &str) -> usize {
+    pub fn shard_for_key(&self, key: &str) -> usize {
         usize::from(shard_of(slot_of(key, self.config.slots), self.config.shards).0)
     }
 
     /// A uid whose authority is `shard`.
-    pub fn uid_on(&self, shard: usize, name: &str) -> String {
-        (0..).map(|i| format!("{name}{i}")).find(|u| self.home(u) == shard).unwrap()
+    pub fn uid_on_shard(&self, shard: usize, prefix: &str) -> String {
+        (0..).map(|i| format!("{prefix}{i}")).find(|u| self.shard_for_key(u) == shard).unwrap()
     }
 }
 
 pub fn connect_frame(uid: &str, device: &str, token: &str) -> BytesMut {
-    connect_frame_of(0, uid, device, token)
+    connect_frame_with_flag(0, uid, device, token)
 }
 
-pub fn connect_frame_of(device_flag: u8, uid: &str, device: &str, token: &str) -> BytesMut {
+pub fn connect_frame_with_flag(device_flag: u8, uid: &str, device: &str, token: &str) -> BytesMut {
     let connect = Connect {
         version: 5,
         device_flag,
@@ -520,39 +523,39 @@ pub fn connect_frame_of(device_flag: u8, uid: &str, device: &str, token: &str) -
     out
 }
 
-pub fn send_frame(to: &str, no: &str, payload: &str) -> BytesMut {
-    numbered_send(1, to, no, payload)
+pub fn send_frame(to: &str, msg_no: &str, payload: &str) -> BytesMut {
+    send_frame_with_seq(1, to, msg_no, payload)
 }
 
-pub fn numbered_send(client_seq: u32, to: &str, no: &str, payload: &str) -> BytesMut {
-    encoded(Send { client_seq, ..plain_send(to, no, payload) })
+pub fn send_frame_with_seq(client_seq: u32, to: &str, msg_no: &str, payload: &str) -> BytesMut {
+    encode_to_bytes(Send { client_seq, ..plain_send(to, msg_no, payload) })
 }
 
 /// A SEND to a group.
-pub fn group_send(to: &str, no: &str) -> BytesMut {
-    encoded(Send { channel_type: 2, ..plain_send(to, no, no) })
+pub fn group_send(to: &str, msg_no: &str) -> BytesMut {
+    encode_to_bytes(Send { channel_type: 2, ..plain_send(to, msg_no, msg_no) })
 }
 
 /// A SEND that is not stored.
-pub fn transient_send(to: &str, no: &str) -> BytesMut {
-    encoded(Send { flags: Flags::NO_PERSIST, ..plain_send(to, no, "x") })
+pub fn transient_send(to: &str, msg_no: &str) -> BytesMut {
+    encode_to_bytes(Send { flags: Flags::NO_PERSIST, ..plain_send(to, msg_no, "x") })
 }
 
 /// A SEND that expires after so many seconds; 0 = never.
-pub fn expiring_send(to: &str, no: &str, expire: u32) -> BytesMut {
-    encoded(Send { expire, ..plain_send(to, no, "x") })
+pub fn expiring_send(to: &str, msg_no: &str, expire: u32) -> BytesMut {
+    encode_to_bytes(Send { expire, ..plain_send(to, msg_no, "x") })
 }
 
 /// A SEND that claims to be encrypted, and is not.
-pub fn unreadable_send(to: &str, no: &str) -> BytesMut {
-    encoded(Send { setting: Setting::default(), ..plain_send(to, no, "x") })
+pub fn undecryptable_send(to: &str, msg_no: &str) -> BytesMut {
+    encode_to_bytes(Send { setting: Setting::default(), ..plain_send(to, msg_no, "x") })
 }
 
-fn plain_send(to: &str, no: &str, payload: &str) -> Send {
+fn plain_send(to: &str, msg_no: &str, payload: &str) -> Send {
     Send {
         flags: Flags::RED_DOT,
         setting: Setting::NO_ENCRYPT,
-        client_msg_no: Text::from(no),
+        client_msg_no: Text::from(msg_no),
         channel_id: Text::from(to),
         channel_type: 1,
         payload: Bytes::copy_from_slice(payload.as_bytes()),
@@ -560,7 +563,7 @@ fn plain_send(to: &str, no: &str, payload: &str) -> Send {
     }
 }
 
-fn encoded(send: Send) -> BytesMut {
+fn encode_to_bytes(send: Send) -> BytesMut {
     let mut out = BytesMut::new();
     encode_send(&send, 5, &mut out).unwrap();
     out

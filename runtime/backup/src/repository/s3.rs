@@ -1,7 +1,7 @@
 //! A repository in a bucket of S3, or of a store that speaks its protocol.
 
-use crate::repository::Files;
-use crate::workers::patiently;
+use crate::repository::FileStore;
+use crate::workers::with_retry;
 use crate::{Result, limits};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use tokio::runtime::{Builder, Runtime};
 
-type Failure = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
 /// See the module.
 pub struct S3 {
@@ -28,7 +28,7 @@ pub struct S3 {
     runtime: Runtime,
 }
 
-fn variable(names: [&str; 2]) -> Option<String> {
+fn first_env_var(names: [&str; 2]) -> Option<String> {
     names.into_iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
 }
 
@@ -43,19 +43,19 @@ fn connector(has_tls: bool) -> Result<HttpsConnector<HttpConnector>> {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
-    tcp.set_connect_timeout(Some(limits::S3_CONNECT));
+    tcp.set_connect_timeout(Some(limits::S3_CONNECT_TIMEOUT));
     Ok((tcp, tls.with_no_client_auth()).into())
 }
 
 impl S3 {
     /// `place` is `BUCKET/PREFIX`. The rest is in the variables that Amazon's own tools read.
-    pub fn from_environment(place: &str) -> Result<Self> {
-        let (name, prefix) = place.split_once('/').unwrap_or((place, ""));
+    pub fn from_environment(location: &str) -> Result<Self> {
+        let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
         let prefix = prefix.split('/').filter(|part| !part.is_empty()).flat_map(|part| [part, "/"]).collect();
         let credentials =
             Credentials::from_env().ok_or("a bucket needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
-        let region = variable(["AWS_REGION", "AWS_DEFAULT_REGION"]).unwrap_or_else(|| "us-east-1".to_owned());
-        let endpoint = variable(["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
+        let region = first_env_var(["AWS_REGION", "AWS_DEFAULT_REGION"]).unwrap_or_else(|| "us-east-1".to_owned());
+        let endpoint = first_env_var(["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
         let style = match std::env::var("AWS_S3_ADDRESSING_STYLE").as_deref() {
             Ok("virtual") => UrlStyle::VirtualHost,
             // Amazon's certificates do not cover a name with dots.
@@ -77,13 +77,13 @@ impl S3 {
         format!("{}{path}", self.prefix)
     }
 
-    async fn exchange(
+    async fn send_request(
         &self,
         method: &str,
         url: &str,
         body: Bytes,
-    ) -> std::result::Result<(StatusCode, Bytes), Failure> {
-        let exchange = async {
+    ) -> std::result::Result<(StatusCode, Bytes), BoxError> {
+        let round_trip = async {
             let response =
                 self.client.request(Request::builder().method(method).uri(url).body(Full::new(body))?).await?;
             Ok((
@@ -91,37 +91,37 @@ impl S3 {
                 Limited::new(response.into_body(), limits::FILE_BYTES_MAX).collect().await?.to_bytes(),
             ))
         };
-        tokio::time::timeout(limits::S3_REQUEST, exchange).await?
+        tokio::time::timeout(limits::S3_REQUEST_TIMEOUT, round_trip).await?
     }
 
     /// `None`: there is no such key. No error shows the signed address, which is as good as the credentials for a while.
     fn call<'a, A: S3Action<'a>>(&self, action: &A, body: &Bytes) -> Result<Option<Bytes>> {
-        let (method, url) = (A::METHOD.to_str(), action.sign(limits::S3_SIGNATURE));
-        let is_busy = |status: StatusCode| status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
-        let outcome = patiently(
-            || self.runtime.block_on(self.exchange(method, url.as_str(), body.clone())),
-            |outcome| outcome.as_ref().is_ok_and(|(status, _)| !is_busy(*status)),
+        let (method, url) = (A::METHOD.to_str(), action.sign(limits::S3_SIGNATURE_TTL));
+        let is_retryable = |status: StatusCode| status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
+        let outcome = with_retry(
+            || self.runtime.block_on(self.send_request(method, url.as_str(), body.clone())),
+            |outcome| outcome.as_ref().is_ok_and(|(status, _)| !is_retryable(*status)),
         );
-        let what = format!("{method} {}{}", url.origin().ascii_serialization(), url.path());
-        let (status, answer) = outcome.map_err(|e| {
+        let description = format!("{method} {}{}", url.origin().ascii_serialization(), url.path());
+        let (status, response) = outcome.map_err(|e| {
             let cause = std::iter::successors(Some(&*e as &dyn Error), |&e| e.source()).last().unwrap_or(&*e);
-            format!("{what}: {cause}. Is AWS_ENDPOINT_URL right?")
+            format!("{description}: {cause}. Is AWS_ENDPOINT_URL right?")
         })?;
         if status.is_success() {
-            return Ok(Some(answer));
+            return Ok(Some(response));
         }
-        let answer = String::from_utf8_lossy(&answer);
-        match answer.split_once("<Code>").and_then(|(_, rest)| rest.split('<').next()).unwrap_or("no code") {
+        let response = String::from_utf8_lossy(&response);
+        match response.split_once("<Code>").and_then(|(_, rest)| rest.split('<').next()).unwrap_or("no code") {
             "NoSuchKey" if method != "PUT" => Ok(None),
             code => Err(format!(
-                "{what}: {status} ({code:.64}). The bucket has to exist in AWS_REGION, and the key needs the rights to list, get, put \
+                "{description}: {status} ({code:.64}). The bucket has to exist in AWS_REGION, and the key needs the rights to list, get, put \
                  and delete"
             )),
         }
     }
 }
 
-impl Files for S3 {
+impl FileStore for S3 {
     fn get(&self, path: &str) -> Result<Option<Bytes>> {
         self.call(&self.bucket.get_object(Some(&self.credentials), &self.key(path)), &Bytes::new())
     }
@@ -134,21 +134,21 @@ impl Files for S3 {
         self.call(&self.bucket.delete_object(Some(&self.credentials), &self.key(path)), &Bytes::new()).map(drop)
     }
 
-    fn list(&self, folder: &str) -> Result<BTreeMap<String, u64>> {
-        let (prefix, mut names, mut next) = (self.key(folder) + "/", BTreeMap::new(), None::<String>);
-        for _ in 0..limits::NAMES_MAX / limits::S3_LISTED {
+    fn list(&self, dir: &str) -> Result<BTreeMap<String, u64>> {
+        let (prefix, mut names, mut next_token) = (self.key(dir) + "/", BTreeMap::new(), None::<String>);
+        for _ in 0..limits::DIR_ENTRIES_MAX / limits::S3_LIST_PAGE_KEYS {
             let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
             action.with_prefix(prefix.as_str());
-            action.with_max_keys(limits::S3_LISTED);
-            if let Some(token) = next {
+            action.with_max_keys(limits::S3_LIST_PAGE_KEYS);
+            if let Some(token) = next_token {
                 action.with_continuation_token(token);
             }
-            let answer = self.call(&action, &Bytes::new())?.unwrap_or_default();
-            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&answer))
+            let response = self.call(&action, &Bytes::new())?.unwrap_or_default();
+            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&response))
                 .map_err(|e| format!("the list of {prefix} is not understood: {e}. Is AWS_ENDPOINT_URL right?"))?;
             names.extend(page.contents.iter().filter_map(|o| Some((o.key.strip_prefix(&prefix)?.to_owned(), o.size?))));
-            next = page.next_continuation_token;
-            if next.is_none() {
+            next_token = page.next_continuation_token;
+            if next_token.is_none() {
                 return Ok(names);
             }
         }

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use std::io;
-use stream::Stream;
+use stream::StreamFields;
 use wukong_api::api::{Conversation, Events, MessagePage};
 use wukong_api::ids::channel::{SYSTEM_UID, split};
 use wukong_api::ids::channel_type;
@@ -29,7 +29,7 @@ pub struct Message<'a> {
     message_idstr: String,
     client_msg_no: &'a str,
     #[serde(flatten)]
-    stream: Stream<'a>,
+    stream: StreamFields<'a>,
     message_seq: u64,
     /// Empty for the system uid.
     pub from_uid: &'a str,
@@ -44,7 +44,7 @@ pub struct Message<'a> {
 
 impl<'a> Message<'a> {
     #[must_use]
-    pub fn new(record: &'a Record, stored_id: &'a str, kind: u8) -> Self {
+    pub fn new(record: &'a Record, stored_id: &'a str, channel_type: u8) -> Self {
         let from_uid = if record.from_uid == SYSTEM_UID { "" } else { record.from_uid.as_str() };
         Self {
             header: Header {
@@ -56,11 +56,11 @@ impl<'a> Message<'a> {
             message_id: record.message_id,
             message_idstr: record.message_id.to_string(),
             client_msg_no: record.client_msg_no.as_str(),
-            stream: Stream::default(),
+            stream: StreamFields::default(),
             message_seq: record.seq,
             from_uid,
-            channel_id: shown_id(stored_id, kind, from_uid),
-            channel_type: kind,
+            channel_id: display_channel_id(stored_id, channel_type, from_uid),
+            channel_type,
             topic: record.topic.as_str(),
             expire: record.expire,
             timestamp: record.timestamp(),
@@ -73,59 +73,66 @@ impl<'a> Message<'a> {
     ///
     /// # Errors
     /// None that is known: all is written to memory.
-    pub fn write_open(out: &mut Vec<u8>, record: &Record, stored_id: &Text, kind: u8) -> io::Result<()> {
-        fn put(out: &mut Vec<u8>, before: &str, value: impl Serialize) -> serde_json::Result<()> {
-            out.extend_from_slice(before.as_bytes());
+    pub fn write_unclosed(out: &mut Vec<u8>, record: &Record, stored_id: &Text, channel_type: u8) -> io::Result<()> {
+        fn write_field(out: &mut Vec<u8>, prefix: &str, value: impl Serialize) -> serde_json::Result<()> {
+            out.extend_from_slice(prefix.as_bytes());
             serde_json::to_writer(out, &value)
         }
         let from_uid = record.from_uid.as_bytes();
-        put(out, r#"{"header":{"no_persist":"#, u8::from(record.flags.no_persist()))?;
-        put(out, r#","red_dot":"#, u8::from(record.flags.red_dot()))?;
-        put(out, r#","sync_once":"#, u8::from(record.flags.sync_once()))?;
-        put(out, r#"},"setting":"#, record.setting.0)?;
+        write_field(out, r#"{"header":{"no_persist":"#, u8::from(record.flags.no_persist()))?;
+        write_field(out, r#","red_dot":"#, u8::from(record.flags.red_dot()))?;
+        write_field(out, r#","sync_once":"#, u8::from(record.flags.sync_once()))?;
+        write_field(out, r#"},"setting":"#, record.setting.0)?;
         out.extend_from_slice(br#","message_id":"#);
         let digits = out.len();
-        put(out, "", record.message_id)?;
+        write_field(out, "", record.message_id)?;
         let digits = digits..out.len();
         out.extend_from_slice(br#","message_idstr":""#);
         out.extend_from_within(digits);
-        put_text(out, r#"","client_msg_no":"#, record.client_msg_no.as_bytes())?;
-        put(out, r#","message_seq":"#, record.seq)?;
-        put_text(out, r#","from_uid":"#, if from_uid == SYSTEM_UID.as_bytes() { b"" } else { from_uid })?;
-        put_text(out, r#","channel_id":"#, notified_id(stored_id.as_bytes(), kind, from_uid))?;
-        put(out, r#","channel_type":"#, kind)?;
+        write_string_field(out, r#"","client_msg_no":"#, record.client_msg_no.as_bytes())?;
+        write_field(out, r#","message_seq":"#, record.seq)?;
+        write_string_field(out, r#","from_uid":"#, if from_uid == SYSTEM_UID.as_bytes() { b"" } else { from_uid })?;
+        write_string_field(out, r#","channel_id":"#, notify_channel_id(stored_id.as_bytes(), channel_type, from_uid))?;
+        write_field(out, r#","channel_type":"#, channel_type)?;
         if !record.topic.is_empty() {
-            put_text(out, r#","topic":"#, record.topic.as_bytes())?;
+            write_string_field(out, r#","topic":"#, record.topic.as_bytes())?;
         }
-        put(out, r#","expire":"#, record.expire)?;
-        put(out, r#","timestamp":"#, record.timestamp())?;
+        write_field(out, r#","expire":"#, record.expire)?;
+        write_field(out, r#","timestamp":"#, record.timestamp())?;
         out.extend_from_slice(br#","payload":""#);
-        let at = out.len();
-        out.resize(at + 4 * record.payload.len().div_ceil(3), 0);
-        STANDARD.encode_slice(&record.payload, &mut out[at..]).map_err(io::Error::other)?;
+        let payload_start = out.len();
+        out.resize(payload_start + 4 * record.payload.len().div_ceil(3), 0);
+        STANDARD.encode_slice(&record.payload, &mut out[payload_start..]).map_err(io::Error::other)?;
         out.push(b'"');
         Ok(())
     }
 
     /// With a person channel named as this one of its two names it, whoever sent the message.
     #[must_use]
-    pub fn seen_by(self, uid: &str, stored_id: &'a str) -> Self {
-        Self { channel_id: shown_id(stored_id, self.channel_type, uid), ..self }
+    pub fn for_viewer(self, uid: &str, stored_id: &'a str) -> Self {
+        Self { channel_id: display_channel_id(stored_id, self.channel_type, uid), ..self }
     }
 
     /// The same with what became of it, if events may have followed. `full`: with all that they add up to.
     #[must_use]
-    pub fn with(record: &'a Record, stored_id: &'a str, kind: u8, events: &'a Events, full: bool) -> Self {
-        let stream = events.get(&record.message_id).map(|e| Stream::new(&record.client_msg_no, e, full));
-        Self { stream: stream.unwrap_or_default(), ..Self::new(record, stored_id, kind) }
+    pub fn with_events(
+        record: &'a Record,
+        stored_id: &'a str,
+        channel_type: u8,
+        events: &'a Events,
+        with_snapshots: bool,
+    ) -> Self {
+        let stream =
+            events.get(&record.message_id).map(|e| StreamFields::new(&record.client_msg_no, e, with_snapshots));
+        Self { stream: stream.unwrap_or_default(), ..Self::new(record, stored_id, channel_type) }
     }
 }
 
 /// The `channel_id` member: of a person channel the part that is not the sender, and the second one when neither is;
 /// for a message of the system the user. Other ids are shown as stored.
-fn shown_id<'a>(stored_id: &'a str, kind: u8, from_uid: &str) -> &'a str {
+fn display_channel_id<'a>(stored_id: &'a str, channel_type: u8, from_uid: &str) -> &'a str {
     match split(stored_id) {
-        Some((first, second)) if kind == channel_type::PERSON => {
+        Some((first, second)) if channel_type == channel_type::PERSON => {
             let sender = if from_uid.is_empty() { SYSTEM_UID } else { from_uid };
             if second == sender { first } else { second }
         }
@@ -133,11 +140,11 @@ fn shown_id<'a>(stored_id: &'a str, kind: u8, from_uid: &str) -> &'a str {
     }
 }
 
-/// [`shown_id`] of bytes, but for one difference: in `msg.notify` the reference names a note to self by its stored id.
-fn notified_id<'a>(stored_id: &'a [u8], kind: u8, from_uid: &[u8]) -> &'a [u8] {
+/// [`display_channel_id`] of bytes, but for one difference: in `msg.notify` the reference names a note to self by its stored id.
+fn notify_channel_id<'a>(stored_id: &'a [u8], channel_type: u8, from_uid: &[u8]) -> &'a [u8] {
     let mut parts = stored_id.split(|byte| *byte == b'@');
     match (parts.next(), parts.next(), parts.next()) {
-        (Some(first), Some(second), None) if kind == channel_type::PERSON && first != second => {
+        (Some(first), Some(second), None) if channel_type == channel_type::PERSON && first != second => {
             let sender = if from_uid.is_empty() { SYSTEM_UID.as_bytes() } else { from_uid };
             if second == sender { first } else { second }
         }
@@ -146,8 +153,8 @@ fn notified_id<'a>(stored_id: &'a [u8], kind: u8, from_uid: &[u8]) -> &'a [u8] {
 }
 
 /// Appends UTF-8 as a string of JSON. Most names need neither a check nor an escape.
-fn put_text(out: &mut Vec<u8>, before: &str, text: &[u8]) -> serde_json::Result<()> {
-    out.extend_from_slice(before.as_bytes());
+fn write_string_field(out: &mut Vec<u8>, prefix: &str, text: &[u8]) -> serde_json::Result<()> {
+    out.extend_from_slice(prefix.as_bytes());
     if !text.iter().fold(true, |plain, byte| plain & matches!(byte, b' '..=b'~') & !matches!(byte, b'"' | b'\\')) {
         return serde_json::to_writer(out, &String::from_utf8_lossy(text));
     }
@@ -160,8 +167,12 @@ fn put_text(out: &mut Vec<u8>, before: &str, text: &[u8]) -> serde_json::Result<
 /// The caller's `client_msg_no`, or a new one (http-api 2.6). It is made by the node that takes the call, so that this node can send the
 /// message again when the channel's leader dies.
 #[must_use]
-pub fn numbered(given: &str) -> Text {
-    if given.trim().is_empty() { Text::from(wukong_client::fresh::msg_no() + "0") } else { Text::from(given) }
+pub fn msg_no_or_generate(client_msg_no: &str) -> Text {
+    if client_msg_no.trim().is_empty() {
+        Text::from(wukong_client::sys::new_msg_no() + "0")
+    } else {
+        Text::from(client_msg_no)
+    }
 }
 
 /// Answer of `/channel/messagesync`.
@@ -183,25 +194,29 @@ impl<'a> From<&'a MessagePage> for Page<'a> {
 
 impl<'a> Page<'a> {
     /// How the text of a page without messages ends.
-    pub const END: &'static str = "]}";
+    pub const JSON_SUFFIX: &'static str = "]}";
 
     /// `full`: with all that events add up to.
     #[must_use]
-    pub fn new(page: &'a MessagePage, full: bool) -> Self {
-        let (id, kind) = (page.channel_id.as_str(), page.channel_type);
+    pub fn new(page: &'a MessagePage, with_snapshots: bool) -> Self {
+        let (id, channel_type) = (page.channel_id.as_str(), page.channel_type);
         Self {
             start_message_seq: page.start,
             end_message_seq: page.end,
             more: u8::from(page.more),
             deleted_to_seq: Some(page.deleted_to).filter(|seq| *seq > 0),
-            messages: page.messages.iter().map(|r| Message::with(r, id, kind, &page.events, full)).collect(),
+            messages: page
+                .messages
+                .iter()
+                .map(|r| Message::with_events(r, id, channel_type, &page.events, with_snapshots))
+                .collect(),
         }
     }
 }
 
 /// Element of the answer of `/conversation/sync`.
 #[derive(Debug, Serialize)]
-pub struct Item<'a> {
+pub struct ConversationItem<'a> {
     channel_id: &'a str,
     channel_type: u8,
     unread: u64,
@@ -215,24 +230,32 @@ pub struct Item<'a> {
     recents: Vec<Message<'a>>,
 }
 
-impl<'a> From<&'a Conversation> for Item<'a> {
-    fn from(row: &'a Conversation) -> Self {
-        let newest = row.recents.first();
+impl<'a> From<&'a Conversation> for ConversationItem<'a> {
+    fn from(conversation: &'a Conversation) -> Self {
+        let newest = conversation.recents.first();
         let timestamp = newest.map_or(0, |r| i64::from(r.timestamp()));
         Self {
-            channel_id: row.channel_id.as_str(),
-            channel_type: row.channel_type,
-            unread: row.unread,
+            channel_id: conversation.channel_id.as_str(),
+            channel_type: conversation.channel_type,
+            unread: conversation.unread,
             timestamp,
             last_msg_seq: newest.map_or(0, |r| r.seq),
             last_client_msg_no: newest.map_or("", |r| r.client_msg_no.as_str()),
             offset_msg_seq: 0,
-            readed_to_msg_seq: row.read_to,
+            readed_to_msg_seq: conversation.read_to,
             version: newest.map_or(0, |r| (r.steady_ms() / 1000) as i64) * 1_000_000_000,
-            recents: row
+            recents: conversation
                 .recents
                 .iter()
-                .map(|r| Message::with(r, row.stored_id.as_str(), row.channel_type, &row.events, true))
+                .map(|r| {
+                    Message::with_events(
+                        r,
+                        conversation.stored_id.as_str(),
+                        conversation.channel_type,
+                        &conversation.events,
+                        true,
+                    )
+                })
                 .collect(),
         }
     }
@@ -266,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_has_exactly_these_members() {
+    fn message_json_has_exact_fields() {
         let expected = json!({
             "header": {"no_persist": 0, "red_dot": 1, "sync_once": 1},
             "setting": 128,
@@ -287,30 +310,30 @@ mod tests {
     }
 
     #[test]
-    fn the_channel_of_a_person_message_is_its_receiver() {
-        let shown = |from: &str, stored: &str, kind: u8| {
-            let value = to_value(Message::new(&record(from), stored, kind)).unwrap();
+    fn person_message_channel_id_is_recipient() {
+        let displayed = |from: &str, stored: &str, channel_type: u8| {
+            let value = to_value(Message::new(&record(from), stored, channel_type)).unwrap();
             let text = |name: &str| value[name].as_str().unwrap().to_owned();
             (text("from_uid"), text("channel_id"))
         };
         let pair = |a: &str, b: &str| (a.to_owned(), b.to_owned());
-        assert_eq!(shown("a", "a@b", 1), pair("a", "b"));
-        assert_eq!(shown("b", "a@b", 1), pair("b", "a"));
-        assert_eq!(shown("a", "a@a", 1), pair("a", "a"));
+        assert_eq!(displayed("a", "a@b", 1), pair("a", "b"));
+        assert_eq!(displayed("b", "a@b", 1), pair("b", "a"));
+        assert_eq!(displayed("a", "a@a", 1), pair("a", "a"));
         // Neither part is the sender: the second.
-        assert_eq!(shown("x", "a@b", 1), pair("x", "b"));
+        assert_eq!(displayed("x", "a@b", 1), pair("x", "b"));
         // The system's messages name the user, wherever it stands in the id.
-        assert_eq!(shown(SYSTEM_UID, "a@____system", 1), pair("", "a"));
-        assert_eq!(shown(SYSTEM_UID, "____system@a", 1), pair("", "a"));
-        assert_eq!(shown("a", "a@____system", 1), pair("a", SYSTEM_UID));
+        assert_eq!(displayed(SYSTEM_UID, "a@____system", 1), pair("", "a"));
+        assert_eq!(displayed(SYSTEM_UID, "____system@a", 1), pair("", "a"));
+        assert_eq!(displayed("a", "a@____system", 1), pair("a", SYSTEM_UID));
         // Person command channels, groups.
-        assert_eq!(shown("b", "a@b____cmd", 1), pair("b", "b____cmd"));
-        assert_eq!(shown("a", "g@1", 2), pair("a", "g@1"));
-        assert_eq!(shown(SYSTEM_UID, "g", 2), pair("", "g"));
+        assert_eq!(displayed("b", "a@b____cmd", 1), pair("b", "b____cmd"));
+        assert_eq!(displayed("a", "g@1", 2), pair("a", "g@1"));
+        assert_eq!(displayed(SYSTEM_UID, "g", 2), pair("", "g"));
     }
 
     #[test]
-    fn a_page_echoes_its_window() {
+    fn page_echoes_requested_seq_range() {
         let page = MessagePage {
             deleted_to: 0,
             start: 7,
@@ -331,9 +354,9 @@ mod tests {
     }
 
     #[test]
-    fn a_conversation_is_described_by_its_newest_message() {
+    fn conversation_uses_fields_of_newest_message() {
         let older = Record { seq: 41, client_msg_no: Text::from("old"), timestamp_ms: 1, ..record("b") };
-        let row = Conversation {
+        let conversation = Conversation {
             channel_id: Text::from("b"),
             stored_id: Text::from("a@b"),
             channel_type: 1,
@@ -342,7 +365,7 @@ mod tests {
             recents: vec![record("a"), older],
             events: Events::new(),
         };
-        let mut value = to_value(Item::from(&row)).unwrap();
+        let mut value = to_value(ConversationItem::from(&conversation)).unwrap();
         let recents = value["recents"].take();
         let seqs: Vec<&Value> = recents.as_array().unwrap().iter().map(|m| &m["message_seq"]).collect();
         assert_eq!(seqs, [42, 41]);
@@ -357,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_by_hand_is_the_message_object() {
+    fn hand_written_json_matches_serde_output() {
         for (flags, from_uid, topic) in
             [(1, "ann", ""), (2, "bob", "a \"b\"\n"), (4, SYSTEM_UID, "话题"), (3, "a\x7f", "t")]
         {
@@ -375,7 +398,7 @@ mod tests {
                 ..Record::default()
             };
             let mut out = Vec::new();
-            Message::write_open(&mut out, &record, &"ann@bob".into(), 1).unwrap();
+            Message::write_unclosed(&mut out, &record, &"ann@bob".into(), 1).unwrap();
             assert_eq!(
                 String::from_utf8(out).unwrap() + "}",
                 serde_json::to_string(&Message::new(&record, "ann@bob", 1)).unwrap()

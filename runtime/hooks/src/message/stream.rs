@@ -4,9 +4,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use serde_json::value::RawValue;
-use wukong_api::store::events::{Lane, MessageEvents, Status};
-use wukong_api::tables::events::FINISH;
-use wukong_proto::events::text_of;
+use wukong_api::store::events::{Lane, LaneStatus, MessageEvents};
+use wukong_api::tables::events::FINISH_LANE;
+use wukong_proto::events::parse_text;
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "as serde calls it")]
 fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
@@ -15,7 +15,7 @@ fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
 
 /// The members that only messages with the stream bit have.
 #[derive(Debug, Default, Serialize)]
-pub struct Stream<'a> {
+pub struct StreamFields<'a> {
     #[serde(skip_serializing_if = "is_zero")]
     end: u8,
     #[serde(skip_serializing_if = "is_zero")]
@@ -25,19 +25,19 @@ pub struct Stream<'a> {
     #[serde(skip_serializing_if = "String::is_empty")]
     stream_data: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    event_meta: Option<Meta<'a>>,
+    event_meta: Option<EventMeta<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    event_sync_hint: Option<Hint<'a>>,
+    event_sync_hint: Option<SyncHint<'a>>,
 }
 
 #[derive(Debug, Serialize)]
-struct Hint<'a> {
+struct SyncHint<'a> {
     client_msg_no: &'a str,
     from_msg_event_seq: u64,
 }
 
 #[derive(Debug, Serialize)]
-struct Meta<'a> {
+struct EventMeta<'a> {
     has_events: bool,
     completed: bool,
     #[serde(skip_serializing_if = "is_zero")]
@@ -49,11 +49,11 @@ struct Meta<'a> {
     #[serde(skip_serializing_if = "is_zero")]
     open_event_count: usize,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    events: Vec<Key<'a>>,
+    events: Vec<LaneSummary<'a>>,
 }
 
 #[derive(Debug, Serialize)]
-struct Key<'a> {
+struct LaneSummary<'a> {
     event_key: &'a str,
     status: &'static str,
     #[serde(skip_serializing_if = "is_zero")]
@@ -70,33 +70,33 @@ fn snapshot(lane: &Lane) -> Option<&RawValue> {
     serde_json::from_slice(&lane.snapshot).ok()
 }
 
-impl<'a> Stream<'a> {
+impl<'a> StreamFields<'a> {
     /// `full`: with the snapshots of all keys.
     #[must_use]
-    pub fn new(client_msg_no: &'a str, events: &'a MessageEvents, full: bool) -> Self {
-        let lanes: Vec<&Lane> = events.lanes.iter().filter(|l| *l.key != *FINISH).collect();
-        let key = |l: &&'a Lane| Key {
-            event_key: &l.key,
-            status: l.status.name(),
-            last_msg_event_seq: l.seq,
-            snapshot: snapshot(l).filter(|_| full),
-            end_reason: l.end_reason,
-            error: &l.error,
+    pub fn new(client_msg_no: &'a str, events: &'a MessageEvents, with_snapshots: bool) -> Self {
+        let lanes: Vec<&Lane> = events.lanes.iter().filter(|lane| *lane.key != *FINISH_LANE).collect();
+        let summarize = |lane: &&'a Lane| LaneSummary {
+            event_key: &lane.key,
+            status: lane.status.name(),
+            last_msg_event_seq: lane.seq,
+            snapshot: snapshot(lane).filter(|_| with_snapshots),
+            end_reason: lane.end_reason,
+            error: &lane.error,
         };
-        let meta = Meta {
+        let meta = EventMeta {
             has_events: !events.lanes.is_empty(),
-            completed: events.lane(FINISH).is_some(),
-            event_version: events.last,
-            last_msg_event_seq: events.last,
+            completed: events.lane(FINISH_LANE).is_some(),
+            event_version: events.last_seq,
+            last_msg_event_seq: events.last_seq,
             event_count: lanes.len(),
-            open_event_count: lanes.iter().filter(|l| l.status == Status::Open).count(),
-            events: lanes.iter().map(key).collect(),
+            open_event_count: lanes.iter().filter(|lane| lane.status == LaneStatus::Open).count(),
+            events: lanes.iter().map(summarize).collect(),
         };
-        let hint = Hint { client_msg_no, from_msg_event_seq: 0 };
+        let hint = SyncHint { client_msg_no, from_msg_event_seq: 0 };
         let stream = Self { event_meta: Some(meta), event_sync_hint: Some(hint), ..Self::default() };
         // Older clients know one text, and whether it is over.
         let Some(main) = events.lane("main") else { return stream };
-        let data = text_of(&main.snapshot).map_or_else(|| main.snapshot.clone(), |text| text.into_bytes());
+        let data = parse_text(&main.snapshot).map_or_else(|| main.snapshot.clone(), |text| text.into_bytes());
         Self {
             end: u8::from(main.status.is_terminal()),
             end_reason: main.end_reason,
@@ -109,34 +109,35 @@ impl<'a> Stream<'a> {
 
 /// A row of `/message/eventsync`.
 #[derive(Debug, Serialize)]
-pub struct Row<'a> {
+pub struct EventRow<'a> {
     msg_event_seq: u64,
     event_id: &'a str,
     event_key: &'a str,
     event_type: &'a str,
     visibility: &'a str,
     occurred_at: i64,
-    payload: Shown<'a>,
+    payload: EventRowPayload<'a>,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
-enum Shown<'a> {
+enum EventRowPayload<'a> {
     Snapshot(&'a RawValue),
     State { status: &'static str, end_reason: u8, error: &'a str },
 }
 
-impl<'a> From<&'a Lane> for Row<'a> {
-    fn from(l: &'a Lane) -> Self {
-        let state = || Shown::State { status: l.status.name(), end_reason: l.end_reason, error: &l.error };
+impl<'a> From<&'a Lane> for EventRow<'a> {
+    fn from(lane: &'a Lane) -> Self {
+        let state =
+            || EventRowPayload::State { status: lane.status.name(), end_reason: lane.end_reason, error: &lane.error };
         Self {
-            msg_event_seq: l.seq,
-            event_id: &l.event_id,
-            event_key: &l.key,
-            event_type: &l.event_type,
-            visibility: &l.visibility,
-            occurred_at: l.occurred_at,
-            payload: snapshot(l).map_or_else(state, Shown::Snapshot),
+            msg_event_seq: lane.seq,
+            event_id: &lane.event_id,
+            event_key: &lane.key,
+            event_type: &lane.event_type,
+            visibility: &lane.visibility,
+            occurred_at: lane.occurred_at,
+            payload: snapshot(lane).map_or_else(state, EventRowPayload::Snapshot),
         }
     }
 }
@@ -150,20 +151,20 @@ mod tests {
     fn events() -> MessageEvents {
         let main = Lane {
             key: "main".into(),
-            status: Status::Error,
+            status: LaneStatus::Error,
             seq: 2,
             end_reason: 3,
             error: "why".into(),
             snapshot: text_snapshot("hi"),
             ..Lane::default()
         };
-        let tool = Lane { key: "tool".into(), status: Status::Open, ahead: true, ..Lane::default() };
-        let finish = Lane { key: FINISH.into(), status: Status::Closed, seq: 4, ..Lane::default() };
-        MessageEvents { last: 4, lanes: vec![main, tool, finish], ..MessageEvents::default() }
+        let tool = Lane { key: "tool".into(), status: LaneStatus::Open, has_unsaved_deltas: true, ..Lane::default() };
+        let finish = Lane { key: FINISH_LANE.into(), status: LaneStatus::Closed, seq: 4, ..Lane::default() };
+        MessageEvents { last_seq: 4, lanes: vec![main, tool, finish], ..MessageEvents::default() }
     }
 
     #[test]
-    fn a_message_shows_its_keys_and_what_older_clients_know() {
+    fn stream_fields_include_lanes_and_legacy_fields() {
         let mut expected = json!({
             "end": 1, "end_reason": 3, "error": "why", "stream_data": "aGk=",
             "event_meta": {
@@ -178,20 +179,20 @@ mod tests {
             "event_sync_hint": {"client_msg_no": "m", "from_msg_event_seq": 0},
         });
         let events = events();
-        assert_eq!(to_value(Stream::new("m", &events, true)).unwrap(), expected);
+        assert_eq!(to_value(StreamFields::new("m", &events, true)).unwrap(), expected);
         expected["event_meta"]["events"][0].as_object_mut().unwrap().remove("snapshot");
-        assert_eq!(to_value(Stream::new("m", &events, false)).unwrap(), expected);
-        let none = to_value(Stream::new("m", &MessageEvents::default(), true)).unwrap();
-        assert_eq!(none["event_meta"], json!({"has_events": false, "completed": false}));
-        let other = Lane { key: "main".into(), snapshot: "[1]".into(), ..Lane::default() };
-        let other = MessageEvents { lanes: vec![other], ..MessageEvents::default() };
-        assert_eq!(to_value(Stream::new("m", &other, true)).unwrap()["stream_data"], json!("WzFd"));
+        assert_eq!(to_value(StreamFields::new("m", &events, false)).unwrap(), expected);
+        let without_events = to_value(StreamFields::new("m", &MessageEvents::default(), true)).unwrap();
+        assert_eq!(without_events["event_meta"], json!({"has_events": false, "completed": false}));
+        let json_lane = Lane { key: "main".into(), snapshot: "[1]".into(), ..Lane::default() };
+        let json_events = MessageEvents { lanes: vec![json_lane], ..MessageEvents::default() };
+        assert_eq!(to_value(StreamFields::new("m", &json_events, true)).unwrap()["stream_data"], json!("WzFd"));
     }
 
     #[test]
-    fn a_row_shows_its_snapshot_or_its_state() {
+    fn event_row_payload_is_snapshot_or_lane_state() {
         let events = events();
-        let payload = |lane: usize| to_value(Row::from(&events.lanes[lane])).unwrap()["payload"].clone();
+        let payload = |lane: usize| to_value(EventRow::from(&events.lanes[lane])).unwrap()["payload"].clone();
         assert_eq!(payload(0), json!({"kind": "text", "text": "hi"}));
         assert_eq!(payload(1), json!({"status": "open", "end_reason": 0, "error": ""}));
     }

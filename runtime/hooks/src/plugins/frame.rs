@@ -1,6 +1,6 @@
 //! The frames of `wkrpc` (backend-integration 3.2): those that a plugin sends are read, those of the server are written.
 
-use super::limits::FRAME_MAX;
+use super::limits::FRAME_BYTES_MAX;
 use bytes::{Buf, Bytes, BytesMut};
 
 const MAGIC: &[u8] = b"WUKONG";
@@ -43,7 +43,7 @@ pub struct Request {
 
 /// Takes the first frame off `input`, if all of it is there. After an error the connection is of no use.
 pub fn decode(input: &mut BytesMut) -> Result<Option<Frame>, String> {
-    if !input.iter().zip(MAGIC).all(|(is, wanted)| is == wanted) {
+    if !input.iter().zip(MAGIC).all(|(actual, expected)| actual == expected) {
         return Err("it sent a frame that does not begin with WUKONG".to_owned());
     }
     let Some((&kind, mut rest)) = input.get(MAGIC.len()..).and_then(<[u8]>::split_first) else { return Ok(None) };
@@ -52,13 +52,13 @@ pub fn decode(input: &mut BytesMut) -> Result<Option<Frame>, String> {
         return Ok(Some(Frame::Heartbeat));
     }
     let Ok(length) = rest.try_get_u32().map(|length| length as usize) else { return Ok(None) };
-    if length > FRAME_MAX {
-        return Err(format!("it sent a frame of {length} bytes, and at most {FRAME_MAX} are allowed"));
+    if length > FRAME_BYTES_MAX {
+        return Err(format!("it sent a frame of {length} bytes, and at most {FRAME_BYTES_MAX} are allowed"));
     }
     let Some(body) = rest.get(..length) else { return Ok(None) };
     let frame = parse(kind, body).ok_or_else(|| format!("it sent a frame of type {kind} that cannot be read"))?;
-    let used = input.len() - rest.len() + length;
-    input.advance(used);
+    let frame_len = input.len() - rest.len() + length;
+    input.advance(frame_len);
     Ok(Some(frame))
 }
 
@@ -66,24 +66,24 @@ fn parse(kind: u8, mut body: &[u8]) -> Option<Frame> {
     let body = &mut body;
     let id = body.try_get_u64_le().ok()?;
     Some(match kind {
-        CONNECT => Frame::Connect { id, uid: text(body)? },
-        REQUEST => Frame::Request(Request { id, path: text(body)?, body: content(body)? }),
+        CONNECT => Frame::Connect { id, uid: read_string(body)? },
+        REQUEST => Frame::Request(Request { id, path: read_string(body)?, body: read_content(body)? }),
         RESPONSE => {
             let (status, _timestamp) = (body.try_get_u8().ok()?, body.try_get_i64_le().ok()?);
-            Frame::Response { id, status, body: content(body)? }
+            Frame::Response { id, status, body: read_content(body)? }
         }
         CONNACK | MESSAGE => Frame::Other,
         _ => return None,
     })
 }
 
-fn text(body: &mut &[u8]) -> Option<String> {
+fn read_string(body: &mut &[u8]) -> Option<String> {
     let length = usize::from(body.try_get_u16_le().ok()?);
     String::from_utf8(body.split_off(..length)?.to_vec()).ok()
 }
 
 /// A copy, so that what waits holds no more memory than it is counted with.
-fn content(body: &mut &[u8]) -> Option<Bytes> {
+fn read_content(body: &mut &[u8]) -> Option<Bytes> {
     let length = body.try_get_u32_le().ok()? as usize;
     body.get(..length).map(Bytes::copy_from_slice)
 }
@@ -119,11 +119,11 @@ pub fn heartbeat() -> Vec<u8> {
 mod tests {
     use super::*;
 
-    const CONNECTS: &str = "57554b4f4e47 01 00000017 0100000000000000 0700 776b2e64656d6f 0000 00000000";
-    const BEATS: &str = "57554b4f4e47 05";
-    const STOPS: &str = "57554b4f4e47 03 00000013 0700000000000000 0500 2f73746f70 00000000";
-    const AGREES: &str = "57554b4f4e47 04 00000015 0700000000000000 00 0000000000000000 00000000";
-    const FAILS: &str = "57554b4f4e47 04 00000019 0700000000000000 01 0000000000000000 04000000 6f6f7073";
+    const CONNECT_HEX: &str = "57554b4f4e47 01 00000017 0100000000000000 0700 776b2e64656d6f 0000 00000000";
+    const HEARTBEAT_HEX: &str = "57554b4f4e47 05";
+    const STOP_REQUEST_HEX: &str = "57554b4f4e47 03 00000013 0700000000000000 0500 2f73746f70 00000000";
+    const OK_RESPONSE_HEX: &str = "57554b4f4e47 04 00000015 0700000000000000 00 0000000000000000 00000000";
+    const ERROR_RESPONSE_HEX: &str = "57554b4f4e47 04 00000019 0700000000000000 01 0000000000000000 04000000 6f6f7073";
 
     fn hex(text: &str) -> Vec<u8> {
         let digits = text.replace(' ', "");
@@ -131,18 +131,18 @@ mod tests {
     }
 
     #[test]
-    fn the_vectors_are_written() {
+    fn encoding_matches_test_vectors() {
         assert_eq!(connack(1), hex("57554b4f4e47 02 0000000d 0100000000000000 00 00000000"));
-        assert_eq!(heartbeat(), hex(BEATS));
-        assert_eq!(request(7, "/stop", b""), hex(STOPS));
-        assert_eq!(response(7, OK, b""), hex(AGREES));
-        assert_eq!(response(7, ERROR, b"oops"), hex(FAILS));
+        assert_eq!(heartbeat(), hex(HEARTBEAT_HEX));
+        assert_eq!(request(7, "/stop", b""), hex(STOP_REQUEST_HEX));
+        assert_eq!(response(7, OK, b""), hex(OK_RESPONSE_HEX));
+        assert_eq!(response(7, ERROR, b"oops"), hex(ERROR_RESPONSE_HEX));
     }
 
     #[test]
-    fn the_vectors_are_read_a_byte_at_a_time() {
+    fn test_vectors_decode_one_byte_at_a_time() {
         let (mut input, mut frames) = (BytesMut::new(), Vec::new());
-        for byte in hex(&[CONNECTS, BEATS, STOPS, AGREES, FAILS].concat()) {
+        for byte in hex(&[CONNECT_HEX, HEARTBEAT_HEX, STOP_REQUEST_HEX, OK_RESPONSE_HEX, ERROR_RESPONSE_HEX].concat()) {
             input.extend_from_slice(&[byte]);
             frames.extend(decode(&mut input).unwrap());
         }
@@ -158,11 +158,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_frame_is_refused() {
-        let (long_path, long_body) = (STOPS.replace("0500", "ff00"), FAILS.replace("04000000", "05000000"));
-        let unknown = STOPS.replace(" 03 ", " 07 ");
-        for bad in ["47", "57554b4f4e47 03 ffffffff", "57554b4f4e47 03 00000000", &long_path, &long_body, &unknown] {
-            assert!(decode(&mut hex(bad).as_slice().into()).is_err(), "{bad}");
+    fn malformed_frames_are_rejected() {
+        let (long_path, long_body) =
+            (STOP_REQUEST_HEX.replace("0500", "ff00"), ERROR_RESPONSE_HEX.replace("04000000", "05000000"));
+        let unknown = STOP_REQUEST_HEX.replace(" 03 ", " 07 ");
+        for malformed in
+            ["47", "57554b4f4e47 03 ffffffff", "57554b4f4e47 03 00000000", &long_path, &long_body, &unknown]
+        {
+            assert!(decode(&mut hex(malformed).as_slice().into()).is_err(), "{malformed}");
         }
     }
 }

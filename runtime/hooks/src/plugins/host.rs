@@ -4,13 +4,13 @@ use super::proto::{
     BelongNodeBatchResp, BelongNodeResp, Channel, ChannelMessageBatchReq, ChannelMessageBatchResp, ChannelMessageReq,
     ChannelMessageResp, Channels, ClusterConfig, ConversationChannelReq, Message, Node, SendReq, SendResp, Slot,
 };
-use super::streams::Streams;
+use super::streams::OpenStreams;
 use super::{Plugins, limits};
 use bytes::Bytes;
 use prost::Message as _;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use wukong_api::api::{ApiAnswer, ApiRequest, MessageSync, SendRequest, Sent};
+use wukong_api::api::{ApiRequest, ApiResponse, MessageSync, SendRequest, SendResult};
 use wukong_api::error::Refusal;
 use wukong_api::ids::channel_type::PERSON;
 use wukong_api::ids::{ChannelKey, channel, slot_of};
@@ -18,38 +18,38 @@ use wukong_api::limits::{SYNC_MESSAGES_DEFAULT, SYNC_MESSAGES_MAX};
 use wukong_net::shards::refusal_text;
 use wukong_proto::{Flags, ReasonCode};
 
-const READ_MESSAGES: &str = "/channel/messages";
+const READ_MESSAGES_PATH: &str = "/channel/messages";
 
 /// The server as one connection sees it.
-pub struct Host {
+pub struct HostApi {
     plugins: Arc<Plugins>,
-    reading: tokio::sync::Mutex<()>,
-    pub(super) streams: Mutex<Streams>,
+    read_lock: tokio::sync::Mutex<()>,
+    pub(super) streams: Mutex<OpenStreams>,
 }
 
 /// Calls a function with a decoded request, and encodes its answer.
-async fn with<Q, A, F>(body: Bytes, function: impl FnOnce(Q) -> F) -> Result<Vec<u8>, String>
+async fn call_handler<Req, Resp, F>(body: Bytes, handler: impl FnOnce(Req) -> F) -> Result<Vec<u8>, String>
 where
-    Q: prost::Message + Default,
-    A: prost::Message,
-    F: Future<Output = Result<A, String>>,
+    Req: prost::Message + Default,
+    Resp: prost::Message,
+    F: Future<Output = Result<Resp, String>>,
 {
-    if body.len() > limits::REQUEST_MAX {
-        return Err(format!("a request must be at most {} bytes", limits::REQUEST_MAX));
+    if body.len() > limits::REQUEST_BYTES_MAX {
+        return Err(format!("a request must be at most {} bytes", limits::REQUEST_BYTES_MAX));
     }
-    let request = Q::decode(body).map_err(|e| e.to_string())?;
-    Ok(function(request).await?.encode_to_vec())
+    let request = Req::decode(body).map_err(|e| e.to_string())?;
+    Ok(handler(request).await?.encode_to_vec())
 }
 
-fn channel_type(given: u32) -> Result<u8, String> {
-    u8::try_from(given).map_err(|_| "channelType must be at most 255".to_owned())
+fn parse_channel_type(value: u32) -> Result<u8, String> {
+    u8::try_from(value).map_err(|_| "channelType must be at most 255".to_owned())
 }
 
-fn unexpected() -> String {
+fn unexpected_response() -> String {
     "the core gave an answer of another call".to_owned()
 }
 
-pub fn send_request(message: SendReq) -> Result<SendRequest, String> {
+pub fn to_send_request(message: SendReq) -> Result<SendRequest, String> {
     let header = message.header.unwrap_or_default();
     let flags = [
         (header.no_persist, Flags::NO_PERSIST),
@@ -59,104 +59,115 @@ pub fn send_request(message: SendReq) -> Result<SendRequest, String> {
     Ok(SendRequest {
         from_uid: message.from_uid.into(),
         channel_id: message.channel_id.into(),
-        channel_type: channel_type(message.channel_type)?,
-        flags: flags.into_iter().filter(|(set, _)| *set).fold(Flags::default(), |all, (_, flag)| all.with(flag)),
-        client_msg_no: crate::message::numbered(&message.client_msg_no),
+        channel_type: parse_channel_type(message.channel_type)?,
+        flags: flags
+            .into_iter()
+            .filter(|(is_set, _)| *is_set)
+            .fold(Flags::default(), |combined, (_, flag)| combined.with(flag)),
+        client_msg_no: crate::message::msg_no_or_generate(&message.client_msg_no),
         payload: message.payload,
         wait: true,
-        by_plugin: true,
+        from_plugin: true,
         ..SendRequest::default()
     })
 }
 
-impl Host {
+impl HostApi {
     pub fn new(plugins: Arc<Plugins>) -> Self {
-        Self { plugins, reading: tokio::sync::Mutex::default(), streams: Mutex::default() }
+        Self { plugins, read_lock: tokio::sync::Mutex::default(), streams: Mutex::default() }
     }
 
     /// To be held until the answer is written: messages may be megabytes, so they are read for one request at a time.
-    pub async fn turn(&self, path: &str) -> Option<tokio::sync::MutexGuard<'_, ()>> {
-        if path == READ_MESSAGES { Some(self.reading.lock().await) } else { None }
+    pub async fn lock_if_read(&self, path: &str) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        if path == READ_MESSAGES_PATH { Some(self.read_lock.lock().await) } else { None }
     }
 
     /// `None`: there is no such path.
-    pub async fn answer(&self, path: &str, body: Bytes) -> Option<Result<Vec<u8>, String>> {
+    pub async fn handle_request(&self, path: &str, body: Bytes) -> Option<Result<Vec<u8>, String>> {
         Some(match path {
-            "/message/send" => with(body, |message| self.send_message(message)).await,
-            READ_MESSAGES => with(body, |batch| self.read_channels(batch)).await,
-            "/conversation/channels" => with(body, |user| self.conversations(user)).await,
-            "/cluster/config" => self.cluster().await.map(|config| config.encode_to_vec()),
-            "/cluster/channels/belongNode" => with(body, |channels| self.nodes_of(channels)).await,
-            "/plugin/httpForward" => with(body, |request| self.plugins.forward(request)).await,
-            "/stream/open" => with(body, |message| self.open_stream(message)).await,
-            "/stream/write" => with(body, |piece| self.write_stream(piece)).await,
-            "/stream/close" => with(body, |stream| self.close_stream(stream)).await,
+            "/message/send" => call_handler(body, |message| self.send_message(message)).await,
+            READ_MESSAGES_PATH => call_handler(body, |batch| self.read_channels(batch)).await,
+            "/conversation/channels" => call_handler(body, |request| self.conversations(request)).await,
+            "/cluster/config" => self.cluster_config().await.map(|config| config.encode_to_vec()),
+            "/cluster/channels/belongNode" => call_handler(body, |channels| self.group_by_node(channels)).await,
+            "/plugin/httpForward" => call_handler(body, |request| self.plugins.forward_http(request)).await,
+            "/stream/open" => call_handler(body, |message| self.open_stream(message)).await,
+            "/stream/write" => call_handler(body, |chunk| self.write_stream(chunk)).await,
+            "/stream/close" => call_handler(body, |stream| self.close_stream(stream)).await,
             _ => return None,
         })
     }
 
-    pub(super) async fn ask(&self, mut request: ApiRequest) -> Result<ApiAnswer, String> {
-        request.admit().map_err(refusal_text)?;
-        match self.plugins.home.core.call(request).map_err(refusal_text)?.await {
-            Ok(ApiAnswer::Refused(refusal)) => Err(refusal_text(refusal)),
-            Ok(answer) => Ok(answer),
+    pub(super) async fn call_core(&self, mut request: ApiRequest) -> Result<ApiResponse, String> {
+        request.normalize_and_check().map_err(refusal_text)?;
+        match self.plugins.context.core.call(request).map_err(refusal_text)?.await {
+            Ok(ApiResponse::Refused(refusal)) => Err(refusal_text(refusal)),
+            Ok(response) => Ok(response),
             Err(_) => Err("the server is stopping".to_owned()),
         }
     }
 
-    pub(super) async fn send(&self, message: SendRequest) -> Result<Sent, String> {
-        match self.ask(ApiRequest::Send(Box::new(message))).await? {
-            ApiAnswer::Sent(sent) if sent.reason == ReasonCode::SUCCESS => Ok(sent),
-            ApiAnswer::Sent(sent) => Err(refusal_text(Refusal::Reason(sent.reason))),
-            _ => Err(unexpected()),
+    pub(super) async fn send(&self, message: SendRequest) -> Result<SendResult, String> {
+        match self.call_core(ApiRequest::Send(Box::new(message))).await? {
+            ApiResponse::Sent(result) if result.reason == ReasonCode::SUCCESS => Ok(result),
+            ApiResponse::Sent(result) => Err(refusal_text(Refusal::Reason(result.reason))),
+            _ => Err(unexpected_response()),
         }
     }
 
     async fn send_message(&self, message: SendReq) -> Result<SendResp, String> {
-        let sent = self.send(send_request(message)?).await?;
-        Ok(SendResp { message_id: sent.message_id, ..SendResp::default() })
+        let result = self.send(to_send_request(message)?).await?;
+        Ok(SendResp { message_id: result.message_id, ..SendResp::default() })
     }
 
     async fn read_channels(&self, batch: ChannelMessageBatchReq) -> Result<ChannelMessageBatchResp, String> {
-        if batch.channels.len() > limits::CHANNELS_MAX {
-            return Err(format!("at most {} channels are read at once", limits::CHANNELS_MAX));
+        if batch.channels.len() > limits::READ_CHANNELS_MAX {
+            return Err(format!("at most {} channels are read at once", limits::READ_CHANNELS_MAX));
         }
-        let (mut channels, mut room) = (Vec::new(), limits::READ_BYTES);
-        for asked in batch.channels {
-            let limit = if asked.limit == 0 { SYNC_MESSAGES_DEFAULT } else { SYNC_MESSAGES_MAX.min(asked.limit.into()) }
-                as usize;
-            let messages = self.read(&asked, limit, &mut room).await?;
+        let (mut channels, mut bytes_left) = (Vec::new(), limits::READ_BYTES_MAX);
+        for request in batch.channels {
+            let limit =
+                if request.limit == 0 { SYNC_MESSAGES_DEFAULT } else { SYNC_MESSAGES_MAX.min(request.limit.into()) }
+                    as usize;
+            let messages = self.read_messages(&request, limit, &mut bytes_left).await?;
             // Plugins read on when they got `limit` messages.
-            let limit = if room == 0 { messages.len() } else { limit } as u32;
-            let ChannelMessageReq { channel_id, channel_type, start_message_seq, .. } = asked;
+            let limit = if bytes_left == 0 { messages.len() } else { limit } as u32;
+            let ChannelMessageReq { channel_id, channel_type, start_message_seq, .. } = request;
             channels.push(ChannelMessageResp { channel_id, channel_type, start_message_seq, limit, messages });
         }
         Ok(ChannelMessageBatchResp { channels })
     }
 
     /// Reads on past what is not for plugins, until there are `limit` messages or no more `room` for their bytes.
-    async fn read(&self, asked: &ChannelMessageReq, limit: usize, room: &mut usize) -> Result<Vec<Message>, String> {
+    async fn read_messages(
+        &self,
+        request: &ChannelMessageReq,
+        limit: usize,
+        bytes_left: &mut usize,
+    ) -> Result<Vec<Message>, String> {
         // The core reads for somebody, and a chat of two only for one of them.
-        let pair = channel::split(&asked.channel_id).filter(|_| asked.channel_type == u32::from(PERSON));
+        let participants = channel::split(&request.channel_id).filter(|_| request.channel_type == u32::from(PERSON));
         let mut query = MessageSync {
-            login_uid: pair.map_or(channel::SYSTEM_UID, |(one, _)| one).into(),
-            channel_id: asked.channel_id.as_str().into(),
-            channel_type: channel_type(asked.channel_type)?,
-            start: asked.start_message_seq.max(1),
+            login_uid: participants.map_or(channel::SYSTEM_UID, |(first_uid, _)| first_uid).into(),
+            channel_id: request.channel_id.as_str().into(),
+            channel_type: parse_channel_type(request.channel_type)?,
+            start: request.start_message_seq.max(1),
             limit: limit as i64,
-            up: true,
+            pull_up: true,
             ..MessageSync::default()
         };
         let mut messages = Vec::new();
-        while *room > 0 && messages.len() < limit {
-            let ApiAnswer::Messages(page) = self.ask(ApiRequest::MessageSync(query.clone())).await? else {
-                return Err(unexpected());
+        while *bytes_left > 0 && messages.len() < limit {
+            let ApiResponse::Messages(page) = self.call_core(ApiRequest::MessageSync(query.clone())).await? else {
+                return Err(unexpected_response());
             };
-            for message in
-                page.messages.iter().filter_map(|record| Message::of(&page.channel_id, page.channel_type, record))
+            for message in page
+                .messages
+                .iter()
+                .filter_map(|record| Message::from_record(&page.channel_id, page.channel_type, record))
             {
-                if *room > 0 && messages.len() < limit {
-                    *room = room.saturating_sub(message.encoded_len());
+                if *bytes_left > 0 && messages.len() < limit {
+                    *bytes_left = bytes_left.saturating_sub(message.encoded_len());
                     messages.push(message);
                 }
             }
@@ -166,27 +177,27 @@ impl Host {
         Ok(messages)
     }
 
-    async fn conversations(&self, user: ConversationChannelReq) -> Result<Channels, String> {
+    async fn conversations(&self, request: ConversationChannelReq) -> Result<Channels, String> {
         let channel = |key: ChannelKey| Channel { channel_id: key.id.to_string(), channel_type: key.kind.into() };
-        match self.ask(ApiRequest::ConversationChannels { uid: user.uid.into() }).await? {
-            ApiAnswer::Channels(keys) => Ok(Channels { channels: keys.into_iter().map(channel).collect() }),
-            _ => Err(unexpected()),
+        match self.call_core(ApiRequest::ConversationChannels { uid: request.uid.into() }).await? {
+            ApiResponse::Channels(keys) => Ok(Channels { channels: keys.into_iter().map(channel).collect() }),
+            _ => Err(unexpected_response()),
         }
     }
 
     /// The node that leads each slot, or 0.
-    async fn leaders(&self) -> Result<Vec<u64>, String> {
-        let home = &self.plugins.home;
-        let Some(cluster) = &home.cluster else { return Ok(vec![home.node_id; home.voters.len()]) };
+    async fn slot_leaders(&self) -> Result<Vec<u64>, String> {
+        let context = &self.plugins.context;
+        let Some(cluster) = &context.cluster else { return Ok(vec![context.node_id; context.voters.len()]) };
         let routes = cluster.routes().await.ok_or_else(|| refusal_text(Refusal::Busy))?;
         Ok(routes.iter().map(|route| route.leader.node().0.into()).collect())
     }
 
-    async fn cluster(&self) -> Result<ClusterConfig, String> {
-        let (home, mut nodes) = (&self.plugins.home, Vec::new());
-        if let Some(cluster) = &home.cluster {
+    async fn cluster_config(&self) -> Result<ClusterConfig, String> {
+        let (context, mut nodes) = (&self.plugins.context, Vec::new());
+        if let Some(cluster) = &context.cluster {
             for node in cluster.nodes() {
-                let addr = cluster.api_addr(node).await.map(|addr| format!("{}://{addr}", home.scheme));
+                let addr = cluster.api_addr(node).await.map(|addr| format!("{}://{addr}", context.scheme));
                 nodes.push(Node {
                     id: node.0.into(),
                     online: addr.is_some(),
@@ -194,9 +205,13 @@ impl Host {
                 });
             }
         } else {
-            nodes.push(Node { id: home.node_id, api_server_addr: format!("http://{}", home.http), online: true });
+            nodes.push(Node {
+                id: context.node_id,
+                api_server_addr: format!("http://{}", context.http_addr),
+                online: true,
+            });
         }
-        let slots = (0..).zip(self.leaders().await?).zip(&home.voters).map(|((id, leader), voters)| Slot {
+        let slots = (0..).zip(self.slot_leaders().await?).zip(&context.voters).map(|((id, leader), voters)| Slot {
             id,
             leader,
             replicas: voters.iter().map(|voter| voter.node.0.into()).collect(),
@@ -205,16 +220,16 @@ impl Host {
     }
 
     /// A channel belongs to the node whose plugins are told of it.
-    async fn nodes_of(&self, asked: Channels) -> Result<BelongNodeBatchResp, String> {
-        let (leaders, mut by_node) = (self.leaders().await?, BTreeMap::<u64, Vec<Channel>>::new());
-        for channel in asked.channels {
+    async fn group_by_node(&self, request: Channels) -> Result<BelongNodeBatchResp, String> {
+        let (leaders, mut by_node) = (self.slot_leaders().await?, BTreeMap::<u64, Vec<Channel>>::new());
+        for channel in request.channels {
             match leaders[usize::from(slot_of(&channel.channel_id, leaders.len() as u16).0)] {
                 0 => return Err(format!("{} has no leader at the moment: try again", channel.channel_id)),
                 node => by_node.entry(node).or_default().push(channel),
             }
         }
         if by_node.is_empty() {
-            by_node.insert(self.plugins.home.node_id, Vec::new());
+            by_node.insert(self.plugins.context.node_id, Vec::new());
         }
         let nodes = by_node.into_iter().map(|(node_id, channels)| BelongNodeResp { node_id, channels });
         Ok(BelongNodeBatchResp { nodes: nodes.collect() })

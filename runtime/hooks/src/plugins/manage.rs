@@ -1,10 +1,10 @@
 //! What the HTTP API does with plugins (http-api 13).
 
-use super::link::{CallError, End};
-use super::output::Journal;
+use super::conn::{CallError, CloseReason};
+use super::output::ProcessLog;
 use super::proto::{HttpRequest, HttpResponse};
-use super::records::{Config, Installed, unknown};
-use super::shared::Key;
+use super::records::{InstalledPlugin, PluginConfig, unknown_plugin_error};
+use super::shared::EntryKey;
 use super::{Plugins, limits};
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
@@ -15,8 +15,8 @@ use std::time::Instant;
 use wukong_util::sync::lock;
 
 /// A plugin as operators see it.
-pub struct Listed {
-    pub plugin: Installed,
+pub struct PluginStatus {
+    pub plugin: InstalledPlugin,
     pub running: bool,
     /// Why its process last ended, or did not start; empty if nothing went wrong.
     pub last_error: String,
@@ -29,49 +29,49 @@ pub struct PluginFile {
     running: bool,
     last_error: String,
     #[serde(flatten)]
-    journal: Journal,
+    process_log: ProcessLog,
 }
 
 /// A user whose messages go to a plugin's Receive.
 pub struct Binding {
-    pub no: String,
+    pub plugin_no: String,
     pub uid: String,
     pub since_ms: u64,
 }
 
 impl Plugins {
     /// Bytes of the body of a request to [`Self::route`].
-    pub const BODY_MAX: usize = limits::FRAME_MAX;
+    pub const BODY_BYTES_MAX: usize = limits::FRAME_BYTES_MAX;
     /// Headers of its answer.
     pub const HEADERS_MAX: usize = limits::HEADERS_MAX;
 
     /// All that are installed, by number.
     #[must_use]
-    pub fn list(&self) -> Vec<Listed> {
+    pub fn list(&self) -> Vec<PluginStatus> {
         let state = lock(&self.state);
-        let listed = |plugin: &Installed| Listed {
+        let to_status = |plugin: &InstalledPlugin| PluginStatus {
             plugin: plugin.clone(),
-            running: state.serving(&plugin.info.no).is_some(),
-            last_error: plugin.file.as_ref().and_then(|file| state.errors.get(file)).cloned().unwrap_or_default(),
+            running: state.serving_conn(&plugin.info.no).is_some(),
+            last_error: plugin.file.as_ref().and_then(|file| state.last_errors.get(file)).cloned().unwrap_or_default(),
         };
-        state.records.installed.values().map(listed).collect()
+        state.records.installed.values().map(to_status).collect()
     }
 
     /// All that the server tried to start, by name.
     #[must_use]
     pub fn files(&self) -> Vec<PluginFile> {
         let (state, mut files) = (lock(&self.state), Vec::new());
-        for (name, journal) in &state.journals {
-            let mut journal = lock(journal).clone();
+        for (name, process_log) in &state.process_logs {
+            let mut process_log = lock(process_log).clone();
             for plugin in state.records.installed.values().filter(|plugin| plugin.file.as_ref() == Some(name)) {
-                journal.output.iter_mut().for_each(|line| plugin.mask(&mut line.text));
+                process_log.output.iter_mut().for_each(|line| plugin.mask_secrets(&mut line.text));
             }
-            let last_error = state.errors.get(name).cloned().unwrap_or_default();
+            let last_error = state.last_errors.get(name).cloned().unwrap_or_default();
             files.push(PluginFile {
                 name: name.clone(),
                 running: state.processes.contains_key(name),
                 last_error,
-                journal,
+                process_log,
             });
         }
         files
@@ -80,29 +80,36 @@ impl Plugins {
     /// Newest first.
     #[must_use]
     pub fn bindings(&self) -> Vec<Binding> {
-        let mut all = Vec::new();
-        for (no, bots) in &self.records().bindings {
-            all.extend(bots.iter().map(|(uid, &since_ms)| Binding { no: no.clone(), uid: uid.clone(), since_ms }));
+        let mut bindings = Vec::new();
+        for (plugin_no, bots) in &self.records().bindings {
+            bindings.extend(bots.iter().map(|(uid, &since_ms)| Binding {
+                plugin_no: plugin_no.clone(),
+                uid: uid.clone(),
+                since_ms,
+            }));
         }
-        all.sort_by_key(|binding| Reverse(binding.since_ms));
-        all
+        bindings.sort_by_key(|binding| Reverse(binding.since_ms));
+        bindings
     }
 
     /// Makes a user a bot of a plugin, which need not be installed yet.
     ///
     /// # Errors
     /// Number or uid is none, there are too many bindings, or the disk fails.
-    pub async fn bind(self: &Arc<Self>, no: String, uid: String) -> Result<(), String> {
-        self.change(Key::Binding { no: no.clone(), uid: uid.clone() }, |records| records.bind(no, uid)).await
+    pub async fn bind(self: &Arc<Self>, plugin_no: String, uid: String) -> Result<(), String> {
+        self.apply_change(EntryKey::Binding { no: plugin_no.clone(), uid: uid.clone() }, |records| {
+            records.bind(plugin_no, uid)
+        })
+        .await
     }
 
     /// Undoes [`Self::bind`].
     ///
     /// # Errors
     /// The disk fails.
-    pub async fn unbind(self: &Arc<Self>, no: String, uid: String) -> Result<(), String> {
-        self.change(Key::Binding { no: no.clone(), uid: uid.clone() }, move |records| {
-            records.unbind(&no, &uid);
+    pub async fn unbind(self: &Arc<Self>, plugin_no: String, uid: String) -> Result<(), String> {
+        self.apply_change(EntryKey::Binding { no: plugin_no.clone(), uid: uid.clone() }, move |records| {
+            records.unbind(&plugin_no, &uid);
             Ok(())
         })
         .await
@@ -112,27 +119,33 @@ impl Plugins {
     ///
     /// # Errors
     /// It does not fit the plugin's fields, the disk fails, or the plugin refuses it.
-    pub async fn configure(self: &Arc<Self>, no: String, json: &str) -> Result<(), String> {
-        let config: Option<Config> =
-            (json.len() <= limits::INFO_MAX).then(|| serde_json::from_str(json).ok()).flatten();
-        let config = config.ok_or_else(|| format!("config must be an object of at most {} bytes", limits::INFO_MAX))?;
-        let key = Key::Config { no: no.clone() };
-        self.change(key, move |records| records.installed.get_mut(&no).ok_or_else(unknown)?.configure(config)).await
+    pub async fn configure(self: &Arc<Self>, plugin_no: String, json: &str) -> Result<(), String> {
+        let config: Option<PluginConfig> =
+            (json.len() <= limits::INFO_BYTES_MAX).then(|| serde_json::from_str(json).ok()).flatten();
+        let config =
+            config.ok_or_else(|| format!("config must be an object of at most {} bytes", limits::INFO_BYTES_MAX))?;
+        let key = EntryKey::Config { no: plugin_no.clone() };
+        self.apply_change(key, move |records| {
+            records.installed.get_mut(&plugin_no).ok_or_else(unknown_plugin_error)?.configure(config)
+        })
+        .await
     }
 
     /// Gives a plugin that runs its newest configuration, if that is what has changed.
-    pub(super) async fn hand_over(&self, changed: &Key) -> Result<(), String> {
-        let Key::Config { no } = changed else { return Ok(()) };
-        let _in_turn = self.configuring.lock().await;
+    pub(super) async fn push_config(&self, changed_key: &EntryKey) -> Result<(), String> {
+        let EntryKey::Config { no: plugin_no } = changed_key else { return Ok(()) };
+        let _guard = self.push_config_lock.lock().await;
         // One that is just starting is still busy with the configuration that it was started with.
-        self.until(|state| state.links.get(no).is_none_or(|link| link.serves())).await;
-        let Some(link) = self.serving(no) else { return Ok(()) };
-        let config = self.records().installed.get(no).ok_or_else(unknown)?.config_json();
-        match link.request("/plugin/config_update", &config, limits::CONFIG_UPDATE).await {
-            Err(CallError::Failed(why)) => return Err(format!("the config is stored, but {why}")),
+        self.wait_until(|state| state.conns.get(plugin_no).is_none_or(|conn| conn.is_serving())).await;
+        let Some(conn) = self.serving_conn(plugin_no) else { return Ok(()) };
+        let config = self.records().installed.get(plugin_no).ok_or_else(unknown_plugin_error)?.config_json();
+        match conn.request("/plugin/config_update", &config, limits::CONFIG_UPDATE_TIMEOUT).await {
+            Err(CallError::Failed(reason)) => return Err(format!("the config is stored, but {reason}")),
             // Then it gets the configuration with its next start.
-            Err(CallError::Timeout) => link.close(End::Fault("it hangs: ConfigUpdate gave no answer".to_owned())),
-            Ok(_) | Err(CallError::Gone) => {}
+            Err(CallError::Timeout) => {
+                conn.close(CloseReason::Fault("it hangs: ConfigUpdate gave no answer".to_owned()))
+            }
+            Ok(_) | Err(CallError::NotConnected) => {}
         }
         Ok(())
     }
@@ -141,10 +154,10 @@ impl Plugins {
     ///
     /// # Errors
     /// It is not installed, messages cannot pass without it, or its file cannot be removed.
-    pub async fn uninstall(self: &Arc<Self>, no: String) -> Result<(), String> {
+    pub async fn uninstall(self: &Arc<Self>, plugin_no: String) -> Result<(), String> {
         let records = self.records();
-        let plugin = records.installed.get(&no).ok_or_else(unknown)?;
-        if self.options.fail_closed.contains(&no) {
+        let plugin = records.installed.get(&plugin_no).ok_or_else(unknown_plugin_error)?;
+        if self.options.fail_closed.contains(&plugin_no) {
             return Err("no client could send without this plugin: take it out of plugin.failClosed first".to_owned());
         }
         if let Some(path) = plugin.file.as_ref().map(|file| self.dir.join(file))
@@ -153,12 +166,15 @@ impl Plugins {
         {
             return Err(format!("cannot remove {}: {e}. Remove it by hand, and ask again", path.display()));
         }
-        let key = no.clone();
-        self.store(move |records| records.installed.remove(&key).map(drop).ok_or_else(unknown)).await?;
+        let removed_no = plugin_no.clone();
+        self.update_records(move |records| {
+            records.installed.remove(&removed_no).map(drop).ok_or_else(unknown_plugin_error)
+        })
+        .await?;
         self.update(|state| {
-            state.retired.push((plugin.receiver, Instant::now()));
-            if let Some(link) = state.links.get(&no) {
-                link.dismiss();
+            state.uninstalled.push((plugin.receiver, Instant::now()));
+            if let Some(conn) = state.conns.get(&plugin_no) {
+                conn.request_stop();
             }
         });
         Ok(())
@@ -168,15 +184,15 @@ impl Plugins {
     ///
     /// # Errors
     /// It does not run, or gives no answer.
-    pub async fn route(&self, no: &str, request: &HttpRequest) -> Result<HttpResponse, CallError> {
-        let link = self.serving(no).ok_or(CallError::Gone)?;
-        if !self.records().installed.get(no).is_some_and(|plugin| plugin.info.has("Route")) {
+    pub async fn route(&self, plugin_no: &str, request: &HttpRequest) -> Result<HttpResponse, CallError> {
+        let conn = self.serving_conn(plugin_no).ok_or(CallError::NotConnected)?;
+        if !self.records().installed.get(plugin_no).is_some_and(|plugin| plugin.info.has_method("Route")) {
             return Ok(HttpResponse {
                 status: 404,
                 body: "this plugin has no routes".into(),
                 ..HttpResponse::default()
             });
         }
-        Ok(HttpResponse::decode(link.request("/plugin/route", &request.encode_to_vec(), limits::CALL).await?)?)
+        Ok(HttpResponse::decode(conn.request("/plugin/route", &request.encode_to_vec(), limits::CALL_TIMEOUT).await?)?)
     }
 }

@@ -4,37 +4,37 @@
 //! `process` keeps each file running, `session` serves each connection and `host` answers what plugins ask. The hub's thread (`calls`)
 //! and that of the HTTP API (`manage`) reach a plugin through its `link`.
 
-mod calls;
+mod caller;
+mod cluster;
+mod conn;
 mod frame;
+mod hook_config;
 mod host;
 mod limits;
-mod link;
 mod manage;
-mod nodes;
 mod output;
 mod process;
 mod proto;
-mod rate;
+mod rate_limiter;
 mod records;
 mod session;
 mod shared;
 mod socket;
 mod streams;
 mod supervisor;
-mod wanted;
 
-pub use limits::STOP as STOP_TIMEOUT;
-pub use link::CallError;
-pub use manage::{Binding, Listed, PluginFile};
-pub use nodes::PluginRpc;
+pub use cluster::PluginRpc;
+pub use conn::CallError;
+pub use limits::STOP_TIMEOUT;
+pub use manage::{Binding, PluginFile, PluginStatus};
 pub use proto::{HttpRequest, HttpResponse};
-pub use records::Records;
-pub use records::check_number;
-pub use shared::{Shared, Version};
+pub use records::PluginRecords;
+pub use records::check_plugin_no;
+pub use shared::{SharedState, VersionVector};
 pub use socket::check_socket_path;
 
 use crate::Hub;
-use link::Link;
+use conn::PluginConn;
 use process::Process;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -46,7 +46,7 @@ use tokio::sync::watch;
 use wukong_api::ids::Receiver;
 use wukong_api::raft::config::Replica;
 use wukong_net::cluster::Cluster;
-use wukong_net::shards::Core;
+use wukong_net::shards::ShardApi;
 use wukong_util::sync::lock;
 
 /// What the operator chose.
@@ -71,13 +71,13 @@ impl PluginOptions {
 
     /// Open files to set aside for plugins: none where there is no sign of any.
     #[must_use]
-    pub fn files(&self, data_dir: &Path) -> usize {
-        if self.socket.is_some() || self.dir(data_dir).is_dir() { limits::OPEN_FILES } else { 0 }
+    pub fn file_descriptors(&self, data_dir: &Path) -> usize {
+        if self.socket.is_some() || self.dir(data_dir).is_dir() { limits::FILE_DESCRIPTORS } else { 0 }
     }
 }
 
 /// The node that plugins run on.
-pub struct Home {
+pub struct NodeContext {
     pub data_dir: PathBuf,
     pub node_id: u64,
     /// Of each slot.
@@ -85,31 +85,31 @@ pub struct Home {
     /// `None`: it is alone.
     pub cluster: Option<Arc<Cluster>>,
     /// Where its HTTP API listens.
-    pub http: SocketAddr,
+    pub http_addr: SocketAddr,
     /// With which the API is called from other machines: `http` or `https`.
     pub scheme: &'static str,
     /// The time that a plugin has to exit after `/stop`, before it gets SIGTERM. At most [`STOP_TIMEOUT`].
     pub stop_timeout: Duration,
-    pub core: Arc<dyn Core>,
+    pub core: Arc<dyn ShardApi>,
     pub hub: Arc<Hub>,
 }
 
 /// The plugins of a node.
 pub struct Plugins {
     options: PluginOptions,
-    home: Home,
+    context: NodeContext,
     /// Absolute, since plugins run in it.
     dir: PathBuf,
     state: Mutex<State>,
     /// Tells that `state` changed.
-    changed: watch::Sender<()>,
+    state_changed: watch::Sender<()>,
     /// Held while the records are written.
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
     /// Held while a configuration is handed over, so that an older one does not overtake a newer one.
-    configuring: tokio::sync::Mutex<()>,
+    push_config_lock: tokio::sync::Mutex<()>,
     /// Held for a change that is made at this node of a cluster, and while those of another are taken over.
-    changing: tokio::sync::Mutex<()>,
-    merging: tokio::sync::Mutex<()>,
+    change_lock: tokio::sync::Mutex<()>,
+    merge_lock: tokio::sync::Mutex<()>,
     /// The thread holds the receiver until it ends.
     stopping: watch::Sender<bool>,
     thread: OnceLock<Thread>,
@@ -118,26 +118,26 @@ pub struct Plugins {
 #[derive(Default)]
 struct State {
     /// As they are on disk.
-    records: Arc<Records>,
+    records: Arc<PluginRecords>,
     /// Connections that have said `/plugin/start`, by number.
-    links: BTreeMap<String, Arc<Link>>,
+    conns: BTreeMap<String, Arc<PluginConn>>,
     /// By the name of their file.
     processes: BTreeMap<String, Arc<Process>>,
     /// Why the process of each file last ended, or did not start.
-    errors: BTreeMap<String, String>,
+    last_errors: BTreeMap<String, String>,
     /// Of each file that is to run.
-    journals: BTreeMap<String, Arc<Mutex<output::Journal>>>,
+    process_logs: BTreeMap<String, Arc<Mutex<output::ProcessLog>>>,
     /// When each plugin last had a file or a connection. Those that are not here are owed nothing new.
-    seen: BTreeMap<String, Instant>,
+    last_seen: BTreeMap<String, Instant>,
     /// Plugins that have not come yet since the server started, and that messages wait for.
-    awaited: Vec<String>,
+    pending_startup: Vec<String>,
     /// Plugins that were uninstalled, and when. What they were owed is being dropped.
-    retired: Vec<(Receiver, Instant)>,
+    uninstalled: Vec<(Receiver, Instant)>,
 }
 
 impl State {
-    fn serving(&self, no: &str) -> Option<&Arc<Link>> {
-        self.links.get(no).filter(|link| link.serves())
+    fn serving_conn(&self, plugin_no: &str) -> Option<&Arc<PluginConn>> {
+        self.conns.get(plugin_no).filter(|conn| conn.is_serving())
     }
 }
 
@@ -146,35 +146,36 @@ impl Plugins {
     ///
     /// # Errors
     /// There were plugins, and their records are damaged. The text has the remedy.
-    pub fn open(options: PluginOptions, mut home: Home) -> Result<Arc<Self>, String> {
+    pub fn open(options: PluginOptions, mut context: NodeContext) -> Result<Arc<Self>, String> {
         let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
-        home.data_dir = absolute(home.data_dir);
-        let dir = absolute(options.dir(&home.data_dir));
-        let records = Arc::new(Records::read(&home.data_dir)?);
+        context.data_dir = absolute(context.data_dir);
+        let dir = absolute(options.dir(&context.data_dir));
+        let records = Arc::new(PluginRecords::read(&context.data_dir)?);
         let mut state = State { records: records.clone(), ..State::default() };
-        for (no, plugin) in &records.installed {
+        for (plugin_no, plugin) in &records.installed {
             if plugin.file.as_ref().map_or(options.socket.is_some(), |file| dir.join(file).exists()) {
-                state.seen.insert(no.clone(), Instant::now());
-                state.awaited.push(no.clone());
+                state.last_seen.insert(plugin_no.clone(), Instant::now());
+                state.pending_startup.push(plugin_no.clone());
             }
         }
-        for no in options.fail_closed.iter().filter(|no| !state.awaited.contains(no)) {
+        for plugin_no in options.fail_closed.iter().filter(|plugin_no| !state.pending_startup.contains(plugin_no)) {
             tracing::warn!(
-                "plugin.failClosed names {no}, which is not installed yet: clients cannot send until it runs"
+                "plugin.failClosed names {plugin_no}, which is not installed yet: clients cannot send until it runs"
             );
         }
-        let (changed, writing, configuring, changing, merging, stopping, thread) = Default::default();
+        let (state_changed, write_lock, push_config_lock, change_lock, merge_lock, stopping, thread) =
+            Default::default();
         let state = Mutex::new(state);
         let plugins = Arc::new(Self {
             options,
-            home,
+            context,
             dir,
             state,
-            changed,
-            writing,
-            configuring,
-            changing,
-            merging,
+            state_changed,
+            write_lock,
+            push_config_lock,
+            change_lock,
+            merge_lock,
             stopping,
             thread,
         });
@@ -184,9 +185,9 @@ impl Plugins {
 
     /// From now on the files of the directory are run.
     pub fn start(self: &Arc<Self>) {
-        if let Some(cluster) = &self.home.cluster {
+        if let Some(cluster) = &self.context.cluster {
             for node in cluster.nodes().into_iter().filter(|node| *node != cluster.node()) {
-                self.home.hub.runtime().spawn(self.clone().spread(cluster.clone(), node));
+                self.context.hub.runtime().spawn(self.clone().sync_to_node(cluster.clone(), node));
             }
         }
         let (plugins, stopping) = (self.clone(), self.stopping.subscribe());
@@ -197,7 +198,7 @@ impl Plugins {
                 tracing::error!(
                     "no plugin is run, for want of a thread: {e}. Raise the limit (ulimit -u), and start again."
                 );
-                self.update(|state| state.awaited.clear());
+                self.update(|state| state.pending_startup.clear());
             }
         }
     }
@@ -208,47 +209,48 @@ impl Plugins {
         if let Some(thread) = self.thread.get() {
             thread.unpark();
         }
-        let _ = tokio::time::timeout(self.home.stop_timeout + 2 * limits::TERMINATE, self.stopping.closed()).await;
+        let _ = tokio::time::timeout(self.context.stop_timeout + 2 * limits::TERMINATE_TIMEOUT, self.stopping.closed())
+            .await;
     }
 
     /// Changes the state, and tells the shards what follows from it.
     fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = lock(&self.state);
         let result = change(&mut state);
-        wanted::publish(self, &state);
-        self.changed.send_replace(());
+        hook_config::publish(self, &state);
+        self.state_changed.send_replace(());
         result
     }
 
     /// Returns when the state is as wanted.
-    async fn until(&self, wanted: impl Fn(&State) -> bool) {
-        let mut changes = self.changed.subscribe();
-        while !wanted(&lock(&self.state)) {
+    async fn wait_until(&self, condition: impl Fn(&State) -> bool) {
+        let mut changes = self.state_changed.subscribe();
+        while !condition(&lock(&self.state)) {
             let _ = changes.changed().await;
         }
     }
 
-    fn records(&self) -> Arc<Records> {
+    fn records(&self) -> Arc<PluginRecords> {
         lock(&self.state).records.clone()
     }
 
-    fn serving(&self, no: &str) -> Option<Arc<Link>> {
-        lock(&self.state).serving(no).cloned()
+    fn serving_conn(&self, plugin_no: &str) -> Option<Arc<PluginConn>> {
+        lock(&self.state).serving_conn(plugin_no).cloned()
     }
 
     /// Changes the records: on disk first, and to the end even if the caller goes away.
-    async fn store(
+    async fn update_records(
         self: &Arc<Self>,
-        change: impl FnOnce(&mut Records) -> Result<(), String> + Send + 'static,
+        change: impl FnOnce(&mut PluginRecords) -> Result<(), String> + Send + 'static,
     ) -> Result<(), String> {
         let plugins = self.clone();
         let write = move || {
-            let _alone = lock(&plugins.writing);
+            let _guard = lock(&plugins.write_lock);
             let before = plugins.records();
-            let mut records = Records::clone(&before);
+            let mut records = PluginRecords::clone(&before);
             change(&mut records)?;
             if records != *before {
-                records.write(&plugins.home.data_dir)?;
+                records.write(&plugins.context.data_dir)?;
                 plugins.update(|state| state.records = Arc::new(records));
             }
             Ok(())
@@ -257,7 +259,7 @@ impl Plugins {
     }
 
     /// Holds a folder for each plugin's own files.
-    fn sandboxes(&self) -> PathBuf {
+    fn sandbox_root(&self) -> PathBuf {
         self.dir.join("plugindata")
     }
 }

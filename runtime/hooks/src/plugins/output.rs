@@ -1,7 +1,7 @@
 //! What a plugin prints goes to the server's log, under the name of its file. The last lines are also kept for the console.
 
-use super::limits::{LINE_MAX, LINES_KEPT, LINES_PER_SECOND, OUTPUT_PER_SECOND};
-use super::rate::Rate;
+use super::limits::{LINE_BYTES_MAX, LINES_PER_SECOND, OUTPUT_BYTES_PER_SECOND, OUTPUT_HISTORY_LINES};
+use super::rate_limiter::RateLimiter;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -12,42 +12,43 @@ use wukong_util::sync::lock;
 
 /// Something that a plugin printed.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Line {
+pub struct OutputLine {
     at_ms: u64,
     pub(super) text: String,
 }
 
 /// What the processes of one file did.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Journal {
+pub struct ProcessLog {
     pub(super) starts: u64,
-    pub(super) output: VecDeque<Line>,
+    pub(super) output: VecDeque<OutputLine>,
 }
 
-impl Journal {
-    fn keep(&mut self, text: String) {
-        if self.output.len() == LINES_KEPT {
+impl ProcessLog {
+    fn push_line(&mut self, text: String) {
+        if self.output.len() == OUTPUT_HISTORY_LINES {
             self.output.pop_front();
         }
-        self.output.push_back(Line { at_ms: wall_ms(), text });
+        self.output.push_back(OutputLine { at_ms: wall_ms(), text });
     }
 }
 
 /// One line of bounded length, without what would steer a terminal.
 pub fn printable(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(&bytes[..bytes.len().min(LINE_MAX)]).trim_end().replace(char::is_control, " ")
+    String::from_utf8_lossy(&bytes[..bytes.len().min(LINE_BYTES_MAX)]).trim_end().replace(char::is_control, " ")
 }
 
 /// Until nobody has the other end any more.
-pub async fn log(file: String, output: pipe::Receiver, journal: Arc<Mutex<Journal>>) {
-    let (mut lines, mut bytes) = (Rate::per_second(LINES_PER_SECOND), Rate::per_second(OUTPUT_PER_SECOND));
+pub async fn log_output(file: String, output: pipe::Receiver, process_log: Arc<Mutex<ProcessLog>>) {
+    let (mut line_limiter, mut byte_limiter) =
+        (RateLimiter::per_second(LINES_PER_SECOND), RateLimiter::per_second(OUTPUT_BYTES_PER_SECOND));
     let (mut output, mut line, mut dropping) = (BufReader::new(output), Vec::new(), false);
-    while let Ok(mut read @ 1..) = (&mut output).take(LINE_MAX as u64).read_until(b'\n', &mut line).await {
-        if lines.take(1) {
+    while let Ok(mut bytes_read @ 1..) = (&mut output).take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line).await {
+        if line_limiter.try_acquire(1) {
             dropping = false;
             let text = printable(&line);
             tracing::info!(target: "plugin", "{file}: {text}");
-            lock(&journal).keep(text);
+            lock(&process_log).push_line(text);
         } else {
             if !std::mem::replace(&mut dropping, true) {
                 tracing::warn!(target: "plugin", "{file} prints more than {LINES_PER_SECOND} lines a second: the rest is dropped");
@@ -55,9 +56,9 @@ pub async fn log(file: String, output: pipe::Receiver, journal: Arc<Mutex<Journa
             // All at once, or a flood of empty lines would keep the thread busy.
             let buffered = output.buffer().len();
             output.consume(buffered);
-            read += buffered;
+            bytes_read += buffered;
         }
         line.clear();
-        bytes.pace(read).await;
+        byte_limiter.throttle(bytes_read).await;
     }
 }

@@ -319,8 +319,8 @@ pub struct StreamWriteReq {
 impl PluginInfo {
     /// Whether it wants this hook.
     #[must_use]
-    pub fn has(&self, method: &str) -> bool {
-        self.methods.iter().any(|own| own == method)
+    pub fn has_method(&self, method: &str) -> bool {
+        self.methods.iter().any(|name| name == method)
     }
 
     /// The fields of its configuration.
@@ -331,14 +331,14 @@ impl PluginInfo {
 }
 
 /// A plugin cannot be told that a message has an audience, so it would quote it to the group or let everybody find it.
-pub fn is_for_plugins(record: &Record) -> bool {
+pub fn is_visible_to_plugins(record: &Record) -> bool {
     record.audience().is_empty()
 }
 
 impl Message {
     /// `None`: it is not for plugins.
-    pub fn of(channel_id: &str, channel_type: u8, record: &Record) -> Option<Self> {
-        is_for_plugins(record).then(|| Self {
+    pub fn from_record(channel_id: &str, channel_type: u8, record: &Record) -> Option<Self> {
+        is_visible_to_plugins(record).then(|| Self {
             message_id: record.message_id,
             message_seq: record.seq,
             client_msg_no: record.client_msg_no.to_string(),

@@ -1,13 +1,13 @@
 //! One connection, from its first frame to its end (backend-integration 3.3).
 
+use super::conn::{CloseReason, PluginConn, QueuedFrame};
 use super::frame::{self, Frame, Request};
-use super::host::Host;
-use super::link::{End, Link, Unwritten};
+use super::host::HostApi;
 use super::process::{self, Process};
 use super::proto::{PluginInfo, StartupResp};
-use super::rate::Rate;
-use super::records::{check_number, unknown};
-use super::socket::make_private_folder;
+use super::rate_limiter::RateLimiter;
+use super::records::{check_plugin_no, unknown_plugin_error};
+use super::socket::create_private_dir;
 use super::{Plugins, limits, output};
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
@@ -22,213 +22,233 @@ use tokio::time::{sleep, timeout};
 use wukong_util::sync::lock;
 
 /// Room for one read.
-const READ: usize = 16 * 1_024;
+const READ_BUFFER_BYTES: usize = 16 * 1_024;
 
-/// A request with its share of `limits::WAITING_BYTES`.
-type Waiting = (Request, OwnedSemaphorePermit);
+/// A request with its share of `limits::QUEUED_REQUEST_BYTES_MAX`.
+type QueuedRequest = (Request, OwnedSemaphorePermit);
 
-struct Frames {
-    from: OwnedReadHalf,
+struct FrameReader {
+    socket_reader: OwnedReadHalf,
     input: BytesMut,
 }
 
-impl Frames {
-    async fn next(&mut self) -> Result<Frame, End> {
+impl FrameReader {
+    async fn next(&mut self) -> Result<Frame, CloseReason> {
         loop {
-            if let Some(frame) = frame::decode(&mut self.input).map_err(End::Fault)? {
+            if let Some(frame) = frame::decode(&mut self.input).map_err(CloseReason::Fault)? {
                 return Ok(frame);
             }
-            self.input.reserve(READ);
-            self.from.read_buf(&mut self.input).await.ok().filter(|read| *read > 0).ok_or(End::Closed)?;
+            self.input.reserve(READ_BUFFER_BYTES);
+            self.socket_reader
+                .read_buf(&mut self.input)
+                .await
+                .ok()
+                .filter(|bytes_read| *bytes_read > 0)
+                .ok_or(CloseReason::Closed)?;
         }
     }
 }
 
 struct Session {
     plugins: Arc<Plugins>,
-    link: Arc<Link>,
+    conn: Arc<PluginConn>,
     /// `None`: the server did not start it.
     process: Option<Arc<Process>>,
 }
 
 pub async fn serve(plugins: Arc<Plugins>, stream: UnixStream) {
-    let trusted = [0, rustix::process::geteuid().as_raw()];
-    let Some(peer) = stream.peer_cred().ok().filter(|peer| trusted.contains(&peer.uid())) else { return };
-    let process = peer.pid().and_then(|pid| process::find(&plugins, pid));
-    let (from, to) = stream.into_split();
-    let mut frames = Frames { from, input: BytesMut::new() };
-    let Ok(Ok(Frame::Connect { id, uid })) = timeout(limits::HANDSHAKE, frames.next()).await else { return };
-    let (link, unwritten) = Link::new(uid);
-    link.offer(frame::connack(id));
-    let link = Arc::new(link);
-    let host = Arc::new(Host::new(plugins.clone()));
-    let session = Session { plugins, link: link.clone(), process };
-    let (requests, waiting) = mpsc::channel(limits::WAITING_MAX);
-    let end = tokio::select! {
-        end = read(&link, frames, requests) => end,
-        end = write(to, unwritten) => end,
-        end = session.answer(&host, waiting) => end,
-        end = session.see_out() => end,
-        end = link.closed() => end,
+    let trusted_uids = [0, rustix::process::geteuid().as_raw()];
+    let Some(peer) = stream.peer_cred().ok().filter(|peer| trusted_uids.contains(&peer.uid())) else { return };
+    let process = peer.pid().and_then(|pid| process::find_by_pid(&plugins, pid));
+    let (socket_reader, socket_writer) = stream.into_split();
+    let mut frames = FrameReader { socket_reader, input: BytesMut::new() };
+    let Ok(Ok(Frame::Connect { id, uid })) = timeout(limits::HANDSHAKE_TIMEOUT, frames.next()).await else { return };
+    let (conn, queued_frames) = PluginConn::new(uid);
+    conn.try_write(frame::connack(id));
+    let conn = Arc::new(conn);
+    let host = Arc::new(HostApi::new(plugins.clone()));
+    let session = Session { plugins, conn: conn.clone(), process };
+    let (requests, queued_requests) = mpsc::channel(limits::QUEUED_REQUESTS_MAX);
+    let close_reason = tokio::select! {
+        close_reason = read_loop(&conn, frames, requests) => close_reason,
+        close_reason = write_loop(socket_writer, queued_frames) => close_reason,
+        close_reason = session.serve_requests(&host, queued_requests) => close_reason,
+        close_reason = session.watch_for_stop() => close_reason,
+        close_reason = conn.closed() => close_reason,
     };
-    if let (End::Fault(why), None) = (&end, &session.process) {
-        tracing::warn!("the plugin {} is disconnected: {why}", output::printable(link.no.as_bytes()));
+    if let (CloseReason::Fault(reason), None) = (&close_reason, &session.process) {
+        tracing::warn!("the plugin {} is disconnected: {reason}", output::printable(conn.plugin_no.as_bytes()));
     }
-    link.close(end);
+    conn.close(close_reason);
     if session.is_current() {
-        session.plugins.update(|state| state.links.remove(&link.no));
+        session.plugins.update(|state| state.conns.remove(&conn.plugin_no));
     }
     host.abandon_streams().await;
 }
 
 /// Never waits for anything but the socket, so heartbeats and answers get through however many requests wait.
-async fn read(link: &Link, mut frames: Frames, requests: mpsc::Sender<Waiting>) -> End {
-    let mut noise = Rate::per_second(limits::NOISE_PER_SECOND);
-    let room = Arc::new(Semaphore::new(limits::WAITING_BYTES));
+async fn read_loop(conn: &PluginConn, mut frames: FrameReader, requests: mpsc::Sender<QueuedRequest>) -> CloseReason {
+    let mut unsolicited_limiter = RateLimiter::per_second(limits::UNSOLICITED_FRAMES_PER_SECOND);
+    let queue_bytes = Arc::new(Semaphore::new(limits::QUEUED_REQUEST_BYTES_MAX));
     loop {
-        let useful = match frames.next().await {
-            Err(end) => return end,
+        let is_expected = match frames.next().await {
+            Err(close_reason) => return close_reason,
             Ok(Frame::Request(request)) => {
-                let share = room.clone().try_acquire_many_owned((request.path.len() + request.body.len()) as u32);
-                if !share.is_ok_and(|share| requests.try_send((request, share)).is_ok()) {
-                    return End::Fault(
+                let permit =
+                    queue_bytes.clone().try_acquire_many_owned((request.path.len() + request.body.len()) as u32);
+                if !permit.is_ok_and(|permit| requests.try_send((request, permit)).is_ok()) {
+                    return CloseReason::Fault(
                         "it floods the server with requests, without waiting for the answers".to_owned(),
                     );
                 }
                 true
             }
-            Ok(Frame::Response { id, status, body }) => link.answered(id, status, body),
+            Ok(Frame::Response { id, status, body }) => conn.on_response(id, status, body),
             Ok(Frame::Heartbeat) => {
-                link.offer(frame::heartbeat());
+                conn.try_write(frame::heartbeat());
                 false
             }
             Ok(Frame::Connect { .. } | Frame::Other) => false,
         };
-        if !useful && !noise.take(1) {
-            return End::Fault("it floods the server with frames that nobody asked for".to_owned());
+        if !is_expected && !unsolicited_limiter.try_acquire(1) {
+            return CloseReason::Fault("it floods the server with frames that nobody asked for".to_owned());
         }
     }
 }
 
-async fn write(mut to: OwnedWriteHalf, mut unwritten: mpsc::Receiver<Unwritten>) -> End {
-    while let Some((frame, tell)) = unwritten.recv().await {
-        match timeout(limits::CALL, to.write_all(&frame)).await {
+async fn write_loop(mut socket_writer: OwnedWriteHalf, mut queued_frames: mpsc::Receiver<QueuedFrame>) -> CloseReason {
+    while let Some((frame, written_tx)) = queued_frames.recv().await {
+        match timeout(limits::CALL_TIMEOUT, socket_writer.write_all(&frame)).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => break,
-            Err(_) => return End::Fault(format!("it hangs: it has not read a frame within {:?}", limits::CALL)),
+            Err(_) => {
+                return CloseReason::Fault(format!(
+                    "it hangs: it has not read a frame within {:?}",
+                    limits::CALL_TIMEOUT
+                ));
+            }
         }
-        if let Some(tell) = tell {
-            let _ = tell.send(());
+        if let Some(written_tx) = written_tx {
+            let _ = written_tx.send(());
         }
     }
-    End::Closed
+    CloseReason::Closed
 }
 
 /// `None`: there is no such path.
-async fn respond(link: &Link, id: u64, answer: Option<Result<Vec<u8>, String>>) {
-    let (status, body) = match answer {
+async fn respond(conn: &PluginConn, id: u64, result: Option<Result<Vec<u8>, String>>) {
+    let (status, body) = match result {
         Some(Ok(body)) => (frame::OK, body),
-        Some(Err(why)) => (frame::ERROR, why.into_bytes()),
+        Some(Err(reason)) => (frame::ERROR, reason.into_bytes()),
         None => (frame::NOT_FOUND, Vec::new()),
     };
-    let _ = link.write(frame::response(id, status, &body)).await;
+    let _ = conn.write(frame::response(id, status, &body)).await;
 }
 
 impl Session {
     /// Whether its number stands for this connection.
     fn is_current(&self) -> bool {
-        lock(&self.plugins.state).links.get(&self.link.no).is_some_and(|link| Arc::ptr_eq(link, &self.link))
+        lock(&self.plugins.state).conns.get(&self.conn.plugin_no).is_some_and(|conn| Arc::ptr_eq(conn, &self.conn))
     }
 
     /// Ends a connection that does not start, or is dismissed.
-    async fn see_out(&self) -> End {
-        if timeout(limits::HANDSHAKE, self.link.dismissed()).await.is_err() && !self.is_current() {
-            return End::Closed;
+    async fn watch_for_stop(&self) -> CloseReason {
+        if timeout(limits::HANDSHAKE_TIMEOUT, self.conn.wait_for_stop_request()).await.is_err() && !self.is_current() {
+            return CloseReason::Closed;
         }
-        self.link.dismissed().await;
+        self.conn.wait_for_stop_request().await;
         // It mostly ends the connection by itself, once it has finished what it was doing.
-        let stop_timeout = self.plugins.home.stop_timeout;
-        let _ = tokio::join!(self.link.request("/stop", &[], stop_timeout), sleep(stop_timeout));
-        End::Closed
+        let stop_timeout = self.plugins.context.stop_timeout;
+        let _ = tokio::join!(self.conn.request("/stop", &[], stop_timeout), sleep(stop_timeout));
+        CloseReason::Closed
     }
 
     /// Begins requests in the order in which they came.
-    async fn answer(&self, host: &Arc<Host>, mut waiting: mpsc::Receiver<Waiting>) -> End {
-        let (mut rate, mut served, mut started) =
-            (Rate::per_second(limits::REQUESTS_PER_SECOND), JoinSet::new(), false);
-        while let Some((Request { id, path, body }, share)) = waiting.recv().await {
-            rate.pace(1).await;
+    async fn serve_requests(
+        &self,
+        host: &Arc<HostApi>,
+        mut queued_requests: mpsc::Receiver<QueuedRequest>,
+    ) -> CloseReason {
+        let (mut rate_limiter, mut in_flight, mut started) =
+            (RateLimiter::per_second(limits::REQUESTS_PER_SECOND), JoinSet::new(), false);
+        while let Some((Request { id, path, body }, permit)) = queued_requests.recv().await {
+            rate_limiter.throttle(1).await;
             if path == "/plugin/start" {
-                started |= self.start(id, body).await;
+                started |= self.handle_start(id, body).await;
             } else if started {
-                if served.len() >= limits::SERVED_MAX {
-                    served.join_next().await;
+                if in_flight.len() >= limits::CONCURRENT_REQUESTS_MAX {
+                    in_flight.join_next().await;
                 }
-                let (host, link) = (host.clone(), self.link.clone());
-                served.spawn(async move {
-                    let _held = (share, host.turn(&path).await);
-                    respond(&link, id, host.answer(&path, body).await).await;
+                let (host, conn) = (host.clone(), self.conn.clone());
+                in_flight.spawn(async move {
+                    let _guards = (permit, host.lock_if_read(&path).await);
+                    respond(&conn, id, host.handle_request(&path, body).await).await;
                 });
             } else {
-                respond(&self.link, id, Some(Err("/plugin/start has to come first".to_owned()))).await;
+                respond(&self.conn, id, Some(Err("/plugin/start has to come first".to_owned()))).await;
             }
         }
-        End::Closed
+        CloseReason::Closed
     }
 
     /// Answers `/plugin/start`. False: it is refused.
-    async fn start(&self, id: u64, info: Bytes) -> bool {
-        let answer = self.register(info).await;
-        let refused = answer.as_ref().err().cloned();
-        respond(&self.link, id, Some(answer)).await;
-        sleep(limits::WARM_UP).await;
-        let no = &self.link.no;
-        if let Some(why) = refused {
-            tracing::warn!("the plugin {} is refused: {why}", output::printable(no.as_bytes()));
-            self.link.dismiss();
+    async fn handle_start(&self, id: u64, info: Bytes) -> bool {
+        let result = self.register(info).await;
+        let error = result.as_ref().err().cloned();
+        respond(&self.conn, id, Some(result)).await;
+        sleep(limits::WARM_UP_DELAY).await;
+        let plugin_no = &self.conn.plugin_no;
+        if let Some(reason) = error {
+            tracing::warn!("the plugin {} is refused: {reason}", output::printable(plugin_no.as_bytes()));
+            self.conn.request_stop();
             return false;
         }
         self.plugins.update(|state| {
-            self.link.begin_serving();
-            state.awaited.retain(|other| other != no);
+            self.conn.start_serving();
+            state.pending_startup.retain(|other| other != plugin_no);
         });
-        tracing::info!("the plugin {no} runs");
+        tracing::info!("the plugin {plugin_no} runs");
         true
     }
 
     async fn register(&self, info: Bytes) -> Result<Vec<u8>, String> {
-        let Self { plugins, link, process } = self;
-        if info.len() > limits::INFO_MAX {
-            return Err(format!("PluginInfo must be at most {} bytes", limits::INFO_MAX));
+        let Self { plugins, conn, process } = self;
+        if info.len() > limits::INFO_BYTES_MAX {
+            return Err(format!("PluginInfo must be at most {} bytes", limits::INFO_BYTES_MAX));
         }
         let info = PluginInfo::decode(info).map_err(|e| e.to_string())?;
-        check_number(&info.no)?;
-        if info.no != link.no {
+        check_plugin_no(&info.no)?;
+        if info.no != conn.plugin_no {
             return Err("the number in /plugin/start has to be the uid of connect".to_owned());
         }
         match process {
-            Some(process) => process.attach(plugins, link)?,
+            Some(process) => process.attach(plugins, conn)?,
             None if plugins.options.socket.is_some() => {}
             None => return Err("this server did not start it; set plugin.socketPath to run plugins by hand".to_owned()),
         }
-        let sandbox = plugins.sandboxes().join(&link.no);
+        let sandbox = plugins.sandbox_root().join(&conn.plugin_no);
         // Many plugins keep nothing, and the directory may be mounted read-only.
-        if let Err(e) = make_private_folder(&sandbox) {
-            tracing::warn!("the plugin {} can keep no files: cannot make {}: {e}", link.no, sandbox.display());
+        if let Err(e) = create_private_dir(&sandbox) {
+            tracing::warn!("the plugin {} can keep no files: cannot make {}: {e}", conn.plugin_no, sandbox.display());
         }
         let file = process.as_ref().map(|process| process.file.clone());
-        let alone = plugins.home.cluster.is_none();
-        plugins.store(move |records| records.install(info, file, alone)).await?;
+        let standalone = plugins.context.cluster.is_none();
+        plugins.update_records(move |records| records.install(info, file, standalone)).await?;
         let config = plugins.update(|state| {
-            state.seen.insert(link.no.clone(), Instant::now());
-            if let Some(first) =
-                state.links.insert(link.no.clone(), link.clone()).filter(|first| !Arc::ptr_eq(first, link))
+            state.last_seen.insert(conn.plugin_no.clone(), Instant::now());
+            if let Some(previous) =
+                state.conns.insert(conn.plugin_no.clone(), conn.clone()).filter(|previous| !Arc::ptr_eq(previous, conn))
             {
-                first.dismiss();
+                previous.request_stop();
             }
-            state.records.installed.get(&link.no).map(|plugin| plugin.config_json().into()).ok_or_else(unknown)
+            state
+                .records
+                .installed
+                .get(&conn.plugin_no)
+                .map(|plugin| plugin.config_json().into())
+                .ok_or_else(unknown_plugin_error)
         })?;
         let sandbox_dir = sandbox.to_string_lossy().into_owned();
-        Ok(StartupResp { node_id: plugins.home.node_id, success: true, sandbox_dir, config }.encode_to_vec())
+        Ok(StartupResp { node_id: plugins.context.node_id, success: true, sandbox_dir, config }.encode_to_vec())
     }
 }

@@ -1,24 +1,24 @@
 //! Configurations and bindings as the nodes of a cluster exchange them: an observed-remove set. Copies may be merged in any order and any
 //! number of times, and come out equal. Nothing is kept of what was removed: a copy whose version covers an entry that it lacks has removed it.
 
-use super::records::Config;
+use super::records::PluginConfig;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// For each node the time of its last change that a copy knows.
-pub type Version = BTreeMap<u16, u64>;
+pub type VersionVector = BTreeMap<u16, u64>;
 
 /// What an operator changes at once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Key {
+pub enum EntryKey {
     Config { no: String },
     Binding { no: String, uid: String },
 }
 
 /// What holds for a key. That of a binding is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Values {
-    pub config: Config,
+pub struct EntryValues {
+    pub config: PluginConfig,
     pub secrets: BTreeSet<String>,
 }
 
@@ -26,33 +26,33 @@ pub struct Values {
 pub struct Entry {
     /// When (ms) and at which node it was made. It is later than all that this node knew, whatever the clocks say.
     pub made: (u64, u16),
-    pub key: Key,
-    pub values: Values,
+    pub key: EntryKey,
+    pub values: EntryValues,
 }
 
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Shared {
-    pub(super) version: Version,
+pub struct SharedState {
+    pub(super) version: VersionVector,
     /// Oldest first. Of several with one key, which were made without knowing each other, the last one holds.
     pub(super) entries: Vec<Entry>,
 }
 
-fn covers(version: &Version, (at, node): (u64, u16)) -> bool {
+fn covers(version: &VersionVector, (at, node): (u64, u16)) -> bool {
     version.get(&node).is_some_and(|known| at <= *known)
 }
 
-impl Shared {
-    pub(super) fn is_unused(&self) -> bool {
+impl SharedState {
+    pub(super) fn is_empty(&self) -> bool {
         self.version.is_empty()
     }
 
-    pub(super) fn has_news_for(&self, other: &Version) -> bool {
+    pub(super) fn has_updates_for(&self, other: &VersionVector) -> bool {
         self.version.iter().any(|(node, at)| !covers(other, (*at, *node)))
     }
 
     /// `None` removes.
-    pub(super) fn set(&mut self, node: u16, now_ms: u64, key: Key, values: Option<Values>) {
+    pub(super) fn set(&mut self, node: u16, now_ms: u64, key: EntryKey, values: Option<EntryValues>) {
         let at = self.version.values().map(|at| at.saturating_add(1)).fold(now_ms, u64::max);
         self.version.insert(node, at);
         self.entries.retain(|entry| entry.key != key);
@@ -60,8 +60,8 @@ impl Shared {
     }
 
     pub(super) fn merge(&mut self, other: Self) {
-        let theirs: BTreeSet<_> = other.entries.iter().map(|entry| entry.made).collect();
-        self.entries.retain(|entry| theirs.contains(&entry.made) || !covers(&other.version, entry.made));
+        let other_entry_ids: BTreeSet<_> = other.entries.iter().map(|entry| entry.made).collect();
+        self.entries.retain(|entry| other_entry_ids.contains(&entry.made) || !covers(&other.version, entry.made));
         self.entries.extend(other.entries.into_iter().filter(|entry| !covers(&self.version, entry.made)));
         self.entries.sort_by_key(|entry| entry.made);
         for (node, at) in other.version {

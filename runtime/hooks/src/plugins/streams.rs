@@ -1,6 +1,6 @@
 //! `/stream/*` on top of message events (backend-integration 4.5): an answer that people read while it is written.
 
-use super::host::{Host, send_request};
+use super::host::{HostApi, to_send_request};
 use super::limits;
 use super::proto::{SendReq, SendResp, StreamNo, StreamWriteReq};
 use super::records::now_ms;
@@ -17,69 +17,70 @@ const EMPTY_TEXT: &str = r#"{"type":1,"content":""}"#;
 const NOT_OPEN: &str = "no stream with this streamNo is open";
 
 /// The open streams of a connection, by their `client_msg_no`.
-pub type Streams = HashMap<String, Stream>;
+pub type OpenStreams = HashMap<String, OpenStream>;
 
-pub struct Stream {
+pub struct OpenStream {
     /// What all its events have in common.
-    message: EventRequest,
-    events: u64,
-    used: Instant,
+    event_template: EventRequest,
+    event_count: u64,
+    last_used: Instant,
 }
 
-impl Stream {
-    fn event(&mut self, kind: &str, payload: &Value) -> ApiRequest {
-        (self.events, self.used) = (self.events + 1, Instant::now());
+impl OpenStream {
+    fn next_event(&mut self, kind: &str, payload: &Value) -> ApiRequest {
+        (self.event_count, self.last_used) = (self.event_count + 1, Instant::now());
         ApiRequest::AppendEvent(Box::new(EventRequest {
             // With the time, since a stream may be opened again by its `client_msg_no`.
-            event_id: format!("{}-{}-{}", self.message.message_id, now_ms(), self.events).into(),
+            event_id: format!("{}-{}-{}", self.event_template.message_id, now_ms(), self.event_count).into(),
             event_type: kind.into(),
             payload: payload.to_string().into(),
-            ..self.message.clone()
+            ..self.event_template.clone()
         }))
     }
 }
 
 /// Plugins write each piece as a text message. Whatever is none is taken for the text itself.
-fn text_of(payload: &[u8]) -> String {
+fn chunk_text(payload: &[u8]) -> String {
     #[derive(Deserialize)]
-    struct Piece {
+    struct TextChunk {
         content: String,
     }
     serde_json::from_slice(payload)
-        .map_or_else(|_| String::from_utf8_lossy(payload).into_owned(), |piece: Piece| piece.content)
+        .map_or_else(|_| String::from_utf8_lossy(payload).into_owned(), |chunk: TextChunk| chunk.content)
 }
 
-impl Host {
+impl HostApi {
     pub(super) async fn open_stream(&self, message: SendReq) -> Result<StreamNo, String> {
-        self.make_room(&message.client_msg_no)?;
-        let mut send = send_request(message)?;
-        send.setting = Setting::STREAM;
-        if send.payload.is_empty() {
-            send.payload = EMPTY_TEXT.into();
+        self.check_can_open(&message.client_msg_no)?;
+        let mut request = to_send_request(message)?;
+        request.setting = Setting::STREAM;
+        if request.payload.is_empty() {
+            request.payload = EMPTY_TEXT.into();
         }
-        let sent = self.send(send.clone()).await?;
-        let stream_no = sent.client_msg_no.to_string();
-        let message = EventRequest {
-            channel_id: send.channel_id,
-            channel_type: send.channel_type,
-            from_uid: send.from_uid,
-            message_id: sent.message_id,
-            client_msg_no: sent.client_msg_no,
+        let result = self.send(request.clone()).await?;
+        let stream_no = result.client_msg_no.to_string();
+        let event_template = EventRequest {
+            channel_id: request.channel_id,
+            channel_type: request.channel_type,
+            from_uid: request.from_uid,
+            message_id: result.message_id,
+            client_msg_no: result.client_msg_no,
             ..EventRequest::default()
         };
         // Once more: were the number taken meanwhile, text for one channel would go to another.
-        self.make_room(&stream_no)?;
-        lock(&self.streams).insert(stream_no.clone(), Stream { message, events: 0, used: Instant::now() });
+        self.check_can_open(&stream_no)?;
+        lock(&self.streams)
+            .insert(stream_no.clone(), OpenStream { event_template, event_count: 0, last_used: Instant::now() });
         Ok(StreamNo { stream_no })
     }
 
-    fn make_room(&self, stream_no: &str) -> Result<(), String> {
+    fn check_can_open(&self, stream_no: &str) -> Result<(), String> {
         let mut streams = lock(&self.streams);
         if streams.contains_key(stream_no) {
             return Err("a stream with this clientMsgNo is open already".to_owned());
         }
         if streams.len() >= limits::STREAMS_MAX {
-            streams.retain(|_, stream| stream.used.elapsed() < limits::STREAM_IDLE);
+            streams.retain(|_, stream| stream.last_used.elapsed() < limits::STREAM_IDLE_TIMEOUT);
         }
         if streams.len() >= limits::STREAMS_MAX {
             return Err(format!("{} streams are open: close some", limits::STREAMS_MAX));
@@ -87,18 +88,20 @@ impl Host {
         Ok(())
     }
 
-    pub(super) async fn write_stream(&self, piece: StreamWriteReq) -> Result<SendResp, String> {
-        let delta = json!({"kind": "text", "delta": text_of(&piece.payload)});
-        let event = |stream: &mut Stream| (stream.message.message_id, stream.event("stream.delta", &delta));
-        let (message_id, event) = lock(&self.streams).get_mut(&piece.stream_no).map(event).ok_or(NOT_OPEN)?;
-        self.ask(event).await?;
-        Ok(SendResp { message_id, client_msg_no: piece.stream_no })
+    pub(super) async fn write_stream(&self, chunk: StreamWriteReq) -> Result<SendResp, String> {
+        let delta = json!({"kind": "text", "delta": chunk_text(&chunk.payload)});
+        let delta_event =
+            |stream: &mut OpenStream| (stream.event_template.message_id, stream.next_event("stream.delta", &delta));
+        let (message_id, event) = lock(&self.streams).get_mut(&chunk.stream_no).map(delta_event).ok_or(NOT_OPEN)?;
+        self.call_core(event).await?;
+        Ok(SendResp { message_id, client_msg_no: chunk.stream_no })
     }
 
-    pub(super) async fn close_stream(&self, named: StreamNo) -> Result<(), String> {
-        let event = lock(&self.streams).get_mut(&named.stream_no).ok_or(NOT_OPEN)?.event("stream.close", &json!({}));
-        self.ask(event).await?;
-        lock(&self.streams).remove(&named.stream_no);
+    pub(super) async fn close_stream(&self, request: StreamNo) -> Result<(), String> {
+        let event =
+            lock(&self.streams).get_mut(&request.stream_no).ok_or(NOT_OPEN)?.next_event("stream.close", &json!({}));
+        self.call_core(event).await?;
+        lock(&self.streams).remove(&request.stream_no);
         Ok(())
     }
 
@@ -106,7 +109,7 @@ impl Host {
     pub async fn abandon_streams(&self) {
         let streams = std::mem::take(&mut *lock(&self.streams));
         for mut stream in streams.into_values() {
-            let _ = self.ask(stream.event("stream.error", &json!({"error": "the plugin ended"}))).await;
+            let _ = self.call_core(stream.next_event("stream.error", &json!({"error": "the plugin ended"}))).await;
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The plugins' thread: it watches the directory, and takes connections.
 
-use super::socket::Socket;
+use super::socket::PluginSocket;
 use super::{Plugins, limits, process, session};
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,12 +13,12 @@ use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::MissedTickBehavior;
+use wukong_util::log_limiter::LogLimiter;
 use wukong_util::sync::lock;
-use wukong_util::told::Told;
 
 /// By what a change of a file is noticed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Version {
+pub struct FileVersion {
     inode: u64,
     size: u64,
     mode: u32,
@@ -26,16 +26,21 @@ pub struct Version {
 }
 
 /// The version of a file that should run, and the socket for it. `None`: none.
-pub type Wanted = Option<(Version, PathBuf)>;
+pub type DesiredProcess = Option<(FileVersion, PathBuf)>;
 
-impl Version {
-    fn of(path: &Path) -> Option<Self> {
-        let file = fs::metadata(path).ok().filter(fs::Metadata::is_file)?;
-        Some(Self { inode: file.ino(), size: file.len(), mode: file.mode(), modified: file.modified().ok() })
+impl FileVersion {
+    fn read(path: &Path) -> Option<Self> {
+        let metadata = fs::metadata(path).ok().filter(fs::Metadata::is_file)?;
+        Some(Self {
+            inode: metadata.ino(),
+            size: metadata.len(),
+            mode: metadata.mode(),
+            modified: metadata.modified().ok(),
+        })
     }
 
-    pub fn is_at(self, path: &Path) -> bool {
-        Self::of(path) == Some(self)
+    pub fn matches_file(self, path: &Path) -> bool {
+        Self::read(path) == Some(self)
     }
 
     fn age(self) -> Duration {
@@ -44,7 +49,7 @@ impl Version {
 }
 
 /// Hidden files are what editors and copying programs leave.
-fn scan(dir: &Path) -> io::Result<BTreeMap<String, Version>> {
+fn scan_dir(dir: &Path) -> io::Result<BTreeMap<String, FileVersion>> {
     let mut files = BTreeMap::new();
     let entries = match fs::read_dir(dir) {
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(files),
@@ -53,7 +58,7 @@ fn scan(dir: &Path) -> io::Result<BTreeMap<String, Version>> {
     for entry in entries {
         let name = entry?.file_name().into_string().unwrap_or_default();
         if name.ends_with(".wkp") && !name.starts_with('.') {
-            files.extend(Version::of(&dir.join(&name)).map(|version| (name, version)));
+            files.extend(FileVersion::read(&dir.join(&name)).map(|version| (name, version)));
         }
     }
     Ok(files)
@@ -63,12 +68,12 @@ fn scan(dir: &Path) -> io::Result<BTreeMap<String, Version>> {
 pub fn run(plugins: &Arc<Plugins>, mut stopping: watch::Receiver<bool>) {
     let mut supervisor = Supervisor::new(plugins.clone());
     while !*stopping.borrow() {
-        let known = plugins.options.socket.is_some() || !plugins.records().installed.is_empty();
-        if !known && supervisor.scan().is_none_or(|files| files.is_empty()) {
-            std::thread::park_timeout(limits::SCAN_IDLE);
-        } else if plugins.home.core.not_ready().is_some() {
+        let expects_plugins = plugins.options.socket.is_some() || !plugins.records().installed.is_empty();
+        if !expects_plugins && supervisor.scan().is_none_or(|files| files.is_empty()) {
+            std::thread::park_timeout(limits::IDLE_SCAN_INTERVAL);
+        } else if plugins.context.core.not_ready_reason().is_some() {
             // Plugins call the server as soon as they start.
-            std::thread::park_timeout(limits::READY_POLL);
+            std::thread::park_timeout(limits::READY_POLL_INTERVAL);
         } else {
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
                 Ok(runtime) => return runtime.block_on(supervisor.serve(&mut stopping)),
@@ -76,48 +81,48 @@ pub fn run(plugins: &Arc<Plugins>, mut stopping: watch::Receiver<bool>) {
                     supervisor.warn(format!("plugins cannot be run: {e}. Raise the limit of open files (ulimit -n)."))
                 }
             }
-            plugins.update(|state| state.awaited.clear());
-            std::thread::park_timeout(limits::SCAN_IDLE);
+            plugins.update(|state| state.pending_startup.clear());
+            std::thread::park_timeout(limits::IDLE_SCAN_INTERVAL);
         }
     }
 }
 
 struct Supervisor {
     plugins: Arc<Plugins>,
-    socket: Option<Socket>,
+    socket: Option<PluginSocket>,
     /// What is in the directory, and from when on it counts as complete.
-    files: BTreeMap<String, (Version, Instant)>,
-    kept: BTreeMap<String, (watch::Sender<Wanted>, JoinHandle<()>)>,
-    told: Told<String>,
+    files: BTreeMap<String, (FileVersion, Instant)>,
+    supervised: BTreeMap<String, (watch::Sender<DesiredProcess>, JoinHandle<()>)>,
+    log_limiter: LogLimiter<String>,
 }
 
 impl Supervisor {
     fn new(plugins: Arc<Plugins>) -> Self {
         // What lay there before the server started is not waited for.
-        let complete = |version: Version| Instant::now() + limits::SETTLE.saturating_sub(version.age());
-        let found = scan(&plugins.dir).unwrap_or_default().into_iter();
-        let files = found.map(|(name, version)| (name, (version, complete(version)))).collect();
-        Self { plugins, socket: None, files, kept: BTreeMap::new(), told: Told::default() }
+        let stable_at = |version: FileVersion| Instant::now() + limits::FILE_STABLE_DELAY.saturating_sub(version.age());
+        let scanned = scan_dir(&plugins.dir).unwrap_or_default().into_iter();
+        let files = scanned.map(|(name, version)| (name, (version, stable_at(version)))).collect();
+        Self { plugins, socket: None, files, supervised: BTreeMap::new(), log_limiter: LogLimiter::default() }
     }
 
     fn warn(&mut self, text: String) {
-        if self.told.is_due(text.clone(), Instant::now()) {
+        if self.log_limiter.should_log(text.clone(), Instant::now()) {
             tracing::warn!("{text}");
         }
     }
 
     async fn serve(mut self, stopping: &mut watch::Receiver<bool>) {
-        let (begun, mut sessions, mut accepting) = (Instant::now(), JoinSet::new(), true);
-        let mut ticks = tokio::time::interval(limits::SCAN);
+        let (started_at, mut sessions, mut accepting) = (Instant::now(), JoinSet::new(), true);
+        let mut ticks = tokio::time::interval(limits::SCAN_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 _ = stopping.changed() => break,
                 _ = ticks.tick() => {
-                    self.look();
-                    self.listen();
-                    self.keep();
-                    self.forget(begun);
+                    self.refresh_files();
+                    self.ensure_listening();
+                    self.reconcile_processes();
+                    self.expire_absent_plugins(started_at);
                     // Only here, which also bounds how often plugins can connect.
                     while sessions.try_join_next().is_some() {}
                     accepting = true;
@@ -130,8 +135,8 @@ impl Supervisor {
                 }
             }
         }
-        self.kept.values().for_each(|(wanted, _)| drop(wanted.send_replace(None)));
-        for (_, task) in self.kept.values_mut() {
+        self.supervised.values().for_each(|(desired, _)| drop(desired.send_replace(None)));
+        for (_, task) in self.supervised.values_mut() {
             let _ = task.await;
         }
         // For their last words.
@@ -143,27 +148,27 @@ impl Supervisor {
     }
 
     /// `None`: it is not known what is there, which is no reason to stop anything.
-    fn scan(&mut self) -> Option<BTreeMap<String, Version>> {
+    fn scan(&mut self) -> Option<BTreeMap<String, FileVersion>> {
         let dir = self.plugins.dir.clone();
-        scan(&dir)
+        scan_dir(&dir)
             .map_err(|e| self.warn(format!("cannot look for plugins in {} (plugin.dir): {e}", dir.display())))
             .ok()
     }
 
-    fn look(&mut self) {
-        let Some(found) = self.scan() else { return };
-        let entry = |(name, version): (String, Version)| {
-            let unchanged = self.files.get(&name).copied().filter(|(before, _)| *before == version);
-            (name, unchanged.unwrap_or_else(|| (version, Instant::now() + limits::SETTLE)))
+    fn refresh_files(&mut self) {
+        let Some(scanned) = self.scan() else { return };
+        let entry = |(name, version): (String, FileVersion)| {
+            let unchanged = self.files.get(&name).copied().filter(|(previous, _)| *previous == version);
+            (name, unchanged.unwrap_or_else(|| (version, Instant::now() + limits::FILE_STABLE_DELAY)))
         };
-        self.files = found.into_iter().map(entry).collect();
+        self.files = scanned.into_iter().map(entry).collect();
     }
 
-    fn listen(&mut self) {
+    fn ensure_listening(&mut self) {
         // Whoever clears away old temporary files may have taken it.
         self.socket.take_if(|socket| !socket.path.exists());
         if self.socket.is_none() {
-            match Socket::open(&self.plugins.options, &self.plugins.home.data_dir) {
+            match PluginSocket::open(&self.plugins.options, &self.plugins.context.data_dir) {
                 Ok(socket) => self.socket = Some(socket),
                 Err(e) => self
                     .warn(format!("plugins wait for their socket: {e}. Choose another path with plugin.socketPath.")),
@@ -172,52 +177,56 @@ impl Supervisor {
     }
 
     /// Starts what is new, and stops what is gone. While a file changes, its old version runs on.
-    fn keep(&mut self) {
-        let want = |wanted: &watch::Sender<Wanted>, new: Wanted| {
-            if *wanted.borrow() != new {
-                wanted.send_replace(new);
+    fn reconcile_processes(&mut self) {
+        let set_desired = |desired: &watch::Sender<DesiredProcess>, target: DesiredProcess| {
+            if *desired.borrow() != target {
+                desired.send_replace(target);
             }
         };
-        self.kept.retain(|_, (_, task)| !task.is_finished());
-        self.kept
+        self.supervised.retain(|_, (_, task)| !task.is_finished());
+        self.supervised
             .iter()
             .filter(|(name, _)| !self.files.contains_key(*name))
-            .for_each(|(_, (wanted, _))| want(wanted, None));
+            .for_each(|(_, (desired, _))| set_desired(desired, None));
         let Some(socket) = &self.socket else { return };
-        for (name, (version, _)) in self.files.iter().filter(|(_, (_, complete))| *complete <= Instant::now()) {
-            let new = Some((*version, socket.path.clone()));
-            if let Some((wanted, _)) = self.kept.get(name) {
-                want(wanted, new);
-            } else if self.kept.len() < limits::FILES_MAX {
-                let (wanted, told) = watch::channel(new);
-                let task = tokio::spawn(process::keep(self.plugins.clone(), name.clone(), told));
-                self.kept.insert(name.clone(), (wanted, task));
+        for (name, (version, _)) in self.files.iter().filter(|(_, (_, stable_at))| *stable_at <= Instant::now()) {
+            let target = Some((*version, socket.path.clone()));
+            if let Some((desired, _)) = self.supervised.get(name) {
+                set_desired(desired, target);
+            } else if self.supervised.len() < limits::PROCESSES_MAX {
+                let (desired, desired_rx) = watch::channel(target);
+                let task = tokio::spawn(process::supervise(self.plugins.clone(), name.clone(), desired_rx));
+                self.supervised.insert(name.clone(), (desired, task));
             }
         }
-        if self.files.len() > limits::FILES_MAX {
-            self.warn(format!("only {} of the {} plugins are run: remove some", limits::FILES_MAX, self.files.len()));
+        if self.files.len() > limits::PROCESSES_MAX {
+            self.warn(format!(
+                "only {} of the {} plugins are run: remove some",
+                limits::PROCESSES_MAX,
+                self.files.len()
+            ));
         }
     }
 
     /// Stops waiting for plugins that do not come.
-    fn forget(&self, begun: Instant) {
+    fn expire_absent_plugins(&self, started_at: Instant) {
         let mut guard = lock(&self.plugins.state);
         let state = &mut *guard;
-        let before = (state.seen.len(), state.awaited.len(), state.retired.len());
-        for (no, seen) in &mut state.seen {
-            let file = state.records.installed.get(no).and_then(|plugin| plugin.file.as_ref());
-            if state.links.contains_key(no) || file.is_some_and(|file| self.files.contains_key(file)) {
-                *seen = Instant::now();
+        let previous_counts = (state.last_seen.len(), state.pending_startup.len(), state.uninstalled.len());
+        for (plugin_no, last_seen) in &mut state.last_seen {
+            let file = state.records.installed.get(plugin_no).and_then(|plugin| plugin.file.as_ref());
+            if state.conns.contains_key(plugin_no) || file.is_some_and(|file| self.files.contains_key(file)) {
+                *last_seen = Instant::now();
             }
         }
-        state.seen.retain(|_, seen| seen.elapsed() < limits::ABSENT_MAX);
-        state.retired.retain(|(_, since)| since.elapsed() < limits::ABSENT_MAX);
-        if begun.elapsed() >= limits::FIRST_START {
-            for no in state.awaited.drain(..) {
-                tracing::warn!("the plugin {no} does not run yet, and messages wait for it no longer");
+        state.last_seen.retain(|_, last_seen| last_seen.elapsed() < limits::ABSENCE_TIMEOUT);
+        state.uninstalled.retain(|(_, since)| since.elapsed() < limits::ABSENCE_TIMEOUT);
+        if started_at.elapsed() >= limits::STARTUP_WAIT_TIMEOUT {
+            for plugin_no in state.pending_startup.drain(..) {
+                tracing::warn!("the plugin {plugin_no} does not run yet, and messages wait for it no longer");
             }
         }
-        if before != (state.seen.len(), state.awaited.len(), state.retired.len()) {
+        if previous_counts != (state.last_seen.len(), state.pending_startup.len(), state.uninstalled.len()) {
             drop(guard);
             self.plugins.update(|_| ());
         }

@@ -10,38 +10,43 @@ use wukong_api::error::Refusal;
 pub enum Error {
     Core(Refusal),
     /// The core gave the answer of another call.
-    Unexpected,
+    UnexpectedResponse,
     Busy,
-    Slow,
+    Timeout,
     /// The messages of a page have too many bytes.
-    Long,
+    PageTooLarge,
     LowSpace,
     Closed,
-    Damaged(String),
+    Corrupt(String),
     Disk(String),
     /// Another node has not taken what its index is owed.
-    Node(String),
+    RemoteNode(String),
 }
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Core(refusal) => write!(f, "search cannot read the stored messages ({refusal:?}), and tries again"),
-            Self::Unexpected => f.write_str("the core gave an answer of another call"),
-            Self::Node(why) => f.write_str(why),
+            Self::UnexpectedResponse => f.write_str("the core gave an answer of another call"),
+            Self::RemoteNode(reason) => f.write_str(reason),
             Self::Busy => f.write_str("search has too much to do at once; try again in a moment"),
-            Self::Slow => {
-                let most = limits::QUERY_TIMEOUT.as_secs();
-                write!(f, "the search took more than {most} s: name a channel, a span of time or rarer words")
+            Self::Timeout => {
+                let timeout_secs = limits::QUERY_TIMEOUT.as_secs();
+                write!(f, "the search took more than {timeout_secs} s: name a channel, a span of time or rarer words")
             }
-            Self::Long => f.write_str("the messages of this page are too long for one answer: ask with a lower limit"),
+            Self::PageTooLarge => {
+                f.write_str("the messages of this page are too long for one answer: ask with a lower limit")
+            }
             Self::LowSpace => f.write_str("the disk is nearly full: the search index waits until there is more space"),
             Self::Closed => f.write_str("the search index is not open: `wukongim search status` says why"),
-            Self::Damaged(why) => {
-                write!(f, "the search index is damaged ({why}) and is built anew; try again in a moment")
+            Self::Corrupt(reason) => {
+                write!(f, "the search index is damaged ({reason}) and is built anew; try again in a moment")
             }
-            Self::Disk(why) => {
-                write!(f, "the search index cannot be used ({why}): look at the folder `search` of the data directory")
+            Self::Disk(reason) => {
+                write!(
+                    f,
+                    "the search index cannot be used ({reason}): look at the folder `search` of the data directory"
+                )
             }
         }
     }
@@ -58,8 +63,8 @@ impl From<io::Error> for Error {
 impl From<rusqlite::Error> for Error {
     fn from(error: rusqlite::Error) -> Self {
         match error.sqlite_error_code() {
-            Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => Self::Damaged(error.to_string()),
-            Some(ErrorCode::OperationInterrupted) => Self::Slow,
+            Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => Self::Corrupt(error.to_string()),
+            Some(ErrorCode::OperationInterrupted) => Self::Timeout,
             _ => Self::Disk(error.to_string()),
         }
     }

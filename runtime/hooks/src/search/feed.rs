@@ -2,81 +2,85 @@
 
 use super::terms::Document;
 use super::{Error, Search, limits};
-use crate::{Answering, Caller};
+use crate::{CallFuture, HookCaller};
 use std::sync::Arc;
-use wukong_api::api::hooks::{Asked, HookAnswer, HookCall, Item};
-use wukong_api::api::{ApiAnswer, ApiRequest, EventSync, Place};
+use wukong_api::api::hooks::{HookCall, HookItem, HookPayload, HookResult};
+use wukong_api::api::{ApiRequest, ApiResponse, ChannelLocator, EventSync};
 use wukong_api::config::{ChannelTypes, FeedConfig, HookConfig};
 use wukong_api::error::{Refusal, StoreFault};
 use wukong_api::ids::{ChannelKey, FeedKind, Receiver, kind};
-use wukong_api::limits::HOOK_PAUSE_MAX;
+use wukong_api::limits::HOOK_BACKOFF_MAX;
 use wukong_api::store::Record;
 use wukong_api::store::events::Lane;
 use wukong_api::store::hooks::EndedStream;
 use wukong_proto::Text;
-use wukong_proto::events::text_of;
+use wukong_proto::events::parse_text;
 
 /// Nobody could find commands, or messages of channels that are in no list of conversations.
-pub fn config(search: &Search) -> HookConfig {
-    let feed = |to, kind, batch| FeedConfig {
-        batch,
-        calls: limits::CALLS,
+pub fn hook_config(search: &Search) -> HookConfig {
+    let feed = |to, kind, batch_size| FeedConfig {
+        batch_size,
+        concurrency: limits::FEED_CONCURRENCY,
         timeout: limits::CALL_TIMEOUT,
-        pause_max: if search.nodes.is_some() { limits::CLUSTER_PAUSE_MAX } else { HOOK_PAUSE_MAX },
-        horizon: limits::HORIZON,
-        channel_types: ChannelTypes::AllBut((0..=u8::MAX).filter(|number| !kind::of(*number).listed).collect()),
+        max_backoff: if search.cluster_indexes.is_some() { limits::CLUSTER_BACKOFF_MAX } else { HOOK_BACKOFF_MAX },
+        max_retry_age: limits::RETRY_AGE_MAX,
+        channel_types: ChannelTypes::Except(
+            (0..=u8::MAX).filter(|channel_type| !kind::rules(*channel_type).in_conversations).collect(),
+        ),
         commands: Some(Vec::new()),
         ..FeedConfig::new(to, kind)
     };
-    let both = |(to, _)| [feed(to, FeedKind::Stored, limits::BATCH), feed(to, FeedKind::Stream, limits::STREAM_BATCH)];
-    let feeds = search.receivers().into_iter().flat_map(both).collect();
+    let feeds_for = |(to, _)| {
+        [feed(to, FeedKind::Stored, limits::BATCH_SIZE), feed(to, FeedKind::Stream, limits::STREAM_BATCH_SIZE)]
+    };
+    let feeds = search.receivers().into_iter().flat_map(feeds_for).collect();
     HookConfig { feeds, ..HookConfig::default() }
 }
 
-impl Caller for Search {
-    fn call(self: Arc<Self>, call: HookCall) -> Answering {
+impl HookCaller for Search {
+    fn call(self: Arc<Self>, call: HookCall) -> CallFuture {
         Box::pin(async move {
-            let Asked::Tell { items, .. } = call.what else {
-                return HookAnswer::Failed("search checks nothing".into());
+            let HookPayload::Notify { items, .. } = call.payload else {
+                return HookResult::Failed("search checks nothing".into());
             };
-            match self.take(call.to, items).await {
-                Ok(()) => HookAnswer::Accepted,
+            match self.index_items(call.to, items).await {
+                Ok(()) => HookResult::Accepted,
                 // One message may be to blame, which must not hold up the others.
                 Err(error @ Error::Core(Refusal::Invalid(_) | Refusal::Store(StoreFault::Corrupt))) => {
-                    HookAnswer::Failed(error.to_string().into())
+                    HookResult::Failed(error.to_string().into())
                 }
-                Err(error) => HookAnswer::Unavailable(error.to_string().into()),
+                Err(error) => HookResult::Unavailable(error.to_string().into()),
             }
         })
     }
 }
 
 impl Search {
-    async fn take(&self, to: Receiver, items: Vec<Item>) -> Result<(), Error> {
-        let far = self.nodes.as_ref().filter(|nodes| nodes.own() != to);
-        far.map_or_else(|| self.check_space(), |nodes| nodes.check_link(to))?;
+    async fn index_items(&self, to: Receiver, items: Vec<HookItem>) -> Result<(), Error> {
+        let remote = self.cluster_indexes.as_ref().filter(|indexes| indexes.local_receiver() != to);
+        remote.map_or_else(|| self.check_space(), |indexes| indexes.check_link(to))?;
         let add = |documents| async move {
-            match far {
-                Some(nodes) => nodes.send(to, documents).await,
-                None => self.on(&self.writer, |index| index.add(documents)).await,
+            match remote {
+                Some(indexes) => indexes.send(to, documents).await,
+                None => self.run_on(&self.writer, |index| index.add(documents)).await,
             }
         };
         let (mut documents, mut bytes) = (Vec::new(), 0);
         for item in items {
             let (channel, records) = match item {
-                Item::Stored { channel, record } => (channel, vec![record]),
-                Item::Stream(ended) => (ended.channel.clone(), self.messages_of(&ended).await?),
-                Item::Offline { .. } | Item::Status { .. } => continue,
+                HookItem::Stored { channel, record } => (channel, vec![record]),
+                HookItem::Stream(ended) => (ended.channel.clone(), self.stream_messages(&ended).await?),
+                HookItem::Offline { .. } | HookItem::Status { .. } => continue,
             };
             for record in records {
                 // Read from the store, whatever the item says: a rebuild is told of no lanes, and only the store knows which are private.
-                let lanes = self.lanes(&channel, &record).await?;
-                let streamed =
-                    lanes.iter().filter(|l| l.status.is_terminal()).filter_map(|l| text_of(&l.snapshot)).collect();
-                let document = Document { channel: channel.clone(), record, streamed };
+                let lanes = self.read_lanes(&channel, &record).await?;
+                let stream_texts =
+                    lanes.iter().filter(|l| l.status.is_terminal()).filter_map(|l| parse_text(&l.snapshot)).collect();
+                let document = Document { channel: channel.clone(), record, stream_texts };
                 bytes += document.bytes();
                 documents.push(document);
-                if bytes >= limits::WRITE_BYTES {
+                if bytes >= limits::WRITE_BATCH_BYTES {
                     add(std::mem::take(&mut documents)).await?;
                     bytes = 0;
                 }
@@ -86,18 +90,24 @@ impl Search {
     }
 
     /// Lanes belong to a `client_msg_no`; the message id of an event is only what its producer said.
-    async fn messages_of(&self, ended: &EndedStream) -> Result<Vec<Record>, Error> {
-        let at =
-            Place { login_uid: Text::EMPTY, channel_id: ended.channel.id.clone(), channel_type: ended.channel.kind };
+    async fn stream_messages(&self, ended: &EndedStream) -> Result<Vec<Record>, Error> {
+        let locator = ChannelLocator {
+            login_uid: Text::EMPTY,
+            channel_id: ended.channel.id.clone(),
+            channel_type: ended.channel.kind,
+        };
         let client_msg_nos = vec![ended.client_msg_no.clone()];
-        match self.ask(ApiRequest::FindMessages { at, seqs: Vec::new(), ids: Vec::new(), client_msg_nos }).await? {
-            ApiAnswer::Messages(page) => Ok(page.messages),
-            _ => Err(Error::Unexpected),
+        match self
+            .call_core(ApiRequest::FindMessages { locator, seqs: Vec::new(), ids: Vec::new(), client_msg_nos })
+            .await?
+        {
+            ApiResponse::Messages(page) => Ok(page.messages),
+            _ => Err(Error::UnexpectedResponse),
         }
     }
 
     /// The lanes of a message that all its readers may see, by the seq of their last event.
-    pub(super) async fn lanes(&self, channel: &ChannelKey, record: &Record) -> Result<Vec<Lane>, Error> {
+    pub(super) async fn read_lanes(&self, channel: &ChannelKey, record: &Record) -> Result<Vec<Lane>, Error> {
         if !record.setting.stream() {
             return Ok(Vec::new());
         }
@@ -106,14 +116,14 @@ impl Search {
             channel_id,
             channel_type: channel.kind,
             client_msg_no,
-            shown_with: record.message_id,
+            for_message_id: record.message_id,
             ..EventSync::default()
         };
-        match self.ask(ApiRequest::EventSync(Box::new(query))).await {
-            Ok(ApiAnswer::Events(lanes, _)) => Ok(lanes),
+        match self.call_core(ApiRequest::EventSync(Box::new(query))).await {
+            Ok(ApiResponse::Events(lanes, _)) => Ok(lanes),
             // No event can name such a message.
             Err(Error::Core(Refusal::Invalid(_))) => Ok(Vec::new()),
-            other => other.and(Err(Error::Unexpected)),
+            other => other.and(Err(Error::UnexpectedResponse)),
         }
     }
 }

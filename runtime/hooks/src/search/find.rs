@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 use tokio::sync::SemaphorePermit;
-use wukong_api::api::{ApiAnswer, ApiRequest, Events, Place};
+use wukong_api::api::{ApiRequest, ApiResponse, ChannelLocator, Events};
 use wukong_api::ids::ChannelKey;
 use wukong_api::store::Record;
 use wukong_api::store::events::MessageEvents;
@@ -17,14 +17,14 @@ use wukong_util::sync::lock;
 pub struct Matches<'a> {
     total: usize,
     page: Vec<Match>,
-    _under_way: SemaphorePermit<'a>,
+    _permit: SemaphorePermit<'a>,
 }
 
 impl Matches<'_> {
     /// About as much memory will the messages take.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.page.iter().map(|found| found.bytes).sum()
+        self.page.iter().map(|hit| hit.bytes).sum()
     }
 }
 
@@ -39,9 +39,9 @@ pub struct Hits {
 
 /// Ends the statement under way when nobody waits for it any more.
 #[derive(Default)]
-struct Waiting(Arc<Mutex<Option<InterruptHandle>>>);
+struct InterruptGuard(Arc<Mutex<Option<InterruptHandle>>>);
 
-impl Drop for Waiting {
+impl Drop for InterruptGuard {
     fn drop(&mut self) {
         if let Some(statement) = &*lock(&self.0) {
             statement.interrupt();
@@ -55,59 +55,66 @@ impl Search {
     /// # Errors
     /// A limit is reached, or the core or the index cannot answer.
     pub async fn find(&self, query: &Query) -> Result<Matches<'_>, Error> {
-        let permit = self.queries.try_acquire().map_err(|_| Error::Busy)?;
-        let request = ApiRequest::ReadableChannels { uid: query.uid.clone(), only: query.channel.clone() };
-        let ApiAnswer::Readable(readable) = self.ask(request).await? else { return Err(Error::Unexpected) };
-        let (waiting, end) = (Waiting::default(), Instant::now() + limits::QUERY_TIMEOUT);
-        let (running, own) = (waiting.0.clone(), query.clone());
-        let reading = self.on(&self.readers, move |index| {
+        let permit = self.query_permits.try_acquire().map_err(|_| Error::Busy)?;
+        let request = ApiRequest::ReadableChannels { uid: query.uid.clone(), only_channel: query.channel.clone() };
+        let ApiResponse::Readable(readable) = self.call_core(request).await? else {
+            return Err(Error::UnexpectedResponse);
+        };
+        let (interrupt_guard, deadline) = (InterruptGuard::default(), Instant::now() + limits::QUERY_TIMEOUT);
+        let (interrupt_handle, owned_query) = (interrupt_guard.0.clone(), query.clone());
+        let read_job = self.run_on(&self.readers, move |index| {
             index.read(|db| {
-                *lock(&running) = Some(db.get_interrupt_handle());
-                let found = own.run(db, &readable, end);
-                *lock(&running) = None;
-                found
+                *lock(&interrupt_handle) = Some(db.get_interrupt_handle());
+                let result = owned_query.run(db, &readable, deadline);
+                *lock(&interrupt_handle) = None;
+                result
             })
         });
-        let found = tokio::time::timeout_at(end.into(), reading).await.map_err(|_| Error::Slow)??;
-        let (total, page) = (found.len(), found.into_iter().skip(query.skip).take(query.limit).collect());
-        let matches = Matches { total, page, _under_way: permit };
-        if matches.bytes() > limits::PAGE_BYTES { Err(Error::Long) } else { Ok(matches) }
+        let all_matches = tokio::time::timeout_at(deadline.into(), read_job).await.map_err(|_| Error::Timeout)??;
+        let (total, page) = (all_matches.len(), all_matches.into_iter().skip(query.skip).take(query.limit).collect());
+        let matches = Matches { total, page, _permit: permit };
+        if matches.bytes() > limits::PAGE_BYTES_MAX { Err(Error::PageTooLarge) } else { Ok(matches) }
     }
 
     /// Reads the page from the logs, which have the last word: what they do not show this user is left out.
     ///
     /// # Errors
     /// A log cannot be read, or the page is too long.
-    pub async fn read(&self, query: &Query, matches: Matches<'_>) -> Result<Hits, Error> {
+    pub async fn read_messages(&self, query: &Query, matches: Matches<'_>) -> Result<Hits, Error> {
         let mut seqs: BTreeMap<&ChannelKey, Vec<u64>> = BTreeMap::new();
-        for found in &matches.page {
-            seqs.entry(&found.channel).or_default().push(found.seq);
+        for hit in &matches.page {
+            seqs.entry(&hit.channel).or_default().push(hit.seq);
         }
         let mut requests = Vec::new();
         for (channel, seqs) in seqs {
-            let at = Place { login_uid: query.uid.clone(), channel_id: channel.id.clone(), channel_type: channel.kind };
-            requests.push(ApiRequest::FindMessages { at, seqs, ids: Vec::new(), client_msg_nos: Vec::new() });
+            let locator = ChannelLocator {
+                login_uid: query.uid.clone(),
+                channel_id: channel.id.clone(),
+                channel_type: channel.kind,
+            };
+            requests.push(ApiRequest::FindMessages { locator, seqs, ids: Vec::new(), client_msg_nos: Vec::new() });
         }
         let mut messages = Vec::new();
-        for answer in self.ask_all(requests).await? {
-            let ApiAnswer::Messages(mut page) = answer else { return Err(Error::Unexpected) };
+        for response in self.call_core_batch(requests).await? {
+            let ApiResponse::Messages(mut page) = response else { return Err(Error::UnexpectedResponse) };
             let channel = ChannelKey { id: page.channel_id, kind: page.channel_type };
             // A log that was deleted has other messages at the same seqs.
-            page.messages.retain(|r| r.is_visible_to(&query.uid) && matches.page.iter().any(|m| m.id == r.message_id));
+            page.messages
+                .retain(|r| r.is_visible_to(&query.uid) && matches.page.iter().any(|m| m.message_id == r.message_id));
             messages.extend(page.messages.into_iter().map(|record| (channel.clone(), record)));
         }
-        messages.sort_by_cached_key(|(_, record)| matches.page.iter().position(|m| m.id == record.message_id));
+        messages.sort_by_cached_key(|(_, record)| matches.page.iter().position(|m| m.message_id == record.message_id));
         messages.dedup_by_key(|(_, record)| record.message_id);
         let (mut events, mut bytes) = (Events::new(), 0);
         for (channel, record) in &messages {
-            let lanes = self.lanes(channel, record).await?;
-            let Some(last) = lanes.last().map(|lane| lane.seq) else { continue };
-            let of_message = MessageEvents { last, lanes, ..MessageEvents::default() };
-            bytes += of_message.bytes();
-            if bytes > limits::PAGE_BYTES {
-                return Err(Error::Long);
+            let lanes = self.read_lanes(channel, record).await?;
+            let Some(last_seq) = lanes.last().map(|lane| lane.seq) else { continue };
+            let message_events = MessageEvents { last_seq, lanes, ..MessageEvents::default() };
+            bytes += message_events.bytes();
+            if bytes > limits::PAGE_BYTES_MAX {
+                return Err(Error::PageTooLarge);
             }
-            events.insert(record.message_id, Box::new(of_message));
+            events.insert(record.message_id, Box::new(message_events));
         }
         Ok(Hits { total: matches.total - matches.page.len() + messages.len(), messages, events })
     }

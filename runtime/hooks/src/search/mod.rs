@@ -1,43 +1,43 @@
 //! Search in messages (docs/search.md): a full-text index that is a receiver like any other, so the core sees to it that nothing is
 //! missed. While search is off, nothing of this exists.
 
+mod cluster;
 mod error;
 mod feed;
 mod find;
 mod index;
 pub mod limits;
-mod nodes;
+mod maintenance;
 mod order;
 mod payload;
 mod query;
 mod terms;
-mod upkeep;
 mod words;
 mod workers;
 
+pub use cluster::SearchRpc;
 pub use error::Error;
 pub use find::{Hits, Matches};
 pub use index::Index;
-pub use nodes::SearchRpc;
+pub use maintenance::Backlog;
 pub use query::Query;
-pub use terms::CONTENT;
-pub use upkeep::Owed;
+pub use terms::CONTENT_FIELD;
 pub use wukong_client::search::{ROUTE, Status};
 
-use crate::hub::usual_name;
-use crate::{Hub, Part};
-use nodes::Nodes;
+use crate::hub::default_name;
+use crate::{ConfigSource, Hub};
+use cluster::ClusterIndexes;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::UNIX_EPOCH;
 use tokio::sync::{Notify, Semaphore};
-use workers::Workers;
-use wukong_api::api::{ApiAnswer, ApiRequest};
+use workers::WorkerPool;
+use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::error::Refusal;
 use wukong_api::ids::Receiver;
 use wukong_net::cluster::Cluster;
-use wukong_net::shards::{Core, Shards};
+use wukong_net::shards::{ShardApi, Shards};
 use wukong_storage::Storage;
 
 /// See the module.
@@ -45,18 +45,18 @@ pub struct Search {
     core: Arc<Shards>,
     storage: Weak<Storage>,
     /// `None`: this node is alone.
-    nodes: Option<Nodes>,
+    cluster_indexes: Option<ClusterIndexes>,
     index: Arc<Index>,
-    writer: Workers,
-    readers: Workers,
-    queries: Semaphore,
+    writer: WorkerPool,
+    readers: WorkerPool,
+    query_permits: Semaphore,
     /// Held for a step of upkeep, and while the index is emptied: no progress of an earlier rebuild may be noted in a new index.
-    turn: Arc<tokio::sync::Mutex<()>>,
+    maintenance_lock: Arc<tokio::sync::Mutex<()>>,
     /// Upkeep has something to do.
-    wake: Arc<Notify>,
-    damaged: AtomicBool,
+    maintenance_wakeup: Arc<Notify>,
+    corrupt: AtomicBool,
     /// Why the last step of upkeep failed.
-    trouble: Mutex<String>,
+    maintenance_error: Mutex<String>,
 }
 
 impl Search {
@@ -74,79 +74,85 @@ impl Search {
         let search = Arc::new(Self {
             core,
             storage: Arc::downgrade(storage),
-            nodes: cluster.map(Nodes::new),
+            cluster_indexes: cluster.map(ClusterIndexes::new),
             index: Arc::new(index),
-            writer: Workers::start("search-write", 1, limits::WRITES_WAITING)?,
-            readers: Workers::start("search-read", limits::QUERY_THREADS, limits::QUERIES)?,
-            queries: Semaphore::new(limits::QUERIES),
-            turn: Arc::default(),
-            wake: Arc::default(),
-            damaged: AtomicBool::new(false),
-            trouble: Mutex::default(),
+            writer: WorkerPool::start("search-write", 1, limits::WRITE_QUEUE_MAX)?,
+            readers: WorkerPool::start("search-read", limits::QUERY_THREADS, limits::CONCURRENT_QUERIES_MAX)?,
+            query_permits: Semaphore::new(limits::CONCURRENT_QUERIES_MAX),
+            maintenance_lock: Arc::default(),
+            maintenance_wakeup: Arc::default(),
+            corrupt: AtomicBool::new(false),
+            maintenance_error: Mutex::default(),
         });
-        search.receivers().iter().for_each(|(to, name)| hub.serve(*to, name, search.clone()));
-        hub.configure(Part::Search, feed::config(&search));
-        hub.runtime().spawn(search.clone().keep_up());
+        search.receivers().iter().for_each(|(to, name)| hub.register(*to, name, search.clone()));
+        hub.configure(ConfigSource::Search, feed::hook_config(&search));
+        hub.runtime().spawn(search.clone().run_maintenance());
         hub.runtime().spawn(search.clone().watch_links());
         Ok(search)
     }
 
     /// The indexes of all nodes, with their names.
     fn receivers(&self) -> Vec<(Receiver, String)> {
-        self.nodes.as_ref().map_or_else(|| vec![(Receiver::SEARCH, usual_name(Receiver::SEARCH))], Nodes::receivers)
+        self.cluster_indexes
+            .as_ref()
+            .map_or_else(|| vec![(Receiver::SEARCH, default_name(Receiver::SEARCH))], ClusterIndexes::receivers)
     }
 
     fn is_serving(&self) -> bool {
-        self.core.not_ready().is_none()
+        self.core.not_ready_reason().is_none()
     }
 
     /// The reserve of the disk is for messages that were promised.
     fn check_space(&self) -> Result<(), Error> {
-        if self.storage.upgrade().is_some_and(|storage| storage.space().0) { Err(Error::LowSpace) } else { Ok(()) }
+        if self.storage.upgrade().is_some_and(|storage| storage.space_status().0) {
+            Err(Error::LowSpace)
+        } else {
+            Ok(())
+        }
     }
 
     /// Uses the index on one of these threads. Damage that shows there is left to upkeep.
-    async fn on<T: Send + 'static>(
+    async fn run_on<T: Send + 'static>(
         &self,
-        workers: &Workers,
+        workers: &WorkerPool,
         job: impl FnOnce(&Index) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let index = self.index.clone();
-        let done = workers.run(move || job(&index)).await?;
-        if let Err(error @ Error::Damaged(_)) = &done
-            && !self.damaged.swap(true, Ordering::Relaxed)
+        let result = workers.run(move || job(&index)).await?;
+        if let Err(error @ Error::Corrupt(_)) = &result
+            && !self.corrupt.swap(true, Ordering::Relaxed)
         {
             tracing::warn!("{error}");
-            self.wake.notify_one();
+            self.maintenance_wakeup.notify_one();
         }
-        done
+        result
     }
 
     /// The call is under way before anybody waits for it.
-    fn ask(&self, request: ApiRequest) -> impl Future<Output = Result<ApiAnswer, Error>> + use<> {
-        let waiting = self.core.call(request);
+    fn call_core(&self, request: ApiRequest) -> impl Future<Output = Result<ApiResponse, Error>> + use<> {
+        let pending = self.core.call(request);
         async {
-            match tokio::time::timeout(wukong_api::limits::CALL, waiting.map_err(Error::Core)?).await {
-                Ok(Ok(ApiAnswer::Refused(refusal))) => Err(Error::Core(refusal)),
-                Ok(Ok(answer)) => Ok(answer),
+            match tokio::time::timeout(wukong_api::limits::CALL_TIMEOUT, pending.map_err(Error::Core)?).await {
+                Ok(Ok(ApiResponse::Refused(refusal))) => Err(Error::Core(refusal)),
+                Ok(Ok(response)) => Ok(response),
                 Ok(Err(_)) => Err(Error::Core(Refusal::Busy)),
                 Err(_) => Err(Error::Core(Refusal::Timeout)),
             }
         }
     }
 
-    async fn ask_all(&self, requests: Vec<ApiRequest>) -> Result<Vec<ApiAnswer>, Error> {
-        let mut answers = Vec::new();
-        for some in requests.chunks(limits::ASKED_AT_ONCE) {
-            let under_way: Vec<_> = some.iter().map(|request| self.ask(request.clone())).collect();
-            for answer in under_way {
-                answers.push(answer.await?);
+    async fn call_core_batch(&self, requests: Vec<ApiRequest>) -> Result<Vec<ApiResponse>, Error> {
+        let mut responses = Vec::new();
+        for chunk in requests.chunks(limits::CONCURRENT_CORE_CALLS_MAX) {
+            let in_flight: Vec<_> = chunk.iter().map(|request| self.call_core(request.clone())).collect();
+            for response in in_flight {
+                responses.push(response.await?);
             }
         }
-        Ok(answers)
+        Ok(responses)
     }
 }
 
 fn now_ms() -> u64 {
-    UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
+    UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
 }

@@ -10,26 +10,26 @@ use wukong_api::limits::CLOCK_ROUNDING_MS;
 use wukong_api::store::Record;
 
 /// The lowest rowid of the millisecond in which it came.
-pub fn moment(record: &Record) -> i64 {
-    let (came, steady) = (record.came().0, record.steady_ms());
+pub fn base_rowid(record: &Record) -> i64 {
+    let (arrival_ms, steady_ms) = (record.order_key().0, record.steady_ms());
     // An id that is ahead by rounding alone must not lift its message above the next of its channel.
-    let ms = if came - steady > CLOCK_ROUNDING_MS { came } else { steady };
+    let ms = if arrival_ms - steady_ms > CLOCK_ROUNDING_MS { arrival_ms } else { steady_ms };
     ms.min((i64::MAX / ROWS_PER_MS - 1) as u64) as i64 * ROWS_PER_MS
 }
 
 /// The [`moment`] of the message with this rowid.
-pub const fn moment_of(rowid: i64) -> i64 {
+pub const fn base_rowid_of(rowid: i64) -> i64 {
     rowid - rowid % ROWS_PER_MS
 }
 
 /// By millisecond, then by id as far as that keeps the order of each channel.
-pub fn newest_first(mut matches: Vec<Match>) -> Vec<Match> {
+pub fn sort_newest_first(mut matches: Vec<Match>) -> Vec<Match> {
     matches.sort_unstable_by(|a, b| (&a.channel, a.seq).cmp(&(&b.channel, b.seq)));
     let mut ranked: Vec<(i64, Match)> = Vec::with_capacity(matches.len());
-    for found in matches {
-        let before = ranked.last().filter(|(_, m)| m.moment == found.moment && m.channel == found.channel);
-        ranked.push((before.map_or(found.id, |(id, _)| found.id.max(*id)), found));
+    for hit in matches {
+        let previous = ranked.last().filter(|(_, m)| m.base_rowid == hit.base_rowid && m.channel == hit.channel);
+        ranked.push((previous.map_or(hit.message_id, |(id, _)| hit.message_id.max(*id)), hit));
     }
-    ranked.sort_unstable_by_key(|(id, found)| Reverse((found.moment, *id, found.seq)));
-    ranked.into_iter().map(|(_, found)| found).collect()
+    ranked.sort_unstable_by_key(|(id, hit)| Reverse((hit.base_rowid, *id, hit.seq)));
+    ranked.into_iter().map(|(_, hit)| hit).collect()
 }

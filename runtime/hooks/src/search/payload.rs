@@ -10,22 +10,27 @@ pub fn is_object(payload: &str) -> bool {
 }
 
 /// A string in JSON.
-pub struct Literal {
+pub struct StringLiteral {
     pub text: String,
     /// With its quotes.
-    pub at: Range<usize>,
+    pub range: Range<usize>,
     /// It names a member.
-    pub is_name: bool,
+    pub is_key: bool,
 }
 
 /// Visits every string of valid JSON with its place. `member` gives the place of a member from that of its object; names have the
 /// place of their object, and elements that of their list.
-pub fn strings<P: Copy>(json: &str, root: P, member: impl Fn(P, &str) -> P, mut visit: impl FnMut(P, Literal)) {
-    let (mut place, mut objects, mut bytes) = (root, Vec::new(), json.bytes().enumerate());
+pub fn visit_strings<P: Copy>(
+    json: &str,
+    root: P,
+    child_path: impl Fn(P, &str) -> P,
+    mut visit: impl FnMut(P, StringLiteral),
+) {
+    let (mut path, mut object_paths, mut bytes) = (root, Vec::new(), json.bytes().enumerate());
     while let Some((start, byte)) = bytes.next() {
         match byte {
-            b'{' => objects.push(place),
-            b'}' => place = objects.pop().unwrap_or(root),
+            b'{' => object_paths.push(path),
+            b'}' => path = object_paths.pop().unwrap_or(root),
             b'"' => {
                 let end = loop {
                     match bytes.next() {
@@ -37,12 +42,12 @@ pub fn strings<P: Copy>(json: &str, root: P, member: impl Fn(P, &str) -> P, mut 
                 };
                 let text: Bytes = serde_json::from_str(&json[start..end]).unwrap_or_default();
                 let text = String::from_utf8_lossy(&text).into_owned();
-                let (is_name, mut own) = (json[end..].trim_start().starts_with(':'), place);
-                if is_name {
-                    own = objects.last().copied().unwrap_or(root);
-                    place = member(own, &text);
+                let (is_key, mut literal_path) = (json[end..].trim_start().starts_with(':'), path);
+                if is_key {
+                    literal_path = object_paths.last().copied().unwrap_or(root);
+                    path = child_path(literal_path, &text);
                 }
-                visit(own, Literal { text, at: start..end, is_name });
+                visit(literal_path, StringLiteral { text, range: start..end, is_key });
             }
             _ => {}
         }

@@ -1,7 +1,7 @@
 //! A query, and how the index answers it. Only what the user may read is ever counted.
 
 use super::terms::{self, Field};
-use super::words::{Phrase, marked};
+use super::words::{Phrase, highlight};
 use super::{Error, limits, order, payload};
 use rusqlite::{Connection, Row, params};
 use serde_json::Value;
@@ -13,7 +13,7 @@ use wukong_api::ids::{ChannelKey, kind};
 use wukong_proto::Text;
 
 /// CROSS JOIN keeps FTS5 the outer loop, which gives the newest first without sorting.
-const MATCHES: &str = "SELECT m.id, m.channel, m.seq, m.second, m.bytes, m.expires_ms, m.audience, m.message_id
+const MATCHES_SQL: &str = "SELECT m.id, m.channel, m.seq, m.second, m.bytes, m.expires_ms, m.audience, m.message_id
     FROM terms CROSS JOIN messages m ON m.id = terms.rowid
     WHERE terms MATCH ? AND terms.rowid >= ? AND terms.rowid <= ? ORDER BY terms.rowid DESC";
 
@@ -22,14 +22,14 @@ const MATCHES: &str = "SELECT m.id, m.channel, m.seq, m.second, m.bytes, m.expir
 pub struct Query {
     pub uid: Text,
     /// Paths of members of the payload, with what is searched for in each. One of them must match.
-    pub texts: Vec<(String, String)>,
+    pub field_texts: Vec<(String, String)>,
     pub payload_types: Vec<i64>,
     pub from_uid: String,
     /// Stored form.
     pub channel: Option<ChannelKey>,
     pub topic: String,
     /// Since 1970.
-    pub seconds: RangeInclusive<i64>,
+    pub time_range_secs: RangeInclusive<i64>,
     /// Matches before the page.
     pub skip: usize,
     /// Matches on it.
@@ -40,71 +40,71 @@ pub struct Query {
 #[derive(Clone, Debug)]
 pub(super) struct Match {
     /// Of the message.
-    pub id: i64,
+    pub message_id: i64,
     /// See [`order::moment`].
-    pub moment: i64,
+    pub base_rowid: i64,
     pub channel: ChannelKey,
     pub seq: u64,
     pub bytes: usize,
 }
 
-fn joined(parts: impl Iterator<Item = String>, by: &str) -> Option<String> {
+fn join_terms(parts: impl Iterator<Item = String>, operator: &str) -> Option<String> {
     let parts: Vec<String> = parts.collect();
-    (!parts.is_empty()).then(|| format!("({})", parts.join(by)))
+    (!parts.is_empty()).then(|| format!("({})", parts.join(operator)))
 }
 
 impl Query {
     /// The payload with all strings in the members of these paths as HTML, in which what was searched for is marked. `None`: it has none.
     #[must_use]
-    pub fn highlighted(&self, payload: &[u8], paths: &BTreeSet<String>) -> Option<String> {
+    pub fn highlight(&self, payload: &[u8], paths: &BTreeSet<String>) -> Option<String> {
         paths.first()?;
-        let field = |path: &str| Field::PAYLOAD.member(path);
-        let mut wanted: HashMap<Field, Vec<Phrase>> = HashMap::new();
-        for (path, text) in &self.texts {
-            wanted.entry(field(path)).or_default().extend(Phrase::all_of(text));
+        let field = |path: &str| Field::PAYLOAD.child(path);
+        let mut phrases_by_field: HashMap<Field, Vec<Phrase>> = HashMap::new();
+        for (path, text) in &self.field_texts {
+            phrases_by_field.entry(field(path)).or_default().extend(Phrase::parse_query(text));
         }
-        let phrases = |field| wanted.get(&field).map_or(&[][..], Vec::as_slice);
+        let phrases = |field| phrases_by_field.get(&field).map_or(&[][..], Vec::as_slice);
         // Back ends read JSON in spite of bytes that are no UTF-8.
         let json = String::from_utf8_lossy(payload);
         if !payload::is_object(&json) {
-            let text = std::str::from_utf8(payload).ok().filter(|_| paths.contains(terms::CONTENT))?;
-            return Some(marked(text, phrases(field(terms::CONTENT))));
+            let text = std::str::from_utf8(payload).ok().filter(|_| paths.contains(terms::CONTENT_FIELD))?;
+            return Some(highlight(text, phrases(field(terms::CONTENT_FIELD))));
         }
         let fields: Vec<Field> = paths.iter().map(|path| field(path)).collect();
-        let member = |(object, is_html): (Field, bool), name: &str| {
-            let field = object.member(name);
+        let child_field = |(object, is_html): (Field, bool), name: &str| {
+            let field = object.child(name);
             (field, is_html || fields.contains(&field))
         };
-        let (mut shown, mut done) = (String::new(), 0);
-        payload::strings(&json, (Field::PAYLOAD, false), member, |(field, is_html), literal| {
+        let (mut output, mut copied_to) = (String::new(), 0);
+        payload::visit_strings(&json, (Field::PAYLOAD, false), child_field, |(field, is_html), literal| {
             if is_html {
-                let html = marked(&literal.text, if literal.is_name { &[] } else { phrases(field) });
-                shown.extend([&json[done..literal.at.start], &Value::from(html).to_string()]);
-                done = literal.at.end;
+                let html = highlight(&literal.text, if literal.is_key { &[] } else { phrases(field) });
+                output.extend([&json[copied_to..literal.range.start], &Value::from(html).to_string()]);
+                copied_to = literal.range.end;
             }
         });
-        (done > 0).then(|| shown + &json[done..])
+        (copied_to > 0).then(|| output + &json[copied_to..])
     }
 
     /// Expressions of FTS5 that must all hold. `None`: what is searched for has no word, so nothing matches.
     fn conditions(&self) -> Option<Vec<String>> {
-        let mut all = Vec::new();
-        if !self.texts.is_empty() {
-            let of = |(path, text): &(String, String)| {
-                joined(Phrase::all_of(text).iter().map(|phrase| terms::phrase(path, phrase)), " AND ")
+        let mut conditions = Vec::new();
+        if !self.field_texts.is_empty() {
+            let field_condition = |(path, text): &(String, String)| {
+                join_terms(Phrase::parse_query(text).iter().map(|phrase| terms::phrase(path, phrase)), " AND ")
             };
-            all.push(joined(self.texts.iter().filter_map(of), " OR ")?);
+            conditions.push(join_terms(self.field_texts.iter().filter_map(field_condition), " OR ")?);
         }
-        all.extend(joined(self.payload_types.iter().copied().map(terms::payload_type), " OR "));
-        all.extend((!self.from_uid.is_empty()).then(|| terms::sender(&self.from_uid)));
-        all.extend((!self.topic.is_empty()).then(|| terms::topic(&self.topic)));
-        Some(all)
+        conditions.extend(join_terms(self.payload_types.iter().copied().map(terms::payload_type), " OR "));
+        conditions.extend((!self.from_uid.is_empty()).then(|| terms::sender(&self.from_uid)));
+        conditions.extend((!self.topic.is_empty()).then(|| terms::topic(&self.topic)));
+        Some(conditions)
     }
 
     /// A term that all messages of a channel have. No message has those of two channels, unless they are the same.
-    fn scope(&self, channel: &ChannelKey) -> String {
-        let own = kind::pair(channel).is_some_and(|(a, b)| a == &*self.uid || b == &*self.uid);
-        if own && self.channel.is_none() { terms::participant(&self.uid) } else { terms::channel(channel) }
+    fn scope_term(&self, channel: &ChannelKey) -> String {
+        let is_participant = kind::pair(channel).is_some_and(|(a, b)| a == &*self.uid || b == &*self.uid);
+        if is_participant && self.channel.is_none() { terms::participant(&self.uid) } else { terms::channel(channel) }
     }
 
     /// The newest matches, as many as are counted, in these channels above their floors.
@@ -112,35 +112,37 @@ impl Query {
         &self,
         db: &Connection,
         readable: &[(ChannelKey, u64)],
-        end: Instant,
+        deadline: Instant,
     ) -> Result<Vec<Match>, Error> {
-        let periods = [self.seconds.start(), self.seconds.end()].map(|second| second / limits::PERIOD_SECONDS);
-        let mut ids =
+        let periods =
+            [self.time_range_secs.start(), self.time_range_secs.end()].map(|second| second / limits::PERIOD_SECONDS);
+        let mut select_rowid_range =
             db.prepare_cached("SELECT min(lowest), max(highest) FROM periods WHERE period BETWEEN ? AND ?")?;
-        let ids = ids.query_row(periods, |row| Ok(Option::zip(row.get(0)?, row.get(1)?)))?;
-        let Some((conditions, ids)) = self.conditions().zip(ids) else { return Ok(Vec::new()) };
+        let rowid_range = select_rowid_range.query_row(periods, |row| Ok(Option::zip(row.get(0)?, row.get(1)?)))?;
+        let Some((conditions, rowid_range)) = self.conditions().zip(rowid_range) else { return Ok(Vec::new()) };
         let mut scan = Scan {
             query: self,
             readable: readable.iter().map(|entry| (terms::channel_hash(&entry.0), entry)).collect(),
-            user: terms::user_hash(&self.uid),
+            user_hash: terms::user_hash(&self.uid),
             now_ms: super::now_ms(),
-            end,
-            wanted: limits::COUNTED.max(self.skip + self.limit + 1),
-            ids,
-            found: Vec::new(),
+            deadline,
+            limit: limits::MATCH_COUNT_MAX.max(self.skip + self.limit + 1),
+            rowid_range,
+            matches: Vec::new(),
         };
-        let scopes: BTreeSet<String> = readable.iter().map(|(channel, _)| self.scope(channel)).collect();
+        let scopes: BTreeSet<String> = readable.iter().map(|(channel, _)| self.scope_term(channel)).collect();
         let scopes = Vec::from_iter(scopes);
         // For a rare word, or a user who reads much of all there is, it is cheaper to look at everybody's matches.
-        if scopes.len() > limits::SCOPES_AT_ONCE
+        if scopes.len() > limits::SCOPES_PER_STATEMENT_MAX
             && !conditions.is_empty()
             && scan.collect(db, &conditions.join(" AND "), scopes.len() * limits::MATCHES_PER_SCOPE)?
         {
             return Ok(scan.finish());
         }
-        for scopes in scopes.chunks(limits::SCOPES_AT_ONCE) {
-            let all: Vec<String> = conditions.iter().cloned().chain(joined(scopes.iter().cloned(), " OR ")).collect();
-            scan.collect(db, &all.join(" AND "), usize::MAX)?;
+        for scopes in scopes.chunks(limits::SCOPES_PER_STATEMENT_MAX) {
+            let clauses: Vec<String> =
+                conditions.iter().cloned().chain(join_terms(scopes.iter().cloned(), " OR ")).collect();
+            scan.collect(db, &clauses.join(" AND "), usize::MAX)?;
         }
         Ok(scan.finish())
     }
@@ -149,60 +151,61 @@ impl Query {
 struct Scan<'a> {
     query: &'a Query,
     readable: HashMap<i64, &'a (ChannelKey, u64)>,
-    user: [u8; 8],
+    user_hash: [u8; 8],
     now_ms: u64,
-    end: Instant,
-    wanted: usize,
+    deadline: Instant,
+    limit: usize,
     /// The lowest and the highest rowid that are still of interest.
-    ids: (i64, i64),
+    rowid_range: (i64, i64),
     /// Of the oldest millisecond too it has all, so they may be more than are wanted.
-    found: Vec<Match>,
+    matches: Vec<Match>,
 }
 
 impl Scan<'_> {
     /// Adds the newest matches of an expression. False: it gave up after `most` rows, and what is older is left to the next ones.
-    fn collect(&mut self, db: &Connection, expression: &str, most: usize) -> Result<bool, Error> {
-        if Instant::now() >= self.end {
-            return Err(Error::Slow);
+    fn collect(&mut self, db: &Connection, expression: &str, row_limit: usize) -> Result<bool, Error> {
+        if Instant::now() >= self.deadline {
+            return Err(Error::Timeout);
         }
-        let mut statement = db.prepare_cached(MATCHES)?;
-        let mut rows = statement.query(params![expression, self.ids.0, self.ids.1])?;
-        let (enough, mut seen) = (self.found.len() + self.wanted, 0);
+        let mut statement = db.prepare_cached(MATCHES_SQL)?;
+        let mut rows = statement.query(params![expression, self.rowid_range.0, self.rowid_range.1])?;
+        let (target_len, mut rows_scanned) = (self.matches.len() + self.limit, 0);
         while let Some(row) = rows.next()? {
             let rowid: i64 = row.get(0)?;
-            if self.found.get(enough - 1).is_some_and(|oldest| rowid < oldest.moment) {
+            if self.matches.get(target_len - 1).is_some_and(|oldest| rowid < oldest.base_rowid) {
                 break;
             }
-            if seen == most {
-                self.ids.1 = rowid;
+            if rows_scanned == row_limit {
+                self.rowid_range.1 = rowid;
                 return Ok(false);
             }
-            seen += 1;
-            self.found.extend(self.admit(row)?);
+            rows_scanned += 1;
+            self.matches.extend(self.match_if_visible(row)?);
         }
-        self.found.sort_by_key(|found| Reverse(found.moment));
-        if let Some(oldest) = self.found.get(self.wanted - 1) {
-            self.ids.0 = oldest.moment;
-            self.found.retain(|found| found.moment >= self.ids.0);
+        self.matches.sort_by_key(|hit| Reverse(hit.base_rowid));
+        if let Some(oldest) = self.matches.get(self.limit - 1) {
+            self.rowid_range.0 = oldest.base_rowid;
+            self.matches.retain(|hit| hit.base_rowid >= self.rowid_range.0);
         }
         Ok(true)
     }
 
     fn finish(self) -> Vec<Match> {
-        let mut found = order::newest_first(self.found);
-        found.truncate(self.wanted);
-        found
+        let mut matches = order::sort_newest_first(self.matches);
+        matches.truncate(self.limit);
+        matches
     }
 
-    fn admit(&self, row: &Row) -> rusqlite::Result<Option<Match>> {
-        let Some((channel, floor)) = self.readable.get(&row.get::<_, i64>(1)?) else { return Ok(None) };
+    fn match_if_visible(&self, row: &Row) -> rusqlite::Result<Option<Match>> {
+        let Some((channel, floor_seq)) = self.readable.get(&row.get::<_, i64>(1)?) else { return Ok(None) };
         let (rowid, _, seq, second, bytes, expires_ms, audience): (_, i64, u64, i64, _, Option<u64>, Option<Vec<u8>>) =
             row.try_into()?;
-        let shown = seq > *floor
-            && self.query.seconds.contains(&second)
-            && expires_ms.is_none_or(|end| end >= self.now_ms)
-            && audience.is_none_or(|all| all.chunks(self.user.len()).any(|user| user == self.user));
-        let (id, moment) = (row.get(7)?, order::moment_of(rowid));
-        Ok(shown.then(|| Match { id, moment, channel: channel.clone(), seq, bytes }))
+        let is_visible = seq > *floor_seq
+            && self.query.time_range_secs.contains(&second)
+            && expires_ms.is_none_or(|expires_at| expires_at >= self.now_ms)
+            && audience
+                .is_none_or(|user_hashes| user_hashes.chunks(self.user_hash.len()).any(|hash| hash == self.user_hash));
+        let (message_id, base_rowid) = (row.get(7)?, order::base_rowid_of(rowid));
+        Ok(is_visible.then(|| Match { message_id, base_rowid, channel: channel.clone(), seq, bytes }))
     }
 }

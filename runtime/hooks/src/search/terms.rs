@@ -2,7 +2,7 @@
 //! does not fit without a look at any row. Whoever changes them raises `FORMAT` in `index.rs`.
 
 use super::payload;
-use super::words::{Phrase, words};
+use super::words::{Phrase, tokenize};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use wukong_api::ids::{ChannelKey, kind};
@@ -10,9 +10,9 @@ use wukong_api::store::Record;
 use wukong_proto::Text;
 
 /// The member that holds the text of a message. Payloads of plain text and the texts of streams count as this.
-pub const CONTENT: &str = "content";
+pub const CONTENT_FIELD: &str = "content";
 /// Stands between characters that are not side by side in the text.
-const GAP: &str = " x";
+const GAP_TERM: &str = " x";
 
 /// A message on its way into the index.
 #[derive(Serialize, Deserialize)]
@@ -20,7 +20,7 @@ pub struct Document {
     pub channel: ChannelKey,
     pub record: Record,
     /// The texts of its lanes that have ended.
-    pub streamed: Vec<Text>,
+    pub stream_texts: Vec<Text>,
 }
 
 fn hash(kind: u8, name: &str) -> i64 {
@@ -66,11 +66,11 @@ pub struct Field(u32);
 impl Field {
     pub const PAYLOAD: Self = Self(0);
 
-    pub fn member(self, path: &str) -> Self {
-        let mut sum = crc32fast::Hasher::new_with_initial(self.0);
-        sum.update(b".");
-        sum.update(path.as_bytes());
-        Self(sum.finalize())
+    pub fn child(self, path: &str) -> Self {
+        let mut hasher = crc32fast::Hasher::new_with_initial(self.0);
+        hasher.update(b".");
+        hasher.update(path.as_bytes());
+        Self(hasher.finalize())
     }
 
     fn tag(self) -> String {
@@ -80,44 +80,44 @@ impl Field {
 
 /// A phrase in this member of the payload, as FTS5 reads it.
 pub fn phrase(path: &str, phrase: &Phrase) -> String {
-    let tag = Field::PAYLOAD.member(path).tag();
+    let tag = Field::PAYLOAD.child(path).tag();
     let terms: String = phrase.words.iter().flat_map(|word| [tag.as_str(), word]).collect();
-    format!("\"{terms}\"{}", if phrase.prefix { "*" } else { "" })
+    format!("\"{terms}\"{}", if phrase.is_prefix { "*" } else { "" })
 }
 
 #[derive(Default)]
-struct Terms {
+struct TermsBuilder {
     text: String,
-    after_single: bool,
+    after_unigram: bool,
 }
 
-impl Terms {
+impl TermsBuilder {
     fn add(&mut self, term: &str) {
         self.text.extend([" ", term]);
     }
 
     fn add_text(&mut self, field: Field, text: &str) {
         let tag = field.tag();
-        for word in words(text) {
-            let apart = self.after_single && word.single && !word.joined;
-            self.text.extend([if apart { GAP } else { "" }, &tag, &word.folded]);
-            self.after_single = word.single;
+        for word in tokenize(text) {
+            let needs_gap = self.after_unigram && word.is_unigram && !word.is_adjacent;
+            self.text.extend([if needs_gap { GAP_TERM } else { "" }, &tag, &word.folded]);
+            self.after_unigram = word.is_unigram;
         }
     }
 
     fn add_payload(&mut self, payload: &str) {
         #[derive(Deserialize)]
-        struct Typed {
+        struct PayloadType {
             r#type: i64,
         }
         if !payload::is_object(payload) {
-            return self.add_text(Field::PAYLOAD.member(CONTENT), payload);
+            return self.add_text(Field::PAYLOAD.child(CONTENT_FIELD), payload);
         }
-        if let Ok(Typed { r#type }) = serde_json::from_str(payload) {
+        if let Ok(PayloadType { r#type }) = serde_json::from_str(payload) {
             self.add(&payload_type(r#type));
         }
-        payload::strings(payload, Field::PAYLOAD, Field::member, |field, literal| {
-            if !literal.is_name {
+        payload::visit_strings(payload, Field::PAYLOAD, Field::child, |field, literal| {
+            if !literal.is_key {
                 self.add_text(field, &literal.text);
             }
         });
@@ -126,19 +126,19 @@ impl Terms {
 
 impl Document {
     pub fn bytes(&self) -> usize {
-        self.record.size() + self.streamed.iter().map(|text| text.len()).sum::<usize>()
+        self.record.size() + self.stream_texts.iter().map(|text| text.len()).sum::<usize>()
     }
 
     /// [`user_hash`] of each who may see it; `None`: everybody in the channel.
     pub fn audience(&self) -> Option<Vec<u8>> {
-        let named = self.record.audience();
-        (!named.is_empty())
-            .then(|| named.iter().chain([&self.record.from_uid]).flat_map(|uid| user_hash(uid)).collect())
+        let audience = self.record.audience();
+        (!audience.is_empty())
+            .then(|| audience.iter().chain([&self.record.from_uid]).flat_map(|uid| user_hash(uid)).collect())
     }
 
     /// All its terms, with blanks between them.
     pub fn terms(&self) -> String {
-        let (mut terms, record) = (Terms::default(), &self.record);
+        let (mut terms, record) = (TermsBuilder::default(), &self.record);
         terms.add(&channel(&self.channel));
         terms.add(&sender(&record.from_uid));
         if let Some((a, b)) = kind::pair(&self.channel) {
@@ -153,7 +153,7 @@ impl Document {
         {
             terms.add_payload(payload);
         }
-        self.streamed.iter().for_each(|text| terms.add_text(Field::PAYLOAD.member(CONTENT), text));
+        self.stream_texts.iter().for_each(|text| terms.add_text(Field::PAYLOAD.child(CONTENT_FIELD), text));
         terms.text
     }
 }

@@ -10,14 +10,14 @@ use std::ops::Range;
 pub struct Word {
     /// In lower case. Of ASCII it has only letters and digits, so it is one token for FTS5 and never its syntax.
     pub folded: String,
-    pub at: Range<usize>,
+    pub range: Range<usize>,
     /// It is one character of a script without blanks.
-    pub single: bool,
+    pub is_unigram: bool,
     /// So is the word before it, and nothing stands between them.
-    pub joined: bool,
+    pub is_adjacent: bool,
 }
 
-fn is_single(c: char) -> bool {
+fn is_unigram_char(c: char) -> bool {
     match u32::from(c) {
         // Thai, Lao, Burmese and Khmer with their marks; symbols and emoji.
         0x0E00..=0x0EFF | 0x1000..=0x109F | 0x1780..=0x17FF | 0x2600..=0x27BF | 0x1F300..=0x1FAFF => true,
@@ -30,29 +30,29 @@ fn is_single(c: char) -> bool {
 }
 
 fn fold(c: char) -> impl Iterator<Item = char> {
-    let plain = match c {
+    let normalized = match c {
         // Chinese and Japanese keyboards write ASCII in full width.
         '！'..='～' => char::from_u32(u32::from(c) - 0xFEE0).unwrap_or(c),
         'ς' => 'σ',
         'İ' | 'ı' => 'i',
         _ => c,
     };
-    plain.to_lowercase()
+    normalized.to_lowercase()
 }
 
 /// The words of a text, in order.
-pub fn words(text: &str) -> impl Iterator<Item = Word> {
-    let (mut chars, mut end_of_single) = (text.char_indices().peekable(), None);
+pub fn tokenize(text: &str) -> impl Iterator<Item = Word> {
+    let (mut chars, mut unigram_end) = (text.char_indices().peekable(), None);
     std::iter::from_fn(move || {
-        let (start, first) = chars.find(|(_, c)| c.is_alphanumeric() || is_single(*c))?;
-        let (single, mut end) = (is_single(first), start + first.len_utf8());
-        while let Some((at, c)) = chars.next_if(|(_, c)| !single && c.is_alphanumeric() && !is_single(*c)) {
+        let (start, first) = chars.find(|(_, c)| c.is_alphanumeric() || is_unigram_char(*c))?;
+        let (is_unigram, mut end) = (is_unigram_char(first), start + first.len_utf8());
+        while let Some((at, c)) = chars.next_if(|(_, c)| !is_unigram && c.is_alphanumeric() && !is_unigram_char(*c)) {
             end = at + c.len_utf8();
         }
-        let joined = single && end_of_single == Some(start);
-        end_of_single = single.then_some(end);
-        let folded = text[start..end].chars().take(limits::WORD_CHARS).flat_map(fold).collect();
-        Some(Word { folded, at: start..end, single, joined })
+        let is_adjacent = is_unigram && unigram_end == Some(start);
+        unigram_end = is_unigram.then_some(end);
+        let folded = text[start..end].chars().take(limits::WORD_CHARS_MAX).flat_map(fold).collect();
+        Some(Word { folded, range: start..end, is_unigram, is_adjacent })
     })
 }
 
@@ -62,54 +62,57 @@ pub struct Phrase {
     /// At least one.
     pub words: Vec<String>,
     /// It may be the beginning of a word, because whoever searches may still be typing.
-    pub prefix: bool,
+    pub is_prefix: bool,
 }
 
 impl Phrase {
     /// What somebody typed. A text matches if it has all of them.
-    pub fn all_of(query: &str) -> Vec<Self> {
+    pub fn parse_query(query: &str) -> Vec<Self> {
         let mut phrases: Vec<Self> = Vec::new();
-        for word in words(query) {
-            let prefix = word.at.end == query.len() && word.folded.chars().count() >= limits::PREFIX_CHARS;
+        for word in tokenize(query) {
+            let is_prefix = word.range.end == query.len() && word.folded.chars().count() >= limits::PREFIX_CHARS_MIN;
             match phrases.last_mut() {
-                Some(phrase) if word.joined => phrase.words.push(word.folded),
-                _ => phrases.push(Self { words: vec![word.folded], prefix }),
+                Some(phrase) if word.is_adjacent => phrase.words.push(word.folded),
+                _ => phrases.push(Self { words: vec![word.folded], is_prefix }),
             }
         }
         phrases
     }
 
     /// Where it ends in the text, if these words begin with it.
-    fn end_in(&self, words: &[Word]) -> Option<usize> {
+    fn match_end(&self, words: &[Word]) -> Option<usize> {
         let words = words.get(..self.words.len())?;
-        let same = |(word, own): (&Word, &String)| word.folded == *own || self.prefix && word.folded.starts_with(own);
-        let found = words.iter().zip(&self.words).all(same) && words.iter().skip(1).all(|word| word.joined);
-        words.last().filter(|_| found).map(|word| word.at.end)
+        let word_matches = |(word, expected): (&Word, &String)| {
+            word.folded == *expected || self.is_prefix && word.folded.starts_with(expected)
+        };
+        let is_match =
+            words.iter().zip(&self.words).all(word_matches) && words.iter().skip(1).all(|word| word.is_adjacent);
+        words.last().filter(|_| is_match).map(|word| word.range.end)
     }
 }
 
 /// The text as HTML, with `<mark>` around the phrases.
-pub fn marked(text: &str, phrases: &[Phrase]) -> String {
-    let words: Vec<Word> = words(text).collect();
+pub fn highlight(text: &str, phrases: &[Phrase]) -> String {
+    let words: Vec<Word> = tokenize(text).collect();
     let mut marks: Vec<Range<usize>> = Vec::new();
     for (n, word) in words.iter().enumerate() {
-        let Some(end) = phrases.iter().filter_map(|phrase| phrase.end_in(&words[n..])).max() else { continue };
+        let Some(end) = phrases.iter().filter_map(|phrase| phrase.match_end(&words[n..])).max() else { continue };
         match marks.last_mut() {
-            Some(mark) if mark.end >= word.at.start => mark.end = mark.end.max(end),
-            _ => marks.push(word.at.start..end),
+            Some(mark) if mark.end >= word.range.start => mark.end = mark.end.max(end),
+            _ => marks.push(word.range.start..end),
         }
     }
-    let (mut html, mut done) = (String::new(), 0);
+    let (mut html, mut copied_to) = (String::new(), 0);
     for mark in marks {
-        escape(&text[done..mark.start], &mut html);
-        done = mark.end;
+        escape_html(&text[copied_to..mark.start], &mut html);
+        copied_to = mark.end;
         html.extend(["<mark>", &text[mark], "</mark>"]);
     }
-    escape(&text[done..], &mut html);
+    escape_html(&text[copied_to..], &mut html);
     html
 }
 
-fn escape(text: &str, html: &mut String) {
+fn escape_html(text: &str, html: &mut String) {
     for c in text.chars() {
         match c {
             '<' => html.push_str("&lt;"),

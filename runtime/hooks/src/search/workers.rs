@@ -10,31 +10,31 @@ use wukong_util::sync::lock;
 type Job = Box<dyn FnOnce() + Send>;
 
 /// The threads end behind their owner. No stop waits for them: what the index has not committed is still owed to it.
-pub struct Workers(SyncSender<Job>);
+pub struct WorkerPool(SyncSender<Job>);
 
-impl Workers {
-    pub fn start(name: &str, threads: usize, waiting_max: usize) -> io::Result<Self> {
-        let (sender, jobs) = sync_channel::<Job>(waiting_max);
+impl WorkerPool {
+    pub fn start(name: &str, threads: usize, queue_capacity: usize) -> io::Result<Self> {
+        let (sender, jobs) = sync_channel::<Job>(queue_capacity);
         let jobs = Arc::new(Mutex::new(jobs));
         for _ in 0..threads {
             let jobs = jobs.clone();
-            let next = move || lock(&jobs).recv().ok();
+            let next_job = move || lock(&jobs).recv().ok();
             std::thread::Builder::new()
                 .name(name.to_owned())
-                .spawn(|| std::iter::from_fn(next).for_each(|job| job()))?;
+                .spawn(|| std::iter::from_fn(next_job).for_each(|job| job()))?;
         }
         Ok(Self(sender))
     }
 
     /// A job for which nobody waits any more does not begin.
     pub async fn run<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        let (done, result) = oneshot::channel();
+        let (result_tx, result_rx) = oneshot::channel();
         let job = move || {
-            if !done.is_closed() {
-                let _ = done.send(job());
+            if !result_tx.is_closed() {
+                let _ = result_tx.send(job());
             }
         };
         self.0.try_send(Box::new(job)).map_err(|_| Error::Busy)?;
-        result.await.map_err(|_| Error::Closed)
+        result_rx.await.map_err(|_| Error::Closed)
     }
 }

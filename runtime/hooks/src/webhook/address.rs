@@ -23,7 +23,7 @@ pub struct Address {
     /// `user:password`, decoded.
     pub(super) credentials: Option<Vec<u8>>,
     host: Host,
-    shown: String,
+    display_text: String,
 }
 
 impl Address {
@@ -32,8 +32,8 @@ impl Address {
     /// # Errors
     /// It is none of HTTP.
     pub fn http(text: &str) -> Result<Self, &'static str> {
-        let wrong = "give a URL like http://backend:8080/webhook or https://user:password@example.com/webhook";
-        Self::read(text.trim(), Protocol::Http, masked(text)).ok_or(wrong)
+        let error = "give a URL like http://backend:8080/webhook or https://user:password@example.com/webhook";
+        Self::parse(text.trim(), Protocol::Http, mask_url(text)).ok_or(error)
     }
 
     /// `host:port`, with `https://` in front for TLS.
@@ -44,20 +44,23 @@ impl Address {
         let (scheme, rest) = text.trim().split_once("://").unwrap_or(("http", text.trim()));
         let host = if rest.starts_with(':') { "localhost" } else { "" };
         let authority = format!("{host}{}", rest.trim_end_matches('/'));
-        let whole = Host::with_port(&authority).is_some_and(|(_, port)| port.is_some() || scheme == "https");
-        Self::read(&format!("{scheme}://{authority}{GRPC_METHOD}"), Protocol::Grpc, format!("{text} (gRPC)"))
-            .filter(|_| whole)
+        let is_valid = Host::parse_with_port(&authority).is_some_and(|(_, port)| port.is_some() || scheme == "https");
+        Self::parse(&format!("{scheme}://{authority}{GRPC_METHOD}"), Protocol::Grpc, format!("{text} (gRPC)"))
+            .filter(|_| is_valid)
             .ok_or("give a host and a port like backend:6979, or https://backend:6979 for TLS")
     }
 
-    fn read(text: &str, protocol: Protocol, shown: String) -> Option<Self> {
-        let given: Uri = text.parse().ok()?;
-        let scheme = given.scheme_str().filter(|scheme| matches!(*scheme, "http" | "https"))?;
-        let authority = given.authority()?.as_str();
-        let (user, place) = authority.rsplit_once('@').map_or((None, authority), |(user, place)| (Some(user), place));
-        let credentials = user.map(|user| unescape(&if user.contains(':') { user.into() } else { format!("{user}:") }));
-        let uri = format!("{scheme}://{place}{}", given.path_and_query()?).parse().ok()?;
-        Some(Self { protocol, uri, credentials, host: Host::with_port(place)?.0, shown })
+    fn parse(text: &str, protocol: Protocol, display_text: String) -> Option<Self> {
+        let parsed: Uri = text.parse().ok()?;
+        let scheme = parsed.scheme_str().filter(|scheme| matches!(*scheme, "http" | "https"))?;
+        let authority = parsed.authority()?.as_str();
+        let (user_info, host_port) =
+            authority.rsplit_once('@').map_or((None, authority), |(user_info, host_port)| (Some(user_info), host_port));
+        let credentials = user_info.map(|user_info| {
+            percent_decode(&if user_info.contains(':') { user_info.into() } else { format!("{user_info}:") })
+        });
+        let uri = format!("{scheme}://{host_port}{}", parsed.path_and_query()?).parse().ok()?;
+        Some(Self { protocol, uri, credentials, host: Host::parse_with_port(host_port)?.0, display_text })
     }
 
     pub(super) fn has_tls(&self) -> bool {
@@ -65,49 +68,49 @@ impl Address {
     }
 
     /// Whoever listens on the network can read the calls.
-    pub(super) fn is_exposed(&self) -> bool {
+    pub(super) fn is_remote_plaintext(&self) -> bool {
         !self.has_tls() && !self.host.is_loopback()
     }
 
     /// Where a call of this event goes.
-    pub(super) fn target(&self, event: Option<&str>) -> String {
-        let whole = self.uri.to_string();
-        let Some(event) = event.filter(|_| self.protocol == Protocol::Http) else { return whole };
-        let (base, query) = whole.split_once('?').unwrap_or((&whole, ""));
-        let others = query.split('&').filter(|pair| !matches!(pair.split('=').next(), Some("" | "event")));
-        format!("{base}?{}event={event}", others.flat_map(|pair| [pair, "&"]).collect::<String>())
+    pub(super) fn url_for_event(&self, event: Option<&str>) -> String {
+        let url = self.uri.to_string();
+        let Some(event) = event.filter(|_| self.protocol == Protocol::Http) else { return url };
+        let (base, query) = url.split_once('?').unwrap_or((&url, ""));
+        let other_params = query.split('&').filter(|pair| !matches!(pair.split('=').next(), Some("" | "event")));
+        format!("{base}?{}event={event}", other_params.flat_map(|pair| [pair, "&"]).collect::<String>())
     }
 }
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.shown)
+        f.write_str(&self.display_text)
     }
 }
 
 impl fmt::Debug for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.shown)
+        f.write_str(&self.display_text)
     }
 }
 
 /// What was given as a URL, valid or not, with `***` for its user, password and query.
 #[must_use]
-pub fn masked(url: &str) -> String {
+pub fn mask_url(url: &str) -> String {
     let (scheme, rest) =
         url.split_at(url.find("://").filter(|at| !url[..*at].contains(['@', '?'])).map_or(0, |at| at + 3));
-    let (user, rest) = match rest.rsplit_once('@') {
+    let (user_info, rest) = match rest.rsplit_once('@') {
         // A `?` in the password, or an `@` in the query: either side may be the secret.
         Some((before, _)) if before.contains('?') => return format!("{scheme}***"),
         Some((_, rest)) => ("***@", rest),
         None => ("", rest),
     };
-    let (place, query) = rest.split_once('?').map_or((rest, ""), |(place, _)| (place, "?***"));
-    format!("{scheme}{user}{place}{query}")
+    let (base, query) = rest.split_once('?').map_or((rest, ""), |(base, _)| (base, "?***"));
+    format!("{scheme}{user_info}{base}{query}")
 }
 
 /// Undoes percent-encoding. A `%` without two digits stands for itself.
-pub(super) fn unescape(text: &str) -> Vec<u8> {
+pub(super) fn percent_decode(text: &str) -> Vec<u8> {
     let mut parts = text.split('%');
     let mut bytes = Vec::from(parts.next().unwrap_or_default());
     for part in parts {

@@ -8,20 +8,20 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use std::collections::BTreeMap;
 use std::io::{self, Write};
-use wukong_api::api::hooks::Item;
+use wukong_api::api::hooks::HookItem;
 use wukong_api::ids::{ChannelKey, channel, channel_type};
 use wukong_api::store::Record;
-use wukong_api::store::hooks::{Absent, EndedStream, StatusLine};
+use wukong_api::store::hooks::{EndedStream, OfflineRecipient, StatusLine};
 use wukong_net::shards::connection_id;
 use wukong_proto::Text;
-use wukong_proto::events::text_of;
+use wukong_proto::events::parse_text;
 
 /// About what the names and numbers of one item take as JSON.
-const ITEM_BYTES: usize = 256;
+const ITEM_OVERHEAD_BYTES: usize = 256;
 
 /// What the operator chose about bodies.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Style {
+pub struct BodyOptions {
     /// This node.
     pub source_id: u16,
     /// A longer list of recipients is compressed; 0: none is.
@@ -33,23 +33,23 @@ pub struct Style {
 #[derive(Serialize)]
 #[serde(untagged)]
 enum Body<'a> {
-    Message(Box<Notice<'a>>),
+    Message(Box<OfflineMessage<'a>>),
     Status(String),
-    Stream(Stream<'a>),
+    Stream(StreamEnd<'a>),
 }
 
 #[derive(Serialize)]
-struct Notice<'a> {
+struct OfflineMessage<'a> {
     #[serde(flatten)]
     message: Message<'a>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     subscribers: Vec<&'a str>,
     #[serde(flatten)]
-    offline: Offline<'a>,
+    offline: OfflineFields<'a>,
 }
 
 #[derive(Serialize)]
-struct Offline<'a> {
+struct OfflineFields<'a> {
     to_uids: Vec<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     compress: Option<&'static str>,
@@ -61,7 +61,7 @@ struct Offline<'a> {
 }
 
 #[derive(Serialize)]
-struct Stream<'a> {
+struct StreamEnd<'a> {
     message_id: i64,
     message_idstr: String,
     client_msg_no: &'a str,
@@ -77,7 +77,7 @@ struct Stream<'a> {
 }
 
 fn write_stored(out: &mut Vec<u8>, channel: &ChannelKey, record: &Record) -> io::Result<()> {
-    Message::write_open(out, record, &channel.id, channel.kind)?;
+    Message::write_unclosed(out, record, &channel.id, channel.kind)?;
     if !record.audience().is_empty() {
         out.extend_from_slice(br#","subscribers":"#);
         serde_json::to_writer(&mut *out, &record.audience().iter().map(Text::as_str).collect::<Vec<_>>())?;
@@ -86,58 +86,70 @@ fn write_stored(out: &mut Vec<u8>, channel: &ChannelKey, record: &Record) -> io:
     Ok(())
 }
 
-impl Style {
+impl BodyOptions {
     /// The body of one call: an array, but for the events that come one at a time.
     ///
     /// # Errors
     /// None that is known: all is written to memory.
-    pub fn body(&self, items: &[Item]) -> io::Result<Vec<u8>> {
-        let size = |item: &Item| match item {
-            Item::Stored { record, .. } | Item::Offline { record, .. } => ITEM_BYTES + record.size() * 4 / 3,
-            Item::Status { .. } | Item::Stream(_) => ITEM_BYTES,
+    pub fn encode_body(&self, items: &[HookItem]) -> io::Result<Vec<u8>> {
+        let size = |item: &HookItem| match item {
+            HookItem::Stored { record, .. } | HookItem::Offline { record, .. } => {
+                ITEM_OVERHEAD_BYTES + record.size() * 4 / 3
+            }
+            HookItem::Status { .. } | HookItem::Stream(_) => ITEM_OVERHEAD_BYTES,
         };
         let mut out = Vec::with_capacity(items.iter().map(size).sum());
-        if let [one @ (Item::Offline { .. } | Item::Stream(_))] = items {
-            return self.write(&mut out, one).map(|()| out);
+        if let [item @ (HookItem::Offline { .. } | HookItem::Stream(_))] = items {
+            return self.write_item(&mut out, item).map(|()| out);
         }
         out.push(b'[');
-        for (at, item) in items.iter().enumerate() {
-            out.extend((at > 0).then_some(b','));
-            self.write(&mut out, item)?;
+        for (index, item) in items.iter().enumerate() {
+            out.extend((index > 0).then_some(b','));
+            self.write_item(&mut out, item)?;
         }
         out.push(b']');
         Ok(out)
     }
 
-    fn write(&self, out: &mut Vec<u8>, item: &Item) -> io::Result<()> {
+    fn write_item(&self, out: &mut Vec<u8>, item: &HookItem) -> io::Result<()> {
         let body = match item {
-            Item::Stored { channel, record } => return write_stored(out, channel, record),
-            Item::Offline { channel, record, to } => {
+            HookItem::Stored { channel, record } => return write_stored(out, channel, record),
+            HookItem::Offline { channel, record, to: recipients } => {
                 let mut message = Message::new(record, &channel.id, channel.kind);
                 message.from_uid = &record.from_uid;
-                message.channel_id = as_addressed(channel, &record.from_uid);
+                message.channel_id = addressed_channel_id(channel, &record.from_uid);
                 let subscribers = record.audience().iter().map(Text::as_str).collect();
-                Body::Message(Box::new(Notice { message, subscribers, offline: self.offline(to)? }))
+                Body::Message(Box::new(OfflineMessage {
+                    message,
+                    subscribers,
+                    offline: self.offline_fields(recipients)?,
+                }))
             }
-            Item::Status { uid, line: StatusLine { conn, device_flag, online, of_flag, of_user } } => {
+            HookItem::Status {
+                uid,
+                line: StatusLine { conn, device_flag, online, device_online_count, total_online_count },
+            } => {
                 let (online, conn) = (u8::from(*online), connection_id(*conn));
-                Body::Status(format!("{uid}-{device_flag}-{online}-{conn}-{of_flag}-{of_user}"))
+                Body::Status(format!("{uid}-{device_flag}-{online}-{conn}-{device_online_count}-{total_online_count}"))
             }
-            Item::Stream(ended) => Body::Stream(stream(ended)),
+            HookItem::Stream(ended) => Body::Stream(stream_end(ended)),
         };
         Ok(serde_json::to_writer(out, &body)?)
     }
 
-    fn offline<'a>(&self, to: &'a [Absent]) -> io::Result<Offline<'a>> {
-        let mut to_uids: Vec<&str> = to.iter().map(|absent| absent.uid.as_str()).collect();
+    fn offline_fields<'a>(&self, recipients: &'a [OfflineRecipient]) -> io::Result<OfflineFields<'a>> {
+        let mut to_uids: Vec<&str> = recipients.iter().map(|recipient| recipient.uid.as_str()).collect();
         let mut compress_to_uids = None;
-        if (1..to.len()).contains(&self.compress_above) {
+        if (1..recipients.len()).contains(&self.compress_above) {
             let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
             gzip.write_all(&serde_json::to_vec(&std::mem::take(&mut to_uids))?)?;
             compress_to_uids = Some(STANDARD.encode(gzip.finish()?));
         }
-        let connected = to.iter().filter(|a| !a.devices.is_empty()).map(|a| (a.uid.as_str(), a.devices.as_slice()));
-        Ok(Offline {
+        let connected = recipients
+            .iter()
+            .filter(|recipient| !recipient.devices.is_empty())
+            .map(|recipient| (recipient.uid.as_str(), recipient.devices.as_slice()));
+        Ok(OfflineFields {
             to_uids,
             compress: compress_to_uids.as_ref().map(|_| "gzip"),
             compress_to_uids,
@@ -147,25 +159,25 @@ impl Style {
     }
 }
 
-fn stream(ended: &EndedStream) -> Stream<'_> {
-    Stream {
+fn stream_end(ended: &EndedStream) -> StreamEnd<'_> {
+    StreamEnd {
         message_id: ended.message_id,
         message_idstr: ended.message_id.to_string(),
         client_msg_no: &ended.client_msg_no,
         from_uid: &ended.from_uid,
-        channel_id: as_addressed(&ended.channel, &ended.from_uid),
+        channel_id: addressed_channel_id(&ended.channel, &ended.from_uid),
         channel_type: ended.channel.kind,
         subscribers: ended.audience.iter().map(Text::as_str).collect(),
         event_key: &ended.event_key,
         stream_status: ended.status.name(),
-        text: text_of(&ended.snapshot).map(|text| text.to_string()).unwrap_or_default(),
+        text: parse_text(&ended.snapshot).map(|text| text.to_string()).unwrap_or_default(),
         snapshot: serde_json::from_slice(&ended.snapshot).ok(),
     }
 }
 
 /// The channel as the sender named it. A list of recipients has no other name than the stored one.
-fn as_addressed<'a>(key: &'a ChannelKey, from_uid: &str) -> &'a str {
-    let id = channel::origin(&key.id);
+fn addressed_channel_id<'a>(key: &'a ChannelKey, from_uid: &str) -> &'a str {
+    let id = channel::base_id(&key.id);
     match key.kind {
         channel_type::PERSON => channel::peer(id, from_uid).unwrap_or(id),
         channel_type::TEMP => &key.id,

@@ -1,7 +1,7 @@
 //! Connections to a receiver, with or without TLS, which are kept for later calls.
 
 use super::address::{Address, Protocol};
-use super::limits::{CONNECT, GRPC_IDLE, GRPC_PING, HTTP_IDLE};
+use super::limits::{CONNECT_TIMEOUT, GRPC_IDLE_TIMEOUT, GRPC_KEEPALIVE, HTTP_IDLE_TIMEOUT};
 use super::settings::Settings;
 use bytes::Bytes;
 use http_body_util::Full;
@@ -20,14 +20,14 @@ use tonic::codegen::{BoxFuture, Service, StdError};
 pub type Client = legacy::Client<Connector, Full<Bytes>>;
 
 /// Whose certificates are believed.
-pub fn trust(settings: &Settings) -> Result<ClientConfig, String> {
+pub fn tls_config(settings: &Settings) -> Result<ClientConfig, String> {
     #[allow(deprecated, reason = "ring has no post-quantum key exchange; what has one takes too long to build")]
     let provider = rustls::crypto::ring::default_provider();
     let builder = ClientConfig::builder_with_provider(provider.into())
         .with_safe_default_protocol_versions()
         .map_err(|e| format!("TLS cannot be set up: {e}."))?;
     let builder = match &settings.ca_file {
-        Some(path) => builder.with_root_certificates(roots(path).map_err(|e| {
+        Some(path) => builder.with_root_certificates(load_root_certs(path).map_err(|e| {
             format!("cannot use webhook.caFile {}: {e}. Name a file with certificates in PEM.", path.display())
         })?),
         None if settings.receivers.iter().any(|(address, _)| address.has_tls()) => {
@@ -40,7 +40,7 @@ pub fn trust(settings: &Settings) -> Result<ClientConfig, String> {
     Ok(builder.with_no_client_auth())
 }
 
-fn roots(path: &Path) -> Result<RootCertStore, StdError> {
+fn load_root_certs(path: &Path) -> Result<RootCertStore, StdError> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_file_iter(path)? {
         roots.add(certificate?)?;
@@ -49,32 +49,32 @@ fn roots(path: &Path) -> Result<RootCertStore, StdError> {
 }
 
 /// For so many calls at once, each of which has `timeout`.
-pub fn client(address: &Address, mut tls: ClientConfig, calls: usize, timeout: Duration) -> Client {
-    let grpc = address.protocol == Protocol::Grpc;
-    let within = CONNECT.min(timeout / 2);
+pub fn build_client(address: &Address, mut tls: ClientConfig, concurrency: usize, timeout: Duration) -> Client {
+    let is_grpc = address.protocol == Protocol::Grpc;
+    let connect_timeout = CONNECT_TIMEOUT.min(timeout / 2);
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
     // It is divided among the addresses of a name, so that a dead one leaves time for the next.
-    tcp.set_connect_timeout(Some(within));
-    tls.alpn_protocols = vec![if grpc { "h2" } else { "http/1.1" }.into()];
+    tcp.set_connect_timeout(Some(connect_timeout));
+    tls.alpn_protocols = vec![if is_grpc { "h2" } else { "http/1.1" }.into()];
     legacy::Client::builder(TokioExecutor::new())
         .timer(TokioTimer::new())
         .pool_timer(TokioTimer::new())
-        .pool_idle_timeout(if grpc { GRPC_IDLE } else { HTTP_IDLE })
-        .pool_max_idle_per_host(calls)
+        .pool_idle_timeout(if is_grpc { GRPC_IDLE_TIMEOUT } else { HTTP_IDLE_TIMEOUT })
+        .pool_max_idle_per_host(concurrency)
         .http1_title_case_headers(true)
-        .http2_only(grpc)
-        .http2_keep_alive_interval(GRPC_PING.0)
-        .http2_keep_alive_timeout(GRPC_PING.1)
-        .build(Connector { inner: (tcp, tls).into(), within })
+        .http2_only(is_grpc)
+        .http2_keep_alive_interval(GRPC_KEEPALIVE.0)
+        .http2_keep_alive_timeout(GRPC_KEEPALIVE.1)
+        .build(Connector { inner: (tcp, tls).into(), connect_timeout })
 }
 
 /// Has one deadline for the name, the connection and the handshake.
 #[derive(Clone)]
 pub struct Connector {
     inner: HttpsConnector<HttpConnector>,
-    within: Duration,
+    connect_timeout: Duration,
 }
 
 impl Service<Uri> for Connector {
@@ -87,7 +87,7 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let connecting = tokio::time::timeout(self.within, self.inner.call(uri));
+        let connecting = tokio::time::timeout(self.connect_timeout, self.inner.call(uri));
         Box::pin(async { connecting.await? })
     }
 }

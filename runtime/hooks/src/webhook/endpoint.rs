@@ -1,9 +1,9 @@
 //! One call to a back end, over HTTP or gRPC, and how it ended (webhooks-and-config 1.3, 1.4).
 
-use super::address::{Address, Protocol, unescape};
+use super::address::{Address, Protocol, percent_decode};
 use super::connect::Client;
 use super::grpc;
-use super::limits::{ANSWER_MAX, DRAIN, QUOTE_MAX};
+use super::limits::{DRAIN_TIMEOUT, EXCERPT_CHARS_MAX, RESPONSE_BYTES_MAX};
 use super::settings::Secret;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -26,29 +26,29 @@ pub struct Call {
     /// JSON.
     pub body: Vec<u8>,
     /// It is a question. Else the status of HTTP is all that counts.
-    pub wants_answer: bool,
+    pub needs_response_body: bool,
 }
 
 /// Why a call did not succeed.
-pub struct Failure {
+pub struct CallFailure {
     /// Nobody looked at what it carried.
     pub unavailable: bool,
     /// Of HTTP, if that is what failed.
     pub status: Option<StatusCode>,
-    pub why: String,
+    pub reason: String,
     /// The receiver's own words, which may repeat anything that it was sent.
-    pub said: Bytes,
+    pub response_body: Bytes,
 }
 
-impl Failure {
-    pub fn new(why: impl Into<String>) -> Self {
-        Self { unavailable: false, status: None, why: why.into(), said: Bytes::new() }
+impl CallFailure {
+    pub fn new(reason: impl Into<String>) -> Self {
+        Self { unavailable: false, status: None, reason: reason.into(), response_body: Bytes::new() }
     }
 
     /// Only the innermost cause says something to an operator.
-    fn of(what: &str, error: &(dyn Error + 'static)) -> Self {
+    fn from_error(context: &str, error: &(dyn Error + 'static)) -> Self {
         let cause = std::iter::successors(Some(error), |&e| e.source()).last().unwrap_or(error);
-        Self::new(format!("{what}: {cause}"))
+        Self::new(format!("{context}: {cause}"))
     }
 }
 
@@ -58,47 +58,53 @@ pub struct Endpoint {
     pub secret: Option<Secret>,
     pub client: Client,
     /// One for each call that may be under way.
-    pub turns: Semaphore,
+    pub permits: Semaphore,
 }
 
 impl Endpoint {
     /// Makes the call once, and gives the data of its answer. The caller has the deadline.
-    pub async fn call(&self, call: Call) -> Result<Bytes, Failure> {
-        let _turn = self.turns.acquire().await;
-        let wants_answer = call.wants_answer;
-        let request = self.request(call).map_err(|e| Failure::of("no request can be made", &e))?;
+    pub async fn call(&self, call: Call) -> Result<Bytes, CallFailure> {
+        let _permit = self.permits.acquire().await;
+        let needs_response_body = call.needs_response_body;
+        let request = self.build_request(call).map_err(|e| CallFailure::from_error("no request can be made", &e))?;
         let response = self.client.request(request).await.map_err(|e| match e.is_connect() {
-            true => Failure { unavailable: true, ..Failure::of("no connection", &e) },
-            false => Failure::of("the connection broke", &e),
+            true => CallFailure { unavailable: true, ..CallFailure::from_error("no connection", &e) },
+            false => CallFailure::from_error("the connection broke", &e),
         })?;
         match (response.status(), self.address.protocol) {
             (status, _) if !status.is_success() => {
                 let unavailable = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
                 let hint =
                     if status.is_redirection() { " (redirects are not followed: set the final URL)" } else { "" };
-                let said = if wants_answer && status.is_client_error() && status != StatusCode::PAYLOAD_TOO_LARGE {
-                    // It may be a refusal, so it has all the time of the call.
-                    read(response.into_body()).await.map(Collected::to_bytes).unwrap_or_default()
-                } else {
-                    drain(response).await
-                };
-                Err(Failure { unavailable, status: Some(status), why: format!("status {status}{hint}"), said })
+                let response_body =
+                    if needs_response_body && status.is_client_error() && status != StatusCode::PAYLOAD_TOO_LARGE {
+                        // It may be a refusal, so it has all the time of the call.
+                        read_body(response.into_body()).await.map(Collected::to_bytes).unwrap_or_default()
+                    } else {
+                        drain_body(response).await
+                    };
+                Err(CallFailure {
+                    unavailable,
+                    status: Some(status),
+                    reason: format!("status {status}{hint}"),
+                    response_body,
+                })
             }
-            (_, Protocol::Grpc) => grpc_answer(response).await,
-            (_, Protocol::Http) if wants_answer => Ok(read(response.into_body()).await?.to_bytes()),
-            (_, Protocol::Http) => Ok(drain(response).await),
+            (_, Protocol::Grpc) => read_grpc_response(response).await,
+            (_, Protocol::Http) if needs_response_body => Ok(read_body(response.into_body()).await?.to_bytes()),
+            (_, Protocol::Http) => Ok(drain_body(response).await),
         }
     }
 
-    fn request(&self, call: Call) -> hyper::http::Result<Request<Full<Bytes>>> {
-        let mut request = Request::post(self.address.target(call.event))
+    fn build_request(&self, call: Call) -> hyper::http::Result<Request<Full<Bytes>>> {
+        let mut request = Request::post(self.address.url_for_event(call.event))
             .header(header::USER_AGENT, USER_AGENT)
             .header("x-call-id", call.id);
         if self.address.protocol == Protocol::Grpc {
             if let Some(Secret(secret)) = &self.secret {
                 request = request.header("auth_token", secret);
             }
-            let body = grpc::request(call.event.unwrap_or_default(), call.body);
+            let body = grpc::encode_request(call.event.unwrap_or_default(), call.body);
             return request
                 .header(header::CONTENT_TYPE, "application/grpc")
                 .header(header::TE, "trailers")
@@ -116,47 +122,58 @@ impl Endpoint {
     }
 
     /// A failure as one short line for operators, without our secrets should the receiver have repeated them.
-    pub fn explain(&self, failure: &Failure) -> String {
+    pub fn describe_failure(&self, failure: &CallFailure) -> String {
         let credentials = self.address.credentials.as_deref().unwrap_or_default();
-        let (clear, encoded) = (String::from_utf8_lossy(credentials), STANDARD.encode(credentials));
-        let password = clear.split_once(':').map(|(_, password)| password);
+        let (plaintext, encoded) = (String::from_utf8_lossy(credentials), STANDARD.encode(credentials));
+        let password = plaintext.split_once(':').map(|(_, password)| password);
         let secrets = [self.secret.as_ref().map(|s| &*s.0), self.address.uri.query(), Some(&*encoded), password];
-        let said = String::from_utf8_lossy(&failure.said).into_owned();
-        let said = secrets.into_iter().flatten().filter(|s| !s.is_empty()).fold(said, |said, s| said.replace(s, "***"));
-        let said: String = said.trim().chars().take(QUOTE_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
-        if said.is_empty() { failure.why.clone() } else { format!("{}: {said}", failure.why) }
+        let excerpt = String::from_utf8_lossy(&failure.response_body).into_owned();
+        let excerpt = secrets
+            .into_iter()
+            .flatten()
+            .filter(|s| !s.is_empty())
+            .fold(excerpt, |excerpt, s| excerpt.replace(s, "***"));
+        let excerpt: String =
+            excerpt.trim().chars().take(EXCERPT_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
+        if excerpt.is_empty() { failure.reason.clone() } else { format!("{}: {excerpt}", failure.reason) }
     }
 }
 
-async fn read(body: Incoming) -> Result<Collected<Bytes>, Failure> {
-    Limited::new(body, ANSWER_MAX).collect().await.map_err(|e| Failure::of("the answer cannot be read", &*e))
+async fn read_body(body: Incoming) -> Result<Collected<Bytes>, CallFailure> {
+    Limited::new(body, RESPONSE_BYTES_MAX)
+        .collect()
+        .await
+        .map_err(|e| CallFailure::from_error("the answer cannot be read", &*e))
 }
 
 /// The body of an answer whose status has decided already; nothing if it is slow, long or cut off.
-async fn drain(response: Response<Incoming>) -> Bytes {
-    let body = tokio::time::timeout(DRAIN, read(response.into_body())).await;
+async fn drain_body(response: Response<Incoming>) -> Bytes {
+    let body = tokio::time::timeout(DRAIN_TIMEOUT, read_body(response.into_body())).await;
     body.ok().and_then(Result::ok).map(Collected::to_bytes).unwrap_or_default()
 }
 
-async fn grpc_answer(response: Response<Incoming>) -> Result<Bytes, Failure> {
+async fn read_grpc_response(response: Response<Incoming>) -> Result<Bytes, CallFailure> {
     let (head, body) = response.into_parts();
     // An error often comes in the head alone.
-    let body = if head.headers.contains_key("grpc-status") { Collected::default() } else { read(body).await? };
+    let body = if head.headers.contains_key("grpc-status") { Collected::default() } else { read_body(body).await? };
     let field = |name: &str| body.trailers().unwrap_or(&head.headers).get(name).and_then(|value| value.to_str().ok());
-    let status = field("grpc-status").ok_or_else(|| Failure::new("the answer is not gRPC: it has no grpc-status"))?;
+    let status =
+        field("grpc-status").ok_or_else(|| CallFailure::new("the answer is not gRPC: it has no grpc-status"))?;
     if status != grpc::OK {
-        return Err(Failure {
+        return Err(CallFailure {
             unavailable: status == grpc::UNAVAILABLE,
             status: None,
-            why: format!("gRPC status {:?}", tonic::Code::from_bytes(status.as_bytes())),
-            said: unescape(field("grpc-message").unwrap_or_default()).into(),
+            reason: format!("gRPC status {:?}", tonic::Code::from_bytes(status.as_bytes())),
+            response_body: percent_decode(field("grpc-message").unwrap_or_default()).into(),
         });
     }
-    let answer = grpc::response(&body.to_bytes()).ok_or_else(|| Failure::new("the answer is no EventResp"))?;
-    match answer.status {
-        grpc::SUCCESS => Ok(answer.data),
-        other => {
-            Err(Failure { said: answer.data, ..Failure::new(format!("EventResp.status is {other}, and success is 1")) })
-        }
+    let event_response =
+        grpc::decode_response(&body.to_bytes()).ok_or_else(|| CallFailure::new("the answer is no EventResp"))?;
+    match event_response.status {
+        grpc::SUCCESS => Ok(event_response.data),
+        other => Err(CallFailure {
+            response_body: event_response.data,
+            ..CallFailure::new(format!("EventResp.status is {other}, and success is 1"))
+        }),
     }
 }

@@ -9,7 +9,7 @@ pub const UNAVAILABLE: &str = "14";
 /// Of [`EventResp::status`].
 pub const SUCCESS: i32 = 1;
 /// In front of a message: whether it is compressed, and its length.
-const PREFIX: usize = 5;
+const PREFIX_BYTES: usize = 5;
 
 #[derive(Message)]
 struct EventReq {
@@ -29,10 +29,10 @@ pub struct EventResp {
 }
 
 /// The body of a call.
-pub fn request(event: &str, data: Vec<u8>) -> Vec<u8> {
+pub fn encode_request(event: &str, data: Vec<u8>) -> Vec<u8> {
     let message = EventReq { event: event.to_owned(), data };
     let length = message.encoded_len();
-    let mut body = Vec::with_capacity(PREFIX + length);
+    let mut body = Vec::with_capacity(PREFIX_BYTES + length);
     body.push(0);
     body.extend_from_slice(&(length as u32).to_be_bytes());
     // A vector has room for everything.
@@ -41,8 +41,8 @@ pub fn request(event: &str, data: Vec<u8>) -> Vec<u8> {
 }
 
 /// The one message of an answer's body. No compression was offered, so none is read.
-pub fn response(body: &Bytes) -> Option<EventResp> {
-    let (&[compressed, length @ ..], message) = body.split_first_chunk::<PREFIX>()?;
-    let whole = compressed == 0 && u32::from_be_bytes(length) as usize == message.len();
-    EventResp::decode(body.slice(PREFIX..)).ok().filter(|_| whole)
+pub fn decode_response(body: &Bytes) -> Option<EventResp> {
+    let (&[compressed, length @ ..], message) = body.split_first_chunk::<PREFIX_BYTES>()?;
+    let is_valid = compressed == 0 && u32::from_be_bytes(length) as usize == message.len();
+    EventResp::decode(body.slice(PREFIX_BYTES..)).ok().filter(|_| is_valid)
 }

@@ -3,25 +3,25 @@
 mod address;
 mod bodies;
 mod caller;
+mod checks;
 mod connect;
 mod datasource;
 mod endpoint;
 mod grpc;
+mod http_sender;
 pub mod limits;
-mod poster;
-mod questions;
 mod settings;
 
-pub use address::{Address, masked};
-pub use bodies::Style;
-pub use poster::Poster;
+pub use address::{Address, mask_url};
+pub use bodies::BodyOptions;
+pub use http_sender::HttpSender;
 pub use settings::{Role, Secret, Settings};
 
-use crate::{Hub, Part};
+use crate::{ConfigSource, Hub};
 use address::Protocol;
-use caller::BackEnd;
+use caller::Backend;
 use endpoint::Endpoint;
-use limits::{CALLS_MAX, FILES_PER_CALL, SOURCE_TIMEOUT};
+use limits::{CONCURRENT_CALLS_MAX, DATASOURCE_TIMEOUT, FILE_DESCRIPTORS_PER_CALL};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use wukong_api::config::{FeedConfig, HookConfig};
@@ -31,43 +31,52 @@ use wukong_api::ids::Receiver;
 ///
 /// # Errors
 /// There are no certificates to trust, with the remedy.
-pub fn start(hub: &Arc<Hub>, settings: &Settings, files: usize, shards: u8) -> Result<(), String> {
-    let tls = connect::trust(settings)?;
+pub fn start(hub: &Arc<Hub>, settings: &Settings, file_descriptors: usize, shards: u8) -> Result<(), String> {
+    let tls = connect::tls_config(settings)?;
     let mut config = HookConfig::default();
     for (address, role) in &settings.receivers {
-        let calls = match address.protocol {
-            Protocol::Grpc => CALLS_MAX,
-            Protocol::Http => (role.files(address) * files / settings.files() / FILES_PER_CALL).max(1),
+        let concurrency = match address.protocol {
+            Protocol::Grpc => CONCURRENT_CALLS_MAX,
+            Protocol::Http => (role.file_descriptors(address) * file_descriptors
+                / settings.file_descriptors()
+                / FILE_DESCRIPTORS_PER_CALL)
+                .max(1),
         };
-        let back_end = |timeout| {
-            let client = connect::client(address, tls.clone(), calls, timeout);
-            let (address, secret, turns) = (address.clone(), settings.secret.clone(), Semaphore::new(calls));
-            BackEnd::new(Endpoint { address, secret, client, turns }, settings.style)
+        let new_backend = |timeout| {
+            let client = connect::build_client(address, tls.clone(), concurrency, timeout);
+            let (address, secret, permits) = (address.clone(), settings.secret.clone(), Semaphore::new(concurrency));
+            Backend::new(Endpoint { address, secret, client, permits }, settings.body_options)
                 .map_err(|e| format!("the operating system gives no random numbers: {e}."))
         };
         let (receiver, timeout) = match role {
             Role::Webhook(receiver, feeds) => {
                 // A share for each feed and shard: a call that waited for its turn could run out of time at a receiver that is well.
-                let share = (calls / feeds.len().max(1) / usize::from(shards)).max(1) as u32;
-                config.feeds.extend(feeds.iter().map(|f| FeedConfig { calls: f.calls.min(share), ..f.clone() }));
-                config.gather = settings.gather;
+                let feed_concurrency = (concurrency / feeds.len().max(1) / usize::from(shards)).max(1) as u32;
+                config.feeds.extend(
+                    feeds.iter().map(|f| FeedConfig { concurrency: f.concurrency.min(feed_concurrency), ..f.clone() }),
+                );
+                config.batch_delay = settings.batch_delay;
                 (*receiver, feeds.iter().map(|f| f.timeout).min().unwrap_or_default())
             }
-            Role::BeforeSend(checker) => {
-                config.checkers.push(checker.clone());
-                (checker.receiver, checker.timeout)
+            Role::BeforeSend(interceptor) => {
+                config.interceptors.push(interceptor.clone());
+                (interceptor.receiver, interceptor.timeout)
             }
             Role::TokenCheck { timeout } => {
                 config.token_check = Some(*timeout);
                 (Receiver::TOKEN_CHECK, *timeout)
             }
             Role::DataSource { interval } => {
-                hub.runtime().spawn(datasource::follow(hub.clone(), back_end(SOURCE_TIMEOUT)?, *interval));
+                hub.runtime().spawn(datasource::poll_system_uids(
+                    hub.clone(),
+                    new_backend(DATASOURCE_TIMEOUT)?,
+                    *interval,
+                ));
                 continue;
             }
         };
-        hub.serve(receiver, &role.name(), Arc::new(back_end(timeout)?));
+        hub.register(receiver, &role.name(), Arc::new(new_backend(timeout)?));
     }
-    hub.configure(Part::Webhooks, config);
+    hub.configure(ConfigSource::Webhooks, config);
     Ok(())
 }

@@ -1,13 +1,13 @@
 //! What the operator chose about calls to back ends.
 
 use super::address::{Address, Protocol};
-use super::bodies::Style;
-use super::limits::{CALLS_MAX, FILES_PER_CALL};
-use crate::hub::usual_name;
+use super::bodies::BodyOptions;
+use super::limits::{CONCURRENT_CALLS_MAX, FILE_DESCRIPTORS_PER_CALL};
+use crate::hub::default_name;
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
-use wukong_api::config::{Checker, FeedConfig};
+use wukong_api::config::{FeedConfig, Interceptor};
 use wukong_api::ids::Receiver;
 
 /// What calls are signed with. `Debug` does not show it.
@@ -18,8 +18,10 @@ impl Secret {
     /// # Errors
     /// It cannot stand in a header, as it must for gRPC.
     pub fn new(text: &str) -> Result<Self, &'static str> {
-        let fits = !text.is_empty() && text.trim() == text && text.bytes().all(|b| b == b' ' || b.is_ascii_graphic());
-        fits.then(|| Self(text.to_owned()))
+        let is_valid =
+            !text.is_empty() && text.trim() == text && text.bytes().all(|b| b == b' ' || b.is_ascii_graphic());
+        is_valid
+            .then(|| Self(text.to_owned()))
             .ok_or("give printable ASCII without blanks at its ends: openssl rand -hex 32")
     }
 }
@@ -35,7 +37,7 @@ impl fmt::Debug for Secret {
 pub enum Role {
     /// It is told of these, which all name this receiver.
     Webhook(Receiver, Vec<FeedConfig>),
-    BeforeSend(Checker),
+    BeforeSend(Interceptor),
     TokenCheck {
         timeout: Duration,
     },
@@ -48,17 +50,17 @@ impl Role {
     /// What operators know it by: the section of its settings.
     pub(super) fn name(&self) -> String {
         match self {
-            Self::Webhook(receiver, _) => usual_name(*receiver),
-            Self::BeforeSend(checker) => usual_name(checker.receiver),
-            Self::TokenCheck { .. } => usual_name(Receiver::TOKEN_CHECK),
+            Self::Webhook(receiver, _) => default_name(*receiver),
+            Self::BeforeSend(interceptor) => default_name(interceptor.receiver),
+            Self::TokenCheck { .. } => default_name(Receiver::TOKEN_CHECK),
             Self::DataSource { .. } => "datasource".to_owned(),
         }
     }
 
     /// Open files that it can use at this address.
-    pub(super) fn files(&self, address: &Address) -> usize {
-        let single = address.protocol == Protocol::Grpc || matches!(self, Self::DataSource { .. });
-        FILES_PER_CALL * if single { 1 } else { CALLS_MAX }
+    pub(super) fn file_descriptors(&self, address: &Address) -> usize {
+        let uses_one_connection = address.protocol == Protocol::Grpc || matches!(self, Self::DataSource { .. });
+        FILE_DESCRIPTORS_PER_CALL * if uses_one_connection { 1 } else { CONCURRENT_CALLS_MAX }
     }
 }
 
@@ -70,8 +72,8 @@ pub struct Settings {
     /// Certificates that are trusted in place of the system's.
     pub ca_file: Option<PathBuf>,
     /// For so long stored messages gather.
-    pub gather: Option<Duration>,
-    pub style: Style,
+    pub batch_delay: Option<Duration>,
+    pub body_options: BodyOptions,
 }
 
 impl Settings {
@@ -79,26 +81,26 @@ impl Settings {
     ///
     /// # Errors
     /// There are none, with the remedy.
-    pub fn check_trust(&self) -> Result<(), String> {
-        super::connect::trust(self).map(drop)
+    pub fn check_root_certs(&self) -> Result<(), String> {
+        super::connect::tls_config(self).map(drop)
     }
 
     /// Whether a receiver goes by this name, which is the section of its settings.
     #[must_use]
-    pub fn has(&self, name: &str) -> bool {
+    pub fn has_receiver(&self, name: &str) -> bool {
         self.receivers.iter().any(|(_, role)| role.name() == name)
     }
 
     /// Open files that all receivers can use.
     #[must_use]
-    pub fn files(&self) -> usize {
-        self.receivers.iter().map(|(address, role)| role.files(address)).sum()
+    pub fn file_descriptors(&self) -> usize {
+        self.receivers.iter().map(|(address, role)| role.file_descriptors(address)).sum()
     }
 
     /// Who is called for what, a line for each.
     pub fn summary(&self) -> impl Iterator<Item = String> {
         self.receivers.iter().map(|(address, role)| {
-            let what = match role {
+            let purpose = match role {
                 Role::Webhook(_, feeds) => {
                     format!("is told of {}", feeds.iter().map(|f| f.feed.kind.event()).collect::<Vec<_>>().join(", "))
                 }
@@ -106,13 +108,13 @@ impl Settings {
                 Role::TokenCheck { .. } => "judges logins, in place of the tokens of POST /user/token".to_owned(),
                 Role::DataSource { .. } => "is asked for system accounts".to_owned(),
             };
-            format!("{} at {address} {what}", role.name())
+            format!("{} at {address} {purpose}", role.name())
         })
     }
 
     /// One for each receiver to which something secret travels in clear.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
-        self.receivers.iter().filter(|(address, _)| address.is_exposed()).filter_map(|(address, role)| {
+        self.receivers.iter().filter(|(address, _)| address.is_remote_plaintext()).filter_map(|(address, role)| {
             let danger = match (role, &self.secret, address.protocol) {
                 (Role::TokenCheck { .. }, ..) => "read the tokens of your users",
                 _ if address.credentials.is_some() => "read its password",

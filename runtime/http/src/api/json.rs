@@ -14,7 +14,7 @@ impl<'a> Json<'a> {
     /// # Errors
     /// The text is not JSON.
     pub fn parse(text: &'a [u8]) -> Result<Self, serde_json::Error> {
-        serde_json::from_slice::<Valid>(text)?;
+        serde_json::from_slice::<Validator>(text)?;
         serde_json::from_slice::<&RawValue>(text).map(|raw| Self(raw.get()))
     }
 
@@ -36,11 +36,11 @@ impl<'a> Json<'a> {
     }
 
     pub fn string(self) -> Option<Cow<'a, str>> {
-        let inside = self.0.strip_prefix('"')?.strip_suffix('"')?;
-        if inside.contains('\\') {
+        let unquoted = self.0.strip_prefix('"')?.strip_suffix('"')?;
+        if unquoted.contains('\\') {
             return serde_json::from_str(self.0).ok().map(Cow::Owned);
         }
-        Some(Cow::Borrowed(inside))
+        Some(Cow::Borrowed(unquoted))
     }
 
     pub fn number(self) -> Option<Number> {
@@ -48,51 +48,53 @@ impl<'a> Json<'a> {
     }
 
     /// Shows each element of an array. Of any other value nothing.
-    pub fn elements(self, see: impl FnMut(Json<'a>)) {
+    pub fn for_each_element(self, visit: impl FnMut(Json<'a>)) {
         // A valid array gives no error.
-        let _ = self.is_array().then(|| serde_json::Deserializer::from_str(self.0).deserialize_seq(Elements(see)));
+        let _ =
+            self.is_array().then(|| serde_json::Deserializer::from_str(self.0).deserialize_seq(ArrayVisitor(visit)));
     }
 
     /// Shows each member of an object, those with the same name too. Of any other value nothing.
-    pub fn members(self, see: impl FnMut(Cow<'a, str>, Json<'a>)) {
-        let _ = self.is_object().then(|| serde_json::Deserializer::from_str(self.0).deserialize_map(Entries(see)));
+    pub fn for_each_field(self, visit: impl FnMut(Cow<'a, str>, Json<'a>)) {
+        let _ =
+            self.is_object().then(|| serde_json::Deserializer::from_str(self.0).deserialize_map(ObjectVisitor(visit)));
     }
 
     /// The text without the blanks between its parts.
     pub fn compact(self) -> String {
         let mut out = String::with_capacity(self.0.len());
-        let (mut quoted, mut escaped) = (false, false);
+        let (mut in_string, mut escaped) = (false, false);
         for c in self.0.chars() {
-            if quoted || !matches!(c, ' ' | '\t' | '\n' | '\r') {
+            if in_string || !matches!(c, ' ' | '\t' | '\n' | '\r') {
                 out.push(c);
             }
-            quoted ^= c == '"' && !escaped;
+            in_string ^= c == '"' && !escaped;
             escaped = c == '\\' && !escaped;
         }
         out
     }
 }
 
-struct Elements<F>(F);
+struct ArrayVisitor<F>(F);
 
-impl<'a, F: FnMut(Json<'a>)> Visitor<'a> for Elements<F> {
+impl<'a, F: FnMut(Json<'a>)> Visitor<'a> for ArrayVisitor<F> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an array")
     }
 
-    fn visit_seq<A: SeqAccess<'a>>(mut self, mut list: A) -> Result<(), A::Error> {
-        while let Some(element) = list.next_element::<&RawValue>()? {
+    fn visit_seq<A: SeqAccess<'a>>(mut self, mut seq: A) -> Result<(), A::Error> {
+        while let Some(element) = seq.next_element::<&RawValue>()? {
             (self.0)(Json(element.get()));
         }
         Ok(())
     }
 }
 
-struct Entries<F>(F);
+struct ObjectVisitor<F>(F);
 
-impl<'a, F: FnMut(Cow<'a, str>, Json<'a>)> Visitor<'a> for Entries<F> {
+impl<'a, F: FnMut(Cow<'a, str>, Json<'a>)> Visitor<'a> for ObjectVisitor<F> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -108,15 +110,15 @@ impl<'a, F: FnMut(Cow<'a, str>, Json<'a>)> Visitor<'a> for Entries<F> {
 }
 
 /// Any JSON value, checked as strictly as if it were kept: numbers that fit, whole surrogate pairs, a bounded depth.
-struct Valid;
+struct Validator;
 
-impl<'de> Deserialize<'de> for Valid {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(Valid)
+impl<'de> Deserialize<'de> for Validator {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(Validator)
     }
 }
 
-impl<'de> Visitor<'de> for Valid {
+impl<'de> Visitor<'de> for Validator {
     type Value = Self;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -147,8 +149,8 @@ impl<'de> Visitor<'de> for Valid {
         Ok(self)
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self, A::Error> {
-        while list.next_element::<Self>()?.is_some() {}
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Self, A::Error> {
+        while seq.next_element::<Self>()?.is_some() {}
         Ok(self)
     }
 
@@ -162,40 +164,40 @@ impl<'de> Visitor<'de> for Valid {
 mod tests {
     use super::*;
     use serde_json::Value;
-    use wukong_util::garbage::rounds;
+    use wukong_util::fuzz::run_rounds;
 
     /// What a tree of values would say of the same text.
-    fn agree(text: &[u8]) {
+    fn assert_parses_like_serde(text: &[u8]) {
         let (tree, json) = (serde_json::from_slice::<Value>(text), Json::parse(text));
         let (tree, json) = match (tree, json) {
             (Ok(tree), Ok(json)) => (tree, json),
             (Err(a), Err(b)) => return assert_eq!(a.to_string(), b.to_string(), "{text:?}"),
             other => panic!("{:?}: {other:?}", String::from_utf8_lossy(text)),
         };
-        same(&tree, json);
+        assert_same_value(&tree, json);
         assert_eq!(serde_json::from_str::<Value>(&json.compact()).unwrap(), tree);
     }
 
-    fn same(tree: &Value, json: Json<'_>) {
+    fn assert_same_value(tree: &Value, json: Json<'_>) {
         assert_eq!(json.is_null(), tree.is_null());
         assert_eq!((json.boolean(), json.string().as_deref()), (tree.as_bool(), tree.as_str()));
         assert_eq!((json.is_array(), json.is_object()), (tree.is_array(), tree.is_object()));
         assert_eq!(json.number().as_ref(), tree.as_number());
-        let mut seen = 0;
-        json.elements(|element| {
-            same(&tree[seen], element);
-            seen += 1;
+        let mut count = 0;
+        json.for_each_element(|element| {
+            assert_same_value(&tree[count], element);
+            count += 1;
         });
-        assert_eq!(seen, tree.as_array().map_or(0, Vec::len));
-        let mut last = std::collections::BTreeMap::new();
-        json.members(|name, value| {
-            last.insert(name.into_owned(), value);
+        assert_eq!(count, tree.as_array().map_or(0, Vec::len));
+        let mut fields = std::collections::BTreeMap::new();
+        json.for_each_field(|name, value| {
+            fields.insert(name.into_owned(), value);
         });
-        assert_eq!(last.len(), tree.as_object().map_or(0, serde_json::Map::len));
-        last.iter().for_each(|(name, value)| same(&tree[name.as_str()], *value));
+        assert_eq!(fields.len(), tree.as_object().map_or(0, serde_json::Map::len));
+        fields.iter().for_each(|(name, value)| assert_same_value(&tree[name.as_str()], *value));
     }
 
-    const TEXTS: [&str; 24] = [
+    const INPUTS: [&str; 24] = [
         "null",
         " true ",
         "\t-0",
@@ -223,25 +225,25 @@ mod tests {
     ];
 
     #[test]
-    fn it_says_what_a_tree_would_say() {
-        TEXTS.iter().for_each(|text| agree(text.as_bytes()));
-        agree(b"[\"\xff\"]");
+    fn lazy_parser_matches_serde_json_value() {
+        INPUTS.iter().for_each(|text| assert_parses_like_serde(text.as_bytes()));
+        assert_parses_like_serde(b"[\"\xff\"]");
         for depth in [100, 127, 128, 5_000] {
-            agree(["[".repeat(depth), "]".repeat(depth)].concat().as_bytes());
+            assert_parses_like_serde(["[".repeat(depth), "]".repeat(depth)].concat().as_bytes());
         }
     }
 
     #[test]
     fn fuzz_http_json() {
-        rounds("http_json", |g| {
-            let mut text = (0..g.below(4)).map(|_| g.one_of(&TEXTS)).collect::<Vec<_>>().join(",").into_bytes();
-            if g.once_in(2) {
+        run_rounds("http_json", |g| {
+            let mut text = (0..g.below(4)).map(|_| g.one_of(&INPUTS)).collect::<Vec<_>>().join(",").into_bytes();
+            if g.one_in(2) {
                 text = [b"[", &text[..], b"]"].concat();
             }
-            if g.once_in(2) {
-                g.spoil(&mut text);
+            if g.one_in(2) {
+                g.corrupt(&mut text);
             }
-            agree(&text);
+            assert_parses_like_serde(&text);
         });
     }
 }

@@ -2,90 +2,90 @@
 //!
 //! Envelopes and quirks are those of the reference (http-api 2.1 to 2.4), because business back ends rely on them.
 
-mod answer;
-mod bodies;
-mod body;
-mod edge;
-mod guests;
+mod body_budget;
+mod conn_limiter;
+mod https;
+mod input;
 mod json;
-mod long;
+mod middleware;
+mod response;
 mod routes;
-mod secure;
 mod serve;
+mod startup;
+mod streaming;
 #[cfg(test)]
 mod tests;
-mod waiting;
 
-pub(crate) use answer::Failed;
-pub use edge::router;
-pub use guests::CONNECTIONS_MAX;
-pub(crate) use guests::Seat;
-pub use routes::{Hooks, serve_node_rpc, watch};
+pub use conn_limiter::CONNECTIONS_MAX;
+pub(crate) use conn_limiter::ConnPermit;
+pub use middleware::router;
+pub(crate) use response::HttpError;
+pub use routes::{HookContext, run_monitor, serve_node_rpc};
 pub use serve::{HEAD_TIMEOUT, serve};
-pub use waiting::serve_waiting;
+pub use startup::serve_during_startup;
 
 use crate::inspect::Inspector;
 use crate::metrics::Metric;
 use crate::monitor::Monitor;
 use crate::retention::Retention;
-use bodies::Bodies;
-use long::Answers;
+use body_budget::BodyBudget;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use streaming::ResponseBudget;
 use wukong_api::ids::channel::MANAGER_UID;
-use wukong_backup::Views;
+use wukong_backup::BackupSnapshots;
 use wukong_hooks::plugins::Plugins;
 use wukong_hooks::search::Search;
 use wukong_net::cluster::{Addresses, Cluster};
-use wukong_net::shards::Core;
-use wukong_util::access::Pages;
-use wukong_util::told::Told;
+use wukong_net::shards::ShardApi;
+use wukong_util::access::CrossOriginPolicy;
+use wukong_util::log_limiter::LogLimiter;
 
 /// Everything the handlers know.
 pub struct Api {
-    pub core: Arc<dyn Core>,
+    pub core: Arc<dyn ShardApi>,
     /// When set, every route but the probes wants it in the header `token`.
     pub manager_token: Option<String>,
     pub node_id: u64,
     pub addresses: Addresses,
     pub settings: Settings,
     /// Figures that do not come from the shards.
-    pub more_metrics: Box<dyn Fn() -> Vec<Metric> + Send + Sync>,
+    pub extra_metrics: Box<dyn Fn() -> Vec<Metric> + Send + Sync>,
     /// What `/readyz` says beside that the node serves.
-    notices: Notices,
+    health_warnings: HealthWarningsFn,
     /// `None`: the node is alone.
     cluster: Option<Arc<Cluster>>,
     /// `None`: search is off.
     search: Option<Arc<Search>>,
     retention: Arc<Retention>,
-    started: Instant,
+    started_at: Instant,
     /// When the processor time was last looked at, and how much it was.
-    cpu: Mutex<(Instant, Duration)>,
-    counts: Counts,
-    hooks: Hooks,
+    last_cpu_sample: Mutex<(Instant, Duration)>,
+    counters: HttpCounters,
+    hooks: HookContext,
     /// Who came without the right manager token.
-    unauthorized: Mutex<Told<IpAddr>>,
+    auth_log_limiter: Mutex<LogLimiter<IpAddr>>,
     /// Which web pages may use the API while there is no manager token, and by what names it may be called.
-    pages: Pages,
+    cross_origin_policy: CrossOriginPolicy,
     /// `None` where routes are tested without a node.
     plugins: Option<Arc<Plugins>>,
     /// For backups; `None` likewise.
-    views: Option<Views>,
+    snapshots: Option<BackupSnapshots>,
     /// The same.
     monitor: Option<Arc<Monitor>>,
     /// The same.
     inspector: Option<Inspector>,
     /// Where the console listens.
     manager_addr: Option<SocketAddr>,
-    bodies: Bodies,
-    answers: Answers,
+    body_budget: BodyBudget,
+    response_budget: ResponseBudget,
 }
 
 /// Names and texts for a probe.
-pub type Notices = Box<dyn Fn() -> Vec<(&'static str, String)> + Send + Sync>;
+pub type HealthWarningsFn = Box<dyn Fn() -> Vec<(&'static str, String)> + Send + Sync>;
 
 /// What the operator chose about routes.
 #[derive(Clone, Debug)]
@@ -93,17 +93,17 @@ pub struct Settings {
     /// POST /message/sync answers with what waits; false: always with nothing.
     pub command_sync: bool,
     /// The routes below /bench/v1; without it there are none.
-    pub bench: Option<BenchApi>,
+    pub bench: Option<BenchSettings>,
     /// By which name the manager logs in: shown, and used for nothing here.
     pub manager_uid: String,
     /// The time that a client has to send the head of a request.
     pub head_timeout: Duration,
     /// The time that POST /message/send waits for the outcome.
-    pub outcome_timeout: Duration,
+    pub send_wait_timeout: Duration,
 }
 
-/// The default of [`Settings::outcome_timeout`] (http-api 4.1).
-pub const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
+/// The default of [`Settings::send_wait_timeout`] (http-api 4.1).
+pub const SEND_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Default for Settings {
     fn default() -> Self {
@@ -112,19 +112,19 @@ impl Default for Settings {
             bench: None,
             manager_uid: MANAGER_UID.to_owned(),
             head_timeout: HEAD_TIMEOUT,
-            outcome_timeout: OUTCOME_TIMEOUT,
+            send_wait_timeout: SEND_WAIT_TIMEOUT,
         }
     }
 }
 
 /// The routes that load generators use.
 #[derive(Clone)]
-pub struct BenchApi {
+pub struct BenchSettings {
     /// What they want in place of the manager token, if anything.
     pub token: Option<String>,
 }
 
-impl fmt::Debug for BenchApi {
+impl fmt::Debug for BenchSettings {
     /// Without the secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("BenchApi").finish_non_exhaustive()
@@ -132,24 +132,25 @@ impl fmt::Debug for BenchApi {
 }
 
 #[derive(Default)]
-struct Counts {
+struct HttpCounters {
     requests: AtomicU64,
     refused: AtomicU64,
-    strangers: AtomicU64,
+    cross_origin_refused: AtomicU64,
 }
 
 impl Api {
     #[must_use]
     pub fn new(
-        core: Arc<dyn Core>,
+        core: Arc<dyn ShardApi>,
         manager_token: Option<String>,
         node_id: u64,
         addresses: Addresses,
-        more_metrics: Box<dyn Fn() -> Vec<Metric> + Send + Sync>,
+        extra_metrics: Box<dyn Fn() -> Vec<Metric> + Send + Sync>,
     ) -> Self {
-        let (counts, pages, bodies) = (Counts::default(), Pages::default(), Bodies::default());
-        let (settings, started) = (Settings::default(), Instant::now());
-        let cpu = Mutex::new((started, Duration::ZERO));
+        let (counters, cross_origin_policy, body_budget) =
+            (HttpCounters::default(), CrossOriginPolicy::default(), BodyBudget::default());
+        let (settings, started_at) = (Settings::default(), Instant::now());
+        let last_cpu_sample = Mutex::new((started_at, Duration::ZERO));
         Self {
             retention: Retention::new(core.clone(), 0, 0, std::sync::Weak::new(), None),
             core,
@@ -157,23 +158,23 @@ impl Api {
             node_id,
             addresses,
             settings,
-            more_metrics,
-            notices: Box::new(Vec::new),
+            extra_metrics,
+            health_warnings: Box::new(Vec::new),
             cluster: None,
             search: None,
-            started,
-            cpu,
-            counts,
-            hooks: Hooks::default(),
-            unauthorized: Mutex::default(),
-            pages,
+            started_at,
+            last_cpu_sample,
+            counters,
+            hooks: HookContext::default(),
+            auth_log_limiter: Mutex::default(),
+            cross_origin_policy,
             plugins: None,
-            views: None,
+            snapshots: None,
             monitor: None,
             inspector: None,
             manager_addr: None,
-            bodies,
-            answers: Answers::default(),
+            body_budget,
+            response_budget: ResponseBudget::default(),
         }
     }
 
@@ -198,7 +199,7 @@ impl Api {
     }
 
     #[must_use]
-    pub fn with_hooks(self, hooks: Hooks) -> Self {
+    pub fn with_hooks(self, hooks: HookContext) -> Self {
         Self { hooks, ..self }
     }
 
@@ -208,8 +209,8 @@ impl Api {
     }
 
     #[must_use]
-    pub fn with_views(self, views: Views) -> Self {
-        Self { views: Some(views), ..self }
+    pub fn with_snapshots(self, snapshots: BackupSnapshots) -> Self {
+        Self { snapshots: Some(snapshots), ..self }
     }
 
     #[must_use]
@@ -228,12 +229,12 @@ impl Api {
     }
 
     #[must_use]
-    pub fn with_pages(self, pages: Pages) -> Self {
-        Self { pages, ..self }
+    pub fn with_cross_origin_policy(self, cross_origin_policy: CrossOriginPolicy) -> Self {
+        Self { cross_origin_policy, ..self }
     }
 
     #[must_use]
-    pub fn with_notices(self, notices: Notices) -> Self {
-        Self { notices, ..self }
+    pub fn with_health_warnings(self, health_warnings: HealthWarningsFn) -> Self {
+        Self { health_warnings, ..self }
     }
 }

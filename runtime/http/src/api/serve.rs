@@ -1,8 +1,8 @@
 //! The accept loop of the HTTP API, with its time-outs.
 
-use super::guests::{Guests, Seat};
-use super::long::Taker;
-use super::secure;
+use super::conn_limiter::{ConnLimiter, ConnPermit};
+use super::https;
+use super::streaming::ResponseOwner;
 use axum::Router;
 use hyper::Request;
 use hyper::body::Incoming;
@@ -20,11 +20,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::Sleep;
-use wukong_net::tls::{Credentials, Socket};
+use wukong_net::tls::{Credentials, MaybeTlsStream};
 
 /// Time-outs of a connection.
 #[derive(Clone, Copy)]
-struct Times {
+struct Timeouts {
     /// From the start of the connection, later from the first byte of a request, to the end of its head.
     head: Duration,
     /// Between requests; longer than most clients' pools keep theirs.
@@ -35,12 +35,13 @@ struct Times {
 
 /// The default time that a client has to send the head of a request.
 pub const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-const TIMES: Times = Times { head: HEAD_TIMEOUT, keep_alive: Duration::from_secs(75), write: Duration::from_secs(30) };
+const DEFAULT_TIMEOUTS: Timeouts =
+    Timeouts { head: HEAD_TIMEOUT, keep_alive: Duration::from_secs(75), write: Duration::from_secs(30) };
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// How long requests in flight may take when the node stops.
-const STOP: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long accepting rests after it failed for want of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Serves until `stop` becomes true, then lets requests in flight finish, for a while. At most so many connections are open.
 /// With credentials the port speaks HTTPS.
@@ -50,177 +51,198 @@ pub async fn serve(
     router: Router,
     connections_max: usize,
     head_timeout: Duration,
-    stop: watch::Receiver<bool>,
+    shutdown: watch::Receiver<bool>,
 ) {
-    serve_with(listener, tls, router, connections_max, stop, Times { head: head_timeout, ..TIMES }).await;
+    serve_with_timeouts(
+        listener,
+        tls,
+        router,
+        connections_max,
+        shutdown,
+        Timeouts { head: head_timeout, ..DEFAULT_TIMEOUTS },
+    )
+    .await;
 }
 
-async fn serve_with(
+async fn serve_with_timeouts(
     listener: TcpListener,
     tls: Option<Arc<Credentials>>,
     router: Router,
     connections_max: usize,
-    stop: watch::Receiver<bool>,
-    times: Times,
+    shutdown: watch::Receiver<bool>,
+    timeouts: Timeouts,
 ) {
     // One more is open while another leaves for it.
-    let guests = Guests::new(connections_max.saturating_sub(1));
+    let limiter = ConnLimiter::new(connections_max.saturating_sub(1));
     tokio::select! {
         biased;
-        () = stopped(stop.clone()) => {}
-        () = accept(&listener, tls, &router, &guests, &stop, times) => {}
+        () = wait_for_shutdown(shutdown.clone()) => {}
+        () = accept_loop(&listener, tls, &router, &limiter, &shutdown, timeouts) => {}
     }
     drop(listener);
-    if tokio::time::timeout(STOP, guests.gone()).await.is_err() {
+    if tokio::time::timeout(SHUTDOWN_TIMEOUT, limiter.wait_until_empty()).await.is_err() {
         tracing::debug!("HTTP connections are cut off");
     }
 }
 
-async fn accept(
+async fn accept_loop(
     listener: &TcpListener,
     tls: Option<Arc<Credentials>>,
     router: &Router,
-    guests: &Arc<Guests>,
-    stop: &watch::Receiver<bool>,
-    times: Times,
+    limiter: &Arc<ConnLimiter>,
+    shutdown: &watch::Receiver<bool>,
+    timeouts: Timeouts,
 ) {
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
-                let seat = Arc::new(guests.admit(peer.ip()).await);
-                tokio::spawn(connection(stream, tls.clone(), seat, router.clone(), stop.clone(), times));
+                let permit = Arc::new(limiter.acquire(peer.ip()).await);
+                tokio::spawn(handle_connection(
+                    stream,
+                    tls.clone(),
+                    permit,
+                    router.clone(),
+                    shutdown.clone(),
+                    timeouts,
+                ));
             }
             Err(e) => {
                 tracing::debug!("HTTP accept: {e}");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
 }
 
-async fn connection(
+async fn handle_connection(
     stream: TcpStream,
     tls: Option<Arc<Credentials>>,
-    seat: Arc<Seat>,
+    permit: Arc<ConnPermit>,
     router: Router,
-    stop: watch::Receiver<bool>,
-    times: Times,
+    shutdown: watch::Receiver<bool>,
+    timeouts: Timeouts,
 ) {
     let _ = stream.set_nodelay(true);
     let (socket, router) = match tls {
-        None => (Socket::new(stream, seat.peer, None), router),
+        None => (MaybeTlsStream::new(stream, permit.peer, None), router),
         Some(tls) => tokio::select! {
-            received = tokio::time::timeout(times.head, secure::receive(stream, tls, router)) => {
-                let Ok(Ok(received)) = received else { return };
-                received
+            detected = tokio::time::timeout(timeouts.head, https::detect_tls(stream, tls, router)) => {
+                let Ok(Ok(detected)) = detected else { return };
+                detected
             }
-            () = seat.told_to_leave() => return,
-            () = stopped(stop.clone()) => return,
+            () = permit.wait_for_eviction() => return,
+            () = wait_for_shutdown(shutdown.clone()) => return,
         },
     };
-    requests(socket, seat, router, stop, times).await;
+    serve_requests(socket, permit, router, shutdown, timeouts).await;
 }
 
-async fn requests(stream: Socket, seat: Arc<Seat>, router: Router, stop: watch::Receiver<bool>, times: Times) {
+async fn serve_requests(
+    stream: MaybeTlsStream,
+    permit: Arc<ConnPermit>,
+    router: Router,
+    shutdown: watch::Receiver<bool>,
+    timeouts: Timeouts,
+) {
     let busy = Arc::new(AtomicBool::new(false));
-    let io = TokioIo::new(Guarded::new(stream, busy.clone(), times));
+    let io = TokioIo::new(TimeoutStream::new(stream, busy.clone(), timeouts));
     let router = TowerToHyperService::new(router);
-    let sits = seat.clone();
+    let service_permit = permit.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         busy.store(true, Ordering::Relaxed);
-        request.extensions_mut().insert(sits.clone());
-        let (answer, busy, seat) = (router.call(request), busy.clone(), sits.clone());
+        request.extensions_mut().insert(service_permit.clone());
+        let (response, busy, permit) = (router.call(request), busy.clone(), service_permit.clone());
         async move {
-            let answer = answer.await;
-            if let Ok(answer) = &answer
-                && let Some(taker) = answer.extensions().get::<Taker>()
+            let response = response.await;
+            if let Ok(response) = &response
+                && let Some(owner) = response.extensions().get::<ResponseOwner>()
             {
-                taker.is(&seat);
+                owner.set(&permit);
             }
             busy.store(false, Ordering::Relaxed);
-            seat.answered();
-            answer
+            permit.finish_request();
+            response
         }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(times.keep_alive)
+        .header_read_timeout(timeouts.keep_alive)
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(io, service);
     tokio::pin!(connection);
-    let ended = tokio::select! {
+    let result = tokio::select! {
         biased;
-        ended = connection.as_mut() => ended,
-        () = seat.told_to_leave() => {
+        result = connection.as_mut() => result,
+        () = permit.wait_for_eviction() => {
             tracing::debug!("an idle or slow HTTP connection makes room for others");
             return;
         }
-        () = stopped(stop) => {
+        () = wait_for_shutdown(shutdown) => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
     };
-    if let Err(e) = ended {
+    if let Err(e) = result {
         tracing::debug!("an HTTP connection ended early: {e:?}");
     }
 }
 
-async fn stopped(mut stop: watch::Receiver<bool>) {
+async fn wait_for_shutdown(mut shutdown: watch::Receiver<bool>) {
     // The sender gone means the same.
-    let _ = stop.wait_for(|stop| *stop).await;
+    let _ = shutdown.wait_for(|shutdown| *shutdown).await;
 }
 
 /// A stream whose reads fail when a request's head takes too long, and whose writes fail when the client takes nothing. The server
 /// library has one time-out for both the head and the wait for the next request, and idle connections may wait longer.
-struct Guarded {
-    stream: Socket,
+struct TimeoutStream {
+    stream: MaybeTlsStream,
     /// A request is being answered.
     busy: Arc<AtomicBool>,
-    times: Times,
-    head: Option<Pin<Box<Sleep>>>,
-    write: Option<Pin<Box<Sleep>>>,
+    timeouts: Timeouts,
+    head_timer: Option<Pin<Box<Sleep>>>,
+    write_timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl Guarded {
-    fn new(stream: Socket, busy: Arc<AtomicBool>, times: Times) -> Self {
-        let head = Some(Box::pin(tokio::time::sleep(times.head)));
-        Self { stream, busy, times, head, write: None }
+impl TimeoutStream {
+    fn new(stream: MaybeTlsStream, busy: Arc<AtomicBool>, timeouts: Timeouts) -> Self {
+        let head_timer = Some(Box::pin(tokio::time::sleep(timeouts.head)));
+        Self { stream, busy, timeouts, head_timer, write_timer: None }
     }
 
     /// Lets a write that waits fail after a while; one that gets on begins anew.
-    fn guard<T>(&mut self, cx: &mut Context<'_>, written: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if written.is_ready() {
-            self.write = None;
-            return written;
+    fn apply_write_timeout<T>(&mut self, cx: &mut Context<'_>, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if result.is_ready() {
+            self.write_timer = None;
+            return result;
         }
-        let write = self.times.write;
-        let timer = self.write.get_or_insert_with(|| Box::pin(tokio::time::sleep(write)));
-        if timer.as_mut().poll(cx).is_ready() { Poll::Ready(Err(io::ErrorKind::TimedOut.into())) } else { written }
+        let write_timeout = self.timeouts.write;
+        let timer = self.write_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(write_timeout)));
+        if timer.as_mut().poll(cx).is_ready() { Poll::Ready(Err(io::ErrorKind::TimedOut.into())) } else { result }
     }
 }
 
-impl AsyncRead for Guarded {
+impl AsyncRead for TimeoutStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let before = buf.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(cx, buf);
+        let filled_before = buf.filled().len();
+        let result = Pin::new(&mut self.stream).poll_read(cx, buf);
         if self.busy.load(Ordering::Relaxed) {
-            self.head = None;
-            return read;
+            self.head_timer = None;
+            return result;
         }
-        if buf.filled().len() > before && self.head.is_none() {
-            self.head = Some(Box::pin(tokio::time::sleep(self.times.head)));
+        if buf.filled().len() > filled_before && self.head_timer.is_none() {
+            self.head_timer = Some(Box::pin(tokio::time::sleep(self.timeouts.head)));
         }
-        if self.head.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
+        if self.head_timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
-        read
+        result
     }
 }
 
-impl AsyncWrite for Guarded {
+impl AsyncWrite for TimeoutStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write(cx, buf);
-        self.guard(cx, written)
+        let result = Pin::new(&mut self.stream).poll_write(cx, buf);
+        self.apply_write_timeout(cx, result)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -228,13 +250,13 @@ impl AsyncWrite for Guarded {
             // That is no progress of a write that waits.
             return Poll::Ready(Ok(()));
         }
-        let flushed = Pin::new(&mut self.stream).poll_flush(cx);
-        self.guard(cx, flushed)
+        let result = Pin::new(&mut self.stream).poll_flush(cx);
+        self.apply_write_timeout(cx, result)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let closed = Pin::new(&mut self.stream).poll_shutdown(cx);
-        self.guard(cx, closed)
+        let result = Pin::new(&mut self.stream).poll_shutdown(cx);
+        self.apply_write_timeout(cx, result)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -246,8 +268,8 @@ impl AsyncWrite for Guarded {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
-        self.guard(cx, written)
+        let result = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
+        self.apply_write_timeout(cx, result)
     }
 }
 
@@ -261,34 +283,35 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3_600);
     /// Each test shortens the time that it is about, so that no other can end its connection.
-    const ENDLESS: Times = Times { head: HOUR, keep_alive: HOUR, write: HOUR };
+    const LONG_TIMEOUTS: Timeouts = Timeouts { head: HOUR, keep_alive: HOUR, write: HOUR };
 
     /// A server of eight connections, whose `/large` answers with 16 MiB.
-    fn start(times: Times) -> (SocketAddr, watch::Sender<bool>) {
+    fn start_server(timeouts: Timeouts) -> (SocketAddr, watch::Sender<bool>) {
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         listener.set_nonblocking(true).unwrap();
-        let at = listener.local_addr().unwrap();
-        let (stop, stopped) = watch::channel(false);
+        let addr = listener.local_addr().unwrap();
+        let (shutdown, shutdown_rx) = watch::channel(false);
         let router = Router::new()
             .route("/small", get(|| async { "ok" }))
             .route("/large", get(|| async { vec![b'x'; 16 << 20] }));
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
-                serve_with(TcpListener::from_std(listener).unwrap(), None, router, 8, stopped, times).await;
+                serve_with_timeouts(TcpListener::from_std(listener).unwrap(), None, router, 8, shutdown_rx, timeouts)
+                    .await;
             });
         });
-        (at, stop)
+        (addr, shutdown)
     }
 
-    fn connect(at: SocketAddr) -> std::net::TcpStream {
-        let stream = std::net::TcpStream::connect(at).unwrap();
+    fn connect(addr: SocketAddr) -> std::net::TcpStream {
+        let stream = std::net::TcpStream::connect(addr).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         stream
     }
 
     /// How many bytes the server says before it closes.
-    fn until_closed(stream: &mut std::net::TcpStream) -> usize {
+    fn read_until_closed(stream: &mut std::net::TcpStream) -> usize {
         let (mut total, mut buffer) = (0, [0; 65_536]);
         loop {
             match stream.read(&mut buffer) {
@@ -302,22 +325,22 @@ mod tests {
     const MS: fn(u64) -> Duration = Duration::from_millis;
 
     #[test]
-    fn heads_that_come_slowly_are_not_waited_for() {
-        let (at, _stop) = start(Times { head: MS(400), ..ENDLESS });
-        let begin = Instant::now();
-        until_closed(&mut connect(at));
-        assert!(MS(400) <= begin.elapsed(), "nothing at all: {:?}", begin.elapsed());
+    fn slow_request_head_times_out() {
+        let (addr, _shutdown) = start_server(Timeouts { head: MS(400), ..LONG_TIMEOUTS });
+        let started = Instant::now();
+        read_until_closed(&mut connect(addr));
+        assert!(MS(400) <= started.elapsed(), "nothing at all: {:?}", started.elapsed());
 
-        let begin = Instant::now();
-        let mut slow = connect(at);
+        let started = Instant::now();
+        let mut slow = connect(addr);
         for byte in b"GET /small HTTP/1.1\r\nHost: x\r\nX: ".iter().cycle() {
             if slow.write_all(&[*byte]).is_err() {
                 break;
             }
-            assert!(begin.elapsed() < MS(60_000), "each byte restarts the timeout");
+            assert!(started.elapsed() < MS(60_000), "each byte restarts the timeout");
             std::thread::sleep(MS(20));
         }
-        assert!(MS(400) <= begin.elapsed(), "byte by byte: {:?}", begin.elapsed());
+        assert!(MS(400) <= started.elapsed(), "byte by byte: {:?}", started.elapsed());
     }
 
     /// Sends a request for `/small` and checks the response.
@@ -329,39 +352,39 @@ mod tests {
     }
 
     #[test]
-    fn idle_connection_outlives_the_head_timeout() {
-        let (at, _stop) = start(Times { head: MS(2_000), ..ENDLESS });
-        let mut stream = connect(at);
+    fn idle_connection_outlives_head_timeout() {
+        let (addr, _shutdown) = start_server(Timeouts { head: MS(2_000), ..LONG_TIMEOUTS });
+        let mut stream = connect(addr);
         get_small(&mut stream);
         std::thread::sleep(MS(2_500));
         get_small(&mut stream);
     }
 
     #[test]
-    fn idle_connection_is_closed_after_the_keep_alive_timeout() {
-        let (at, _stop) = start(Times { keep_alive: MS(2_000), ..ENDLESS });
-        let mut stream = connect(at);
-        let begin = Instant::now();
+    fn idle_connection_is_closed_after_keep_alive_timeout() {
+        let (addr, _shutdown) = start_server(Timeouts { keep_alive: MS(2_000), ..LONG_TIMEOUTS });
+        let mut stream = connect(addr);
+        let started = Instant::now();
         get_small(&mut stream);
-        until_closed(&mut stream);
-        assert!(MS(2_000) <= begin.elapsed(), "{:?}", begin.elapsed());
+        read_until_closed(&mut stream);
+        assert!(MS(2_000) <= started.elapsed(), "{:?}", started.elapsed());
     }
 
     #[test]
-    fn there_is_always_a_place_for_one_more() {
-        let (at, _stop) = start(ENDLESS);
-        let ask = |stream: &mut std::net::TcpStream| {
+    fn new_connection_evicts_oldest_idle_one_at_limit() {
+        let (addr, _shutdown) = start_server(LONG_TIMEOUTS);
+        let request_succeeds = |stream: &mut std::net::TcpStream| {
             stream.write_all(b"GET /small HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
-            let mut answer = [0; 512];
-            stream.read(&mut answer).unwrap() > 0
+            let mut buffer = [0; 512];
+            stream.read(&mut buffer).unwrap() > 0
         };
-        let mut held: Vec<std::net::TcpStream> = Vec::new();
+        let mut streams: Vec<std::net::TcpStream> = Vec::new();
         for n in 0..=40 {
-            let mut next = connect(at);
-            assert!(n % 2 == 1 || ask(&mut next), "connection {n}");
-            held.push(next);
+            let mut stream = connect(addr);
+            assert!(n % 2 == 1 || request_succeeds(&mut stream), "connection {n}");
+            streams.push(stream);
         }
-        let open: Vec<bool> = held
+        let open: Vec<bool> = streams
             .iter_mut()
             .map(|stream| {
                 stream.set_nonblocking(true).unwrap();
@@ -373,23 +396,23 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_nobody_takes_is_given_up() {
-        let (at, _stop) = start(Times { write: MS(2_000), ..ENDLESS });
-        let begin = Instant::now();
-        let mut lazy = connect(at);
-        lazy.write_all(b"GET /large HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
+    fn unread_response_hits_write_timeout() {
+        let (addr, _shutdown) = start_server(Timeouts { write: MS(2_000), ..LONG_TIMEOUTS });
+        let started = Instant::now();
+        let mut stalled = connect(addr);
+        stalled.write_all(b"GET /large HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
         // Writing fails once the server has closed the connection. Empty lines between requests are ignored.
-        while lazy.write_all(b"\r\n").is_ok() {
-            assert!(begin.elapsed() < MS(60_000), "the connection stays open");
+        while stalled.write_all(b"\r\n").is_ok() {
+            assert!(started.elapsed() < MS(60_000), "the connection stays open");
             std::thread::sleep(MS(50));
         }
-        assert!(MS(2_000) <= begin.elapsed(), "{:?}", begin.elapsed());
-        let got = until_closed(&mut lazy);
-        assert!(got < 16 << 20, "all of it was kept: {got}");
+        assert!(MS(2_000) <= started.elapsed(), "{:?}", started.elapsed());
+        let bytes_read = read_until_closed(&mut stalled);
+        assert!(bytes_read < 16 << 20, "all of it was kept: {bytes_read}");
         // Whoever reads gets it all.
-        let mut reads = connect(at);
-        reads.write_all(b"GET /large HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
-        let got = until_closed(&mut reads);
-        assert!(got > 16 << 20, "{got}");
+        let mut reader = connect(addr);
+        reader.write_all(b"GET /large HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").unwrap();
+        let bytes_read = read_until_closed(&mut reader);
+        assert!(bytes_read > 16 << 20, "{bytes_read}");
     }
 }

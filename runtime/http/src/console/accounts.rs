@@ -6,10 +6,10 @@ use std::fmt;
 use std::str::FromStr;
 use subtle::ConstantTimeEq;
 
-const EVERYTHING: &str = "*:*";
+const ALL_PERMISSIONS: &str = "*:*";
 
 /// The GETs that are passed on. A plugin's own routes are not among them: a page that it serves would run as the console.
-const READS: &[&str] = &[
+const READ_ROUTES: &[&str] = &[
     "/channel/blacklist",
     "/channel/info",
     "/channel/max_message_seq",
@@ -41,17 +41,17 @@ const READS: &[&str] = &[
 
 /// What a route of the API asks of an account.
 #[derive(Clone, Copy)]
-pub enum Need {
+pub enum RouteAccess {
     Login,
     /// The action `w` on this resource.
     Write(&'static str),
 }
 
-impl Need {
+impl RouteAccess {
     /// `None`: the console's port does not serve this route.
-    pub fn of(method: &Method, path: &str) -> Option<Self> {
+    pub fn for_route(method: &Method, path: &str) -> Option<Self> {
         if method != Method::POST {
-            return (method == Method::GET && READS.contains(&path)).then_some(Self::Login);
+            return (method == Method::GET && READ_ROUTES.contains(&path)).then_some(Self::Login);
         }
         match path {
             "/channel/messagesync" | "/messages" | "/user/onlinestatus" => Some(Self::Login),
@@ -67,24 +67,30 @@ impl Need {
 pub struct Account {
     pub(super) name: String,
     /// SHA-256, so that comparing takes the same time for passwords of any length.
-    pub(super) password: [u8; 32],
+    pub(super) password_hash: [u8; 32],
     /// `resource:actions`, with commas between them.
     pub(super) permissions: String,
 }
 
 impl Account {
     /// One that may do everything.
-    pub(super) fn almighty(name: &str, password: &str) -> Self {
-        Self { name: name.to_owned(), password: Sha256::digest(password).into(), permissions: EVERYTHING.to_owned() }
+    pub(super) fn admin(name: &str, password: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            password_hash: Sha256::digest(password).into(),
+            permissions: ALL_PERMISSIONS.to_owned(),
+        }
     }
 
     pub(super) fn has_password(&self, password: &[u8]) -> bool {
-        self.password[..].ct_eq(&Sha256::digest(password)).into()
+        self.password_hash[..].ct_eq(&Sha256::digest(password)).into()
     }
 
-    pub(super) fn may_write(&self, resource: &str) -> bool {
-        let mut granted = self.permissions.split(',').filter_map(|grant| grant.split_once(':'));
-        granted.any(|(on, actions)| (on == "*" || on == resource) && actions.contains(['w', '*']))
+    pub(super) fn can_write(&self, resource: &str) -> bool {
+        let mut grants = self.permissions.split(',').filter_map(|grant| grant.split_once(':'));
+        grants.any(|(granted_resource, actions)| {
+            (granted_resource == "*" || granted_resource == resource) && actions.contains(['w', '*'])
+        })
     }
 }
 
@@ -93,18 +99,19 @@ impl FromStr for Account {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const FORM: &str =
+        const FORMAT_HINT: &str =
             "write name:password:* for somebody who may do everything, or name:password:[*:r] for a reader";
         let (login, permissions) = match text.strip_suffix(":*") {
-            Some(login) => (login, EVERYTHING),
-            None => text.strip_suffix(']').and_then(|rest| rest.rsplit_once(":[")).ok_or(FORM)?,
+            Some(login) => (login, ALL_PERMISSIONS),
+            None => text.strip_suffix(']').and_then(|rest| rest.rsplit_once(":[")).ok_or(FORMAT_HINT)?,
         };
-        let (name, password) = login.split_once(':').ok_or(FORM)?;
-        let is_grant = |grant: &str| grant.split_once(':').is_some_and(|(_, to)| to.chars().all(|c| "rw*".contains(c)));
-        if name.trim().is_empty() || password.trim().is_empty() || !permissions.split(',').all(is_grant) {
-            return Err(FORM);
+        let (name, password) = login.split_once(':').ok_or(FORMAT_HINT)?;
+        let is_valid_grant =
+            |grant: &str| grant.split_once(':').is_some_and(|(_, actions)| actions.chars().all(|c| "rw*".contains(c)));
+        if name.trim().is_empty() || password.trim().is_empty() || !permissions.split(',').all(is_valid_grant) {
+            return Err(FORMAT_HINT);
         }
-        Ok(Self { permissions: permissions.replace(' ', ""), ..Self::almighty(name, password) })
+        Ok(Self { permissions: permissions.replace(' ', ""), ..Self::admin(name, password) })
     }
 }
 

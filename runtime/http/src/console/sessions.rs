@@ -1,7 +1,7 @@
 //! Sessions are JSON Web Tokens (http-api 15.1). Only our own are ever read, so the header is a constant and chooses nothing.
 
-use super::limits::ENDED_MAX;
-use super::{Account, ManagerOptions};
+use super::limits::REVOKED_SESSIONS_MAX;
+use super::{Account, ConsoleOptions};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use hmac::{Hmac, Mac};
@@ -31,7 +31,7 @@ pub struct Claims {
 
 /// The content of [`FILE`].
 #[derive(Clone, Serialize, Deserialize)]
-struct Kept {
+struct StoredState {
     secret: String,
     /// `iat` and `jti` of sessions that were signed out, by account: none can push out those of another.
     ended: BTreeMap<String, BTreeSet<(u64, String)>>,
@@ -43,85 +43,89 @@ pub struct Sessions {
     secret: String,
     issuer: String,
     lifetime: Duration,
-    kept: Mutex<Kept>,
+    stored: Mutex<StoredState>,
     /// Held while the file is written, which no request should wait for.
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
 }
 
-fn random() -> Result<String, String> {
+fn random_token() -> Result<String, String> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes).map_err(|e| format!("the operating system gives no random numbers: {e}"))?;
     Ok(BASE64.encode(bytes))
 }
 
-fn write(dir: &Path, kept: &Kept) -> Result<(), String> {
-    let text = file::seal(&format!("{}\n", serde_json::json!(kept)));
-    file::replace(dir, FILE, text.as_bytes()).map_err(|e| e.to_string())
+fn write_state(dir: &Path, stored: &StoredState) -> Result<(), String> {
+    let text = file::append_checksum(&format!("{}\n", serde_json::json!(stored)));
+    file::write_atomic(dir, FILE, text.as_bytes()).map_err(|e| e.to_string())
 }
 
 impl Sessions {
     /// Makes the secret at the first start, and when its file is damaged: that costs no more than a login.
-    pub fn open(dir: &Path, options: &ManagerOptions) -> Result<Self, String> {
-        let found = file::read_sealed(&dir.join(FILE)).ok().flatten().and_then(|text| serde_json::from_str(&text).ok());
-        let kept = match found {
-            Some(kept) => kept,
+    pub fn open(dir: &Path, options: &ConsoleOptions) -> Result<Self, String> {
+        let loaded =
+            file::read_checksummed(&dir.join(FILE)).ok().flatten().and_then(|text| serde_json::from_str(&text).ok());
+        let stored = match loaded {
+            Some(stored) => stored,
             None => {
-                let new = Kept { secret: random()?, ended: BTreeMap::new() };
-                write(dir, &new)?;
+                let new = StoredState { secret: random_token()?, ended: BTreeMap::new() };
+                write_state(dir, &new)?;
                 new
             }
         };
         Ok(Self {
             dir: dir.to_owned(),
-            secret: options.secret.clone().unwrap_or_else(|| kept.secret.clone()),
+            secret: options.secret.clone().unwrap_or_else(|| stored.secret.clone()),
             issuer: options.issuer.clone(),
-            lifetime: options.session,
-            kept: Mutex::new(kept),
-            writing: Mutex::default(),
+            lifetime: options.session_lifetime,
+            stored: Mutex::new(stored),
+            write_lock: Mutex::default(),
         })
     }
 
     /// The password is part of the key: a new one ends the account's sessions, and a `jwt.secret` copied from a sample forges none.
-    fn mac(&self, account: &Account, signed: &str) -> Hmac<Sha256> {
-        let key = [self.secret.as_bytes(), &account.password].concat();
-        Hmac::<Sha256>::new_from_slice(&key).expect("HMAC takes keys of any length").chain_update(signed)
+    fn mac(&self, account: &Account, signing_input: &str) -> Hmac<Sha256> {
+        let key = [self.secret.as_bytes(), &account.password_hash].concat();
+        Hmac::<Sha256>::new_from_slice(&key).expect("HMAC takes keys of any length").chain_update(signing_input)
     }
 
     /// A new token, and when it ends.
-    pub fn begin(&self, account: &Account) -> Result<(String, u64), String> {
+    pub fn issue_token(&self, account: &Account) -> Result<(String, u64), String> {
         let iat = wall_ms() / 1_000;
         let exp = iat + self.lifetime.as_secs();
-        let claims = Claims { iss: self.issuer.clone(), iat, exp, jti: random()?, username: account.name.clone() };
-        let signed = format!("{}.{}", BASE64.encode(HEADER), BASE64.encode(serde_json::json!(claims).to_string()));
-        let signature = BASE64.encode(self.mac(account, &signed).finalize().into_bytes());
-        Ok((format!("{signed}.{signature}"), exp))
+        let claims =
+            Claims { iss: self.issuer.clone(), iat, exp, jti: random_token()?, username: account.name.clone() };
+        let signing_input =
+            format!("{}.{}", BASE64.encode(HEADER), BASE64.encode(serde_json::json!(claims).to_string()));
+        let signature = BASE64.encode(self.mac(account, &signing_input).finalize().into_bytes());
+        Ok((format!("{signing_input}.{signature}"), exp))
     }
 
     /// Whose session it is, if it lasts.
-    pub fn check<'a>(&self, token: &str, accounts: &'a [Account]) -> Option<(&'a Account, Claims)> {
-        let (signed, signature) = token.rsplit_once('.')?;
-        let claims: Claims = serde_json::from_slice(&BASE64.decode(signed.split_once('.')?.1).ok()?).ok()?;
+    pub fn verify<'a>(&self, token: &str, accounts: &'a [Account]) -> Option<(&'a Account, Claims)> {
+        let (signing_input, signature) = token.rsplit_once('.')?;
+        let claims: Claims = serde_json::from_slice(&BASE64.decode(signing_input.split_once('.')?.1).ok()?).ok()?;
         let signature = BASE64.decode(signature).ok()?;
-        let mut named = accounts.iter().filter(|account| account.name == claims.username);
-        let account = named.find(|account| self.mac(account, signed).verify_slice(&signature).is_ok())?;
-        let (id, kept) = ((claims.iat, claims.jti.clone()), lock(&self.kept));
-        let ended = kept.ended.get(&claims.username);
-        let over =
-            ended.is_some_and(|ended| ended.contains(&id) || (ended.len() >= ENDED_MAX && Some(&id) < ended.first()));
-        (wall_ms() / 1_000 < claims.exp && !over).then_some((account, claims))
+        let mut candidates = accounts.iter().filter(|account| account.name == claims.username);
+        let account = candidates.find(|account| self.mac(account, signing_input).verify_slice(&signature).is_ok())?;
+        let (id, stored) = ((claims.iat, claims.jti.clone()), lock(&self.stored));
+        let revoked = stored.ended.get(&claims.username);
+        let is_revoked = revoked.is_some_and(|revoked| {
+            revoked.contains(&id) || (revoked.len() >= REVOKED_SESSIONS_MAX && Some(&id) < revoked.first())
+        });
+        (wall_ms() / 1_000 < claims.exp && !is_revoked).then_some((account, claims))
     }
 
     /// Ends a session, also for the next process. It waits for the disk.
-    pub fn end(&self, claims: Claims) -> Result<(), String> {
-        let _writing = lock(&self.writing);
-        let mut kept = lock(&self.kept);
-        let ended = kept.ended.entry(claims.username).or_default();
-        ended.insert((claims.iat, claims.jti));
-        if ended.len() > ENDED_MAX {
-            ended.pop_first();
+    pub fn revoke(&self, claims: Claims) -> Result<(), String> {
+        let _write_guard = lock(&self.write_lock);
+        let mut stored = lock(&self.stored);
+        let revoked = stored.ended.entry(claims.username).or_default();
+        revoked.insert((claims.iat, claims.jti));
+        if revoked.len() > REVOKED_SESSIONS_MAX {
+            revoked.pop_first();
         }
-        let copy = kept.clone();
-        drop(kept);
-        write(&self.dir, &copy)
+        let copy = stored.clone();
+        drop(stored);
+        write_state(&self.dir, &copy)
     }
 }

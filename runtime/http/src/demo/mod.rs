@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use wukong_net::cluster::Addresses;
 use wukong_net::reactor::listen::bind;
-use wukong_net::tls::{Site, Tls};
+use wukong_net::tls::{HttpPort, Tls};
 use wukong_util::access::Host;
 
 static PAGE: Page = page!("chat");
@@ -29,7 +29,7 @@ const PAGE_HOST: &str = "{host}";
 
 /// What the operator chose.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct DemoOptions {
     /// None: [`DEFAULT_ADDR`], if that is free.
     pub addr: Option<SocketAddr>,
     /// Where browsers reach the HTTP API, without a slash at its end.
@@ -55,49 +55,54 @@ pub struct Endpoints {
 }
 
 /// The open port.
-pub struct Demo {
+pub struct DemoServer {
     listener: TcpListener,
     /// Where it really listens.
     pub addr: SocketAddr,
     /// How many it may have open. They are taken from those of the HTTP API.
-    pub connections: usize,
+    pub connections_max: usize,
     api_url: Option<String>,
 }
 
-impl Demo {
+impl DemoServer {
     /// None: its default address is taken, which must not keep a second server from starting.
     ///
     /// # Errors
     /// An address that the operator chose cannot be had.
-    pub fn listen(options: &Options, api_connections: usize) -> io::Result<Option<Self>> {
-        let connections = (api_connections / 8).clamp(limits::CONNECTIONS_MIN, limits::CONNECTIONS_MAX);
-        let opened = bind::listeners(options.addr.unwrap_or(DEFAULT_ADDR), 1).and_then(|(mut listeners, addr)| {
+    pub fn listen(options: &DemoOptions, api_connections: usize) -> io::Result<Option<Self>> {
+        let connections_max = (api_connections / 8).clamp(limits::CONNECTIONS_MIN, limits::CONNECTIONS_MAX);
+        let result = bind::listeners(options.addr.unwrap_or(DEFAULT_ADDR), 1).and_then(|(mut listeners, addr)| {
             let listener = listeners.remove(0);
             listener.set_nonblocking(true)?;
-            Ok(Self { listener: TcpListener::from_std(listener)?, addr, connections, api_url: options.api_url.clone() })
+            Ok(Self {
+                listener: TcpListener::from_std(listener)?,
+                addr,
+                connections_max,
+                api_url: options.api_url.clone(),
+            })
         });
-        match (opened, options.addr) {
+        match (result, options.addr) {
             (Err(error), Some(_)) => Err(error),
-            (opened, _) => Ok(opened.ok()),
+            (result, _) => Ok(result.ok()),
         }
     }
 
     /// Serves until `stop`, on the caller's runtime: visitors take no time from the HTTP API.
-    pub fn spawn(self, tls: &Tls, endpoints: &Endpoints, stop: watch::Receiver<bool>) {
+    pub fn spawn(self, tls: &Tls, endpoints: &Endpoints, shutdown: watch::Receiver<bool>) {
         tokio::spawn(api::serve(
             self.listener,
-            tls.https(Site::Demo),
+            tls.https_credentials(HttpPort::Demo),
             router(self.api_url, endpoints),
-            self.connections,
+            self.connections_max,
             api::HEAD_TIMEOUT,
-            stop,
+            shutdown,
         ));
     }
 }
 
 /// `/settings.json`, which `web/chat/src/server.ts` reads. Anybody may.
 #[derive(Clone, Serialize)]
-struct Settings {
+struct PageSettings {
     ws_url: String,
     api_url: String,
     /// What a page that came over TLS takes in their place. Empty if there is nothing else.
@@ -107,21 +112,23 @@ struct Settings {
     wants_manager_token: bool,
 }
 
-fn router(api_url: Option<String>, at: &Endpoints) -> Router {
-    let https_api = (api_url.is_none() && at.https).then_some(at.http);
+fn router(api_url: Option<String>, endpoints: &Endpoints) -> Router {
+    let https_api = (api_url.is_none() && endpoints.https).then_some(endpoints.http);
     // All ports have one certificate, and the page's host is a name in it.
-    let secure = |scheme, bound: SocketAddr| format!("{scheme}://{PAGE_HOST}:{}", bound.port());
-    let settings = Settings {
+    let secure_url = |scheme, bound: SocketAddr| format!("{scheme}://{PAGE_HOST}:{}", bound.port());
+    let settings = PageSettings {
         // What `/route` only guesses is wrong behind a tunnel or in a container, where the page's own host is right.
-        ws_url: at.websocket.map_or_else(|| at.advertised.ws_addr.clone(), |bound| url("ws", bound)),
-        wss_url: at.wss.map_or_else(|| at.advertised.wss_addr.clone(), |bound| secure("wss", bound)),
-        https_api_url: https_api.map(|bound| secure("https", bound)).unwrap_or_default(),
-        api_url: api_url.unwrap_or_else(|| url("http", at.http)),
-        wants_token: at.token_auth,
-        wants_manager_token: at.manager_token,
+        ws_url: endpoints
+            .websocket
+            .map_or_else(|| endpoints.advertised.ws_addr.clone(), |bound| browser_url("ws", bound)),
+        wss_url: endpoints.wss.map_or_else(|| endpoints.advertised.wss_addr.clone(), |bound| secure_url("wss", bound)),
+        https_api_url: https_api.map(|bound| secure_url("https", bound)).unwrap_or_default(),
+        api_url: api_url.unwrap_or_else(|| browser_url("http", endpoints.http)),
+        wants_token: endpoints.token_auth,
+        wants_manager_token: endpoints.manager_token,
     };
     let urls = [&settings.ws_url, &settings.wss_url, &settings.api_url, &settings.https_api_url];
-    let sources: Vec<String> = urls.into_iter().filter_map(|url| policy_source(url)).collect();
+    let sources: Vec<String> = urls.into_iter().filter_map(|url| csp_source(url)).collect();
     PAGE.router(&format!("'self' {}", sources.join(" ")))
         .route("/settings.json", get(move || async move { Json(settings) }))
         // Where the reference has its page.
@@ -130,7 +137,7 @@ fn router(api_url: Option<String>, at: &Endpoints) -> Router {
 }
 
 /// How a browser reaches a port of this node. To one on another machine, 127.0.0.1 would be somebody else.
-fn url(scheme: &str, bound: SocketAddr) -> String {
+fn browser_url(scheme: &str, bound: SocketAddr) -> String {
     if bound.ip().is_unspecified() || bound.ip() == Ipv4Addr::LOCALHOST {
         format!("{scheme}://{PAGE_HOST}:{}", bound.port())
     } else {
@@ -139,10 +146,10 @@ fn url(scheme: &str, bound: SocketAddr) -> String {
 }
 
 /// What a content security policy has to allow for a URL. It cannot name the page's host with another port, nor an address of IPv6.
-fn policy_source(url: &str) -> Option<String> {
+fn csp_source(url: &str) -> Option<String> {
     let url = url.replace(PAGE_HOST, "[::]");
     let (scheme, rest) = url.split_once("://")?;
-    let (host, port) = Host::with_port(rest.split(['/', '?']).next()?)?;
+    let (host, port) = Host::parse_with_port(rest.split(['/', '?']).next()?)?;
     let host = if matches!(host, Host::Address(IpAddr::V6(_))) { "*".to_owned() } else { host.to_string() };
     Some(format!("{scheme}://{host}{}", port.map(|port| format!(":{port}")).unwrap_or_default()))
 }

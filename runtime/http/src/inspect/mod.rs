@@ -6,10 +6,10 @@
 pub mod limits;
 mod lists;
 mod locate;
-mod person;
+mod user;
 
-pub use lists::{Listing, Name, Page};
-pub use locate::{Located, Wanted};
+pub use lists::{EntityKey, ListPage, ListQuery};
+pub use locate::{LocateResult, MessageQuery};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -20,97 +20,105 @@ use tokio::time::timeout;
 use wukong_api::error::{Refusal, StoreFault};
 use wukong_api::ids::SlotId;
 use wukong_api::status::SlotReport;
-use wukong_api::store::rows::Format;
+use wukong_api::store::rows::RowFormat;
 use wukong_api::store::{Family, Snapshot};
 use wukong_net::inbox::{Control, Inbox};
 use wukong_storage::Storage;
 
 /// What a node is asked about some of its slots. No text in it is longer than [`limits::TEXT_MAX`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Inspection {
+pub enum InspectRequest {
     /// Answer: [`Page`].
-    Channels(Listing),
+    Channels(ListQuery),
     /// Answer: [`Page`].
-    Users(Listing),
-    /// Answer: [`Located`].
-    Message(Wanted),
+    Users(ListQuery),
+    /// Answer: [`LocateResult`].
+    Message(MessageQuery),
     /// The registered devices of this uid.
     Devices(String),
     /// A user's row for a channel, in the user's slot.
-    Position { uid: String, channel: Name },
+    Position { uid: String, channel: EntityKey },
     /// On which of a channel's lists a user is, in the channel's slot.
-    Lists { uid: String, channel: Name },
+    Lists { uid: String, channel: EntityKey },
 }
 
 /// Answers inspections at one node.
 pub struct Inspector {
     storage: Arc<Storage>,
     inboxes: Vec<Arc<Inbox>>,
-    readers: Arc<Semaphore>,
+    reader_permits: Arc<Semaphore>,
 }
 
 impl Inspector {
     #[must_use]
     pub fn new(storage: Arc<Storage>, inboxes: Vec<Arc<Inbox>>) -> Self {
-        Self { storage, inboxes, readers: Arc::new(Semaphore::new(limits::READERS)) }
+        Self { storage, inboxes, reader_permits: Arc::new(Semaphore::new(limits::READER_THREADS)) }
     }
 
     /// # Errors
     /// Others keep all readers busy, or the store cannot be read.
-    pub async fn answer(&self, slots: Vec<SlotId>, inspection: Inspection) -> Result<Value, Refusal> {
-        let turn = timeout(limits::WAIT, self.readers.clone().acquire_owned()).await.map_err(|_| Refusal::Busy)?;
+    pub async fn handle(&self, slots: Vec<SlotId>, request: InspectRequest) -> Result<Value, Refusal> {
+        let permit = timeout(limits::WAIT_TIMEOUT, self.reader_permits.clone().acquire_owned())
+            .await
+            .map_err(|_| Refusal::Busy)?;
         let storage = self.storage.clone();
-        let reading = tokio::task::spawn_blocking(move || {
+        let task = tokio::task::spawn_blocking(move || {
             // Held here, since the reading goes on when the caller has left.
-            let _turn = turn;
-            storage.inspect(|store| read(store, &slots, &inspection))
+            let _permit = permit;
+            storage.inspect(|store| execute(store, &slots, &request))
         });
-        reading.await.map_err(|_| Refusal::Busy)?.map_err(Refusal::Store)
+        task.await.map_err(|_| Refusal::Busy)?.map_err(Refusal::Store)
     }
 
     /// The slots that this node leads.
     ///
     /// # Errors
     /// A shard does not answer.
-    pub async fn slots(&self) -> Result<Vec<SlotReport>, Refusal> {
-        let mut all = Vec::new();
+    pub async fn slot_reports(&self) -> Result<Vec<SlotReport>, Refusal> {
+        let mut all_reports = Vec::new();
         for inbox in &self.inboxes {
-            let (to, reports) = oneshot::channel();
-            inbox.control(Control::Slots(to));
-            all.extend(timeout(limits::WAIT, reports).await.ok().and_then(Result::ok).ok_or(Refusal::Busy)?);
+            let (reply_to, response) = oneshot::channel();
+            inbox.push_control(Control::SlotReports(reply_to));
+            all_reports
+                .extend(timeout(limits::WAIT_TIMEOUT, response).await.ok().and_then(Result::ok).ok_or(Refusal::Busy)?);
         }
-        Ok(all)
+        Ok(all_reports)
     }
 }
 
-type Read<T> = Result<T, StoreFault>;
+type ReadResult<T> = Result<T, StoreFault>;
 
-fn read(store: &dyn Snapshot, slots: &[SlotId], inspection: &Inspection) -> Read<Value> {
+fn execute(store: &dyn Snapshot, slots: &[SlotId], request: &InspectRequest) -> ReadResult<Value> {
     let Some(&slot) = slots.first() else { return Ok(Value::Null) };
-    Ok(match inspection {
-        Inspection::Channels(listing) => json!(lists::channels(store, slots, listing)?),
-        Inspection::Users(listing) => json!(lists::users(store, slots, listing)?),
-        Inspection::Message(wanted) => json!(locate::locate(store, slots, wanted)?),
-        Inspection::Devices(uid) => person::devices(store, slot, uid)?,
-        Inspection::Position { uid, channel } => person::position(store, slot, uid, &channel.key())?,
-        Inspection::Lists { uid, channel } => person::lists(store, slot, uid, &channel.key())?,
+    Ok(match request {
+        InspectRequest::Channels(query) => json!(lists::list_channels(store, slots, query)?),
+        InspectRequest::Users(query) => json!(lists::list_users(store, slots, query)?),
+        InspectRequest::Message(query) => json!(locate::locate(store, slots, query)?),
+        InspectRequest::Devices(uid) => user::read_devices(store, slot, uid)?,
+        InspectRequest::Position { uid, channel } => user::read_position(store, slot, uid, &channel.channel_key())?,
+        InspectRequest::Lists { uid, channel } => user::read_list_entries(store, slot, uid, &channel.channel_key())?,
     })
 }
 
-fn decode<T: Format>(row: &Bytes) -> Read<T> {
+fn decode<T: RowFormat>(row: &Bytes) -> ReadResult<T> {
     T::decode(row).map_err(|_| StoreFault::Corrupt)
 }
 
-fn row<T: Format>(store: &dyn Snapshot, family: Family, key: &[u8]) -> Read<Option<T>> {
+fn get_row<T: RowFormat>(store: &dyn Snapshot, family: Family, key: &[u8]) -> ReadResult<Option<T>> {
     store.get(family, key)?.as_ref().map(decode).transpose()
 }
 
 /// The first rows of a range.
-fn rows(store: &dyn Snapshot, family: Family, (from, to): (Bytes, Bytes), most: usize) -> Read<Vec<(Bytes, Bytes)>> {
+fn scan_rows(
+    store: &dyn Snapshot,
+    family: Family,
+    (from, to): (Bytes, Bytes),
+    limit: usize,
+) -> ReadResult<Vec<(Bytes, Bytes)>> {
     let mut rows = Vec::new();
     store.scan(family, &from, &to, false, &mut |key, value| {
         rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-        rows.len() < most
+        rows.len() < limit
     })?;
     Ok(rows)
 }

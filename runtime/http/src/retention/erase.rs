@@ -1,19 +1,19 @@
 //! A channel or a user with everything. A dry run walks the same way and counts, so after an erasure it is the proof that nothing is left.
 
-use super::{Retention, UNEXPECTED};
+use super::{Retention, UNEXPECTED_RESPONSE};
 use serde::Serialize;
-use wukong_api::api::retention::{RetentionAnswer, RetentionRequest, Selection};
-use wukong_api::api::{ApiAnswer, ApiRequest, ListChange};
+use wukong_api::api::retention::{RetentionRequest, RetentionResponse, Selection};
+use wukong_api::api::{ApiRequest, ApiResponse, ListChange};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, SlotId, channel, kind};
-use wukong_api::store::lists::List;
+use wukong_api::store::lists::ListKind;
 use wukong_proto::Text;
 
-const EVERYTHING: Selection = Selection::Range { from: 1, to: u64::MAX };
+const ALL_MESSAGES: Selection = Selection::Range { from: 1, to: u64::MAX };
 
 /// What went, or would go.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Erased {
+pub struct EraseStats {
     pub messages: u64,
     /// Of lists of members, and of deny and allow lists.
     pub list_entries: u64,
@@ -22,65 +22,73 @@ pub struct Erased {
 }
 
 impl Retention {
-    async fn change(&self, request: ApiRequest, dry_run: bool) -> Result<(), Refusal> {
-        if dry_run { Ok(()) } else { self.ask(request).await.map(drop) }
+    async fn apply_change(&self, request: ApiRequest, dry_run: bool) -> Result<(), Refusal> {
+        if dry_run { Ok(()) } else { self.call_with_retries(request).await.map(drop) }
     }
 
     /// Returns how many were on them.
-    async fn empty_lists(&self, channel: &ChannelKey, dry_run: bool) -> Result<u64, Refusal> {
-        let ApiAnswer::Channel(record) = self.ask(ApiRequest::ReadChannel { channel: channel.clone() }).await? else {
-            return Err(UNEXPECTED);
+    async fn clear_lists(&self, channel: &ChannelKey, dry_run: bool) -> Result<u64, Refusal> {
+        let ApiResponse::Channel(record) =
+            self.call_with_retries(ApiRequest::ReadChannel { channel: channel.clone() }).await?
+        else {
+            return Err(UNEXPECTED_RESPONSE);
         };
         let record = record.unwrap_or_default();
-        for list in List::ALL.into_iter().filter(|list| record.list(*list).count > 0) {
+        for list in ListKind::ALL.into_iter().filter(|list| record.list(*list).count > 0) {
             let (channel, change) = (channel.clone(), ListChange::Set(Vec::new()));
-            self.change(ApiRequest::ChangeList { channel, list, change }, dry_run).await?;
+            self.apply_change(ApiRequest::ChangeList { channel, list, change }, dry_run).await?;
         }
         Ok(record.lists.iter().map(|list| list.count).sum())
     }
 
     /// The members go first, so that they write no more.
-    pub(crate) async fn erase_channel(&self, key: &ChannelKey, dry_run: bool) -> Result<Erased, Refusal> {
-        let list_entries = if kind::pair(key).is_some() { 0 } else { self.empty_lists(key, dry_run).await? };
-        let commands = ChannelKey { id: channel::command(&key.id), kind: key.kind };
-        let messages =
-            self.delete(key.clone(), EVERYTHING, dry_run).await? + self.delete(commands, EVERYTHING, dry_run).await?;
-        let rule = RetentionRequest::SetRule { scope: key.clone(), rule: None };
-        self.change(ApiRequest::Retention(Box::new(rule)), dry_run).await?;
-        Ok(Erased { messages, list_entries, ..Erased::default() })
+    pub(crate) async fn erase_channel(&self, key: &ChannelKey, dry_run: bool) -> Result<EraseStats, Refusal> {
+        let list_entries = if kind::pair(key).is_some() { 0 } else { self.clear_lists(key, dry_run).await? };
+        let command_channel = ChannelKey { id: channel::command_id(&key.id), kind: key.kind };
+        let messages = self.delete(key.clone(), ALL_MESSAGES, dry_run).await?
+            + self.delete(command_channel, ALL_MESSAGES, dry_run).await?;
+        let remove_rule = RetentionRequest::SetRule { scope: key.clone(), rule: None };
+        self.apply_change(ApiRequest::Retention(Box::new(remove_rule)), dry_run).await?;
+        Ok(EraseStats { messages, list_entries, ..EraseStats::default() })
     }
 
     /// Every channel is looked at: a user may have written where they never were a member.
-    pub(crate) async fn erase_user(&self, uid: &Text, dry_run: bool) -> Result<Erased, Refusal> {
+    pub(crate) async fn erase_user(&self, uid: &Text, dry_run: bool) -> Result<EraseStats, Refusal> {
         channel::check_uid(uid).map_err(Refusal::invalid)?;
-        self.change(ApiRequest::QuitDevices { uid: uid.clone(), flags: (0..=u8::MAX).collect() }, dry_run).await?;
-        let mut erased =
-            Erased { list_entries: self.empty_lists(&channel::person(uid), dry_run).await?, ..Erased::default() };
+        self.apply_change(ApiRequest::QuitDevices { uid: uid.clone(), flags: (0..=u8::MAX).collect() }, dry_run)
+            .await?;
+        let mut stats = EraseStats {
+            list_entries: self.clear_lists(&channel::person_key(uid), dry_run).await?,
+            ..EraseStats::default()
+        };
         for slot in (0..self.slots).map(SlotId) {
-            erased.list_entries += self.unlist(slot, uid, dry_run).await?;
-            erased.messages += self.delete_messages(slot, uid, dry_run).await?;
+            stats.list_entries += self.remove_from_lists(slot, uid, dry_run).await?;
+            stats.messages += self.delete_user_messages(slot, uid, dry_run).await?;
         }
         // Last, because leaving a list writes a row of theirs.
         let mut after = None;
         loop {
-            let answer = self.step(RetentionRequest::Forget { uid: uid.clone(), after, dry_run }).await?;
-            let RetentionAnswer::Forget { devices, conversations, next } = answer else { return Err(UNEXPECTED) };
-            (erased.devices, erased.conversations) = (erased.devices + devices, erased.conversations + conversations);
+            let response =
+                self.call_retention(RetentionRequest::EraseUser { uid: uid.clone(), after, dry_run }).await?;
+            let RetentionResponse::EraseUser { devices, conversations, next } = response else {
+                return Err(UNEXPECTED_RESPONSE);
+            };
+            (stats.devices, stats.conversations) = (stats.devices + devices, stats.conversations + conversations);
             after = next;
             if after.is_none() {
-                return Ok(erased);
+                return Ok(stats);
             }
         }
     }
 
-    async fn unlist(&self, slot: SlotId, uid: &Text, dry_run: bool) -> Result<u64, Refusal> {
+    async fn remove_from_lists(&self, slot: SlotId, uid: &Text, dry_run: bool) -> Result<u64, Refusal> {
         let (mut count, mut after) = (0, None);
         loop {
-            let answer = self.step(RetentionRequest::Lists { slot, uid: uid.clone(), after }).await?;
-            let RetentionAnswer::Lists { on, next } = answer else { return Err(UNEXPECTED) };
-            for (channel, list) in on {
+            let response = self.call_retention(RetentionRequest::Lists { slot, uid: uid.clone(), after }).await?;
+            let RetentionResponse::Lists { lists, next } = response else { return Err(UNEXPECTED_RESPONSE) };
+            for (channel, list) in lists {
                 let change = ListChange::Remove(vec![uid.clone()]);
-                self.change(ApiRequest::ChangeList { channel, list, change }, dry_run).await?;
+                self.apply_change(ApiRequest::ChangeList { channel, list, change }, dry_run).await?;
                 count += 1;
             }
             after = next;
@@ -91,12 +99,13 @@ impl Retention {
     }
 
     /// All of the channels that are named after them, and their own of the others.
-    async fn delete_messages(&self, slot: SlotId, uid: &Text, dry_run: bool) -> Result<u64, Refusal> {
+    async fn delete_user_messages(&self, slot: SlotId, uid: &Text, dry_run: bool) -> Result<u64, Refusal> {
         let (mut count, mut after) = (0, None);
-        while let Some(channels) = self.channels(slot, &mut after).await? {
+        while let Some(channels) = self.next_channel_page(slot, &mut after).await? {
             for key in channels {
-                let theirs = kind::participants(&key, false).chain(kind::visitor(&key)).any(|named| named == &**uid);
-                let selection = if theirs { EVERYTHING } else { Selection::Sender(uid.clone()) };
+                let is_own_channel =
+                    kind::participants(&key, false).chain(kind::visitor(&key)).any(|participant| participant == &**uid);
+                let selection = if is_own_channel { ALL_MESSAGES } else { Selection::Sender(uid.clone()) };
                 count += self.delete(key, selection, dry_run).await?;
             }
         }

@@ -16,68 +16,68 @@
 //!   port belongs into a network that only the nodes reach.
 
 mod dial;
-mod enquiry;
 mod handshake;
-mod hub;
+mod link_manager;
+mod node_rpc;
 mod queue;
 mod stats;
-mod strangers;
 mod stream;
 #[cfg(all(test, not(madsim)))]
 mod tests;
 #[cfg(not(madsim))]
 pub mod thread;
+mod unauthenticated;
 mod wire;
 
-pub use enquiry::{ENQUIRY, Enquiries, Questions, Unanswered};
-pub use stats::PeerSample;
-pub use strangers::AUTH_TIMEOUT;
+pub use node_rpc::{IncomingRpcs, RPC_TIMEOUT, RpcTransport, RpcTransportError};
+pub use stats::PeerStats;
+pub use unauthenticated::AUTH_TIMEOUT;
 pub use wire::Listener;
 
 use crate::inbox::Inbox;
 use crate::tls::Credentials;
 use bytes::Bytes;
-use hub::Hub;
+use link_manager::LinkManager;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use strangers::Strangers;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
+use unauthenticated::UnauthenticatedConns;
 use wukong_api::ids::{Incarnation, LinkClass, NodeId, PeerProcess, StoreId};
-use wukong_api::rng::Stream;
+use wukong_api::rng::RngStream;
 use wukong_proto::hello::HANDSHAKE_MAX;
 
 /// Bytes of one message on a stream at most: beyond it the link ends.
 pub const FRAME_MAX: usize = 16 << 20;
 /// Bytes that may wait on the mail stream. The windows of all shards together leave room for their receipts.
-const MAIL_QUEUE: usize = 64 << 20;
-const _: () = assert!(2 * wukong_api::limits::MAIL_WINDOW <= MAIL_QUEUE);
+const SHARD_MSG_QUEUE_BYTES: usize = 64 << 20;
+const _: () = assert!(2 * wukong_api::limits::SHARD_LINK_WINDOW <= SHARD_MSG_QUEUE_BYTES);
 /// Opening a connection may take this long.
-const CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A handshake, and then the wait for the other streams of the link, may take this long each.
-const FORMING: Duration = Duration::from_secs(3);
+const LINK_SETUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a refused side has to read why.
-const LINGER: Duration = Duration::from_millis(500);
+const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time between two pings (cluster-and-raft 4.20).
-const PING: Duration = Duration::from_millis(500);
+const PING_INTERVAL: Duration = Duration::from_millis(500);
 /// Nothing heard on the control stream for this long: the link ends.
-const SILENCE: Duration = Duration::from_secs(3);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Bytes in flight on a stream before its reader takes them.
 #[cfg(not(madsim))]
-const WINDOW: u32 = 4 << 20;
+const HTTP2_WINDOW_BYTES: u32 = 4 << 20;
 /// How often is looked for connections that had time enough to greet.
-const LOOK: Duration = Duration::from_secs(1);
+const AUTH_EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Room in a queue while the handshake goes on.
-const fn limit_of_handshakes() -> usize {
+const fn handshake_queue_bytes() -> usize {
     4 * HANDSHAKE_MAX
 }
 
 /// This process, as its peers see it.
 #[derive(Clone, Copy, Debug)]
-pub struct Local {
+pub struct LocalProcess {
     pub cluster: u128,
     pub node: NodeId,
     pub store: StoreId,
@@ -95,7 +95,7 @@ pub struct PeerLimits {
     pub inbox_bytes: usize,
     /// Accepted connections that have not proved yet that they know the secret; beyond it the one that has waited longest is
     /// closed.
-    pub strangers: usize,
+    pub unauthenticated_max: usize,
     /// The time after which an unauthenticated connection is closed.
     pub auth_timeout: Duration,
 }
@@ -103,9 +103,9 @@ pub struct PeerLimits {
 impl Default for PeerLimits {
     fn default() -> Self {
         Self {
-            queue_bytes: [16 << 20, 64 << 20, 16 << 20, MAIL_QUEUE],
+            queue_bytes: [16 << 20, 64 << 20, 16 << 20, SHARD_MSG_QUEUE_BYTES],
             inbox_bytes: 64 << 20,
-            strangers: 128,
+            unauthenticated_max: 128,
             auth_timeout: AUTH_TIMEOUT,
         }
     }
@@ -114,7 +114,7 @@ impl Default for PeerLimits {
 /// What the links are made of.
 #[derive(Clone)]
 pub struct PeersConfig {
-    pub local: Local,
+    pub local: LocalProcess,
     /// Known to all nodes of the cluster and to nobody else.
     pub secret: Vec<u8>,
     /// The other nodes with their addresses (host:port). Others are refused.
@@ -131,9 +131,9 @@ pub struct Admission {
     /// These nodes are linked only if they have these stores.
     pub stores: BTreeMap<NodeId, StoreId>,
     /// Fingerprint of the settings that must be equal.
-    pub settings: u64,
+    pub settings_fingerprint: u64,
     /// Without it enquiries are refused.
-    pub enquiries: Option<Arc<Enquiries>>,
+    pub rpc_transport: Option<Arc<RpcTransport>>,
     /// With them every connection has TLS, and both of its ends show a certificate.
     pub tls: Option<Arc<Credentials>>,
 }
@@ -147,19 +147,19 @@ pub struct PeerStatus {
     /// The process at the other end of an open link.
     pub up: Option<PeerProcess>,
     /// Why the last link ended or could not be opened; none while it is up.
-    pub trouble: Option<String>,
+    pub last_error: Option<String>,
 }
 
 /// A hand on the links; each reactor has its own. Sending never waits.
 pub struct Peers {
-    hub: Arc<Hub>,
+    manager: Arc<LinkManager>,
     /// What this reactor has sent since its last flush.
-    gathered: BTreeMap<(NodeId, LinkClass), Vec<Bytes>>,
+    buffered: BTreeMap<(NodeId, LinkClass), Vec<Bytes>>,
 }
 
 impl Clone for Peers {
     fn clone(&self) -> Self {
-        Self { hub: self.hub.clone(), gathered: BTreeMap::new() }
+        Self { manager: self.manager.clone(), buffered: BTreeMap::new() }
     }
 }
 
@@ -167,58 +167,58 @@ impl Peers {
     /// No link yet: [`run`] opens them. `inboxes` are those of all shards of this node, by number.
     #[must_use]
     pub fn new(config: PeersConfig, inboxes: Vec<Arc<Inbox>>) -> Self {
-        Self { hub: Hub::new(config, inboxes), gathered: BTreeMap::new() }
+        Self { manager: LinkManager::new(config, inboxes), buffered: BTreeMap::new() }
     }
 
     /// Frames for one stream leave in the order of the calls, with the next [`flush`](Self::flush). Without an open link
     /// they are dropped; nobody is told.
     #[inline]
     pub fn send(&mut self, to: NodeId, class: LinkClass, frame: Bytes) {
-        self.gathered.entry((to, class)).or_default().push(frame);
+        self.buffered.entry((to, class)).or_default().push(frame);
     }
 
     /// Hands over what was sent: each stream is woken once.
     #[inline]
     pub fn flush(&mut self) {
-        for ((to, class), frames) in &mut self.gathered {
+        for ((to, class), frames) in &mut self.buffered {
             if !frames.is_empty() {
-                self.hub.send(*to, *class, frames);
+                self.manager.send(*to, *class, frames);
             }
         }
     }
 
     /// Ends the link to this process; it is opened again as after any loss.
     pub fn reset(&self, to: NodeId, incarnation: Incarnation) {
-        self.hub.reset(to, incarnation);
+        self.manager.reset(to, incarnation);
     }
 
     /// How many nodes have a lower id than this one, and how many there are in all.
     #[must_use]
     pub fn rank(&self) -> (usize, usize) {
-        (self.hub.peers.range(..self.hub.local.node).count(), self.hub.peers.len() + 1)
+        (self.manager.peers.range(..self.manager.local.node).count(), self.manager.peers.len() + 1)
     }
 
     #[must_use]
     pub fn status(&self) -> Vec<PeerStatus> {
-        self.hub.status()
+        self.manager.status()
     }
 
     /// Tells the other nodes that this one was asked to stop, so that they do not report a crash.
-    pub fn announce_stop(&self) {
-        self.hub.announce_stop();
+    pub fn announce_shutdown(&self) {
+        self.manager.announce_shutdown();
     }
 
     #[must_use]
-    pub fn sample(&self) -> PeerSample {
-        self.hub.stats.sample()
+    pub fn stats(&self) -> PeerStats {
+        self.manager.stats.snapshot()
     }
 }
 
 /// Never returns.
-async fn expire_strangers(strangers: Arc<Strangers>) {
+async fn expire_unauthenticated(unauthenticated: Arc<UnauthenticatedConns>) {
     loop {
-        sleep(LOOK).await;
-        strangers.expire(Instant::now());
+        sleep(AUTH_EXPIRY_INTERVAL).await;
+        unauthenticated.expire(Instant::now());
     }
 }
 
@@ -226,31 +226,35 @@ async fn expire_strangers(strangers: Arc<Strangers>) {
 ///
 /// # Errors
 /// The listener cannot be used.
-pub async fn run(peers: Peers, listener: Listener, mut stop: watch::Receiver<bool>) -> io::Result<()> {
-    let hub = peers.hub;
+pub async fn run(peers: Peers, listener: Listener, mut shutdown: watch::Receiver<bool>) -> io::Result<()> {
+    let manager = peers.manager;
     let mut tasks = Vec::new();
-    for (node, addr) in hub.dialled() {
-        let jitter = Stream::fork(&hub.seed, &format!("peer dial {node}"));
-        tasks.push(tokio::spawn(dial::keep_linked(hub.clone(), node, addr.to_owned(), jitter)));
+    for (node, addr) in manager.peers_to_dial() {
+        let rng = RngStream::fork(&manager.seed, &format!("peer dial {node}"));
+        tasks.push(tokio::spawn(dial::dial_loop(manager.clone(), node, addr.to_owned(), rng)));
     }
-    let strangers = Strangers::new(hub.limits.strangers, hub.limits.auth_timeout, hub.stats.clone());
-    tasks.push(tokio::spawn(expire_strangers(strangers.clone())));
-    let accepted: wire::Accepted = {
-        let hub = hub.clone();
-        Arc::new(move |wire, visit| {
-            let hub = hub.clone();
-            tokio::spawn(async move { stream::accept(&hub, wire, visit).await });
+    let unauthenticated = UnauthenticatedConns::new(
+        manager.limits.unauthenticated_max,
+        manager.limits.auth_timeout,
+        manager.stats.clone(),
+    );
+    tasks.push(tokio::spawn(expire_unauthenticated(unauthenticated.clone())));
+    let on_stream: wire::StreamHandler = {
+        let manager = manager.clone();
+        Arc::new(move |stream, conn| {
+            let manager = manager.clone();
+            tokio::spawn(async move { stream::accept(&manager, stream, conn).await });
         })
     };
-    let serving = wire::serve(listener, hub.admission.tls.clone(), strangers, accepted, stop.clone());
-    let served = tokio::select! {
+    let server = wire::serve(listener, manager.admission.tls.clone(), unauthenticated, on_stream, shutdown.clone());
+    let result = tokio::select! {
         biased;
-        () = stream::stopped(&mut stop) => Ok(()),
-        served = serving => served,
+        () = stream::wait_for_shutdown(&mut shutdown) => Ok(()),
+        result = server => result,
     };
     for task in tasks {
         task.abort();
     }
-    hub.end_all();
-    served
+    manager.close_all_links();
+    result
 }

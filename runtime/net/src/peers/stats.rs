@@ -6,19 +6,19 @@ macro_rules! stats {
     ($($(#[$doc:meta])* $name:ident,)*) => {
         /// Monotonic counts since the start, written by the links and the reactors.
         #[derive(Debug, Default)]
-        pub(super) struct Stats { $(pub $name: AtomicU64,)* }
+        pub(super) struct PeerCounters { $(pub $name: AtomicU64,)* }
 
         /// What they were at one instant, each with a stable name.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-        pub struct PeerSample { $($(#[$doc])* pub $name: u64,)* }
+        pub struct PeerStats { $($(#[$doc])* pub $name: u64,)* }
 
-        impl Stats {
-            pub fn sample(&self) -> PeerSample {
-                PeerSample { $($name: self.$name.load(Relaxed),)* }
+        impl PeerCounters {
+            pub fn snapshot(&self) -> PeerStats {
+                PeerStats { $($name: self.$name.load(Relaxed),)* }
             }
         }
 
-        impl PeerSample {
+        impl PeerStats {
             /// Names and values, in declaration order.
             pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
                 [$((stringify!($name), self.$name),)*].into_iter()
@@ -36,7 +36,7 @@ stats! {
     peer_streams_refused,
     /// Connections closed because they did not prove in time that they know the secret, sent too much before, or held a place
     /// that others wanted.
-    peer_strangers_closed,
+    peer_unauthenticated_closed,
     peer_frames_out,
     peer_bytes_out,
     peer_frames_in,

@@ -1,11 +1,13 @@
 //! The life of one stream after its connection is there: greeting, waiting for its sisters, frames and pings.
 
-use super::handshake::{self, Failed};
-use super::hub::{Hub, Phase, Seat};
-use super::queue::{Cut, OutQueue};
-use super::strangers::Visit;
-use super::wire::{self, Incoming, Wire};
-use super::{CONNECT, FORMING, LINGER, PING, SILENCE, limit_of_handshakes};
+use super::handshake::{self, HandshakeError};
+use super::link_manager::{LinkManager, LinkPhase, LinkStream};
+use super::queue::{AbortOnDrop, SendQueue};
+use super::unauthenticated::InboundConn;
+use super::wire::{self, Incoming, PeerStream};
+use super::{
+    CONNECT_TIMEOUT, KEEPALIVE_TIMEOUT, LINGER_TIMEOUT, LINK_SETUP_TIMEOUT, PING_INTERVAL, handshake_queue_bytes,
+};
 use bytes::Bytes;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -17,185 +19,197 @@ use wukong_api::ids::{LinkClass, NodeId};
 use wukong_proto::hello::{Handshake, is_transport};
 
 /// Messages handed over together, if so many have arrived.
-const BATCH: usize = 256;
+const BATCH_MESSAGES: usize = 256;
 /// The same in bytes, so that a shard that is behind gets little more than it may have.
 const BATCH_BYTES: usize = 256 * 1024;
 /// How often a stream that rests because a shard is behind looks again.
-const REST: Duration = Duration::from_millis(2);
+const BACKPRESSURE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// How a stream ended.
-pub(super) struct Ended {
+pub(super) struct StreamEnd {
     /// Its link had been up.
     pub was_up: bool,
-    pub why: String,
+    pub reason: String,
 }
 
-impl Ended {
-    fn early(why: impl Into<String>) -> Self {
-        Self { was_up: false, why: why.into() }
+impl StreamEnd {
+    fn before_link_up(reason: impl Into<String>) -> Self {
+        Self { was_up: false, reason: reason.into() }
     }
 }
 
 /// Opens one stream of a link and serves it to its end.
-pub(super) async fn dial(hub: &Arc<Hub>, node: NodeId, addr: &str, class: LinkClass, link: u64) -> Ended {
-    let out = OutQueue::new(limit_of_handshakes());
-    let _cut = Cut(out.clone());
-    let incoming = match timeout(CONNECT, wire::dial(addr, hub.admission.tls.as_ref(), class, out.clone())).await {
-        Ok(Ok(incoming)) => incoming,
-        Ok(Err(why)) => return Ended::early(format!("cannot reach {addr}: {why}")),
-        Err(_) => return Ended::early(format!("cannot reach {addr}: no answer")),
-    };
-    let mut wire = Wire { out, incoming };
-    match timeout(FORMING, handshake::dial(hub, &mut wire, node, class, link)).await {
-        Ok(Ok(greeted)) => {
-            wire.incoming.prove();
-            match hub.join(&greeted, &wire.out, None) {
-                Ok(seat) => serve(hub, seat, wire.incoming).await,
-                Err(refusal) => refuse(hub, wire, Failed::Refuse(refusal)).await,
+pub(super) async fn dial(
+    manager: &Arc<LinkManager>,
+    node: NodeId,
+    addr: &str,
+    class: LinkClass,
+    link_id: u64,
+) -> StreamEnd {
+    let out = SendQueue::new(handshake_queue_bytes());
+    let _abort_guard = AbortOnDrop(out.clone());
+    let incoming =
+        match timeout(CONNECT_TIMEOUT, wire::dial(addr, manager.admission.tls.as_ref(), class, out.clone())).await {
+            Ok(Ok(incoming)) => incoming,
+            Ok(Err(reason)) => return StreamEnd::before_link_up(format!("cannot reach {addr}: {reason}")),
+            Err(_) => return StreamEnd::before_link_up(format!("cannot reach {addr}: no answer")),
+        };
+    let mut stream = PeerStream { out, incoming };
+    match timeout(LINK_SETUP_TIMEOUT, handshake::dial(manager, &mut stream, node, class, link_id)).await {
+        Ok(Ok(info)) => {
+            stream.incoming.mark_authenticated();
+            match manager.attach_stream(&info, &stream.out, None) {
+                Ok(link_stream) => serve(manager, link_stream, stream.incoming).await,
+                Err(refusal) => refuse(manager, stream, HandshakeError::RefusedLocally(refusal)).await,
             }
         }
-        Ok(Err(failed)) => refuse(hub, wire, failed).await,
-        Err(_) => Ended::early("the handshake took too long"),
+        Ok(Err(error)) => refuse(manager, stream, error).await,
+        Err(_) => StreamEnd::before_link_up("the handshake took too long"),
     }
 }
 
 /// Serves a stream that another node opened, or a stranger. Its connection ends with it.
-pub(super) async fn accept(hub: &Arc<Hub>, mut wire: Wire, visit: Arc<Visit>) {
-    let begun = Instant::now();
-    let greeted = match (timeout(FORMING, wire.hear()).await, &hub.admission.enquiries) {
-        (Ok(Ok(Handshake::Enquiry { nonce })), Some(enquiries)) => {
-            return enquiries.accept(wire, &visit, nonce).await;
-        }
-        (Ok(Ok(first)), _) => {
-            timeout(FORMING.saturating_sub(begun.elapsed()), handshake::accept(hub, &mut wire, first)).await
-        }
-        // A node does that too, with an enquiry that it no longer needs.
-        (Ok(Err(Failed::Broke(why))), _) => {
-            tracing::debug!("a stream to the peers' port ended before its greeting: {why}");
-            wire.out.cut();
-            return visit.end();
-        }
-        (Ok(Err(failed)), _) => Ok(Err(failed)),
-        (Err(late), _) => Err(late),
-    };
-    match greeted {
-        Ok(Ok(greeted)) => {
-            visit.prove();
-            wire.incoming.prove();
-            match hub.join(&greeted, &wire.out, Some(&Handshake::Welcome)) {
-                Ok(seat) => {
-                    serve(hub, seat, wire.incoming).await;
+pub(super) async fn accept(manager: &Arc<LinkManager>, mut stream: PeerStream, conn: Arc<InboundConn>) {
+    let started = Instant::now();
+    let handshake_result =
+        match (timeout(LINK_SETUP_TIMEOUT, stream.recv_handshake()).await, &manager.admission.rpc_transport) {
+            (Ok(Ok(Handshake::NodeRpc { nonce })), Some(rpc_transport)) => {
+                return rpc_transport.accept(stream, &conn, nonce).await;
+            }
+            (Ok(Ok(first_message)), _) => {
+                timeout(
+                    LINK_SETUP_TIMEOUT.saturating_sub(started.elapsed()),
+                    handshake::accept(manager, &mut stream, first_message),
+                )
+                .await
+            }
+            // A node does that too, with an enquiry that it no longer needs.
+            (Ok(Err(HandshakeError::Transport(reason))), _) => {
+                tracing::debug!("a stream to the peers' port ended before its greeting: {reason}");
+                stream.out.abort();
+                return conn.close();
+            }
+            (Ok(Err(error)), _) => Ok(Err(error)),
+            (Err(elapsed), _) => Err(elapsed),
+        };
+    match handshake_result {
+        Ok(Ok(info)) => {
+            conn.mark_authenticated();
+            stream.incoming.mark_authenticated();
+            match manager.attach_stream(&info, &stream.out, Some(&Handshake::Welcome)) {
+                Ok(link_stream) => {
+                    serve(manager, link_stream, stream.incoming).await;
                     // The end of the stream has still to leave.
-                    sleep(LINGER).await;
+                    sleep(LINGER_TIMEOUT).await;
                 }
                 Err(refusal) => {
-                    let ended = refuse(hub, wire, Failed::Refuse(refusal)).await;
-                    hub.trouble(greeted.process.node, &ended.why, true);
+                    let end = refuse(manager, stream, HandshakeError::RefusedLocally(refusal)).await;
+                    manager.record_error(info.process.node, &end.reason, true);
                 }
             }
         }
-        Ok(Err(failed)) => {
-            let ended = refuse(hub, wire, failed).await;
-            visit.tell(&ended.why);
+        Ok(Err(error)) => {
+            let end = refuse(manager, stream, error).await;
+            conn.log_failure(&end.reason);
         }
         Err(_) => {
-            wire.out.cut();
-            visit.tell("the greeting took too long");
+            stream.out.abort();
+            conn.log_failure("the greeting took too long");
         }
     }
-    visit.end();
+    conn.close();
 }
 
 /// Tells the other side, and gives it time to hear it.
-async fn refuse(hub: &Hub, mut wire: Wire, failed: Failed) -> Ended {
-    if let Failed::Refuse(refusal) = &failed {
-        super::stats::add(&hub.stats.peer_streams_refused, 1);
-        wire.out.push([Handshake::Refused(refusal.clone()).encode()]);
-        wire.out.close();
-        let drained = async { while let Ok(Some(_)) = wire.incoming.next().await {} };
-        let _ = timeout(LINGER, drained).await;
+async fn refuse(manager: &LinkManager, mut stream: PeerStream, error: HandshakeError) -> StreamEnd {
+    if let HandshakeError::RefusedLocally(refusal) = &error {
+        super::stats::add(&manager.stats.peer_streams_refused, 1);
+        stream.out.push([Handshake::Refused(refusal.clone()).encode()]);
+        stream.out.close();
+        let drain = async { while let Ok(Some(_)) = stream.incoming.next().await {} };
+        let _ = timeout(LINGER_TIMEOUT, drain).await;
     }
-    wire.out.cut();
-    Ended::early(failed.to_string())
+    stream.out.abort();
+    StreamEnd::before_link_up(error.to_string())
 }
 
 /// From the seat to the end. What arrives before the link is up waits in the stream.
-async fn serve(hub: &Arc<Hub>, seat: Seat, mut incoming: Incoming) -> Ended {
-    match timeout(FORMING, seat.link.left(Phase::Forming)).await {
-        Ok(Phase::Up) => {}
-        Ok(_) => return Ended::early("the link was given up"),
+async fn serve(manager: &Arc<LinkManager>, link_stream: LinkStream, mut incoming: Incoming) -> StreamEnd {
+    match timeout(LINK_SETUP_TIMEOUT, link_stream.link.wait_until_not(LinkPhase::Connecting)).await {
+        Ok(LinkPhase::Up) => {}
+        Ok(_) => return StreamEnd::before_link_up("the link was given up"),
         Err(_) => {
-            seat.end("not all of its streams came");
-            return Ended::early("not all streams of the link came");
+            link_stream.close_link("not all of its streams came");
+            return StreamEnd::before_link_up("not all streams of the link came");
         }
     }
-    let why = tokio::select! {
+    let reason = tokio::select! {
         biased;
-        _ = seat.link.left(Phase::Up) => "another stream of the link ended".to_owned(),
-        why = carry(hub, &seat, &mut incoming) => why,
+        _ = link_stream.link.wait_until_not(LinkPhase::Up) => "another stream of the link ended".to_owned(),
+        reason = read_loop(manager, &link_stream, &mut incoming) => reason,
     };
-    if seat.class == LinkClass::Mail {
+    if link_stream.class == LinkClass::ShardMsg {
         // Whether the process is gone too, the control stream will show.
-        seat.ask_reset(&why);
-        seat.link.left(Phase::Up).await;
+        link_stream.request_reset(&reason);
+        link_stream.link.wait_until_not(LinkPhase::Up).await;
     }
-    seat.end(&why);
-    Ended { was_up: true, why }
+    link_stream.close_link(&reason);
+    StreamEnd { was_up: true, reason }
 }
 
 /// Hands over what arrives, and on the control stream pings and listens for life. Returns why it ended.
-async fn carry(hub: &Arc<Hub>, seat: &Seat, incoming: &mut Incoming) -> String {
-    let control = seat.class == LinkClass::Control;
-    let mut ping = interval(PING);
-    ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut heard, mut pings) = (Instant::now(), 0);
+async fn read_loop(manager: &Arc<LinkManager>, link_stream: &LinkStream, incoming: &mut Incoming) -> String {
+    let is_control = link_stream.class == LinkClass::Control;
+    let mut ping_timer = interval(PING_INTERVAL);
+    ping_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut last_received, mut pings) = (Instant::now(), 0);
     loop {
-        if !control {
-            rest(hub).await;
+        if !is_control {
+            wait_for_inbox_capacity(manager).await;
         }
         let batch = tokio::select! {
             biased;
-            batch = batch(incoming) => batch,
-            _ = ping.tick(), if control => {
-                if heard.elapsed() > SILENCE {
-                    return format!("nothing was heard for {} s", SILENCE.as_secs());
+            batch = next_batch(incoming) => batch,
+            _ = ping_timer.tick(), if is_control => {
+                if last_received.elapsed() > KEEPALIVE_TIMEOUT {
+                    return format!("nothing was heard for {} s", KEEPALIVE_TIMEOUT.as_secs());
                 }
-                if let Some((_, why)) = seat.link.reset_asked.get().filter(|(at, _)| at.elapsed() > SILENCE) {
-                    return format!("{why}, and the other side did not answer");
+                if let Some((_, reason)) = link_stream.link.reset_requested.get().filter(|(requested_at, _)| requested_at.elapsed() > KEEPALIVE_TIMEOUT) {
+                    return format!("{reason}, and the other side did not answer");
                 }
                 pings += 1;
-                if !seat.ping(pings) {
+                if !link_stream.send_ping(pings) {
                     return "its control queue is full or its stream broke".to_owned();
                 }
                 continue;
             }
         };
-        heard = Instant::now();
-        let Batch { mut messages, ended } = batch;
-        if control {
-            messages.iter().for_each(|message| seat.hear(message));
+        last_received = Instant::now();
+        let Batch { mut messages, end_reason } = batch;
+        if is_control {
+            messages.iter().for_each(|message| link_stream.on_control_message(message));
         }
         messages.retain(|message| !is_transport(message));
         if !messages.is_empty()
-            && let Err(why) = hub.deliver(&seat.link, messages)
+            && let Err(reason) = manager.deliver(&link_stream.link, messages)
         {
-            return why;
+            return reason;
         }
-        if let Some(why) = ended {
-            return why;
+        if let Some(reason) = end_reason {
+            return reason;
         }
-        if control && hub.waiting() > 2 * hub.limits.inbox_bytes {
+        if is_control && manager.max_inbox_bytes() > 2 * manager.limits.inbox_bytes {
             return "a shard of this node is too far behind".to_owned();
         }
     }
 }
 
 /// Back-pressure: data and bulk streams are not read while a shard is far behind; their senders' windows close then.
-async fn rest(hub: &Hub) {
-    if hub.waiting() > hub.limits.inbox_bytes {
-        super::stats::add(&hub.stats.peer_reads_paused, 1);
-        while hub.waiting() > hub.limits.inbox_bytes {
-            sleep(REST).await;
+async fn wait_for_inbox_capacity(manager: &LinkManager) {
+    if manager.max_inbox_bytes() > manager.limits.inbox_bytes {
+        super::stats::add(&manager.stats.peer_reads_paused, 1);
+        while manager.max_inbox_bytes() > manager.limits.inbox_bytes {
+            sleep(BACKPRESSURE_POLL_INTERVAL).await;
         }
     }
 }
@@ -203,25 +217,25 @@ async fn rest(hub: &Hub) {
 struct Batch {
     messages: Vec<Bytes>,
     /// Why the stream ended after them.
-    ended: Option<String>,
+    end_reason: Option<String>,
 }
 
 /// What has arrived, at least one message or the end.
-async fn batch(incoming: &mut Incoming) -> Batch {
+async fn next_batch(incoming: &mut Incoming) -> Batch {
     let mut messages = Vec::new();
-    let ended = poll_fn(|cx| gather(incoming, cx, &mut messages)).await;
-    Batch { messages, ended }
+    let end_reason = poll_fn(|cx| poll_batch(incoming, cx, &mut messages)).await;
+    Batch { messages, end_reason }
 }
 
-fn gather(incoming: &mut Incoming, cx: &mut Context<'_>, messages: &mut Vec<Bytes>) -> Poll<Option<String>> {
+fn poll_batch(incoming: &mut Incoming, cx: &mut Context<'_>, messages: &mut Vec<Bytes>) -> Poll<Option<String>> {
     let mut bytes = 0;
-    while messages.len() < BATCH && bytes < BATCH_BYTES {
+    while messages.len() < BATCH_MESSAGES && bytes < BATCH_BYTES {
         match incoming.poll_next(cx) {
             Poll::Ready(Some(Ok(message))) => {
                 bytes += message.len();
                 messages.push(message);
             }
-            Poll::Ready(Some(Err(why))) => return Poll::Ready(Some(why)),
+            Poll::Ready(Some(Err(reason))) => return Poll::Ready(Some(reason)),
             Poll::Ready(None) => return Poll::Ready(Some("the other side closed the stream".to_owned())),
             Poll::Pending if messages.is_empty() => return Poll::Pending,
             Poll::Pending => break,
@@ -231,7 +245,7 @@ fn gather(incoming: &mut Incoming, cx: &mut Context<'_>, messages: &mut Vec<Byte
 }
 
 /// Waits until the node stops.
-pub(super) async fn stopped(stop: &mut watch::Receiver<bool>) {
+pub(super) async fn wait_for_shutdown(shutdown: &mut watch::Receiver<bool>) {
     // The sender gone means the same.
-    let _ = stop.wait_for(|stop| *stop).await;
+    let _ = shutdown.wait_for(|shutdown| *shutdown).await;
 }

@@ -10,21 +10,21 @@ use tonic::codegen::http;
 use tonic::transport::server::TcpIncoming;
 use wukong_api::Input;
 use wukong_api::ids::LinkEnd;
-use wukong_proto::hello::{Handshake, Hello, RefusalCode, WIRE_MAX, WIRE_MIN};
+use wukong_proto::hello::{Handshake, Hello, RefusalCode, WIRE_VERSION_MAX, WIRE_VERSION_MIN};
 
-const WAIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SECRET: &str = "a secret for tests";
 
 /// One process: its links, their thread, and what its one shard got.
-struct Process {
+struct TestNode {
     peers: Peers,
     inbox: Arc<Inbox>,
-    seen: Mutex<Vec<Input>>,
-    stop: watch::Sender<bool>,
+    inputs: Mutex<Vec<Input>>,
+    shutdown_tx: watch::Sender<bool>,
     thread: Option<JoinHandle<io::Result<()>>>,
 }
 
-fn listener() -> (Listener, SocketAddr) {
+fn bind_listener() -> (Listener, SocketAddr) {
     let listener = Listener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
     (listener, addr)
@@ -33,7 +33,7 @@ fn listener() -> (Listener, SocketAddr) {
 fn config(node: u16, peers: &[(u16, SocketAddr)]) -> PeersConfig {
     PeersConfig {
         admission: super::Admission::default(),
-        local: Local {
+        local: LocalProcess {
             cluster: 7,
             node: NodeId(node),
             store: StoreId(u128::from(node)),
@@ -47,76 +47,76 @@ fn config(node: u16, peers: &[(u16, SocketAddr)]) -> PeersConfig {
     }
 }
 
-impl Process {
+impl TestNode {
     fn start(config: PeersConfig, listener: Listener) -> Self {
         let inbox = Arc::<Inbox>::default();
         let peers = Peers::new(config, vec![inbox.clone()]);
-        let (stop, stopped) = watch::channel(false);
-        let thread = Some(thread::spawn(peers.clone(), listener, stopped).unwrap());
-        Self { peers, inbox, seen: Mutex::default(), stop, thread }
+        let (shutdown_tx, shutdown_rx) = watch::channel(false);
+        let thread = Some(thread::spawn(peers.clone(), listener, shutdown_rx).unwrap());
+        Self { peers, inbox, inputs: Mutex::default(), shutdown_tx, thread }
     }
 
-    fn with_seen<T>(&self, look: impl FnOnce(&[Input]) -> T) -> T {
-        let mut seen = self.seen.lock().unwrap();
-        seen.extend(self.inbox.take_peers());
-        look(&seen)
+    fn with_inputs<T>(&self, inspect: impl FnOnce(&[Input]) -> T) -> T {
+        let mut inputs = self.inputs.lock().unwrap();
+        inputs.extend(self.inbox.take_peer_inputs());
+        inspect(&inputs)
     }
 
     /// Waits until this holds for everything that came so far.
-    fn wait(&self, what: &str, done: impl Fn(&[Input]) -> bool) {
-        let until = Instant::now() + WAIT;
-        while !self.with_seen(&done) {
+    fn wait_for(&self, description: &str, condition: impl Fn(&[Input]) -> bool) {
+        let deadline = Instant::now() + TIMEOUT;
+        while !self.with_inputs(&condition) {
             assert!(
-                Instant::now() < until,
-                "{what}: {} inputs, links {:?}, {:?}, {:?}",
-                self.with_seen(<[Input]>::len),
-                self.with_seen(ups_and_downs),
+                Instant::now() < deadline,
+                "{description}: {} inputs, links {:?}, {:?}, {:?}",
+                self.with_inputs(<[Input]>::len),
+                self.with_inputs(link_events),
                 self.peers.status(),
-                self.peers.sample()
+                self.peers.stats()
             );
             std::thread::sleep(Duration::from_millis(1));
         }
     }
 
-    fn wait_up(&self) {
-        self.wait("no link", |seen| ups_and_downs(seen).last().is_some_and(|(up, _)| *up));
+    fn wait_for_link_up(&self) {
+        self.wait_for("no link", |inputs| link_events(inputs).last().is_some_and(|(up, _)| *up));
     }
 
-    fn wait_trouble(&self, node: u16, part: &str) {
-        let until = Instant::now() + WAIT;
+    fn wait_for_error(&self, node: u16, expected: &str) {
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let status = self.peers.status();
-            let trouble = status.iter().find(|s| s.node == NodeId(node)).and_then(|s| s.trouble.clone());
-            if trouble.as_ref().is_some_and(|t| t.contains(part)) {
+            let error = status.iter().find(|s| s.node == NodeId(node)).and_then(|s| s.last_error.clone());
+            if error.as_ref().is_some_and(|t| t.contains(expected)) {
                 return assert!(status.iter().all(|s| s.up.is_none()));
             }
-            assert!(Instant::now() < until, "no trouble with \"{part}\" but {trouble:?}");
+            assert!(Instant::now() < deadline, "no trouble with \"{expected}\" but {error:?}");
             std::thread::sleep(Duration::from_millis(1));
         }
     }
 
-    fn end(&mut self) {
-        self.stop.send_replace(true);
+    fn shutdown(&mut self) {
+        self.shutdown_tx.send_replace(true);
         if let Some(thread) = self.thread.take() {
             thread.join().expect("the links do not panic").expect("the listener works");
         }
     }
 }
 
-impl Drop for Process {
+impl Drop for TestNode {
     fn drop(&mut self) {
-        self.end();
+        self.shutdown();
     }
 }
 
 /// (up, incarnation) in order.
-fn ups_and_downs(seen: &[Input]) -> Vec<(bool, u64)> {
-    let one = |input: &Input| match input {
+fn link_events(inputs: &[Input]) -> Vec<(bool, u64)> {
+    let extract = |input: &Input| match input {
         Input::PeerUp { peer } => Some((true, peer.incarnation.0)),
         Input::PeerDown { incarnation, .. } => Some((false, incarnation.0)),
         _ => None,
     };
-    seen.iter().filter_map(one).collect()
+    inputs.iter().filter_map(extract).collect()
 }
 
 /// Frame `n` of a class, padded to `size`.
@@ -128,26 +128,26 @@ fn frame(class: LinkClass, n: u32, size: usize) -> Bytes {
 }
 
 /// The numbers of the frames of a class, in order of arrival.
-fn numbers(seen: &[Input], class: LinkClass) -> Vec<u32> {
-    let one = |input: &Input| match input {
+fn frame_numbers(inputs: &[Input], class: LinkClass) -> Vec<u32> {
+    let extract = |input: &Input| match input {
         Input::PeerFrame { frame, .. } if frame[1] == class as u8 => {
             Some(u32::from_be_bytes(frame[3..7].try_into().unwrap()))
         }
         _ => None,
     };
-    seen.iter().filter_map(one).collect()
+    inputs.iter().filter_map(extract).collect()
 }
 
-fn two() -> (Process, Process) {
-    let ((one, one_at), (two, two_at)) = (listener(), listener());
-    (Process::start(config(1, &[(2, two_at)]), one), Process::start(config(2, &[(1, one_at)]), two))
+fn start_pair() -> (TestNode, TestNode) {
+    let ((one, one_addr), (two, two_addr)) = (bind_listener(), bind_listener());
+    (TestNode::start(config(1, &[(2, two_addr)]), one), TestNode::start(config(2, &[(1, one_addr)]), two))
 }
 
 #[test]
-fn ten_thousand_frames_of_each_class_arrive_in_order_both_ways() {
-    let (mut one, mut two) = two();
-    one.wait_up();
-    two.wait_up();
+fn frames_of_each_class_arrive_in_order_in_both_directions() {
+    let (mut one, mut two) = start_pair();
+    one.wait_for_link_up();
+    two.wait_for_link_up();
     const COUNT: u32 = 10_000;
     let started = Instant::now();
     for first in (0..COUNT).step_by(100) {
@@ -161,259 +161,265 @@ fn ten_thousand_frames_of_each_class_arrive_in_order_both_ways() {
         two.peers.flush();
     }
     let total = COUNT as usize * LinkClass::ALL.len();
-    for side in [&one, &two] {
-        side.wait("frames are missing", |seen| seen.len() == 1 + total);
-        side.with_seen(|seen| {
-            assert!(matches!(&seen[0], Input::PeerUp { peer } if peer.incarnation == Incarnation(5)));
+    for node in [&one, &two] {
+        node.wait_for("frames are missing", |inputs| inputs.len() == 1 + total);
+        node.with_inputs(|inputs| {
+            assert!(matches!(&inputs[0], Input::PeerUp { peer } if peer.incarnation == Incarnation(5)));
             for class in LinkClass::ALL {
-                assert!(numbers(seen, class).into_iter().eq(0..COUNT));
+                assert!(frame_numbers(inputs, class).into_iter().eq(0..COUNT));
             }
         });
-        let sample = side.peers.sample();
-        assert_eq!((sample.peer_frames_out, sample.peer_frames_in), (total as u64, total as u64));
-        assert_eq!((sample.peer_links_up, sample.peer_frames_dropped), (1, 0));
+        let stats = node.peers.stats();
+        assert_eq!((stats.peer_frames_out, stats.peer_frames_in), (total as u64, total as u64));
+        assert_eq!((stats.peer_links_up, stats.peer_frames_dropped), (1, 0));
     }
     let rate = 2.0 * total as f64 / started.elapsed().as_secs_f64();
     println!("128 B, four streams, both ways: {rate:.0} frames/s in all");
 }
 
 #[test]
-fn a_process_that_comes_back_is_another_incarnation() {
-    let ((one, one_at), (two, two_at)) = (listener(), listener());
-    let one = Process::start(config(1, &[(2, two_at)]), one);
-    let again = two.try_clone().unwrap();
-    let mut two = Process::start(config(2, &[(1, one_at)]), two);
-    one.wait_up();
-    two.end();
-    one.wait("no end", |seen| ups_and_downs(seen).len() == 2);
-    let mut later = config(2, &[(1, one_at)]);
-    later.local.incarnation = Incarnation(6);
-    let two = Process::start(later, again);
-    two.wait_up();
-    one.wait("not back", |seen| ups_and_downs(seen) == [(true, 5), (false, 5), (true, 6)]);
+fn restarted_process_links_with_new_incarnation() {
+    let ((one, one_addr), (two, two_addr)) = (bind_listener(), bind_listener());
+    let one = TestNode::start(config(1, &[(2, two_addr)]), one);
+    let cloned_listener = two.try_clone().unwrap();
+    let mut two = TestNode::start(config(2, &[(1, one_addr)]), two);
+    one.wait_for_link_up();
+    two.shutdown();
+    one.wait_for("no end", |inputs| link_events(inputs).len() == 2);
+    let mut restarted = config(2, &[(1, one_addr)]);
+    restarted.local.incarnation = Incarnation(6);
+    let two = TestNode::start(restarted, cloned_listener);
+    two.wait_for_link_up();
+    one.wait_for("not back", |inputs| link_events(inputs) == [(true, 5), (false, 5), (true, 6)]);
     // What was sent to the process that is gone is not kept for the new one.
-    two.with_seen(|seen| assert_eq!(seen.len(), 1));
+    two.with_inputs(|inputs| assert_eq!(inputs.len(), 1));
     assert_eq!(one.peers.status()[0].up.map(|p| p.incarnation), Some(Incarnation(6)));
 }
 
 #[test]
-fn an_older_incarnation_is_refused() {
-    let ((one, one_at), (two, two_at)) = (listener(), listener());
-    let one = Process::start(config(1, &[(2, two_at)]), one);
-    let again = two.try_clone().unwrap();
-    let mut two = Process::start(config(2, &[(1, one_at)]), two);
-    one.wait_up();
-    two.end();
-    let mut older = config(2, &[(1, one_at)]);
+fn older_incarnation_is_rejected() {
+    let ((one, one_addr), (two, two_addr)) = (bind_listener(), bind_listener());
+    let one = TestNode::start(config(1, &[(2, two_addr)]), one);
+    let cloned_listener = two.try_clone().unwrap();
+    let mut two = TestNode::start(config(2, &[(1, one_addr)]), two);
+    one.wait_for_link_up();
+    two.shutdown();
+    let mut older = config(2, &[(1, one_addr)]);
     older.local.incarnation = Incarnation(4);
-    let two = Process::start(older, again);
-    one.wait_trouble(2, "start 4 of node 2 comes after its start 5");
-    assert!(two.with_seen(<[Input]>::is_empty));
-    assert_eq!(one.with_seen(ups_and_downs), [(true, 5), (false, 5)]);
+    let two = TestNode::start(older, cloned_listener);
+    one.wait_for_error(2, "start 4 of node 2 comes after its start 5");
+    assert!(two.with_inputs(<[Input]>::is_empty));
+    assert_eq!(one.with_inputs(link_events), [(true, 5), (false, 5)]);
 }
 
 /// Starts nodes 1 and 2, the second one changed, and waits for both to say why there is no link.
-fn refused(change: impl Fn(&mut PeersConfig), part: &str) {
-    let ((one, one_at), (two, two_at)) = (listener(), listener());
-    let mut changed = config(2, &[(1, one_at)]);
-    change(&mut changed);
-    let two = Process::start(changed, two);
-    let one = Process::start(config(1, &[(2, two_at)]), one);
-    one.wait_trouble(2, part);
-    assert!(one.with_seen(<[Input]>::is_empty) && two.with_seen(<[Input]>::is_empty));
-    assert_eq!(one.peers.sample().peer_links_up, 0);
+fn assert_link_refused(change: impl Fn(&mut PeersConfig), expected: &str) {
+    let ((one, one_addr), (two, two_addr)) = (bind_listener(), bind_listener());
+    let mut changed_config = config(2, &[(1, one_addr)]);
+    change(&mut changed_config);
+    let two = TestNode::start(changed_config, two);
+    let one = TestNode::start(config(1, &[(2, two_addr)]), one);
+    one.wait_for_error(2, expected);
+    assert!(one.with_inputs(<[Input]>::is_empty) && two.with_inputs(<[Input]>::is_empty));
+    assert_eq!(one.peers.stats().peer_links_up, 0);
 }
 
 #[test]
-fn strangers_are_refused_with_the_reason() {
-    refused(|c| c.secret = b"another secret 123".to_vec(), "the cluster secrets differ");
-    refused(|c| c.local.cluster = 8, "node 1 belongs to cluster 00000000000000000000000000000007 and node 2 to");
-    refused(|c| c.local.node = NodeId(3), "node 2 was dialled and node 3 answered");
-    refused(|c| c.local.node = NodeId(1), "both ends call themselves node 1");
-    refused(|c| c.local.store = StoreId(1), "nodes 2 and 1 have the same store");
-    refused(|c| c.peers.clear(), "node 2 does not know node 1");
+fn misconfigured_peers_are_rejected_with_reason() {
+    assert_link_refused(|c| c.secret = b"another secret 123".to_vec(), "the cluster secrets differ");
+    assert_link_refused(
+        |c| c.local.cluster = 8,
+        "node 1 belongs to cluster 00000000000000000000000000000007 and node 2 to",
+    );
+    assert_link_refused(|c| c.local.node = NodeId(3), "node 2 was dialled and node 3 answered");
+    assert_link_refused(|c| c.local.node = NodeId(1), "both ends call themselves node 1");
+    assert_link_refused(|c| c.local.store = StoreId(1), "nodes 2 and 1 have the same store");
+    assert_link_refused(|c| c.peers.clear(), "node 2 does not know node 1");
 }
 
 #[test]
-fn an_attempt_that_is_refused_on_one_stream_leaves_none_of_the_others_open() {
-    let (two, two_at) = listener();
-    let _one = Process::start(config(1, &[(2, two_at)]), listener().0);
-    let (streams, mut opened) = tokio::sync::mpsc::unbounded_channel();
-    let accepted: wire::Accepted = Arc::new(move |wire, _| drop(streams.send(wire)));
+fn refusal_on_one_stream_closes_all_streams_of_link() {
+    let (two, two_addr) = bind_listener();
+    let _one = TestNode::start(config(1, &[(2, two_addr)]), bind_listener().0);
+    let (streams_tx, mut streams_rx) = tokio::sync::mpsc::unbounded_channel();
+    let on_stream: wire::StreamHandler = Arc::new(move |stream, _| drop(streams_tx.send(stream)));
     let refuse_one = async {
-        let mut wires = Vec::new();
-        while wires.len() < LinkClass::ALL.len() {
-            wires.extend(opened.recv().await);
+        let mut streams = Vec::new();
+        while streams.len() < LinkClass::ALL.len() {
+            streams.extend(streams_rx.recv().await);
         }
-        wires[0].say(&Handshake::Refused(handshake::refusal(RefusalCode::Busy, "not now")));
-        for wire in &mut wires {
-            while let Ok(Some(_)) = wire.incoming.next().await {}
+        streams[0].send_handshake(&Handshake::Refused(handshake::refusal(RefusalCode::Busy, "not now")));
+        for stream in &mut streams {
+            while let Ok(Some(_)) = stream.incoming.next().await {}
         }
     };
-    let (_never, stop) = watch::channel(false);
+    let (_shutdown_tx, shutdown) = watch::channel(false);
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         tokio::select! {
             // Nobody expires these strangers, so only the dialling side can end a stream.
-            served = wire::serve(two, None, Strangers::new(1_024, WAIT, Arc::default()), accepted, stop) => panic!("{served:?}"),
-            ended = tokio::time::timeout(WAIT, refuse_one) => ended.expect("all four streams end"),
+            result = wire::serve(two, None, UnauthenticatedConns::new(1_024, TIMEOUT, Arc::default()), on_stream, shutdown) => panic!("{result:?}"),
+            ended = tokio::time::timeout(TIMEOUT, refuse_one) => ended.expect("all four streams end"),
         }
     });
 }
 
 #[test]
-fn a_stranger_hears_nothing_that_depends_on_the_secret() {
+fn responses_before_authentication_do_not_depend_on_secret() {
     let hello = Hello {
         cluster: 7,
         node: 1,
         store: 1,
         incarnation: 1,
         shards: 1,
-        wire_min: WIRE_MIN,
-        wire_max: WIRE_MAX,
+        wire_min: WIRE_VERSION_MIN,
+        wire_max: WIRE_VERSION_MAX,
         class: 0,
         link: 1,
         settings: 0,
         nonce: [1; 32],
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let heard = |secret: u8, first: &Handshake| {
-        let (port, at) = listener();
+    let first_response = |secret: u8, first: &Handshake| {
+        let (listener, addr) = bind_listener();
         let mut config = PeersConfig { secret: vec![secret], ..config(2, &[]) };
-        config.admission.settings = secret.into();
-        config.admission.enquiries = Some(Enquiries::new(&config.secret, &config.seed, None).0);
-        let _node = Process::start(config, port);
+        config.admission.settings_fingerprint = secret.into();
+        config.admission.rpc_transport = Some(RpcTransport::new(&config.secret, &config.seed, None).0);
+        let _node = TestNode::start(config, listener);
         runtime.block_on(async {
-            let out = queue::OutQueue::new(FRAME_MAX);
-            let incoming = wire::dial(&at.to_string(), None, LinkClass::Control, out.clone()).await.unwrap();
-            let mut wire = wire::Wire { out, incoming };
-            wire.say(first);
-            let answer = wire.incoming.next().await.unwrap().unwrap();
-            let guessed = wire.prove_first(b"a guess", b"", b"").await;
-            assert!(matches!(guessed, Err(handshake::Failed::Refused(why)) if why.code == RefusalCode::WrongSecret));
-            answer
+            let out = queue::SendQueue::new(FRAME_MAX);
+            let incoming = wire::dial(&addr.to_string(), None, LinkClass::Control, out.clone()).await.unwrap();
+            let mut stream = wire::PeerStream { out, incoming };
+            stream.send_handshake(first);
+            let response = stream.incoming.next().await.unwrap().unwrap();
+            let auth_result = stream.authenticate_as_dialer(b"a guess", b"", b"").await;
+            assert!(matches!(auth_result, Err(handshake::HandshakeError::RefusedByPeer(refusal)) if refusal.code == RefusalCode::WrongSecret));
+            response
         })
     };
-    for first in [Handshake::Hello { hello: hello.encode() }, Handshake::Enquiry { nonce: [1; 32] }] {
-        assert_eq!(heard(1, &first), heard(2, &first));
+    for first in [Handshake::Hello { hello: hello.encode() }, Handshake::NodeRpc { nonce: [1; 32] }] {
+        assert_eq!(first_response(1, &first), first_response(2, &first));
     }
 }
 
 #[test]
-fn a_copied_store_is_refused_under_its_second_name() {
-    let ((one, one_at), (two, two_at), (three, three_at)) = (listener(), listener(), listener());
-    let one = Process::start(config(1, &[(2, two_at), (3, three_at)]), one);
-    let _two = Process::start(config(2, &[(1, one_at)]), two);
-    one.wait_up();
-    let mut copy = config(3, &[(1, one_at)]);
+fn copied_store_with_different_node_id_is_rejected() {
+    let ((one, one_addr), (two, two_addr), (three, three_addr)) = (bind_listener(), bind_listener(), bind_listener());
+    let one = TestNode::start(config(1, &[(2, two_addr), (3, three_addr)]), one);
+    let _two = TestNode::start(config(2, &[(1, one_addr)]), two);
+    one.wait_for_link_up();
+    let mut copy = config(3, &[(1, one_addr)]);
     copy.local.store = StoreId(2);
-    let _three = Process::start(copy, three);
-    let until = Instant::now() + WAIT;
-    let trouble = || one.peers.status()[1].trouble.clone().unwrap_or_default();
-    while !trouble().contains("is known as node 2, and now node 3 has it") {
-        assert!(Instant::now() < until, "{}", trouble());
+    let _three = TestNode::start(copy, three);
+    let deadline = Instant::now() + TIMEOUT;
+    let error = || one.peers.status()[1].last_error.clone().unwrap_or_default();
+    while !error().contains("is known as node 2, and now node 3 has it") {
+        assert!(Instant::now() < deadline, "{}", error());
         std::thread::sleep(Duration::from_millis(1));
     }
     assert!(one.peers.status()[0].up.is_some());
 }
 
 #[test]
-fn a_stalled_shard_holds_up_neither_control_nor_the_sender() {
-    let ((one, one_at), (two, two_at)) = (listener(), listener());
-    let mut one = Process::start(config(1, &[(2, two_at)]), one);
-    let mut small = config(2, &[(1, one_at)]);
-    small.limits.inbox_bytes = 1 << 20;
-    let two = Process::start(small, two);
-    one.wait_up();
+fn stalled_shard_blocks_neither_control_stream_nor_sender() {
+    let ((one, one_addr), (two, two_addr)) = (bind_listener(), bind_listener());
+    let mut one = TestNode::start(config(1, &[(2, two_addr)]), one);
+    let mut small_inbox = config(2, &[(1, one_addr)]);
+    small_inbox.limits.inbox_bytes = 1 << 20;
+    let two = TestNode::start(small_inbox, two);
+    one.wait_for_link_up();
     // 100 MB of data, which the shard of node 2 does not take.
     let size = 1 << 16;
     for n in 0..1_600 {
         one.peers.send(NodeId(2), LinkClass::Data, frame(LinkClass::Data, n, size));
         one.peers.flush();
     }
-    let until = Instant::now() + WAIT;
-    while two.peers.sample().peer_reads_paused == 0 {
-        assert!(Instant::now() < until, "it reads on: {:?}", two.peers.sample());
+    let deadline = Instant::now() + TIMEOUT;
+    while two.peers.stats().peer_reads_paused == 0 {
+        assert!(Instant::now() < deadline, "it reads on: {:?}", two.peers.stats());
         std::thread::sleep(Duration::from_millis(1));
     }
-    let dropped = one.peers.sample().peer_frames_dropped;
+    let dropped = one.peers.stats().peer_frames_dropped;
     assert!(dropped > 0, "the sender's queue is bounded");
-    let in_before = two.peers.sample().peer_frames_in;
+    let frames_in_before = two.peers.stats().peer_frames_in;
     // More than twice the limit would end the link.
-    assert!(two.inbox.peer_bytes() < (1 << 20) + 5 * size, "{} bytes wait", two.inbox.peer_bytes());
+    assert!(two.inbox.peer_bytes_waiting() < (1 << 20) + 5 * size, "{} bytes wait", two.inbox.peer_bytes_waiting());
     one.peers.send(NodeId(2), LinkClass::Control, frame(LinkClass::Control, 7, 0));
     one.peers.flush();
-    let until = Instant::now() + WAIT;
-    while two.peers.sample().peer_frames_in == in_before {
-        assert!(Instant::now() < until, "control does not get through");
+    let deadline = Instant::now() + TIMEOUT;
+    while two.peers.stats().peer_frames_in == frames_in_before {
+        assert!(Instant::now() < deadline, "control does not get through");
         std::thread::sleep(Duration::from_millis(1));
     }
     // Now the shard goes on: all that was not dropped arrives, in order.
     let expected = 1_600 - dropped as usize;
-    two.wait("the rest", |seen| numbers(seen, LinkClass::Data).len() == expected);
-    two.with_seen(|seen| {
-        assert!(numbers(seen, LinkClass::Data).is_sorted());
-        assert_eq!(numbers(seen, LinkClass::Control), [7]);
-        assert_eq!(ups_and_downs(seen), [(true, 5)]);
+    two.wait_for("the rest", |inputs| frame_numbers(inputs, LinkClass::Data).len() == expected);
+    two.with_inputs(|inputs| {
+        assert!(frame_numbers(inputs, LinkClass::Data).is_sorted());
+        assert_eq!(frame_numbers(inputs, LinkClass::Control), [7]);
+        assert_eq!(link_events(inputs), [(true, 5)]);
     });
 }
 
 #[test]
-fn a_full_control_queue_and_a_frame_for_no_shard_end_the_link() {
-    let ((one, one_at), (two, two_at)) = (listener(), listener());
-    let mut tight = config(1, &[(2, two_at)]);
-    tight.limits.queue_bytes[LinkClass::Control as usize] = 1_000;
-    let mut one = Process::start(tight, one);
-    let mut two = Process::start(config(2, &[(1, one_at)]), two);
-    one.wait_up();
+fn full_control_queue_or_frame_for_unknown_shard_closes_link() {
+    let ((one, one_addr), (two, two_addr)) = (bind_listener(), bind_listener());
+    let mut small_queue = config(1, &[(2, two_addr)]);
+    small_queue.limits.queue_bytes[LinkClass::Control as usize] = 1_000;
+    let mut one = TestNode::start(small_queue, one);
+    let mut two = TestNode::start(config(2, &[(1, one_addr)]), two);
+    one.wait_for_link_up();
     for n in 0..100 {
         one.peers.send(NodeId(2), LinkClass::Control, frame(LinkClass::Control, n, 100));
     }
     one.peers.flush();
-    one.wait("it did not end and come back", |seen| ups_and_downs(seen) == [(true, 5), (false, 5), (true, 5)]);
-    assert_eq!(one.peers.sample().peer_control_overflows, 1);
+    one.wait_for("it did not end and come back", |inputs| link_events(inputs) == [(true, 5), (false, 5), (true, 5)]);
+    assert_eq!(one.peers.stats().peer_control_overflows, 1);
 
-    two.wait("two is not back", |seen| ups_and_downs(seen).iter().filter(|(up, _)| *up).count() == 2);
+    two.wait_for("two is not back", |inputs| link_events(inputs).iter().filter(|(up, _)| *up).count() == 2);
     two.peers.send(NodeId(1), LinkClass::Data, Bytes::from_static(&[1, 1, 9]));
     two.peers.flush();
-    one.wait("a frame for shard 9 was taken", |seen| ups_and_downs(seen).len() >= 4);
-    assert_eq!(one.peers.sample().peer_violations, 1);
+    one.wait_for("a frame for shard 9 was taken", |inputs| link_events(inputs).len() >= 4);
+    assert_eq!(one.peers.stats().peer_violations, 1);
 }
 
 #[test]
-fn a_full_mail_queue_is_a_reset_at_both_ends_and_a_stop_is_a_loss() {
-    let ((one, one_at), (two, two_at)) = (listener(), listener());
-    let mut tight = config(1, &[(2, two_at)]);
-    tight.limits.queue_bytes[LinkClass::Mail as usize] = 1_000;
-    let mut one = Process::start(tight, one);
-    let mut two = Process::start(config(2, &[(1, one_at)]), two);
-    let ends = |seen: &[Input]| -> Vec<LinkEnd> {
-        seen.iter()
+fn full_shard_msg_queue_resets_link_and_shutdown_loses_it() {
+    let ((one, one_addr), (two, two_addr)) = (bind_listener(), bind_listener());
+    let mut small_queue = config(1, &[(2, two_addr)]);
+    small_queue.limits.queue_bytes[LinkClass::ShardMsg as usize] = 1_000;
+    let mut one = TestNode::start(small_queue, one);
+    let mut two = TestNode::start(config(2, &[(1, one_addr)]), two);
+    let link_ends = |inputs: &[Input]| -> Vec<LinkEnd> {
+        inputs
+            .iter()
             .filter_map(|input| if let Input::PeerDown { end, .. } = input { Some(*end) } else { None })
             .collect()
     };
-    one.wait_up();
-    (0..100).for_each(|n| one.peers.send(NodeId(2), LinkClass::Mail, frame(LinkClass::Mail, n, 100)));
+    one.wait_for_link_up();
+    (0..100).for_each(|n| one.peers.send(NodeId(2), LinkClass::ShardMsg, frame(LinkClass::ShardMsg, n, 100)));
     one.peers.flush();
-    for end in [&mut one, &mut two] {
-        end.wait("it was not reset", |seen| ups_and_downs(seen).len() == 3 && ends(seen) == [LinkEnd::Reset]);
+    for node in [&mut one, &mut two] {
+        node.wait_for("it was not reset", |inputs| {
+            link_events(inputs).len() == 3 && link_ends(inputs) == [LinkEnd::Reset]
+        });
     }
     drop(two);
-    one.wait("it was not lost", |seen| ends(seen) == [LinkEnd::Reset, LinkEnd::Lost]);
+    one.wait_for("it was not lost", |inputs| link_ends(inputs) == [LinkEnd::Reset, LinkEnd::Lost]);
 }
 
 /// Not an assertion but a figure: `cargo test --release -p wukong-net peers::tests::rate -- --nocapture`.
 #[test]
-fn rate_of_one_stream() {
-    let (mut one, two) = two();
-    one.wait_up();
+fn single_stream_throughput() {
+    let (mut one, two) = start_pair();
+    one.wait_for_link_up();
     for (size, count) in [(128, 20_000_u32), (4_096, 5_000)] {
         let count = if cfg!(debug_assertions) { count } else { count * 20 };
-        let (started, before) = (Instant::now(), two.peers.sample().peer_frames_in);
+        let (started, before) = (Instant::now(), two.peers.stats().peer_frames_in);
         let mut sent = 0;
-        let got = || (two.peers.sample().peer_frames_in - before) as u32;
-        while got() < count {
-            assert!(started.elapsed() < WAIT, "{} of {count}", got());
-            if sent < count && sent - got() < 2_000 {
+        let received = || (two.peers.stats().peer_frames_in - before) as u32;
+        while received() < count {
+            assert!(started.elapsed() < TIMEOUT, "{} of {count}", received());
+            if sent < count && sent - received() < 2_000 {
                 for _ in 0..100 {
                     one.peers.send(NodeId(2), LinkClass::Data, frame(LinkClass::Data, sent, size));
                     sent += 1;
@@ -422,7 +428,7 @@ fn rate_of_one_stream() {
             } else {
                 std::thread::yield_now();
             }
-            two.inbox.take_peers();
+            two.inbox.take_peer_inputs();
         }
         println!("{size} B, one stream: {:.0} frames/s", f64::from(count) / started.elapsed().as_secs_f64());
     }
@@ -430,30 +436,30 @@ fn rate_of_one_stream() {
 
 /// The library's own client panics on such an answer, and a panic ends the node.
 #[test]
-fn an_odd_answer_from_a_dialled_address_is_a_trouble_and_no_more() {
-    let ((one, one_at), (odd, odd_at)) = (listener(), listener());
-    odd.set_nonblocking(true).unwrap();
-    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+fn malformed_grpc_response_is_reported_without_panic() {
+    let ((one, one_addr), (fake_listener, fake_addr)) = (bind_listener(), bind_listener());
+    fake_listener.set_nonblocking(true).unwrap();
+    let (shutdown_tx, shutdown_rx) = tokio::sync::oneshot::channel::<()>();
     let server = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let answer = tower::service_fn(|_| async {
-            let answer = http::Response::builder().header("grpc-status", "2").header("grpc-status-details-bin", "!");
-            Ok::<_, std::convert::Infallible>(answer.body(tonic::body::Body::empty()).unwrap())
+        let service = tower::service_fn(|_| async {
+            let response = http::Response::builder().header("grpc-status", "2").header("grpc-status-details-bin", "!");
+            Ok::<_, std::convert::Infallible>(response.body(tonic::body::Body::empty()).unwrap())
         });
         runtime.block_on(async {
-            let incoming = TcpIncoming::from(tokio::net::TcpListener::from_std(odd).unwrap());
-            let serving = tonic::transport::Server::builder().serve_with_incoming(answer, incoming);
+            let incoming = TcpIncoming::from(tokio::net::TcpListener::from_std(fake_listener).unwrap());
+            let serve = tonic::transport::Server::builder().serve_with_incoming(service, incoming);
             tokio::select! {
-                _ = serving => {}
-                _ = stopped => {}
+                _ = serve => {}
+                _ = shutdown_rx => {}
             }
         });
     });
-    let one = Process::start(config(1, &[(2, odd_at)]), one);
-    one.wait_trouble(2, "the other side closed the stream");
-    drop(stop);
+    let one = TestNode::start(config(1, &[(2, fake_addr)]), one);
+    one.wait_for_error(2, "the other side closed the stream");
+    drop(shutdown_tx);
     server.join().unwrap();
     // It goes on dialling, so a node that is there now is found.
-    let two = Process::start(config(2, &[(1, one_at)]), Listener::bind(odd_at).unwrap());
-    two.wait_up();
+    let two = TestNode::start(config(2, &[(1, one_addr)]), Listener::bind(fake_addr).unwrap());
+    two.wait_for_link_up();
 }

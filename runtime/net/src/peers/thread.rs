@@ -9,7 +9,11 @@ use tokio::sync::watch;
 ///
 /// # Errors
 /// No thread or runtime can be made.
-pub fn spawn(peers: Peers, listener: Listener, stop: watch::Receiver<bool>) -> io::Result<JoinHandle<io::Result<()>>> {
+pub fn spawn(
+    peers: Peers,
+    listener: Listener,
+    shutdown: watch::Receiver<bool>,
+) -> io::Result<JoinHandle<io::Result<()>>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    std::thread::Builder::new().name("peers".to_owned()).spawn(move || runtime.block_on(run(peers, listener, stop)))
+    std::thread::Builder::new().name("peers".to_owned()).spawn(move || runtime.block_on(run(peers, listener, shutdown)))
 }

@@ -29,7 +29,7 @@ pub struct Acceptor {
     #[cfg(not(madsim))]
     listener: TcpListener,
     #[cfg(madsim)]
-    accept: sim::Accept,
+    accept: sim::AcceptFuture,
 }
 
 #[cfg(not(madsim))]
@@ -69,10 +69,10 @@ mod sim {
     use std::pin::Pin;
     use std::sync::Arc;
 
-    pub type Accepted = (Arc<TcpListener>, io::Result<(TcpStream, SocketAddr)>);
-    pub type Accept = Pin<Box<dyn Future<Output = Accepted> + Send>>;
+    pub type AcceptOutput = (Arc<TcpListener>, io::Result<(TcpStream, SocketAddr)>);
+    pub type AcceptFuture = Pin<Box<dyn Future<Output = AcceptOutput> + Send>>;
 
-    pub fn accept(listener: Arc<TcpListener>) -> Accept {
+    pub fn accept(listener: Arc<TcpListener>) -> AcceptFuture {
         Box::pin(async move {
             let accepted = listener.accept().await;
             (listener, accepted)
@@ -90,10 +90,10 @@ pub mod bind {
     /// Connections that the kernel holds until they are accepted.
     const BACKLOG: i32 = 4_096;
 
-    fn socket(addr: SocketAddr, shared: bool) -> io::Result<Socket> {
+    fn bind_socket(addr: SocketAddr, reuse_port: bool) -> io::Result<Socket> {
         let socket = Socket::new(Domain::for_address(addr), Type::STREAM, Some(Protocol::TCP))?;
         socket.set_reuse_address(true)?;
-        if shared {
+        if reuse_port {
             socket.set_reuse_port(true)?;
         }
         if addr.is_ipv6() {
@@ -110,20 +110,20 @@ pub mod bind {
     /// # Errors
     /// The address is in use (also by another process of ours), or may not be bound.
     pub fn listeners(addr: SocketAddr, count: usize) -> io::Result<(Vec<TcpListener>, SocketAddr)> {
-        let shared = count > 1;
-        if shared && addr.port() != 0 {
+        let reuse_port = count > 1;
+        if reuse_port && addr.port() != 0 {
             // SO_REUSEPORT would let a second server of the same user share the port in silence.
-            drop(socket(addr, false)?);
+            drop(bind_socket(addr, false)?);
         }
-        let mut actual = addr;
-        let mut list = Vec::with_capacity(count);
+        let mut bound_addr = addr;
+        let mut listeners = Vec::with_capacity(count);
         for _ in 0..count {
-            let socket = socket(actual, shared)?;
+            let socket = bind_socket(bound_addr, reuse_port)?;
             socket.listen(BACKLOG)?;
             let listener = TcpListener::from(socket);
-            actual = listener.local_addr()?;
-            list.push(listener);
+            bound_addr = listener.local_addr()?;
+            listeners.push(listener);
         }
-        Ok((list, actual))
+        Ok((listeners, bound_addr))
     }
 }

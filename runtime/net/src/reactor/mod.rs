@@ -5,12 +5,12 @@
 //! has a waker that puts its key on a list ([`crate::ready`]). An idle connection owns no buffer.
 
 mod conn;
-pub mod gather;
+pub mod keepalive;
 pub mod listen;
 mod proxy_header;
-mod received;
+pub mod read_batching;
+mod receive;
 pub mod refusals;
-pub mod silence;
 mod sockets;
 #[cfg(test)]
 mod tests;
@@ -18,17 +18,17 @@ mod tests;
 pub mod thread;
 pub mod ws;
 
-pub use sockets::rank_of;
+pub use sockets::node_rank_of_conn;
 
-use crate::inbox::{Arrived, CONNS_PER_PAGE, ConnPage, ConnSample, Control, HookOutlet, Inbox, ShardSample};
+use crate::inbox::{CONNS_PER_PAGE, ConnInfo, ConnPage, Control, Inbox, InboxBatch, ShardMetrics, SharedHookSink};
 use crate::peers::Peers;
 use crate::ready::{KeyWaker, ReadyList};
 use crate::stats::ReactorStats;
 use conn::Conn;
-use gather::{Gather, Rest};
+use keepalive::KeepaliveTimer;
 use listen::{Acceptor, Port};
-use refusals::{Cause, Refusals, quoted};
-use silence::Silence;
+use read_batching::{BatchWait, ReadBatcher};
+use refusals::{RefusalCause, RefusalLog, quote_untrusted};
 use slab::Slab;
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
@@ -38,30 +38,30 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Sleep;
-use wukong_api::api::ApiAnswer;
+use wukong_api::api::ApiResponse;
 use wukong_api::error::StoreFault;
 use wukong_api::ids::{CallId, ChannelKey, ConnId, OpId, ShardId};
-use wukong_api::machine::{Machine, MachineState, Store};
-use wukong_api::mail::Mail;
-use wukong_api::note::Note;
+use wukong_api::observation::Observation;
+use wukong_api::shard_msg::ShardMsg;
+use wukong_api::state_machine::{LifecycleState, StateMachine, Store};
 use wukong_api::time::{Instant, Now};
 use wukong_api::{Completion, Effect, Input, Output, Transport};
 use wukong_util::access::{Origins, TrustedProxies};
 use wukong_util::clock::Clock;
-use wukong_util::told::Told;
+use wukong_util::log_limiter::LogLimiter;
 
 /// Sockets looked at in one turn; the others follow in the next.
 const READY_PER_TURN: usize = 512;
 /// API calls handed in per turn.
 const CALLS_PER_TURN: usize = 256;
 /// Times that outputs are drained in one turn, because writing or loading gave new inputs.
-const PASSES: usize = 4;
+const DRAIN_PASSES_MAX: usize = 4;
 /// One buffer per reactor; what was read is copied to its exact size.
-const READ_BUFFER: usize = 64 * 1024;
+const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// Keys of the listeners on the ready list begin here, above those of all connections.
-const LISTENERS: u32 = 1 << 31;
+const FIRST_LISTENER_KEY: u32 = 1 << 31;
 /// When the rest of many stalled connections is asked about.
-const STALLED_AGAIN: Duration = Duration::from_millis(5);
+const STALLED_RECHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// The loop looks at its clock at least this often: the runtime's timers stand still while the machine sleeps.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
@@ -69,10 +69,10 @@ const SLEEP_MAX: Duration = Duration::from_secs(1);
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Told once when the machine halts; must not return.
-pub type HaltHook = Arc<dyn Fn(ShardId, StoreFault) + Send + Sync>;
+pub type HaltCallback = Arc<dyn Fn(ShardId, StoreFault) + Send + Sync>;
 
 /// What a reactor is made of, beside its machine.
-pub struct Parts<S> {
+pub struct ReactorParts<S> {
     pub shard: ShardId,
     pub store: S,
     pub clock: Clock,
@@ -81,7 +81,7 @@ pub struct Parts<S> {
     pub tcp: Acceptor,
     pub websocket: Acceptor,
     /// The ports with TLS.
-    pub secure: Vec<Port>,
+    pub tls_ports: Vec<Port>,
     /// Sockets at one time; beyond it those go that have not logged in, else new ones are closed at once.
     pub sockets_max: usize,
     /// The web pages that may open a WebSocket; none listed: all.
@@ -89,60 +89,60 @@ pub struct Parts<S> {
     /// Whose word on a client's address is believed.
     pub proxies: Arc<TrustedProxies>,
     /// One for all shards of a node.
-    pub refusals: Arc<Refusals>,
+    pub refusal_log: Arc<RefusalLog>,
     /// A WebSocket to which nothing was written for so long gets a ping.
-    pub silence_max: Duration,
+    pub keepalive_interval: Duration,
     /// Time limit for the PROXY header, the TLS handshake and the WebSocket upgrade request together.
     pub handshake_timeout: Duration,
     /// Links to other nodes; without them frames for these are dropped.
     pub peers: Option<Peers>,
     /// Without it calls to the outside get no answer.
-    pub hooks: Option<HookOutlet>,
-    pub state: watch::Sender<MachineState>,
-    pub on_halt: HaltHook,
+    pub hooks: Option<SharedHookSink>,
+    pub state: watch::Sender<LifecycleState>,
+    pub on_halt: HaltCallback,
 }
 
 struct Listener {
     port: Port,
-    wake: Arc<KeyWaker>,
+    key_waker: Arc<KeyWaker>,
     waker: Waker,
 }
 
 /// The loop of one shard.
 pub struct Reactor<M, S> {
     shard: ShardId,
-    machine: M,
+    state_machine: M,
     store: S,
     clock: Clock,
     now: Now,
     inbox: Arc<Inbox>,
     inboxes: Vec<Arc<Inbox>>,
     peers: Option<Peers>,
-    hooks: Option<HookOutlet>,
-    arrived: Arrived,
+    hooks: Option<SharedHookSink>,
+    inbox_batch: InboxBatch,
     /// The machine took an input since its outputs were last drained.
-    undrained: bool,
-    stopping: bool,
+    needs_drain: bool,
+    shutting_down: bool,
     exit: bool,
-    state: watch::Sender<MachineState>,
-    on_halt: HaltHook,
+    state: watch::Sender<LifecycleState>,
+    on_halt: HaltCallback,
     /// Only where the loop has a thread to itself.
-    gather: Option<Gather>,
+    read_batcher: Option<ReadBatcher>,
 
     listeners: Vec<Listener>,
     /// No accept before this: file descriptors ran out.
-    accept_again: Option<Instant>,
+    accept_retry_at: Option<Instant>,
     /// When that was last said.
-    shortage_told: Option<Instant>,
+    accept_error_logged_at: Option<Instant>,
     conns: Slab<Conn>,
     sockets_max: usize,
     origins: Arc<Origins>,
     proxies: Arc<TrustedProxies>,
-    refusals: Arc<Refusals>,
-    serial: u64,
+    refusal_log: Arc<RefusalLog>,
+    conn_counter: u64,
     ready: Arc<ReadyList>,
     ready_scratch: Vec<u32>,
-    queue: VecDeque<u32>,
+    ready_queue: VecDeque<u32>,
     /// Sockets and listeners that wait until the machine takes input again.
     paused: Vec<u32>,
     /// Sockets whose bytes the machine does not want for now.
@@ -151,92 +151,92 @@ pub struct Reactor<M, S> {
     credits: Vec<(ConnId, u32)>,
     read_buffer: Vec<u8>,
     /// For the next WebSocket that has none.
-    decoder: Option<Box<ws::Decoder>>,
+    spare_decoder: Option<Box<ws::Decoder>>,
     /// Deadlines in order: each kind has one duration.
-    handshakes: VecDeque<(Instant, ConnId)>,
-    silence: Silence,
+    handshake_deadlines: VecDeque<(Instant, ConnId)>,
+    keepalive: KeepaliveTimer,
     handshake_timeout: Duration,
-    closing: VecDeque<(Instant, ConnId)>,
+    close_deadlines: VecDeque<(Instant, ConnId)>,
 
-    calls: HashMap<u64, oneshot::Sender<ApiAnswer>>,
-    last_call: u64,
+    pending_calls: HashMap<u64, oneshot::Sender<ApiResponse>>,
+    last_call_id: u64,
     /// Effects that completed within the call that started them.
-    done: Vec<(OpId, Completion)>,
-    mail: Vec<Vec<Mail>>,
+    inline_completions: Vec<(OpId, Completion)>,
+    outgoing_msgs: Vec<Vec<ShardMsg>>,
     timer: Option<Pin<Box<Sleep>>>,
-    armed: Instant,
+    timer_deadline: Instant,
     stats: ReactorStats,
     /// Channels of which the log said that they stopped.
-    told: Told<ChannelKey>,
+    channel_log_limiter: LogLimiter<ChannelKey>,
 }
 
-impl<M: Machine, S: Store> Reactor<M, S> {
+impl<M: StateMachine, S: Store> Reactor<M, S> {
     #[must_use]
-    pub fn new(machine: M, parts: Parts<S>) -> Self {
+    pub fn new(state_machine: M, parts: ReactorParts<S>) -> Self {
         let ready = Arc::new(ReadyList::default());
-        let listener = |(key, port)| {
-            let wake = KeyWaker::new(key, &ready);
+        let new_listener = |(key, port)| {
+            let key_waker = KeyWaker::new(key, &ready);
             // Looked at in the first turn.
-            wake.fire();
-            Listener { port, waker: Waker::from(wake.clone()), wake }
+            key_waker.mark_ready();
+            Listener { port, waker: Waker::from(key_waker.clone()), key_waker }
         };
         let plain = [(parts.tcp, Transport::Tcp), (parts.websocket, Transport::WebSocket)];
         let plain = plain.into_iter().map(|(listener, transport)| Port { listener, transport, tls: None });
         Self {
-            listeners: (LISTENERS..).zip(plain.chain(parts.secure)).map(listener).collect(),
+            listeners: (FIRST_LISTENER_KEY..).zip(plain.chain(parts.tls_ports)).map(new_listener).collect(),
             shard: parts.shard,
-            machine,
+            state_machine,
             store: parts.store,
             now: parts.clock.now(),
             clock: parts.clock,
             inbox: parts.inboxes[usize::from(parts.shard.0)].clone(),
-            mail: parts.inboxes.iter().map(|_| Vec::new()).collect(),
+            outgoing_msgs: parts.inboxes.iter().map(|_| Vec::new()).collect(),
             inboxes: parts.inboxes,
             peers: parts.peers,
             hooks: parts.hooks,
-            arrived: Arrived::default(),
-            undrained: true,
-            stopping: false,
+            inbox_batch: InboxBatch::default(),
+            needs_drain: true,
+            shutting_down: false,
             exit: false,
             state: parts.state,
             on_halt: parts.on_halt,
-            gather: None,
-            accept_again: None,
-            shortage_told: None,
+            read_batcher: None,
+            accept_retry_at: None,
+            accept_error_logged_at: None,
             conns: Slab::new(),
             sockets_max: parts.sockets_max,
             origins: parts.origins,
             proxies: parts.proxies,
-            refusals: parts.refusals,
-            serial: 0,
+            refusal_log: parts.refusal_log,
+            conn_counter: 0,
             ready,
             ready_scratch: Vec::new(),
-            queue: VecDeque::new(),
+            ready_queue: VecDeque::new(),
             paused: Vec::new(),
             stalled: VecDeque::new(),
             dirty: Vec::new(),
             credits: Vec::new(),
-            read_buffer: vec![0; READ_BUFFER],
-            decoder: None,
-            handshakes: VecDeque::new(),
-            silence: Silence::new(parts.silence_max),
+            read_buffer: vec![0; READ_BUFFER_BYTES],
+            spare_decoder: None,
+            handshake_deadlines: VecDeque::new(),
+            keepalive: KeepaliveTimer::new(parts.keepalive_interval),
             handshake_timeout: parts.handshake_timeout,
-            closing: VecDeque::new(),
-            calls: HashMap::new(),
-            last_call: 0,
-            done: Vec::new(),
+            close_deadlines: VecDeque::new(),
+            pending_calls: HashMap::new(),
+            last_call_id: 0,
+            inline_completions: Vec::new(),
             timer: None,
-            armed: Instant::NEVER,
+            timer_deadline: Instant::NEVER,
             stats: ReactorStats::default(),
-            told: Told::default(),
+            channel_log_limiter: LogLimiter::default(),
         }
     }
 
     /// The loop has this thread to itself, and may let it sleep.
     #[must_use]
-    pub fn alone(mut self) -> Self {
-        self.gather = Some(Gather::new(self.now.mono));
-        self.inbox.belongs_to(std::thread::current());
+    pub fn with_dedicated_thread(mut self) -> Self {
+        self.read_batcher = Some(ReadBatcher::new(self.now.mono));
+        self.inbox.set_shard_thread(std::thread::current());
         self
     }
 
@@ -246,140 +246,140 @@ impl<M: Machine, S: Store> Reactor<M, S> {
     }
 
     fn turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.inbox.listen(cx.waker());
-        self.ready.listen(cx.waker());
+        self.inbox.register_waker(cx.waker());
+        self.ready.register_waker(cx.waker());
         self.now = self.clock.now();
         self.stats.reactor_turns += 1;
 
-        self.take_inbox();
-        self.expire();
-        if self.looks() {
-            self.take_ready();
+        self.process_inbox();
+        self.process_timeouts();
+        if self.should_poll_sockets() {
+            self.poll_ready_sockets();
         }
-        self.take_calls();
-        if self.machine.poll_timeout().is_some_and(|at| at <= self.now.mono) {
+        self.process_calls();
+        if self.state_machine.poll_timeout().is_some_and(|at| at <= self.now.mono) {
             self.handle(Input::Deadline);
         }
-        for _ in 0..PASSES {
-            if !self.undrained && self.dirty.is_empty() {
+        for _ in 0..DRAIN_PASSES_MAX {
+            if !self.needs_drain && self.dirty.is_empty() {
                 break;
             }
-            self.drain();
-            self.flush();
-            self.hand_in_results();
+            self.drain_outputs();
+            self.flush_dirty();
+            self.process_results();
         }
         // A shard that had stopped and has something to write again says so before anybody can act on its mail.
         if self.state.borrow().stopped {
-            self.publish();
+            self.publish_state();
         }
-        self.send();
-        self.publish();
+        self.flush_outgoing();
+        self.publish_state();
         if self.exit {
             return Poll::Ready(());
         }
-        match self.rest() {
-            Some(rest) => gather::pause(cx, rest, self.next_due().since(self.clock.now().mono)),
-            None => self.sleep(cx),
+        match self.batch_wait() {
+            Some(wait) => read_batching::wait_for_batch(cx, wait, self.next_deadline().since(self.clock.now().mono)),
+            None => self.schedule_wakeup(cx),
         }
         Poll::Pending
     }
 
     /// Whether this turn looks at the sockets.
-    fn looks(&mut self) -> bool {
+    fn should_poll_sockets(&mut self) -> bool {
         let now = self.now.mono;
-        self.gather.as_mut().is_none_or(|gather| gather.looks(now)) || self.sockets_wait()
+        self.read_batcher.as_mut().is_none_or(|read_batcher| read_batcher.start_turn(now)) || self.has_pending_sockets()
     }
 
     /// How long to let things gather, if the loop is busy and nothing else is to be done at once.
-    fn rest(&mut self) -> Option<Rest> {
-        let (now, reads) = (self.clock.now().mono, self.stats.socket_reads);
-        self.gather.as_mut()?.rest(now, reads)
+    fn batch_wait(&mut self) -> Option<BatchWait> {
+        let (now, total_reads) = (self.clock.now().mono, self.stats.socket_reads);
+        self.read_batcher.as_mut()?.end_turn(now, total_reads)
     }
 
     fn handle(&mut self, input: Input) {
-        self.undrained = true;
-        self.machine.handle(self.now, input);
+        self.needs_drain = true;
+        self.state_machine.handle(self.now, input);
     }
 
-    fn take_inbox(&mut self) {
-        let mut arrived = std::mem::take(&mut self.arrived);
-        self.inbox.take(&mut arrived);
-        for (from, mail) in arrived.mail.drain(..) {
-            self.handle(Input::Mail { from, mail });
+    fn process_inbox(&mut self) {
+        let mut inbox_batch = std::mem::take(&mut self.inbox_batch);
+        self.inbox.take_into(&mut inbox_batch);
+        for (from, msg) in inbox_batch.shard_msgs.drain(..) {
+            self.handle(Input::ShardMsg { from, msg });
         }
-        for (op, completion) in arrived.completions.drain(..) {
+        for (op, completion) in inbox_batch.completions.drain(..) {
             self.handle(Input::Completed { op, completion });
         }
-        for input in arrived.peers.drain(..) {
+        for input in inbox_batch.peer_inputs.drain(..) {
             self.handle(input);
         }
-        for control in arrived.control.drain(..) {
+        for control in inbox_batch.control.drain(..) {
             match control {
-                Control::Stop => self.stop(),
-                Control::Space { low } => self.handle(Input::Space { low }),
+                Control::Shutdown => self.start_shutdown(),
+                Control::DiskSpace { low } => self.handle(Input::DiskSpace { low }),
                 Control::Hooks(config) => self.handle(Input::Hooks(config)),
-                Control::HookAnswered(id, answer) => self.handle(Input::HookAnswered { id, answer }),
+                Control::HookCompleted(id, result) => self.handle(Input::HookCompleted { id, result }),
                 Control::Limits(limits) => self.handle(Input::Limits(limits)),
                 Control::Exit => self.exit = true,
-                Control::Sample(to) => {
+                Control::Metrics(reply_to) => {
                     // Whoever asked may have gone.
-                    let _ = to.send(self.sample());
+                    let _ = reply_to.send(self.metrics());
                 }
-                Control::Trail(from, to) => drop(to.send(self.machine.trail(from))),
-                Control::Slots(to) => drop(to.send(self.machine.slots_led())),
-                Control::Routes(to) => drop(to.send(self.machine.routes())),
-                Control::Cluster(to) => drop(to.send(self.machine.cluster())),
-                Control::Connections(from, to) => {
-                    let _ = to.send(self.connections(from));
+                Control::Timeline(from, reply_to) => drop(reply_to.send(self.state_machine.timeline(from))),
+                Control::SlotReports(reply_to) => drop(reply_to.send(self.state_machine.slot_reports())),
+                Control::Routes(reply_to) => drop(reply_to.send(self.state_machine.routes())),
+                Control::ClusterReport(reply_to) => drop(reply_to.send(self.state_machine.cluster())),
+                Control::Connections(from, reply_to) => {
+                    let _ = reply_to.send(self.connections(from));
                 }
             }
         }
-        self.arrived = arrived;
+        self.inbox_batch = inbox_batch;
     }
 
-    fn stop(&mut self) {
-        if !self.stopping {
-            self.stopping = true;
+    fn start_shutdown(&mut self) {
+        if !self.shutting_down {
+            self.shutting_down = true;
             self.listeners.clear();
-            self.drop_handshakes();
-            self.handle(Input::Stop);
+            self.abort_handshakes();
+            self.handle(Input::Shutdown);
         }
     }
 
-    fn take_calls(&mut self) {
+    fn process_calls(&mut self) {
         for _ in 0..CALLS_PER_TURN {
-            if self.arrived.calls.is_empty() || !self.machine.wants_input() {
+            if self.inbox_batch.calls.is_empty() || !self.state_machine.wants_input() {
                 return;
             }
-            let Some(call) = self.arrived.calls.pop_front() else { return };
-            self.inbox.call_taken();
-            if call.answer.is_closed() {
+            let Some(call) = self.inbox_batch.calls.pop_front() else { return };
+            self.inbox.on_call_dequeued();
+            if call.reply_to.is_closed() {
                 continue;
             }
-            self.last_call += 1;
-            self.calls.insert(self.last_call, call.answer);
-            self.handle(Input::Call { call: CallId(self.last_call), request: call.request });
+            self.last_call_id += 1;
+            self.pending_calls.insert(self.last_call_id, call.reply_to);
+            self.handle(Input::Call { call: CallId(self.last_call_id), request: call.request });
         }
     }
 
     /// Takes every output of the machine and starts what it asks for.
-    fn drain(&mut self) {
-        self.undrained = false;
-        while let Some(output) = self.machine.poll_output() {
+    fn drain_outputs(&mut self) {
+        self.needs_drain = false;
+        while let Some(output) = self.state_machine.poll_output() {
             match output {
                 Output::Write { conn, frames } => self.write(conn, frames),
-                Output::Close { conn, reason } => self.close_asked(conn, reason),
-                Output::Mail { to, mail } => self.mail[usize::from(to.0)].push(mail),
+                Output::Close { conn, reason } => self.on_close_requested(conn, reason),
+                Output::ShardMsg { to, msg } => self.outgoing_msgs[usize::from(to.0)].push(msg),
                 Output::Start { op, effect: Effect::Persist { batch, class } } => self.store.persist(op, batch, class),
                 Output::Start { op, effect: Effect::Load(load) } => {
                     if let Some(completion) = self.store.load(op, load) {
-                        self.done.push((op, completion));
+                        self.inline_completions.push((op, completion));
                     }
                 }
-                Output::Answer { call, answer } => {
-                    if let Some(to) = self.calls.remove(&call.0) {
+                Output::ApiResponse { call, response } => {
+                    if let Some(reply_to) = self.pending_calls.remove(&call.0) {
                         // The caller may have given up.
-                        let _ = to.send(answer);
+                        let _ = reply_to.send(response);
                     }
                 }
                 Output::PeerFrame { to, class, frame } => {
@@ -393,56 +393,56 @@ impl<M: Machine, S: Store> Reactor<M, S> {
                     }
                 }
                 Output::Hook { id, call } => {
-                    if let Some(outlet) = &self.hooks {
-                        outlet.clone().call(self.shard, id, call);
+                    if let Some(sink) = &self.hooks {
+                        sink.clone().call(self.shard, id, call);
                     }
                 }
-                Output::Note(note) => self.note(&note),
+                Output::Observation(observation) => self.log_observation(&observation),
             }
         }
     }
 
     /// Credits and completions that the last pass gave.
-    fn hand_in_results(&mut self) {
+    fn process_results(&mut self) {
         let mut credits = std::mem::take(&mut self.credits);
         for (conn, bytes) in credits.drain(..) {
             self.handle(Input::ConnDrained { conn, bytes });
         }
         self.credits = credits;
-        let mut done = std::mem::take(&mut self.done);
-        for (op, completion) in done.drain(..) {
+        let mut inline_completions = std::mem::take(&mut self.inline_completions);
+        for (op, completion) in inline_completions.drain(..) {
             self.handle(Input::Completed { op, completion });
         }
-        self.done = done;
+        self.inline_completions = inline_completions;
     }
 
     /// Hands over what this turn wrote to other shards and other nodes, each once.
-    fn send(&mut self) {
-        for (to, mail) in self.inboxes.iter().zip(&mut self.mail) {
-            to.mail(self.shard, mail);
+    fn flush_outgoing(&mut self) {
+        for (inbox, msgs) in self.inboxes.iter().zip(&mut self.outgoing_msgs) {
+            inbox.push_shard_msgs(self.shard, msgs);
         }
         if let Some(peers) = &mut self.peers {
             peers.flush();
         }
     }
 
-    fn note(&mut self, note: &Note) {
+    fn log_observation(&mut self, observation: &Observation) {
         let shard = self.shard.0;
-        match note {
-            Note::Ready => tracing::info!(shard, "the shard serves"),
-            Note::Halted { fault } => {
+        match observation {
+            Observation::Ready => tracing::info!(shard, "the shard serves"),
+            Observation::Halted { fault } => {
                 tracing::error!(shard, "{fault}: the shard makes no further promise");
                 (self.on_halt)(self.shard, *fault);
             }
-            Note::StoreFailed { fault } => tracing::error!(shard, "{fault}"),
-            Note::MailFailed { node, fault } => {
+            Observation::StoreFailed { fault } => tracing::error!(shard, "{fault}"),
+            Observation::ShardLinkFailed { node, fault } => {
                 tracing::warn!(shard, node = node.0, ?fault, "mail cannot go on: the link is opened anew")
             }
-            Note::SlotRestored { slot, applied, .. } => {
+            Observation::SlotRestored { slot, applied, .. } => {
                 tracing::info!(shard, slot = slot.0, applied, "a slot took a snapshot of its leader");
             }
-            Note::ChannelStopped { channel, fault } => {
-                if self.told.is_due(channel.clone(), std::time::Instant::now()) {
+            Observation::ChannelStopped { channel, fault } => {
+                if self.channel_log_limiter.should_log(channel.clone(), std::time::Instant::now()) {
                     let (id, kind) = (&channel.id, channel.kind);
                     tracing::error!(
                         shard,
@@ -450,92 +450,114 @@ impl<M: Machine, S: Store> Reactor<M, S> {
                     );
                 }
             }
-            Note::ConnectRefused { conn, uid, fault } => {
-                let cause = if fault.is_wrong_token() { Cause::Guess } else { Cause::Login };
-                self.turned_away(*conn, cause, format!("uid {}, {fault}", quoted(uid)));
+            Observation::ConnectRefused { conn, uid, fault } => {
+                let cause = if fault.is_wrong_token() { RefusalCause::WrongToken } else { RefusalCause::LoginFailed };
+                self.log_refusal(*conn, cause, format!("uid {}, {fault}", quote_untrusted(uid)));
             }
-            Note::NoLogin { conn, what } => self.turned_away(*conn, Cause::Protocol, (*what).to_owned()),
-            Note::SlotStopped { slot, why } => tracing::error!(shard, slot = slot.0, "a slot stopped: {why}"),
-            Note::FeedTurned { .. } | Note::CheckerTurned { .. } | Note::DeadLetter { .. } => {
-                self.hooks.iter().for_each(|outlet| outlet.note(self.shard, note));
+            Observation::InvalidHandshake { conn, description } => {
+                self.log_refusal(*conn, RefusalCause::InvalidHandshake, (*description).to_owned())
+            }
+            Observation::SlotStopped { slot, reason } => {
+                tracing::error!(shard, slot = slot.0, "a slot stopped: {reason}")
+            }
+            Observation::FeedHealthChanged { .. }
+            | Observation::InterceptorHealthChanged { .. }
+            | Observation::DeadLetter { .. } => {
+                self.hooks.iter().for_each(|sink| sink.log_observation(self.shard, observation));
             }
             other => tracing::debug!(shard, "{other:?}"),
         }
     }
 
     /// Says in the log why somebody did not get in.
-    fn turned_away(&self, conn: ConnId, cause: Cause, particulars: String) {
-        if let Some(slot) = self.find(conn) {
-            let peer = self.conns[slot as usize].peer.ip();
-            self.refusals.report(self.now.mono, cause, peer, particulars);
+    fn log_refusal(&self, conn: ConnId, cause: RefusalCause, details: String) {
+        if let Some(index) = self.conn_index(conn) {
+            let peer = self.conns[index as usize].peer.ip();
+            self.refusal_log.report(self.now.mono, cause, peer, details);
         }
     }
 
     /// Tells the world outside when the machine became ready, ceased to be, or has stopped.
-    fn publish(&self) {
-        let (known, state) = (*self.state.borrow(), self.machine.state());
-        if state != known {
+    fn publish_state(&self) {
+        let (published, state) = (*self.state.borrow(), self.state_machine.state());
+        if state != published {
             self.state.send_replace(state);
         }
     }
 
-    fn sample(&self) -> ShardSample {
-        let mut sample =
-            ShardSample { machine: self.machine.sample(), reactor: self.stats.clone(), ..ShardSample::default() };
-        self.inbox.sample(&mut sample);
-        sample.machine.gauges.push(("sockets", self.conns.len() as u64));
-        sample
+    fn metrics(&self) -> ShardMetrics {
+        let mut metrics = ShardMetrics {
+            state_machine: self.state_machine.metrics(),
+            reactor: self.stats.clone(),
+            ..ShardMetrics::default()
+        };
+        self.inbox.fill_metrics(&mut metrics);
+        metrics.state_machine.gauges.push(("sockets", self.conns.len() as u64));
+        metrics
     }
 
     /// A page of who is connected: short, so that nobody waits for it.
     fn connections(&self, from: usize) -> ConnPage {
         let end = from.saturating_add(CONNS_PER_PAGE);
         let now = self.now.mono;
-        let row = |conn: &Conn| {
-            let figures = self.machine.connection(conn.id).filter(|_| conn.known)?;
-            let (uptime, idle) = (now.since(figures.opened), now.since(figures.last_active));
-            Some(ConnSample { id: conn.id, peer: conn.peer, uptime, idle, figures })
+        let conn_info = |conn: &Conn| {
+            let stats = self.state_machine.connection(conn.id).filter(|_| conn.registered)?;
+            let (uptime, idle) = (now.since(stats.opened), now.since(stats.last_active));
+            Some(ConnInfo { id: conn.id, peer: conn.peer, uptime, idle, stats })
         };
-        let rows = (from..end.min(self.conns.capacity())).filter_map(|place| row(self.conns.get(place)?)).collect();
+        let rows =
+            (from..end.min(self.conns.capacity())).filter_map(|index| conn_info(self.conns.get(index)?)).collect();
         ConnPage { rows, next: (end < self.conns.capacity()).then_some(end) }
     }
 
     /// There are sockets that the turn before did not come to, or that may go on.
-    fn sockets_wait(&self) -> bool {
-        !self.queue.is_empty() || self.machine.wants_input() && !self.paused.is_empty() || self.any_stalled_resumes()
+    fn has_pending_sockets(&self) -> bool {
+        !self.ready_queue.is_empty()
+            || self.state_machine.wants_input() && !self.paused.is_empty()
+            || self.has_resumable_stalled()
     }
 
     /// The next instant at which this loop has something to do of its own accord; now when it has already.
-    fn next_due(&self) -> Instant {
-        if self.undrained || self.sockets_wait() || self.machine.wants_input() && !self.arrived.calls.is_empty() {
+    fn next_deadline(&self) -> Instant {
+        if self.needs_drain
+            || self.has_pending_sockets()
+            || self.state_machine.wants_input() && !self.inbox_batch.calls.is_empty()
+        {
             return self.now.mono;
         }
-        let front = |list: &VecDeque<(Instant, ConnId)>| list.front().map(|(at, _)| *at);
-        let many_stalled = (self.stalled.len() > sockets::STALLED_PER_TURN).then(|| self.now.mono + STALLED_AGAIN);
-        [many_stalled, self.machine.poll_timeout(), self.accept_again, front(&self.handshakes), front(&self.closing)]
-            .into_iter()
-            .flatten()
-            .min()
-            .unwrap_or(Instant::NEVER)
+        let front = |deadlines: &VecDeque<(Instant, ConnId)>| deadlines.front().map(|(at, _)| *at);
+        let stalled_recheck_at =
+            (self.stalled.len() > sockets::STALLED_PER_TURN).then(|| self.now.mono + STALLED_RECHECK_INTERVAL);
+        [
+            stalled_recheck_at,
+            self.state_machine.poll_timeout(),
+            self.accept_retry_at,
+            front(&self.handshake_deadlines),
+            front(&self.close_deadlines),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+        .unwrap_or(Instant::NEVER)
     }
 
     /// Sees to it that the loop runs again when it must.
-    fn sleep(&mut self, cx: &mut Context<'_>) {
+    fn schedule_wakeup(&mut self, cx: &mut Context<'_>) {
         let now = self.now.mono;
-        let due = self.next_due();
-        if due <= now {
+        let deadline = self.next_deadline();
+        if deadline <= now {
             cx.waker().wake_by_ref();
             return;
         }
-        let due = due.min(now + SLEEP_MAX);
+        let deadline = deadline.min(now + SLEEP_MAX);
         let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(SLEEP_MAX)));
         // A timer that fires too early does no harm: it is moved only when it would be late, or has fired.
-        if due < self.armed || self.armed <= now {
-            timer.as_mut().reset(tokio::time::Instant::now() + due.since(now));
-            self.armed = due;
+        if deadline < self.timer_deadline || self.timer_deadline <= now {
+            timer.as_mut().reset(tokio::time::Instant::now() + deadline.since(now));
+            self.timer_deadline = deadline;
         }
         if timer.as_mut().poll(cx).is_ready() {
-            self.armed = Instant(0);
+            self.timer_deadline = Instant(0);
             cx.waker().wake_by_ref();
         }
     }

@@ -5,12 +5,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 use wukong_api::Transport;
 
-const VERSION_1: &[u8] = b"PROXY ";
-const VERSION_2: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
+const V1_SIGNATURE: &[u8] = b"PROXY ";
+const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 /// A line of version 1, with its end.
-const LINE_MAX: usize = 107;
+const V1_LINE_BYTES_MAX: usize = 107;
 /// A header of version 2, with all that proxies add to the addresses. It counts beside what a stranger may send.
-const HEADER_MAX: usize = 1_024;
+const V2_HEADER_BYTES_MAX: usize = 1_024;
 
 /// What the first bytes of a connection are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,151 +20,157 @@ enum Header {
     /// The client itself speaks.
     Absent,
     /// No address: the proxy speaks for itself, as in a health check, or does not know.
-    Whole {
+    Complete {
         length: usize,
         client: Option<SocketAddr>,
     },
-    Broken(&'static str),
+    Invalid(&'static str),
 }
 
 /// The beginning of a connection, until it is known whether it has a header.
 #[derive(Debug)]
-pub(super) struct Beginning {
+pub(super) struct ProxyHeaderParser {
     pub transport: Transport,
     received: Vec<u8>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Begun {
-    More,
+pub(super) enum ParseProgress {
+    NeedMore,
     /// What the header says of the client's address, and what came behind it.
-    Is(Option<SocketAddr>, Vec<u8>),
-    Broken(&'static str),
+    Done(Option<SocketAddr>, Vec<u8>),
+    Invalid(&'static str),
 }
 
-impl Beginning {
+impl ProxyHeaderParser {
     pub fn new(transport: Transport) -> Self {
         Self { transport, received: Vec::new() }
     }
 
-    pub fn feed(&mut self, bytes: &[u8]) -> Begun {
+    pub fn feed(&mut self, bytes: &[u8]) -> ParseProgress {
         self.received.extend_from_slice(bytes);
-        let (length, client) = match read(&self.received) {
-            Header::Partial => return Begun::More,
-            Header::Broken(why) => return Begun::Broken(why),
+        let (length, client) = match parse_header(&self.received) {
+            Header::Partial => return ParseProgress::NeedMore,
+            Header::Invalid(reason) => return ParseProgress::Invalid(reason),
             Header::Absent => (0, None),
-            Header::Whole { length, client } => (length, client),
+            Header::Complete { length, client } => (length, client),
         };
-        Begun::Is(client, self.received.split_off(length))
+        ParseProgress::Done(client, self.received.split_off(length))
     }
 }
 
-fn read(bytes: &[u8]) -> Header {
-    let may_be = |mark: &[u8]| bytes.iter().zip(mark).all(|(a, b)| a == b);
-    match (may_be(VERSION_1), may_be(VERSION_2)) {
-        (true, _) => version_1(bytes),
-        (_, true) => version_2(bytes),
+fn parse_header(bytes: &[u8]) -> Header {
+    let matches_prefix = |signature: &[u8]| bytes.iter().zip(signature).all(|(a, b)| a == b);
+    match (matches_prefix(V1_SIGNATURE), matches_prefix(V2_SIGNATURE)) {
+        (true, _) => parse_v1(bytes),
+        (_, true) => parse_v2(bytes),
         _ => Header::Absent,
     }
 }
 
-fn version_1(bytes: &[u8]) -> Header {
-    let line = &bytes[..bytes.len().min(LINE_MAX)];
-    let Some(end) = line.windows(2).position(|two| two == b"\r\n") else {
-        let too_long = bytes.len() >= LINE_MAX;
-        return if too_long { Header::Broken("its line does not end") } else { Header::Partial };
+fn parse_v1(bytes: &[u8]) -> Header {
+    let line = &bytes[..bytes.len().min(V1_LINE_BYTES_MAX)];
+    let Some(end) = line.windows(2).position(|pair| pair == b"\r\n") else {
+        let too_long = bytes.len() >= V1_LINE_BYTES_MAX;
+        return if too_long { Header::Invalid("its line does not end") } else { Header::Partial };
     };
-    let words: Vec<&str> = std::str::from_utf8(&line[..end]).unwrap_or_default().split(' ').collect();
-    let client = match words[..] {
+    let fields: Vec<&str> = std::str::from_utf8(&line[..end]).unwrap_or_default().split(' ').collect();
+    let client = match fields[..] {
         ["PROXY", "UNKNOWN", ..] => Ok(None),
-        ["PROXY", "TCP4", from, to, port, to_port] => endpoint::<Ipv4Addr>(from, to, port, to_port),
-        ["PROXY", "TCP6", from, to, port, to_port] => endpoint::<Ipv6Addr>(from, to, port, to_port),
+        ["PROXY", "TCP4", src_ip, dst_ip, src_port, dst_port] => {
+            parse_client_addr::<Ipv4Addr>(src_ip, dst_ip, src_port, dst_port)
+        }
+        ["PROXY", "TCP6", src_ip, dst_ip, src_port, dst_port] => {
+            parse_client_addr::<Ipv6Addr>(src_ip, dst_ip, src_port, dst_port)
+        }
         _ => Err(()),
     };
     match client {
-        Ok(client) => Header::Whole { length: end + 2, client },
-        Err(()) => Header::Broken("its line cannot be read"),
+        Ok(client) => Header::Complete { length: end + 2, client },
+        Err(()) => Header::Invalid("its line cannot be read"),
     }
 }
 
 /// Both ends have to be right; the client's is wanted.
-fn endpoint<I: FromStr + Into<IpAddr>>(
-    from: &str,
-    to: &str,
-    port: &str,
-    to_port: &str,
+fn parse_client_addr<I: FromStr + Into<IpAddr>>(
+    src_ip: &str,
+    dst_ip: &str,
+    src_port: &str,
+    dst_port: &str,
 ) -> Result<Option<SocketAddr>, ()> {
-    let at = |ip: &str, port: &str| Some(canonical(ip.parse::<I>().ok()?.into(), port.parse().ok()?));
-    at(from, port).filter(|_| at(to, to_port).is_some()).map(Some).ok_or(())
+    let parse_addr = |ip: &str, port: &str| Some(canonical_addr(ip.parse::<I>().ok()?.into(), port.parse().ok()?));
+    parse_addr(src_ip, src_port).filter(|_| parse_addr(dst_ip, dst_port).is_some()).map(Some).ok_or(())
 }
 
-fn canonical(ip: IpAddr, port: u16) -> SocketAddr {
+fn canonical_addr(ip: IpAddr, port: u16) -> SocketAddr {
     SocketAddr::new(ip.to_canonical(), port)
 }
 
-fn version_2(bytes: &[u8]) -> Header {
-    let Some(([.., kind, family, high, low], rest)) = bytes.split_first_chunk::<16>() else {
+fn parse_v2(bytes: &[u8]) -> Header {
+    let Some(([.., version_command, family, high, low], rest)) = bytes.split_first_chunk::<16>() else {
         return Header::Partial;
     };
-    let said = usize::from(u16::from_be_bytes([*high, *low]));
-    let length = VERSION_2.len() + 4 + said;
-    if kind >> 4 != 2 || kind & 0xF > 1 {
-        return Header::Broken("its version or its command is not known");
+    let payload_len = usize::from(u16::from_be_bytes([*high, *low]));
+    let length = V2_SIGNATURE.len() + 4 + payload_len;
+    if version_command >> 4 != 2 || version_command & 0xF > 1 {
+        return Header::Invalid("its version or its command is not known");
     }
-    if length > HEADER_MAX {
-        return Header::Broken("it is longer than 1 KiB");
+    if length > V2_HEADER_BYTES_MAX {
+        return Header::Invalid("it is longer than 1 KiB");
     }
-    let Some(said) = rest.get(..said) else { return Header::Partial };
+    let Some(payload) = rest.get(..payload_len) else { return Header::Partial };
     // The client's address, the proxy's, the client's port.
-    let client = match (kind & 0xF, family >> 4) {
+    let client = match (version_command & 0xF, family >> 4) {
         (0, _) | (_, 0 | 3) => Ok(None),
-        (_, 1) => said
+        (_, 1) => payload
             .first_chunk::<12>()
-            .map(|s| canonical([s[0], s[1], s[2], s[3]].into(), port(s[8], s[9])))
+            .map(|s| canonical_addr([s[0], s[1], s[2], s[3]].into(), port_from_bytes(s[8], s[9])))
             .ok_or(())
             .map(Some),
-        (_, 2) => match (said.first_chunk::<16>(), said.get(32..36)) {
-            (Some(ip), Some(ports)) => Ok(Some(canonical((*ip).into(), port(ports[0], ports[1])))),
+        (_, 2) => match (payload.first_chunk::<16>(), payload.get(32..36)) {
+            (Some(ip), Some(ports)) => Ok(Some(canonical_addr((*ip).into(), port_from_bytes(ports[0], ports[1])))),
             _ => Err(()),
         },
         _ => Err(()),
     };
     match client {
-        Ok(client) => Header::Whole { length, client },
-        Err(()) => Header::Broken("its addresses cannot be read"),
+        Ok(client) => Header::Complete { length, client },
+        Err(()) => Header::Invalid("its addresses cannot be read"),
     }
 }
 
-fn port(high: u8, low: u8) -> u16 {
+fn port_from_bytes(high: u8, low: u8) -> u16 {
     u16::from_be_bytes([high, low])
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wukong_util::garbage::{Garbage, rounds};
+    use wukong_util::fuzz::{FuzzRng, run_rounds};
 
-    fn begun(pieces: &[&[u8]]) -> Begun {
-        let mut beginning = Beginning::new(Transport::Tcp);
-        for (n, piece) in pieces.iter().enumerate() {
-            match beginning.feed(piece) {
-                Begun::More => assert!(beginning.received.len() < HEADER_MAX, "more is held than a header may have"),
-                Begun::Is(client, mut rest) => {
-                    rest.extend(pieces[n + 1..].concat());
-                    return Begun::Is(client, rest);
+    fn parse_chunks(chunks: &[&[u8]]) -> ParseProgress {
+        let mut parser = ProxyHeaderParser::new(Transport::Tcp);
+        for (n, chunk) in chunks.iter().enumerate() {
+            match parser.feed(chunk) {
+                ParseProgress::NeedMore => {
+                    assert!(parser.received.len() < V2_HEADER_BYTES_MAX, "more is held than a header may have")
                 }
-                broken => return broken,
+                ParseProgress::Done(client, mut rest) => {
+                    rest.extend(chunks[n + 1..].concat());
+                    return ParseProgress::Done(client, rest);
+                }
+                invalid => return invalid,
             }
         }
-        Begun::More
+        ParseProgress::NeedMore
     }
 
-    fn binary(kind: u8, family: u8, said: &[u8]) -> Vec<u8> {
-        [VERSION_2, &[kind, family], &(said.len() as u16).to_be_bytes(), said].concat()
+    fn v2_header(version_command: u8, family: u8, payload: &[u8]) -> Vec<u8> {
+        [V2_SIGNATURE, &[version_command, family], &(payload.len() as u16).to_be_bytes(), payload].concat()
     }
 
     #[test]
-    fn lines_of_version_1() {
+    fn v1_headers_are_parsed_and_validated() {
         for (line, client) in [
             ("PROXY TCP4 203.0.113.9 10.0.0.1 5555 5100", Some("203.0.113.9:5555")),
             ("PROXY TCP6 2001:db8::9 ::1 5555 5100", Some("[2001:db8::9]:5555")),
@@ -174,7 +180,7 @@ mod tests {
         ] {
             let client = client.map(|client| client.parse().unwrap());
             let text = format!("{line}\r\nhello");
-            assert_eq!(begun(&[text.as_bytes()]), Begun::Is(client, b"hello".to_vec()), "{line}");
+            assert_eq!(parse_chunks(&[text.as_bytes()]), ParseProgress::Done(client, b"hello".to_vec()), "{line}");
         }
         let long = format!("PROXY UNKNOWN {}", "x".repeat(100));
         for line in [
@@ -186,80 +192,91 @@ mod tests {
             "PROXY \u{e9}",
             &long,
         ] {
-            assert!(matches!(begun(&[line.as_bytes(), b"\r\n"]), Begun::Broken(_)), "{line}");
+            assert!(matches!(parse_chunks(&[line.as_bytes(), b"\r\n"]), ParseProgress::Invalid(_)), "{line}");
         }
     }
 
     #[test]
-    fn headers_of_version_2() {
-        let four = [203, 0, 113, 9, 10, 0, 0, 1, 0x15, 0xB3, 0x13, 0xEC];
-        let six = [&"2001:db8::9".parse::<Ipv6Addr>().unwrap().octets()[..], &[0; 16], &[0x15, 0xB3, 0, 1]].concat();
-        let more = [&four[..], b"\x04\0\x03abc"].concat();
+    fn v2_headers_are_parsed_and_validated() {
+        let ipv4 = [203, 0, 113, 9, 10, 0, 0, 1, 0x15, 0xB3, 0x13, 0xEC];
+        let ipv6 = [&"2001:db8::9".parse::<Ipv6Addr>().unwrap().octets()[..], &[0; 16], &[0x15, 0xB3, 0, 1]].concat();
+        let with_tlv = [&ipv4[..], b"\x04\0\x03abc"].concat();
         for (header, client) in [
-            (binary(0x21, 0x11, &four), Some("203.0.113.9:5555")),
-            (binary(0x21, 0x11, &more), Some("203.0.113.9:5555")),
-            (binary(0x21, 0x21, &six), Some("[2001:db8::9]:5555")),
-            (binary(0x20, 0x00, &[]), None),
-            (binary(0x20, 0x11, &four), None),
-            (binary(0x21, 0x00, &[]), None),
-            (binary(0x21, 0x31, &[7; 216]), None),
+            (v2_header(0x21, 0x11, &ipv4), Some("203.0.113.9:5555")),
+            (v2_header(0x21, 0x11, &with_tlv), Some("203.0.113.9:5555")),
+            (v2_header(0x21, 0x21, &ipv6), Some("[2001:db8::9]:5555")),
+            (v2_header(0x20, 0x00, &[]), None),
+            (v2_header(0x20, 0x11, &ipv4), None),
+            (v2_header(0x21, 0x00, &[]), None),
+            (v2_header(0x21, 0x31, &[7; 216]), None),
         ] {
             let client = client.map(|client| client.parse().unwrap());
-            assert_eq!(begun(&[&header, b"hello"]), Begun::Is(client, b"hello".to_vec()), "{header:?}");
-            assert_eq!(begun(&[&header[..header.len() - 1]]), Begun::More);
+            assert_eq!(
+                parse_chunks(&[&header, b"hello"]),
+                ParseProgress::Done(client, b"hello".to_vec()),
+                "{header:?}"
+            );
+            assert_eq!(parse_chunks(&[&header[..header.len() - 1]]), ParseProgress::NeedMore);
         }
         for header in [
-            binary(0x11, 0x11, &four),
-            binary(0x22, 0x11, &four),
-            binary(0x21, 0x11, &four[..11]),
-            binary(0x21, 0x21, &six[..35]),
-            binary(0x21, 0x41, &six),
+            v2_header(0x11, 0x11, &ipv4),
+            v2_header(0x22, 0x11, &ipv4),
+            v2_header(0x21, 0x11, &ipv4[..11]),
+            v2_header(0x21, 0x21, &ipv6[..35]),
+            v2_header(0x21, 0x41, &ipv6),
             // By its head alone.
-            binary(0x21, 0x11, &[0; 2_000])[..16].to_vec(),
+            v2_header(0x21, 0x11, &[0; 2_000])[..16].to_vec(),
         ] {
-            assert!(matches!(begun(&[&header]), Begun::Broken(_)), "{header:?}");
+            assert!(matches!(parse_chunks(&[&header]), ParseProgress::Invalid(_)), "{header:?}");
         }
     }
 
     #[test]
-    fn whoever_speaks_at_once_is_not_kept_waiting() {
+    fn missing_header_is_detected_from_first_bytes() {
         for first in [&b"\x10"[..], b"{", b"GET / HTTP/1.1\r\n", b"PUT", b"\r\n{", b"\x16\x03"] {
-            assert_eq!(begun(&[first]), Begun::Is(None, first.to_vec()));
+            assert_eq!(parse_chunks(&[first]), ParseProgress::Done(None, first.to_vec()));
         }
     }
 
     /// A header and what follows it.
-    fn stream(g: &mut Garbage) -> (Vec<u8>, Option<SocketAddr>) {
-        let (port, rest) = (g.u64() as u16, g.bytes(50));
-        let ip: IpAddr = match g.below(2) {
-            0 => (g.u64() as u32).to_be_bytes().into(),
-            _ => (u128::from(g.u64()) << 64 | u128::from(g.u64())).to_be_bytes().into(),
+    fn generate_stream(rng: &mut FuzzRng) -> (Vec<u8>, Option<SocketAddr>) {
+        let (port, rest) = (rng.u64() as u16, rng.bytes(50));
+        let ip: IpAddr = match rng.below(2) {
+            0 => (rng.u64() as u32).to_be_bytes().into(),
+            _ => (u128::from(rng.u64()) << 64 | u128::from(rng.u64())).to_be_bytes().into(),
         };
-        let client = canonical(ip, port);
-        let header = match (g.below(2), ip) {
+        let client = canonical_addr(ip, port);
+        let header = match (rng.below(2), ip) {
             (0, IpAddr::V4(ip)) => format!("PROXY TCP4 {ip} 10.0.0.1 {port} 1\r\n").into_bytes(),
             (0, IpAddr::V6(ip)) => format!("PROXY TCP6 {ip} ::1 {port} 1\r\n").into_bytes(),
-            (_, IpAddr::V4(ip)) => {
-                binary(0x21, 0x11, &[&ip.octets()[..], &[0; 4], &port.to_be_bytes(), &[0; 2], &g.bytes(900)].concat())
-            }
-            (_, IpAddr::V6(ip)) => {
-                binary(0x21, 0x21, &[&ip.octets()[..], &[0; 16], &port.to_be_bytes(), &[0; 2], &g.bytes(900)].concat())
-            }
+            (_, IpAddr::V4(ip)) => v2_header(
+                0x21,
+                0x11,
+                &[&ip.octets()[..], &[0; 4], &port.to_be_bytes(), &[0; 2], &rng.bytes(900)].concat(),
+            ),
+            (_, IpAddr::V6(ip)) => v2_header(
+                0x21,
+                0x21,
+                &[&ip.octets()[..], &[0; 16], &port.to_be_bytes(), &[0; 2], &rng.bytes(900)].concat(),
+            ),
         };
         ([header, rest].concat(), Some(client))
     }
 
     #[test]
     fn fuzz_proxy_header() {
-        rounds("proxy_header", |g| {
-            let (mut stream, client) = stream(g);
-            let whole = begun(&[&stream]);
-            assert!(matches!(&whole, Begun::Is(said, rest) if *said == client && rest.len() < 50), "{whole:?}");
-            assert_eq!(begun(&g.pieces(&stream)), whole);
+        run_rounds("proxy_header", |rng| {
+            let (mut stream, client) = generate_stream(rng);
+            let unsplit = parse_chunks(&[&stream]);
+            assert!(
+                matches!(&unsplit, ParseProgress::Done(parsed, rest) if *parsed == client && rest.len() < 50),
+                "{unsplit:?}"
+            );
+            assert_eq!(parse_chunks(&rng.split_randomly(&stream)), unsplit);
             // Spoiled, it is something else; how it is cut still makes no difference.
-            g.spoil(&mut stream);
-            let whole = begun(&[&stream]);
-            assert_eq!(begun(&g.pieces(&stream)), whole, "{stream:?}");
+            rng.corrupt(&mut stream);
+            let unsplit = parse_chunks(&[&stream]);
+            assert_eq!(parse_chunks(&rng.split_randomly(&stream)), unsplit, "{stream:?}");
         });
     }
 }

@@ -1,9 +1,9 @@
 //! The reactor with real sockets and a machine that echoes.
 
+use super::keepalive::KEEPALIVE_INTERVAL;
 use super::listen::{Acceptor, bind};
-use super::silence::SILENCE_MAX;
-use super::{HANDSHAKE_TIMEOUT, Parts, thread};
-use crate::inbox::{Control, Inbox, ShardSample};
+use super::{HANDSHAKE_TIMEOUT, ReactorParts, thread};
+use crate::inbox::{Control, Inbox, ShardMetrics};
 use futures_util::{SinkExt, StreamExt};
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read, Write};
@@ -14,22 +14,22 @@ use std::time::{Duration, Instant};
 use tokio::sync::{oneshot, watch};
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::{Bytes as WsBytes, Message};
-use wukong_api::api::{ApiAnswer, ApiRequest};
+use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::error::StoreFault;
 use wukong_api::ids::{ConnId, OpId, ShardId};
-use wukong_api::machine::{Machine, MachineState, Sample, Store};
-use wukong_api::mail::{Mail, WorkClass};
-use wukong_api::note::Note;
+use wukong_api::observation::Observation;
+use wukong_api::shard_msg::{ShardMsg, WorkClass};
+use wukong_api::state_machine::{LifecycleState, MetricsSnapshot, StateMachine, Store};
 use wukong_api::store::{Load, WriteBatch};
 use wukong_api::time::Now;
 use wukong_api::{CloseCause, CloseReason, Completion, Effect, Input, Output, PersistClass, Transport};
 use wukong_util::clock::Clock;
 
 /// Turns a hang into a failure.
-const DEADLINE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const SOCKETS_MAX: usize = 250;
 /// Bytes that the echo lets wait per connection before it takes no more input.
-const WINDOW: usize = 1 << 20;
+const UNSENT_BYTES_MAX: usize = 1 << 20;
 
 /// Echoes what it receives; what begins with `!` is an order.
 #[derive(Default)]
@@ -37,28 +37,28 @@ struct Echo {
     shard: ShardId,
     out: VecDeque<Output>,
     /// Bytes not yet drained, per connection.
-    owed: BTreeMap<u64, usize>,
-    waits_for_mail: VecDeque<ConnId>,
+    unsent_bytes: BTreeMap<u64, usize>,
+    awaiting_shard_msg: VecDeque<ConnId>,
     /// What was seen: ends by their cause, and inputs without bytes.
-    closed: BTreeMap<&'static str, u64>,
+    counters: BTreeMap<&'static str, u64>,
     now: Now,
-    due: Option<wukong_api::time::Instant>,
-    waits_for_due: Option<ConnId>,
+    deadline: Option<wukong_api::time::Instant>,
+    awaiting_deadline: Option<ConnId>,
     stopped: bool,
-    held: Option<ConnId>,
+    paused: Option<ConnId>,
 }
 
-fn mail(count: u32) -> Mail {
-    Mail::Credit { class: WorkClass::Admit, count }
+fn credit_msg(count: u32) -> ShardMsg {
+    ShardMsg::Credit { class: WorkClass::Admit, count }
 }
 
 impl Echo {
     fn send(&mut self, conn: ConnId, bytes: bytes::Bytes) {
-        *self.owed.entry(conn.0).or_default() += bytes.len();
+        *self.unsent_bytes.entry(conn.0).or_default() += bytes.len();
         self.out.push_back(Output::Write { conn, frames: [bytes].into_iter().collect() });
     }
 
-    fn received(&mut self, conn: ConnId, bytes: bytes::Bytes) {
+    fn on_received(&mut self, conn: ConnId, bytes: bytes::Bytes) {
         match bytes.as_ref() {
             b"!bye" => {
                 for _ in 0..64 {
@@ -67,76 +67,76 @@ impl Echo {
                 self.out.push_back(Output::Close { conn, reason: CloseReason::Kicked });
             }
             b"!mail" => {
-                self.waits_for_mail.push_back(conn);
-                self.out.push_back(Output::Mail { to: ShardId(1 - self.shard.0), mail: mail(7) });
+                self.awaiting_shard_msg.push_back(conn);
+                self.out.push_back(Output::ShardMsg { to: ShardId(1 - self.shard.0), msg: credit_msg(7) });
             }
             b"!later" => {
-                self.due = Some(self.now.mono + Duration::from_millis(30));
-                self.waits_for_due = Some(conn);
+                self.deadline = Some(self.now.mono + Duration::from_millis(30));
+                self.awaiting_deadline = Some(conn);
             }
             b"!store" => {
                 let batch = WriteBatch::new();
                 let effect = Effect::Persist { batch, class: PersistClass::Sync };
                 self.out.push_back(Output::Start { op: OpId(conn.0), effect });
             }
-            b"!hold" => self.held = Some(conn),
-            b"!release" => self.held = None,
+            b"!hold" => self.paused = Some(conn),
+            b"!release" => self.paused = None,
             b"!load" => self.out.push_back(Output::Start { op: OpId(conn.0), effect: Effect::Load(Load::default()) }),
-            b"!halt" => self.out.push_back(Output::Note(Note::Halted { fault: StoreFault::Io })),
-            b"" => *self.closed.entry("signs_of_life").or_default() += 1,
+            b"!halt" => self.out.push_back(Output::Observation(Observation::Halted { fault: StoreFault::Io })),
+            b"" => *self.counters.entry("signs_of_life").or_default() += 1,
             _ => self.send(conn, bytes),
         }
     }
 }
 
-impl Machine for Echo {
+impl StateMachine for Echo {
     fn handle(&mut self, now: Now, input: Input) {
         self.now = now;
         match input {
             Input::ConnOpened { conn, transport, peer } => {
-                self.owed.insert(conn.0, 0);
+                self.unsent_bytes.insert(conn.0, 0);
                 if transport == Transport::WebSocket && peer.port() == 99 {
                     self.send(conn, peer.to_string().into());
                 }
             }
-            Input::ConnReceived { conn, bytes } => self.received(conn, bytes),
+            Input::ConnReceived { conn, bytes } => self.on_received(conn, bytes),
             Input::ConnDrained { conn, bytes } => {
-                if let Some(owed) = self.owed.get_mut(&conn.0) {
-                    *owed -= bytes as usize;
+                if let Some(unsent_bytes) = self.unsent_bytes.get_mut(&conn.0) {
+                    *unsent_bytes -= bytes as usize;
                 }
             }
             Input::ConnClosed { conn, cause } => {
-                self.owed.remove(&conn.0);
+                self.unsent_bytes.remove(&conn.0);
                 let name = match cause {
                     CloseCause::Peer => "closed_peer",
-                    CloseCause::Asked => "closed_asked",
+                    CloseCause::Requested => "closed_asked",
                     CloseCause::Transport => "closed_transport",
                 };
-                *self.closed.entry(name).or_default() += 1;
+                *self.counters.entry(name).or_default() += 1;
             }
-            Input::Mail { from, mail: Mail::Credit { count: 7, .. } } => {
-                self.out.push_back(Output::Mail { to: from, mail: mail(8) });
+            Input::ShardMsg { from, msg: ShardMsg::Credit { count: 7, .. } } => {
+                self.out.push_back(Output::ShardMsg { to: from, msg: credit_msg(8) });
             }
-            Input::Mail { .. } => {
-                if let Some(conn) = self.waits_for_mail.pop_front() {
+            Input::ShardMsg { .. } => {
+                if let Some(conn) = self.awaiting_shard_msg.pop_front() {
                     self.send(conn, "mail".into());
                 }
             }
             Input::Completed { op, .. } => self.send(ConnId(op.0), "stored".into()),
-            Input::Call { call, .. } => self.out.push_back(Output::Answer { call, answer: ApiAnswer::Done }),
+            Input::Call { call, .. } => self.out.push_back(Output::ApiResponse { call, response: ApiResponse::Done }),
             Input::Deadline => {
-                if self.due.is_some_and(|due| due <= now.mono) {
-                    self.due = None;
-                    if let Some(conn) = self.waits_for_due.take() {
+                if self.deadline.is_some_and(|deadline| deadline <= now.mono) {
+                    self.deadline = None;
+                    if let Some(conn) = self.awaiting_deadline.take() {
                         self.send(conn, "late".into());
                     }
                 }
             }
-            Input::Stop => self.stopped = true,
+            Input::Shutdown => self.stopped = true,
             Input::Hooks(_)
             | Input::Limits(_)
-            | Input::HookAnswered { .. }
-            | Input::Space { .. }
+            | Input::HookCompleted { .. }
+            | Input::DiskSpace { .. }
             | Input::PeerUp { .. }
             | Input::PeerDown { .. }
             | Input::PeerFrame { .. } => {}
@@ -148,38 +148,38 @@ impl Machine for Echo {
     }
 
     fn poll_timeout(&self) -> Option<wukong_api::time::Instant> {
-        self.due
+        self.deadline
     }
 
     fn wants_input(&self) -> bool {
-        self.owed.values().all(|owed| *owed < WINDOW)
+        self.unsent_bytes.values().all(|unsent_bytes| *unsent_bytes < UNSENT_BYTES_MAX)
     }
 
-    fn room(&self, conn: ConnId) -> usize {
-        assert!(self.owed.contains_key(&conn.0), "asked about a connection that it does not know");
-        if self.held == Some(conn) { 0 } else { usize::MAX }
+    fn read_capacity(&self, conn: ConnId) -> usize {
+        assert!(self.unsent_bytes.contains_key(&conn.0), "asked about a connection that it does not know");
+        if self.paused == Some(conn) { 0 } else { usize::MAX }
     }
 
-    fn state(&self) -> MachineState {
-        MachineState { ready: true, stopped: self.stopped, unfit: false }
+    fn state(&self) -> LifecycleState {
+        LifecycleState { ready: true, stopped: self.stopped, cluster_mismatch: false }
     }
 
-    fn sample(&self) -> Sample {
-        let owed = self.owed.values().sum::<usize>() as u64;
-        Sample {
-            counters: self.closed.iter().map(|(k, v)| (*k, *v)).collect(),
-            gauges: vec![("owed", owed)],
-            ..Sample::default()
+    fn metrics(&self) -> MetricsSnapshot {
+        let unsent_bytes = self.unsent_bytes.values().sum::<usize>() as u64;
+        MetricsSnapshot {
+            counters: self.counters.iter().map(|(k, v)| (*k, *v)).collect(),
+            gauges: vec![("owed", unsent_bytes)],
+            ..MetricsSnapshot::default()
         }
     }
 }
 
 /// Persists complete through the inbox, loads at once.
-struct NoStore(Arc<Inbox>);
+struct FakeStore(Arc<Inbox>);
 
-impl Store for NoStore {
+impl Store for FakeStore {
     fn persist(&mut self, op: OpId, _: WriteBatch, _: PersistClass) {
-        self.0.complete([(op, Completion::Persisted(Ok(())))]);
+        self.0.push_completions([(op, Completion::Persisted(Ok(())))]);
     }
 
     fn load(&mut self, _: OpId, _: Load) -> Option<Completion> {
@@ -191,51 +191,51 @@ struct Server {
     tcp: SocketAddr,
     websocket: SocketAddr,
     inboxes: Vec<Arc<Inbox>>,
-    states: Vec<watch::Receiver<MachineState>>,
+    states: Vec<watch::Receiver<LifecycleState>>,
     threads: Vec<JoinHandle<io::Result<()>>>,
     halted: std::sync::mpsc::Receiver<StoreFault>,
 }
 
 impl Server {
     fn start(shards: u8) -> Self {
-        Self::with(shards, SILENCE_MAX, HANDSHAKE_TIMEOUT)
+        Self::start_with(shards, KEEPALIVE_INTERVAL, HANDSHAKE_TIMEOUT)
     }
 
-    fn with(shards: u8, silence_max: Duration, handshake_timeout: Duration) -> Self {
-        let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let (tcp_list, tcp) = bind::listeners(any, usize::from(shards)).unwrap();
-        let (web_list, websocket) = bind::listeners(any, usize::from(shards)).unwrap();
+    fn start_with(shards: u8, keepalive_interval: Duration, handshake_timeout: Duration) -> Self {
+        let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let (tcp_listeners, tcp) = bind::listeners(any_port, usize::from(shards)).unwrap();
+        let (ws_listeners, websocket) = bind::listeners(any_port, usize::from(shards)).unwrap();
         let inboxes: Vec<Arc<Inbox>> = (0..shards).map(|_| Arc::default()).collect();
-        let (halt, halted) = std::sync::mpsc::channel();
+        let (halt_tx, halted) = std::sync::mpsc::channel();
         let (mut states, mut threads) = (Vec::new(), Vec::new());
-        for (shard, (tcp, web)) in (0..shards).zip(tcp_list.into_iter().zip(web_list)) {
+        for (shard, (tcp, ws)) in (0..shards).zip(tcp_listeners.into_iter().zip(ws_listeners)) {
             let inboxes = inboxes.clone();
-            let (state, receiver) = watch::channel(MachineState::default());
-            let halt = halt.clone();
+            let (state, receiver) = watch::channel(LifecycleState::default());
+            let halt_tx = halt_tx.clone();
             states.push(receiver);
-            let machine = Echo { shard: ShardId(shard), ..Echo::default() };
+            let state_machine = Echo { shard: ShardId(shard), ..Echo::default() };
             let parts = move || {
-                Ok(Parts {
-                    secure: Vec::new(),
+                Ok(ReactorParts {
+                    tls_ports: Vec::new(),
                     shard: ShardId(shard),
-                    store: NoStore(inboxes[usize::from(shard)].clone()),
+                    store: FakeStore(inboxes[usize::from(shard)].clone()),
                     clock: Clock::start(),
                     inboxes,
                     tcp: Acceptor::new(tcp)?,
-                    websocket: Acceptor::new(web)?,
+                    websocket: Acceptor::new(ws)?,
                     sockets_max: SOCKETS_MAX,
                     origins: Arc::default(),
                     proxies: Arc::default(),
-                    refusals: Arc::default(),
-                    silence_max,
+                    refusal_log: Arc::default(),
+                    keepalive_interval,
                     handshake_timeout,
                     peers: None,
                     state,
                     hooks: None,
-                    on_halt: Arc::new(move |_, fault| halt.send(fault).unwrap_or_default()),
+                    on_halt: Arc::new(move |_, fault| halt_tx.send(fault).unwrap_or_default()),
                 })
             };
-            threads.push(thread::spawn(format!("shard-{shard}"), machine, parts).unwrap());
+            threads.push(thread::spawn(format!("shard-{shard}"), state_machine, parts).unwrap());
         }
         Self { tcp, websocket, inboxes, states, threads, halted }
     }
@@ -243,30 +243,30 @@ impl Server {
     fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(self.tcp).unwrap();
         stream.set_nodelay(true).unwrap();
-        stream.set_read_timeout(Some(DEADLINE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream
     }
 
-    fn sample(&self, shard: usize) -> ShardSample {
-        let (to, answer) = oneshot::channel();
-        self.inboxes[shard].control(Control::Sample(to));
-        answer.blocking_recv().unwrap()
+    fn metrics(&self, shard: usize) -> ShardMetrics {
+        let (reply_to, response) = oneshot::channel();
+        self.inboxes[shard].push_control(Control::Metrics(reply_to));
+        response.blocking_recv().unwrap()
     }
 
     fn counter(&self, name: &str) -> u64 {
         (0..self.inboxes.len())
             .map(|shard| {
-                let sample = self.sample(shard);
-                let all = sample.machine.counters.iter().chain(&sample.machine.gauges).copied();
-                all.chain(sample.reactor.iter()).filter(|(n, _)| *n == name).map(|(_, v)| v).sum::<u64>()
+                let metrics = self.metrics(shard);
+                let values = metrics.state_machine.counters.iter().chain(&metrics.state_machine.gauges).copied();
+                values.chain(metrics.reactor.iter()).filter(|(n, _)| *n == name).map(|(_, v)| v).sum::<u64>()
             })
             .sum()
     }
 
     fn wait_for(&self, name: &str, value: u64) {
-        let until = Instant::now() + DEADLINE;
+        let deadline = Instant::now() + TIMEOUT;
         while self.counter(name) != value {
-            assert!(Instant::now() < until, "{name} is {} and not {value}", self.counter(name));
+            assert!(Instant::now() < deadline, "{name} is {} and not {value}", self.counter(name));
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -275,7 +275,7 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         for inbox in &self.inboxes {
-            inbox.control(Control::Exit);
+            inbox.push_control(Control::Exit);
         }
         for thread in self.threads.drain(..) {
             thread.join().expect("a reactor does not panic").expect("a reactor does not fail");
@@ -285,20 +285,20 @@ impl Drop for Server {
 
 fn round_trip(stream: &mut TcpStream, bytes: &[u8]) -> Vec<u8> {
     stream.write_all(bytes).unwrap();
-    let mut back = vec![0; bytes.len()];
-    stream.read_exact(&mut back).unwrap();
-    back
+    let mut received = vec![0; bytes.len()];
+    stream.read_exact(&mut received).unwrap();
+    received
 }
 
-fn answer_to(stream: &mut TcpStream, order: &[u8], len: usize) -> Vec<u8> {
-    stream.write_all(order).unwrap();
-    let mut back = vec![0; len];
-    stream.read_exact(&mut back).unwrap();
-    back
+fn send_command(stream: &mut TcpStream, command: &[u8], len: usize) -> Vec<u8> {
+    stream.write_all(command).unwrap();
+    let mut received = vec![0; len];
+    stream.read_exact(&mut received).unwrap();
+    received
 }
 
 #[test]
-fn two_hundred_connections_echo_over_tcp_and_leave() {
+fn many_tcp_connections_echo_and_disconnect() {
     let server = Server::start(2);
     let mut streams: Vec<TcpStream> = (0..200).map(|_| server.connect()).collect();
     for round in 0..20_u32 {
@@ -309,39 +309,39 @@ fn two_hundred_connections_echo_over_tcp_and_leave() {
     }
     server.wait_for("owed", 0);
     assert_eq!(server.counter("sockets"), 200);
-    assert!((0..2).all(|s| server.sample(s).reactor.accepted_tcp > 20), "the kernel spreads connections over shards");
+    assert!((0..2).all(|s| server.metrics(s).reactor.accepted_tcp > 20), "the kernel spreads connections over shards");
     drop(streams);
     server.wait_for("closed_peer", 200);
     assert_eq!(server.counter("sockets"), 0);
 }
 
 #[test]
-fn a_large_echo_crosses_many_partial_writes() {
+fn large_echo_survives_partial_writes() {
     let server = Server::start(1);
     let stream = server.connect();
     let bytes: Vec<u8> = (0..8 << 20).map(|i: u32| ((i * 31) >> 3) as u8).collect();
     let mut reader = stream.try_clone().unwrap();
     let expected = bytes.clone();
-    let reading = std::thread::spawn(move || {
-        let mut back = vec![0; expected.len()];
-        reader.read_exact(&mut back).unwrap();
-        assert!(back == expected);
+    let reader_thread = std::thread::spawn(move || {
+        let mut received = vec![0; expected.len()];
+        reader.read_exact(&mut received).unwrap();
+        assert!(received == expected);
     });
     (&stream).write_all(&bytes).unwrap();
-    reading.join().unwrap();
+    reader_thread.join().unwrap();
     server.wait_for("owed", 0);
 }
 
 #[test]
-fn a_slow_reader_stops_the_intake_and_others_go_on_after_it() {
+fn slow_reader_pauses_all_input_until_it_catches_up() {
     let server = Server::start(1);
     let slow = server.connect();
     let mut writer = slow.try_clone().unwrap();
     let total = 24_usize << 20;
-    let writing = std::thread::spawn(move || writer.write_all(&vec![b'z'; total]).unwrap());
-    let until = Instant::now() + DEADLINE;
-    while server.counter("owed") < WINDOW as u64 {
-        assert!(Instant::now() < until, "the window never filled");
+    let writer_thread = std::thread::spawn(move || writer.write_all(&vec![b'z'; total]).unwrap());
+    let deadline = Instant::now() + TIMEOUT;
+    while server.counter("owed") < UNSENT_BYTES_MAX as u64 {
+        assert!(Instant::now() < deadline, "the window never filled");
         std::thread::sleep(Duration::from_millis(5));
     }
     // Nothing is taken in while the machine wants no input.
@@ -353,26 +353,26 @@ fn a_slow_reader_stops_the_intake_and_others_go_on_after_it() {
     assert!(server.counter("reactor_turns") - turns < 20, "the loop sleeps meanwhile");
     let mut waiting = server.connect();
     waiting.write_all(b"hello").unwrap();
-    let mut back = vec![0; 1 << 16];
-    let mut got = 0;
-    while got < total {
-        let n = (&slow).read(&mut back).unwrap();
-        assert!(n > 0 && back[..n].iter().all(|b| *b == b'z'));
-        got += n;
+    let mut received = vec![0; 1 << 16];
+    let mut received_bytes = 0;
+    while received_bytes < total {
+        let n = (&slow).read(&mut received).unwrap();
+        assert!(n > 0 && received[..n].iter().all(|b| *b == b'z'));
+        received_bytes += n;
     }
-    writing.join().unwrap();
-    let mut back = [0; 5];
-    waiting.read_exact(&mut back).unwrap();
-    assert_eq!(&back, b"hello");
+    writer_thread.join().unwrap();
+    let mut received = [0; 5];
+    waiting.read_exact(&mut received).unwrap();
+    assert_eq!(&received, b"hello");
 }
 
 #[test]
-fn a_connection_whose_bytes_are_not_wanted_waits_alone() {
+fn backpressure_on_one_connection_does_not_block_others() {
     let server = Server::start(1);
-    let (mut held, mut other) = (server.connect(), server.connect());
-    held.write_all(b"!hold").unwrap();
+    let (mut paused, mut other) = (server.connect(), server.connect());
+    paused.write_all(b"!hold").unwrap();
     server.wait_for("socket_reads", 1);
-    held.write_all(b"waits").unwrap();
+    paused.write_all(b"waits").unwrap();
     for _ in 0..10 {
         assert_eq!(round_trip(&mut other, b"goes on"), b"goes on");
     }
@@ -381,18 +381,18 @@ fn a_connection_whose_bytes_are_not_wanted_waits_alone() {
     std::thread::sleep(Duration::from_millis(100));
     assert!(server.counter("reactor_turns") - turns < 10, "the loop sleeps meanwhile");
     other.write_all(b"!release").unwrap();
-    let mut back = [0; 5];
-    held.read_exact(&mut back).unwrap();
-    assert_eq!(&back, b"waits");
+    let mut received = [0; 5];
+    paused.read_exact(&mut received).unwrap();
+    assert_eq!(&received, b"waits");
 }
 
 #[test]
-fn connections_beyond_the_limit_are_closed_at_once() {
+fn connections_over_limit_are_closed_immediately() {
     let server = Server::start(1);
     let mut streams: Vec<TcpStream> = (0..SOCKETS_MAX).map(|_| server.connect()).collect();
     assert!(streams.iter_mut().all(|s| round_trip(s, b"in") == b"in"));
     let refused: Vec<TcpStream> = (0..10).map(|_| server.connect()).collect();
-    server.wait_for("refused_too_many", 10);
+    server.wait_for("refused_too_many_connections", 10);
     assert!(streams.iter_mut().all(|s| round_trip(s, b"in") == b"in"));
     assert!(refused.iter().all(|mut s| matches!(s.read(&mut [0]), Ok(0) | Err(_))));
     drop(streams);
@@ -401,24 +401,24 @@ fn connections_beyond_the_limit_are_closed_at_once() {
 }
 
 #[test]
-fn a_close_writes_what_was_handed_over_before() {
+fn close_flushes_pending_output() {
     let server = Server::start(1);
     let mut stream = server.connect();
     stream.write_all(b"!bye").unwrap();
-    let mut all = Vec::new();
+    let mut received = Vec::new();
     // Bytes that the server never reads must not turn the close into a reset.
     server.wait_for("socket_reads", 1);
     stream.write_all(b"more").unwrap();
-    stream.read_to_end(&mut all).unwrap();
-    assert_eq!(all.len(), 64 * 16_384);
+    stream.read_to_end(&mut received).unwrap();
+    assert_eq!(received.len(), 64 * 16_384);
     server.wait_for("closed_asked", 1);
     drop(stream);
     server.wait_for("sockets", 0);
-    assert_eq!(server.counter("closes_cut_short"), 0);
+    assert_eq!(server.counter("closed_with_unsent_output"), 0);
 }
 
 #[test]
-fn a_close_does_not_wait_for_a_peer_that_reads_nothing() {
+fn close_does_not_wait_for_peer_that_never_reads() {
     let server = Server::start(1);
     let streams: Vec<TcpStream> = (0..8).map(|_| server.connect()).collect();
     for mut stream in &streams {
@@ -429,39 +429,39 @@ fn a_close_does_not_wait_for_a_peer_that_reads_nothing() {
 }
 
 #[test]
-fn mail_goes_to_the_other_shard_and_comes_back() {
+fn shard_msgs_round_trip_between_shards() {
     let server = Server::start(2);
     for _ in 0..32 {
         let mut stream = server.connect();
         for _ in 0..10 {
-            assert_eq!(answer_to(&mut stream, b"!mail", 4), b"mail");
+            assert_eq!(send_command(&mut stream, b"!mail", 4), b"mail");
         }
     }
-    let wakes: u64 = (0..2).map(|s| server.sample(s).wakes_by_other_shards).sum();
+    let wakes: u64 = (0..2).map(|s| server.metrics(s).wakes_by_other_shards).sum();
     assert!(wakes > 0 && wakes <= 640, "{wakes} wakes");
 }
 
 #[test]
-fn effects_timers_and_calls_come_back() {
+fn effects_timers_and_api_calls_complete() {
     let server = Server::start(1);
     let mut stream = server.connect();
-    assert_eq!(answer_to(&mut stream, b"!store", 6), b"stored");
-    assert_eq!(answer_to(&mut stream, b"!load", 6), b"stored");
-    let before = Instant::now();
-    assert_eq!(answer_to(&mut stream, b"!later", 4), b"late");
-    let took = before.elapsed();
-    assert!(took >= Duration::from_millis(30), "{took:?}");
-    let (to, answer) = oneshot::channel();
+    assert_eq!(send_command(&mut stream, b"!store", 6), b"stored");
+    assert_eq!(send_command(&mut stream, b"!load", 6), b"stored");
+    let started = Instant::now();
+    assert_eq!(send_command(&mut stream, b"!later", 4), b"late");
+    let elapsed = started.elapsed();
+    assert!(elapsed >= Duration::from_millis(30), "{elapsed:?}");
+    let (reply_to, response) = oneshot::channel();
     let request = ApiRequest::ConversationSync(wukong_api::api::ConversationSync::default());
-    assert!(server.inboxes[0].call(crate::inbox::Call { request, answer: to }).is_ok());
-    assert_eq!(answer.blocking_recv().unwrap(), ApiAnswer::Done);
-    assert_eq!(server.sample(0).calls_waiting, 0);
+    assert!(server.inboxes[0].push_call(crate::inbox::PendingCall { request, reply_to }).is_ok());
+    assert_eq!(response.blocking_recv().unwrap(), ApiResponse::Done);
+    assert_eq!(server.metrics(0).calls_waiting, 0);
     stream.write_all(b"!halt").unwrap();
-    assert_eq!(server.halted.recv_timeout(DEADLINE), Ok(StoreFault::Io));
+    assert_eq!(server.halted.recv_timeout(TIMEOUT), Ok(StoreFault::Io));
 }
 
 #[test]
-fn an_idle_loop_hardly_turns() {
+fn idle_reactor_rarely_wakes() {
     let server = Server::start(1);
     let _streams: Vec<TcpStream> = (0..50).map(|_| server.connect()).collect();
     server.wait_for("sockets", 50);
@@ -471,36 +471,36 @@ fn an_idle_loop_hardly_turns() {
 }
 
 #[test]
-fn a_stop_closes_the_listeners_and_is_reported() {
+fn shutdown_closes_listeners_and_publishes_state() {
     let server = Server::start(1);
     let mut stream = server.connect();
     round_trip(&mut stream, b"x");
-    server.inboxes[0].control(Control::Stop);
-    let until = Instant::now() + DEADLINE;
+    server.inboxes[0].push_control(Control::Shutdown);
+    let deadline = Instant::now() + TIMEOUT;
     while !server.states[0].borrow().stopped {
-        assert!(Instant::now() < until);
+        assert!(Instant::now() < deadline);
         std::thread::sleep(Duration::from_millis(1));
     }
     assert!(TcpStream::connect(server.tcp).is_err());
     assert!(TcpStream::connect(server.websocket).is_err());
 }
 
-fn in_runtime<F: Future>(future: F) -> F::Output {
+fn block_on<F: Future>(future: F) -> F::Output {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }
 
-async fn web(server: &Server) -> tokio_tungstenite::WebSocketStream<tokio::net::TcpStream> {
+async fn connect_websocket(server: &Server) -> tokio_tungstenite::WebSocketStream<tokio::net::TcpStream> {
     let stream = tokio::net::TcpStream::connect(server.websocket).await.unwrap();
     tokio_tungstenite::client_async("ws://x/any/path", stream).await.unwrap().0
 }
 
 #[test]
-fn two_hundred_connections_echo_over_websocket() {
+fn many_websocket_connections_echo() {
     let server = Server::start(2);
-    in_runtime(async {
+    block_on(async {
         let mut sockets = Vec::new();
         for _ in 0..200 {
-            sockets.push(web(&server).await);
+            sockets.push(connect_websocket(&server).await);
         }
         for round in 0..5 {
             for (i, socket) in sockets.iter_mut().enumerate() {
@@ -515,25 +515,25 @@ fn two_hundred_connections_echo_over_websocket() {
         assert_eq!(socket.next().await.unwrap().unwrap(), Message::Binary("群".as_bytes().into()));
         socket.send(Message::Ping(WsBytes::from_static(b"p"))).await.unwrap();
         assert_eq!(socket.next().await.unwrap().unwrap(), Message::Pong(WsBytes::from_static(b"p")));
-        let mut two = sockets.pop().unwrap();
-        two.send(Message::binary(vec![1; 200_000])).await.unwrap();
-        let mut back = 0;
-        while back < 200_000 {
-            back += two.next().await.unwrap().unwrap().into_data().len();
+        let mut socket = sockets.pop().unwrap();
+        socket.send(Message::binary(vec![1; 200_000])).await.unwrap();
+        let mut received = 0;
+        while received < 200_000 {
+            received += socket.next().await.unwrap().unwrap().into_data().len();
         }
-        assert_eq!(back, 200_000);
-        two.close(None).await.unwrap();
-        while let Some(Ok(_)) = two.next().await {}
+        assert_eq!(received, 200_000);
+        socket.close(None).await.unwrap();
+        while let Some(Ok(_)) = socket.next().await {}
     });
     server.wait_for("owed", 0);
     server.wait_for("sockets", 0);
 }
 
 #[test]
-fn a_close_on_websocket_is_a_close_frame_1000() {
+fn websocket_close_sends_close_code_1000() {
     let server = Server::start(1);
-    in_runtime(async {
-        let mut socket = web(&server).await;
+    block_on(async {
+        let mut socket = connect_websocket(&server).await;
         socket.send(Message::text("!bye")).await.unwrap();
         let (mut bytes, mut code) = (0, None);
         while let Some(Ok(message)) = socket.next().await {
@@ -553,7 +553,7 @@ const UPGRADE: &str = "GET / HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnec
 
 fn upgrade(server: &Server) -> TcpStream {
     let mut stream = TcpStream::connect(server.websocket).unwrap();
-    stream.set_read_timeout(Some(DEADLINE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(UPGRADE.as_bytes()).unwrap();
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -566,12 +566,12 @@ fn upgrade(server: &Server) -> TcpStream {
 }
 
 #[test]
-fn a_proxy_names_the_peer_and_a_violation_is_closed_with_1002() {
+fn forwarded_address_is_used_and_violation_closes_with_1002() {
     let server = Server::start(1);
     let mut stream = upgrade(&server);
-    let mut hello = [0; 2 + 11];
-    stream.read_exact(&mut hello).unwrap();
-    assert_eq!(&hello[2..], b"10.9.8.7:99");
+    let mut greeting = [0; 2 + 11];
+    stream.read_exact(&mut greeting).unwrap();
+    assert_eq!(&greeting[2..], b"10.9.8.7:99");
     // An unmasked frame.
     stream.write_all(&[0x82, 1, b'x']).unwrap();
     let mut rest = Vec::new();
@@ -582,7 +582,7 @@ fn a_proxy_names_the_peer_and_a_violation_is_closed_with_1002() {
 }
 
 #[test]
-fn messages_that_arrive_in_parts_at_the_same_time_do_not_mix() {
+fn fragmented_messages_of_different_connections_do_not_mix() {
     let server = Server::start(1);
     let mut streams = [(); 3].map(|()| upgrade(&server));
     for stream in &mut streams {
@@ -600,55 +600,55 @@ fn messages_that_arrive_in_parts_at_the_same_time_do_not_mix() {
     server.wait_for("signs_of_life", 3 * 5);
     for (stream, last) in streams.iter_mut().zip(*b"xyz") {
         stream.write_all(&[last]).unwrap();
-        let mut answers = [0; 2 + 6];
-        stream.read_exact(&mut answers).unwrap();
-        assert_eq!(answers, [0x8A, 0, 0x82, 4, b'a', b'b', b'c', last]);
+        let mut responses = [0; 2 + 6];
+        stream.read_exact(&mut responses).unwrap();
+        assert_eq!(responses, [0x8A, 0, 0x82, 4, b'a', b'b', b'c', last]);
     }
     assert_eq!(server.counter("websocket_violations"), 0);
 }
 
 #[test]
-fn a_websocket_to_which_nothing_is_said_gets_pings() {
-    let (silence, begin) = (Duration::from_secs(1), Instant::now());
-    let server = Server::with(1, silence, HANDSHAKE_TIMEOUT);
-    let (mut silent, mut busy) = (upgrade(&server), upgrade(&server));
+fn idle_websocket_receives_pings() {
+    let (interval, started) = (Duration::from_secs(1), Instant::now());
+    let server = Server::start_with(1, interval, HANDSHAKE_TIMEOUT);
+    let (mut idle, mut busy) = (upgrade(&server), upgrade(&server));
     let mut tcp = server.connect();
-    for stream in [&mut silent, &mut busy] {
+    for stream in [&mut idle, &mut busy] {
         stream.read_exact(&mut [0; 2 + 11]).unwrap();
     }
-    let until = Instant::now() + Duration::from_secs(4);
-    let (mut previous, mut busy_pings) = (begin, 0);
-    while Instant::now() < until {
+    let deadline = Instant::now() + Duration::from_secs(4);
+    let (mut previous_send, mut busy_pings) = (started, 0);
+    while Instant::now() < deadline {
         // A byte in a message, and its echo.
-        let sent = Instant::now();
+        let sent_at = Instant::now();
         busy.write_all(&[0x82, 0x81, 0, 0, 0, 0, b'x']).unwrap();
         let mut echo = [0; 3];
         busy.read_exact(&mut echo[..2]).unwrap();
         // On an overloaded host, this connection may really have been silent.
-        while echo[..2] == [0x89, 0] && previous.elapsed() >= silence {
+        while echo[..2] == [0x89, 0] && previous_send.elapsed() >= interval {
             busy_pings += 1;
             busy.read_exact(&mut echo[..2]).unwrap();
         }
         busy.read_exact(&mut echo[2..]).unwrap();
         assert_eq!(echo, [0x82, 1, b'x'], "whoever is spoken to gets none");
-        previous = sent;
+        previous_send = sent_at;
         std::thread::sleep(Duration::from_millis(50));
     }
     drop(busy);
     let mut ping = [0; 2];
-    silent.read_exact(&mut ping).unwrap();
+    idle.read_exact(&mut ping).unwrap();
     assert_eq!(ping, [0x89, 0]);
     // At most one per second for the silent connection, and for the busy one if it fell silent.
     let pings = server.counter("websocket_pings");
-    assert!((1..=begin.elapsed().as_secs() + busy_pings).contains(&pings), "{pings}");
-    silent.write_all(&[0x8A, 0x80, 0, 0, 0, 0]).unwrap();
+    assert!((1..=started.elapsed().as_secs() + busy_pings).contains(&pings), "{pings}");
+    idle.write_all(&[0x8A, 0x80, 0, 0, 0, 0]).unwrap();
     server.wait_for("signs_of_life", 1);
     tcp.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
     assert!(tcp.read(&mut [0]).is_err(), "TCP has no such thing");
 }
 
 #[test]
-fn plain_http_on_the_websocket_port_is_told_so() {
+fn plain_http_on_websocket_port_gets_426() {
     let server = Server::start(1);
     let mut stream = TcpStream::connect(server.websocket).unwrap();
     stream.write_all(b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
@@ -662,17 +662,17 @@ fn plain_http_on_the_websocket_port_is_told_so() {
 
 /// Not an assertion but a figure: `cargo test --release -p wukong-net throughput -- --nocapture`.
 #[test]
-fn throughput_of_the_echo() {
+fn echo_throughput() {
     let server = Server::start(1);
     let (connections, window) = (50, 16);
-    let time = Duration::from_millis(if cfg!(debug_assertions) { 200 } else { 3_000 });
-    let until = Instant::now() + time;
+    let duration = Duration::from_millis(if cfg!(debug_assertions) { 200 } else { 3_000 });
+    let deadline = Instant::now() + duration;
     let mut streams: Vec<TcpStream> = (0..connections).map(|_| server.connect()).collect();
     for in_flight in [1, window] {
-        let (mut messages, until) = (0_u64, until + time * u32::from(in_flight > 1));
+        let (mut messages, deadline) = (0_u64, deadline + duration * u32::from(in_flight > 1));
         let started = Instant::now();
         let mut buffer = [0_u8; 64 * 64];
-        while Instant::now() < until {
+        while Instant::now() < deadline {
             for stream in &mut streams {
                 stream.write_all(&buffer[..64 * in_flight]).unwrap();
             }
@@ -687,15 +687,15 @@ fn throughput_of_the_echo() {
 }
 
 #[test]
-fn an_upgrade_that_does_not_end_is_closed_in_time() {
+fn incomplete_websocket_upgrade_times_out() {
     let timeout = Duration::from_millis(500);
-    let server = Server::with(1, SILENCE_MAX, timeout);
-    let begin = Instant::now();
+    let server = Server::start_with(1, KEEPALIVE_INTERVAL, timeout);
+    let started = Instant::now();
     let mut slow = TcpStream::connect(server.websocket).unwrap();
     slow.set_read_timeout(Some(Duration::from_millis(50))).unwrap();
     // A byte now and then does not help. The last header never ends, and the bytes last for 30 s.
     let mut bytes = b"GET / HTTP/1.1\r\nHost: x\r\nX: ".iter().copied().chain([b'x'; 600]);
-    let closed = loop {
+    let closed_at = loop {
         let _ = slow.write_all(&[bytes.next().expect("it is closed before")]);
         match slow.read(&mut [0; 64]) {
             Ok(0) => break Instant::now(),
@@ -704,8 +704,8 @@ fn an_upgrade_that_does_not_end_is_closed_in_time() {
             Ok(_) => panic!("an answer to half a request"),
         }
     };
-    let took = closed - begin;
-    assert!(took >= timeout * 4 / 5, "{took:?}");
+    let elapsed = closed_at - started;
+    assert!(elapsed >= timeout * 4 / 5, "{elapsed:?}");
     server.wait_for("websocket_handshakes_timed_out", 1);
     server.wait_for("sockets", 0);
 }

@@ -1,7 +1,7 @@
 //! From files in PEM to what rustls works with.
 
 use super::explain;
-use super::limits::FILE_MAX;
+use super::limits::FILE_BYTES_MAX;
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// Where a certificate is.
 #[derive(Clone, Debug)]
-pub struct Files {
+pub struct CertFiles {
     /// The section of the configuration that names them.
     pub section: &'static str,
     /// The certificate, then those between it and its authority.
@@ -30,16 +30,16 @@ pub struct Files {
 
 /// What the files held at one time.
 #[derive(PartialEq, Eq)]
-pub(super) struct Contents {
+pub(super) struct PemContents {
     /// Never empty.
     pub chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-    authorities: Vec<CertificateDer<'static>>,
+    ca_certs: Vec<CertificateDer<'static>>,
 }
 
 /// What was made of it.
-pub(super) struct Loaded {
-    pub contents: Contents,
+pub(super) struct LoadedConfigs {
+    pub contents: PemContents,
     pub server: Arc<ServerConfig>,
     /// Only between nodes.
     pub client: Option<Arc<ClientConfig>>,
@@ -50,101 +50,115 @@ fn provider() -> Arc<CryptoProvider> {
     ring::default_provider().into()
 }
 
-fn not_set_up(error: impl std::fmt::Display) -> String {
+fn setup_error(error: impl std::fmt::Display) -> String {
     format!("TLS cannot be set up: {error}.")
 }
 
-impl Files {
-    fn wrong(&self, key: &str, path: &Path, why: &str) -> String {
-        format!("{}.{key} {}: {why}.", self.section, path.display())
+impl CertFiles {
+    fn file_error(&self, config_key: &str, path: &Path, reason: &str) -> String {
+        format!("{}.{config_key} {}: {reason}.", self.section, path.display())
     }
 
-    fn wrong_certificate(&self, why: &str) -> String {
-        self.wrong("certFile", &self.cert, &format!("the certificate {why}"))
+    fn certificate_error(&self, reason: &str) -> String {
+        self.file_error("certFile", &self.cert, &format!("the certificate {reason}"))
     }
 
-    fn bytes(&self, key: &str, path: &Path) -> Result<Vec<u8>, String> {
+    fn read_file(&self, config_key: &str, path: &Path) -> Result<Vec<u8>, String> {
         let mut bytes = Vec::new();
-        match File::open(path).and_then(|file| file.take(FILE_MAX + 1).read_to_end(&mut bytes)) {
-            Err(e) => Err(self.wrong(key, path, &format!("{e}. Name a file that the server's user may read"))),
-            Ok(read) if read as u64 > FILE_MAX => {
-                Err(self.wrong(key, path, "it has more than 1 MiB. Name a file in PEM"))
+        match File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
+            Err(e) => {
+                Err(self.file_error(config_key, path, &format!("{e}. Name a file that the server's user may read")))
+            }
+            Ok(read) if read as u64 > FILE_BYTES_MAX => {
+                Err(self.file_error(config_key, path, "it has more than 1 MiB. Name a file in PEM"))
             }
             Ok(_) => Ok(bytes),
         }
     }
 
-    fn certificates(&self, key: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-        let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.bytes(key, path)?).collect();
-        let why = "it has no certificate, or a broken one. Name a file in PEM, with BEGIN CERTIFICATE";
-        all.ok().filter(|all| !all.is_empty()).ok_or_else(|| self.wrong(key, path, why))
+    fn read_certificates(&self, config_key: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+        let certs: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.read_file(config_key, path)?).collect();
+        let reason = "it has no certificate, or a broken one. Name a file in PEM, with BEGIN CERTIFICATE";
+        certs.ok().filter(|certs| !certs.is_empty()).ok_or_else(|| self.file_error(config_key, path, reason))
     }
 
-    pub(super) fn read(&self) -> Result<Contents, String> {
+    pub(super) fn read(&self) -> Result<PemContents, String> {
         let no_key =
-            |_| self.wrong("keyFile", &self.key, "it has no private key. Name a file in PEM, without a password");
-        Ok(Contents {
-            chain: self.certificates("certFile", &self.cert)?,
-            key: PrivateKeyDer::from_pem_slice(&self.bytes("keyFile", &self.key)?).map_err(no_key)?,
-            authorities: self.ca.as_ref().map_or(Ok(Vec::new()), |path| self.certificates("caFile", path))?,
+            |_| self.file_error("keyFile", &self.key, "it has no private key. Name a file in PEM, without a password");
+        Ok(PemContents {
+            chain: self.read_certificates("certFile", &self.cert)?,
+            key: PrivateKeyDer::from_pem_slice(&self.read_file("keyFile", &self.key)?).map_err(no_key)?,
+            ca_certs: self.ca.as_ref().map_or(Ok(Vec::new()), |path| self.read_certificates("caFile", path))?,
         })
     }
 
     /// Whether the certificate is valid now.
-    pub(super) fn check_dates(&self, contents: &Contents) -> Result<(), String> {
+    pub(super) fn check_validity_period(&self, contents: &PemContents) -> Result<(), String> {
         // Dates are judged before an authority is looked for, so none has to be known.
-        let judged = ParsedCertificate::try_from(&contents.chain[0]).and_then(|own| {
-            verify_server_cert_signed_by_trust_anchor(&own, &RootCertStore::empty(), &[], UnixTime::now(), &[])
+        let result = ParsedCertificate::try_from(&contents.chain[0]).and_then(|leaf| {
+            verify_server_cert_signed_by_trust_anchor(&leaf, &RootCertStore::empty(), &[], UnixTime::now(), &[])
         });
-        judged.err().as_ref().and_then(explain::of_dates).map_or(Ok(()), |why| Err(self.wrong_certificate(why)))
+        result
+            .err()
+            .as_ref()
+            .and_then(explain::validity_error)
+            .map_or(Ok(()), |reason| Err(self.certificate_error(reason)))
     }
 
-    pub(super) fn load(&self, contents: Contents) -> Result<Loaded, String> {
-        let pair = CertifiedKey::from_der(contents.chain.clone(), contents.key.clone_key(), &provider());
-        let own = Arc::new(SingleCertAndKey::from(pair.map_err(|error| match error {
-            Error::InconsistentKeys(_) => {
-                self.wrong_certificate(&format!(
+    pub(super) fn load(&self, contents: PemContents) -> Result<LoadedConfigs, String> {
+        let certified_key = CertifiedKey::from_der(contents.chain.clone(), contents.key.clone_key(), &provider());
+        let resolver =
+            Arc::new(SingleCertAndKey::from(certified_key.map_err(|error| match error {
+                Error::InconsistentKeys(_) => self.certificate_error(&format!(
                     "that stands first does not belong to the key in {}",
                     self.key.display()
-                ))
-            }
-            Error::InvalidCertificate(_) => self.wrong_certificate(&explain::of_certificate(&error)),
-            _ => self.wrong("keyFile", &self.key, "use a key of P-256, P-384, Ed25519, or RSA with 2048 to 4096 bits"),
-        })?));
+                )),
+                Error::InvalidCertificate(_) => self.certificate_error(&explain::certificate_error(&error)),
+                _ => self.file_error(
+                    "keyFile",
+                    &self.key,
+                    "use a key of P-256, P-384, Ed25519, or RSA with 2048 to 4096 bits",
+                ),
+            })?));
         if let Some(ca) = &self.ca {
-            return self.load_mutual(contents, ca, own);
+            return self.load_mutual(contents, ca, resolver);
         }
         let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-        let mut server = builder.map_err(not_set_up)?.with_no_client_auth().with_cert_resolver(own);
+        let mut server = builder.map_err(setup_error)?.with_no_client_auth().with_cert_resolver(resolver);
         // Phones come back often. With a ticket that costs no signature, and no memory meanwhile.
-        server.ticketer = ring::Ticketer::new().map_err(not_set_up)?;
-        Ok(Loaded { contents, server: server.into(), client: None })
+        server.ticketer = ring::Ticketer::new().map_err(setup_error)?;
+        Ok(LoadedConfigs { contents, server: server.into(), client: None })
     }
 
-    fn load_mutual(&self, contents: Contents, ca: &Path, own: Arc<SingleCertAndKey>) -> Result<Loaded, String> {
+    fn load_mutual(
+        &self,
+        contents: PemContents,
+        ca: &Path,
+        resolver: Arc<SingleCertAndKey>,
+    ) -> Result<LoadedConfigs, String> {
         let mut roots = RootCertStore::empty();
-        for authority in &contents.authorities {
-            roots.add(authority.clone()).map_err(|e| self.wrong("caFile", ca, &e.to_string()))?;
+        for ca_cert in &contents.ca_certs {
+            roots.add(ca_cert.clone()).map_err(|e| self.file_error("caFile", ca, &e.to_string()))?;
         }
         let roots = Arc::new(roots);
         let verifier =
-            WebPkiClientVerifier::builder_with_provider(roots.clone(), provider()).build().map_err(not_set_up)?;
+            WebPkiClientVerifier::builder_with_provider(roots.clone(), provider()).build().map_err(setup_error)?;
         // As the other nodes will judge it, when this one dials and when they do.
-        let (leaf, between, now) = (&contents.chain[0], &contents.chain[1..], UnixTime::now());
+        let (leaf, intermediates, now) = (&contents.chain[0], &contents.chain[1..], UnixTime::now());
         let algorithms = provider().signature_verification_algorithms.all;
         verifier
-            .verify_client_cert(leaf, between, now)
+            .verify_client_cert(leaf, intermediates, now)
             .and_then(|_| ParsedCertificate::try_from(leaf))
-            .and_then(|leaf| verify_server_cert_signed_by_trust_anchor(&leaf, &roots, between, now, algorithms))
-            .map_err(|error| self.wrong_certificate(&explain::of_certificate(&error)))?;
+            .and_then(|leaf| verify_server_cert_signed_by_trust_anchor(&leaf, &roots, intermediates, now, algorithms))
+            .map_err(|error| self.certificate_error(&explain::certificate_error(&error)))?;
 
         let server = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
         let mut server =
-            server.map_err(not_set_up)?.with_client_cert_verifier(verifier).with_cert_resolver(own.clone());
+            server.map_err(setup_error)?.with_client_cert_verifier(verifier).with_cert_resolver(resolver.clone());
         let client = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
-        let mut client = client.map_err(not_set_up)?.with_root_certificates(roots).with_client_cert_resolver(own);
+        let mut client = client.map_err(setup_error)?.with_root_certificates(roots).with_client_cert_resolver(resolver);
         // A resumed session would pass without a look at the certificates.
         (server.send_tls13_tickets, client.resumption) = (0, Resumption::disabled());
-        Ok(Loaded { contents, server: server.into(), client: Some(client.into()) })
+        Ok(LoadedConfigs { contents, server: server.into(), client: Some(client.into()) })
     }
 }

@@ -8,6 +8,8 @@
 //! Simulated worlds have no TLS: there every socket is plain.
 
 #[cfg(not(madsim))]
+mod config;
+#[cfg(not(madsim))]
 mod credentials;
 #[cfg(not(madsim))]
 pub mod explain;
@@ -16,20 +18,18 @@ mod files;
 #[cfg(not(madsim))]
 mod limits;
 #[cfg(not(madsim))]
-mod ports;
-#[cfg(not(madsim))]
 mod session;
-mod socket;
+mod stream;
 #[cfg(not(madsim))]
 mod workers;
 
-pub use socket::Socket;
+pub use stream::MaybeTlsStream;
 #[cfg(not(madsim))]
 pub use {
+    config::{HttpPort, Tls, TlsConfig},
     credentials::Credentials,
-    files::Files,
+    files::CertFiles,
     limits::RELOAD_INTERVAL,
-    ports::{Settings, Site, Tls},
 };
 
 /// There are none in a simulated world.
@@ -38,6 +38,6 @@ pub enum Credentials {}
 
 /// Whether a [`Socket`] failed because of TLS and not of the network. Then the error says why, for the log.
 #[must_use]
-pub fn is_fault(error: &std::io::Error) -> bool {
+pub fn is_tls_error(error: &std::io::Error) -> bool {
     error.kind() == std::io::ErrorKind::InvalidData
 }

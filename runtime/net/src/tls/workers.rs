@@ -13,9 +13,9 @@ use wukong_util::sync::lock;
 
 /// When a job is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Turn {
+pub(super) enum JobPriority {
     /// First: the dear part of this handshake is paid for.
-    Answered,
+    InProgress,
     /// Addresses take turns, each with its newest. In a crowd the oldest would run out of time just after it was served.
     New(Network),
 }
@@ -23,49 +23,49 @@ pub(super) enum Turn {
 type Job = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
-struct Queue {
-    jobs: BTreeMap<(Turn, u64), Job>,
-    serial: u64,
+struct JobQueue {
+    jobs: BTreeMap<(JobPriority, u64), Job>,
+    last_seq: u64,
     /// The address that was served last.
-    last: Option<Turn>,
+    last_served: Option<JobPriority>,
     closed: bool,
 }
 
-impl Queue {
+impl JobQueue {
     fn pop(&mut self) -> Option<Job> {
-        let mut place = *self.jobs.first_key_value()?.0;
-        if place.0 != Turn::Answered {
-            let below = self.last.and_then(|last| self.jobs.range(..(last, 0)).next_back());
-            place = *below.or(self.jobs.last_key_value())?.0;
-            self.last = Some(place.0);
+        let mut key = *self.jobs.first_key_value()?.0;
+        if key.0 != JobPriority::InProgress {
+            let next_source = self.last_served.and_then(|last_served| self.jobs.range(..(last_served, 0)).next_back());
+            key = *next_source.or(self.jobs.last_key_value())?.0;
+            self.last_served = Some(key.0);
         }
-        self.jobs.remove(&place)
+        self.jobs.remove(&key)
     }
 }
 
 #[derive(Default)]
 struct Shared {
-    queue: Mutex<Queue>,
+    queue: Mutex<JobQueue>,
     changed: Condvar,
 }
 
 impl Shared {
     /// None: there will be no more.
-    fn next(&self) -> Option<Job> {
-        let idle = |queue: &mut Queue| queue.jobs.is_empty() && !queue.closed;
-        self.changed.wait_while(lock(&self.queue), idle).unwrap_or_else(PoisonError::into_inner).pop()
+    fn next_job(&self) -> Option<Job> {
+        let should_wait = |queue: &mut JobQueue| queue.jobs.is_empty() && !queue.closed;
+        self.changed.wait_while(lock(&self.queue), should_wait).unwrap_or_else(PoisonError::into_inner).pop()
     }
 }
 
 /// The threads end when this is dropped.
-pub(super) struct Workers(Arc<Shared>);
+pub(super) struct HandshakeWorkers(Arc<Shared>);
 
-impl Workers {
+impl HandshakeWorkers {
     pub fn start(threads: usize) -> io::Result<Self> {
         let workers = Self(Arc::default());
         for _ in 0..threads {
             let shared = workers.0.clone();
-            let work = move || std::iter::from_fn(|| shared.next()).for_each(|job| job());
+            let work = move || std::iter::from_fn(|| shared.next_job()).for_each(|job| job());
             std::thread::Builder::new().name("handshakes".to_owned()).spawn(work)?;
         }
         Ok(workers)
@@ -74,27 +74,27 @@ impl Workers {
     /// Wakes `waker` when the ticket has the result, also if it was never polled.
     pub fn submit<T: Send + 'static>(
         &self,
-        turn: Turn,
+        priority: JobPriority,
         waker: Waker,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Ticket<T> {
-        let (done, result) = oneshot::channel();
+    ) -> JobHandle<T> {
+        let (result_tx, result) = oneshot::channel();
         let job = Box::new(move || {
-            if done.send(work()).is_ok() {
+            if result_tx.send(work()).is_ok() {
                 waker.wake();
             }
         });
         let mut queue = lock(&self.0.queue);
-        queue.serial += 1;
-        let place = (turn, queue.serial);
-        queue.jobs.insert(place, job);
+        queue.last_seq += 1;
+        let key = (priority, queue.last_seq);
+        queue.jobs.insert(key, job);
         drop(queue);
         self.0.changed.notify_one();
-        Ticket { shared: self.0.clone(), place, result }
+        JobHandle { shared: self.0.clone(), key, result }
     }
 }
 
-impl Drop for Workers {
+impl Drop for HandshakeWorkers {
     fn drop(&mut self) {
         lock(&self.0.queue).closed = true;
         self.0.changed.notify_all();
@@ -102,21 +102,21 @@ impl Drop for Workers {
 }
 
 /// A job that has not begun is withdrawn when this is dropped.
-pub(super) struct Ticket<T> {
+pub(super) struct JobHandle<T> {
     shared: Arc<Shared>,
-    place: (Turn, u64),
+    key: (JobPriority, u64),
     result: oneshot::Receiver<T>,
 }
 
-impl<T> Ticket<T> {
+impl<T> JobHandle<T> {
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<T>> {
         Pin::new(&mut self.result).poll(cx).map(Result::ok)
     }
 }
 
-impl<T> Drop for Ticket<T> {
+impl<T> Drop for JobHandle<T> {
     fn drop(&mut self) {
-        lock(&self.shared.queue).jobs.remove(&self.place);
+        lock(&self.shared.queue).jobs.remove(&self.key);
     }
 }
 
@@ -125,15 +125,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_answered_go_first_then_addresses_take_turns_and_who_left_costs_nothing() {
-        let (workers, (done, order)) = (Workers::start(0).unwrap(), std::sync::mpsc::channel());
-        let [ann, crowd] = [1, 2].map(|ip| Turn::New(Network::V4(ip)));
-        let submit = |(n, turn)| {
-            let done = done.clone();
-            workers.submit(turn, Waker::noop().clone(), move || done.send(n).unwrap())
+    fn jobs_run_in_progress_first_then_round_robin_and_can_be_canceled() {
+        let (workers, (result_tx, order)) = (HandshakeWorkers::start(0).unwrap(), std::sync::mpsc::channel());
+        let [quiet_addr, busy_addr] = [1, 2].map(|ip| JobPriority::New(Network::V4(ip)));
+        let submit = |(n, priority)| {
+            let result_tx = result_tx.clone();
+            workers.submit(priority, Waker::noop().clone(), move || result_tx.send(n).unwrap())
         };
-        let mut tickets: Vec<_> = (0..).zip([crowd, ann, crowd, crowd, Turn::Answered, crowd]).map(submit).collect();
-        tickets.pop();
+        let mut handles: Vec<_> = (0..)
+            .zip([busy_addr, quiet_addr, busy_addr, busy_addr, JobPriority::InProgress, busy_addr])
+            .map(submit)
+            .collect();
+        handles.pop();
         std::iter::from_fn(|| lock(&workers.0.queue).pop()).for_each(|job| job());
         assert_eq!(order.try_iter().collect::<Vec<_>>(), [4, 3, 1, 2, 0]);
     }

@@ -9,20 +9,20 @@ pub(crate) mod compact;
 pub(crate) mod readers;
 pub(crate) mod shard;
 
-use crate::bulk::Frozen;
-use crate::damage::{Damage, fault_in, fault_of};
+use crate::bulk::DbSnapshot;
+use crate::corruption::{CorruptionReporter, classify_error, classify_error_text};
 use crate::dir::DataDir;
 use crate::error::OpenError;
-use crate::floor::{self, Floor};
-use crate::judge::{self, refused};
 use crate::listener::OnCompactionError;
 use crate::options::StorageOptions;
-use crate::queue::{Persist, Queue, Waiting};
+use crate::precheck::{self, to_open_error};
+use crate::queue::{BlockedLoad, Persist, WriteQueue};
 use crate::rocks::{Rocks, RocksGauges};
-use crate::space::{SpaceWatch, TellSpace};
+use crate::space::{OnLowSpace, SpaceMonitor};
 use crate::stats::{Stats, StorageSample};
+use crate::synced_seq::{self, SyncedSeqFile};
 use compact::Compactor;
-use readers::{Job, Jobs};
+use readers::{ReadJob, ReadQueue};
 use shard::ShardStore;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,29 +35,29 @@ use wukong_api::ids::{OpId, ShardId};
 use wukong_util::sync::lock;
 
 /// Takes completions, called once for each shard and round, from the storage's threads. It must not block.
-pub type Sink = Box<dyn Fn(ShardId, Vec<(OpId, Completion)>) + Send + Sync>;
+pub type CompletionSink = Box<dyn Fn(ShardId, Vec<(OpId, Completion)>) + Send + Sync>;
 
 /// What the threads and the shards share. The database comes first: it is closed before the lock of its directory ends.
 pub(crate) struct Shared {
     pub rocks: Rocks,
     pub dir: DataDir,
     pub options: StorageOptions,
-    pub sink: Sink,
+    pub sink: CompletionSink,
     pub stats: Stats,
-    pub queue: Queue,
-    pub jobs: Arc<Jobs>,
-    pub damage: Damage,
+    pub queue: WriteQueue,
+    pub jobs: Arc<ReadQueue>,
+    pub corruption: CorruptionReporter,
     /// Held for each write, and by whoever holds writes back.
-    writing: Mutex<()>,
+    write_lock: Mutex<()>,
     /// Persists of each shard that are in the database.
-    pub written: Box<[AtomicU64]>,
+    pub written_persists: Box<[AtomicU64]>,
 }
 
 impl Shared {
     /// Whether the first `count` persists of the shard are in the database.
     pub fn has_written(&self, shard: ShardId, count: u64) -> bool {
         // Acquire: pairs with the storage thread, which counts after it has written.
-        self.written[usize::from(shard.0)].load(Ordering::Acquire) >= count
+        self.written_persists[usize::from(shard.0)].load(Ordering::Acquire) >= count
     }
 }
 
@@ -66,7 +66,7 @@ pub struct Storage {
     shared: Arc<Shared>,
     writer: Option<JoinHandle<Result<(), StoreFault>>>,
     readers: Vec<JoinHandle<()>>,
-    space: Option<SpaceWatch>,
+    space_monitor: Option<SpaceMonitor>,
     compactor: Option<Compactor>,
 }
 
@@ -79,35 +79,40 @@ impl Storage {
         dir: DataDir,
         shards: u8,
         options: StorageOptions,
-        sink: Sink,
+        sink: CompletionSink,
     ) -> Result<(Self, Vec<ShardStore>), OpenError> {
-        let jobs = Arc::<Jobs>::default();
-        let (rocks, floor) = open(&dir, &options, &jobs)?;
+        let jobs = Arc::<ReadQueue>::default();
+        let (rocks, synced_seq_file) = open(&dir, &options, &jobs)?;
         let shared = Arc::new(Shared {
             rocks,
-            damage: Damage::new(dir.path().to_path_buf()),
+            corruption: CorruptionReporter::new(dir.path().to_path_buf()),
             dir,
             sink,
             stats: Stats::default(),
-            queue: Queue::new(options.queue_ops_max, options.queue_bytes_max),
+            queue: WriteQueue::new(options.queue_ops_max, options.queue_bytes_max),
             jobs,
-            writing: Mutex::default(),
-            written: (0..shards).map(|_| AtomicU64::new(0)).collect(),
+            write_lock: Mutex::default(),
+            written_persists: (0..shards).map(|_| AtomicU64::new(0)).collect(),
             options,
         });
         let stores = (0..shards).map(|n| ShardStore::new(Arc::clone(&shared), ShardId(n))).collect();
-        let mut storage =
-            Self { shared: Arc::clone(&shared), writer: None, readers: Vec::new(), space: None, compactor: None };
-        let spawning = || OpenError::io("start the storage threads");
+        let mut storage = Self {
+            shared: Arc::clone(&shared),
+            writer: None,
+            readers: Vec::new(),
+            space_monitor: None,
+            compactor: None,
+        };
+        let spawn_error = || OpenError::io("start the storage threads");
         for n in 0..shared.options.reader_threads.max(1) {
             let shared = Arc::clone(&shared);
             let reader = thread::Builder::new().name(format!("reader-{n}")).spawn(move || readers::run(&shared));
-            storage.readers.push(reader.map_err(spawning())?);
+            storage.readers.push(reader.map_err(spawn_error())?);
         }
-        storage.compactor = Some(Compactor::start(Arc::clone(&shared)).map_err(spawning())?);
-        let mut writer = Writer { shared, floor, failed: None };
+        storage.compactor = Some(Compactor::start(Arc::clone(&shared)).map_err(spawn_error())?);
+        let mut writer = Writer { shared, synced_seq_file, first_fault: None };
         let writer = thread::Builder::new().name("storage".to_owned()).spawn(move || writer.run());
-        storage.writer = Some(writer.map_err(spawning())?);
+        storage.writer = Some(writer.map_err(spawn_error())?);
         Ok((storage, stores))
     }
 
@@ -115,20 +120,21 @@ impl Storage {
     ///
     /// # Errors
     /// No thread for it could be started.
-    pub fn watch_space(&mut self, tell: TellSpace) -> io::Result<()> {
+    pub fn watch_space(&mut self, on_low_space: OnLowSpace) -> io::Result<()> {
         let options = &self.shared.options;
-        let pretend = options.faults.free_space.clone();
-        let folder = self.shared.dir.path().to_path_buf();
+        let free_space_override = options.faults.free_space.clone();
+        let dir = self.shared.dir.path().to_path_buf();
         let (reserve, shared) = (options.reserve_bytes, Arc::downgrade(&self.shared));
-        let measured = Box::new(move |free| shared.upgrade().map_or(0, |shared| shared.rocks.leave(free, reserve)));
-        self.space = Some(SpaceWatch::start(folder, reserve, pretend, tell, measured)?);
+        let on_measure =
+            Box::new(move |free| shared.upgrade().map_or(0, |shared| shared.rocks.update_free_space(free, reserve)));
+        self.space_monitor = Some(SpaceMonitor::start(dir, reserve, free_space_override, on_low_space, on_measure)?);
         Ok(())
     }
 
     /// Whether the shards were told that space is low, and the bytes that are free.
     #[must_use]
-    pub fn space(&self) -> (bool, u64) {
-        self.space.as_ref().map_or((false, 0), |space| (space.is_low(), space.available()))
+    pub fn space_status(&self) -> (bool, u64) {
+        self.space_monitor.as_ref().map_or((false, 0), |monitor| (monitor.is_low(), monitor.available()))
     }
 
     #[must_use]
@@ -138,40 +144,40 @@ impl Storage {
 
     /// What a probe is told beside that the node serves: a name, and why and what to do.
     #[must_use]
-    pub fn notices(&self) -> Vec<(&'static str, String)> {
-        let mut notices = Vec::new();
-        let (low, free) = self.space();
+    pub fn health_warnings(&self) -> Vec<(&'static str, String)> {
+        let mut health_warnings = Vec::new();
+        let (low, free) = self.space_status();
         if low {
             let (free, reserve) = (free >> 20, self.shared.options.reserve_bytes >> 20);
             let text = format!(
                 "messages and changes are refused: {free} MiB are free on the disk of the data directory, and {reserve} MiB are \
                  kept in reserve. Free some space or enlarge the disk; nothing has to be restarted."
             );
-            notices.push(("refusing", text));
+            health_warnings.push(("refusing", text));
         }
-        if self.damage_met() > 0 {
+        if self.corruption_errors() > 0 {
             let text = "some of the data on disk is damaged; what needs it is refused, everything else is served. The log names the \
                         files and says what to do.";
-            notices.push(("damaged", text.to_owned()));
+            health_warnings.push(("damaged", text.to_owned()));
         }
-        notices
+        health_warnings
     }
 
     /// The database as it is now. Nothing more is written while the guard lives.
-    pub fn freeze(&self) -> (Frozen<'_>, MutexGuard<'_, ()>) {
-        let hold = lock(&self.shared.writing);
-        (Frozen::of(&self.shared.rocks), hold)
+    pub fn pause_writes_and_snapshot(&self) -> (DbSnapshot<'_>, MutexGuard<'_, ()>) {
+        let write_guard = lock(&self.shared.write_lock);
+        (DbSnapshot::new(&self.shared.rocks), write_guard)
     }
 
     /// Reads what is written, on the caller's thread and beside the shards. Lazy writes may still be missing.
     pub fn inspect<T>(&self, read: impl FnOnce(&dyn wukong_api::store::Snapshot) -> T) -> T {
-        read(&crate::view::latest(&self.shared.rocks, &self.shared.damage))
+        read(&crate::view::latest_view(&self.shared.rocks, &self.shared.corruption))
     }
 
     /// Reads and compactions that met damage.
     #[must_use]
-    pub fn damage_met(&self) -> u64 {
-        self.shared.damage.met.get()
+    pub fn corruption_errors(&self) -> u64 {
+        self.shared.corruption.errors.get()
     }
 
     #[must_use]
@@ -191,12 +197,12 @@ impl Storage {
 
     /// Writes all tables anew, without what was deleted. No answer comes if too many ask at once.
     #[must_use]
-    pub fn compact(&self) -> tokio::sync::oneshot::Receiver<compact::Outcome> {
-        let (caller, done) = tokio::sync::oneshot::channel();
+    pub fn compact(&self) -> tokio::sync::oneshot::Receiver<compact::CompactionResult> {
+        let (caller, result_rx) = tokio::sync::oneshot::channel();
         if let Some(compactor) = &self.compactor {
-            compactor.ask(caller);
+            compactor.request(caller);
         }
-        done
+        result_rx
     }
 
     /// Finishes everything that was started, and ends the threads. The database itself is closed, and the directory free,
@@ -205,15 +211,15 @@ impl Storage {
     /// # Errors
     /// A write or sync had failed.
     pub fn close(mut self) -> Result<(), StoreFault> {
-        self.end()
+        self.shutdown()
     }
 
-    fn end(&mut self) -> Result<(), StoreFault> {
+    fn shutdown(&mut self) -> Result<(), StoreFault> {
         self.shared.queue.stop();
         // A panic has aborted the process, so a join that fails cannot happen.
         let outcome = self.writer.take().map_or(Ok(()), |w| w.join().unwrap_or(Err(StoreFault::Io)));
         if let Some(compactor) = self.compactor.take() {
-            compactor.end(&self.shared.rocks);
+            compactor.shutdown(&self.shared.rocks);
         }
         self.shared.jobs.close();
         for reader in self.readers.drain(..) {
@@ -225,53 +231,58 @@ impl Storage {
 
 impl Drop for Storage {
     fn drop(&mut self) {
-        let _ = self.end();
+        let _ = self.shutdown();
     }
 }
 
-fn open(dir: &DataDir, options: &StorageOptions, jobs: &Arc<Jobs>) -> Result<(Rocks, Floor), OpenError> {
-    let db = dir.db();
-    let judged = judge::before_opening(&db, &dir.floor())?;
-    let known = judged.floor.unwrap_or(0);
-    if known > 0 && db.exists() && judged.wal.last_seq.is_none_or(|last| last < known) {
+fn open(dir: &DataDir, options: &StorageOptions, jobs: &Arc<ReadQueue>) -> Result<(Rocks, SyncedSeqFile), OpenError> {
+    let db = dir.db_path();
+    let precheck = precheck::check_before_open(&db, &dir.synced_seq_path())?;
+    let synced_seq = precheck.synced_seq.unwrap_or(0);
+    if synced_seq > 0 && db.exists() && precheck.wal.last_seq.is_none_or(|last| last < synced_seq) {
         // The log alone does not tell whether its end is there. To open the database in order to write would change what it has.
-        floor::check(&db, &dir.floor(), known, judge::look(&db, judged.wal.torn.as_ref(), dir.path())?.latest_seq())?;
+        synced_seq::check_no_data_loss(
+            &db,
+            &dir.synced_seq_path(),
+            synced_seq,
+            precheck::open_read_only(&db, precheck.wal.torn.as_ref(), dir.path())?.latest_seq(),
+        )?;
     }
-    if let Some(torn) = &judged.wal.torn {
-        torn.cut()?;
+    if let Some(torn) = &precheck.wal.torn {
+        torn.truncate()?;
     }
-    let floor = Floor::open(&dir.floor())?;
+    let synced_seq_file = SyncedSeqFile::open(&dir.synced_seq_path())?;
     // RocksDB syncs what is in its folder, but not the folder's own name.
     std::fs::create_dir_all(&db)
         .and_then(|()| crate::file::sync_dir(dir.path()))
         .map_err(OpenError::io(format!("make {} durable", db.display())))?;
-    let rocks = Rocks::open(&db, options, goes_on(jobs)).map_err(|e| refused(&db, &e))?;
+    let rocks = Rocks::open(&db, options, compaction_error_handler(jobs)).map_err(|e| to_open_error(&db, &e))?;
     let latest = rocks.latest_seq();
-    floor::check(&db, &dir.floor(), floor.seq(), latest)?;
-    if judged.floor.is_none() && latest > 0 {
+    synced_seq::check_no_data_loss(&db, &dir.synced_seq_path(), synced_seq_file.seq(), latest)?;
+    if precheck.synced_seq.is_none() && latest > 0 {
         tracing::warn!(
             latest,
             "there was no floor file: a loss of acknowledged data before now would not have been noticed"
         );
     }
-    let cut = judged.wal.torn.map_or(0, |torn| torn.bytes);
+    let truncated_bytes = precheck.wal.torn.map_or(0, |torn| torn.bytes);
     tracing::info!(
-        path = %db.display(), latest, floor = floor.seq(), wal_files = judged.wal.files, wal_bytes = judged.wal.bytes, cut,
+        path = %db.display(), latest, floor = synced_seq_file.seq(), wal_files = precheck.wal.files, wal_bytes = precheck.wal.bytes, truncated_bytes,
         "the database is open"
     );
-    Ok((rocks, floor))
+    Ok((rocks, synced_seq_file))
 }
 
 /// A compaction writes tables anew that are there already: when it fails for these reasons nothing is lost, so writes go on.
-fn goes_on(jobs: &Arc<Jobs>) -> OnCompactionError {
+fn compaction_error_handler(jobs: &Arc<ReadQueue>) -> OnCompactionError {
     let jobs = Arc::clone(jobs);
-    Box::new(move |error| match fault_in(error) {
+    Box::new(move |error| match classify_error_text(error) {
         StoreFault::Corrupt => {
-            jobs.spoiled(error);
+            jobs.push_compaction_error(error);
             true
         }
         // Tried again in a second.
-        StoreFault::Limit => true,
+        StoreFault::ResourceLimit => true,
         StoreFault::Io | StoreFault::Full => false,
     })
 }
@@ -279,9 +290,9 @@ fn goes_on(jobs: &Arc<Jobs>) -> OnCompactionError {
 /// The storage thread's own state.
 struct Writer {
     shared: Arc<Shared>,
-    floor: Floor,
+    synced_seq_file: SyncedSeqFile,
     /// The first failure. After it nothing is written: what reached the disk is unknown.
-    failed: Option<StoreFault>,
+    first_fault: Option<StoreFault>,
 }
 
 impl Writer {
@@ -289,26 +300,26 @@ impl Writer {
         let _guard = AbortOnPanic;
         let shared = Arc::clone(&self.shared);
         loop {
-            let hold = if self.failed.is_some() { Duration::ZERO } else { shared.options.lazy_hold };
-            let Some(round) = shared.queue.take(hold, &shared.stats) else {
+            let lazy_delay = if self.first_fault.is_some() { Duration::ZERO } else { shared.options.lazy_delay_max };
+            let Some(round) = shared.queue.next_round(lazy_delay, &shared.stats) else {
                 break;
             };
-            let outcome = self.round(&round);
+            let outcome = self.commit_round(&round);
             self.complete(round, outcome);
             self.release_loads();
-            let kept = self.floor.sync_if_due();
-            self.note_floor(kept);
+            let result = self.synced_seq_file.sync_if_due();
+            self.check_synced_seq_write(result);
         }
-        let kept = self.floor.sync();
-        self.note_floor(kept);
-        self.failed.map_or(Ok(()), Err)
+        let result = self.synced_seq_file.sync();
+        self.check_synced_seq_write(result);
+        self.first_fault.map_or(Ok(()), Err)
     }
 
-    fn round(&mut self, round: &[Persist]) -> Result<(), StoreFault> {
-        if let Some(fault) = self.failed {
+    fn commit_round(&mut self, commit_round: &[Persist]) -> Result<(), StoreFault> {
+        if let Some(fault) = self.first_fault {
             return Err(fault);
         }
-        let wrote = self.write(round)?;
+        let wrote = self.write(commit_round)?;
         // The rows can be seen now; whoever waits for them need not wait for the sync.
         self.release_loads();
         if wrote { self.sync() } else { Ok(()) }
@@ -317,15 +328,15 @@ impl Writer {
     /// False when there was no row to write.
     fn write(&mut self, round: &[Persist]) -> Result<bool, StoreFault> {
         let start = Instant::now();
-        let writing = lock(&self.shared.writing);
+        let write_guard = lock(&self.shared.write_lock);
         let written = self.shared.rocks.write(round.iter().map(|p| &p.batch));
-        drop(writing);
+        drop(write_guard);
         let written = match written {
             Ok(written) => written,
-            Err(e) => return Err(self.fail("write to the database", e.as_ref(), fault_of(&e))),
+            Err(e) => return Err(self.fail("write to the database", e.as_ref(), classify_error(&e))),
         };
         for persist in round {
-            self.shared.written[usize::from(persist.shard.0)].fetch_add(1, Ordering::Release);
+            self.shared.written_persists[usize::from(persist.shard.0)].fetch_add(1, Ordering::Release);
         }
         let stats = &self.shared.stats;
         stats.persists.add(round.len() as u64);
@@ -355,40 +366,40 @@ impl Writer {
         }
         if let Err(e) = shared.rocks.sync() {
             // The kernel may have dropped what it could not write: a second sync that succeeds would prove nothing.
-            return Err(self.fail("sync", e.as_ref(), fault_of(&e)));
+            return Err(self.fail("sync", e.as_ref(), classify_error(&e)));
         }
         shared.stats.sync.record(start.elapsed());
         shared.stats.syncs.add(1);
-        let kept = self.floor.record(shared.rocks.latest_seq());
-        self.note_floor(kept);
-        self.failed.map_or(Ok(()), Err)
+        let result = self.synced_seq_file.record(shared.rocks.latest_seq());
+        self.check_synced_seq_write(result);
+        self.first_fault.map_or(Ok(()), Err)
     }
 
-    fn note_floor(&mut self, outcome: io::Result<()>) {
+    fn check_synced_seq_write(&mut self, outcome: io::Result<()>) {
         if let Err(e) = outcome {
             let text = e.to_string();
-            self.fail("write the floor file", &text, fault_in(&text));
+            self.fail("write the floor file", &text, classify_error_text(&text));
         }
     }
 
-    fn fail(&mut self, doing: &'static str, error: &str, fault: StoreFault) -> StoreFault {
+    fn fail(&mut self, operation: &'static str, error: &str, fault: StoreFault) -> StoreFault {
         // A batch that the database refuses for whatever reason is unwritten all the same; what people can help has a name of its
         // own.
         let fault = if fault == StoreFault::Corrupt { StoreFault::Io } else { fault };
-        tracing::error!(doing, error, "the storage failed: nothing more is acknowledged, the node has to end");
-        self.failed.get_or_insert(fault);
+        tracing::error!(operation, error, "the storage failed: nothing more is acknowledged, the node has to end");
+        self.first_fault.get_or_insert(fault);
         self.shared.stats.failed.set(1);
         fault
     }
 
     fn complete(&self, round: Vec<Persist>, outcome: Result<(), StoreFault>) {
-        let mut done: Vec<Vec<(OpId, Completion)>> = vec![Vec::new(); self.shared.written.len()];
+        let mut completions: Vec<Vec<(OpId, Completion)>> = vec![Vec::new(); self.shared.written_persists.len()];
         for persist in round {
-            done[usize::from(persist.shard.0)].push((persist.op, Completion::Persisted(outcome)));
+            completions[usize::from(persist.shard.0)].push((persist.op, Completion::Persisted(outcome)));
         }
-        for (shard, done) in (0..).map(ShardId).zip(done) {
-            if !done.is_empty() {
-                (self.shared.sink)(shard, done);
+        for (shard, completions) in (0..).map(ShardId).zip(completions) {
+            if !completions.is_empty() {
+                (self.shared.sink)(shard, completions);
             }
         }
     }
@@ -396,13 +407,13 @@ impl Writer {
     /// Hands loads whose writes are done to the readers; those whose writes failed fail.
     fn release_loads(&self) {
         let shared = &*self.shared;
-        let ready = |w: &Waiting| shared.has_written(w.shard, w.after);
-        for Waiting { shard, op, load, .. } in shared.queue.take_loads(ready) {
+        let is_ready = |w: &BlockedLoad| shared.has_written(w.shard, w.persists_required);
+        for BlockedLoad { shard, op, load, .. } in shared.queue.take_loads(is_ready) {
             // The readers end after this thread.
-            let _ = shared.jobs.push(Job { shard, op, load });
+            let _ = shared.jobs.push(ReadJob { shard, op, load });
         }
-        if let Some(fault) = self.failed {
-            for Waiting { shard, op, .. } in shared.queue.take_loads(|_| true) {
+        if let Some(fault) = self.first_fault {
+            for BlockedLoad { shard, op, .. } in shared.queue.take_loads(|_| true) {
                 (shared.sink)(shard, vec![(op, Completion::Loaded(Err(fault)))]);
             }
         }

@@ -1,13 +1,13 @@
 //! A shard's hand on the storage.
 
-use super::readers::Job;
+use super::readers::ReadJob;
 use crate::engine::Shared;
-use crate::queue::{Persist, Waiting};
+use crate::queue::{BlockedLoad, Persist};
 use crate::view::read_inline;
 use std::sync::Arc;
 use wukong_api::error::StoreFault;
 use wukong_api::ids::{OpId, ShardId};
-use wukong_api::machine::Store;
+use wukong_api::state_machine::Store;
 use wukong_api::store::{Load, WriteBatch};
 use wukong_api::{Completion, PersistClass};
 
@@ -16,19 +16,19 @@ use wukong_api::{Completion, PersistClass};
 pub struct ShardStore {
     shared: Arc<Shared>,
     shard: ShardId,
-    started: u64,
+    started_persists: u64,
 }
 
 impl ShardStore {
     pub(super) const fn new(shared: Arc<Shared>, shard: ShardId) -> Self {
-        Self { shared, shard, started: 0 }
+        Self { shared, shard, started_persists: 0 }
     }
 
     /// Starts a write. Never blocks. The completion goes to the sink, in the order of the calls.
     pub fn persist(&mut self, op: OpId, batch: WriteBatch, class: PersistClass) {
-        self.started += 1;
+        self.started_persists += 1;
         let persist = Persist { shard: self.shard, op, batch, class };
-        if self.shared.queue.persist(persist, &self.shared.stats).is_err() {
+        if self.shared.queue.push_persist(persist, &self.shared.stats).is_err() {
             self.complete(op, Completion::Persisted(Err(StoreFault::Io)));
         }
     }
@@ -38,8 +38,8 @@ impl ShardStore {
     #[must_use = "an inline answer does not come through the sink"]
     pub fn load(&mut self, op: OpId, load: Load) -> Option<Completion> {
         let shared = &*self.shared;
-        let all_written = shared.has_written(self.shard, self.started) || load.needs_only_durable();
-        if all_written && let Some(found) = read_inline(&shared.rocks, &shared.damage, &load) {
+        let all_written = shared.has_written(self.shard, self.started_persists) || load.needs_only_durable();
+        if all_written && let Some(found) = read_inline(&shared.rocks, &shared.corruption, &load) {
             shared.stats.loads_inline.add(1);
             return Some(Completion::Loaded(found));
         }
@@ -54,18 +54,18 @@ impl ShardStore {
 
     /// For a load whose writes were not done a moment ago.
     pub(crate) fn read_when_written(&self, op: OpId, load: Load) {
-        let waiting = Waiting { shard: self.shard, op, load, after: self.started };
-        let ready = |w: &Waiting| self.shared.has_written(w.shard, w.after);
-        match self.shared.queue.load(waiting, ready) {
+        let blocked = BlockedLoad { shard: self.shard, op, load, persists_required: self.started_persists };
+        let is_ready = |w: &BlockedLoad| self.shared.has_written(w.shard, w.persists_required);
+        match self.shared.queue.push_load(blocked, is_ready) {
             Ok(()) => {}
-            Err(back) if ready(&back) => self.read(op, back.load),
+            Err(rejected) if is_ready(&rejected) => self.read(op, rejected.load),
             Err(_) => self.complete(op, Completion::Loaded(Err(StoreFault::Io))),
         }
     }
 
     /// Nothing to wait for, so not behind a sync that may be going on.
     fn read(&self, op: OpId, load: Load) {
-        if self.shared.jobs.push(Job { shard: self.shard, op, load }).is_err() {
+        if self.shared.jobs.push(ReadJob { shard: self.shard, op, load }).is_err() {
             self.complete(op, Completion::Loaded(Err(StoreFault::Io)));
         }
     }

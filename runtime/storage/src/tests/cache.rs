@@ -1,14 +1,14 @@
 //! What the block cache spares the disk.
 
-use super::{Scratch, StorageOptions, World};
+use super::{ScratchDir, StorageOptions, World};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use wukong_api::store::{Family, WriteBatch};
 
 #[test]
-fn the_filter_of_a_large_table_is_read_once() {
+fn bloom_filter_of_large_sst_file_is_read_once() {
     // Their filter is a fiftieth of the cache.
     const KEYS: u64 = 500_000;
-    let folder = Scratch::new();
+    let folder = ScratchDir::new();
     let options = StorageOptions { block_cache_bytes: 32 << 20, ..StorageOptions::default() };
     let mut world = World::open(&folder.join("data"), options).unwrap();
     let mut batch = WriteBatch::new();
@@ -18,13 +18,13 @@ fn the_filter_of_a_large_table_is_read_once() {
     world.storage().compact().blocking_recv().unwrap().unwrap();
     let rocks = world.storage().rocks();
     set_perf_stats(PerfStatsLevel::EnableCount);
-    let mut counts = PerfContext::default();
-    counts.reset();
+    let mut perf = PerfContext::default();
+    perf.reset();
     for absent in (1..200_u64).step_by(2) {
-        assert_eq!(rocks.db().get_cf(rocks.family(Family::Index), absent.to_be_bytes()), Ok(None));
+        assert_eq!(rocks.db().get_cf(rocks.cf_handle(Family::Index), absent.to_be_bytes()), Ok(None));
     }
-    let (read, filter) = (counts.metric(PerfMetric::BlockReadByte), KEYS * 10 / 8);
-    assert!(counts.metric(PerfMetric::BloomSstMissCount) > 90, "the filter was asked");
-    assert!(read < 2 * filter, "{read} bytes were read for a filter of {filter}");
+    let (bytes_read, filter_bytes) = (perf.metric(PerfMetric::BlockReadByte), KEYS * 10 / 8);
+    assert!(perf.metric(PerfMetric::BloomSstMissCount) > 90, "the filter was asked");
+    assert!(bytes_read < 2 * filter_bytes, "{bytes_read} bytes were read for a filter of {filter_bytes}");
     world.close().unwrap();
 }

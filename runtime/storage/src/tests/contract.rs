@@ -1,70 +1,70 @@
 //! What docs/storage.md promises of the storage thread.
 
 use super::*;
-use crate::Faults;
+use crate::FaultInjection;
 use std::time::Instant;
 
-fn long_hold() -> StorageOptions {
-    StorageOptions { lazy_hold: Duration::from_secs(3600), ..StorageOptions::default() }
+fn long_lazy_delay() -> StorageOptions {
+    StorageOptions { lazy_delay_max: Duration::from_secs(3600), ..StorageOptions::default() }
 }
 
 #[test]
-fn a_load_sees_what_its_shard_started_before() {
-    let scratch = Scratch::new();
-    let mut world = World::open(&scratch, long_hold()).unwrap();
+fn load_sees_earlier_persists_of_same_shard() {
+    let scratch = ScratchDir::new();
+    let mut world = World::open(&scratch, long_lazy_delay()).unwrap();
     for n in 0..300u32 {
         let class = if n % 3 == 0 { PersistClass::Lazy } else { PersistClass::Sync };
-        world.begin(0, put("k", &n.to_be_bytes()), class);
+        world.start_persist(0, put("k", &n.to_be_bytes()), class);
         assert_eq!(world.value("k").as_deref(), Some(&n.to_be_bytes()[..]));
     }
 }
 
 #[test]
-fn a_load_waits_for_the_write_but_not_for_the_sync() {
-    let scratch = Scratch::new();
+fn load_waits_for_write_but_not_for_sync() {
+    let scratch = ScratchDir::new();
     let stall = scratch.join("stall");
-    let faults = Faults { stall: Some(stall.clone()), ..Faults::default() };
-    let mut world = World::open(&scratch.join("data"), StorageOptions { faults, ..long_hold() }).unwrap();
+    let faults = FaultInjection { stall: Some(stall.clone()), ..FaultInjection::default() };
+    let mut world = World::open(&scratch.join("data"), StorageOptions { faults, ..long_lazy_delay() }).unwrap();
     fs::write(&stall, "").unwrap();
-    let stalled = Stalled(stall);
-    let op = world.begin(0, put("k", b"v"), PersistClass::Sync);
+    let stall_guard = StallGuard(stall);
+    let op = world.start_persist(0, put("k", b"v"), PersistClass::Sync);
     assert_eq!(world.value("k").as_deref(), Some(&b"v"[..]));
-    assert!(world.seen.is_open(ShardId(0), op), "completed without a sync");
+    assert!(world.completions.is_pending(ShardId(0), op), "completed without a sync");
     // A second load of the shard needs nothing of the stalled thread, nor does one of another shard.
     assert_eq!(world.value("k").as_deref(), Some(&b"v"[..]));
-    assert_eq!(world.load(1, get("none")).unwrap(), [Found::Point(None)]);
-    drop(stalled);
-    assert_eq!(world.persisted(0, op), Ok(()));
+    assert_eq!(world.load(1, get("none")).unwrap(), [QueryResult::Point(None)]);
+    drop(stall_guard);
+    assert_eq!(world.wait_persisted(0, op), Ok(()));
 }
 
 /// The shard looks, the storage thread writes and goes on to its sync, and only then is the load queued.
 #[test]
-fn a_load_that_is_overtaken_by_its_write_does_not_wait_for_the_sync() {
-    let scratch = Scratch::new();
+fn load_queued_just_after_write_does_not_wait_for_sync() {
+    let scratch = ScratchDir::new();
     let stall = scratch.join("stall");
-    let faults = Faults { stall: Some(stall.clone()), ..Faults::default() };
-    let mut world = World::open(&scratch.join("data"), StorageOptions { faults, ..long_hold() }).unwrap();
+    let faults = FaultInjection { stall: Some(stall.clone()), ..FaultInjection::default() };
+    let mut world = World::open(&scratch.join("data"), StorageOptions { faults, ..long_lazy_delay() }).unwrap();
     fs::write(&stall, "").unwrap();
-    let _stalled = Stalled(stall);
-    let op = world.begin(0, put("k", b"v"), PersistClass::Sync);
-    assert!(world.value("k").is_some() && world.seen.is_open(ShardId(0), op));
+    let _stall_guard = StallGuard(stall);
+    let op = world.start_persist(0, put("k", b"v"), PersistClass::Sync);
+    assert!(world.value("k").is_some() && world.completions.is_pending(ShardId(0), op));
     world.shards[0].read_when_written(OpId(100), get("k"));
-    let found = vec![Found::Point(Some(Bytes::from_static(b"v")))];
-    assert!(matches!(world.seen.get(ShardId(0), OpId(100)), Completion::Loaded(Ok(rows)) if rows == found));
+    let found = vec![QueryResult::Point(Some(Bytes::from_static(b"v")))];
+    assert!(matches!(world.completions.get(ShardId(0), OpId(100)), Completion::Loaded(Ok(rows)) if rows == found));
 }
 
 /// Ends the stall also when the test fails: closing the storage waits for it.
-struct Stalled(PathBuf);
+struct StallGuard(PathBuf);
 
-impl Drop for Stalled {
+impl Drop for StallGuard {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.0);
     }
 }
 
 #[test]
-fn a_load_is_one_consistent_view() {
-    let scratch = Scratch::new();
+fn load_reads_one_consistent_snapshot() {
+    let scratch = ScratchDir::new();
     let mut world = World::start(&scratch);
     let mut writer = world.shards.remove(0);
     let pair = |n: u32| {
@@ -81,7 +81,7 @@ fn a_load_is_one_consistent_view() {
                 std::thread::sleep(Duration::from_micros(50));
             }
         });
-        let _stop = Stop(&stop);
+        let _stop = StopGuard(&stop);
         let a = get("a").queries.remove(0);
         let b = Query::Range {
             family: Family::Log,
@@ -101,14 +101,14 @@ fn a_load_is_one_consistent_view() {
             world.ops += 1;
             let op = OpId(1 << 32 | world.ops);
             let done = world.shards[0].load(op, Load { queries });
-            let Completion::Loaded(Ok(found)) = done.unwrap_or_else(|| world.seen.get(ShardId(1), op)) else {
+            let Completion::Loaded(Ok(found)) = done.unwrap_or_else(|| world.completions.get(ShardId(1), op)) else {
                 panic!("no answer")
             };
             let values: Vec<_> = found
                 .into_iter()
                 .flat_map(|f| match f {
-                    Found::Point(value) => value,
-                    Found::Page { rows, .. } => rows.into_iter().next().map(|(_, value)| value),
+                    QueryResult::Point(value) => value,
+                    QueryResult::Page { rows, .. } => rows.into_iter().next().map(|(_, value)| value),
                     other => panic!("{other:?}"),
                 })
                 .collect();
@@ -118,109 +118,111 @@ fn a_load_is_one_consistent_view() {
 }
 
 /// Ends the other thread also when the test fails.
-struct Stop<'a>(&'a std::sync::atomic::AtomicBool);
+struct StopGuard<'a>(&'a std::sync::atomic::AtomicBool);
 
-impl Drop for Stop<'_> {
+impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
 #[test]
-fn memory_answers_at_once() {
-    let scratch = Scratch::new();
+fn small_in_memory_load_completes_inline() {
+    let scratch = ScratchDir::new();
     let mut world = World::start(&scratch);
     world.persist(0, put("k", b"v")).unwrap();
     let found = world.shards[0].load(OpId(99), get("k"));
-    assert!(matches!(found, Some(Completion::Loaded(Ok(f))) if f == [Found::Point(Some(Bytes::from_static(b"v")))]));
+    assert!(
+        matches!(found, Some(Completion::Loaded(Ok(f))) if f == [QueryResult::Point(Some(Bytes::from_static(b"v")))])
+    );
     // Too much for the reactor, in memory or not.
-    let many = Load { queries: vec![get("k").queries.remove(0); 1000] };
-    assert!(world.shards[0].load(OpId(100), many).is_none());
-    assert!(matches!(world.seen.get(ShardId(0), OpId(100)), Completion::Loaded(Ok(f)) if f.len() == 1000));
+    let large_load = Load { queries: vec![get("k").queries.remove(0); 1000] };
+    assert!(world.shards[0].load(OpId(100), large_load).is_none());
+    assert!(matches!(world.completions.get(ShardId(0), OpId(100)), Completion::Loaded(Ok(f)) if f.len() == 1000));
 }
 
 #[test]
-fn completions_keep_the_order_of_their_shard() {
-    let scratch = Scratch::new();
+fn completions_are_ordered_per_shard() {
+    let scratch = ScratchDir::new();
     let mut world = World::start(&scratch);
     let (mut rng, mut expected) = (Rng(7), [Vec::new(), Vec::new()]);
     for n in 0..2000u32 {
         let shard = rng.below(2) as usize;
         let class = if rng.below(4) == 0 { PersistClass::Lazy } else { PersistClass::Sync };
         let batch = if n % 50 == 0 { WriteBatch::new() } else { put("k", &n.to_be_bytes()) };
-        expected[shard].push(world.begin(shard, batch, class));
+        expected[shard].push(world.start_persist(shard, batch, class));
     }
     let [last0, last1] = [expected[0].last(), expected[1].last()].map(|op| *op.unwrap());
-    assert_eq!((world.persisted(0, last0), world.persisted(1, last1)), (Ok(()), Ok(())));
-    assert_eq!(world.seen.ops(ShardId(0)), expected[0]);
-    assert_eq!(world.seen.ops(ShardId(1)), expected[1]);
+    assert_eq!((world.wait_persisted(0, last0), world.wait_persisted(1, last1)), (Ok(()), Ok(())));
+    assert_eq!(world.completions.ops(ShardId(0)), expected[0]);
+    assert_eq!(world.completions.ops(ShardId(1)), expected[1]);
     let sample = world.storage().sample();
     assert_eq!(sample.syncs, sample.batches, "one sync for each batch");
     assert_eq!((sample.persists, sample.queue_ops, sample.queue_bytes), (2000, 0, 0));
 }
 
 #[test]
-fn what_comes_during_a_sync_shares_the_next_one() {
-    let scratch = Scratch::new();
+fn persists_queued_during_sync_share_next_batch() {
+    let scratch = ScratchDir::new();
     let stall = scratch.join("stall");
-    let faults = Faults { stall: Some(stall.clone()), ..Faults::default() };
-    let mut world = World::open(&scratch.join("data"), StorageOptions { faults, ..long_hold() }).unwrap();
+    let faults = FaultInjection { stall: Some(stall.clone()), ..FaultInjection::default() };
+    let mut world = World::open(&scratch.join("data"), StorageOptions { faults, ..long_lazy_delay() }).unwrap();
     fs::write(&stall, "").unwrap();
-    let stalled = Stalled(stall);
-    world.begin(0, put("k", b"first"), PersistClass::Sync);
+    let stall_guard = StallGuard(stall);
+    world.start_persist(0, put("k", b"first"), PersistClass::Sync);
     assert_eq!(world.value("k").as_deref(), Some(&b"first"[..]), "written, and its sync stands still");
-    let ops: Vec<_> = (0..1000).map(|_| world.begin(0, put("k", b"v"), PersistClass::Sync)).collect();
-    drop(stalled);
-    assert_eq!(world.persisted(0, ops[999]), Ok(()));
+    let ops: Vec<_> = (0..1000).map(|_| world.start_persist(0, put("k", b"v"), PersistClass::Sync)).collect();
+    drop(stall_guard);
+    assert_eq!(world.wait_persisted(0, ops[999]), Ok(()));
     assert_eq!(world.storage().sample().batches, 2);
 }
 
 #[test]
-fn a_lazy_write_completes_by_itself() {
-    let scratch = Scratch::new();
-    let options = StorageOptions { lazy_hold: Duration::from_millis(150), ..StorageOptions::default() };
+fn lazy_write_completes_after_delay() {
+    let scratch = ScratchDir::new();
+    let options = StorageOptions { lazy_delay_max: Duration::from_millis(150), ..StorageOptions::default() };
     let mut world = World::open(&scratch, options).unwrap();
     let start = Instant::now();
-    let op = world.begin(0, put("k", b"v"), PersistClass::Lazy);
-    assert_eq!(world.persisted(0, op), Ok(()));
+    let op = world.start_persist(0, put("k", b"v"), PersistClass::Lazy);
+    assert_eq!(world.wait_persisted(0, op), Ok(()));
     assert!(start.elapsed() >= Duration::from_millis(150), "it waits for company");
 }
 
 #[test]
-fn a_compaction_takes_lazy_writes_along() {
-    let scratch = Scratch::new();
-    let mut world = World::open(&scratch, long_hold()).unwrap();
-    world.begin(0, put("k", b"v"), PersistClass::Lazy);
+fn manual_compaction_flushes_lazy_writes() {
+    let scratch = ScratchDir::new();
+    let mut world = World::open(&scratch, long_lazy_delay()).unwrap();
+    world.start_persist(0, put("k", b"v"), PersistClass::Lazy);
     let compacted = world.storage().compact().blocking_recv().unwrap().unwrap();
     assert!(compacted.bytes_after > 0, "the row is in a table");
 }
 
 #[test]
-fn a_lazy_write_rides_with_the_next_sync_of_anyone() {
-    let scratch = Scratch::new();
-    let mut world = World::open(&scratch, long_hold()).unwrap();
-    let lazy = world.begin(0, put("k", b"v"), PersistClass::Lazy);
-    assert!(world.seen.is_open(ShardId(0), lazy));
+fn lazy_write_joins_next_sync_of_any_shard() {
+    let scratch = ScratchDir::new();
+    let mut world = World::open(&scratch, long_lazy_delay()).unwrap();
+    let lazy = world.start_persist(0, put("k", b"v"), PersistClass::Lazy);
+    assert!(world.completions.is_pending(ShardId(0), lazy));
     world.persist(1, put("other", b"v")).unwrap();
-    assert_eq!(world.persisted(0, lazy), Ok(()));
+    assert_eq!(world.wait_persisted(0, lazy), Ok(()));
     assert_eq!(world.storage().sample().syncs, 1);
 }
 
 #[test]
-fn closing_completes_everything_and_what_comes_later_fails() {
-    let scratch = Scratch::new();
-    let mut world = World::open(&scratch, long_hold()).unwrap();
-    let lazy = world.begin(0, put("k", b"v"), PersistClass::Lazy);
+fn close_completes_pending_ops_and_fails_later_ones() {
+    let scratch = ScratchDir::new();
+    let mut world = World::open(&scratch, long_lazy_delay()).unwrap();
+    let lazy = world.start_persist(0, put("k", b"v"), PersistClass::Lazy);
     world.storage.take().unwrap().close().unwrap();
-    assert_eq!(world.persisted(0, lazy), Ok(()));
+    assert_eq!(world.wait_persisted(0, lazy), Ok(()));
     assert_eq!(world.persist(0, put("k", b"w")), Err(StoreFault::Io));
-    let many = Load { queries: vec![get("k").queries.remove(0); 1000] };
-    assert_eq!(world.load(0, many), Err(StoreFault::Io));
+    let large_load = Load { queries: vec![get("k").queries.remove(0); 1000] };
+    assert_eq!(world.load(0, large_load), Err(StoreFault::Io));
 }
 
 #[test]
-fn reopening_finds_everything() {
-    let scratch = Scratch::new();
+fn all_rows_survive_reopen() {
+    let scratch = ScratchDir::new();
     for round in 0..3 {
         let mut world = World::start(&scratch);
         for n in 0..round * 100 {
@@ -228,7 +230,7 @@ fn reopening_finds_everything() {
             assert_eq!(found.as_deref(), Some(&[n as u8; 300][..]), "k{n}");
         }
         for n in round * 100..(round + 1) * 100 {
-            world.begin(0, put(&format!("k{n}"), &[n as u8; 300]), PersistClass::Lazy);
+            world.start_persist(0, put(&format!("k{n}"), &[n as u8; 300]), PersistClass::Lazy);
         }
         // Dropped without close: the same.
         drop(world);
@@ -236,19 +238,19 @@ fn reopening_finds_everything() {
 }
 
 #[test]
-fn after_a_failed_sync_nothing_is_promised() {
-    let scratch = Scratch::new();
-    let broken = scratch.join("broken");
-    let faults = Faults { fail_sync: Some(broken.clone()), ..Faults::default() };
-    let mut world = World::open(&scratch.join("data"), StorageOptions { faults, ..long_hold() }).unwrap();
+fn failed_sync_fails_all_later_persists() {
+    let scratch = ScratchDir::new();
+    let fail_sync_file = scratch.join("broken");
+    let faults = FaultInjection { fail_sync: Some(fail_sync_file.clone()), ..FaultInjection::default() };
+    let mut world = World::open(&scratch.join("data"), StorageOptions { faults, ..long_lazy_delay() }).unwrap();
     world.persist(0, put("before", b"v")).unwrap();
-    fs::write(&broken, "").unwrap();
+    fs::write(&fail_sync_file, "").unwrap();
     assert_eq!(world.persist(0, put("k", b"v")), Err(StoreFault::Io));
     // The disk works again, but what it holds is not known.
-    fs::remove_file(&broken).unwrap();
+    fs::remove_file(&fail_sync_file).unwrap();
     assert_eq!(world.persist(0, put("later", b"v")), Err(StoreFault::Io));
-    let lazy = world.begin(1, put("lazy", b"v"), PersistClass::Lazy);
-    assert_eq!(world.persisted(1, lazy), Err(StoreFault::Io));
+    let lazy = world.start_persist(1, put("lazy", b"v"), PersistClass::Lazy);
+    assert_eq!(world.wait_persisted(1, lazy), Err(StoreFault::Io));
     // A load that must see a failed write fails; others are served.
     assert_eq!(world.load(0, get("before")), Err(StoreFault::Io));
     assert_eq!(world.load(1, get("before")), Err(StoreFault::Io));
@@ -260,11 +262,11 @@ fn after_a_failed_sync_nothing_is_promised() {
 }
 
 #[test]
-fn without_sync_the_floor_stays() {
-    let scratch = Scratch::new();
-    let faults = Faults { unsafe_no_sync: true, ..Faults::default() };
-    let mut world = World::open(&scratch, StorageOptions { faults, ..long_hold() }).unwrap();
+fn synced_seq_does_not_advance_without_sync() {
+    let scratch = ScratchDir::new();
+    let faults = FaultInjection { unsafe_no_sync: true, ..FaultInjection::default() };
+    let mut world = World::open(&scratch, StorageOptions { faults, ..long_lazy_delay() }).unwrap();
     world.persist(0, put("k", b"v")).unwrap();
     world.close().unwrap();
-    assert_eq!(crate::floor::Floor::open(&scratch.join("floor")).unwrap().seq(), 0);
+    assert_eq!(crate::synced_seq::SyncedSeqFile::open(&scratch.join("floor")).unwrap().seq(), 0);
 }

@@ -2,45 +2,45 @@
 
 use super::*;
 use crate::SelfCheck;
-use wukong_api::founding::Standing;
+use wukong_api::bootstrap::BootstrapState;
 
 fn open(path: &Path) -> Result<DataDir, OpenError> {
     DataDir::open(path, NODE, None)
 }
 
-fn refusal(path: &Path) -> String {
+fn open_error(path: &Path) -> String {
     open(path).expect_err("refused").to_string()
 }
 
 #[test]
-fn it_keeps_its_identity_and_counts_its_openings() {
-    let scratch = Scratch::new();
+fn reopen_keeps_identity_and_increments_incarnation() {
+    let scratch = ScratchDir::new();
     let path = scratch.join("deep/data");
     let first = open(&path).unwrap();
     let identity = first.identity();
     assert_eq!((identity.node, first.incarnation().0), (NODE, 1));
     drop(first);
     for n in 2..5 {
-        let again = open(&path).unwrap();
-        assert_eq!((again.identity(), again.incarnation().0), (identity, n));
+        let reopened = open(&path).unwrap();
+        assert_eq!((reopened.identity(), reopened.incarnation().0), (identity, n));
     }
     let other = open(&scratch.join("other")).unwrap().identity();
     assert!(other.store != identity.store && other.cluster != identity.cluster);
 }
 
 #[test]
-fn it_belongs_to_one_process() {
-    let scratch = Scratch::new();
-    let held = open(&scratch).unwrap();
-    let text = refusal(&scratch);
+fn locked_dir_cannot_be_opened_twice() {
+    let scratch = ScratchDir::new();
+    let dir = open(&scratch).unwrap();
+    let text = open_error(&scratch);
     assert!(text.contains(&format!("process {}", std::process::id())) && text.contains("Stop that process"), "{text}");
-    drop(held);
+    drop(dir);
     open(&scratch).unwrap();
 }
 
 #[test]
-fn it_belongs_to_one_node() {
-    let scratch = Scratch::new();
+fn open_fails_with_different_node_id() {
+    let scratch = ScratchDir::new();
     drop(open(&scratch).unwrap());
     let text = DataDir::open(&scratch, NodeId(7), None).unwrap_err().to_string();
     assert!(text.contains("belongs to node 1") && text.contains("Set the node id to 1"), "{text}");
@@ -49,48 +49,48 @@ fn it_belongs_to_one_node() {
 }
 
 #[test]
-fn only_a_member_has_a_format_that_older_versions_refuse() {
-    let scratch = Scratch::new();
-    let says =
+fn only_cluster_member_uses_newer_format() {
+    let scratch = ScratchDir::new();
+    let files_contain =
         |line| ["IDENTITY", "IDENTITY.copy"].map(|name| fs::read_to_string(scratch.join(name)).unwrap().contains(line));
     let mut dir = open(&scratch).unwrap();
-    assert_eq!(says("\nformat 2\n"), [true; 2]);
-    let pledged = Standing::Pledged(dir.identity().store);
-    dir.set_standing(pledged.clone()).unwrap();
+    assert_eq!(files_contain("\nformat 2\n"), [true; 2]);
+    let promised = BootstrapState::Promised(dir.identity().store);
+    dir.set_bootstrap_state(promised.clone()).unwrap();
     drop(dir);
-    assert_eq!(says("\nformat 3\n"), [true; 2]);
-    assert_eq!(*open(&scratch).unwrap().standing(), pledged);
+    assert_eq!(files_contain("\nformat 3\n"), [true; 2]);
+    assert_eq!(*open(&scratch).unwrap().bootstrap_state(), promised);
 }
 
 #[test]
-fn a_later_format_is_named() {
-    let scratch = Scratch::new();
+fn unsupported_format_is_named_in_error() {
+    let scratch = ScratchDir::new();
     drop(open(&scratch).unwrap());
-    let later = crate::file::seal("wukongim data directory\nformat 4\nsomething new\n");
-    fs::write(scratch.join("IDENTITY"), later).unwrap();
-    let text = refusal(&scratch);
+    let newer_identity = crate::file::append_checksum("wukongim data directory\nformat 4\nsomething new\n");
+    fs::write(scratch.join("IDENTITY"), newer_identity).unwrap();
+    let text = open_error(&scratch);
     assert!(text.contains("format 4") && text.contains("later"), "{text}");
 }
 
 /// A file as damage leaves it: cut, not text, and with each of its bits flipped.
-fn broken(good: &[u8]) -> Vec<Vec<u8>> {
-    let mut broken = vec![Vec::new(), b"\xff\xfe".to_vec(), good[..good.len() - 1].to_vec(), b"crc ".to_vec()];
+fn corrupt_variants(good: &[u8]) -> Vec<Vec<u8>> {
+    let mut variants = vec![Vec::new(), b"\xff\xfe".to_vec(), good[..good.len() - 1].to_vec(), b"crc ".to_vec()];
     for at in 0..good.len() {
         let mut bytes = good.to_vec();
         bytes[at] ^= 1;
-        broken.push(bytes);
+        variants.push(bytes);
     }
-    broken
+    variants
 }
 
 #[test]
-fn one_damaged_identity_is_made_good_by_the_other() {
-    let scratch = Scratch::new();
+fn corrupt_identity_file_is_repaired_from_copy() {
+    let scratch = ScratchDir::new();
     let identity = open(&scratch).unwrap().identity();
     fs::create_dir(scratch.join("db")).unwrap();
     let files = ["IDENTITY", "IDENTITY.copy"].map(|name| scratch.join(name));
     let good = fs::read(&files[0]).unwrap();
-    for bytes in broken(&good) {
+    for bytes in corrupt_variants(&good) {
         for (one, other) in [(0, 1), (1, 0)] {
             fs::write(&files[one], &bytes).unwrap();
             assert_eq!(open(&scratch).unwrap().identity(), identity);
@@ -98,21 +98,21 @@ fn one_damaged_identity_is_made_good_by_the_other() {
             assert!(fs::read(&files[other]).unwrap() == good);
         }
         files.iter().for_each(|file| fs::write(file, &bytes).unwrap());
-        let text = refusal(&scratch);
+        let text = open_error(&scratch);
         assert!(text.contains("IDENTITY") && text.contains("Restore"), "{text}");
         files.iter().for_each(|file| fs::write(file, &good).unwrap());
     }
     files.iter().for_each(|file| fs::remove_file(file).unwrap());
-    let text = refusal(&scratch);
+    let text = open_error(&scratch);
     assert!(text.contains("IDENTITY") && text.contains("missing"), "{text}");
 }
 
 #[test]
-fn a_lost_count_of_starts_goes_on_above_all_earlier_ones() {
-    let scratch = Scratch::new();
+fn lost_incarnation_resumes_above_all_earlier_values() {
+    let scratch = ScratchDir::new();
     let mut last = open(&scratch).unwrap().incarnation();
     let file = scratch.join("INCARNATION");
-    for bytes in broken(&fs::read(&file).unwrap()) {
+    for bytes in corrupt_variants(&fs::read(&file).unwrap()) {
         fs::write(&file, bytes).unwrap();
         let next = open(&scratch).unwrap().incarnation();
         assert!(next > last, "{next} after {last}");
@@ -123,8 +123,8 @@ fn a_lost_count_of_starts_goes_on_above_all_earlier_ones() {
 }
 
 #[test]
-fn an_interrupted_first_start_is_finished() {
-    let scratch = Scratch::new();
+fn open_recovers_from_interrupted_first_start() {
+    let scratch = ScratchDir::new();
     drop(open(&scratch).unwrap());
     fs::remove_file(scratch.join("IDENTITY")).unwrap();
     fs::write(scratch.join("IDENTITY.tmp"), "half").unwrap();
@@ -132,34 +132,34 @@ fn an_interrupted_first_start_is_finished() {
 }
 
 #[test]
-fn a_place_that_cannot_be_written_is_refused() {
-    let scratch = Scratch::new();
+fn open_fails_on_unwritable_path() {
+    let scratch = ScratchDir::new();
     fs::write(scratch.join("file"), "").unwrap();
     for path in [scratch.join("file"), scratch.join("file/below"), PathBuf::from("/proc/no/such")] {
-        let text = refusal(&path);
+        let text = open_error(&path);
         assert!(text.contains(&path.display().to_string()) && text.contains("choose another"), "{text}");
     }
 }
 
 #[test]
-fn the_self_check_measures() {
-    let scratch = Scratch::new();
+fn self_check_measures_disk_and_warns() {
+    let scratch = ScratchDir::new();
     let check = SelfCheck::run(&scratch).unwrap();
     assert!(check.space.total >= check.space.available && check.space.available > 0);
     assert!(check.sync.max >= check.sync.p50 && check.sync.p50 > Duration::ZERO);
     assert!(check.files.hard >= check.files.soft);
     assert_eq!(fs::read_dir(&*scratch).unwrap().count(), 0, "leaves nothing behind");
-    let poor = SelfCheck {
+    let bad_check = SelfCheck {
         space: crate::FreeSpace { available: 1 << 20, total: 1 << 40 },
         sync: crate::SyncLatency { p50: Duration::from_millis(40), max: Duration::from_millis(90) },
         files: crate::FileLimit { soft: 1024, hard: 4096 },
     };
-    let warnings: Vec<String> = poor.warnings(1 << 19).collect();
+    let warnings: Vec<String> = bad_check.warnings(1 << 19).collect();
     assert_eq!(warnings.len(), 3, "{warnings:?}");
 }
 
 #[test]
-fn a_small_disk_is_told_from_a_full_one() {
+fn space_warning_distinguishes_small_disk_from_full_disk() {
     let warning = |available: u64, total: u64| {
         crate::FreeSpace { available: available << 20, total: total << 20 }.warning(512 << 20)
     };
@@ -168,19 +168,22 @@ fn a_small_disk_is_told_from_a_full_one() {
         (300, 100_000, ["300 MiB of 97.7 GiB are free", "below the reserve of 512 MiB"]),
         (600, 700, ["600 MiB of 700 MiB are free", "less than 512 MiB"]),
     ] {
-        let told = warning(available, total).unwrap();
-        assert!(words.iter().all(|word| told.contains(word)), "{told}");
+        let message = warning(available, total).unwrap();
+        assert!(words.iter().all(|word| message.contains(word)), "{message}");
     }
     assert_eq!(warning(50_000, 100_000), None);
 }
 
 #[test]
-fn data_of_the_original_server_is_named_and_left_alone() {
+fn upstream_data_dir_is_rejected_and_left_unchanged() {
     for database in ["db/wukongimdb/shard000", "cluster/logdb/shard000"] {
-        let scratch = Scratch::new();
+        let scratch = ScratchDir::new();
         fs::create_dir_all(scratch.join(database)).unwrap();
-        let told = [refusal(&scratch), crate::dir::Held::take(&scratch).unwrap_err().to_string()];
-        assert!(told.iter().all(|told| told.contains("WuKongIM v2") && !told.contains("lost")), "{told:?}");
+        let messages = [open_error(&scratch), crate::dir::ReadOnlyDataDir::open(&scratch).unwrap_err().to_string()];
+        assert!(
+            messages.iter().all(|message| message.contains("WuKongIM v2") && !message.contains("lost")),
+            "{messages:?}"
+        );
         assert_eq!(fs::read_dir(&*scratch).unwrap().count(), 1, "nothing was written");
     }
 }

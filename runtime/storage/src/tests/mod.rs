@@ -2,10 +2,10 @@
 
 mod cache;
 mod contract;
-mod damage;
+mod corruption;
 mod dir;
+mod disk_space;
 mod model;
-mod room;
 
 use crate::{DataDir, OpenError, ShardStore, Storage, StorageOptions};
 use bytes::Bytes;
@@ -17,15 +17,15 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 use wukong_api::error::StoreFault;
 use wukong_api::ids::{NodeId, OpId, ShardId};
-use wukong_api::store::{Family, Found, Load, Query, WriteBatch};
+use wukong_api::store::{Family, Load, Query, QueryResult, WriteBatch};
 use wukong_api::{Completion, PersistClass};
 
 const NODE: NodeId = NodeId(1);
 
 /// A folder of its own.
-pub(crate) struct Scratch(PathBuf);
+pub(crate) struct ScratchDir(PathBuf);
 
-impl Scratch {
+impl ScratchDir {
     pub(crate) fn new() -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let n = COUNT.fetch_add(1, Ordering::Relaxed);
@@ -36,14 +36,14 @@ impl Scratch {
     }
 }
 
-impl Deref for Scratch {
+impl Deref for ScratchDir {
     type Target = Path;
     fn deref(&self) -> &Path {
         &self.0
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(&self.0);
     }
@@ -51,29 +51,29 @@ impl Drop for Scratch {
 
 /// Collects completions.
 #[derive(Clone, Default)]
-struct Seen(Arc<(Mutex<Vec<Done>>, Condvar)>);
+struct CompletionLog(Arc<(Mutex<Vec<CompletedOp>>, Condvar)>);
 
-type Done = (ShardId, OpId, Completion);
+type CompletedOp = (ShardId, OpId, Completion);
 
-impl Seen {
+impl CompletionLog {
     fn push(&self, shard: ShardId, done: Vec<(OpId, Completion)>) {
-        let mut seen = self.0.0.lock().unwrap();
-        seen.extend(done.into_iter().map(|(op, c)| (shard, op, c)));
+        let mut entries = self.0.0.lock().unwrap();
+        entries.extend(done.into_iter().map(|(op, c)| (shard, op, c)));
         self.0.1.notify_all();
     }
 
-    fn find(&self, shard: ShardId, op: OpId, within: Duration) -> Option<Completion> {
-        let seen = self.0.0.lock().unwrap();
-        let is = |all: &Vec<_>| all.iter().any(|(s, o, _)| (*s, *o) == (shard, op));
-        let (seen, _) = self.0.1.wait_timeout_while(seen, within, |all| !is(all)).unwrap();
-        seen.iter().find(|(s, o, _)| (*s, *o) == (shard, op)).map(|(_, _, c)| c.clone())
+    fn find(&self, shard: ShardId, op: OpId, timeout: Duration) -> Option<Completion> {
+        let entries = self.0.0.lock().unwrap();
+        let is_completed = |all: &Vec<_>| all.iter().any(|(s, o, _)| (*s, *o) == (shard, op));
+        let (entries, _) = self.0.1.wait_timeout_while(entries, timeout, |all| !is_completed(all)).unwrap();
+        entries.iter().find(|(s, o, _)| (*s, *o) == (shard, op)).map(|(_, _, c)| c.clone())
     }
 
     fn get(&self, shard: ShardId, op: OpId) -> Completion {
         self.find(shard, op, Duration::from_secs(60)).expect("completes")
     }
 
-    fn is_open(&self, shard: ShardId, op: OpId) -> bool {
+    fn is_pending(&self, shard: ShardId, op: OpId) -> bool {
         self.find(shard, op, Duration::from_millis(60)).is_none()
     }
 
@@ -86,17 +86,17 @@ impl Seen {
 struct World {
     storage: Option<Storage>,
     shards: Vec<ShardStore>,
-    seen: Seen,
+    completions: CompletionLog,
     ops: u64,
 }
 
 impl World {
     fn open(path: &Path, options: StorageOptions) -> Result<Self, OpenError> {
-        let seen = Seen::default();
-        let sink = seen.clone();
+        let completions = CompletionLog::default();
+        let sink = completions.clone();
         let dir = DataDir::open(path, NODE, None)?;
         let (storage, shards) = Storage::start(dir, 2, options, Box::new(move |shard, done| sink.push(shard, done)))?;
-        Ok(Self { storage: Some(storage), shards, seen, ops: 0 })
+        Ok(Self { storage: Some(storage), shards, completions, ops: 0 })
     }
 
     fn start(path: &Path) -> Self {
@@ -107,29 +107,29 @@ impl World {
         self.storage.as_ref().unwrap()
     }
 
-    fn begin(&mut self, shard: usize, batch: WriteBatch, class: PersistClass) -> OpId {
+    fn start_persist(&mut self, shard: usize, batch: WriteBatch, class: PersistClass) -> OpId {
         self.ops += 1;
         self.shards[shard].persist(OpId(self.ops), batch, class);
         OpId(self.ops)
     }
 
-    fn persisted(&self, shard: u8, op: OpId) -> Result<(), StoreFault> {
-        match self.seen.get(ShardId(shard), op) {
+    fn wait_persisted(&self, shard: u8, op: OpId) -> Result<(), StoreFault> {
+        match self.completions.get(ShardId(shard), op) {
             Completion::Persisted(outcome) => outcome,
             Completion::Loaded(_) => panic!("a load's answer to a persist"),
         }
     }
 
     fn persist(&mut self, shard: u8, batch: WriteBatch) -> Result<(), StoreFault> {
-        let op = self.begin(usize::from(shard), batch, PersistClass::Sync);
-        self.persisted(shard, op)
+        let op = self.start_persist(usize::from(shard), batch, PersistClass::Sync);
+        self.wait_persisted(shard, op)
     }
 
-    fn load(&mut self, shard: u8, load: Load) -> Result<Vec<Found>, StoreFault> {
+    fn load(&mut self, shard: u8, load: Load) -> Result<Vec<QueryResult>, StoreFault> {
         self.ops += 1;
         let op = OpId(self.ops);
         let done = self.shards[usize::from(shard)].load(op, load);
-        match done.unwrap_or_else(|| self.seen.get(ShardId(shard), op)) {
+        match done.unwrap_or_else(|| self.completions.get(ShardId(shard), op)) {
             Completion::Loaded(found) => found,
             Completion::Persisted(_) => panic!("a persist's answer to a load"),
         }
@@ -137,7 +137,7 @@ impl World {
 
     fn value(&mut self, key: &str) -> Option<Bytes> {
         match self.load(0, get(key)).unwrap().remove(0) {
-            Found::Point(value) => value,
+            QueryResult::Point(value) => value,
             other => panic!("{other:?} for a point"),
         }
     }

@@ -1,13 +1,15 @@
 //! Rows of one kind, each judged by itself and by what it names: `raft`, `meta`, `marks`, `index`.
 
-use super::{Channels, Check, Head};
+use super::{HeadEntry, SlotChannels, Verifier};
 use bytes::Bytes;
 use wukong_api::ids::{ChannelNo, SlotId};
 use wukong_api::store::Family;
 use wukong_api::store::keys::{self, NODE_SLOT, table};
 use wukong_api::store::record::Record;
 use wukong_api::store::retention::{Deletions, SeqSet};
-use wukong_api::store::rows::{Applied, ChannelHead, Counter, DedupRow, Format, Hint, Mark, Place, Row};
+use wukong_api::store::rows::{
+    AppliedIndex, ChannelHead, CommitHint, Counter, DedupRow, EpochMarkerRow, MessageLocation, RowFormat, RowReader,
+};
 use wukong_api::tables::Command;
 use wukong_api::tables::registry::Table;
 
@@ -18,7 +20,7 @@ pub(super) struct SlotLog {
     first: Option<u64>,
     last: u64,
     applied: u64,
-    snapshot_aside: bool,
+    has_staged_snapshot: bool,
 }
 
 pub(super) fn hex(bytes: &[u8]) -> String {
@@ -26,129 +28,134 @@ pub(super) fn hex(bytes: &[u8]) -> String {
 }
 
 /// The number at the end of a key.
-fn number(key: &[u8], at: usize) -> Option<u64> {
-    Some(u64::from_be_bytes(key.get(at..at + 8)?.try_into().ok()?))
+fn read_u64(key: &[u8], offset: usize) -> Option<u64> {
+    Some(u64::from_be_bytes(key.get(offset..offset + 8)?.try_into().ok()?))
 }
 
-impl Check<'_> {
+impl Verifier<'_> {
     /// Decodes a row; one that cannot be is a problem.
-    fn decode<R: Format>(&mut self, what: &str, family: Family, key: &[u8], value: &Bytes) -> Option<R> {
+    fn decode<R: RowFormat>(&mut self, description: &str, family: Family, key: &[u8], value: &Bytes) -> Option<R> {
         let row = R::decode(value);
         self.expect(row.is_ok(), || {
-            format!("{}: {what}, key {}: its checksum or format is wrong", family.name(), hex(key))
+            format!("{}: {description}, key {}: its checksum or format is wrong", family.name(), hex(key))
         });
         row.ok()
     }
 
     /// A row of which its own form is all there is to judge.
-    pub(super) fn row(&mut self, slot: SlotId, family: Family, key: &[u8], value: &Bytes) {
-        let Some(table) = Table::of(family, key) else {
+    pub(super) fn check_row(&mut self, slot: SlotId, family: Family, key: &[u8], value: &Bytes) {
+        let Some(table) = Table::for_key(family, key) else {
             self.count("others");
-            let sound = value.is_empty() || Row::open(value, value[0]).is_ok();
-            return self.expect(sound, || format!("{}: key {}: its checksum is wrong", family.name(), hex(key)));
+            let is_valid = value.is_empty() || RowReader::open(value, value[0]).is_ok();
+            return self.expect(is_valid, || format!("{}: key {}: its checksum is wrong", family.name(), hex(key)));
         };
         self.count(table.name);
-        self.expect((table.again)(key, value).is_some(), || {
+        self.expect((table.reencode)(key, value).is_some(), || {
             let (family, rows) = (family.name(), table.name);
             format!("{family}: a row of the {rows} of slot {slot}, key {}: its checksum or format is wrong", hex(key))
         });
     }
 
-    pub(super) fn raft_row(
+    pub(super) fn check_raft_row(
         &mut self,
         slot: SlotId,
         key: &[u8],
         value: &Bytes,
-        channels: &mut Channels,
-        own: &mut SlotLog,
+        channels: &mut SlotChannels,
+        slot_log: &mut SlotLog,
     ) {
         const FAMILY: Family = Family::Raft;
         match (key.get(2).copied(), slot == NODE_SLOT) {
-            (Some(table::ENTRY), false) => self.entry(slot, key, value, own),
-            (Some(table::HINT), false) => {
+            (Some(table::ENTRY), false) => self.check_entry(slot, key, value, slot_log),
+            (Some(table::COMMIT_HINT), false) => {
                 self.count("hints");
-                if let Some(hint) = self.decode::<Hint>(&format!("hint of slot {slot}"), FAMILY, key, value) {
-                    own.base = hint.base.index;
+                if let Some(hint) = self.decode::<CommitHint>(&format!("hint of slot {slot}"), FAMILY, key, value) {
+                    slot_log.base = hint.base.index;
                 }
             }
-            (Some(table::HEAD), false) => self.head(slot, key, value, channels),
-            (Some(table::DOOMED), false) => {
+            (Some(table::HEAD), false) => self.check_head(slot, key, value, channels),
+            (Some(table::OBSOLETE_LOG), false) => {
                 self.count("doomed logs");
-                match keys::parse_doomed(&Bytes::copy_from_slice(key)) {
-                    Some(no) => {
-                        channels.doomed.insert(no.0);
+                match keys::parse_obsolete_log(&Bytes::copy_from_slice(key)) {
+                    Some(channel_no) => {
+                        channels.obsolete.insert(channel_no.0);
                     }
-                    None => self.problem(format!("raft: the key {} of a doomed log is too short", hex(key))),
+                    None => self.report_problem(format!("raft: the key {} of a doomed log is too short", hex(key))),
                 }
             }
-            (byte, _) => {
-                own.snapshot_aside |= byte == Some(table::SNAPSHOT);
-                self.row(slot, FAMILY, key, value);
+            (table_id, _) => {
+                slot_log.has_staged_snapshot |= table_id == Some(table::SNAPSHOT);
+                self.check_row(slot, FAMILY, key, value);
             }
         }
     }
 
-    fn head(&mut self, slot: SlotId, key: &[u8], value: &Bytes, channels: &mut Channels) {
+    fn check_head(&mut self, slot: SlotId, key: &[u8], value: &Bytes, channels: &mut SlotChannels) {
         self.count("channels");
         let Some(channel) = keys::parse_channel(&Bytes::copy_from_slice(key)) else {
-            return self.problem(format!("raft: the key {} names no channel", hex(key)));
+            return self.report_problem(format!("raft: the key {} names no channel", hex(key)));
         };
         let (id, kind) = (&channel.id, channel.kind);
-        let what = format!("head of channel {id} (type {kind}), slot {slot}");
-        let Some(row) = self.decode::<ChannelHead>(&what, Family::Raft, key, value) else { return };
+        let description = format!("head of channel {id} (type {kind}), slot {slot}");
+        let Some(row) = self.decode::<ChannelHead>(&description, Family::Raft, key, value) else { return };
         let (end, hw, distributed) = (row.end.index, row.hw, row.distributed);
         self.expect(hw <= end && distributed <= hw, || {
-            format!("raft: {what}: it ends at {end}, {hw} are committed and {distributed} distributed, which cannot be")
+            format!("raft: {description}: it ends at {end}, {hw} are committed and {distributed} distributed, which cannot be")
         });
-        let no = row.channel_no.0;
-        let taken =
-            channels.heads.insert(no, Head { channel, row, dirty: false, deleted: SeqSet::default(), met: false });
-        if let Some(other) = taken {
-            self.problem(format!("raft: {what}: its number {no} is that of channel {} too", other.channel.id));
+        let channel_no = row.channel_no.0;
+        let duplicate = channels
+            .heads
+            .insert(channel_no, HeadEntry { channel, row, dirty: false, deleted: SeqSet::default(), has_log: false });
+        if let Some(other) = duplicate {
+            self.report_problem(format!(
+                "raft: {description}: its number {channel_no} is that of channel {} too",
+                other.channel.id
+            ));
         }
     }
 
     /// Marks the channels that may hold more than their heads say.
-    pub(super) fn dirty(&mut self, slot: SlotId, channels: &mut Channels) {
+    pub(super) fn load_dirty_flags(&mut self, slot: SlotId, channels: &mut SlotChannels) {
         for head in channels.heads.values_mut() {
             head.dirty = self.get(Family::Raft, &keys::dirty(slot, &head.channel)).is_some();
         }
     }
 
     /// Notes which messages may have been pruned. While a snapshot takes the place of the slot's rows, any may that was handed on.
-    pub(super) fn deletions(&mut self, slot: SlotId, channels: &mut Channels, own: &SlotLog) {
+    pub(super) fn load_deletions(&mut self, slot: SlotId, channels: &mut SlotChannels, slot_log: &SlotLog) {
         for head in channels.heads.values_mut() {
             let row = self.get(Family::Meta, &keys::deletions(slot, head.row.generation));
-            let known = row.and_then(|row| Deletions::decode(&row).ok()).map(|row| row.seqs).unwrap_or_default();
-            let any = 1..head.row.distributed.saturating_add(1);
-            head.deleted = if own.snapshot_aside { std::iter::once(any).collect() } else { known };
+            let recorded = row.and_then(|row| Deletions::decode(&row).ok()).map(|row| row.seqs).unwrap_or_default();
+            let distributed_range = 1..head.row.distributed.saturating_add(1);
+            head.deleted =
+                if slot_log.has_staged_snapshot { std::iter::once(distributed_range).collect() } else { recorded };
         }
     }
 
-    fn entry(&mut self, slot: SlotId, key: &[u8], value: &Bytes, own: &mut SlotLog) {
+    fn check_entry(&mut self, slot: SlotId, key: &[u8], value: &Bytes, slot_log: &mut SlotLog) {
         self.count("slot entries");
-        let Some(index) = number(key, 3) else {
-            return self.problem(format!("raft: the key {} of an entry is too short", hex(key)));
+        let Some(index) = read_u64(key, 3) else {
+            return self.report_problem(format!("raft: the key {} of an entry is too short", hex(key)));
         };
         self.expect(Command::from_entry(value).is_ok(), || {
             format!("raft: entry {index} of slot {slot}: its checksum or format is wrong")
         });
-        if own.first.is_some() {
-            let before = own.last;
-            self.expect(index == before + 1, || {
-                format!("raft: slot {slot}: entries {} to {} are missing", before + 1, index - 1)
+        if slot_log.first.is_some() {
+            let previous = slot_log.last;
+            self.expect(index == previous + 1, || {
+                format!("raft: slot {slot}: entries {} to {} are missing", previous + 1, index - 1)
             });
         }
-        own.first.get_or_insert(index);
-        own.last = index;
+        slot_log.first.get_or_insert(index);
+        slot_log.last = index;
     }
 
     /// The slot's log by what else is known of it.
-    pub(super) fn slot_log(&mut self, slot: SlotId, own: &SlotLog) {
-        if slot == NODE_SLOT || own.snapshot_aside {
+    pub(super) fn check_slot_log(&mut self, slot: SlotId, slot_log: &SlotLog) {
+        if slot == NODE_SLOT || slot_log.has_staged_snapshot {
             return;
         }
-        let SlotLog { base, first, last, applied, .. } = *own;
+        let SlotLog { base, first, last, applied, .. } = *slot_log;
         if let Some(first) = first {
             self.expect(first == base + 1, || {
                 format!("raft: the log of slot {slot} begins after entry {base}, but its first entry is {first}")
@@ -160,87 +167,103 @@ impl Check<'_> {
         });
     }
 
-    pub(super) fn meta_row(&mut self, slot: SlotId, key: &[u8], value: &Bytes, own: &mut SlotLog) {
+    pub(super) fn check_meta_row(&mut self, slot: SlotId, key: &[u8], value: &Bytes, slot_log: &mut SlotLog) {
         if key.get(2) != Some(&table::APPLIED) {
-            return self.row(slot, Family::Meta, key, value);
+            return self.check_row(slot, Family::Meta, key, value);
         }
         self.count("applied");
-        if let Some(row) = self.decode::<Applied>(&format!("applied index of slot {slot}"), Family::Meta, key, value) {
-            own.applied = row.index;
+        if let Some(row) =
+            self.decode::<AppliedIndex>(&format!("applied index of slot {slot}"), Family::Meta, key, value)
+        {
+            slot_log.applied = row.index;
         }
     }
 
-    pub(super) fn mark_row(&mut self, slot: SlotId, key: &[u8], value: &Bytes, channels: &Channels) {
+    pub(super) fn check_epoch_marker_row(&mut self, slot: SlotId, key: &[u8], value: &Bytes, channels: &SlotChannels) {
         self.count("marks");
-        let Some(ChannelNo(no)) = keys::parse_log_no(key) else {
-            return self.problem(format!("marks: the key {} is too short", hex(key)));
+        let Some(ChannelNo(channel_no)) = keys::parse_log_channel_no(key) else {
+            return self.report_problem(format!("marks: the key {} is too short", hex(key)));
         };
-        let what = format!("mark of the log with number {no}, slot {slot}");
-        let mark = self.decode::<Mark>(&what, Family::Marks, key, value);
-        if channels.doomed.contains(&no) {
+        let description = format!("mark of the log with number {channel_no}, slot {slot}");
+        let marker = self.decode::<EpochMarkerRow>(&description, Family::EpochMarkers, key, value);
+        if channels.obsolete.contains(&channel_no) {
             return;
         }
-        match channels.heads.get(&no) {
-            None => self.problem(format!("marks: {what}: no channel has this number")),
+        match channels.heads.get(&channel_no) {
+            None => self.report_problem(format!("marks: {description}: no channel has this number")),
             Some(head) => {
                 let (end, dirty) = (head.row.end.index, head.dirty);
-                self.expect(dirty || mark.is_none_or(|m| m.at <= end), || {
-                    format!("marks: {what}: an epoch begins behind the end of the log, which is {end}")
+                self.expect(dirty || marker.is_none_or(|m| m.at <= end), || {
+                    format!("marks: {description}: an epoch begins behind the end of the log, which is {end}")
                 });
             }
         }
     }
 
-    pub(super) fn index_row(&mut self, slot: SlotId, key: &[u8], value: &Bytes, channels: &Channels) {
+    pub(super) fn check_index_row(&mut self, slot: SlotId, key: &[u8], value: &Bytes, channels: &SlotChannels) {
         const FAMILY: Family = Family::Index;
-        let by_channel = number(key, 3).unwrap_or_default();
+        let key_id = read_u64(key, 3).unwrap_or_default();
         match key.get(2).copied() {
             Some(table::DEDUP) => {
                 self.count("dedup rows");
-                let what = format!("dedup row of the log with number {by_channel}, slot {slot}");
-                let Some(row) = self.decode::<DedupRow>(&what, FAMILY, key, value) else { return };
-                if !channels.doomed.contains(&by_channel) {
+                let description = format!("dedup row of the log with number {key_id}, slot {slot}");
+                let Some(row) = self.decode::<DedupRow>(&description, FAMILY, key, value) else { return };
+                if !channels.obsolete.contains(&key_id) {
                     let id = row.message_id;
-                    self.points_at(slot, by_channel, row.seq, &what, |record| record.message_id == id);
+                    self.check_index_target(slot, key_id, row.seq, &description, |record| record.message_id == id);
                 }
             }
             Some(table::MESSAGE_ID) => {
                 self.count("message ids");
-                let id = by_channel as i64;
-                let what = format!("place of message id {id}, slot {slot}");
-                let Some(row) = self.decode::<Place>(&what, FAMILY, key, value) else { return };
-                self.points_at(slot, row.channel_no.0, row.seq, &what, |record| record.message_id == id);
+                let id = key_id as i64;
+                let description = format!("place of message id {id}, slot {slot}");
+                let Some(row) = self.decode::<MessageLocation>(&description, FAMILY, key, value) else { return };
+                self.check_index_target(slot, row.channel_no.0, row.seq, &description, |record| {
+                    record.message_id == id
+                });
             }
             Some(table::SENDER) => {
                 self.count("senders");
                 let sender = key.get(11..).unwrap_or_default();
                 let uid = String::from_utf8_lossy(sender);
-                let what = format!("last message of sender {uid} in the log with number {by_channel}, slot {slot}");
-                let Some(row) = self.decode::<Counter>(&what, FAMILY, key, value) else { return };
-                if !channels.doomed.contains(&by_channel) && channels.due(by_channel, row.value) == row.value {
-                    self.points_at(slot, by_channel, row.value, &what, |record| record.from_uid.as_bytes() == sender);
+                let description = format!("last message of sender {uid} in the log with number {key_id}, slot {slot}");
+                let Some(row) = self.decode::<Counter>(&description, FAMILY, key, value) else { return };
+                if !channels.obsolete.contains(&key_id) && channels.next_live_seq(key_id, row.value) == row.value {
+                    self.check_index_target(slot, key_id, row.value, &description, |record| {
+                        record.from_uid.as_bytes() == sender
+                    });
                 }
             }
-            Some(table::AUDIENCE) if !channels.doomed.contains(&by_channel) => {
-                self.row(slot, FAMILY, key, value);
+            Some(table::AUDIENCE) if !channels.obsolete.contains(&key_id) => {
+                self.check_row(slot, FAMILY, key, value);
                 let (uid, seq) = keys::parse_audience(key).unwrap_or_default();
-                let what = format!("audience row of {:?}, slot {slot}", String::from_utf8_lossy(uid));
-                let names = |record: &Record| record.viewers().any(|viewer| uid.is_empty() || viewer.as_bytes() == uid);
-                self.points_at(slot, by_channel, seq, &what, names);
+                let description = format!("audience row of {:?}, slot {slot}", String::from_utf8_lossy(uid));
+                let is_viewer =
+                    |record: &Record| record.viewers().any(|viewer| uid.is_empty() || viewer.as_bytes() == uid);
+                self.check_index_target(slot, key_id, seq, &description, is_viewer);
             }
-            _ => self.row(slot, FAMILY, key, value),
+            _ => self.check_row(slot, FAMILY, key, value),
         }
     }
 
     /// An index row names a message that must be there, and be the one that is meant.
-    fn points_at(&mut self, slot: SlotId, no: u64, seq: u64, what: &str, is_meant: impl FnOnce(&Record) -> bool) {
-        let found = self.get(Family::Log, &keys::log(slot, ChannelNo(no), seq));
+    fn check_index_target(
+        &mut self,
+        slot: SlotId,
+        channel_no: u64,
+        seq: u64,
+        description: &str,
+        is_expected: impl FnOnce(&Record) -> bool,
+    ) {
+        let found = self.get(Family::Log, &keys::log(slot, ChannelNo(channel_no), seq));
         match found.map(|row| Record::decode(seq, &row)) {
-            None => self.problem(format!("index: {what}: message {seq} of the log with number {no} is not there")),
+            None => self.report_problem(format!(
+                "index: {description}: message {seq} of the log with number {channel_no} is not there"
+            )),
             // Told where the log is read.
             Some(Err(_)) => {}
-            Some(Ok(record)) => self.expect(is_meant(&record), || {
-                format!("index: {what}: message {seq} of the log with number {no} is another one")
+            Some(Ok(record)) => self.expect(is_expected(&record), || {
+                format!("index: {description}: message {seq} of the log with number {channel_no} is another one")
             }),
         }
     }

@@ -21,8 +21,8 @@ const fn tables() -> [[u32; 256]; 8] {
     while k < 8 {
         let mut n = 0;
         while n < 256 {
-            let before = t[k - 1][n];
-            t[k][n] = (before >> 8) ^ t[0][(before & 0xff) as usize];
+            let previous = t[k - 1][n];
+            t[k][n] = (previous >> 8) ^ t[0][(previous & 0xff) as usize];
             n += 1;
         }
         k += 1;
@@ -33,8 +33,8 @@ const fn tables() -> [[u32; 256]; 8] {
 pub fn crc32c(bytes: &[u8]) -> u32 {
     let t = &TABLES;
     let mut crc = !0u32;
-    let mut eights = bytes.chunks_exact(8);
-    for c in &mut eights {
+    let mut chunks = bytes.chunks_exact(8);
+    for c in &mut chunks {
         let low = crc ^ u32::from_le_bytes([c[0], c[1], c[2], c[3]]);
         let byte = |k: u32| (low >> (8 * k) & 0xff) as usize;
         crc = t[7][byte(0)]
@@ -46,7 +46,7 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
             ^ t[1][usize::from(c[6])]
             ^ t[0][usize::from(c[7])];
     }
-    for b in eights.remainder() {
+    for b in chunks.remainder() {
         crc = (crc >> 8) ^ t[0][((crc ^ u32::from(*b)) & 0xff) as usize];
     }
     !crc
@@ -57,7 +57,7 @@ mod tests {
     use super::crc32c;
 
     #[test]
-    fn known_values() {
+    fn crc32c_matches_test_vectors() {
         assert_eq!(crc32c(b""), 0);
         assert_eq!(crc32c(b"123456789"), 0xe306_9283);
         assert_eq!(crc32c(&[0; 32]), 0x8a91_36aa);

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use clap::ValueEnum;
 
-use super::nodes::{NODES_MAX, Spread};
-use super::webhook::Webhook;
+use super::nodes::{ClientDistribution, NODES_MAX};
+use super::webhook::WebhookMode;
 
 /// What the clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -121,7 +121,7 @@ pub struct Args {
 
     /// To which node of that cluster a client connects
     #[arg(long, value_enum, default_value = "route", requires = "nodes", help_heading = "Own server")]
-    pub spread: Spread,
+    pub spread: ClientDistribution,
 
     /// Where its data directory goes; must be a real disk
     #[arg(long, value_name = "DIR", requires = "self_host", help_heading = "Own server")]
@@ -143,7 +143,7 @@ pub struct Args {
 
     /// Give it a receiver of msg.notify, which runs beside the clients
     #[arg(long, value_enum, requires = "self_host", help_heading = "Own server")]
-    pub webhook: Option<Webhook>,
+    pub webhook: Option<WebhookMode>,
 
     /// The processor it is kept on
     #[arg(long, value_name = "CPU", default_value_t = 0, help_heading = "Own server")]

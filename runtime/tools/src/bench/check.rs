@@ -8,17 +8,17 @@ use wukong_proto::{Flags, ReasonCode, Recv, SendAck};
 
 /// The violations found so far: how many of each kind, and the first few in words.
 #[derive(Clone, Debug, Default)]
-pub struct Flaws {
+pub struct Violations {
     counts: BTreeMap<&'static str, u64>,
     examples: Vec<String>,
 }
 
-impl Flaws {
+impl Violations {
     /// Adds one.
-    pub fn add(&mut self, kind: &'static str, words: impl FnOnce() -> String) {
+    pub fn add(&mut self, kind: &'static str, describe: impl FnOnce() -> String) {
         *self.counts.entry(kind).or_default() += 1;
         if self.examples.len() < 12 {
-            self.examples.push(format!("{kind}: {}", words()));
+            self.examples.push(format!("{kind}: {}", describe()));
         }
     }
 
@@ -43,58 +43,58 @@ impl Flaws {
 
 /// A message of which something is still outstanding, or the latest ones.
 #[derive(Clone, Copy, Debug)]
-struct Sent {
+struct SentMessage {
     /// Nanoseconds since the start of the run at which it was due.
     due: u64,
     acked: bool,
     refused: Option<ReasonCode>,
     /// Where the server put it, by the first SENDACK or RECV that said so.
-    place: Option<Place>,
+    position: Option<LogPosition>,
     /// Receivers who do not have it yet.
-    owed: u32,
+    pending_receivers: u32,
 }
 
 /// Where the server put a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct LogPosition {
     id: i64,
     seq: u64,
 }
 
 /// What an ack was good for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Acked {
+pub enum AckOutcome {
     /// Accepted; the message had been due at this time.
     Accepted { due: u64 },
     /// Refused with this reason.
     Refused(ReasonCode),
     /// A flaw; it was counted.
-    Flawed,
+    Violation,
 }
 
 /// What a delivery was good for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Delivered {
+pub enum DeliveryOutcome {
     /// The first time to this receiver; the message had been due at this time. `last`: now everybody has it.
-    First { due: u64, last: bool },
+    First { due: u64, is_last: bool },
     /// Again, marked as such.
     Retry,
     /// A flaw; it was counted.
-    Flawed,
+    Violation,
 }
 
 /// Seqs that one receiver may be owed while later ones are there already: beyond it they count as a gap at once.
-const LATE_MAX: u64 = 1_000;
+const MISSING_SEQS_MAX: u64 = 1_000;
 
 /// What one receiver has.
 #[derive(Clone, Debug, Default)]
-struct Seat {
+struct ReceiverState {
     /// The highest seq; 0 before the first message.
-    last: u64,
+    last_seq: u64,
     /// Lower ones that it does not have. Each comes late, or never.
-    late: BTreeSet<u64>,
+    missing_seqs: BTreeSet<u64>,
     /// Reads no more: nothing is owed to it.
-    gone: bool,
+    stalled: bool,
 }
 
 /// The state of one channel: the messages of its senders, who write by turns, to its receivers, who never write.
@@ -102,15 +102,15 @@ struct Seat {
 pub struct ChannelCheck {
     name: Rc<str>,
     /// Number of the first message of `sent`.
-    first: u64,
-    sent: VecDeque<Sent>,
-    seats: Vec<Seat>,
+    first_no: u64,
+    sent: VecDeque<SentMessage>,
+    receiver_states: Vec<ReceiverState>,
     /// How many of the seats are not gone.
-    present: u32,
+    active_receivers: u32,
     unacked: u64,
     undelivered: u64,
     /// By sender: the latest of its messages whose seq is known, and that seq.
-    placed: Vec<Option<(u64, u64)>>,
+    last_by_sender: Vec<Option<(u64, u64)>>,
     accepted: u64,
     uncertain: u64,
 }
@@ -119,28 +119,29 @@ impl ChannelCheck {
     /// A channel, called `name` in findings. Message n is of sender n modulo `senders`.
     #[must_use]
     pub fn new(name: String, senders: usize, receivers: usize) -> ChannelCheck {
-        let (placed, seats, present) = (vec![None; senders], vec![Seat::default(); receivers], receivers as u32);
-        ChannelCheck { name: name.into(), placed, seats, present, ..ChannelCheck::default() }
+        let (last_by_sender, receiver_states, active_receivers) =
+            (vec![None; senders], vec![ReceiverState::default(); receivers], receivers as u32);
+        ChannelCheck { name: name.into(), last_by_sender, receiver_states, active_receivers, ..ChannelCheck::default() }
     }
 
     /// A message was sent that was due at `due`; returns its number.
-    pub fn sent(&mut self, due: u64) -> u64 {
-        let owed = self.receivers();
-        self.sent.push_back(Sent { due, acked: false, refused: None, place: None, owed });
+    pub fn on_send(&mut self, due: u64) -> u64 {
+        let pending_receivers = self.receivers();
+        self.sent.push_back(SentMessage { due, acked: false, refused: None, position: None, pending_receivers });
         self.unacked += 1;
-        self.undelivered += u64::from(owed);
-        self.count() - 1
+        self.undelivered += u64::from(pending_receivers);
+        self.sent_count() - 1
     }
 
     /// How many receivers are owed each message.
     #[must_use]
     pub fn receivers(&self) -> u32 {
-        self.present
+        self.active_receivers
     }
 
     /// From now on this receiver is owed nothing. To be called while nothing is outstanding.
-    pub fn leave(&mut self, receiver: usize) {
-        self.present -= u32::from(!std::mem::replace(&mut self.seats[receiver].gone, true));
+    pub fn mark_stalled(&mut self, receiver: usize) {
+        self.active_receivers -= u32::from(!std::mem::replace(&mut self.receiver_states[receiver].stalled, true));
     }
 
     /// How many messages have no SENDACK.
@@ -163,14 +164,14 @@ impl ChannelCheck {
 
     /// How many messages were sent.
     #[must_use]
-    pub fn count(&self) -> u64 {
-        self.first + self.sent.len() as u64
+    pub fn sent_count(&self) -> u64 {
+        self.first_no + self.sent.len() as u64
     }
 
     /// How many write to it.
     #[must_use]
     pub fn senders(&self) -> usize {
-        self.placed.len()
+        self.last_by_sender.len()
     }
 
     /// The name given in [`new`](ChannelCheck::new).
@@ -179,188 +180,206 @@ impl ChannelCheck {
         &self.name
     }
 
-    fn slot(&mut self, no: u64) -> Option<&mut Sent> {
-        self.sent.get_mut(usize::try_from(no.checked_sub(self.first)?).ok()?)
+    fn message_mut(&mut self, no: u64) -> Option<&mut SentMessage> {
+        self.sent.get_mut(usize::try_from(no.checked_sub(self.first_no)?).ok()?)
     }
 
     /// A SENDACK for message `no`.
-    pub fn on_ack(&mut self, no: u64, ack: &SendAck, flaws: &mut Flaws) -> Acked {
+    pub fn on_ack(&mut self, no: u64, ack: &SendAck, violations: &mut Violations) -> AckOutcome {
         let name = self.name.clone();
-        let known = no < self.count();
-        let sent = match self.slot(no) {
+        let was_sent = no < self.sent_count();
+        let sent = match self.message_mut(no) {
             Some(sent) if !sent.acked && sent.refused.is_none() => sent,
             _ => {
-                let kind = if known { "second SENDACK" } else { "SENDACK of nothing" };
-                flaws.add(kind, || format!("{name}, message {no}"));
-                return Acked::Flawed;
+                let kind = if was_sent { "second SENDACK" } else { "SENDACK of nothing" };
+                violations.add(kind, || format!("{name}, message {no}"));
+                return AckOutcome::Violation;
             }
         };
         let due = sent.due;
         if ack.reason != ReasonCode::SUCCESS {
             sent.refused = Some(ack.reason);
-            let (delivered, owed) = (sent.place.is_some(), std::mem::take(&mut sent.owed));
-            self.uncertain += u64::from(outcome_unknown(ack.reason));
+            let (delivered, pending_receivers) = (sent.position.is_some(), std::mem::take(&mut sent.pending_receivers));
+            self.uncertain += u64::from(is_outcome_unknown(ack.reason));
             self.unacked -= 1;
-            self.undelivered -= u64::from(owed);
-            if delivered && !outcome_unknown(ack.reason) {
-                flaws.add("refused but delivered", || format!("{name}, message {no}: {}", ack.reason));
+            self.undelivered -= u64::from(pending_receivers);
+            if delivered && !is_outcome_unknown(ack.reason) {
+                violations.add("refused but delivered", || format!("{name}, message {no}: {}", ack.reason));
             }
-            self.forget();
-            return Acked::Refused(ack.reason);
+            self.evict_completed();
+            return AckOutcome::Refused(ack.reason);
         }
         sent.acked = true;
         self.accepted += 1;
         self.unacked -= 1;
-        let place = Place { id: ack.message_id, seq: ack.message_seq };
-        let mut fine = self.place(no, place, flaws);
-        if place.seq == 0 {
-            flaws.add("no seq", || format!("{name}, message {no} was accepted with seq 0"));
-            fine = false;
+        let position = LogPosition { id: ack.message_id, seq: ack.message_seq };
+        let mut valid = self.position(no, position, violations);
+        if position.seq == 0 {
+            violations.add("no seq", || format!("{name}, message {no} was accepted with seq 0"));
+            valid = false;
         }
-        self.forget();
-        if fine { Acked::Accepted { due } } else { Acked::Flawed }
+        self.evict_completed();
+        if valid { AckOutcome::Accepted { due } } else { AckOutcome::Violation }
     }
 
     /// The server says that message `no` is there: as it said before, and in the order of its sender.
-    fn place(&mut self, no: u64, place: Place, flaws: &mut Flaws) -> bool {
+    fn position(&mut self, no: u64, position: LogPosition, violations: &mut Violations) -> bool {
         let name = self.name.clone();
-        let sent = self.slot(no).expect("the caller has looked it up");
-        if let Some(before) = sent.place {
-            if before != place {
-                flaws.add("SENDACK and RECV differ", || format!("{name}, message {no}: {before:?}, {place:?}"));
+        let sent = self.message_mut(no).expect("the caller has looked it up");
+        if let Some(previous) = sent.position {
+            if previous != position {
+                violations
+                    .add("SENDACK and RECV differ", || format!("{name}, message {no}: {previous:?}, {position:?}"));
             }
-            return before == place;
+            return previous == position;
         }
-        sent.place = Some(place);
-        let sender = (no % self.placed.len() as u64) as usize;
-        let mut fine = true;
-        if let Some((last_no, last_seq)) = self.placed[sender]
-            && (no > last_no) != (place.seq > last_seq)
+        sent.position = Some(position);
+        let sender = (no % self.last_by_sender.len() as u64) as usize;
+        let mut valid = true;
+        if let Some((last_no, last_seq)) = self.last_by_sender[sender]
+            && (no > last_no) != (position.seq > last_seq)
         {
-            flaws.add("order", || format!("{name}: messages {last_no}, {no} got seq {last_seq}, {}", place.seq));
-            fine = false;
+            violations
+                .add("order", || format!("{name}: messages {last_no}, {no} got seq {last_seq}, {}", position.seq));
+            valid = false;
         }
-        if self.placed[sender].is_none_or(|(last, _)| no > last) {
-            self.placed[sender] = Some((no, place.seq));
+        if self.last_by_sender[sender].is_none_or(|(last_no, _)| no > last_no) {
+            self.last_by_sender[sender] = Some((no, position.seq));
         }
-        fine
+        valid
     }
 
     /// A RECV of message `no` at one receiver; `intact` says whether its payload is what was sent.
-    pub fn on_recv(&mut self, receiver: usize, no: u64, recv: &Recv, intact: bool, flaws: &mut Flaws) -> Delivered {
+    pub fn on_recv(
+        &mut self,
+        receiver: usize,
+        no: u64,
+        recv: &Recv,
+        intact: bool,
+        violations: &mut Violations,
+    ) -> DeliveryOutcome {
         let name = self.name.clone();
-        let place = Place { id: recv.message_id, seq: recv.message_seq };
+        let position = LogPosition { id: recv.message_id, seq: recv.message_seq };
         if !intact {
-            flaws.add("payload changed", || format!("{name}, message {no}, {place:?}"));
-            return Delivered::Flawed;
+            violations.add("payload changed", || format!("{name}, message {no}, {position:?}"));
+            return DeliveryOutcome::Violation;
         }
-        if no >= self.count() {
-            flaws.add("RECV of nothing", || format!("{name}, message {no}"));
-            return Delivered::Flawed;
+        if no >= self.sent_count() {
+            violations.add("RECV of nothing", || format!("{name}, message {no}"));
+            return DeliveryOutcome::Violation;
         }
-        if self.seats[receiver].late.remove(&place.seq) {
-            self.overtaken(receiver, no, place, flaws);
-            return Delivered::Flawed;
+        if self.receiver_states[receiver].missing_seqs.remove(&position.seq) {
+            self.on_late_recv(receiver, no, position, violations);
+            return DeliveryOutcome::Violation;
         }
-        let last = self.seats[receiver].last;
+        let last_seq = self.receiver_states[receiver].last_seq;
         // Long settled: its place is forgotten.
-        let known = self.slot(no).map_or(Some(place), |sent| sent.place);
-        if last >= place.seq && known == Some(place) {
+        let known_position = self.message_mut(no).map_or(Some(position), |sent| sent.position);
+        if last_seq >= position.seq && known_position == Some(position) {
             if recv.flags.with(Flags::DUP) == recv.flags {
-                return Delivered::Retry;
+                return DeliveryOutcome::Retry;
             }
-            flaws.add("delivered twice", || format!("{name}, receiver {receiver}, message {no}: {place:?}"));
-            return Delivered::Flawed;
+            violations.add("delivered twice", || format!("{name}, receiver {receiver}, message {no}: {position:?}"));
+            return DeliveryOutcome::Violation;
         }
-        let settled = self.slot(no).is_none_or(|sent| sent.owed == 0 && sent.refused.is_none());
-        if settled || known.is_some_and(|known| known.seq <= last && known != place) {
-            flaws.add("stored twice", || format!("{name}, message {no}: {known:?}, {place:?}"));
-            return Delivered::Flawed;
+        let complete = self.message_mut(no).is_none_or(|sent| sent.pending_receivers == 0 && sent.refused.is_none());
+        if complete
+            || known_position.is_some_and(|known_position| known_position.seq <= last_seq && known_position != position)
+        {
+            violations.add("stored twice", || format!("{name}, message {no}: {known_position:?}, {position:?}"));
+            return DeliveryOutcome::Violation;
         }
-        let mut fine = true;
-        if last != 0 && place.seq != last + 1 {
-            let (missing, late) = (last + 1..place.seq, &mut self.seats[receiver].late);
-            if place.seq < last || missing.end - missing.start + late.len() as u64 > LATE_MAX {
-                let kind = if place.seq > last { "gap" } else { "order" };
-                flaws.add(kind, || format!("{name}, receiver {receiver}: seq {} after {last}", place.seq));
-                fine = false;
+        let mut valid = true;
+        if last_seq != 0 && position.seq != last_seq + 1 {
+            let (missing, missing_seqs) =
+                (last_seq + 1..position.seq, &mut self.receiver_states[receiver].missing_seqs);
+            if position.seq < last_seq || missing.end - missing.start + missing_seqs.len() as u64 > MISSING_SEQS_MAX {
+                let kind = if position.seq > last_seq { "gap" } else { "order" };
+                violations.add(kind, || format!("{name}, receiver {receiver}: seq {} after {last_seq}", position.seq));
+                valid = false;
             } else {
-                late.extend(missing);
+                missing_seqs.extend(missing);
             }
         }
-        self.seats[receiver].last = place.seq;
-        fine &= self.place(no, place, flaws);
-        let gone = self.seats[receiver].gone;
-        let sent = self.slot(no).expect("it is not settled");
-        let counts = sent.refused.is_none() && !gone;
-        sent.owed -= u32::from(counts);
-        let Sent { due, refused, owed, .. } = *sent;
-        self.undelivered -= u64::from(counts);
+        self.receiver_states[receiver].last_seq = position.seq;
+        valid &= self.position(no, position, violations);
+        let stalled = self.receiver_states[receiver].stalled;
+        let sent = self.message_mut(no).expect("it is not settled");
+        let was_pending = sent.refused.is_none() && !stalled;
+        sent.pending_receivers -= u32::from(was_pending);
+        let SentMessage { due, refused, pending_receivers, .. } = *sent;
+        self.undelivered -= u64::from(was_pending);
         match refused {
             None => {}
-            Some(reason) if outcome_unknown(reason) => {}
+            Some(reason) if is_outcome_unknown(reason) => {}
             Some(reason) => {
-                flaws.add("refused but delivered", || format!("{name}, message {no}: {reason}"));
-                fine = false;
+                violations.add("refused but delivered", || format!("{name}, message {no}: {reason}"));
+                valid = false;
             }
         }
-        let last = owed == 0 && refused.is_none();
-        self.forget();
-        if fine { Delivered::First { due, last } } else { Delivered::Flawed }
+        let is_last = pending_receivers == 0 && refused.is_none();
+        self.evict_completed();
+        if valid { DeliveryOutcome::First { due, is_last } } else { DeliveryOutcome::Violation }
     }
 
     /// A message came that later ones had passed.
-    fn overtaken(&mut self, receiver: usize, no: u64, place: Place, flaws: &mut Flaws) {
-        let (name, last, gone) = (self.name.clone(), self.seats[receiver].last, self.seats[receiver].gone);
-        flaws.add("overtaken", || format!("{name}, receiver {receiver}: seq {} after {last}", place.seq));
-        if self.slot(no).is_none() {
+    fn on_late_recv(&mut self, receiver: usize, no: u64, position: LogPosition, violations: &mut Violations) {
+        let (name, last_seq, stalled) =
+            (self.name.clone(), self.receiver_states[receiver].last_seq, self.receiver_states[receiver].stalled);
+        violations.add("overtaken", || format!("{name}, receiver {receiver}: seq {} after {last_seq}", position.seq));
+        if self.message_mut(no).is_none() {
             return;
         }
-        self.place(no, place, flaws);
-        if let Some(sent) = self.slot(no).filter(|sent| sent.refused.is_none() && sent.owed > 0 && !gone) {
-            sent.owed -= 1;
+        self.position(no, position, violations);
+        if let Some(sent) =
+            self.message_mut(no).filter(|sent| sent.refused.is_none() && sent.pending_receivers > 0 && !stalled)
+        {
+            sent.pending_receivers -= 1;
             self.undelivered -= 1;
         }
-        self.forget();
+        self.evict_completed();
     }
 
     /// Keeps the last 64 settled messages, so that a second copy of one is told from a retry.
-    fn forget(&mut self) {
-        while self.sent.len() > 64 && self.sent.front().is_some_and(Sent::settled) {
+    fn evict_completed(&mut self) {
+        while self.sent.len() > 64 && self.sent.front().is_some_and(SentMessage::is_complete) {
             self.sent.pop_front();
-            self.first += 1;
+            self.first_no += 1;
         }
     }
 
     /// The run is over: whatever is missing now is lost.
-    pub fn finish(&self, flaws: &mut Flaws) {
-        for (receiver, seat) in self.seats.iter().enumerate() {
-            for seq in &seat.late {
-                flaws.add("gap", || format!("{}, receiver {receiver}: seq {seq} never came", self.name));
+    pub fn finish(&self, violations: &mut Violations) {
+        for (receiver, state) in self.receiver_states.iter().enumerate() {
+            for seq in &state.missing_seqs {
+                violations.add("gap", || format!("{}, receiver {receiver}: seq {seq} never came", self.name));
             }
         }
-        for (no, sent) in (self.first..).zip(&self.sent) {
+        for (no, sent) in (self.first_no..).zip(&self.sent) {
             if !sent.acked && sent.refused.is_none() {
-                flaws.add("no SENDACK", || format!("{}, message {no}", self.name));
-            } else if sent.owed > 0 {
-                let of = self.receivers();
-                flaws.add("acked but not delivered", || {
-                    format!("{}, message {no}, {:?}, to {} of {of}", self.name, sent.place, sent.owed)
+                violations.add("no SENDACK", || format!("{}, message {no}", self.name));
+            } else if sent.pending_receivers > 0 {
+                let total = self.receivers();
+                violations.add("acked but not delivered", || {
+                    format!(
+                        "{}, message {no}, {:?}, to {} of {total}",
+                        self.name, sent.position, sent.pending_receivers
+                    )
                 });
             }
         }
     }
 }
 
-impl Sent {
-    fn settled(&self) -> bool {
-        self.refused.is_some() || (self.acked && self.owed == 0)
+impl SentMessage {
+    fn is_complete(&self) -> bool {
+        self.refused.is_some() || (self.acked && self.pending_receivers == 0)
     }
 }
 
 /// After these the message may have been stored all the same (semantics of an owed ack that timed out).
 #[must_use]
-pub fn outcome_unknown(reason: ReasonCode) -> bool {
+pub fn is_outcome_unknown(reason: ReasonCode) -> bool {
     matches!(reason.0, 15 | 18)
 }
 

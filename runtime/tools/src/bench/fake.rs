@@ -8,7 +8,7 @@ use std::os::fd::OwnedFd;
 use bytes::{Bytes, BytesMut};
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use wukong_client::crypto::{KeyPair, Keys};
-use wukong_client::fresh::random;
+use wukong_client::sys::random;
 use wukong_proto::{
     ConnAck, Connect, Decoder, Flags, Frame, ReasonCode, Recv, Send, SendAck, Text, encode_conn_ack, encode_pong,
     encode_recv, encode_send_ack,
@@ -24,11 +24,11 @@ pub enum Fault {
     TwoDeliveries,
     Gap,
     Tampered,
-    Refuses,
-    RefusesLogins,
+    RejectsSend,
+    RejectsLogins,
     Hangs,
     /// Closes the connection without a word.
-    Drops,
+    DropsConnection,
 }
 
 struct Peer {
@@ -40,7 +40,7 @@ struct Peer {
     out: BytesMut,
 }
 
-struct Fake {
+struct FakeServer {
     fault: Fault,
     listener: TcpListener,
     epoll: OwnedFd,
@@ -64,10 +64,10 @@ pub fn serve(listener: TcpListener, fault: Fault) {
     let epoll = epoll::create(CreateFlags::CLOEXEC).unwrap();
     epoll::add(&epoll, &listener, EventData::new_u64(u64::MAX), EventFlags::IN).unwrap();
     let (peers, by_uid, seqs) = (Vec::new(), HashMap::new(), HashMap::new());
-    Fake { fault, listener, epoll, peers, by_uid, seqs, sends: 0 }.run();
+    FakeServer { fault, listener, epoll, peers, by_uid, seqs, sends: 0 }.run();
 }
 
-impl Fake {
+impl FakeServer {
     fn run(mut self) {
         let (mut ready, mut chunk) = (Vec::with_capacity(256), vec![0; 65_536]);
         loop {
@@ -124,8 +124,8 @@ impl Fake {
         let (pair, salt) = (KeyPair::new(random()), "0123456789abcdef");
         let mut ack =
             ConnAck { server_version: Some(connect.version), reason: ReasonCode::AUTH_FAIL, ..ConnAck::default() };
-        if self.fault != Fault::RefusesLogins {
-            let keys = pair.keys(&connect.client_key, salt).unwrap();
+        if self.fault != Fault::RejectsLogins {
+            let keys = pair.derive_keys(&connect.client_key, salt).unwrap();
             peer.keys = Some(keys);
             ack = ConnAck {
                 reason: ReasonCode::SUCCESS,
@@ -148,7 +148,7 @@ impl Fake {
             self.fault = Fault::Hangs;
             std::thread::sleep(std::time::Duration::from_secs(3600));
         }
-        if fault == Fault::Drops {
+        if fault == Fault::DropsConnection {
             self.peers[no] = None;
             return;
         }
@@ -157,15 +157,15 @@ impl Fake {
         assert_eq!(keys.send_signature(&send), send.msg_key.as_bytes());
         let plain = keys.decrypt(&send.payload).unwrap();
         let seq = self.seqs.entry((peer.uid.clone(), send.channel_id.detached())).or_default();
-        if fault != Fault::Refuses {
+        if fault != Fault::RejectsSend {
             *seq += if fault == Fault::Gap { 2 } else { 1 };
         }
         let ack = SendAck {
             flags: send.flags,
             message_id: self.sends,
             client_seq: send.client_seq,
-            message_seq: if fault == Fault::Refuses { 0 } else { *seq },
-            reason: if fault == Fault::Refuses { ReasonCode(22) } else { ReasonCode::SUCCESS },
+            message_seq: if fault == Fault::RejectsSend { 0 } else { *seq },
+            reason: if fault == Fault::RejectsSend { ReasonCode(22) } else { ReasonCode::SUCCESS },
             client_msg_no: send.client_msg_no.clone(),
         };
         let acks = match fault {
@@ -188,7 +188,7 @@ impl Fake {
             ..Recv::default()
         };
         let to = self.by_uid.get(&send.channel_id).and_then(|no| self.peers[*no].as_mut());
-        let (Some(to), false) = (to, matches!(fault, Fault::NoDelivery | Fault::Refuses)) else {
+        let (Some(to), false) = (to, matches!(fault, Fault::NoDelivery | Fault::RejectsSend)) else {
             return;
         };
         let keys = to.keys.as_ref().unwrap();

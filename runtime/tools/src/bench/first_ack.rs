@@ -3,33 +3,37 @@
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use wukong_client::{Event, Outgoing};
+use wukong_client::{Event, OutgoingMessage};
 use wukong_proto::{Flags, ReasonCode, SendAck, Text};
 
-use super::message::Messages;
-use super::net::{Net, What};
-use super::phase::latency;
+use super::message::MessageFactory;
+use super::net::{ConnPool, NetEventKind};
+use super::phase::new_latency;
 use super::report::{Report, latency_json, latency_row};
 use super::server::Counters;
 use super::target::Target;
 
-const ACK_MAX: Duration = Duration::from_secs(20);
+const ACK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends one message on the only connection of `net`; its SENDACK and when it came, or nothing within `most`.
 ///
 /// # Errors
 /// The connection is lost.
-pub fn ask(net: &mut Net, message: &Outgoing<'_>, most: Duration) -> Result<Option<(SendAck, Instant)>, String> {
-    let (start, mut happened) = (Instant::now(), Vec::new());
+pub fn send_and_wait(
+    net: &mut ConnPool,
+    message: &OutgoingMessage<'_>,
+    timeout: Duration,
+) -> Result<Option<(SendAck, Instant)>, String> {
+    let (start, mut events) = (Instant::now(), Vec::new());
     net.send(0, message).map_err(|e| e.to_string())?;
     net.flush();
-    while start.elapsed() < most {
-        net.poll(Duration::from_secs(1), &mut happened).map_err(|e| format!("epoll: {e}"))?;
-        for event in happened.drain(..) {
-            match event.what {
-                What::Event(Event::SendAck(ack)) => return Ok(Some((ack, event.at))),
-                What::Lost(why) => return Err(why),
-                What::Event(_) => {}
+    while start.elapsed() < timeout {
+        net.poll(Duration::from_secs(1), &mut events).map_err(|e| format!("epoll: {e}"))?;
+        for event in events.drain(..) {
+            match event.kind {
+                NetEventKind::Event(Event::SendAck(ack)) => return Ok(Some((ack, event.at))),
+                NetEventKind::Lost(reason) => return Err(reason),
+                NetEventKind::Event(_) => {}
             }
         }
     }
@@ -40,45 +44,47 @@ pub fn ask(net: &mut Net, message: &Outgoing<'_>, most: Duration) -> Result<Opti
 ///
 /// # Errors
 /// The user cannot get in.
-pub fn run(target: &Target, messages: &Messages, count: usize, payload: usize) -> Result<Report, String> {
-    let uid = format!("f{}s", messages.run());
+pub fn run(target: &Target, messages: &MessageFactory, count: usize, payload: usize) -> Result<Report, String> {
+    let uid = format!("f{}s", messages.run_id());
     let mut net = target.log_in_all(&[uid])?;
     let mut report = Report::new("first-ack");
     let metrics = target.metrics();
     let before = metrics.as_deref().and_then(Counters::read);
-    let mut latency = latency();
+    let mut latency = new_latency();
     let mut body = vec![0; payload];
     for no in 0..count as u64 {
-        messages.payload(0, no, &mut body);
-        let message = Outgoing {
+        messages.fill_payload(0, no, &mut body);
+        let message = OutgoingMessage {
             client_seq: no as u32 + 1,
-            client_msg_no: &messages.name(0, no),
-            channel_id: &Text::from(format!("f{}r{no:06}", messages.run())),
+            client_msg_no: &messages.client_msg_no(0, no),
+            channel_id: &Text::from(format!("f{}r{no:06}", messages.run_id())),
             channel_type: 1,
             flags: Flags::RED_DOT,
             payload: &body,
         };
         let start = Instant::now();
-        match ask(&mut net, &message, ACK_MAX).map_err(|why| format!("message {no}: {why}"))? {
+        match send_and_wait(&mut net, &message, ACK_TIMEOUT).map_err(|reason| format!("message {no}: {reason}"))? {
             Some((ack, at))
                 if ack.reason == ReasonCode::SUCCESS && ack.message_seq == 1 && u64::from(ack.client_seq) == no + 1 =>
             {
                 latency.saturating_record((at.duration_since(start).as_micros() as u64).max(1));
             }
-            Some((ack, _)) => report.flaw("wrong SENDACK", 1, format!("message {no}: {ack:?}, expected seq 1")),
+            Some((ack, _)) => {
+                report.add_violation("wrong SENDACK", 1, format!("message {no}: {ack:?}, expected seq 1"))
+            }
             None => {
-                report.flaw("no SENDACK", 1, format!("message {no} after {} s", ACK_MAX.as_secs()));
+                report.add_violation("no SENDACK", 1, format!("message {no} after {} s", ACK_TIMEOUT.as_secs()));
                 return Ok(report);
             }
         }
     }
     report.set("channels", json!(count));
-    report.row("channels", format!("{count} new ones, one message each, one at a time (closed loop)"));
-    report.row("first SENDACK", latency_row(&latency));
-    let mut figures = json!({ "first_ack": latency_json(&latency) });
+    report.add_row("channels", format!("{count} new ones, one message each, one at a time (closed loop)"));
+    report.add_row("first SENDACK", latency_row(&latency));
+    let mut results = json!({ "first_ack": latency_json(&latency) });
     if let (Some(before), Some(after)) = (before, metrics.as_deref().and_then(Counters::read)) {
-        figures["server_counters"] = report.counters(&after.since(&before), count as u64);
+        results["server_counters"] = report.add_counters(&after.since(&before), count as u64);
     }
-    report.set("figures", figures);
+    report.set("figures", results);
     Ok(report)
 }

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use wukong_client::Event;
 
-use super::message::Messages;
-use super::net::What;
+use super::message::MessageFactory;
+use super::net::NetEventKind;
 use super::report::{Report, mib};
 use super::server::kernel_socket_bytes;
 use super::target::Target;
@@ -15,77 +15,81 @@ use super::target::Target;
 ///
 /// # Errors
 /// Someone cannot get in, or the server's process is not known.
-pub fn run(target: &Target, messages: &Messages, count: usize, rest: Duration) -> Result<Report, String> {
+pub fn run(target: &Target, messages: &MessageFactory, count: usize, idle_time: Duration) -> Result<Report, String> {
     let process =
         target.process.ok_or("idle measures the server's memory: add --server-pid PID (or use --self-host)")?;
-    let gone = |e: std::io::Error| format!("the server's process is gone: {e}");
-    let run = messages.run();
-    let uids: Vec<String> = (0..count).map(|i| format!("i{run}u{i:06}")).collect();
+    let process_error = |e: std::io::Error| format!("the server's process is gone: {e}");
+    let run_id = messages.run_id();
+    let uids: Vec<String> = (0..count).map(|i| format!("i{run_id}u{i:06}")).collect();
     let token = target.set_tokens(&uids)?;
     let logins = target.logins(&uids, &token);
-    let (before, kernel_before) = (process.resident_bytes().map_err(gone)?, kernel_socket_bytes());
-    let (start, cpu_before) = (Instant::now(), process.cpu_seconds().map_err(gone)?);
+    let (before, kernel_before) = (process.resident_bytes().map_err(process_error)?, kernel_socket_bytes());
+    let (start, cpu_before) = (Instant::now(), process.cpu_seconds().map_err(process_error)?);
     let mut net = target.log_in(logins)?;
-    let (took, login_cpu) = (start.elapsed(), process.cpu_seconds().map_err(gone)? - cpu_before);
-    eprintln!("{count} connections are open; waiting {} s", rest.as_secs());
+    let (elapsed, login_cpu) = (start.elapsed(), process.cpu_seconds().map_err(process_error)? - cpu_before);
+    eprintln!("{count} connections are open; waiting {} s", idle_time.as_secs());
 
-    let (mut lost, mut happened, end) = (0_u64, Vec::new(), Instant::now() + rest);
-    let rest_cpu_before = process.cpu_seconds().map_err(gone)?;
-    while Instant::now() < end {
+    let (mut lost, mut events, deadline) = (0_u64, Vec::new(), Instant::now() + idle_time);
+    let idle_cpu_before = process.cpu_seconds().map_err(process_error)?;
+    while Instant::now() < deadline {
         net.flush();
-        net.poll(Duration::from_millis(200), &mut happened).map_err(|e| format!("epoll: {e}"))?;
-        lost += happened.drain(..).filter(|h| matches!(h.what, What::Lost(_))).count() as u64;
+        net.poll(Duration::from_millis(200), &mut events).map_err(|e| format!("epoll: {e}"))?;
+        lost += events.drain(..).filter(|h| matches!(h.kind, NetEventKind::Lost(_))).count() as u64;
     }
-    let rest_cpu = process.cpu_seconds().map_err(gone)? - rest_cpu_before;
-    let (after, kernel_after) = (process.resident_bytes().map_err(gone)?, kernel_socket_bytes());
+    let idle_cpu = process.cpu_seconds().map_err(process_error)? - idle_cpu_before;
+    let (after, kernel_after) = (process.resident_bytes().map_err(process_error)?, kernel_socket_bytes());
 
     net.ping_all();
-    let (mut pongs, end) = (0_u64, Instant::now() + Duration::from_secs(20));
-    while pongs + lost < count as u64 && Instant::now() < end {
+    let (mut pongs, deadline) = (0_u64, Instant::now() + Duration::from_secs(20));
+    while pongs + lost < count as u64 && Instant::now() < deadline {
         net.flush();
-        net.poll(Duration::from_millis(200), &mut happened).map_err(|e| format!("epoll: {e}"))?;
-        for event in happened.drain(..) {
-            match event.what {
-                What::Event(Event::Pong) => pongs += 1,
-                What::Lost(_) => lost += 1,
-                What::Event(_) => {}
+        net.poll(Duration::from_millis(200), &mut events).map_err(|e| format!("epoll: {e}"))?;
+        for event in events.drain(..) {
+            match event.kind {
+                NetEventKind::Event(Event::Pong) => pongs += 1,
+                NetEventKind::Lost(_) => lost += 1,
+                NetEventKind::Event(_) => {}
             }
         }
     }
 
     let mut report = Report::new("idle");
-    let each = |before: u64, after: u64| after.saturating_sub(before) as f64 / count as f64;
-    let user = each(before, after);
-    let kernel = kernel_before.zip(kernel_after).map(|(before, after)| each(before, after) / 2.0);
+    let per_conn = |before: u64, after: u64| after.saturating_sub(before) as f64 / count as f64;
+    let user_bytes = per_conn(before, after);
+    let kernel_bytes = kernel_before.zip(kernel_after).map(|(before, after)| per_conn(before, after) / 2.0);
     report.set("connections", json!(count));
     report.set("transport", json!(if target.ws { "websocket" } else { "tcp" }));
     if pongs < count as u64 {
-        report.flaw(
+        report.add_violation(
             "no PONG",
             count as u64 - pongs,
             format!("{pongs} of {count} connections answered, {lost} were lost"),
         );
         return Ok(report);
     }
-    report.row("connections", format!("{count}, all answered a ping after {} s of rest", rest.as_secs()));
-    report.row("server memory", format!("{:.1} MiB before, {:.1} MiB after", mib(before), mib(after)));
-    report.row("per connection", format!("{user:.0} bytes in the server"));
-    if let Some(kernel) = kernel {
-        report.row(
+    report.add_row("connections", format!("{count}, all answered a ping after {} s of rest", idle_time.as_secs()));
+    report.add_row("server memory", format!("{:.1} MiB before, {:.1} MiB after", mib(before), mib(after)));
+    report.add_row("per connection", format!("{user_bytes:.0} bytes in the server"));
+    if let Some(kernel_bytes) = kernel_bytes {
+        report.add_row(
             "",
-            format!("about {kernel:.0} bytes in the kernel (growth of the whole machine, halved: both ends are here)"),
+            format!(
+                "about {kernel_bytes:.0} bytes in the kernel (growth of the whole machine, halved: both ends are here)"
+            ),
         );
     }
-    let rate = count as f64 / took.as_secs_f64();
-    report
-        .row("logins", format!("{rate:.0}/s, {:.0} µs of the server's processor each", login_cpu * 1e6 / count as f64));
-    report.row("at rest", format!("{:.2} % of a processor", rest_cpu * 100.0 / rest.as_secs_f64().max(0.01)));
+    let rate = count as f64 / elapsed.as_secs_f64();
+    report.add_row(
+        "logins",
+        format!("{rate:.0}/s, {:.0} µs of the server's processor each", login_cpu * 1e6 / count as f64),
+    );
+    report.add_row("at rest", format!("{:.2} % of a processor", idle_cpu * 100.0 / idle_time.as_secs_f64().max(0.01)));
     report.set(
         "figures",
         json!({
-            "resident_before": before, "resident_after": after, "user_bytes_per_connection": user,
-            "kernel_bytes_per_connection": kernel, "logins_per_second": rate, "login_cpu_seconds": login_cpu,
-            "rest_cpu_seconds": rest_cpu, "rest_seconds": rest.as_secs_f64(),
+            "resident_before": before, "resident_after": after, "user_bytes_per_connection": user_bytes,
+            "kernel_bytes_per_connection": kernel_bytes, "logins_per_second": rate, "login_cpu_seconds": login_cpu,
+            "rest_cpu_seconds": idle_cpu, "rest_seconds": idle_time.as_secs_f64(),
         }),
     );
     Ok(report)

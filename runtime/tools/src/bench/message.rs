@@ -9,33 +9,33 @@ use wukong_proto::Text;
 /// A name is shaped and sized like the UUIDs of real clients and looks as random, so that stored names compress as
 /// theirs do; with the key of the run it tells pair and number.
 #[derive(Clone)]
-pub struct Messages {
+pub struct MessageFactory {
     cipher: Aes128,
     seed: u64,
-    run: u32,
+    run_id: u32,
 }
 
-impl Messages {
+impl MessageFactory {
     /// The messages of the run that `key` (16 random bytes) names.
     #[must_use]
-    pub fn new(key: [u8; 16]) -> Messages {
+    pub fn new(key: [u8; 16]) -> MessageFactory {
         let [a, b, c, d, rest @ ..] = key;
         let seed = u64::from_be_bytes(*rest.first_chunk().expect("12 bytes are left"));
-        Messages { cipher: Aes128::new(&key.into()), seed, run: u32::from_be_bytes([a, b, c, d]) }
+        MessageFactory { cipher: Aes128::new(&key.into()), seed, run_id: u32::from_be_bytes([a, b, c, d]) }
     }
 
     /// A short word that no other run has, for uids.
     #[must_use]
-    pub fn run(&self) -> String {
-        format!("{:08x}", self.run)
+    pub fn run_id(&self) -> String {
+        format!("{:08x}", self.run_id)
     }
 
     /// The `client_msg_no` of message `no` of pair `pair`.
     #[must_use]
-    pub fn name(&self, pair: u32, no: u64) -> Text {
+    pub fn client_msg_no(&self, channel_index: u32, no: u64) -> Text {
         let mut block = [0; 16];
-        block[..4].copy_from_slice(&self.run.to_be_bytes());
-        block[4..8].copy_from_slice(&pair.to_be_bytes());
+        block[..4].copy_from_slice(&self.run_id.to_be_bytes());
+        block[4..8].copy_from_slice(&channel_index.to_be_bytes());
         block[8..].copy_from_slice(&no.to_be_bytes());
         let mut block = block.into();
         self.cipher.encrypt_block(&mut block);
@@ -52,7 +52,7 @@ impl Messages {
 
     /// Pair and number of a name of this run.
     #[must_use]
-    pub fn parse(&self, name: &[u8]) -> Option<(u32, u64)> {
+    pub fn parse_client_msg_no(&self, name: &[u8]) -> Option<(u32, u64)> {
         let mut block = [0_u8; 16];
         let mut digits = name.iter().filter(|b| **b != b'-').map(|b| char::from(*b).to_digit(16));
         for byte in &mut block {
@@ -60,14 +60,14 @@ impl Messages {
         }
         let mut block = block.into();
         self.cipher.decrypt_block(&mut block);
-        let [run, pair] = [0, 4].map(|at| u32::from_be_bytes(*block[at..].first_chunk().expect("4 bytes")));
+        let [run_id, channel_index] = [0, 4].map(|at| u32::from_be_bytes(*block[at..].first_chunk().expect("4 bytes")));
         let no = u64::from_be_bytes(*block[8..].first_chunk().expect("8 bytes"));
-        (digits.next().is_none() && run == self.run).then_some((pair, no))
+        (digits.next().is_none() && run_id == self.run_id).then_some((channel_index, no))
     }
 
     /// Writes the payload of message `no` of pair `pair` over all of `out`.
-    pub fn payload(&self, pair: u32, no: u64, out: &mut [u8]) {
-        let mut state = mix(self.seed ^ u64::from(pair) << 40 ^ no);
+    pub fn fill_payload(&self, channel_index: u32, no: u64, out: &mut [u8]) {
+        let mut state = mix(self.seed ^ u64::from(channel_index) << 40 ^ no);
         for chunk in out.chunks_mut(8) {
             state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
             chunk.copy_from_slice(&mix(state).to_le_bytes()[..chunk.len()]);
@@ -87,29 +87,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_come_back_and_belong_to_one_run() {
-        let (ours, other) = (Messages::new([7; 16]), Messages::new([8; 16]));
+    fn client_msg_no_round_trips_only_within_its_run() {
+        let (ours, other) = (MessageFactory::new([7; 16]), MessageFactory::new([8; 16]));
         let mut seen = std::collections::BTreeSet::new();
-        for pair in [0, 1, 999, u32::MAX] {
+        for channel_index in [0, 1, 999, u32::MAX] {
             for no in [0, 1, 1 << 40] {
-                let name = ours.name(pair, no);
+                let name = ours.client_msg_no(channel_index, no);
                 assert_eq!(name.len(), 36);
-                assert_eq!(ours.parse(name.as_bytes()), Some((pair, no)));
-                assert_eq!(other.parse(name.as_bytes()), None);
+                assert_eq!(ours.parse_client_msg_no(name.as_bytes()), Some((channel_index, no)));
+                assert_eq!(other.parse_client_msg_no(name.as_bytes()), None);
                 assert!(seen.insert(name));
             }
         }
         for foreign in ["", "hello", "c0ffee", "00000000-0000-0000-0000-0000000000001"] {
-            assert_eq!(ours.parse(foreign.as_bytes()), None);
+            assert_eq!(ours.parse_client_msg_no(foreign.as_bytes()), None);
         }
     }
 
     #[test]
-    fn payloads_are_repeatable_and_differ() {
-        let messages = Messages::new([7; 16]);
-        let payload = |pair, no| {
+    fn payloads_are_deterministic_and_distinct() {
+        let messages = MessageFactory::new([7; 16]);
+        let payload = |channel_index, no| {
             let mut out = [0; 37];
-            messages.payload(pair, no, &mut out);
+            messages.fill_payload(channel_index, no, &mut out);
             out
         };
         assert_eq!(payload(1, 2), payload(1, 2));

@@ -26,9 +26,9 @@ mod server;
 mod steady;
 mod storm;
 mod target;
-mod targets;
 #[cfg(test)]
 mod tests;
+mod thresholds;
 mod verify;
 mod webhook;
 
@@ -38,13 +38,13 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use serde_json::json;
-use wukong_client::fresh::random;
+use wukong_client::sys::random;
 
 pub use args::{Args, Workload};
-use message::Messages;
+use message::MessageFactory;
 use nodes::Nodes;
 use report::Report;
-use self_host::{SelfHost, Start, pin, raise_open_files};
+use self_host::{LocalServer, StartOptions, pin_to_cpu, raise_fd_limit};
 use server::Process;
 use target::Target;
 
@@ -54,39 +54,40 @@ const PAYLOAD_MAX: usize = 700 * 1024;
 /// Runs a workload and prints what it found. Code 0: figures; 1: the server did wrong; 2: no run took place.
 #[must_use]
 pub fn run(args: &Args) -> ExitCode {
-    match attempt(args) {
+    match try_run(args) {
         Ok(report) => {
             print!("{}", report.text());
-            ExitCode::from(u8::from(report.failed()))
+            ExitCode::from(u8::from(report.has_failed()))
         }
-        Err(why) => {
-            eprintln!("bench: {why}");
+        Err(reason) => {
+            eprintln!("bench: {reason}");
             ExitCode::from(2)
         }
     }
 }
 
-fn attempt(args: &Args) -> Result<Report, String> {
+fn try_run(args: &Args) -> Result<Report, String> {
     check_args(args)?;
-    let files = raise_open_files();
-    let wanted = args.connections();
-    if files < wanted as u64 + 50 {
-        return Err(format!("{wanted} connections need as many open files; {files} are allowed (ulimit -Hn)"));
+    let fd_limit = raise_fd_limit();
+    let connections = args.connections();
+    if fd_limit < connections as u64 + 50 {
+        return Err(format!("{connections} connections need as many open files; {fd_limit} are allowed (ulimit -Hn)"));
     }
     // Sleeps end when they should: the schedule is finer than the kernel's usual slack of 50 µs.
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1));
-    let mut machine = probe::machine();
-    let trip = probe::round_trip().map_err(|e| format!("loopback: {e}"))?;
-    machine["loopback"] = trip.json();
-    let own_cpu = match (args.pin, args.no_pin || args.nodes > 1, args.self_host) {
+    let mut host_info = probe::host_info();
+    let round_trip = probe::measure_round_trip().map_err(|e| format!("loopback: {e}"))?;
+    host_info["loopback"] = round_trip.json();
+    let pin_cpu = match (args.pin, args.no_pin || args.nodes > 1, args.self_host) {
         (Some(cpu), ..) => Some(cpu),
-        (None, false, true) if machine["processors"].as_u64().unwrap_or(1) > 1 => Some(1),
+        (None, false, true) if host_info["processors"].as_u64().unwrap_or(1) > 1 => Some(1),
         _ => None,
     };
 
-    let receiver = args.webhook.map(webhook::Receiver::bind).transpose().map_err(|e| format!("--webhook: {e}"))?;
+    let receiver =
+        args.webhook.map(webhook::WebhookReceiver::bind).transpose().map_err(|e| format!("--webhook: {e}"))?;
     let server_args: Vec<String> =
-        receiver.iter().flat_map(webhook::Receiver::server_args).chain(args.server_args.clone()).collect();
+        receiver.iter().flat_map(webhook::WebhookReceiver::server_args).chain(args.server_args.clone()).collect();
     let mut hosts = Vec::new();
     if args.self_host {
         let parent = args.store.as_ref().or(args.data_dir.as_ref()).cloned().unwrap_or_else(std::env::temp_dir);
@@ -98,49 +99,53 @@ fn attempt(args: &Args) -> Result<Report, String> {
                 parent.display()
             ));
         }
-        let sync = probe::sync_cost(&parent).map_err(|e| format!("{}: {e}", parent.display()))?;
-        machine["file_system"] = json!(kind);
-        machine["sync_4k"] = sync.json();
-        eprintln!("this machine: sync of 4 KiB P50 {} P99 {} µs; loopback P50 {} µs", sync.p50, sync.p99, trip.p50);
-        let start = Start {
+        let sync = probe::measure_sync(&parent).map_err(|e| format!("{}: {e}", parent.display()))?;
+        host_info["file_system"] = json!(kind);
+        host_info["sync_4k"] = sync.json();
+        eprintln!(
+            "this machine: sync of 4 KiB P50 {} P99 {} µs; loopback P50 {} µs",
+            sync.p50, sync.p99, round_trip.p50
+        );
+        let options = StartOptions {
             program: args.server_bin.as_deref(),
             args: &server_args,
             parent: &parent,
             store: args.store.as_deref(),
-            cpu: server_cpu(args, own_cpu),
+            cpu: server_cpu(args, pin_cpu),
             nodes: args.nodes.into(),
             search: args.workload == Workload::Search,
             token_auth: args.token_auth,
         };
-        hosts = SelfHost::start(&start)?;
+        hosts = LocalServer::start(&options)?;
     }
-    if let Some(cpu) = own_cpu {
-        pin(cpu)?;
+    if let Some(cpu) = pin_cpu {
+        pin_to_cpu(cpu)?;
     }
     if let Some(receiver) = &receiver {
         receiver.serve();
     }
-    let target = Target { webhook: receiver.clone(), ..target(args, &hosts)? };
-    let done = work(args, &target, hosts.last_mut(), own_cpu);
-    let mut report = done
-        .map_err(|why| hosts.iter().fold(why, |why, host| format!("{why}\nThe server said:\n{}", host.log_tail())))?;
+    let target = Target { webhook: receiver.clone(), ..build_target(args, &hosts)? };
+    let result = run_workload(args, &target, hosts.last_mut(), pin_cpu);
+    let mut report = result.map_err(|reason| {
+        hosts.iter().fold(reason, |reason, host| format!("{reason}\nThe server said:\n{}", host.log_tail()))
+    })?;
     if let Some(receiver) = &receiver {
         receiver.report(&mut report);
     }
     if args.self_host {
-        end(&mut hosts, &mut report, args);
+        stop_hosts(&mut hosts, &mut report, args);
     }
-    report.set("machine", machine);
+    report.set("machine", host_info);
     if cfg!(debug_assertions) {
-        report.note("a debug build: the figures and verdicts mean nothing");
+        report.add_note("a debug build: the figures and verdicts mean nothing");
     }
-    report.set("parameters", parameters(args, own_cpu));
-    report.tolerates = args.tolerate;
+    report.set("parameters", parameters(args, pin_cpu));
+    report.tolerate_violations = args.tolerate;
     if let Some(path) = &args.json {
         write_json(path, &report)?;
     }
-    if report.failed() && args.saturate {
-        report.note("the violation appeared while the highest rate was searched");
+    if report.has_failed() && args.saturate {
+        report.add_note("the violation appeared while the highest rate was searched");
     }
     Ok(report)
 }
@@ -182,7 +187,7 @@ fn check_args(args: &Args) -> Result<(), String> {
     if args.store.is_some() && args.workload != Workload::Restart {
         return Err("--store is for --workload restart".into());
     }
-    let groups = matches!(
+    let creates_groups = matches!(
         args.workload,
         Workload::HotChannel
             | Workload::ManyChannels
@@ -190,20 +195,20 @@ fn check_args(args: &Args) -> Result<(), String> {
             | Workload::OfflineSync
             | Workload::SlowReaders
     );
-    let wanted_for = [
-        (groups, "this workload makes groups"),
+    let api_uses = [
+        (creates_groups, "this workload makes groups"),
         (args.verify, "--verify reads the channels back"),
         (args.token_auth, "--token-auth stores tokens"),
     ];
-    match wanted_for.iter().find(|(wanted, _)| *wanted && !args.self_host && args.http.is_none()) {
-        Some((_, what)) => Err(format!("{what} through the HTTP API: add --http host:port")),
+    match api_uses.iter().find(|(needed, _)| *needed && !args.self_host && args.http.is_none()) {
+        Some((_, purpose)) => Err(format!("{purpose} through the HTTP API: add --http host:port")),
         None => Ok(()),
     }
 }
 
-fn target(args: &Args, hosts: &[SelfHost]) -> Result<Target, String> {
-    let process = |pid: u32| Process::of(pid).map_err(|e| format!("--server-pid {pid}: {e}"));
-    let shared = Target {
+fn build_target(args: &Args, hosts: &[LocalServer]) -> Result<Target, String> {
+    let process = |pid: u32| Process::from_pid(pid).map_err(|e| format!("--server-pid {pid}: {e}"));
+    let base = Target {
         webhook: None,
         nodes: None,
         addr: ([127, 0, 0, 1], 0).into(),
@@ -219,9 +224,9 @@ fn target(args: &Args, hosts: &[SelfHost]) -> Result<Target, String> {
         Some(host) => Target {
             addr: if args.ws { host.ws } else { host.tcp },
             http: Some(host.http.to_string()),
-            process: Some(Process::all(hosts.iter().map(SelfHost::pid))),
-            nodes: (hosts.len() > 1).then(|| Nodes::balanced(hosts, args)).transpose()?,
-            ..shared
+            process: Some(Process::from_pids(hosts.iter().map(LocalServer::pid))),
+            nodes: (hosts.len() > 1).then(|| Nodes::wait_until_balanced(hosts, args)).transpose()?,
+            ..base
         },
         None => {
             let addr = match (&args.addr, &args.http) {
@@ -229,16 +234,16 @@ fn target(args: &Args, hosts: &[SelfHost]) -> Result<Target, String> {
                 (None, Some(http)) => Target::route(http, &args.http_token, args.ws)?,
                 (None, None) => ([127, 0, 0, 1], 5100).into(),
             };
-            Target { addr, process: args.server_pid.map(process).transpose()?, ..shared }
+            Target { addr, process: args.server_pid.map(process).transpose()?, ..base }
         }
     })
 }
 
-fn server_cpu(args: &Args, own_cpu: Option<usize>) -> Option<usize> {
-    own_cpu.filter(|_| args.self_host && args.nodes == 1).map(|_| args.server_cpu)
+fn server_cpu(args: &Args, pin_cpu: Option<usize>) -> Option<usize> {
+    pin_cpu.filter(|_| args.self_host && args.nodes == 1).map(|_| args.server_cpu)
 }
 
-fn parameters(args: &Args, own_cpu: Option<usize>) -> serde_json::Value {
+fn parameters(args: &Args, pin_cpu: Option<usize>) -> serde_json::Value {
     json!({
         "addr": if args.self_host { Some("self-host") } else { args.addr.as_deref() }, "token_auth": args.token_auth, "ws": args.ws,
         "protocol": args.protocol, "encrypted": true, "persisted": true, "server_args": args.server_args,
@@ -246,7 +251,7 @@ fn parameters(args: &Args, own_cpu: Option<usize>) -> serde_json::Value {
         "channels": args.channels(), "members": args.members, "senders": args.senders, "receivers": args.receivers(),
         "stalled_percent": args.stalled, "messages": args.messages(), "repeat": args.repeat(), "kill": args.kill,
         "payload": args.payload, "seconds": args.seconds, "warmup": args.warmup,
-        "verify": args.verify, "pin": own_cpu, "server_cpu": server_cpu(args, own_cpu), "nodes": args.nodes,
+        "verify": args.verify, "pin": pin_cpu, "server_cpu": server_cpu(args, pin_cpu), "nodes": args.nodes,
     })
 }
 
@@ -256,47 +261,53 @@ fn write_json(path: &Path, report: &Report) -> Result<(), String> {
 }
 
 /// Stops our own server; what it did until the end belongs to the run. The figures of the disk are the mean of the nodes.
-fn end(hosts: &mut [SelfHost], report: &mut Report, args: &Args) {
+fn stop_hosts(hosts: &mut [LocalServer], report: &mut Report, args: &Args) {
     let nodes = hosts.len() as u64;
-    let written = Process::all(hosts.iter().map(SelfHost::pid)).written_bytes().ok().map(|bytes| bytes / nodes);
-    for why in hosts.iter_mut().filter_map(|host| host.stop().err()) {
-        report.flaw("server", 1, why);
+    let written =
+        Process::from_pids(hosts.iter().map(LocalServer::pid)).written_bytes().ok().map(|bytes| bytes / nodes);
+    for reason in hosts.iter_mut().filter_map(|host| host.stop().err()) {
+        report.add_violation("server", 1, reason);
     }
-    let bytes = hosts.iter().map(SelfHost::disk_bytes).sum::<u64>() / nodes;
+    let bytes = hosts.iter().map(LocalServer::disk_bytes).sum::<u64>() / nodes;
     report.set("disk_bytes", json!(bytes));
     if let Some(accepted) = report.json()["accepted"].as_u64().filter(|n| *n > 0) {
         // The process that wrote a store before a restart is gone with its count.
         let written = written.filter(|_| args.workload != Workload::Restart);
-        targets::disk(report, accepted, bytes, written, args.payload);
+        thresholds::check_disk(report, accepted, bytes, written, args.payload);
     }
-    if args.keep || args.store.is_some() || report.failed() {
+    if args.keep || args.store.is_some() || report.has_failed() {
         hosts.iter_mut().for_each(|host| eprintln!("data and log of the server: {}", host.keep().display()));
     }
 }
 
-fn work(args: &Args, target: &Target, host: Option<&mut SelfHost>, own_cpu: Option<usize>) -> Result<Report, String> {
-    let (messages, run) = (Messages::new(random()), |messages: &Messages| messages.run());
+fn run_workload(
+    args: &Args,
+    target: &Target,
+    host: Option<&mut LocalServer>,
+    pin_cpu: Option<usize>,
+) -> Result<Report, String> {
+    let (messages, run_id) = (MessageFactory::new(random()), |messages: &MessageFactory| messages.run_id());
     let (senders, receivers) = (args.senders, args.receivers());
-    let rest = Duration::from_secs(args.seconds);
+    let idle_time = Duration::from_secs(args.seconds);
     match args.workload {
-        Workload::Pairs => steady::run(args, target, &messages, plan::pairs(&run(&messages), args.pairs)),
+        Workload::Pairs => steady::run(args, target, &messages, plan::pairs(&run_id(&messages), args.pairs)),
         Workload::HotChannel => {
-            let plan = plan::hot(target, &run(&messages), senders, receivers)?;
+            let plan = plan::hot_channel(target, &run_id(&messages), senders, receivers)?;
             steady::run(args, target, &messages, plan)
         }
         Workload::ManyChannels => {
             let (groups, members) = (args.channels(), usize::from(args.members));
-            let plan = plan::many(target, &run(&messages), groups, members, senders.min(groups))?;
+            let plan = plan::many_channels(target, &run_id(&messages), groups, members, senders.min(groups))?;
             steady::run(args, target, &messages, plan)
         }
-        Workload::FanOut => steady::run(args, target, &messages, plan::fan_out(target, &run(&messages), receivers)?),
+        Workload::FanOut => steady::run(args, target, &messages, plan::fan_out(target, &run_id(&messages), receivers)?),
         Workload::SlowReaders => {
-            steady::with_slow_readers(args, target, &messages, plan::fan_out(target, &run(&messages), receivers)?)
+            steady::run_slow_readers(args, target, &messages, plan::fan_out(target, &run_id(&messages), receivers)?)
         }
-        Workload::Idle => idle::run(target, &messages, args.conns, rest),
+        Workload::Idle => idle::run(target, &messages, args.conns, idle_time),
         Workload::ConnectStorm => storm::run(target, &messages, args.conns, args.rate),
         Workload::OfflineSync => offline::run(args, target, &messages),
-        Workload::Restart => restart::run(args, target, host.ok_or("restart needs --self-host")?, own_cpu),
+        Workload::Restart => restart::run(args, target, host.ok_or("restart needs --self-host")?, pin_cpu),
         Workload::Failover => failover::run(args, target, &messages, host.ok_or("failover needs --self-host")?),
         Workload::Search => search::run(args, target),
         Workload::FirstAck => first_ack::run(target, &messages, args.channels(), args.payload),

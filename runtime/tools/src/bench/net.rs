@@ -12,24 +12,24 @@ use rustix::event::{PollFd, PollFlags};
 use rustix::io::Errno;
 use rustix::time::Timespec;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
-use wukong_client::fresh::{random, wall_ms};
-use wukong_client::wire::{Transport, Wire, WireFault};
-use wukong_client::{Event, Login, Outgoing};
+use wukong_client::sys::{random, wall_ms};
+use wukong_client::wire::{Transport, Wire, WireError};
+use wukong_client::{Event, Login, OutgoingMessage};
 use wukong_proto::{EncodeError, Recv};
 
 /// Every connection is pinged once in this time, spread evenly; servers drop connections that are silent for minutes.
-const PING_EVERY: Duration = Duration::from_secs(60);
+const PING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Sockets looked at before the caller may send again.
-const READY_MAX: usize = 128;
+const READY_EVENTS_MAX: usize = 128;
 
 /// Which connection, in the order of opening.
-pub type ConnNo = usize;
+pub type ConnIndex = usize;
 
 /// What happened on a connection.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "short-lived, and nearly all are the large one")]
-pub enum What {
+pub enum NetEventKind {
     /// The session says so.
     Event(Event),
     /// The connection is gone, and why.
@@ -38,49 +38,49 @@ pub enum What {
 
 /// Something that happened.
 #[derive(Debug)]
-pub struct Happened {
-    pub conn: ConnNo,
+pub struct NetEvent {
+    pub conn: ConnIndex,
     /// When its bytes were read.
     pub at: Instant,
-    pub what: What,
+    pub kind: NetEventKind,
 }
 
 struct Conn {
     socket: TcpStream,
     wire: Wire,
     dirty: bool,
-    waits_to_write: bool,
+    write_blocked: bool,
     lost: bool,
 }
 
 /// The connections.
-pub struct Net {
+pub struct ConnPool {
     epoll: OwnedFd,
     conns: Vec<Conn>,
-    dirty: Vec<ConnNo>,
+    dirty: Vec<ConnIndex>,
     ready: Vec<epoll::Event>,
     chunk: Box<[u8]>,
-    pings_from: Instant,
-    pinged: u64,
+    pings_start: Instant,
+    pings_sent: u64,
     /// Bytes read and written, for the report.
     pub bytes_in: u64,
     pub bytes_out: u64,
 }
 
-impl Net {
+impl ConnPool {
     /// No connections yet.
     ///
     /// # Errors
     /// The operating system gives no epoll descriptor.
-    pub fn new() -> io::Result<Net> {
-        Ok(Net {
+    pub fn new() -> io::Result<ConnPool> {
+        Ok(ConnPool {
             epoll: epoll::create(CreateFlags::CLOEXEC)?,
             conns: Vec::new(),
             dirty: Vec::new(),
-            ready: Vec::with_capacity(READY_MAX),
+            ready: Vec::with_capacity(READY_EVENTS_MAX),
             chunk: vec![0; 64 * 1024].into_boxed_slice(),
-            pings_from: Instant::now(),
-            pinged: 0,
+            pings_start: Instant::now(),
+            pings_sent: 0,
             bytes_in: 0,
             bytes_out: 0,
         })
@@ -96,7 +96,13 @@ impl Net {
     ///
     /// # Errors
     /// The server cannot be reached, or the login does not fit the wire.
-    pub fn open(&mut self, to: SocketAddr, source: Option<SocketAddr>, ws: bool, login: &Login) -> io::Result<ConnNo> {
+    pub fn open(
+        &mut self,
+        to: SocketAddr,
+        source: Option<SocketAddr>,
+        ws: bool,
+        login: &Login,
+    ) -> io::Result<ConnIndex> {
         let socket = Socket::new(Domain::for_address(to), Type::STREAM, Some(Protocol::TCP))?;
         if let Some(source) = source {
             socket.bind(&SockAddr::from(source))?;
@@ -108,47 +114,47 @@ impl Net {
 
         let transport = if ws { Transport::WebSocket } else { Transport::Tcp };
         let invalid = |error| io::Error::new(io::ErrorKind::InvalidInput, error);
-        let wire = Wire::begin(transport, &to.to_string(), login, random(), wall_ms()).map_err(invalid)?;
-        let no = self.conns.len();
-        epoll::add(&self.epoll, &socket, EventData::new_u64(no as u64), EventFlags::IN)?;
-        self.conns.push(Conn { socket, wire, dirty: true, waits_to_write: false, lost: false });
-        self.dirty.push(no);
-        Ok(no)
+        let wire = Wire::start(transport, &to.to_string(), login, random(), wall_ms()).map_err(invalid)?;
+        let index = self.conns.len();
+        epoll::add(&self.epoll, &socket, EventData::new_u64(index as u64), EventFlags::IN)?;
+        self.conns.push(Conn { socket, wire, dirty: true, write_blocked: false, lost: false });
+        self.dirty.push(index);
+        Ok(index)
     }
 
     /// Queues a SEND; [`flush`](Net::flush) writes it.
     ///
     /// # Errors
     /// The message does not fit the wire.
-    pub fn send(&mut self, no: ConnNo, message: &Outgoing<'_>) -> Result<(), EncodeError> {
-        self.queue(no).send(message)
+    pub fn send(&mut self, index: ConnIndex, message: &OutgoingMessage<'_>) -> Result<(), EncodeError> {
+        self.mark_dirty(index).send(message)
     }
 
     /// Queues a RECVACK; [`flush`](Net::flush) writes it.
     ///
     /// # Errors
     /// The sequence number does not fit the wire.
-    pub fn recv_ack(&mut self, no: ConnNo, recv: &Recv) -> Result<(), EncodeError> {
-        self.queue(no).recv_ack(recv)
+    pub fn recv_ack(&mut self, index: ConnIndex, recv: &Recv) -> Result<(), EncodeError> {
+        self.mark_dirty(index).recv_ack(recv)
     }
 
     /// A connection that has something to write with the next flush.
-    fn queue(&mut self, no: ConnNo) -> &mut Wire {
-        let conn = &mut self.conns[no];
+    fn mark_dirty(&mut self, index: ConnIndex) -> &mut Wire {
+        let conn = &mut self.conns[index];
         if !conn.dirty {
             conn.dirty = true;
-            self.dirty.push(no);
+            self.dirty.push(index);
         }
         &mut conn.wire
     }
 
     /// Writes what was queued, as far as the sockets take it; the rest goes out from [`poll`](Net::poll).
     pub fn flush(&mut self) {
-        self.ping();
+        self.send_due_pings();
         let mut dirty = std::mem::take(&mut self.dirty);
-        for no in dirty.drain(..) {
-            self.conns[no].dirty = false;
-            self.write(no);
+        for index in dirty.drain(..) {
+            self.conns[index].dirty = false;
+            self.write(index);
         }
         self.dirty = dirty;
     }
@@ -157,32 +163,32 @@ impl Net {
     ///
     /// # Errors
     /// The wait itself failed.
-    pub fn poll(&mut self, timeout: Duration, happened: &mut Vec<Happened>) -> io::Result<()> {
-        self.look()?;
+    pub fn poll(&mut self, timeout: Duration, events: &mut Vec<NetEvent>) -> io::Result<()> {
+        self.collect_ready()?;
         if self.ready.is_empty() && !timeout.is_zero() {
             // epoll rounds its timeout up to milliseconds, which the schedule would show.
             let timeout = Timespec { tv_sec: timeout.as_secs().cast_signed(), tv_nsec: timeout.subsec_nanos().into() };
             let mut fds = [PollFd::new(&self.epoll, PollFlags::IN)];
             match rustix::event::poll(&mut fds, Some(&timeout)) {
                 Ok(0) | Err(Errno::INTR) => return Ok(()),
-                Ok(_) => self.look()?,
+                Ok(_) => self.collect_ready()?,
                 Err(error) => return Err(error.into()),
             }
         }
         for i in 0..self.ready.len() {
-            let (no, flags) = (self.ready[i].data.u64() as usize, self.ready[i].flags);
+            let (index, flags) = (self.ready[i].data.u64() as usize, self.ready[i].flags);
             if flags.contains(EventFlags::OUT) {
-                self.write(no);
+                self.write(index);
             }
-            if flags.intersects(EventFlags::IN | EventFlags::HUP | EventFlags::ERR) && !self.conns[no].lost {
-                self.read(no, happened);
+            if flags.intersects(EventFlags::IN | EventFlags::HUP | EventFlags::ERR) && !self.conns[index].lost {
+                self.read(index, events);
             }
         }
         Ok(())
     }
 
     /// What is ready now.
-    fn look(&mut self) -> io::Result<()> {
+    fn collect_ready(&mut self) -> io::Result<()> {
         self.ready.clear();
         let now = Timespec::default();
         match epoll::wait(&self.epoll, spare_capacity(&mut self.ready), Some(&now)) {
@@ -191,37 +197,37 @@ impl Net {
         }
     }
 
-    fn read(&mut self, no: ConnNo, happened: &mut Vec<Happened>) {
-        let conn = &mut self.conns[no];
+    fn read(&mut self, index: ConnIndex, events: &mut Vec<NetEvent>) {
+        let conn = &mut self.conns[index];
         let read = conn.socket.read(&mut self.chunk);
         let at = Instant::now();
         let lost = match read {
             Ok(0) => Some("the server closed the connection".to_owned()),
             Ok(n) => {
                 self.bytes_in += n as u64;
-                take(&mut conn.wire, &self.chunk[..n], |event| {
-                    happened.push(Happened { conn: no, at, what: What::Event(event) });
+                decode_events(&mut conn.wire, &self.chunk[..n], |event| {
+                    events.push(NetEvent { conn: index, at, kind: NetEventKind::Event(event) });
                 })
                 .err()
-                .map(|fault| fault.to_string())
+                .map(|error| error.to_string())
             }
             Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => None,
             Err(e) => Some(format!("the connection broke: {e}")),
         };
-        if let Some(why) = lost {
+        if let Some(reason) = lost {
             conn.lost = true;
             let _ = epoll::delete(&self.epoll, &conn.socket);
             let _ = conn.socket.shutdown(std::net::Shutdown::Both);
-            happened.push(Happened { conn: no, at, what: What::Lost(why) });
-        } else if !conn.wire.out().is_empty() && !conn.dirty {
+            events.push(NetEvent { conn: index, at, kind: NetEventKind::Lost(reason) });
+        } else if !conn.wire.output_buffer().is_empty() && !conn.dirty {
             conn.dirty = true;
-            self.dirty.push(no);
+            self.dirty.push(index);
         }
     }
 
-    fn write(&mut self, no: ConnNo) {
-        let conn = &mut self.conns[no];
-        let out = conn.wire.out();
+    fn write(&mut self, index: ConnIndex) {
+        let conn = &mut self.conns[index];
+        let out = conn.wire.output_buffer();
         while !out.is_empty() && !conn.lost {
             match conn.socket.write(out) {
                 Ok(n) => {
@@ -238,26 +244,26 @@ impl Net {
                 Err(_) => out.clear(),
             }
         }
-        let waits = !out.is_empty() && !conn.lost;
-        if waits != conn.waits_to_write {
-            conn.waits_to_write = waits;
-            let flags = if waits { EventFlags::IN | EventFlags::OUT } else { EventFlags::IN };
-            let _ = epoll::modify(&self.epoll, &conn.socket, EventData::new_u64(no as u64), flags);
+        let blocked = !out.is_empty() && !conn.lost;
+        if blocked != conn.write_blocked {
+            conn.write_blocked = blocked;
+            let flags = if blocked { EventFlags::IN | EventFlags::OUT } else { EventFlags::IN };
+            let _ = epoll::modify(&self.epoll, &conn.socket, EventData::new_u64(index as u64), flags);
         }
     }
 
     /// Reads no more from a connection, whose window closes soon: what a client does that has gone to sleep.
-    pub fn stall(&mut self, no: ConnNo) {
-        let conn = &mut self.conns[no];
+    pub fn stall(&mut self, index: ConnIndex) {
+        let conn = &mut self.conns[index];
         let _ = epoll::delete(&self.epoll, &conn.socket);
         // What the kernel would hold for us is not the server's burden.
         let _ = socket2::SockRef::from(&conn.socket).set_recv_buffer_size(4096);
     }
 
     /// Whether the server has closed a connection that was stalled; throws away what it sent before.
-    pub fn is_closed(&mut self, no: ConnNo) -> bool {
+    pub fn is_closed(&mut self, index: ConnIndex) -> bool {
         loop {
-            match self.conns[no].socket.read(&mut self.chunk) {
+            match self.conns[index].socket.read(&mut self.chunk) {
                 Ok(0) => return true,
                 Ok(_) => {}
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
@@ -266,39 +272,39 @@ impl Net {
         }
     }
 
-    fn ping(&mut self) {
-        let (count, elapsed) = (self.conns.len() as u64, self.pings_from.elapsed());
-        if count == 0 || elapsed < PING_EVERY {
+    fn send_due_pings(&mut self) {
+        let (count, elapsed) = (self.conns.len() as u64, self.pings_start.elapsed());
+        if count == 0 || elapsed < PING_INTERVAL {
             return;
         }
         // The first round begins a minute after the start; after it, everyone once a minute.
-        let due = ((elapsed - PING_EVERY).as_secs_f64() / PING_EVERY.as_secs_f64() * count as f64) as u64;
-        while self.pinged < due {
-            let no = (self.pinged % count) as usize;
-            self.pinged += 1;
-            self.ping_one(no);
+        let due = ((elapsed - PING_INTERVAL).as_secs_f64() / PING_INTERVAL.as_secs_f64() * count as f64) as u64;
+        while self.pings_sent < due {
+            let index = (self.pings_sent % count) as usize;
+            self.pings_sent += 1;
+            self.ping_one(index);
         }
     }
 
     /// Pings every connection; [`flush`](Net::flush) writes.
     pub fn ping_all(&mut self) {
-        for no in 0..self.conns.len() {
-            self.ping_one(no);
+        for index in 0..self.conns.len() {
+            self.ping_one(index);
         }
     }
 
-    fn ping_one(&mut self, no: ConnNo) {
-        if self.conns[no].wire.session().is_open() && !self.conns[no].lost {
-            self.queue(no).ping();
+    fn ping_one(&mut self, index: ConnIndex) {
+        if self.conns[index].wire.session().is_open() && !self.conns[index].lost {
+            self.mark_dirty(index).ping();
         }
     }
 }
 
 /// Hands received bytes to the connection and its events to `push`.
-fn take(wire: &mut Wire, bytes: &[u8], mut push: impl FnMut(Event)) -> Result<(), WireFault> {
+fn decode_events(wire: &mut Wire, bytes: &[u8], mut on_event: impl FnMut(Event)) -> Result<(), WireError> {
     wire.feed(bytes);
     while let Some(event) = wire.poll()? {
-        push(event);
+        on_event(event);
     }
     Ok(())
 }

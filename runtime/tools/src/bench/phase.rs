@@ -10,23 +10,23 @@ pub type Latency = Histogram<u64>;
 
 /// An empty one: 1 µs to 10 minutes, 3 digits.
 #[must_use]
-pub fn latency() -> Latency {
+pub fn new_latency() -> Latency {
     Histogram::new_with_bounds(1, 600_000_000, 3).expect("valid bounds")
 }
 
 /// What one phase of constant rate showed. Counts and latencies are those of messages due in the measured window.
 #[derive(Clone, Debug)]
-pub struct Phase {
+pub struct PhaseStats {
     /// Messages due per second.
     pub rate: f64,
     /// Length of the window in seconds.
     pub seconds: f64,
     pub sent: u64,
     /// Deliveries owed for them: one for each message and receiver.
-    pub owed: u64,
+    pub deliveries_expected: u64,
     /// Acks and deliveries that arrived within the window.
-    pub acked_in_time: u64,
-    pub delivered_in_time: u64,
+    pub acked_in_window: u64,
+    pub delivered_in_window: u64,
     pub accepted: u64,
     pub delivered: u64,
     pub refused: BTreeMap<ReasonCode, u64>,
@@ -36,58 +36,58 @@ pub struct Phase {
     /// program; µs.
     pub ack: Latency,
     pub recv: Latency,
-    pub last: Latency,
-    pub lag: Latency,
+    pub last_recv: Latency,
+    pub send_lag: Latency,
     /// Processor seconds used within the window.
     pub server_cpu: Option<f64>,
-    pub own_cpu: f64,
+    pub generator_cpu: f64,
     /// Why it was ended early.
-    pub aborted: Option<String>,
+    pub abort_reason: Option<String>,
 }
 
-impl Phase {
+impl PhaseStats {
     /// Nothing seen yet.
     #[must_use]
-    pub fn new(rate: f64, seconds: f64) -> Phase {
-        Phase {
+    pub fn new(rate: f64, seconds: f64) -> PhaseStats {
+        PhaseStats {
             rate,
             seconds,
             sent: 0,
-            owed: 0,
-            acked_in_time: 0,
-            delivered_in_time: 0,
+            deliveries_expected: 0,
+            acked_in_window: 0,
+            delivered_in_window: 0,
             accepted: 0,
             delivered: 0,
             refused: BTreeMap::new(),
             retries: 0,
-            ack: latency(),
-            recv: latency(),
-            last: latency(),
-            lag: latency(),
+            ack: new_latency(),
+            recv: new_latency(),
+            last_recv: new_latency(),
+            send_lag: new_latency(),
             server_cpu: None,
-            own_cpu: 0.0,
-            aborted: None,
+            generator_cpu: 0.0,
+            abort_reason: None,
         }
     }
 
     /// Share of a processor that this program used.
     #[must_use]
-    pub fn own_share(&self) -> f64 {
-        self.own_cpu / self.seconds
+    pub fn generator_cpu_share(&self) -> f64 {
+        self.generator_cpu / self.seconds
     }
 
     /// Receivers of each message, on average.
     #[must_use]
     pub fn fan_out(&self) -> f64 {
-        self.owed as f64 / self.sent.max(1) as f64
+        self.deliveries_expected as f64 / self.sent.max(1) as f64
     }
 }
 
 /// The state once a second, for the progress line.
 #[derive(Clone, Copy, Debug)]
-pub struct Tick {
+pub struct ProgressTick {
     pub second: u64,
-    pub warming: bool,
+    pub warming_up: bool,
     pub sent: u64,
     pub acked: u64,
     pub delivered: u64,

@@ -2,7 +2,7 @@
 
 use wukong_proto::Text;
 
-use super::net::ConnNo;
+use super::net::ConnIndex;
 use super::target::Target;
 
 const PERSON: u8 = 1;
@@ -12,16 +12,16 @@ const INFO: u8 = 6;
 
 /// A channel of a run: connections that write to it by turns, and others that receive and never write.
 #[derive(Clone, Debug)]
-pub struct Room {
+pub struct ChannelSpec {
     /// What a SEND names: the uid of the receiver, or the id of the group.
-    pub to: Text,
+    pub send_channel_id: Text,
     /// What a RECV names.
-    pub seen_as: Text,
+    pub recv_channel_id: Text,
     /// The channel type.
-    pub kind: u8,
-    pub senders: Vec<ConnNo>,
+    pub channel_type: u8,
+    pub senders: Vec<ConnIndex>,
     /// No connection receives from two channels.
-    pub receivers: Vec<ConnNo>,
+    pub receivers: Vec<ConnIndex>,
     /// Who may read the channel back.
     pub reader: Text,
 }
@@ -32,42 +32,57 @@ pub struct Room {
 pub struct Plan {
     /// The user of each connection.
     pub uids: Vec<String>,
-    pub rooms: Vec<Room>,
+    pub channels: Vec<ChannelSpec>,
 }
 
-impl Room {
-    fn of_group(id: &str, kind: u8, senders: Vec<usize>, receivers: Vec<usize>, reader: &str) -> Room {
-        Room { to: id.into(), seen_as: id.into(), kind, senders, receivers, reader: reader.into() }
+impl ChannelSpec {
+    fn group(id: &str, channel_type: u8, senders: Vec<usize>, receivers: Vec<usize>, reader: &str) -> ChannelSpec {
+        ChannelSpec {
+            send_channel_id: id.into(),
+            recv_channel_id: id.into(),
+            channel_type,
+            senders,
+            receivers,
+            reader: reader.into(),
+        }
     }
 
-    fn of_pair([from, to]: [&str; 2], sender: usize, receivers: Vec<usize>) -> Room {
+    fn pair([from, to]: [&str; 2], sender: usize, receivers: Vec<usize>) -> ChannelSpec {
         let from = Text::from(from);
-        Room { to: to.into(), seen_as: from.clone(), kind: PERSON, senders: vec![sender], receivers, reader: from }
+        ChannelSpec {
+            send_channel_id: to.into(),
+            recv_channel_id: from.clone(),
+            channel_type: PERSON,
+            senders: vec![sender],
+            receivers,
+            reader: from,
+        }
     }
 }
 
 /// `pairs`: connection 2i writes to connection 2i + 1.
 #[must_use]
-pub fn pairs(run: &str, count: usize) -> Plan {
-    let uids: Vec<String> = (0..count).flat_map(|i| [format!("w{run}a{i:05}"), format!("w{run}b{i:05}")]).collect();
-    let room = |i: usize| Room::of_pair([&uids[2 * i], &uids[2 * i + 1]], 2 * i, vec![2 * i + 1]);
-    let rooms = (0..count).map(room).collect();
-    Plan { uids, rooms }
+pub fn pairs(run_id: &str, count: usize) -> Plan {
+    let uids: Vec<String> =
+        (0..count).flat_map(|i| [format!("w{run_id}a{i:05}"), format!("w{run_id}b{i:05}")]).collect();
+    let spec = |i: usize| ChannelSpec::pair([&uids[2 * i], &uids[2 * i + 1]], 2 * i, vec![2 * i + 1]);
+    let channels = (0..count).map(spec).collect();
+    Plan { uids, channels }
 }
 
 /// `hot-channel`: `senders` who are no members write to one channel with `receivers` members.
 ///
 /// # Errors
 /// The API is not there, or refuses.
-pub fn hot(target: &Target, run: &str, senders: usize, receivers: usize) -> Result<Plan, String> {
-    let uid = |i: usize| format!("h{run}{}{i:05}", if i < senders { 's' } else { 'r' });
+pub fn hot_channel(target: &Target, run_id: &str, senders: usize, receivers: usize) -> Result<Plan, String> {
+    let uid = |i: usize| format!("h{run_id}{}{i:05}", if i < senders { 's' } else { 'r' });
     let uids: Vec<String> = (0..senders + receivers).map(uid).collect();
-    let id = format!("h{run}hot");
+    let id = format!("h{run_id}hot");
     let members = uids[senders..].iter().map(String::as_str).collect();
-    target.make_groups(&[(id.clone(), INFO, members)])?;
-    let all = (0..senders).collect();
-    let room = Room::of_group(&id, INFO, all, (senders..senders + receivers).collect(), &uids[senders]);
-    Ok(Plan { uids, rooms: vec![room] })
+    target.create_groups(&[(id.clone(), INFO, members)])?;
+    let sender_conns = (0..senders).collect();
+    let spec = ChannelSpec::group(&id, INFO, sender_conns, (senders..senders + receivers).collect(), &uids[senders]);
+    Ok(Plan { uids, channels: vec![spec] })
 }
 
 /// `many-channels`: `groups` of `members` each; of each group one member is connected and receives, another one writes (the same
@@ -75,35 +90,44 @@ pub fn hot(target: &Target, run: &str, senders: usize, receivers: usize) -> Resu
 ///
 /// # Errors
 /// The API is not there, or refuses.
-pub fn many(target: &Target, run: &str, groups: usize, members: usize, senders: usize) -> Result<Plan, String> {
-    let uid = |i: usize| if i < senders { format!("m{run}s{i:05}") } else { format!("m{run}r{:05}", i - senders) };
+pub fn many_channels(
+    target: &Target,
+    run_id: &str,
+    groups: usize,
+    members: usize,
+    senders: usize,
+) -> Result<Plan, String> {
+    let uid =
+        |i: usize| if i < senders { format!("m{run_id}s{i:05}") } else { format!("m{run_id}r{:05}", i - senders) };
     let uids: Vec<String> = (0..senders + groups).map(uid).collect();
-    let away: Vec<String> = (0..groups * members.saturating_sub(2)).map(|i| format!("m{run}o{i:06}")).collect();
-    let ids: Vec<String> = (0..groups).map(|g| format!("m{run}g{g:05}")).collect();
-    let each = members.saturating_sub(2);
+    let offline_uids: Vec<String> =
+        (0..groups * members.saturating_sub(2)).map(|i| format!("m{run_id}o{i:06}")).collect();
+    let ids: Vec<String> = (0..groups).map(|g| format!("m{run_id}g{g:05}")).collect();
+    let offline_per_group = members.saturating_sub(2);
     let group = |(g, id): (usize, &String)| {
-        let absent = away[g * each..(g + 1) * each].iter();
-        let there = [&uids[g % senders], &uids[senders + g]];
-        (id.clone(), GROUP, there.into_iter().chain(absent).map(String::as_str).collect())
+        let offline_members = offline_uids[g * offline_per_group..(g + 1) * offline_per_group].iter();
+        let online_members = [&uids[g % senders], &uids[senders + g]];
+        (id.clone(), GROUP, online_members.into_iter().chain(offline_members).map(String::as_str).collect())
     };
-    let made: Vec<(String, u8, Vec<&str>)> = ids.iter().enumerate().map(group).collect();
-    target.make_groups(&made)?;
-    let room =
-        |(g, id): (usize, &String)| Room::of_group(id, GROUP, vec![g % senders], vec![senders + g], &uids[senders + g]);
-    let rooms = ids.iter().enumerate().map(room).collect();
-    Ok(Plan { uids, rooms })
+    let new_groups: Vec<(String, u8, Vec<&str>)> = ids.iter().enumerate().map(group).collect();
+    target.create_groups(&new_groups)?;
+    let spec = |(g, id): (usize, &String)| {
+        ChannelSpec::group(id, GROUP, vec![g % senders], vec![senders + g], &uids[senders + g])
+    };
+    let channels = ids.iter().enumerate().map(spec).collect();
+    Ok(Plan { uids, channels })
 }
 
 /// `fan-out`: connection 0 writes to a group in which `receivers` others are connected.
 ///
 /// # Errors
 /// The API is not there, or refuses.
-pub fn fan_out(target: &Target, run: &str, receivers: usize) -> Result<Plan, String> {
-    let uids: Vec<String> = (0..=receivers).map(|i| format!("f{run}u{i:06}")).collect();
-    let id = format!("f{run}g");
-    target.make_groups(&[(id.clone(), GROUP, uids.iter().map(String::as_str).collect())])?;
-    let room = Room::of_group(&id, GROUP, vec![0], (1..=receivers).collect(), &uids[0]);
-    Ok(Plan { uids, rooms: vec![room] })
+pub fn fan_out(target: &Target, run_id: &str, receivers: usize) -> Result<Plan, String> {
+    let uids: Vec<String> = (0..=receivers).map(|i| format!("f{run_id}u{i:06}")).collect();
+    let id = format!("f{run_id}g");
+    target.create_groups(&[(id.clone(), GROUP, uids.iter().map(String::as_str).collect())])?;
+    let spec = ChannelSpec::group(&id, GROUP, vec![0], (1..=receivers).collect(), &uids[0]);
+    Ok(Plan { uids, channels: vec![spec] })
 }
 
 /// `offline-sync`: half of the conversations of `reader`, who is away, are with persons, half are groups; each of half as many
@@ -111,27 +135,29 @@ pub fn fan_out(target: &Target, run: &str, receivers: usize) -> Result<Plan, Str
 ///
 /// # Errors
 /// The API is not there, or refuses.
-pub fn offline(target: &Target, run: &str, reader: &str, conversations: usize) -> Result<Plan, String> {
-    let uids: Vec<String> = (0..conversations.div_ceil(2)).map(|i| format!("o{run}u{i:05}")).collect();
-    let ids: Vec<String> = (0..conversations / 2).map(|g| format!("o{run}g{g:05}")).collect();
+pub fn offline_sync(target: &Target, run_id: &str, reader: &str, conversations: usize) -> Result<Plan, String> {
+    let uids: Vec<String> = (0..conversations.div_ceil(2)).map(|i| format!("o{run_id}u{i:05}")).collect();
+    let ids: Vec<String> = (0..conversations / 2).map(|g| format!("o{run_id}g{g:05}")).collect();
     let group = |(id, uid): (&String, &'_ String)| (id.clone(), [reader.to_owned(), uid.clone()]);
     let members: Vec<(String, [String; 2])> = ids.iter().zip(&uids).map(group).collect();
-    let made: Vec<(String, u8, Vec<&str>)> =
-        members.iter().map(|(id, two)| (id.clone(), GROUP, two.iter().map(String::as_str).collect())).collect();
-    target.make_groups(&made)?;
+    let new_groups: Vec<(String, u8, Vec<&str>)> =
+        members.iter().map(|(id, pair)| (id.clone(), GROUP, pair.iter().map(String::as_str).collect())).collect();
+    target.create_groups(&new_groups)?;
     // A writer's rooms come in ascending order: first all persons, then all groups.
-    let person =
-        |(i, uid): (usize, &String)| Room { reader: reader.into(), ..Room::of_pair([uid, reader], i, Vec::new()) };
-    let group = |(i, id): (usize, &String)| Room::of_group(id, GROUP, vec![i], Vec::new(), reader);
-    let rooms = uids.iter().enumerate().map(person).chain(ids.iter().enumerate().map(group)).collect();
-    Ok(Plan { uids, rooms })
+    let person = |(i, uid): (usize, &String)| ChannelSpec {
+        reader: reader.into(),
+        ..ChannelSpec::pair([uid, reader], i, Vec::new())
+    };
+    let group = |(i, id): (usize, &String)| ChannelSpec::group(id, GROUP, vec![i], Vec::new(), reader);
+    let channels = uids.iter().enumerate().map(person).chain(ids.iter().enumerate().map(group)).collect();
+    Ok(Plan { uids, channels })
 }
 
 /// `restart`: `count` users write to one person each, who is away.
 #[must_use]
-pub fn lonely(run: &str, count: usize) -> Plan {
-    let uids: Vec<String> = (0..count).map(|i| format!("l{run}a{i:05}")).collect();
-    let room = |(i, uid): (usize, &String)| Room::of_pair([uid, &format!("l{run}b{i:05}")], i, Vec::new());
-    let rooms = uids.iter().enumerate().map(room).collect();
-    Plan { uids, rooms }
+pub fn offline_pairs(run_id: &str, count: usize) -> Plan {
+    let uids: Vec<String> = (0..count).map(|i| format!("l{run_id}a{i:05}")).collect();
+    let spec = |(i, uid): (usize, &String)| ChannelSpec::pair([uid, &format!("l{run_id}b{i:05}")], i, Vec::new());
+    let channels = uids.iter().enumerate().map(spec).collect();
+    Plan { uids, channels }
 }

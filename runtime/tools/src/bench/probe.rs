@@ -10,16 +10,16 @@ use serde_json::{Value, json};
 
 /// Microseconds at the median and the 99th percentile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Spread {
+pub struct Percentiles {
     pub p50: u64,
     pub p99: u64,
 }
 
-impl Spread {
-    fn of(mut samples: Vec<Duration>) -> Spread {
+impl Percentiles {
+    fn from_samples(mut samples: Vec<Duration>) -> Percentiles {
         samples.sort_unstable();
-        let at = |share: f64| samples[((samples.len() - 1) as f64 * share) as usize].as_micros() as u64;
-        Spread { p50: at(0.5), p99: at(0.99) }
+        let at = |quantile: f64| samples[((samples.len() - 1) as f64 * quantile) as usize].as_micros() as u64;
+        Percentiles { p50: at(0.5), p99: at(0.99) }
     }
 
     /// As JSON.
@@ -33,49 +33,49 @@ impl Spread {
 ///
 /// # Errors
 /// The file cannot be written.
-pub fn sync_cost(dir: &Path) -> io::Result<Spread> {
+pub fn measure_sync(dir: &Path) -> io::Result<Percentiles> {
     let path = dir.join("sync-probe");
     let mut file = File::create(&path)?;
-    let (block, begin, mut samples) = ([0xA5; 4096], Instant::now(), Vec::new());
-    while samples.len() < 1000 && begin.elapsed() < Duration::from_secs(2) {
+    let (block, probe_start, mut samples) = ([0xA5; 4096], Instant::now(), Vec::new());
+    while samples.len() < 1000 && probe_start.elapsed() < Duration::from_secs(2) {
         file.write_all(&block)?;
         let start = Instant::now();
         file.sync_data()?;
         samples.push(start.elapsed());
     }
     fs::remove_file(path)?;
-    Ok(Spread::of(samples))
+    Ok(Percentiles::from_samples(samples))
 }
 
 /// A round trip of 256 bytes between two threads over loopback.
 ///
 /// # Errors
 /// There is no loopback.
-pub fn round_trip() -> io::Result<Spread> {
+pub fn measure_round_trip() -> io::Result<Percentiles> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
-    let mut near = TcpStream::connect(listener.local_addr()?)?;
-    let (mut far, _) = listener.accept()?;
-    near.set_nodelay(true)?;
-    far.set_nodelay(true)?;
+    let mut client = TcpStream::connect(listener.local_addr()?)?;
+    let (mut server, _) = listener.accept()?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
     let echo = std::thread::spawn(move || {
         let mut block = [0; 256];
-        while far.read_exact(&mut block).is_ok() && far.write_all(&block).is_ok() {}
+        while server.read_exact(&mut block).is_ok() && server.write_all(&block).is_ok() {}
     });
     let (mut block, mut samples) = ([0; 256], Vec::new());
     for _ in 0..2000 {
         let start = Instant::now();
-        near.write_all(&block)?;
-        near.read_exact(&mut block)?;
+        client.write_all(&block)?;
+        client.read_exact(&mut block)?;
         samples.push(start.elapsed());
     }
-    drop(near);
+    drop(client);
     let _ = echo.join();
-    Ok(Spread::of(samples))
+    Ok(Percentiles::from_samples(samples))
 }
 
 /// Processor, kernel, and how busy the machine was with other work.
 #[must_use]
-pub fn machine() -> Value {
+pub fn host_info() -> Value {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let cpuinfo = read("/proc/cpuinfo");
     let model =
@@ -112,12 +112,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn probes_measure_something() {
-        let trip = round_trip().unwrap();
-        assert!(trip.p50 <= trip.p99 && trip.p99 > 0);
+    fn probes_return_valid_measurements() {
+        let round_trip = measure_round_trip().unwrap();
+        assert!(round_trip.p50 <= round_trip.p99 && round_trip.p99 > 0);
         assert_ne!(file_system(Path::new("/")), "?");
-        assert_ne!(machine()["processors"], 0);
-        let spread = Spread::of((1..=100).map(Duration::from_micros).collect());
-        assert_eq!(spread, Spread { p50: 50, p99: 99 });
+        assert_ne!(host_info()["processors"], 0);
+        let percentiles = Percentiles::from_samples((1..=100).map(Duration::from_micros).collect());
+        assert_eq!(percentiles, Percentiles { p50: 50, p99: 99 });
     }
 }

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use hdrhistogram::Histogram;
 use serde_json::{Map, Value, json};
 
-use super::check::Flaws;
-use super::phase::Phase;
+use super::check::Violations;
+use super::phase::PhaseStats;
 use super::server::Process;
 
 /// Above this share of a processor the generator itself may be what is measured.
-pub const OWN_SHARE_MAX: f64 = 0.8;
+pub const GENERATOR_CPU_SHARE_MAX: f64 = 0.8;
 
 /// What a figure is compared with.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Target {
+pub enum Threshold {
     AtMost(f64),
     AtLeast(f64),
 }
@@ -25,10 +25,10 @@ pub struct Report {
     json: Map<String, Value>,
     rows: Vec<(String, String)>,
     notes: Vec<String>,
-    flaws: BTreeMap<String, u64>,
+    violations: BTreeMap<String, u64>,
     examples: Vec<String>,
     /// Figures are told beside violations.
-    pub tolerates: bool,
+    pub tolerate_violations: bool,
 }
 
 impl Report {
@@ -46,33 +46,33 @@ impl Report {
     }
 
     /// Adds a line of the human form.
-    pub fn row(&mut self, label: &str, text: impl Into<String>) {
+    pub fn add_row(&mut self, label: &str, text: impl Into<String>) {
         self.rows.push((label.to_owned(), text.into()));
     }
 
     /// Adds a remark that whoever quotes the figures should quote too.
-    pub fn note(&mut self, text: impl Into<String>) {
+    pub fn add_note(&mut self, text: impl Into<String>) {
         self.notes.push(text.into());
     }
 
     /// Adds a line on the resident memory of the server's process; returns it in bytes.
-    pub fn memory(&mut self, process: Option<Process>) -> Option<u64> {
+    pub fn add_memory(&mut self, process: Option<Process>) -> Option<u64> {
         let bytes = process?.resident_bytes().ok()?;
-        self.row("server memory", format!("{:.1} MiB resident at the end", mib(bytes)));
+        self.add_row("server memory", format!("{:.1} MiB resident at the end", mib(bytes)));
         Some(bytes)
     }
 
     /// Adds a line that holds a figure against its target, for the parameters of which the run was made.
-    pub fn target(&mut self, what: &str, figure: f64, target: Target, unit: &str) {
-        let (met, words, bound) = match target {
-            Target::AtMost(most) => (figure <= most, "at most", most),
-            Target::AtLeast(least) => (figure >= least, "at least", least),
+    pub fn add_target(&mut self, name: &str, value: f64, target: Threshold, unit: &str) {
+        let (met, comparison, bound) = match target {
+            Threshold::AtMost(max) => (value <= max, "at most", max),
+            Threshold::AtLeast(min) => (value >= min, "at least", min),
         };
         let verdict = if met { "met" } else { "MISSED" };
-        let figure_text = format!("{figure:.*}", if figure < 100.0 { 2 } else { 0 });
-        self.row("target", format!("{what}: {figure_text} {unit}, {words} {bound} {unit}: {verdict}"));
+        let value_text = format!("{value:.*}", if value < 100.0 { 2 } else { 0 });
+        self.add_row("target", format!("{name}: {value_text} {unit}, {comparison} {bound} {unit}: {verdict}"));
         let entry =
-            json!({ "what": what, "figure": figure, "unit": unit, "bound": words, "target": bound, "met": met });
+            json!({ "what": name, "figure": value, "unit": unit, "bound": comparison, "target": bound, "met": met });
         match self.json.entry("targets").or_insert_with(|| json!([])) {
             Value::Array(targets) => targets.push(entry),
             _ => unreachable!("only this function makes it"),
@@ -80,133 +80,137 @@ impl Report {
     }
 
     /// Adds a violation: the run has failed.
-    pub fn flaw(&mut self, kind: &str, count: u64, example: String) {
-        *self.flaws.entry(kind.to_owned()).or_default() += count;
+    pub fn add_violation(&mut self, kind: &str, count: u64, example: String) {
+        *self.violations.entry(kind.to_owned()).or_default() += count;
         if self.examples.len() < 12 {
             self.examples.push(format!("{kind}: {example}"));
         }
     }
 
     /// Adds all violations of `flaws`.
-    pub fn flaws(&mut self, flaws: &Flaws) {
-        for (kind, count) in flaws.counts() {
-            *self.flaws.entry((*kind).to_owned()).or_default() += count;
+    pub fn add_violations(&mut self, violations: &Violations) {
+        for (kind, count) in violations.counts() {
+            *self.violations.entry((*kind).to_owned()).or_default() += count;
         }
-        self.examples.extend(flaws.examples().iter().cloned());
+        self.examples.extend(violations.examples().iter().cloned());
     }
 
     /// Whether the run found a violation.
     #[must_use]
-    pub fn failed(&self) -> bool {
-        !self.flaws.is_empty()
+    pub fn has_failed(&self) -> bool {
+        !self.violations.is_empty()
     }
 
     /// Adds the lines of a phase of constant rate; returns its figures as JSON.
-    pub fn phase(&mut self, phase: &Phase) -> Value {
+    pub fn add_phase(&mut self, phase: &PhaseStats) -> Value {
         let per_second = |count: u64| count as f64 / phase.seconds;
-        self.row(
+        self.add_row(
             "rate",
             format!(
                 "{:.0}/s due, {:.0}/s acked, {:.0}/s delivered, over {:.0} s",
                 phase.rate,
-                per_second(phase.acked_in_time),
-                per_second(phase.delivered_in_time),
+                per_second(phase.acked_in_window),
+                per_second(phase.delivered_in_window),
                 phase.seconds
             ),
         );
-        self.row("SENDACK", latency_row(&phase.ack));
-        self.row("RECV", latency_row(&phase.recv));
+        self.add_row("SENDACK", latency_row(&phase.ack));
+        self.add_row("RECV", latency_row(&phase.recv));
         let fan_out = phase.fan_out();
         if fan_out > 1.5 {
-            self.row("last RECV", format!("{} (of {fan_out:.0} for each message)", latency_row(&phase.last)));
+            self.add_row("last RECV", format!("{} (of {fan_out:.0} for each message)", latency_row(&phase.last_recv)));
         }
-        let millions = phase.acked_in_time as f64 / 1e6;
+        let millions = phase.acked_in_window as f64 / 1e6;
         let cost = phase.server_cpu.filter(|_| millions > 0.0).map(|cpu| cpu / millions);
         if let (Some(cpu), Some(cost)) = (phase.server_cpu, cost) {
             let share = cpu * 100.0 / phase.seconds;
-            self.row("server processor", format!("{cost:.1} s per million messages, {share:.0} % of one"));
+            self.add_row("server processor", format!("{cost:.1} s per million messages, {share:.0} % of one"));
             if fan_out > 1.5 {
-                self.row("", format!("{:.1} s per million deliveries", cost / fan_out));
+                self.add_row("", format!("{:.1} s per million deliveries", cost / fan_out));
             }
         }
-        let own = phase.own_share();
-        self.row(
+        let generator_share = phase.generator_cpu_share();
+        self.add_row(
             "generator",
-            format!("{:.0} % of a processor; messages left {} late", own * 100.0, latency_row(&phase.lag)),
+            format!(
+                "{:.0} % of a processor; messages left {} late",
+                generator_share * 100.0,
+                latency_row(&phase.send_lag)
+            ),
         );
-        if own > OWN_SHARE_MAX {
-            self.note(format!(
+        if generator_share > GENERATOR_CPU_SHARE_MAX {
+            self.add_note(format!(
                 "the generator used {:.0} % of a processor (more than {:.0} %): latencies include its own queue, and \
                  the highest rate is a lower bound",
-                own * 100.0,
-                OWN_SHARE_MAX * 100.0
+                generator_share * 100.0,
+                GENERATOR_CPU_SHARE_MAX * 100.0
             ));
         }
         let refused: u64 = phase.refused.values().sum();
         if refused > 0 {
-            let each: Vec<String> = phase.refused.iter().map(|(reason, n)| format!("{n} × {reason}")).collect();
-            self.note(format!("{refused} messages were refused ({}): not in the latencies", each.join(", ")));
+            let by_reason: Vec<String> = phase.refused.iter().map(|(reason, n)| format!("{n} × {reason}")).collect();
+            self.add_note(format!("{refused} messages were refused ({}): not in the latencies", by_reason.join(", ")));
         }
         if phase.retries > 0 {
-            self.note(format!("{} deliveries came again, marked as such", phase.retries));
+            self.add_note(format!("{} deliveries came again, marked as such", phase.retries));
         }
         json!({
             "rate_due": phase.rate, "seconds": phase.seconds,
-            "rate_acked": per_second(phase.acked_in_time), "rate_delivered": per_second(phase.delivered_in_time),
+            "rate_acked": per_second(phase.acked_in_window), "rate_delivered": per_second(phase.delivered_in_window),
             "sent": phase.sent, "accepted": phase.accepted, "delivered": phase.delivered,
             "refused": refused, "retries": phase.retries,
             "send_ack": latency_json(&phase.ack), "recv": latency_json(&phase.recv),
-            "last_recv": latency_json(&phase.last), "deliveries_per_message": fan_out, "lag": latency_json(&phase.lag),
+            "last_recv": latency_json(&phase.last_recv), "deliveries_per_message": fan_out, "lag": latency_json(&phase.send_lag),
             "server_cpu_seconds": phase.server_cpu, "server_cpu_seconds_per_million": cost,
-            "generator_cpu_share": own,
+            "generator_cpu_share": generator_share,
         })
     }
 
     /// Adds a line on what the server counted, per message; returns all of it as JSON.
-    pub fn counters(&mut self, added: &BTreeMap<String, f64>, messages: u64) -> Value {
-        let per = messages.max(1) as f64;
-        for (name, count) in added {
-            let told =
+    pub fn add_counters(&mut self, deltas: &BTreeMap<String, f64>, messages: u64) -> Value {
+        let divisor = messages.max(1) as f64;
+        for (name, count) in deltas {
+            let is_shown =
                 ["sync", "append", "wake", "persist", "socket", "mail", "load"].iter().any(|word| name.contains(word));
-            if told && name.ends_with("_total") {
-                let share = count / per;
-                let share = if share < 0.5 {
-                    format!("{:.1} per 1,000 messages", share * 1e3)
+            if is_shown && name.ends_with("_total") {
+                let per_message = count / divisor;
+                let per_message = if per_message < 0.5 {
+                    format!("{:.1} per 1,000 messages", per_message * 1e3)
                 } else {
-                    format!("{share:.2} per message")
+                    format!("{per_message:.2} per message")
                 };
-                self.row("", format!("{name}: {share}"));
+                self.add_row("", format!("{name}: {per_message}"));
             }
         }
-        json!({ "messages": messages, "added": added })
+        json!({ "messages": messages, "added": deltas })
     }
 
     /// The human form.
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = String::new();
-        if self.failed() {
-            text += if self.tolerates {
+        if self.has_failed() {
+            text += if self.tolerate_violations {
                 "WRONG: the figures below are those of a server that makes mistakes.\n"
             } else {
                 "FAILED: what the server did is wrong, so the run has no performance figure (--tolerate shows them).\n"
             };
-            for (kind, count) in &self.flaws {
+            for (kind, count) in &self.violations {
                 text += &format!("  {kind}: {count}\n");
             }
             text += "for example\n";
             for example in &self.examples {
                 text += &format!("  {example}\n");
             }
-            if !self.tolerates {
+            if !self.tolerate_violations {
                 return text;
             }
         }
         for (label, line) in &self.rows {
             text += &format!("{label:<17} {line}\n");
         }
-        for note in &self.notes {
-            text += &format!("note: {note}\n");
+        for add_note in &self.notes {
+            text += &format!("note: {add_note}\n");
         }
         text
     }
@@ -215,11 +219,11 @@ impl Report {
     #[must_use]
     pub fn json(&self) -> Value {
         let mut json = self.json.clone();
-        json.insert("verdict".into(), json!(if self.failed() { "failed" } else { "ok" }));
-        json.insert("flaws".into(), json!(self.flaws));
+        json.insert("verdict".into(), json!(if self.has_failed() { "failed" } else { "ok" }));
+        json.insert("flaws".into(), json!(self.violations));
         json.insert("flaw_examples".into(), json!(self.examples));
         json.insert("notes".into(), json!(self.notes));
-        if self.failed() && !self.tolerates {
+        if self.has_failed() && !self.tolerate_violations {
             json.remove("figures");
             json.remove("targets");
         }
@@ -256,26 +260,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failed_run_tells_no_figure() {
+    fn failed_run_reports_no_results() {
         let mut report = Report::new("pairs");
-        report.row("rate", "1000000/s");
+        report.add_row("rate", "1000000/s");
         report.set("figures", json!({ "rate": 1_000_000 }));
         assert!(report.text().contains("1000000/s") && report.json()["verdict"] == "ok");
-        report.flaw("gap", 2, "a to b: seq 3 after 1".into());
-        assert!(report.failed() && report.text().starts_with("FAILED") && !report.text().contains("1000000"));
+        report.add_violation("gap", 2, "a to b: seq 3 after 1".into());
+        assert!(report.has_failed() && report.text().starts_with("FAILED") && !report.text().contains("1000000"));
         assert!(report.text().contains("  gap: 2\n"));
         let json = report.json();
         assert!(json["figures"].is_null() && json["verdict"] == "failed" && json["flaws"]["gap"] == 2);
-        report.tolerates = true;
+        report.tolerate_violations = true;
         assert!(report.text().contains("  gap: 2\n") && report.text().contains("1000000/s"));
         assert!(report.json()["figures"].is_object() && report.json()["verdict"] == "failed");
     }
 
     #[test]
-    fn figures_are_held_against_targets() {
+    fn results_are_compared_with_targets() {
         let mut report = Report::new("pairs");
-        report.target("P99", 9.876, Target::AtMost(10.0), "ms");
-        report.target("rate", 39_999.0, Target::AtLeast(40_000.0), "/s");
+        report.add_target("P99", 9.876, Threshold::AtMost(10.0), "ms");
+        report.add_target("rate", 39_999.0, Threshold::AtLeast(40_000.0), "/s");
         let text = report.text();
         assert!(text.contains("P99: 9.88 ms, at most 10 ms: met"), "{text}");
         assert!(text.contains("rate: 39999 /s, at least 40000 /s: MISSED"), "{text}");
@@ -283,19 +287,19 @@ mod tests {
             (&report.json()["targets"][0]["met"], &report.json()["targets"][1]["met"]),
             (&json!(true), &json!(false))
         );
-        report.flaw("gap", 1, String::new());
+        report.add_violation("gap", 1, String::new());
         assert!(report.json()["targets"].is_null() && !report.text().contains("P99"));
     }
 
     #[test]
-    fn counters_per_message() {
+    fn counters_are_reported_per_message() {
         let mut report = Report::new("pairs");
-        let added = BTreeMap::from([
+        let deltas = BTreeMap::from([
             ("wukongim_wal_syncs_total".to_owned(), 5.0),
             ("wukongim_appends_total".to_owned(), 1000.0),
             ("wukongim_other_total".to_owned(), 1000.0),
         ]);
-        assert_eq!(report.counters(&added, 1000)["added"]["wukongim_other_total"], 1000.0);
+        assert_eq!(report.add_counters(&deltas, 1000)["added"]["wukongim_other_total"], 1000.0);
         let text = report.text();
         assert!(text.contains("wukongim_wal_syncs_total: 5.0 per 1,000 messages"));
         assert!(text.contains("wukongim_appends_total: 1.00 per message") && !text.contains("other"));

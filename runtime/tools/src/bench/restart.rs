@@ -5,25 +5,25 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use wukong_client::Outgoing;
-use wukong_client::fresh::random;
+use wukong_client::OutgoingMessage;
+use wukong_client::sys::random;
 use wukong_proto::{Flags, ReasonCode, Text};
 
 use super::args::Args;
-use super::channels::Channels;
-use super::check::Flaws;
-use super::first_ack::ask;
-use super::message::Messages;
+use super::channels::ChannelLoad;
+use super::check::Violations;
+use super::first_ack::send_and_wait;
+use super::message::MessageFactory;
 use super::report::Report;
-use super::self_host::SelfHost;
+use super::self_host::LocalServer;
 use super::server::Process;
 use super::target::Target;
-use super::verify::{Expected, verify, verify_ends};
-use super::{plan, targets};
+use super::verify::{ExpectedChannel, verify, verify_last_messages};
+use super::{plan, thresholds};
 
 /// What a filled store holds, written beside it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Manifest {
+struct StoreManifest {
     key: [u8; 16],
     channels: u64,
     messages: u64,
@@ -32,15 +32,15 @@ struct Manifest {
     probes: u64,
 }
 
-impl Manifest {
+impl StoreManifest {
     // A store that an earlier version filled is used again: the name is of that time.
-    const NAME: &'static str = "w10.json";
+    const FILE_NAME: &'static str = "w10.json";
 
-    fn read(dir: &Path) -> Option<Manifest> {
-        let json: Value = serde_json::from_slice(&fs::read(dir.join(Manifest::NAME)).ok()?).ok()?;
+    fn read(dir: &Path) -> Option<StoreManifest> {
+        let json: Value = serde_json::from_slice(&fs::read(dir.join(StoreManifest::FILE_NAME)).ok()?).ok()?;
         let key = u128::from_str_radix(json["key"].as_str()?, 16).ok()?.to_be_bytes();
         let number = |name: &str| json[name].as_u64();
-        Some(Manifest {
+        Some(StoreManifest {
             key,
             channels: number("channels")?,
             messages: number("messages")?,
@@ -50,7 +50,7 @@ impl Manifest {
     }
 
     fn write(&self, dir: &Path) -> Result<(), String> {
-        let path: PathBuf = dir.join(Manifest::NAME);
+        let path: PathBuf = dir.join(StoreManifest::FILE_NAME);
         let json = json!({
             "key": format!("{:032x}", u128::from_be_bytes(self.key)), "channels": self.channels,
             "messages": self.messages, "payload": self.payload, "probes": self.probes,
@@ -59,11 +59,11 @@ impl Manifest {
     }
 
     /// What every channel must hold: the messages were dealt out by turns.
-    fn expected(&self, messages: &Messages) -> Vec<Expected> {
-        let rooms = plan::lonely(&messages.run(), self.channels as usize).rooms;
+    fn expected(&self, messages: &MessageFactory) -> Vec<ExpectedChannel> {
+        let specs = plan::offline_pairs(&messages.run_id(), self.channels as usize).channels;
         let count =
             |index: u32| self.messages / self.channels + u64::from(u64::from(index) < self.messages % self.channels);
-        (0..).zip(&rooms).map(|(index, room)| Expected::written(index, room, count(index))).collect()
+        (0..).zip(&specs).map(|(index, spec)| ExpectedChannel::all_accepted(index, spec, count(index))).collect()
     }
 }
 
@@ -71,92 +71,99 @@ impl Manifest {
 ///
 /// # Errors
 /// No run took place.
-pub fn run(args: &Args, target: &Target, host: &mut SelfHost, own_cpu: Option<usize>) -> Result<Report, String> {
+pub fn run(args: &Args, target: &Target, host: &mut LocalServer, pin_cpu: Option<usize>) -> Result<Report, String> {
     let mut report = Report::new("restart");
-    let wanted = Manifest {
+    let requested = StoreManifest {
         key: random(),
         channels: args.channels() as u64,
         messages: args.messages(),
         payload: args.payload as u64,
         probes: 0,
     };
-    let mut manifest = match Manifest::read(host.dir()) {
-        Some(found) if (Manifest { key: wanted.key, probes: 0, ..found.clone() }) == wanted => found,
-        Some(found) => {
+    let mut manifest = match StoreManifest::read(host.dir()) {
+        Some(existing) if (StoreManifest { key: requested.key, probes: 0, ..existing.clone() }) == requested => {
+            existing
+        }
+        Some(existing) => {
             return Err(format!(
                 "the store holds {} messages of {} bytes in {} channels: use --messages, --payload and --channels to \
                  match, or another --store",
-                found.messages, found.payload, found.channels
+                existing.messages, existing.payload, existing.channels
             ));
         }
         None => {
-            fill(target, &wanted, &mut report)?;
-            wanted.write(host.dir())?;
-            wanted
+            fill(target, &requested, &mut report)?;
+            requested.write(host.dir())?;
+            requested
         }
     };
-    let messages = Messages::new(manifest.key);
+    let messages = MessageFactory::new(manifest.key);
     let expected = manifest.expected(&messages);
     report.set("accepted", json!(manifest.messages));
-    report.row("store", format!("{} messages, {} channels", manifest.messages, manifest.channels));
+    report.add_row("store", format!("{} messages, {} channels", manifest.messages, manifest.channels));
 
-    let prober = format!("l{}p", messages.run());
-    let token = target.set_tokens(std::slice::from_ref(&prober))?;
-    let (mut flaws, mut slowest, mut restarts) = (Flaws::default(), 0.0_f64, Vec::new());
+    let probe_uid = format!("l{}p", messages.run_id());
+    let token = target.set_tokens(std::slice::from_ref(&probe_uid))?;
+    let (mut violations, mut slowest, mut restarts) = (Violations::default(), 0.0_f64, Vec::new());
     // The channel that is asked exists before the first restart.
-    let mut asked = probe(target, &messages, &mut manifest, &prober, &token, &mut flaws)?;
+    let mut probe_acked = probe(target, &messages, &mut manifest, &probe_uid, &token, &mut violations)?;
     for no in 1..=args.repeat() {
         manifest.write(host.dir())?;
-        let begin = host.restart(args.kill, own_cpu)?;
-        let ready = begin.elapsed().as_secs_f64();
-        asked = asked && probe(target, &messages, &mut manifest, &prober, &token, &mut flaws)?;
-        let acked = begin.elapsed().as_secs_f64();
-        let resident = Process::of(host.pid()).and_then(|p| p.resident_bytes()).unwrap_or(0);
+        let launched_at = host.restart(args.kill, pin_cpu)?;
+        let ready = launched_at.elapsed().as_secs_f64();
+        probe_acked = probe_acked && probe(target, &messages, &mut manifest, &probe_uid, &token, &mut violations)?;
+        let acked = launched_at.elapsed().as_secs_f64();
+        let resident = Process::from_pid(host.pid()).and_then(|p| p.resident_bytes()).unwrap_or(0);
         eprintln!("restart {no}: ready after {ready:.3} s");
-        report.row(
+        report.add_row(
             &format!("restart {no}"),
             format!("ready after {ready:.3} s, first SENDACK after {acked:.3} s, {} MiB resident", resident >> 20),
         );
         slowest = slowest.max(ready);
         restarts.push(json!({ "ready_seconds": ready, "first_ack_seconds": acked, "resident_bytes": resident }));
-        verify_ends(target, &messages, &expected, &mut flaws)?;
+        verify_last_messages(target, &messages, &expected, &mut violations)?;
     }
     manifest.write(host.dir())?;
-    let how = if args.kill { "SIGKILL" } else { "SIGTERM" };
-    report.row("", format!("from the start of the process to /readyz; it was ended by {how}"));
-    if args.verify && flaws.is_empty() {
-        let found = verify(target, &messages, &expected, &mut flaws)?;
-        report.row("stored", format!("{found} messages read back, each accepted one once, no gap"));
+    let signal = if args.kill { "SIGKILL" } else { "SIGTERM" };
+    report.add_row("", format!("from the start of the process to /readyz; it was ended by {signal}"));
+    if args.verify && violations.is_empty() {
+        let message_count = verify(target, &messages, &expected, &mut violations)?;
+        report.add_row("stored", format!("{message_count} messages read back, each accepted one once, no gap"));
     }
     let written = report.json()["fill"].clone();
     report.set("figures", json!({ "restarts": restarts, "slowest_ready_seconds": slowest, "fill": written }));
-    targets::restart(&mut report, manifest.messages, slowest);
-    report.flaws(&flaws);
+    thresholds::check_restart(&mut report, manifest.messages, slowest);
+    report.add_violations(&violations);
     Ok(report)
 }
 
-fn fill(target: &Target, wanted: &Manifest, report: &mut Report) -> Result<(), String> {
-    let messages = Messages::new(wanted.key);
-    let plan = plan::lonely(&messages.run(), wanted.channels as usize);
-    let begin = Instant::now();
-    let mut channels = Channels::start(target, messages, plan, wanted.payload as usize)?;
-    let mut told = 0;
-    channels.write(wanted.messages - wanted.channels, &mut |sent| {
-        if sent >= told + wanted.messages / 20 {
-            told = sent;
-            eprintln!("{sent} of {} messages written, {:.0} s", wanted.messages, begin.elapsed().as_secs_f64());
+fn fill(target: &Target, requested: &StoreManifest, report: &mut Report) -> Result<(), String> {
+    let messages = MessageFactory::new(requested.key);
+    let plan = plan::offline_pairs(&messages.run_id(), requested.channels as usize);
+    let start = Instant::now();
+    let mut channels = ChannelLoad::start(target, messages, plan, requested.payload as usize)?;
+    let mut last_reported = 0;
+    channels.fill(requested.messages - requested.channels, &mut |sent| {
+        if sent >= last_reported + requested.messages / 20 {
+            last_reported = sent;
+            eprintln!("{sent} of {} messages written, {:.0} s", requested.messages, start.elapsed().as_secs_f64());
         }
     })?;
     let accepted = channels.accepted();
-    let (flaws, _) = channels.finish();
-    report.flaws(&flaws);
-    if accepted != wanted.messages || report.failed() {
-        return Err(format!("{accepted} of {} messages were accepted: {:?}", wanted.messages, flaws.examples()));
+    let (violations, _) = channels.finish();
+    report.add_violations(&violations);
+    if accepted != requested.messages || report.has_failed() {
+        return Err(format!(
+            "{accepted} of {} messages were accepted: {:?}",
+            requested.messages,
+            violations.examples()
+        ));
     }
-    let (seconds, written) = (begin.elapsed().as_secs_f64(), target.process.and_then(|p| p.written_bytes().ok()));
+    let (seconds, written) = (start.elapsed().as_secs_f64(), target.process.and_then(|p| p.written_bytes().ok()));
     let rate = accepted as f64 / seconds;
-    let each = written.map(|bytes| format!(", {} bytes written per message", bytes / accepted)).unwrap_or_default();
-    report.row("written", format!("{accepted} messages in {seconds:.0} s, {rate:.0}/s{each}"));
+    let per_message =
+        written.map(|bytes| format!(", {} bytes written per message", bytes / accepted)).unwrap_or_default();
+    report.add_row("written", format!("{accepted} messages in {seconds:.0} s, {rate:.0}/s{per_message}"));
     report.set("fill", json!({ "seconds": seconds, "written_bytes": written }));
     Ok(())
 }
@@ -164,36 +171,36 @@ fn fill(target: &Target, wanted: &Manifest, report: &mut Report) -> Result<(), S
 /// Logs one user in and sends one message; its seq must follow the one before the restart. False: no SENDACK came.
 fn probe(
     target: &Target,
-    messages: &Messages,
-    manifest: &mut Manifest,
+    messages: &MessageFactory,
+    manifest: &mut StoreManifest,
     uid: &String,
     token: &str,
-    flaws: &mut Flaws,
+    violations: &mut Violations,
 ) -> Result<bool, String> {
     let mut net = target.log_in(target.logins(std::slice::from_ref(uid), token))?;
     let (no, mut payload) = (manifest.probes, vec![0; manifest.payload as usize]);
     let index = manifest.channels as u32;
-    messages.payload(index, no, &mut payload);
-    let message = Outgoing {
+    messages.fill_payload(index, no, &mut payload);
+    let message = OutgoingMessage {
         client_seq: no as u32 + 1,
-        client_msg_no: &messages.name(index, no),
+        client_msg_no: &messages.client_msg_no(index, no),
         channel_id: &Text::from(format!("{uid}eer")),
         channel_type: 1,
         flags: Flags::RED_DOT,
         payload: &payload,
     };
-    match ask(&mut net, &message, Duration::from_secs(30))? {
+    match send_and_wait(&mut net, &message, Duration::from_secs(30))? {
         Some((ack, _)) if ack.reason == ReasonCode::SUCCESS && ack.message_seq == no + 1 => {
             manifest.probes += 1;
             Ok(true)
         }
         Some((ack, _)) => {
-            flaws.add("wrong SENDACK", || format!("message {no} of {uid}: {ack:?}, expected seq {}", no + 1));
+            violations.add("wrong SENDACK", || format!("message {no} of {uid}: {ack:?}, expected seq {}", no + 1));
             manifest.probes += 1;
             Ok(true)
         }
         None => {
-            flaws.add("no SENDACK", || format!("message {no} of {uid} after 30 s"));
+            violations.add("no SENDACK", || format!("message {no} of {uid} after 30 s"));
             Ok(false)
         }
     }
@@ -204,15 +211,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manifest_comes_back_and_says_what_is_stored() {
+    fn manifest_round_trips_and_gives_expected_counts() {
         let dir = std::env::temp_dir().join(format!("restart-{:x}", u64::from_be_bytes(random())));
         fs::create_dir(&dir).unwrap();
-        let manifest = Manifest { key: random(), channels: 3, messages: 10, payload: 64, probes: 2 };
-        assert_eq!(Manifest::read(&dir), None);
+        let manifest = StoreManifest { key: random(), channels: 3, messages: 10, payload: 64, probes: 2 };
+        assert_eq!(StoreManifest::read(&dir), None);
         manifest.write(&dir).unwrap();
-        assert_eq!(Manifest::read(&dir).as_ref(), Some(&manifest));
+        assert_eq!(StoreManifest::read(&dir).as_ref(), Some(&manifest));
         fs::remove_dir_all(&dir).unwrap();
-        let counts: Vec<u64> = manifest.expected(&Messages::new(manifest.key)).iter().map(Expected::accepted).collect();
+        let counts: Vec<u64> =
+            manifest.expected(&MessageFactory::new(manifest.key)).iter().map(ExpectedChannel::accepted).collect();
         assert_eq!(counts, [4, 3, 3]);
     }
 }

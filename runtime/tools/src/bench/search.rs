@@ -7,28 +7,28 @@ use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 use wukong_api::ids::channel_type::GROUP;
 use wukong_client::blocking::Api;
-use wukong_client::{Event, Outgoing};
+use wukong_client::{Event, OutgoingMessage};
 use wukong_proto::{Flags, ReasonCode, Text};
 
 use super::args::Args;
-use super::corpus::{Corpus, VOCABULARY, Word};
-use super::net::What;
-use super::phase::latency;
+use super::corpus::{Corpus, VOCABULARY_SIZE, Word};
+use super::net::NetEventKind;
+use super::phase::new_latency;
 use super::report::{Report, latency_json, latency_row};
 use super::target::Target;
-use wukong_client::search::{COUNTED, PAGE_DEFAULT, ROUTE, Status};
+use wukong_client::search::{MATCH_COUNT_MAX, PAGE_SIZE_DEFAULT, ROUTE, Status};
 
 const WRITER: &str = "writer";
 /// Who searches, and in how many of the groups they are.
 const READERS: [(&str, usize); 2] = [("few", 10), ("many", 500)];
 /// What they search for: the ranks of the words, and whether there are two.
 const QUERIES: [(&str, Range<usize>, bool); 3] =
-    [("common", 0..10, false), ("rare", 1_000..VOCABULARY, false), ("two", 0..100, true)];
+    [("common", 0..10, false), ("rare", 1_000..VOCABULARY_SIZE, false), ("two", 0..100, true)];
 /// Messages without a SENDACK.
-const WINDOW: u64 = 1_000;
+const UNACKED_MAX: u64 = 1_000;
 /// A server that makes no progress for so long is given up.
-const STALL_MAX: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(50);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Writes messages and waits for the index, has it rebuilt, and asks one query after the other.
 ///
@@ -37,53 +37,60 @@ const LOOK: Duration = Duration::from_millis(50);
 pub fn run(args: &Args, target: &Target) -> Result<Report, String> {
     let (api, count, groups) = (target.api("search")?, args.messages(), args.channels());
     let members = |no| READERS.iter().filter(|(_, groups)| no < *groups).map(|(uid, _)| *uid).chain([WRITER]).collect();
-    target.make_groups(&(0..groups).map(|no| (format!("g{no}"), GROUP, members(no))).collect::<Vec<_>>())?;
-    indexed(&api, 0)?;
+    target.create_groups(&(0..groups).map(|no| (format!("g{no}"), GROUP, members(no))).collect::<Vec<_>>())?;
+    wait_until_indexed(&api, 0)?;
 
     let (mut report, mut corpus, start) = (Report::new("search"), Corpus::default(), Instant::now());
-    let (payloads, surely_newer) = write(target, &mut corpus, count, groups)?;
-    let written = start.elapsed().as_secs_f64();
-    let (live_bytes, live) = (indexed(&api, count)?, start.elapsed().as_secs_f64());
+    let (payload_bytes, first_sent_after_ack) = write_messages(target, &mut corpus, count, groups)?;
+    let write_secs = start.elapsed().as_secs_f64();
+    let (index_bytes, index_secs) = (wait_until_indexed(&api, count)?, start.elapsed().as_secs_f64());
     let start = Instant::now();
     api.post("/search/rebuild", &()).map_err(|e| format!("POST /search/rebuild: {e}"))?;
-    let (bytes, rebuilt) = (indexed(&api, count)?, start.elapsed().as_secs_f64());
+    let (bytes, rebuild_secs) = (wait_until_indexed(&api, count)?, start.elapsed().as_secs_f64());
 
     let size = |bytes: u64| format!("{:.1} MiB, {} bytes a message", bytes as f64 / f64::from(1 << 20), bytes / count);
-    report
-        .row("written", format!("{count} messages in {groups} groups in {written:.1} s; payloads: {}", size(payloads)));
-    report.row("indexed", format!("{live:.1} s after the first was sent; {}", size(live_bytes)));
-    report.row("rebuilt", format!("in {rebuilt:.1} s; {}", size(bytes)));
-    let mut figures = json!({
-        "written_seconds": written, "payload_bytes": payloads, "indexed_seconds": live, "indexed_bytes": live_bytes,
-        "rebuilt_seconds": rebuilt, "rebuilt_bytes": bytes,
+    report.add_row(
+        "written",
+        format!("{count} messages in {groups} groups in {write_secs:.1} s; payloads: {}", size(payload_bytes)),
+    );
+    report.add_row("indexed", format!("{index_secs:.1} s after the first was sent; {}", size(index_bytes)));
+    report.add_row("rebuilt", format!("in {rebuild_secs:.1} s; {}", size(bytes)));
+    let mut results = json!({
+        "written_seconds": write_secs, "payload_bytes": payload_bytes, "indexed_seconds": index_secs, "indexed_bytes": index_bytes,
+        "rebuilt_seconds": rebuild_secs, "rebuilt_bytes": bytes,
     });
-    let mut asking = Asking { api, corpus, surely_newer, report, all: latency() };
+    let mut runner = QueryRunner { api, corpus, first_sent_after_ack, report, overall_latency: new_latency() };
     for reader in READERS {
-        for (name, ranks, two) in QUERIES {
-            let took = asking.series(reader, &ranks, two, args.repeat())?;
-            asking.report.row(&format!("{} groups, {name}", reader.1.min(groups)), latency_row(&took));
-            figures[format!("{}_{name}", reader.0)] = latency_json(&took);
+        for (name, ranks, two_words) in QUERIES {
+            let latencies = runner.run_queries(reader, &ranks, two_words, args.repeat())?;
+            runner.report.add_row(&format!("{} groups, {name}", reader.1.min(groups)), latency_row(&latencies));
+            results[format!("{}_{name}", reader.0)] = latency_json(&latencies);
         }
     }
-    let Asking { mut report, all, .. } = asking;
-    report.row("all queries", latency_row(&all));
-    figures["queries"] = latency_json(&all);
-    figures["resident_bytes"] = json!(report.memory(target.process));
-    report.set("figures", figures);
-    report.note("closed loop: one query at a time, while nothing is written");
+    let QueryRunner { mut report, overall_latency, .. } = runner;
+    report.add_row("all queries", latency_row(&overall_latency));
+    results["queries"] = latency_json(&overall_latency);
+    results["resident_bytes"] = json!(report.add_memory(target.process));
+    report.set("figures", results);
+    report.add_note("closed loop: one query at a time, while nothing is written");
     Ok(report)
 }
 
-/// On one connection, so that ids rise with the numbers of the messages. Returns the bytes of the payloads, and `Asking::surely_newer`.
-fn write(target: &Target, corpus: &mut Corpus, count: u64, groups: usize) -> Result<(u64, Vec<usize>), String> {
-    let mut surely_newer = vec![0; count as usize];
+/// On one connection, so that ids rise with the numbers of the messages. Returns the bytes of the payloads, and `Asking::first_sent_after_ack`.
+fn write_messages(
+    target: &Target,
+    corpus: &mut Corpus,
+    count: u64,
+    groups: usize,
+) -> Result<(u64, Vec<usize>), String> {
+    let mut first_sent_after_ack = vec![0; count as usize];
     let mut net = target.log_in_all(&[WRITER.to_owned()])?;
-    let (mut sent, mut acked, mut bytes, mut heard, mut happened) = (0, 0, 0, Instant::now(), Vec::new());
+    let (mut sent, mut acked, mut bytes, mut last_ack_at, mut events) = (0, 0, 0, Instant::now(), Vec::new());
     while acked < count {
-        while sent < count.min(acked + WINDOW) {
-            let (group, text) = corpus.message(groups);
+        while sent < count.min(acked + UNACKED_MAX) {
+            let (group, text) = corpus.next_message(groups);
             let payload = json!({ "type": 1, "content": text }).to_string();
-            let message = Outgoing {
+            let message = OutgoingMessage {
                 client_seq: sent as u32 + 1,
                 client_msg_no: &Text::from(sent.to_string()),
                 channel_id: &Text::from(format!("g{group}")),
@@ -95,98 +102,104 @@ fn write(target: &Target, corpus: &mut Corpus, count: u64, groups: usize) -> Res
             (sent, bytes) = (sent + 1, bytes + payload.len() as u64);
         }
         net.flush();
-        net.poll(LOOK, &mut happened).map_err(|e| format!("epoll: {e}"))?;
-        for event in happened.drain(..) {
-            match event.what {
-                What::Event(Event::SendAck(ack)) if ack.reason == ReasonCode::SUCCESS => {
+        net.poll(POLL_INTERVAL, &mut events).map_err(|e| format!("epoll: {e}"))?;
+        for event in events.drain(..) {
+            match event.kind {
+                NetEventKind::Event(Event::SendAck(ack)) if ack.reason == ReasonCode::SUCCESS => {
                     let number = (ack.client_seq as usize).wrapping_sub(1);
-                    *surely_newer.get_mut(number).ok_or("a SENDACK came for no message")? = sent as usize;
-                    (acked, heard) = (acked + 1, event.at);
+                    *first_sent_after_ack.get_mut(number).ok_or("a SENDACK came for no message")? = sent as usize;
+                    (acked, last_ack_at) = (acked + 1, event.at);
                 }
-                What::Event(Event::SendAck(ack)) => return Err(format!("a message was refused: {}", ack.reason)),
-                What::Lost(why) => return Err(why),
-                What::Event(_) => {}
+                NetEventKind::Event(Event::SendAck(ack)) => {
+                    return Err(format!("a message was refused: {}", ack.reason));
+                }
+                NetEventKind::Lost(reason) => return Err(reason),
+                NetEventKind::Event(_) => {}
             }
         }
-        if heard.elapsed() > STALL_MAX {
+        if last_ack_at.elapsed() > STALL_TIMEOUT {
             return Err(format!("no SENDACK came after {acked} messages"));
         }
     }
-    Ok((bytes, surely_newer))
+    Ok((bytes, first_sent_after_ack))
 }
 
 /// Waits until the index has exactly so many messages. Returns its bytes.
-fn indexed(api: &Api, count: u64) -> Result<u64, String> {
-    let (mut had, mut moved) = (0, Instant::now());
+fn wait_until_indexed(api: &Api, count: u64) -> Result<u64, String> {
+    let (mut prev_count, mut last_progress_at) = (0, Instant::now());
     loop {
         let text = api.get("/search/status").map_err(|e| format!("GET /search/status: {e}"))?;
         let status: Status = serde_json::from_str(&text).map_err(|e| format!("GET /search/status: {e}"))?;
         if status.messages == count && !status.rebuilding {
             return Ok(status.bytes);
         }
-        if status.messages != had {
-            (had, moved) = (status.messages, Instant::now());
-        } else if moved.elapsed() > STALL_MAX {
+        if status.messages != prev_count {
+            (prev_count, last_progress_at) = (status.messages, Instant::now());
+        } else if last_progress_at.elapsed() > STALL_TIMEOUT {
             return Err(format!("the index does not come to {count} messages: {text}"));
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-struct Asking {
+struct QueryRunner {
     api: Api,
     corpus: Corpus,
     /// For each message, the first that was sent after its SENDACK. Those between may have reached their channels before it.
-    surely_newer: Vec<usize>,
+    first_sent_after_ack: Vec<usize>,
     report: Report,
-    all: Histogram<u64>,
+    overall_latency: Histogram<u64>,
 }
 
-impl Asking {
+impl QueryRunner {
     /// Each is one of the matches, which come last sent first, and stands before none that is surely newer.
     fn are_newest(&self, found: &[usize], matches: impl Iterator<Item = usize>) -> bool {
         let Some(oldest) = found.iter().min() else { return true };
-        let mut left: Vec<usize> = matches.take_while(|number| number >= oldest).collect();
+        let mut remaining: Vec<usize> = matches.take_while(|number| number >= oldest).collect();
         found.iter().all(|number| {
-            let fits = left.contains(number) && left[0] < self.surely_newer[*number];
-            left.retain(|other| other != number);
-            fits
+            let in_order = remaining.contains(number) && remaining[0] < self.first_sent_after_ack[*number];
+            remaining.retain(|other| other != number);
+            in_order
         })
     }
 
     /// Queries of one kind, in both scripts by turns, with the members that a real back end gives.
-    fn series(
+    fn run_queries(
         &mut self,
         (uid, groups): (&str, usize),
         ranks: &Range<usize>,
-        two: bool,
+        two_words: bool,
         count: usize,
     ) -> Result<Histogram<u64>, String> {
-        let mut took = latency();
+        let mut latencies = new_latency();
         for chinese in [false, true].into_iter().cycle().take(count) {
-            let [one, other] = [(); 2].map(|()| Word { chinese, rank: ranks.start + self.corpus.below(ranks.len()) });
-            let (words, text) =
-                if two { ([one, other], format!("{} {}", one.text(), other.text())) } else { ([one, one], one.text()) };
+            let [first, second] =
+                [(); 2].map(|()| Word { chinese, rank: ranks.start + self.corpus.random_below(ranks.len()) });
+            let (words, text) = if two_words {
+                ([first, second], format!("{} {}", first.text(), second.text()))
+            } else {
+                ([first, first], first.text())
+            };
             let body =
                 json!({ "uid": uid, "payload": { "content": text, "name": text }, "highlights": ["payload.content"] });
             let start = Instant::now();
-            let answer = self.api.post(ROUTE, &body).map_err(|e| format!("POST {ROUTE}: {e}"))?;
+            let response = self.api.post(ROUTE, &body).map_err(|e| format!("POST {ROUTE}: {e}"))?;
             let micros = (start.elapsed().as_micros() as u64).max(1);
-            took.saturating_record(micros);
-            self.all.saturating_record(micros);
+            latencies.saturating_record(micros);
+            self.overall_latency.saturating_record(micros);
 
-            let right: Vec<usize> = self.corpus.matches(words, groups).take(COUNTED).collect();
+            let expected: Vec<usize> = self.corpus.matches(words, groups).take(MATCH_COUNT_MAX).collect();
             let number = |message: &Value| message["client_msg_no"].as_str()?.parse::<usize>().ok();
-            let found: Vec<usize> = answer["messages"].as_array().into_iter().flatten().filter_map(number).collect();
-            let (page, total) = (&right[..right.len().min(PAGE_DEFAULT)], &answer["total"]);
+            let found: Vec<usize> = response["messages"].as_array().into_iter().flatten().filter_map(number).collect();
+            let (page, total) = (&expected[..expected.len().min(PAGE_SIZE_DEFAULT)], &response["total"]);
             if found.len() != page.len()
                 || !self.are_newest(&found, self.corpus.matches(words, groups))
-                || *total != right.len()
+                || *total != expected.len()
             {
-                let example = format!("{uid}, {text}: {found:?} of {total}, and not {page:?} of {}", right.len());
-                self.report.flaw("search: other matches", 1, example);
+                let example = format!("{uid}, {text}: {found:?} of {total}, and not {page:?} of {}", expected.len());
+                self.report.add_violation("search: other matches", 1, example);
             }
         }
-        Ok(took)
+        Ok(latencies)
     }
 }

@@ -12,16 +12,16 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 use socket2::{Domain, Socket, Type};
 use wukong_client::ApiError;
 use wukong_client::blocking::Api;
-use wukong_client::fresh::random;
+use wukong_client::sys::random;
 
 /// The timeout for a server to become ready. Startup can be slow with millions of stored messages.
-const START_MAX: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// The timeout for a server to exit after SIGTERM.
-const STOP_MAX: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A server process. Dropping it kills the process and removes its directory, unless [`Start::store`] was set or
-/// [`SelfHost::keep`] was called.
-pub struct SelfHost {
+/// [`LocalServer::keep`] was called.
+pub struct LocalServer {
     child: Child,
     command: Command,
     cpu: Option<usize>,
@@ -37,8 +37,8 @@ pub struct SelfHost {
     pub http: SocketAddr,
 }
 
-/// The options of [`SelfHost::start`].
-pub struct Start<'a> {
+/// The options of [`LocalServer::start`].
+pub struct StartOptions<'a> {
     /// The server binary. `None` means the current executable.
     pub program: Option<&'a Path>,
     /// Additional arguments for `wukongim run`.
@@ -63,41 +63,42 @@ fn has_user_limits(program: &Path) -> bool {
     help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--messages-per-user"))
 }
 
-impl SelfHost {
+impl LocalServer {
     /// Starts the nodes and waits until all are ready.
     ///
     /// # Errors
     /// Fails if a node cannot start or does not become ready. If it was launched, the error includes its log tail.
-    pub fn start(start: &Start<'_>) -> Result<Vec<SelfHost>, String> {
+    pub fn start(start: &StartOptions<'_>) -> Result<Vec<LocalServer>, String> {
         let ports = reserve_ports(start.nodes).map_err(|e| format!("no free ports on 127.0.0.1: {e}"))?;
-        let list: Vec<String> = ports.iter().zip(1..).map(|(node, id)| format!("{id}@{}", node.peer)).collect();
+        let init_nodes: Vec<String> = ports.iter().zip(1..).map(|(node, id)| format!("{id}@{}", node.peer)).collect();
         let secret = format!("{:032x}", u128::from_be_bytes(random()));
         let mut hosts = Vec::new();
         for (node, id) in ports.into_iter().zip(1..) {
             let cluster = [
                 ("WK_CLUSTER_NODEID", id.to_string()),
                 ("WK_CLUSTER_ADDR", node.peer.to_string()),
-                ("WK_CLUSTER_INITNODES", list.join(" ")),
+                ("WK_CLUSTER_INITNODES", init_nodes.join(" ")),
                 ("WK_CLUSTER_SECRET", secret.clone()),
                 ("WK_EXTERNAL_TCPADDR", node.tcp.to_string()),
             ];
-            hosts.push(SelfHost::spawn(start, node, if start.nodes > 1 { &cluster } else { &[] })?);
+            hosts.push(LocalServer::spawn(start, node, if start.nodes > 1 { &cluster } else { &[] })?);
         }
-        hosts.iter_mut().try_for_each(SelfHost::wait)?;
+        hosts.iter_mut().try_for_each(LocalServer::wait_until_ready)?;
         Ok(hosts)
     }
 
-    fn spawn(start: &Start<'_>, ports: Ports, env: &[(&str, String)]) -> Result<SelfHost, String> {
+    fn spawn(start: &StartOptions<'_>, ports: Ports, env: &[(&str, String)]) -> Result<LocalServer, String> {
         let Ports { tcp, ws, http, .. } = ports;
         let program = match start.program {
             Some(program) => program.to_owned(),
             None => std::env::current_exe().map_err(|e| format!("cannot find this program: {e}"))?,
         };
-        let new = || start.parent.join(format!("wukongim-bench-{:08x}", u32::from_be_bytes(random())));
-        let dir = start.store.map_or_else(new, Path::to_owned);
-        let made = |e: io::Error| format!("cannot write to {} (choose another with --data-dir): {e}", dir.display());
-        fs::create_dir_all(&dir).map_err(made)?;
-        let log = File::create(dir.join("server.log")).map_err(made)?;
+        let new_dir = || start.parent.join(format!("wukongim-bench-{:08x}", u32::from_be_bytes(random())));
+        let dir = start.store.map_or_else(new_dir, Path::to_owned);
+        let write_error =
+            |e: io::Error| format!("cannot write to {} (choose another with --data-dir): {e}", dir.display());
+        fs::create_dir_all(&dir).map_err(write_error)?;
+        let log = File::create(dir.join("server.log")).map_err(write_error)?;
 
         let mut command = Command::new(&program);
         command.arg("run").args(start.args).args(start.search.then_some("--search"));
@@ -118,7 +119,7 @@ impl SelfHost {
             .env("WK_LOG", "warn")
             .envs(env.iter().cloned())
             .stdin(Stdio::null())
-            .stdout(log.try_clone().map_err(made)?)
+            .stdout(log.try_clone().map_err(write_error)?)
             .stderr(log);
         if has_user_limits(&program) {
             // Disable the per-user rate limits: each simulated user sends as much as thousands of real users.
@@ -128,27 +129,27 @@ impl SelfHost {
         }
         let child = launch(&mut command, start.cpu)?;
         let keep = start.store.is_some();
-        Ok(SelfHost { child, command, cpu: start.cpu, dir, keep, _ports: ports, tcp, ws, http })
+        Ok(LocalServer { child, command, cpu: start.cpu, dir, keep, _ports: ports, tcp, ws, http })
     }
 
     /// Stops the server (with SIGKILL if `kill`, else SIGTERM), restarts it with the same ports and data, and waits
-    /// until it is ready. Then pins the calling thread to `own_cpu`, if set. Returns the time of the new launch.
+    /// until it is ready. Then pins the calling thread to `generator_cpu`, if set. Returns the time of the new launch.
     ///
     /// # Errors
     /// Fails if the server does not stop cleanly or does not become ready, or if the thread cannot be pinned.
-    pub fn restart(&mut self, kill: bool, own_cpu: Option<usize>) -> Result<Instant, String> {
+    pub fn restart(&mut self, kill: bool, pin_cpu: Option<usize>) -> Result<Instant, String> {
         if kill {
             self.kill()?;
         } else {
             self.stop()?;
         }
-        let begin = Instant::now();
+        let start = Instant::now();
         self.child = launch(&mut self.command, self.cpu)?;
-        self.wait()?;
-        if let Some(cpu) = own_cpu {
-            pin(cpu)?;
+        self.wait_until_ready()?;
+        if let Some(cpu) = pin_cpu {
+            pin_to_cpu(cpu)?;
         }
-        Ok(begin)
+        Ok(start)
     }
 
     /// Kills the server with SIGKILL if it is still running, and waits for it to exit.
@@ -160,8 +161,8 @@ impl SelfHost {
         killed.map(drop).map_err(|e| format!("the server cannot be killed: {e}"))
     }
 
-    fn wait(&mut self) -> Result<(), String> {
-        let deadline = Instant::now() + START_MAX;
+    fn wait_until_ready(&mut self) -> Result<(), String> {
+        let deadline = Instant::now() + START_TIMEOUT;
         let api = Api::new(&self.http.to_string());
         loop {
             if let Ok(Some(status)) = self.child.try_wait() {
@@ -169,14 +170,14 @@ impl SelfHost {
             }
             let ready = match api.get("/readyz") {
                 Err(ApiError::Status(404, _)) => api.get("/health").is_ok(),
-                answer => answer.is_ok(),
+                response => response.is_ok(),
             };
             if ready && TcpStream::connect(self.tcp).is_ok() {
                 return Ok(());
             }
             if Instant::now() > deadline {
-                let most = START_MAX.as_secs();
-                return Err(format!("the server does not serve after {most} s. It said:\n{}", self.log_tail()));
+                let timeout_secs = START_TIMEOUT.as_secs();
+                return Err(format!("the server does not serve after {timeout_secs} s. It said:\n{}", self.log_tail()));
             }
             std::thread::sleep(Duration::from_millis(2));
         }
@@ -221,7 +222,7 @@ impl SelfHost {
         if let Some(pid) = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw) {
             let _ = kill_process(pid, Signal::TERM);
         }
-        let deadline = Instant::now() + STOP_MAX;
+        let deadline = Instant::now() + STOP_TIMEOUT;
         while Instant::now() < deadline {
             match self.child.try_wait() {
                 Ok(None) => std::thread::sleep(Duration::from_millis(20)),
@@ -234,11 +235,11 @@ impl SelfHost {
         }
         let _ = self.child.kill();
         let _ = self.child.wait();
-        Err(format!("the server had to be killed {} s after SIGTERM", STOP_MAX.as_secs()))
+        Err(format!("the server had to be killed {} s after SIGTERM", STOP_TIMEOUT.as_secs()))
     }
 }
 
-impl Drop for SelfHost {
+impl Drop for LocalServer {
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None)) {
             let _ = self.child.kill();
@@ -253,7 +254,7 @@ impl Drop for SelfHost {
 /// Spawns `command`. If `cpu` is set, first pins the calling thread, so that all threads of the child inherit the CPU.
 fn launch(command: &mut Command, cpu: Option<usize>) -> Result<Child, String> {
     if let Some(cpu) = cpu {
-        pin(cpu)?;
+        pin_to_cpu(cpu)?;
     }
     command.spawn().map_err(|e| format!("cannot start {}: {e}", command.get_program().display()))
 }
@@ -262,7 +263,7 @@ fn launch(command: &mut Command, cpu: Option<usize>) -> Result<Child, String> {
 ///
 /// # Errors
 /// Fails if the CPU does not exist or this process may not use it.
-pub fn pin(cpu: usize) -> Result<(), String> {
+pub fn pin_to_cpu(cpu: usize) -> Result<(), String> {
     let mut set = CpuSet::new();
     if cpu >= CpuSet::MAX_CPU {
         return Err(format!("there is no processor {cpu}"));
@@ -272,13 +273,13 @@ pub fn pin(cpu: usize) -> Result<(), String> {
 }
 
 /// Raises the open file limit of this process, and returns the new soft limit (`u64::MAX` if unlimited).
-pub fn raise_open_files() -> u64 {
+pub fn raise_fd_limit() -> u64 {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
     // Try at least 1,048,576, which needs root if it exceeds the hard limit. Fall back to the hard limit.
     for maximum in [Some(1_048_576), limit.maximum] {
-        let wanted = maximum.max(limit.maximum);
-        if setrlimit(Resource::Nofile, Rlimit { current: wanted, maximum: wanted }).is_ok() {
+        let new_limit = maximum.max(limit.maximum);
+        if setrlimit(Resource::Nofile, Rlimit { current: new_limit, maximum: new_limit }).is_ok() {
             break;
         }
     }

@@ -22,26 +22,26 @@ impl Process {
     ///
     /// # Errors
     /// There is none.
-    pub fn of(pid: u32) -> io::Result<Process> {
-        let process = Process::all([pid]);
+    pub fn from_pid(pid: u32) -> io::Result<Process> {
+        let process = Process::from_pids([pid]);
         process.cpu_seconds()?;
         Ok(process)
     }
 
     /// The nodes of a cluster.
-    pub fn all(pids: impl IntoIterator<Item = u32>) -> Process {
+    pub fn from_pids(pids: impl IntoIterator<Item = u32>) -> Process {
         let mut pids = pids.into_iter();
         Process { pids: std::array::from_fn(|_| pids.next()) }
     }
 
-    fn sum<T: std::iter::Sum>(&self, file: &str, figure: impl Fn(&str) -> io::Result<T>) -> io::Result<T> {
-        self.pids.iter().flatten().map(|pid| figure(&fs::read_to_string(format!("/proc/{pid}/{file}"))?)).sum()
+    fn sum<T: std::iter::Sum>(&self, file: &str, parse: impl Fn(&str) -> io::Result<T>) -> io::Result<T> {
+        self.pids.iter().flatten().map(|pid| parse(&fs::read_to_string(format!("/proc/{pid}/{file}"))?)).sum()
     }
 
     /// This process.
     #[must_use]
-    pub fn own() -> Process {
-        Process::all([std::process::id()])
+    pub fn current() -> Process {
+        Process::from_pids([std::process::id()])
     }
 
     /// User and system time of all threads, those that ended included.
@@ -49,7 +49,7 @@ impl Process {
     /// # Errors
     /// The process is gone.
     pub fn cpu_seconds(&self) -> io::Result<f64> {
-        self.sum("stat", cpu_of)
+        self.sum("stat", parse_cpu_seconds)
     }
 
     /// The same by thread name.
@@ -65,7 +65,7 @@ impl Process {
                 continue;
             };
             let name = stat.split_once('(').and_then(|(_, s)| s.rsplit_once(')')).map_or("?", |(name, _)| name);
-            *threads.entry(name.to_owned()).or_default() += cpu_of(&stat)?;
+            *threads.entry(name.to_owned()).or_default() += parse_cpu_seconds(&stat)?;
         }
         Ok(threads)
     }
@@ -75,7 +75,7 @@ impl Process {
     /// # Errors
     /// The process is gone.
     pub fn resident_bytes(&self) -> io::Result<u64> {
-        self.sum("status", |status| Ok(kib_of(status, "VmRSS:").unwrap_or(0) * 1024))
+        self.sum("status", |status| Ok(parse_kib(status, "VmRSS:").unwrap_or(0) * 1024))
     }
 
     /// Bytes that it made the kernel write to disks since it began; files that were removed before they were written
@@ -84,8 +84,8 @@ impl Process {
     /// # Errors
     /// The process is gone, or belongs to somebody else.
     pub fn written_bytes(&self) -> io::Result<u64> {
-        self.sum("io", |told| {
-            let number = |label| told.lines().find_map(|line| line.strip_prefix(label)?.trim().parse::<u64>().ok());
+        self.sum("io", |text| {
+            let number = |label| text.lines().find_map(|line| line.strip_prefix(label)?.trim().parse::<u64>().ok());
             let both = number("write_bytes:").zip(number("cancelled_write_bytes:"));
             both.map(|(written, cancelled)| written.saturating_sub(cancelled))
                 .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "/proc/PID/io has no write_bytes"))
@@ -93,7 +93,7 @@ impl Process {
     }
 }
 
-fn cpu_of(stat: &str) -> io::Result<f64> {
+fn parse_cpu_seconds(stat: &str) -> io::Result<f64> {
     // The name, in parentheses, may hold anything.
     let fields: Vec<&str> = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
     match (fields.get(11).and_then(|f| f.parse::<f64>().ok()), fields.get(12).and_then(|f| f.parse::<f64>().ok())) {
@@ -102,14 +102,14 @@ fn cpu_of(stat: &str) -> io::Result<f64> {
     }
 }
 
-fn kib_of(text: &str, label: &str) -> Option<u64> {
+fn parse_kib(text: &str, label: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(label)?.split_whitespace().next()?.parse().ok())
 }
 
 /// Kernel memory that the whole machine uses for sockets: slab caches and socket buffers, in bytes.
 #[must_use]
 pub fn kernel_socket_bytes() -> Option<u64> {
-    let slab = kib_of(&fs::read_to_string("/proc/meminfo").ok()?, "Slab:")? * 1024;
+    let slab = parse_kib(&fs::read_to_string("/proc/meminfo").ok()?, "Slab:")? * 1024;
     let sockets = fs::read_to_string("/proc/net/sockstat").ok()?;
     let tcp = sockets.lines().find(|line| line.starts_with("TCP:"))?;
     let pages: u64 = tcp.split_whitespace().last()?.parse().ok()?;
@@ -123,17 +123,17 @@ pub struct Counters(BTreeMap<String, f64>);
 impl Counters {
     /// The sum of what `nodes` answer at /metrics; none if one has no such page.
     pub fn read(nodes: &[Api]) -> Option<Counters> {
-        let pages: Option<Vec<String>> = nodes.iter().map(|node| node.get("/metrics").ok()).collect();
-        Some(Counters::parse(&pages?.join("\n")))
+        let bodies: Option<Vec<String>> = nodes.iter().map(|node| node.get("/metrics").ok()).collect();
+        Some(Counters::parse(&bodies?.join("\n")))
     }
 
     fn parse(text: &str) -> Counters {
         let mut counters = BTreeMap::new();
         for line in text.lines().filter(|line| !line.starts_with('#')) {
             let name = line.split(['{', ' ']).next().unwrap_or("");
-            let counts = ["_total", "_sum", "_count"].iter().any(|end| name.ends_with(end));
+            let is_counter = ["_total", "_sum", "_count"].iter().any(|suffix| name.ends_with(suffix));
             let rest = line.rsplit_once('}').map_or(&line[name.len()..], |(_, rest)| rest);
-            if let (true, Some(Ok(value))) = (counts, rest.split_whitespace().next().map(str::parse::<f64>)) {
+            if let (true, Some(Ok(value))) = (is_counter, rest.split_whitespace().next().map(str::parse::<f64>)) {
                 *counters.entry(name.to_owned()).or_default() += value;
             }
         }
@@ -143,8 +143,8 @@ impl Counters {
     /// What was added since `before`, where anything was.
     #[must_use]
     pub fn since(&self, before: &Counters) -> BTreeMap<String, f64> {
-        let added = |(name, now): (&String, &f64)| (name.clone(), now - before.0.get(name).unwrap_or(&0.0));
-        self.0.iter().map(added).filter(|(_, added)| *added != 0.0).collect()
+        let delta = |(name, now): (&String, &f64)| (name.clone(), now - before.0.get(name).unwrap_or(&0.0));
+        self.0.iter().map(delta).filter(|(_, delta)| *delta != 0.0).collect()
     }
 }
 
@@ -156,14 +156,14 @@ mod tests {
     fn counters_are_summed_over_labels() {
         let before = Counters::parse("# TYPE a counter\na_total{shard=\"0\"} 1\na_total{shard=\"1\"} 2\nb_total 7\n");
         let text = "a_total{shard=\"0\",x=\"} 9\"} 5 1700000\na_total 2.5\nb_total 7\ngauge 4\nnoise\nc_count 3\n";
-        let added = Counters::parse(text).since(&before);
-        let added: Vec<(&str, f64)> = added.iter().map(|(name, value)| (name.as_str(), *value)).collect();
-        assert_eq!(added, [("a_total", 4.5), ("c_count", 3.0)]);
+        let deltas = Counters::parse(text).since(&before);
+        let deltas: Vec<(&str, f64)> = deltas.iter().map(|(name, value)| (name.as_str(), *value)).collect();
+        assert_eq!(deltas, [("a_total", 4.5), ("c_count", 3.0)]);
     }
 
     #[test]
-    fn a_process_has_time_and_memory() {
-        let own = Process::own();
+    fn process_reports_cpu_time_and_memory() {
+        let own = Process::current();
         let before = own.cpu_seconds().unwrap();
         let start = std::time::Instant::now();
         while own.cpu_seconds().unwrap() <= before {
@@ -172,8 +172,8 @@ mod tests {
         assert!(own.resident_bytes().unwrap() > 100_000);
         assert!(own.written_bytes().is_ok());
         assert!(!own.cpu_by_thread().unwrap().is_empty());
-        assert!(Process::of(u32::MAX).is_err());
+        assert!(Process::from_pid(u32::MAX).is_err());
         let stat = "12 (a) b) S 1 2 3 4 5 6 7 8 9 10 150 50 0 0";
-        assert!((cpu_of(stat).unwrap() - 2.0).abs() < 1e-9);
+        assert!((parse_cpu_seconds(stat).unwrap() - 2.0).abs() < 1e-9);
     }
 }

@@ -7,83 +7,85 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::args::{Args, Workload};
-use super::channels::Channels;
-use super::message::Messages;
-use super::phase::{Phase, Tick};
+use super::channels::ChannelLoad;
+use super::message::MessageFactory;
+use super::phase::{PhaseStats, ProgressTick};
 use super::plan::Plan;
 use super::report::{self, Report, mib};
-use super::saturate::{self, Say};
+use super::saturate::{self, SearchObserver};
 use super::server::Counters;
 use super::target::Target;
-use super::{targets, verify};
+use super::{thresholds, verify};
 
 /// Keeps the rate that was asked for, or searches the highest, in the channels of `plan`.
 ///
 /// # Errors
 /// No run took place.
-pub fn run(args: &Args, target: &Target, messages: &Messages, plan: Plan) -> Result<Report, String> {
+pub fn run(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<Report, String> {
     let clients = match args.workload {
-        Workload::Pairs => format!("{} pairs of users", plan.rooms.len()),
-        _ => format!("{} connections, {} channels", plan.uids.len(), plan.rooms.len()),
+        Workload::Pairs => format!("{} pairs of users", plan.channels.len()),
+        _ => format!("{} connections, {} channels", plan.uids.len(), plan.channels.len()),
     };
     let mut channels = start(args, target, messages, plan)?;
-    channels.tolerates = args.tolerate;
-    let mut report = Report::new(&name(args.workload));
-    report.row("clients", clients);
+    channels.tolerate_violations = args.tolerate;
+    let mut report = Report::new(&workload_name(args.workload));
+    report.add_row("clients", clients);
     let metrics = target.metrics();
     let before = metrics.as_deref().and_then(Counters::read);
     let threads_before = target.process.and_then(|p| p.cpu_by_thread().ok());
     let accepted_before = channels.accepted();
-    let mut briefly = None;
+    let mut short_run_rate = None;
     let phase = if args.saturate {
-        let confirm = Duration::from_secs(args.seconds);
-        let found = saturate::search(&mut channels, args.rate(), confirm, target, &mut Progress)?;
-        briefly = Some(found.briefly);
-        found.confirmed
+        let confirm_duration = Duration::from_secs(args.seconds);
+        let result = saturate::search(&mut channels, args.rate(), confirm_duration, target, &mut ProgressPrinter)?;
+        short_run_rate = Some(result.short_run_rate);
+        result.confirmed
     } else {
-        Some(steady(args, target, &mut channels)?)
+        Some(run_at_fixed_rate(args, target, &mut channels)?)
     };
-    let most = match phase.as_ref().filter(|_| args.saturate) {
-        Some(phase) => Some(saturate::overload(&mut channels, phase.rate, target.process)?),
+    let overload = match phase.as_ref().filter(|_| args.saturate) {
+        Some(phase) => Some(saturate::run_overload(&mut channels, phase.rate, target.process)?),
         None => None,
     };
     let accepted = channels.accepted() - accepted_before;
-    let mut figures = json!({});
-    if let Some(briefly) = briefly {
+    let mut results = json!({});
+    if let Some(short_run_rate) = short_run_rate {
         let text = match &phase {
             Some(phase) => format!("{:.0} messages/s, acked and delivered, both P99 below 100 ms", phase.rate),
             None => "no rate was sustained: is the machine busy with other work?".to_owned(),
         };
-        report.row("saturation", text);
-        report.row("", format!("{briefly:.0}/s for three seconds"));
+        report.add_row("saturation", text);
+        report.add_row("", format!("{short_run_rate:.0}/s for three seconds"));
     }
     if let Some(phase) = &phase {
-        figures = report.phase(phase);
+        results = report.add_phase(phase);
     }
-    if let Some(most) = most {
-        let (due, acked) = (most.rate, most.acked_in_time as f64 / most.seconds);
-        let text =
-            format!("{acked:.0}/s acked while {due:.0}/s were due, however late: {}", report::latency_row(&most.ack));
-        report.row("bare throughput", text);
-        figures["bare_throughput"] =
-            json!({"rate_due": due, "rate_acked": acked, "send_ack": report::latency_json(&most.ack)});
+    if let Some(overload) = overload {
+        let (due, acked) = (overload.rate, overload.acked_in_window as f64 / overload.seconds);
+        let text = format!(
+            "{acked:.0}/s acked while {due:.0}/s were due, however late: {}",
+            report::latency_row(&overload.ack)
+        );
+        report.add_row("bare throughput", text);
+        results["bare_throughput"] =
+            json!({"rate_due": due, "rate_acked": acked, "send_ack": report::latency_json(&overload.ack)});
     }
-    if let Some(briefly) = briefly {
-        figures["highest_rate_for_three_seconds"] = json!(briefly);
+    if let Some(short_run_rate) = short_run_rate {
+        results["highest_rate_for_three_seconds"] = json!(short_run_rate);
     }
     if let (Some(before), Some(after)) = (threads_before, target.process.and_then(|p| p.cpu_by_thread().ok())) {
-        figures["server_threads"] = threads(&mut report, &before, &after, accepted);
+        results["server_threads"] = report_threads(&mut report, &before, &after, accepted);
     }
-    figures["resident_bytes"] = json!(report.memory(target.process));
+    results["resident_bytes"] = json!(report.add_memory(target.process));
     if let (Some(before), Some(after)) = (before, metrics.as_deref().and_then(Counters::read)) {
         if let Some(nodes) = &target.nodes {
-            figures["cluster"] = nodes.report(&mut report, &after.since(&before), accepted);
+            results["cluster"] = nodes.report(&mut report, &after.since(&before), accepted);
         }
-        figures["server_counters"] = report.counters(&after.since(&before), accepted);
+        results["server_counters"] = report.add_counters(&after.since(&before), accepted);
     }
-    report.set("figures", figures);
+    report.set("figures", results);
     if let Some(phase) = &phase {
-        targets::steady(&mut report, args, phase);
+        thresholds::check_steady(&mut report, args, phase);
     }
     finish(args, target, messages, channels, &mut report)?;
     Ok(report)
@@ -93,14 +95,14 @@ pub fn run(args: &Args, target: &Target, messages: &Messages, plan: Plan) -> Res
 ///
 /// # Errors
 /// No run took place.
-pub fn with_slow_readers(args: &Args, target: &Target, messages: &Messages, plan: Plan) -> Result<Report, String> {
-    let receivers = plan.rooms[0].receivers.clone();
-    let slow = ((receivers.len() as f64 * args.stalled / 100.0).ceil() as usize).clamp(1, receivers.len() - 1);
+pub fn run_slow_readers(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<Report, String> {
+    let receivers = plan.channels[0].receivers.clone();
+    let slow_count = ((receivers.len() as f64 * args.stalled / 100.0).ceil() as usize).clamp(1, receivers.len() - 1);
     let mut channels = start(args, target, messages, plan)?;
-    let mut report = Report::new(&name(args.workload));
+    let mut report = Report::new(&workload_name(args.workload));
     let resident = || target.process.and_then(|p| p.resident_bytes().ok());
     let mut memory = vec![resident()];
-    let all = steady(args, target, &mut channels)?;
+    let baseline = run_at_fixed_rate(args, target, &mut channels)?;
     if channels.outstanding() > 0 {
         // Without this phase there is nothing to compare with.
         finish(args, target, messages, channels, &mut report)?;
@@ -108,36 +110,36 @@ pub fn with_slow_readers(args: &Args, target: &Target, messages: &Messages, plan
     }
     memory.push(resident());
     let metrics = target.metrics();
-    let counted = metrics.as_deref().and_then(Counters::read);
+    let counters_before = metrics.as_deref().and_then(Counters::read);
     // Spread over the group, and so over whatever the server keeps them in.
-    channels.stall((0..slow).map(|i| receivers[i * receivers.len() / slow]));
-    eprintln!("{slow} of {} receivers read no more", receivers.len());
-    let others = steady(args, target, &mut channels)?;
+    channels.stall((0..slow_count).map(|i| receivers[i * receivers.len() / slow_count]));
+    eprintln!("{slow_count} of {} receivers read no more", receivers.len());
+    let with_stalled = run_at_fixed_rate(args, target, &mut channels)?;
     memory.push(resident());
-    let (stalled, closed) = channels.stalled();
-    report.row("all read", "");
-    let before = report.phase(&all);
-    report.row("some do not", format!("{stalled} of {}; the server closed {closed} of them", receivers.len()));
-    let after = report.phase(&others);
+    let (stalled, closed) = channels.stalled_counts();
+    report.add_row("all read", "");
+    let before = report.add_phase(&baseline);
+    report.add_row("some do not", format!("{stalled} of {}; the server closed {closed} of them", receivers.len()));
+    let after = report.add_phase(&with_stalled);
     let mut lagged = BTreeMap::new();
-    if let (Some(before), Some(after)) = (counted, metrics.as_deref().and_then(Counters::read)) {
-        let added = after.since(&before);
+    if let (Some(before), Some(after)) = (counters_before, metrics.as_deref().and_then(Counters::read)) {
+        let deltas = after.since(&before);
         lagged = ["connections_lagged", "connections_caught_up", "recvs_missed", "recvs_caught_up"]
-            .map(|name| (name, added.get(&format!("wukongim_{name}_total")).copied().unwrap_or(0.0)))
+            .map(|name| (name, deltas.get(&format!("wukongim_{name}_total")).copied().unwrap_or(0.0)))
             .into();
-        let [times, caught_up] = [lagged["connections_lagged"], lagged["connections_caught_up"]];
-        report.row("", format!("{times} times one lagged, {caught_up} times one caught up"));
+        let [lag_count, caught_up] = [lagged["connections_lagged"], lagged["connections_caught_up"]];
+        report.add_row("", format!("{lag_count} times one lagged, {caught_up} times one caught up"));
     }
-    let grown = |what: fn(&Phase) -> &super::phase::Latency| {
-        let [before, after] = [&all, &others].map(|phase| what(phase).value_at_quantile(0.99) as f64);
+    let p99_growth = |select: fn(&PhaseStats) -> &super::phase::Latency| {
+        let [before, after] = [&baseline, &with_stalled].map(|phase| select(phase).value_at_quantile(0.99) as f64);
         (after / before.max(1.0) - 1.0) * 100.0
     };
-    let (recv, last) = (grown(|phase| &phase.recv), grown(|phase| &phase.last));
-    report.row("others' P99", format!("RECV {recv:+.0} %, last RECV {last:+.0} %"));
+    let (recv, last) = (p99_growth(|phase| &phase.recv), p99_growth(|phase| &phase.last_recv));
+    report.add_row("others' P99", format!("RECV {recv:+.0} %, last RECV {last:+.0} %"));
     if let [Some(start), Some(middle), Some(end)] = memory[..] {
         let text =
             format!("{:.1} MiB, {:.1} after all read, {:.1} after some did not", mib(start), mib(middle), mib(end));
-        report.row("server memory", text);
+        report.add_row("server memory", text);
     }
     report.set(
         "figures",
@@ -147,21 +149,21 @@ pub fn with_slow_readers(args: &Args, target: &Target, messages: &Messages, plan
             "recv_p99_growth_percent": recv, "last_recv_p99_growth_percent": last, "resident_bytes": memory,
         }),
     );
-    targets::slow_readers(&mut report, recv);
+    thresholds::check_slow_readers(&mut report, recv);
     finish(args, target, messages, channels, &mut report)?;
     Ok(report)
 }
 
-fn name(workload: Workload) -> String {
+fn workload_name(workload: Workload) -> String {
     format!("{workload:?}").to_lowercase()
 }
 
-fn start(args: &Args, target: &Target, messages: &Messages, plan: Plan) -> Result<Channels, String> {
-    let (connections, rooms) = (plan.uids.len(), plan.rooms.len());
-    let channels = Channels::start(target, messages.clone(), plan, args.payload)?;
+fn start(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) -> Result<ChannelLoad, String> {
+    let (connections, channel_count) = (plan.uids.len(), plan.channels.len());
+    let channels = ChannelLoad::start(target, messages.clone(), plan, args.payload)?;
     eprintln!(
-        "{connections} connections, {rooms} channels of {:.0} receivers, {} byte payloads, encrypted, persisted",
-        channels.fan_out(),
+        "{connections} connections, {channel_count} channels of {:.0} receivers, {} byte payloads, encrypted, persisted",
+        channels.average_fan_out(),
         args.payload
     );
     Ok(channels)
@@ -171,26 +173,26 @@ fn start(args: &Args, target: &Target, messages: &Messages, plan: Plan) -> Resul
 fn finish(
     args: &Args,
     target: &Target,
-    messages: &Messages,
-    channels: Channels,
+    messages: &MessageFactory,
+    channels: ChannelLoad,
     report: &mut Report,
 ) -> Result<(), String> {
     report.set("accepted", json!(channels.accepted()));
-    let (mut flaws, expected) = channels.finish();
-    if args.verify && flaws.is_empty() {
+    let (mut violations, expected) = channels.finish();
+    if args.verify && violations.is_empty() {
         eprintln!("reading {} channels back", expected.len());
-        let found = verify::verify(target, messages, &expected, &mut flaws)?;
-        report.row("stored", format!("{found} messages read back, each accepted one once, no gap"));
+        let message_count = verify::verify(target, messages, &expected, &mut violations)?;
+        report.add_row("stored", format!("{message_count} messages read back, each accepted one once, no gap"));
     }
-    report.flaws(&flaws);
+    report.add_violations(&violations);
     Ok(())
 }
 
 /// Keeps the rate. What is late is waited for as long as anything still comes; what is missing then is lost.
-fn steady(args: &Args, target: &Target, channels: &mut Channels) -> Result<Phase, String> {
-    let (warm_up, measured) = (Duration::from_secs(args.warmup), Duration::from_secs(args.seconds));
-    channels.run(args.rate(), warm_up, measured, target.process, &mut |tick| {
-        Progress.tick(tick);
+fn run_at_fixed_rate(args: &Args, target: &Target, channels: &mut ChannelLoad) -> Result<PhaseStats, String> {
+    let (warmup, measured) = (Duration::from_secs(args.warmup), Duration::from_secs(args.seconds));
+    channels.run(args.rate(), warmup, measured, target.process, &mut |tick| {
+        ProgressPrinter.tick(tick);
         ControlFlow::Continue(())
     })?;
     let mut before = channels.outstanding();
@@ -199,34 +201,39 @@ fn steady(args: &Args, target: &Target, channels: &mut Channels) -> Result<Phase
         before = channels.outstanding();
         eprintln!("{before} acks and deliveries are late");
     }
-    Ok(channels.settled())
+    Ok(channels.last_phase())
 }
 
 /// Where the server's time went, by thread.
-fn threads(report: &mut Report, before: &BTreeMap<String, f64>, after: &BTreeMap<String, f64>, messages: u64) -> Value {
-    let spent = |name: &String, after: f64| after - before.get(name).unwrap_or(&0.0);
-    let mut spent: Vec<(&String, f64)> = after.iter().map(|(name, after)| (name, spent(name, *after))).collect();
-    spent.sort_by(|a, b| b.1.total_cmp(&a.1));
+fn report_threads(
+    report: &mut Report,
+    before: &BTreeMap<String, f64>,
+    after: &BTreeMap<String, f64>,
+    messages: u64,
+) -> Value {
+    let cpu_used = |name: &String, after: f64| after - before.get(name).unwrap_or(&0.0);
+    let mut cpu_used: Vec<(&String, f64)> = after.iter().map(|(name, after)| (name, cpu_used(name, *after))).collect();
+    cpu_used.sort_by(|a, b| b.1.total_cmp(&a.1));
     let per_message = 1e6 / messages.max(1) as f64;
-    let told: Vec<String> = spent
+    let entries: Vec<String> = cpu_used
         .iter()
         .filter(|(_, s)| s * per_message >= 0.05)
         .map(|(name, s)| format!("{name} {:.1}", s * per_message))
         .collect();
-    report.row("server threads", format!("µs per message over the whole run: {}", told.join(", ")));
-    spent.iter().map(|(name, s)| ((*name).clone(), json!(s))).collect()
+    report.add_row("server threads", format!("µs per message over the whole run: {}", entries.join(", ")));
+    cpu_used.iter().map(|(name, s)| ((*name).clone(), json!(s))).collect()
 }
 
 /// Says on stderr how a run goes.
-struct Progress;
+struct ProgressPrinter;
 
-impl Say for Progress {
-    fn tick(&mut self, tick: &Tick) {
+impl SearchObserver for ProgressPrinter {
+    fn tick(&mut self, tick: &ProgressTick) {
         let ms = |us: u64| us as f64 / 1000.0;
         eprintln!(
             "{:3} s {} {:.0}/s  sent {}  acked {}  delivered {}  waiting {}  P99 so far: SENDACK {:.1} RECV {:.1} ms",
             tick.second,
-            if tick.warming { "warm-up" } else { "measure" },
+            if tick.warming_up { "warm-up" } else { "measure" },
             tick.rate,
             tick.sent,
             tick.acked,
@@ -237,11 +244,11 @@ impl Say for Progress {
         );
     }
 
-    fn tried(&mut self, phase: &Phase, why_not: Option<&str>) {
-        let busy = if phase.own_share() > report::OWN_SHARE_MAX { ", generator busy" } else { "" };
-        match why_not {
+    fn on_rate_tried(&mut self, phase: &PhaseStats, failure: Option<&str>) {
+        let busy = if phase.generator_cpu_share() > report::GENERATOR_CPU_SHARE_MAX { ", generator busy" } else { "" };
+        match failure {
             None => eprintln!("==> {:.0}/s: sustained{busy}", phase.rate),
-            Some(why) => eprintln!("==> {:.0}/s: not sustained ({why}){busy}", phase.rate),
+            Some(reason) => eprintln!("==> {:.0}/s: not sustained ({reason}){busy}", phase.rate),
         }
     }
 }

@@ -6,73 +6,80 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use wukong_client::Event;
 
-use super::login::{Entered, Pace};
-use super::message::Messages;
-use super::net::{Net, What};
+use super::login::{LoginLimit, LoginResult};
+use super::message::MessageFactory;
+use super::net::{ConnPool, NetEventKind};
 use super::report::{Report, latency_json, latency_row};
 use super::target::Target;
-use super::targets;
+use super::thresholds;
 
 /// Logins under way at a time, where no rate is given.
-const IN_FLIGHT: usize = 256;
+const LOGINS_IN_FLIGHT_MAX: usize = 256;
 
 /// Logs `count` users in: `rate` a second (open loop), or as fast as they get in; then everybody must answer a ping.
 ///
 /// # Errors
 /// No run took place.
-pub fn run(target: &Target, messages: &Messages, count: usize, rate: Option<f64>) -> Result<Report, String> {
-    let uids: Vec<String> = (0..count).map(|i| format!("c{}u{i:06}", messages.run())).collect();
+pub fn run(target: &Target, messages: &MessageFactory, count: usize, rate: Option<f64>) -> Result<Report, String> {
+    let uids: Vec<String> = (0..count).map(|i| format!("c{}u{i:06}", messages.run_id())).collect();
     let token = target.set_tokens(&uids)?;
     eprintln!("{count} users connect");
     let mut failures: BTreeMap<String, u64> = BTreeMap::new();
     let cpu = || target.process.and_then(|p| p.cpu_seconds().ok());
     let before = cpu();
-    let pace = rate.map_or(Pace::InFlight(IN_FLIGHT), Pace::Rate);
-    let Entered { mut net, latency, took } = target.enter(target.logins(&uids, &token), pace, &mut |why| {
-        *failures.entry(why).or_default() += 1;
-        Ok(())
-    })?;
-    let spent = before.zip(cpu()).map(|(before, after)| after - before);
-    let (entered, failed) = (latency.len(), count as u64 - latency.len());
-    let answered = pongs(&mut net, entered)?;
+    let limit = rate.map_or(LoginLimit::InFlight(LOGINS_IN_FLIGHT_MAX), LoginLimit::Rate);
+    let LoginResult { mut net, latency, elapsed } =
+        target.log_in_with_limit(target.logins(&uids, &token), limit, &mut |reason| {
+            *failures.entry(reason).or_default() += 1;
+            Ok(())
+        })?;
+    let cpu_used = before.zip(cpu()).map(|(before, after)| after - before);
+    let (logged_in, failed) = (latency.len(), count as u64 - latency.len());
+    let pong_count = count_pongs(&mut net, logged_in)?;
 
     let mut report = Report::new("connect-storm");
     report.set("connections", json!(count));
-    if answered < entered {
-        report.flaw("no PONG", entered - answered, format!("{answered} of {entered} who got in answer a ping"));
+    if pong_count < logged_in {
+        report.add_violation(
+            "no PONG",
+            logged_in - pong_count,
+            format!("{pong_count} of {logged_in} who got in answer a ping"),
+        );
     }
-    let per_second = entered as f64 / took.as_secs_f64();
-    let how = rate.map_or_else(|| format!("{IN_FLIGHT} at a time (closed loop)"), |rate| format!("{rate:.0}/s due"));
+    let per_second = logged_in as f64 / elapsed.as_secs_f64();
+    let mode = rate
+        .map_or_else(|| format!("{LOGINS_IN_FLIGHT_MAX} at a time (closed loop)"), |rate| format!("{rate:.0}/s due"));
     let auth = if target.token_auth { "with tokens" } else { "without tokens" };
-    report.row("logins", format!("{entered} in {:.2} s, {per_second:.0}/s, {auth}, {how}", took.as_secs_f64()));
-    report.row("CONNACK", latency_row(&latency));
-    report.row("failures", failed.to_string());
-    for (why, times) in failures.iter().take(5) {
-        report.note(format!("{times} × {why}"));
+    report
+        .add_row("logins", format!("{logged_in} in {:.2} s, {per_second:.0}/s, {auth}, {mode}", elapsed.as_secs_f64()));
+    report.add_row("CONNACK", latency_row(&latency));
+    report.add_row("failures", failed.to_string());
+    for (reason, occurrences) in failures.iter().take(5) {
+        report.add_note(format!("{occurrences} × {reason}"));
     }
-    if let Some(spent) = spent {
-        report.row("server processor", format!("{:.0} µs each", spent * 1e6 / entered.max(1) as f64));
+    if let Some(cpu_used) = cpu_used {
+        report.add_row("server processor", format!("{:.0} µs each", cpu_used * 1e6 / logged_in.max(1) as f64));
     }
-    let resident = report.memory(target.process);
+    let resident = report.add_memory(target.process);
     report.set(
         "figures",
         json!({
-            "logins": entered, "failures": failed, "seconds": took.as_secs_f64(), "logins_per_second": per_second,
-            "conn_ack": latency_json(&latency), "server_cpu_seconds": spent, "resident_bytes": resident,
+            "logins": logged_in, "failures": failed, "seconds": elapsed.as_secs_f64(), "logins_per_second": per_second,
+            "conn_ack": latency_json(&latency), "server_cpu_seconds": cpu_used, "resident_bytes": resident,
         }),
     );
-    targets::storm(&mut report, rate, per_second, failed, count);
+    thresholds::check_storm(&mut report, rate, per_second, failed, count);
     Ok(report)
 }
 
 /// How many connections answer a ping within 20 s.
-fn pongs(net: &mut Net, expected: u64) -> Result<u64, String> {
+fn count_pongs(net: &mut ConnPool, expected: u64) -> Result<u64, String> {
     net.ping_all();
-    let (mut pongs, mut happened, end) = (0, Vec::new(), Instant::now() + Duration::from_secs(20));
-    while pongs < expected && Instant::now() < end {
+    let (mut pongs, mut events, deadline) = (0, Vec::new(), Instant::now() + Duration::from_secs(20));
+    while pongs < expected && Instant::now() < deadline {
         net.flush();
-        net.poll(Duration::from_millis(200), &mut happened).map_err(|e| format!("epoll: {e}"))?;
-        pongs += happened.drain(..).filter(|h| matches!(h.what, What::Event(Event::Pong))).count() as u64;
+        net.poll(Duration::from_millis(200), &mut events).map_err(|e| format!("epoll: {e}"))?;
+        pongs += events.drain(..).filter(|h| matches!(h.kind, NetEventKind::Event(Event::Pong))).count() as u64;
     }
     Ok(pongs)
 }

@@ -4,21 +4,21 @@ use serde_json::{Value, json};
 use wukong_client::blocking::Api;
 use wukong_proto::Text;
 
-use super::check::{ChannelCheck, Flaws};
-use super::message::Messages;
-use super::plan::Room;
+use super::check::{ChannelCheck, Violations};
+use super::message::MessageFactory;
+use super::plan::ChannelSpec;
 use super::target::Target;
 
-const PAGE: u64 = 1000;
+const PAGE_SIZE: u64 = 1000;
 
 /// What one channel must hold.
 #[derive(Clone, Debug)]
-pub struct Expected {
+pub struct ExpectedChannel {
     /// Its number in the names of messages.
     index: u32,
     /// As its reader calls it.
     channel: Text,
-    kind: u8,
+    channel_type: u8,
     reader: Text,
     name: String,
     /// Messages sent, accepted, and refused with unknown outcome.
@@ -28,18 +28,22 @@ pub struct Expected {
     senders: u64,
 }
 
-impl Expected {
+impl ExpectedChannel {
     /// What `check` saw of `room`, number `index` of the run.
     #[must_use]
-    pub fn of(index: u32, room: &Room, check: &ChannelCheck) -> Expected {
+    pub fn from_check(index: u32, spec: &ChannelSpec, check: &ChannelCheck) -> ExpectedChannel {
         let (accepted, uncertain) = check.accepted();
-        Expected {
+        ExpectedChannel {
             index,
-            channel: if room.kind == 1 && room.reader == room.to { room.seen_as.clone() } else { room.to.clone() },
-            kind: room.kind,
-            reader: room.reader.clone(),
+            channel: if spec.channel_type == 1 && spec.reader == spec.send_channel_id {
+                spec.recv_channel_id.clone()
+            } else {
+                spec.send_channel_id.clone()
+            },
+            channel_type: spec.channel_type,
+            reader: spec.reader.clone(),
             name: check.name().to_owned(),
-            sent: check.count(),
+            sent: check.sent_count(),
             accepted,
             uncertain,
             senders: check.senders() as u64,
@@ -48,20 +52,20 @@ impl Expected {
 
     /// A channel of one writer whose `count` messages were all accepted.
     #[must_use]
-    pub fn written(index: u32, room: &Room, count: u64) -> Expected {
-        let check = ChannelCheck::new(room.to.as_str().to_owned(), 1, 0);
-        Expected { sent: count, accepted: count, ..Expected::of(index, room, &check) }
+    pub fn all_accepted(index: u32, spec: &ChannelSpec, count: u64) -> ExpectedChannel {
+        let check = ChannelCheck::new(spec.send_channel_id.as_str().to_owned(), 1, 0);
+        ExpectedChannel { sent: count, accepted: count, ..ExpectedChannel::from_check(index, spec, &check) }
     }
 
     /// Id and type, as in the list of its reader's conversations.
     #[must_use]
-    pub fn seen_by_reader(&self) -> (&str, u64) {
-        (self.channel.as_str(), self.kind.into())
+    pub fn conversation_key(&self) -> (&str, u64) {
+        (self.channel.as_str(), self.channel_type.into())
     }
 
     /// The last message, as its name tells it. For a channel with one writer, and nothing refused.
     #[must_use]
-    pub fn last(&self) -> (u32, u64) {
+    pub fn last_message(&self) -> (u32, u64) {
         (self.index, self.sent.saturating_sub(1))
     }
 
@@ -76,53 +80,60 @@ impl Expected {
 ///
 /// # Errors
 /// The API is not there or does not answer as specified.
-pub fn verify(target: &Target, messages: &Messages, expected: &[Expected], flaws: &mut Flaws) -> Result<u64, String> {
+pub fn verify(
+    target: &Target,
+    messages: &MessageFactory,
+    expected: &[ExpectedChannel],
+    violations: &mut Violations,
+) -> Result<u64, String> {
     let api = target.api("reading the channels back")?;
-    let mut found = 0;
+    let mut total = 0;
     for expected in expected {
-        let mut stored = Stored::new(expected);
+        let mut verifier = ChannelVerifier::new(expected);
         loop {
-            let (rows, more) = page(&api, expected, stored.next_seq, PAGE)?;
+            let (rows, more) = read_page(&api, expected, verifier.next_seq, PAGE_SIZE)?;
             for row in &rows {
-                stored.on_row(row, messages, flaws);
+                verifier.on_row(row, messages, violations);
             }
             if rows.is_empty() || !more {
                 break;
             }
         }
-        stored.finish(flaws);
-        found += stored.count;
+        verifier.finish(violations);
+        total += verifier.count;
     }
-    Ok(found)
+    Ok(total)
 }
 
 /// Reads one message of every channel: that with the seq that the last one must have; and that none comes after it.
 ///
 /// # Errors
 /// The API is not there or does not answer as specified.
-pub fn verify_ends(
+pub fn verify_last_messages(
     target: &Target,
-    messages: &Messages,
-    expected: &[Expected],
-    flaws: &mut Flaws,
+    messages: &MessageFactory,
+    expected: &[ExpectedChannel],
+    violations: &mut Violations,
 ) -> Result<(), String> {
     let api = target.api("reading the channels back")?;
     for expected in expected {
-        let (rows, _) = page(&api, expected, expected.accepted.max(1), 2)?;
+        let (rows, _) = read_page(&api, expected, expected.accepted.max(1), 2)?;
         let last = expected.accepted.checked_sub(1);
-        let found = rows.iter().map(|row| messages.parse(row["client_msg_no"].as_str().unwrap_or("").as_bytes()));
+        let found =
+            rows.iter().map(|row| messages.parse_client_msg_no(row["client_msg_no"].as_str().unwrap_or("").as_bytes()));
         if !found.eq(last.map(|no| Some((expected.index, no)))) {
-            flaws.add("stored: end", || format!("{}: message {last:?} must be the last, not {rows:?}", expected.name));
+            violations
+                .add("stored: end", || format!("{}: message {last:?} must be the last, not {rows:?}", expected.name));
         }
     }
     Ok(())
 }
 
 /// Up to `limit` messages from seq `from` on, and whether there are more.
-fn page(api: &Api, expected: &Expected, from: u64, limit: u64) -> Result<(Vec<Value>, bool), String> {
+fn read_page(api: &Api, expected: &ExpectedChannel, from: u64, limit: u64) -> Result<(Vec<Value>, bool), String> {
     let body = json!({
         "login_uid": expected.reader.as_str(), "channel_id": expected.channel.as_str(),
-        "channel_type": expected.kind, "start_message_seq": from, "limit": limit, "pull_mode": 1,
+        "channel_type": expected.channel_type, "start_message_seq": from, "limit": limit, "pull_mode": 1,
     });
     let mut page = api.post("/channel/messagesync", &body).map_err(|e| format!("POST /channel/messagesync: {e}"))?;
     let more = page["more"] == 1;
@@ -132,44 +143,44 @@ fn page(api: &Api, expected: &Expected, from: u64, limit: u64) -> Result<(Vec<Va
     }
 }
 
-struct Stored<'a> {
-    expected: &'a Expected,
+struct ChannelVerifier<'a> {
+    expected: &'a ExpectedChannel,
     next_seq: u64,
     /// By sender: the number that its next message has at least.
     next_no: Vec<u64>,
     count: u64,
 }
 
-impl Stored<'_> {
-    fn new(expected: &Expected) -> Stored<'_> {
-        Stored { expected, next_seq: 1, next_no: vec![0; expected.senders as usize], count: 0 }
+impl ChannelVerifier<'_> {
+    fn new(expected: &ExpectedChannel) -> ChannelVerifier<'_> {
+        ChannelVerifier { expected, next_seq: 1, next_no: vec![0; expected.senders as usize], count: 0 }
     }
 
-    fn on_row(&mut self, row: &Value, messages: &Messages, flaws: &mut Flaws) {
+    fn on_row(&mut self, row: &Value, messages: &MessageFactory, violations: &mut Violations) {
         let expected = self.expected;
         let (name, seq) = (row["client_msg_no"].as_str().unwrap_or(""), row["message_seq"].as_u64().unwrap_or(0));
         if seq != self.next_seq {
-            flaws.add("stored: gap", || format!("{}: seq {seq} where {} belongs", expected.name, self.next_seq));
+            violations.add("stored: gap", || format!("{}: seq {seq} where {} belongs", expected.name, self.next_seq));
         }
-        match messages.parse(name.as_bytes()) {
+        match messages.parse_client_msg_no(name.as_bytes()) {
             Some((index, no)) if index == expected.index && no < expected.sent => {
                 let next_no = &mut self.next_no[(no % expected.senders) as usize];
                 if no < *next_no {
-                    flaws
+                    violations
                         .add("stored: twice or out of order", || format!("{}: message {no}, seq {seq}", expected.name));
                 }
                 *next_no = (*next_no).max(no + 1);
             }
-            _ => flaws.add("stored: foreign message", || format!("{}: '{name}', seq {seq}", expected.name)),
+            _ => violations.add("stored: foreign message", || format!("{}: '{name}', seq {seq}", expected.name)),
         }
         self.next_seq = seq.max(self.next_seq) + 1;
         self.count += 1;
     }
 
-    fn finish(&self, flaws: &mut Flaws) {
-        let Expected { name, accepted, uncertain, .. } = self.expected;
+    fn finish(&self, violations: &mut Violations) {
+        let ExpectedChannel { name, accepted, uncertain, .. } = self.expected;
         if !(*accepted..=accepted + uncertain).contains(&self.count) {
-            flaws.add("stored: count", || {
+            violations.add("stored: count", || {
                 format!("{name}: {} stored, {accepted} accepted, {uncertain} uncertain", self.count)
             });
         }
@@ -180,39 +191,39 @@ impl Stored<'_> {
 mod tests {
     use super::*;
 
-    fn kinds(rows: &[(u64, u64)], senders: u64) -> Vec<&'static str> {
-        let messages = Messages::new([3; 16]);
-        let room = Room {
-            to: "g".into(),
-            seen_as: "g".into(),
-            kind: 2,
+    fn violation_kinds(rows: &[(u64, u64)], senders: u64) -> Vec<&'static str> {
+        let messages = MessageFactory::new([3; 16]);
+        let spec = ChannelSpec {
+            send_channel_id: "g".into(),
+            recv_channel_id: "g".into(),
+            channel_type: 2,
             senders: vec![0],
             receivers: vec![],
             reader: "u".into(),
         };
-        let expected = Expected { senders, ..Expected::written(0, &room, 3) };
-        let mut flaws = Flaws::default();
-        let mut stored = Stored::new(&expected);
+        let expected = ExpectedChannel { senders, ..ExpectedChannel::all_accepted(0, &spec, 3) };
+        let mut violations = Violations::default();
+        let mut verifier = ChannelVerifier::new(&expected);
         for (no, seq) in rows {
-            let row = json!({ "client_msg_no": messages.name(0, *no).as_str(), "message_seq": seq });
-            stored.on_row(&row, &messages, &mut flaws);
+            let row = json!({ "client_msg_no": messages.client_msg_no(0, *no).as_str(), "message_seq": seq });
+            verifier.on_row(&row, &messages, &mut violations);
         }
-        stored.finish(&mut flaws);
-        flaws.counts().keys().copied().collect()
+        verifier.finish(&mut violations);
+        violations.counts().keys().copied().collect()
     }
 
     #[test]
-    fn only_what_was_accepted_and_once() {
-        assert_eq!(kinds(&[(0, 1), (1, 2), (2, 3)], 1), [""; 0]);
-        assert_eq!(kinds(&[(0, 1), (1, 2)], 1), ["stored: count"]);
-        assert_eq!(kinds(&[(0, 1), (1, 2), (2, 4)], 1), ["stored: gap"]);
-        assert_eq!(kinds(&[(0, 1), (0, 2), (2, 3)], 1), ["stored: twice or out of order"]);
-        assert_eq!(kinds(&[(0, 1), (1, 2), (7, 3)], 1), ["stored: foreign message"]);
+    fn stored_messages_must_match_accepted_messages() {
+        assert_eq!(violation_kinds(&[(0, 1), (1, 2), (2, 3)], 1), [""; 0]);
+        assert_eq!(violation_kinds(&[(0, 1), (1, 2)], 1), ["stored: count"]);
+        assert_eq!(violation_kinds(&[(0, 1), (1, 2), (2, 4)], 1), ["stored: gap"]);
+        assert_eq!(violation_kinds(&[(0, 1), (0, 2), (2, 3)], 1), ["stored: twice or out of order"]);
+        assert_eq!(violation_kinds(&[(0, 1), (1, 2), (7, 3)], 1), ["stored: foreign message"]);
     }
 
     #[test]
-    fn two_senders_mix_but_each_keeps_its_order() {
-        assert_eq!(kinds(&[(1, 1), (0, 2), (2, 3)], 2), [""; 0]);
-        assert_eq!(kinds(&[(1, 1), (2, 2), (0, 3)], 2), ["stored: twice or out of order"]);
+    fn senders_may_interleave_but_each_stays_ordered() {
+        assert_eq!(violation_kinds(&[(1, 1), (0, 2), (2, 3)], 2), [""; 0]);
+        assert_eq!(violation_kinds(&[(1, 1), (2, 2), (0, 3)], 2), ["stored: twice or out of order"]);
     }
 }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use std::collections::BTreeSet;
-use wukong_client::{Api, ApiError, Channel, History, Page};
+use wukong_client::{Api, ApiError, Channel, HistoryRange, Page};
 
 use super::Args;
 
@@ -10,41 +10,41 @@ use super::Args;
 ///
 /// # Errors
 /// The API is not there or does not answer as specified.
-pub async fn page(args: &Args, channel: &Channel, which: History, limit: u32) -> Result<Page, ApiError> {
+pub async fn fetch_page(args: &Args, channel: &Channel, range: HistoryRange, limit: u32) -> Result<Page, ApiError> {
     let api = Api::new(&args.http).with_manager_token(&args.manager_token);
-    api.history(&args.uid, channel, which, limit).await
+    api.history(&args.uid, channel, range, limit).await
 }
 
 /// Which messages of the conversation have been dealt with, by their seq.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct SeenSeqs {
     /// All up to this one.
-    pub through: u64,
+    pub watermark: u64,
     /// And these behind a gap.
-    beyond: BTreeSet<u64>,
+    above_watermark: BTreeSet<u64>,
 }
 
-impl Seen {
+impl SeenSeqs {
     /// False if it was seen before. A message that is not stored has the seq 0, and is always new.
-    pub fn note(&mut self, seq: u64) -> bool {
-        let is_new = seq == 0 || (seq > self.through && self.beyond.insert(seq));
-        self.close(self.through);
+    pub fn insert(&mut self, seq: u64) -> bool {
+        let is_new = seq == 0 || (seq > self.watermark && self.above_watermark.insert(seq));
+        self.advance_to(self.watermark);
         is_new
     }
 
     /// Nothing more is expected up to `seq`.
-    pub fn close(&mut self, seq: u64) {
-        self.through = self.through.max(seq);
-        while let Some(first) = self.beyond.first().copied().filter(|first| *first <= self.through + 1) {
-            self.beyond.remove(&first);
-            self.through = self.through.max(first);
+    pub fn advance_to(&mut self, seq: u64) {
+        self.watermark = self.watermark.max(seq);
+        while let Some(first) = self.above_watermark.first().copied().filter(|first| *first <= self.watermark + 1) {
+            self.above_watermark.remove(&first);
+            self.watermark = self.watermark.max(first);
         }
     }
 }
 
 /// The text of a payload; whatever else it is, as far as it can be shown.
 #[must_use]
-pub fn text_of(payload: &[u8]) -> String {
+pub fn payload_text(payload: &[u8]) -> String {
     let text = match serde_json::from_slice::<Value>(payload) {
         Ok(Value::Object(object)) => match object.get("content").and_then(Value::as_str) {
             Some(content) => content.to_owned(),
@@ -52,18 +52,18 @@ pub fn text_of(payload: &[u8]) -> String {
         },
         _ => String::from_utf8_lossy(payload).into_owned(),
     };
-    printable(&text)
+    sanitize(&text)
 }
 
 /// Nobody else may steer our terminal.
 #[must_use]
-pub fn printable(text: &str) -> String {
+pub fn sanitize(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
 /// The time of day in UTC.
 #[must_use]
-pub fn clock(at: i64) -> String {
+pub fn format_time(at: i64) -> String {
     let second = at.rem_euclid(86_400);
     format!("{:02}:{:02}:{:02}", second / 3600, second / 60 % 60, second % 60)
 }
@@ -74,20 +74,20 @@ mod tests {
     use wukong_client::text_payload;
 
     #[test]
-    fn a_gap_is_asked_for_and_what_lies_behind_it_is_shown_once() {
-        let mut seen = Seen::default();
-        seen.close(4);
-        assert_eq!([3, 5, 7, 7, 0, 0].map(|seq| seen.note(seq)), [false, true, true, false, true, true]);
-        assert_eq!(seen.through, 5);
-        assert_eq!(([6, 7].map(|seq| seen.note(seq)), seen.through), ([true, false], 7));
+    fn watermark_stops_at_gap_and_later_seqs_are_new_only_once() {
+        let mut seen = SeenSeqs::default();
+        seen.advance_to(4);
+        assert_eq!([3, 5, 7, 7, 0, 0].map(|seq| seen.insert(seq)), [false, true, true, false, true, true]);
+        assert_eq!(seen.watermark, 5);
+        assert_eq!(([6, 7].map(|seq| seen.insert(seq)), seen.watermark), ([true, false], 7));
     }
 
     #[test]
-    fn texts() {
-        assert_eq!(text_of(&text_payload("hi \"你好\"")), "hi \"你好\"");
-        assert_eq!(text_of(br#"{"type":2,"url":"x"}"#), r#"{"type":2,"url":"x"}"#);
-        assert_eq!(text_of(b"plain\x1b[2J"), "plain [2J");
-        assert_eq!(text_of(b"17"), "17");
-        assert_eq!(clock(1_700_000_001), "22:13:21");
+    fn payloads_and_times_are_formatted_for_terminal() {
+        assert_eq!(payload_text(&text_payload("hi \"你好\"")), "hi \"你好\"");
+        assert_eq!(payload_text(br#"{"type":2,"url":"x"}"#), r#"{"type":2,"url":"x"}"#);
+        assert_eq!(payload_text(b"plain\x1b[2J"), "plain [2J");
+        assert_eq!(payload_text(b"17"), "17");
+        assert_eq!(format_time(1_700_000_001), "22:13:21");
     }
 }

@@ -1,13 +1,13 @@
 //! `wukongim chat`: two people talk in two terminals, and see when the server has a message safely.
 
 mod history;
-mod room;
+mod session;
 
 use std::io::{self, BufRead};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use room::{Line, Room};
+use session::{ChatSession, InputLine};
 use tokio::sync::mpsc;
 
 /// Talks to one person (or a group) from the terminal
@@ -71,29 +71,29 @@ pub struct Args {
 pub fn run(args: &Args) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return failed(2, &error.to_string()),
+        Err(error) => return fail(2, &error.to_string()),
     };
     runtime.block_on(async {
-        let mut room = match Room::enter(args, io::stdout()).await {
-            Ok(room) => room,
-            Err(why) => return failed(2, &why),
+        let mut session = match ChatSession::connect(args, io::stdout()).await {
+            Ok(session) => session,
+            Err(reason) => return fail(2, &reason),
         };
-        let (lines, mut typed) = mpsc::unbounded_channel();
+        let (lines, mut input) = mpsc::unbounded_channel();
         // A thread that waits for the terminal ends with the process.
         std::thread::spawn(move || read_lines(io::stdin().lock(), &lines));
-        match room.stay(&mut typed, Duration::from_secs(args.linger)).await {
+        match session.run(&mut input, Duration::from_secs(args.linger)).await {
             Ok(()) => ExitCode::SUCCESS,
-            Err(why) => failed(1, &why),
+            Err(reason) => fail(1, &reason),
         }
     })
 }
 
-fn failed(code: u8, why: &str) -> ExitCode {
-    eprintln!("chat: {why}");
+fn fail(code: u8, reason: &str) -> ExitCode {
+    eprintln!("chat: {reason}");
     ExitCode::from(code)
 }
 
-fn read_lines(input: impl BufRead, lines: &mpsc::UnboundedSender<Line>) {
+fn read_lines(input: impl BufRead, lines: &mpsc::UnboundedSender<InputLine>) {
     for line in input.split(b'\n') {
         let Ok(line) = line else { break };
         let line = String::from_utf8_lossy(&line);
@@ -101,13 +101,13 @@ fn read_lines(input: impl BufRead, lines: &mpsc::UnboundedSender<Line>) {
         let sent = match line {
             "" => Ok(()),
             "/quit" => break,
-            text => lines.send(Line::Text(text.to_owned())),
+            text => lines.send(InputLine::Text(text.to_owned())),
         };
         if sent.is_err() {
             return;
         }
     }
-    let _ = lines.send(Line::End);
+    let _ = lines.send(InputLine::End);
 }
 
 #[cfg(test)]

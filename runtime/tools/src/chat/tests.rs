@@ -51,35 +51,37 @@ fn args(addr: &str, uid: &str, to: &str) -> Args {
 }
 
 #[tokio::test]
-async fn two_people_talk() {
+async fn two_users_exchange_messages() {
     let addr = fake::start(Fault::None).to_string();
-    let (screen, (lines, mut typed)) = (Screen::default(), mpsc::unbounded_channel());
+    let (screen, (lines, mut bob_input)) = (Screen::default(), mpsc::unbounded_channel());
     let bob = {
         let (screen, args) = (screen.clone(), args(&addr, "bob", "alice"));
-        tokio::spawn(async move { Room::enter(&args, screen).await.unwrap().stay(&mut typed, Duration::ZERO).await })
+        tokio::spawn(async move {
+            ChatSession::connect(&args, screen).await.unwrap().run(&mut bob_input, Duration::ZERO).await
+        })
     };
     screen.wait_for("you are bob").await;
     screen.wait_for("earlier messages cannot be shown").await;
 
     let (alice, (piped, mut input)) = (Screen::default(), mpsc::unbounded_channel());
     read_lines(&b"hello bob\n\n  \nsecond\n/quit\nnever\n"[..], &piped);
-    let with = args(&addr, "alice", "bob");
-    Room::enter(&with, alice.clone()).await.unwrap().stay(&mut input, Duration::ZERO).await.unwrap();
+    let alice_args = args(&addr, "alice", "bob");
+    ChatSession::connect(&alice_args, alice.clone()).await.unwrap().run(&mut input, Duration::ZERO).await.unwrap();
     assert!(alice.text().contains("you (seq 1 ✓): hello bob\nyou (seq 2 ✓): second\n"), "{}", alice.text());
     screen.wait_for("22:13:20 alice (seq 2): second").await;
-    lines.send(Line::End).unwrap();
+    lines.send(InputLine::End).unwrap();
     bob.await.unwrap().unwrap();
     assert_eq!(screen.text().matches("hello bob").count(), 1);
 }
 
 #[tokio::test]
-async fn what_was_not_confirmed_is_sent_again() {
-    let addr = fake::start(Fault::Drops).to_string();
+async fn unconfirmed_messages_are_resent_after_reconnect() {
+    let addr = fake::start(Fault::DropsConnection).to_string();
     let (screen, (piped, mut input)) = (Screen::default(), mpsc::unbounded_channel());
     let many: String = (1..=100).map(|i| format!("line {i}\n")).collect();
     read_lines(many.as_bytes(), &piped);
-    let with = args(&addr, "alice", "bob");
-    Room::enter(&with, screen.clone()).await.unwrap().stay(&mut input, Duration::ZERO).await.unwrap();
+    let alice_args = args(&addr, "alice", "bob");
+    ChatSession::connect(&alice_args, screen.clone()).await.unwrap().run(&mut input, Duration::ZERO).await.unwrap();
     let text = screen.text();
     assert!(text.contains("-- the server is gone"), "{text}");
     assert!(text.contains("unconfirmed messages again"), "{text}");
@@ -87,13 +89,13 @@ async fn what_was_not_confirmed_is_sent_again() {
 }
 
 #[tokio::test]
-async fn no_server_says_what_to_run() {
-    let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let with = args(&nobody.to_string(), "alice", "bob");
-    let why = Room::enter(&with, Screen::default()).await.err().unwrap();
-    assert!(why.contains("wukongim run"), "{why}");
-    let addr = fake::start(Fault::RefusesLogins).to_string();
-    let with = args(&addr, "alice", "bob");
-    let why = Room::enter(&with, Screen::default()).await.err().unwrap();
-    assert!(why.contains("/user/token") && why.contains("--token"), "{why}");
+async fn connect_errors_suggest_fix() {
+    let unused_addr = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let alice_args = args(&unused_addr.to_string(), "alice", "bob");
+    let error = ChatSession::connect(&alice_args, Screen::default()).await.err().unwrap();
+    assert!(error.contains("wukongim run"), "{error}");
+    let addr = fake::start(Fault::RejectsLogins).to_string();
+    let alice_args = args(&addr, "alice", "bob");
+    let error = ChatSession::connect(&alice_args, Screen::default()).await.err().unwrap();
+    assert!(error.contains("/user/token") && error.contains("--token"), "{error}");
 }

@@ -5,24 +5,24 @@
 mod limits;
 mod messages;
 mod model;
-mod people;
 mod progress;
 mod records;
-mod remote;
+mod server_api;
 mod source;
 mod state;
+mod users;
 mod worker;
 
 use progress::Progress;
-use remote::{Error, Remote, Result};
+use server_api::{Error, Result, ServerApi};
 use source::Source;
-use state::{Due, State, Step};
+use state::{Stage, State, WorkFilter};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-const NOT_TAKEN: &str = "\
+const NOT_IMPORTED_TEXT: &str = "\
 The API of the old server cannot tell these, so they are not imported:
   - the flags send_ban, allow_stranger and large: who was muted by send_ban can write, until your back end sets it again
   - which conversations people have deleted: these show again
@@ -69,7 +69,7 @@ pub struct Args {
 
     /// For how long a call that fails is made again
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
-    patience: u32,
+    retry_timeout: u32,
 
     /// Only says what there is, and what cannot be imported
     #[arg(long)]
@@ -77,10 +77,10 @@ pub struct Args {
 }
 
 impl Args {
-    fn servers(&self, patience: u32) -> (Source, Remote) {
-        let patience = Duration::from_secs(patience.into());
-        let source = Remote::new("--from", &self.from, self.from_token.as_deref(), patience);
-        (Source(source), Remote::new("--to", &self.to, self.to_token.as_deref(), patience))
+    fn servers(&self, retry_timeout: u32) -> (Source, ServerApi) {
+        let retry_timeout = Duration::from_secs(retry_timeout.into());
+        let source = ServerApi::new("--from", &self.from, self.from_token.as_deref(), retry_timeout);
+        (Source(source), ServerApi::new("--to", &self.to, self.to_token.as_deref(), retry_timeout))
     }
 }
 
@@ -90,69 +90,70 @@ pub fn run(args: &Args) -> ExitCode {
     match import(args) {
         Ok(0) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::from(3),
-        Err(why) => {
-            eprintln!("wukongim: {why}\nWhen that is mended, the same command goes on where this one was.");
+        Err(error) => {
+            eprintln!("wukongim: {error}\nWhen that is mended, the same command goes on where this one was.");
             ExitCode::FAILURE
         }
     }
 }
 
 /// An import goes on when nobody reads its output any more.
-fn say(line: impl std::fmt::Display) {
+fn print_line(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
 /// Returns how many problems there were.
 fn import(args: &Args) -> Result<u64> {
-    let listings = greet(args)?;
+    let listings = check_servers(args)?;
     // To SQLite an empty name is a temporary file.
     let state = State::open(if args.dry_run { "".as_ref() } else { &args.state })?;
-    say(NOT_TAKEN);
-    if state.listed()?.is_some() {
-        find(args, &state, &listings)?;
-        step_all(args, &state, "Copying", Step::Copy)?;
+    print_line(NOT_IMPORTED_TEXT);
+    if state.listed_servers()?.is_some() {
+        discover(args, &state, &listings)?;
+        run_stage(args, &state, "Copying", Stage::Copy)?;
         // The verdict must be about the old server of now, and what is noted may be days old.
-        say("That run is copied. Now for what has changed since it began.");
+        print_line("That run is copied. Now for what has changed since it began.");
         state.clear()?;
     }
-    find(args, &state, &listings)?;
-    say(format!("To copy: {}.", totals(&state, Step::Copy)?));
+    discover(args, &state, &listings)?;
+    print_line(format!("To copy: {}.", totals(&state, Stage::Copy)?));
     if args.dry_run {
-        return state.problems(say);
+        return state.for_each_problem(print_line);
     }
-    let (source, target) = args.servers(args.patience);
+    let (source, target) = args.servers(args.retry_timeout);
     records::copy_system_uids(&source, &target, &state)?;
-    step_all(args, &state, "Copying", Step::Copy)?;
-    step_all(args, &state, "Checking", Step::Check)?;
-    let problems = state.problems(say)?;
-    let verdict =
+    run_stage(args, &state, "Copying", Stage::Copy)?;
+    run_stage(args, &state, "Checking", Stage::Check)?;
+    let problems = state.for_each_problem(print_line)?;
+    let summary =
         if problems == 0 { "No differences.".to_owned() } else { format!("Problems, named above: {problems}.") };
-    say(format!("Copied and checked: {}. {verdict}", totals(&state, Step::Done)?));
+    print_line(format!("Copied and checked: {}. {summary}", totals(&state, Stage::Done)?));
     state.clear()?;
     Ok(problems)
 }
 
-fn step_all(args: &Args, state: &State, doing: &str, step: Step) -> Result<()> {
-    for (what, people) in [("channels and messages", false), ("people", true)] {
-        let (count, messages) = state.count(Due { step, people })?;
-        let progress = Progress::new(&format!("{doing} {what}"), Some(count + messages));
-        worker::run(args, state, Due { step, people }, &progress)?;
+fn run_stage(args: &Args, state: &State, action: &str, stage: Stage) -> Result<()> {
+    for (subject, users) in [("channels and messages", false), ("people", true)] {
+        let (count, messages) = state.count(WorkFilter { stage, users })?;
+        let progress = Progress::new(&format!("{action} {subject}"), Some(count + messages));
+        worker::run(args, state, WorkFilter { stage, users }, &progress)?;
         progress.finish();
     }
     Ok(())
 }
 
 /// A wrong address is told at once. Returns the listings of the old server.
-fn greet(args: &Args) -> Result<Vec<String>> {
-    let wrong = |error, remedy| match error {
-        Error::Unfit(why) => Error::Fatal(format!("{why}: {remedy}")),
+fn check_servers(args: &Args) -> Result<Vec<String>> {
+    let with_remedy = |error, remedy| match error {
+        Error::Unimportable(message) => Error::Fatal(format!("{message}: {remedy}")),
         other => other,
     };
     let (source, target) = args.servers(0);
-    let listings = source.listings().map_err(|e| wrong(e, "--from must name the HTTP API of a WuKongIM v2"))?;
+    let listings =
+        source.listing_paths().map_err(|e| with_remedy(e, "--from must name the HTTP API of a WuKongIM v2"))?;
     if !args.dry_run {
         let remedy = "--to must name the HTTP API of a server of this version";
-        let routes: serde_json::Value = target.get("/openapi.json").map_err(|e| wrong(e, remedy))?;
+        let routes: serde_json::Value = target.get("/openapi.json").map_err(|e| with_remedy(e, remedy))?;
         if routes["paths"]["/message/import"].is_null() {
             return Err(Error::Fatal(remedy.to_owned()));
         }
@@ -163,41 +164,41 @@ fn greet(args: &Args) -> Result<Vec<String>> {
 }
 
 /// Notes all people and channels of the old server.
-fn find(args: &Args, state: &State, listings: &[String]) -> Result<()> {
+fn discover(args: &Args, state: &State, listings: &[String]) -> Result<()> {
     let servers = format!("--from {} --to {}", args.from, args.to);
-    match state.listed()? {
-        Some(noted) if noted == servers => say(format!("Going on where {} says.", args.state.display())),
-        Some(noted) => {
+    match state.listed_servers()? {
+        Some(saved) if saved == servers => print_line(format!("Going on where {} says.", args.state.display())),
+        Some(saved) => {
             let file = args.state.display();
-            return Err(Error::Fatal(format!("{file} is of an import {noted}: delete it, or name another --state")));
+            return Err(Error::Fatal(format!("{file} is of an import {saved}: delete it, or name another --state")));
         }
         None => {
             state.clear()?;
-            let (source, progress) = (args.servers(args.patience).0, Progress::new("Reading the listings", None));
+            let (source, progress) = (args.servers(args.retry_timeout).0, Progress::new("Reading the listings", None));
             for path in listings {
-                source.list(path, |rows| {
+                source.scan_listing(path, |rows| {
                     progress.add(rows.len() as u64);
-                    state.add_people(rows.iter().filter_map(source::Row::person))?;
-                    let channels = rows.iter().filter(|row| row.person().is_none());
-                    state.add(channels.map(|row| (row.subject(), row.last_message_seq)))
+                    state.add_users(rows.iter().filter_map(source::Row::user_uid))?;
+                    let channels = rows.iter().filter(|row| row.user_uid().is_none());
+                    state.add_subjects(channels.map(|row| (row.subject(), row.last_message_seq)))
                 })?;
             }
-            state.set_listed(&servers)?;
+            state.set_listed_servers(&servers)?;
             progress.finish();
         }
     }
     let progress = Progress::new("Finding people and channels", None);
-    let [channels, people] = [false, true].map(|people| Due { step: Step::Explore, people });
-    while state.count(channels)?.0 + state.count(people)?.0 > 0 {
+    let [channels, users] = [false, true].map(|users| WorkFilter { stage: Stage::Discover, users });
+    while state.count(channels)?.0 + state.count(users)?.0 > 0 {
         worker::run(args, state, channels, &progress)?;
-        worker::run(args, state, people, &progress)?;
+        worker::run(args, state, users, &progress)?;
     }
     progress.finish();
     Ok(())
 }
 
-fn totals(state: &State, step: Step) -> Result<String> {
-    let (people, _) = state.count(Due { step, people: true })?;
-    let (channels, messages) = state.count(Due { step, people: false })?;
-    Ok(format!("{people} people, {channels} channels, {messages} messages"))
+fn totals(state: &State, stage: Stage) -> Result<String> {
+    let (users, _) = state.count(WorkFilter { stage, users: true })?;
+    let (channels, messages) = state.count(WorkFilter { stage, users: false })?;
+    Ok(format!("{users} people, {channels} channels, {messages} messages"))
 }

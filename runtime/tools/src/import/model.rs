@@ -1,6 +1,6 @@
 //! Channels and messages, as both servers name and show them.
 
-use super::remote::{Remote, Result, escaped};
+use super::server_api::{Result, ServerApi, url_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -18,26 +18,26 @@ pub struct Channel {
 }
 
 impl Channel {
-    pub fn person(uid: &str) -> Self {
+    pub fn user(uid: &str) -> Self {
         Self { id: uid.to_owned(), kind: channel_type::PERSON }
     }
 
-    pub fn is_person(&self) -> bool {
+    pub fn is_user(&self) -> bool {
         self.kind == channel_type::PERSON && !self.id.contains('@')
     }
 
     /// Commands are not, nor the lists to which they went, nor the system itself.
-    pub fn is_imported(&self) -> bool {
-        let is_system = self.is_person() && self.id == channel::SYSTEM_UID;
+    pub fn should_import(&self) -> bool {
+        let is_system = self.is_user() && self.id == channel::SYSTEM_UID;
         !(is_system || self.id.is_empty() || self.id.ends_with(channel::CMD_SUFFIX) || self.kind == channel_type::TEMP)
     }
 
     /// Whether this server can have one of this name.
     pub fn is_valid(&self) -> bool {
-        if self.is_person() {
+        if self.is_user() {
             return channel::check_uid(&self.id).is_ok();
         }
-        channel::read_form("", &self.id, self.kind).is_ok()
+        channel::stored_key_for_read("", &self.id, self.kind).is_ok()
     }
 
     pub fn key(&self) -> ChannelKey {
@@ -45,13 +45,13 @@ impl Channel {
     }
 
     pub fn query(&self) -> String {
-        format!("channel_id={}&channel_type={}", escaped(&self.id), self.kind)
+        format!("channel_id={}&channel_type={}", url_encode(&self.id), self.kind)
     }
 
     /// The body of a call about it.
-    pub fn with(&self, mut members: Value) -> Value {
-        (members["channel_id"], members["channel_type"]) = (json!(self.id), json!(self.kind));
-        members
+    pub fn request_body(&self, mut fields: Value) -> Value {
+        (fields["channel_id"], fields["channel_type"]) = (json!(self.id), json!(self.kind));
+        fields
     }
 
     /// Somebody who sees all of it, and what they call it.
@@ -62,7 +62,7 @@ impl Channel {
     }
 
     /// Up to `limit` of its messages at a server, from the seq `from` on.
-    pub fn read(&self, server: &Remote, from: u64, limit: usize) -> Result<Vec<Message>> {
+    pub fn read_messages(&self, server: &ServerApi, from: u64, limit: usize) -> Result<Vec<Message>> {
         #[derive(Deserialize)]
         struct Page {
             messages: Option<Vec<Message>>,
@@ -78,7 +78,7 @@ impl Channel {
 
 impl fmt::Display for Channel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.is_person() {
+        if self.is_user() {
             write!(f, "person {:?}", self.id)
         } else {
             write!(f, "channel {:?} (type {})", self.id, self.kind)
@@ -114,14 +114,14 @@ struct Header {
     sync_once: u8,
 }
 
-fn text_or_null<'de, D: serde::Deserializer<'de>>(from: D) -> std::result::Result<String, D::Error> {
-    Option::deserialize(from).map(Option::unwrap_or_default)
+fn text_or_null<'de, D: serde::Deserializer<'de>>(deserializer: D) -> std::result::Result<String, D::Error> {
+    Option::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
-const KEPT_OF_LANE: [&str; 3] = ["snapshot", "end_reason", "error"];
+const LANE_FIELDS: [&str; 3] = ["snapshot", "end_reason", "error"];
 
 /// The type of the event that has ended a lane.
-fn ending(lane: &Value) -> Option<&'static str> {
+fn end_event_type(lane: &Value) -> Option<&'static str> {
     match lane["status"].as_str()? {
         "closed" => Some("stream.close"),
         "error" => Some("stream.error"),
@@ -145,7 +145,7 @@ impl Message {
     }
 
     /// Whether it is within the limits of this server.
-    pub fn fits(&self) -> bool {
+    pub fn is_within_limits(&self) -> bool {
         self.payload_bytes() <= limits::PAYLOAD_MAX
             && self.from_uid.len() <= limits::UID_MAX
             && self.client_msg_no.len() <= limits::CLIENT_MSG_NO_MAX
@@ -158,8 +158,8 @@ impl Message {
         let completed = self.event_meta["completed"] == true;
         let lanes = self.lanes().map(|lane| {
             // Only this server closes the lanes that are open at the finish.
-            let ending = ending(lane).or(completed.then_some("stream.close"));
-            (lane["event_key"].as_str(), (ending, KEPT_OF_LANE.map(|name| &lane[name])))
+            let end_event = end_event_type(lane).or(completed.then_some("stream.close"));
+            (lane["event_key"].as_str(), (end_event, LANE_FIELDS.map(|name| &lane[name])))
         });
         let stream = (completed, lanes.collect::<BTreeMap<_, _>>());
         (self.message_seq, self.message_id, self.timestamp, self.expire, self.setting, &self.header, texts, stream)
@@ -185,14 +185,14 @@ impl Message {
                 "event_id": event_id, "event_key": key, "event_type": kind, "payload": payload,
             })
         };
-        let of_lane = |lane: &Value| {
-            let Some(kind) = ending(lane) else {
+        let lane_event = |lane: &Value| {
+            let Some(kind) = end_event_type(lane) else {
                 return event(&lane["event_key"], "stream.snapshot", lane["snapshot"].clone());
             };
-            let kept = KEPT_OF_LANE.into_iter().filter_map(|name| Some((name, lane.get(name)?.clone())));
-            event(&lane["event_key"], kind, kept.collect())
+            let fields = LANE_FIELDS.into_iter().filter_map(|name| Some((name, lane.get(name)?.clone())));
+            event(&lane["event_key"], kind, fields.collect())
         };
         let finish = (self.event_meta["completed"] == true).then(|| event(&Value::Null, "stream.finish", Value::Null));
-        self.lanes().map(of_lane).chain(finish).collect()
+        self.lanes().map(lane_event).chain(finish).collect()
     }
 }

@@ -1,39 +1,44 @@
 //! How far a step is: a bar on a terminal, else a line now and then.
 
-use super::{limits, say};
+use super::{limits, print_line};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// See the module.
 pub struct Progress {
     bar: ProgressBar,
-    lines: AtomicU64,
+    lines_printed: AtomicU64,
 }
 
 impl Progress {
     /// Without a total it only counts.
-    pub fn new(what: &str, total: Option<u64>) -> Self {
-        let (bar, look) = match total {
+    pub fn new(label: &str, total: Option<u64>) -> Self {
+        let (bar, template) = match total {
             Some(total) => (ProgressBar::new(total), "{msg:31} {wide_bar} {human_pos}/{human_len}, {eta} left"),
             None => (ProgressBar::no_length(), "{msg:31} {human_pos}"),
         };
-        let style = ProgressStyle::with_template(look).unwrap_or_else(|_| ProgressStyle::default_bar());
-        let bar = bar.with_style(style).with_message(what.to_owned()).with_finish(ProgressFinish::AndClear);
+        let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
+        let bar = bar.with_style(style).with_message(label.to_owned()).with_finish(ProgressFinish::AndClear);
         bar.tick();
-        Self { bar, lines: AtomicU64::new(0) }
+        Self { bar, lines_printed: AtomicU64::new(0) }
     }
 
     pub fn add(&self, count: u64) {
         self.bar.inc(count);
-        let due = self.bar.elapsed().as_secs() / limits::LINE_EVERY.as_secs();
-        if self.bar.is_hidden() && self.lines.fetch_max(due, Ordering::Relaxed) < due {
+        let due = self.bar.elapsed().as_secs() / limits::PROGRESS_LINE_INTERVAL.as_secs();
+        if self.bar.is_hidden() && self.lines_printed.fetch_max(due, Ordering::Relaxed) < due {
             let total = self.bar.length().map(|total| format!(" of {total}")).unwrap_or_default();
-            say(format!("{}: {}{total}", self.bar.message(), self.bar.position()));
+            print_line(format!("{}: {}{total}", self.bar.message(), self.bar.position()));
         }
     }
 
     pub fn finish(self) {
         self.bar.finish_and_clear();
-        say(format!("{}: {} in {:.1} s", self.bar.message(), self.bar.position(), self.bar.elapsed().as_secs_f64()));
+        print_line(format!(
+            "{}: {} in {:.1} s",
+            self.bar.message(),
+            self.bar.position(),
+            self.bar.elapsed().as_secs_f64()
+        ));
     }
 }

@@ -2,14 +2,14 @@
 
 use super::limits;
 use super::model::{Channel, Message};
-use super::remote::{Error, Remote, Result, escaped};
+use super::server_api::{Error, Result, ServerApi, url_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_api::limits::IMPORT_MESSAGES_MAX;
 
 /// The old server.
-pub struct Source(pub Remote);
+pub struct Source(pub ServerApi);
 
 #[derive(Deserialize)]
 struct Page<T> {
@@ -34,14 +34,14 @@ pub struct Row {
 
 impl Row {
     /// The uid, if it is about no channel.
-    pub fn person(&self) -> Option<&str> {
+    pub fn user_uid(&self) -> Option<&str> {
         self.channel_id.is_empty().then_some(&self.uid)
     }
 
     /// Whom or what it is about.
     pub fn subject(&self) -> Channel {
         if self.channel_id.is_empty() {
-            return Channel::person(&self.uid);
+            return Channel::user(&self.uid);
         }
         Channel { id: self.channel_id.clone(), kind: self.channel_type }
     }
@@ -61,7 +61,7 @@ impl Source {
     }
 
     /// The paths that list people and channels. Listings leave out what a node has that is offline, and do not say so.
-    pub fn listings(&self) -> Result<Vec<String>> {
+    pub fn listing_paths(&self) -> Result<Vec<String>> {
         #[derive(Deserialize)]
         struct Node {
             id: u64,
@@ -70,33 +70,33 @@ impl Source {
         }
         let nodes: Vec<Node> = self.rows("/cluster/nodes")?;
         if nodes.is_empty() {
-            return Err(Error::Unfit("the old server names no nodes".to_owned()));
+            return Err(Error::Unimportable("the old server names no nodes".to_owned()));
         }
         if let Some(Node { id, .. }) = nodes.iter().find(|node| node.online != 1) {
             return Err(Error::Fatal(format!(
                 "node {id} of the old server is offline, so data would be missed: start it"
             )));
         }
-        let logs = nodes.iter().map(|node| format!("/cluster/nodes/{}/channels", node.id));
+        let node_paths = nodes.iter().map(|node| format!("/cluster/nodes/{}/channels", node.id));
         Ok(["/cluster/users", "/cluster/devices", "/cluster/channels"]
             .map(String::from)
             .into_iter()
-            .chain(logs)
+            .chain(node_paths)
             .collect())
     }
 
     /// Hands over all rows of a listing, some of them twice.
-    pub fn list(&self, path: &str, mut take: impl FnMut(&[Row]) -> Result<()>) -> Result<()> {
-        let (mut before, mut limit) = (0, limits::ROWS);
-        while limit <= limits::ROWS_MAX {
+    pub fn scan_listing(&self, path: &str, mut visit: impl FnMut(&[Row]) -> Result<()>) -> Result<()> {
+        let (mut before, mut limit) = (0, limits::PAGE_ROWS);
+        while limit <= limits::PAGE_ROWS_MAX {
             let page: Page<Row> = self.0.get(&format!("{path}?limit={limit}&offset_created_at={before}"))?;
             let rows = page.data.unwrap_or_default();
-            take(&rows)?;
+            visit(&rows)?;
             let Some(last) = rows.last().filter(|_| page.more == 1) else { return Ok(()) };
             // The bound is exclusive, and the next rows may be as old as the last one.
             let next = last.created_at.saturating_add(1);
             (before, limit) =
-                if before == 0 || next < before { (next.max(1), limits::ROWS) } else { (before, 2 * limit) };
+                if before == 0 || next < before { (next.max(1), limits::PAGE_ROWS) } else { (before, 2 * limit) };
         }
         Err(Error::Fatal(format!("{path} of the old server has too many rows of the same time to be read in pages")))
     }
@@ -109,20 +109,21 @@ impl Source {
 
     /// Who is on a list, by the name that it has there.
     pub fn uids(&self, channel: &Channel, list: &str) -> Result<BTreeSet<String>> {
-        self.names(&format!("/cluster/channels/{}/{}/{list}", escaped(&channel.id), channel.kind))
+        self.fetch_uids(&format!("/cluster/channels/{}/{}/{list}", url_encode(&channel.id), channel.kind))
     }
 
     pub fn system_uids(&self) -> Result<BTreeSet<String>> {
-        self.names("/user/systemuids")
+        self.fetch_uids("/user/systemuids")
     }
 
-    fn names(&self, path: &str) -> Result<BTreeSet<String>> {
-        let names = self.0.get::<Option<Vec<String>>>(path)?.into_iter().flatten();
-        Ok(names.filter(|uid| !uid.trim().is_empty()).collect())
+    fn fetch_uids(&self, path: &str) -> Result<BTreeSet<String>> {
+        let fetch_uids = self.0.get::<Option<Vec<String>>>(path)?.into_iter().flatten();
+        Ok(fetch_uids.filter(|uid| !uid.trim().is_empty()).collect())
     }
 
     pub fn devices(&self, uid: &str) -> Result<Vec<Device>> {
-        let rows: Vec<Device> = self.rows(&format!("/cluster/devices?uid={}&limit={}", escaped(uid), limits::ROWS))?;
+        let rows: Vec<Device> =
+            self.rows(&format!("/cluster/devices?uid={}&limit={}", url_encode(uid), limits::PAGE_ROWS))?;
         Ok(rows.into_iter().filter(|device| device.uid == uid).collect())
     }
 
@@ -130,12 +131,15 @@ impl Source {
     pub fn positions(&self, uid: &str) -> Result<BTreeMap<Channel, u64>> {
         let mut all = BTreeMap::new();
         for page in 1.. {
-            let path =
-                format!("/cluster/conversations?uid={}&limit={}&current_page={page}", escaped(uid), limits::ROWS);
-            let (rows, known) = (self.rows::<Row>(&path)?, all.len());
+            let path = format!(
+                "/cluster/conversations?uid={}&limit={}&current_page={page}",
+                url_encode(uid),
+                limits::PAGE_ROWS
+            );
+            let (rows, prev_len) = (self.rows::<Row>(&path)?, all.len());
             all.extend(rows.iter().filter(|row| row.uid == uid).map(|row| (row.subject(), row.readed_to_msg_seq)));
             // v2.2.5 gives all rows of a user as every page.
-            if rows.len() < limits::ROWS || all.len() == known {
+            if rows.len() < limits::PAGE_ROWS || all.len() == prev_len {
                 break;
             }
         }
@@ -143,19 +147,21 @@ impl Source {
     }
 
     /// The next messages behind a seq, ascending; none at the end.
-    pub fn messages(&self, channel: &Channel, behind: u64) -> Result<Vec<Message>> {
+    pub fn messages(&self, channel: &Channel, after_seq: u64) -> Result<Vec<Message>> {
         let mut limit = IMPORT_MESSAGES_MAX;
         let page = loop {
-            match channel.read(&self.0, behind.saturating_add(1), limit) {
+            match channel.read_messages(&self.0, after_seq.saturating_add(1), limit) {
                 // Its answers have no limit in bytes, and we have one.
-                Err(Error::Unfit(_)) if limit > 1 => limit = limit.div_ceil(8),
+                Err(Error::Unimportable(_)) if limit > 1 => limit = limit.div_ceil(8),
                 page => break page?,
             }
         };
-        let mut last = behind;
+        let mut last = after_seq;
         for Message { message_seq, .. } in &page {
-            if *message_seq <= last || message_seq - last > limits::GAP_MAX {
-                return Err(Error::Unfit(format!("the old server gives message {message_seq} behind message {last}")));
+            if *message_seq <= last || message_seq - last > limits::SEQ_GAP_MAX {
+                return Err(Error::Unimportable(format!(
+                    "the old server gives message {message_seq} behind message {last}"
+                )));
             }
             last = *message_seq;
         }

@@ -2,7 +2,7 @@
 //! the messages of a channel have come is asked of the new server.
 
 use super::model::Channel;
-use super::remote::{Error, Result};
+use super::server_api::{Error, Result};
 use rusqlite::{Connection, OptionalExtension, params};
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,8 +21,8 @@ const SCHEMA: &str = "
 
 /// What is to be done next for a person or a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
-    Explore,
+pub enum Stage {
+    Discover,
     Copy,
     Check,
     Done,
@@ -32,9 +32,9 @@ pub enum Step {
 
 /// The people, or the channels, for which a step is due.
 #[derive(Clone, Copy, Debug)]
-pub struct Due {
-    pub step: Step,
-    pub people: bool,
+pub struct WorkFilter {
+    pub stage: Stage,
+    pub users: bool,
 }
 
 impl From<rusqlite::Error> for Error {
@@ -60,48 +60,48 @@ impl State {
 
     fn write(&self, changes: impl FnOnce(&Connection) -> rusqlite::Result<()>) -> Result<()> {
         let mut db = self.db();
-        let all = db.transaction()?;
-        changes(&all)?;
-        Ok(all.commit()?)
+        let transaction = db.transaction()?;
+        changes(&transaction)?;
+        Ok(transaction.commit()?)
     }
 
     /// The servers of a run that has read the listings and has not ended.
-    pub fn listed(&self) -> Result<Option<String>> {
+    pub fn listed_servers(&self) -> Result<Option<String>> {
         Ok(self.db().query_row("SELECT servers FROM listed", [], |row| row.get(0)).optional()?)
     }
 
-    pub fn set_listed(&self, servers: &str) -> Result<()> {
+    pub fn set_listed_servers(&self, servers: &str) -> Result<()> {
         self.write(|db| db.execute("INSERT INTO listed VALUES (?)", [servers]).map(drop))
     }
 
     /// The next run begins anew.
     pub fn clear(&self) -> Result<()> {
-        let all = "DELETE FROM listed; DELETE FROM subjects; DELETE FROM members; DELETE FROM problems";
-        self.write(|db| db.execute_batch(all))
+        let sql = "DELETE FROM listed; DELETE FROM subjects; DELETE FROM members; DELETE FROM problems";
+        self.write(|db| db.execute_batch(sql))
     }
 
     /// These exist, with at least so many messages.
-    pub fn add(&self, found: impl IntoIterator<Item = (Channel, u64)>) -> Result<()> {
+    pub fn add_subjects(&self, subjects: impl IntoIterator<Item = (Channel, u64)>) -> Result<()> {
         self.write(|db| {
-            let mut add = db.prepare(
+            let mut insert = db.prepare(
                 "INSERT INTO subjects VALUES (?1, ?2, ?3, 0, ?4) ON CONFLICT DO UPDATE SET messages = ?4 WHERE messages < ?4",
             )?;
-            let mut found = found.into_iter().filter(|(subject, _)| subject.is_imported());
-            found.try_for_each(|(s, messages)| add.execute(params![s.id, s.kind, s.is_person(), messages]).map(drop))
+            let mut subjects = subjects.into_iter().filter(|(subject, _)| subject.should_import());
+            subjects.try_for_each(|(s, messages)| insert.execute(params![s.id, s.kind, s.is_user(), messages]).map(drop))
         })
     }
 
     /// These people exist. A uid with `@` would pass for the chat of two others.
-    pub fn add_people<'a>(&self, uids: impl Iterator<Item = &'a str>) -> Result<()> {
-        let (people, unfit): (Vec<_>, Vec<_>) = uids.map(Channel::person).partition(Channel::is_person);
-        for Channel { id, .. } in unfit {
-            self.note(&format!("person {id:?}: given up: a uid must not have @ in it"))?;
+    pub fn add_users<'a>(&self, uids: impl Iterator<Item = &'a str>) -> Result<()> {
+        let (users, invalid): (Vec<_>, Vec<_>) = uids.map(Channel::user).partition(Channel::is_user);
+        for Channel { id, .. } in invalid {
+            self.add_problem(&format!("person {id:?}: given up: a uid must not have @ in it"))?;
         }
-        self.add(people.into_iter().map(|person| (person, 0)))
+        self.add_subjects(users.into_iter().map(|user| (user, 0)))
     }
 
     /// A problem that belongs to no step.
-    pub fn note(&self, problem: &str) -> Result<()> {
+    pub fn add_problem(&self, problem: &str) -> Result<()> {
         self.write(|db| db.execute("INSERT OR IGNORE INTO problems VALUES (?)", [problem]).map(drop))
     }
 
@@ -112,25 +112,25 @@ impl State {
     }
 
     /// How many they are, and their messages.
-    pub fn count(&self, due: Due) -> Result<(u64, u64)> {
+    pub fn count(&self, filter: WorkFilter) -> Result<(u64, u64)> {
         let sql = "SELECT count(*), ifnull(sum(messages), 0) FROM subjects WHERE step = ? AND person = ?";
-        Ok(self.db().query_row(sql, params![due.step as u8, due.people], |row| row.try_into())?)
+        Ok(self.db().query_row(sql, params![filter.stage as u8, filter.users], |row| row.try_into())?)
     }
 
     /// The first of them behind the cursor, which moves there.
-    pub fn next(&self, due: Due, cursor: &Mutex<i64>) -> Result<Option<Channel>> {
+    pub fn next_subject(&self, filter: WorkFilter, cursor: &Mutex<i64>) -> Result<Option<Channel>> {
         let mut cursor = cursor.lock().unwrap_or_else(PoisonError::into_inner);
         let sql =
             "SELECT rowid, id, kind FROM subjects WHERE step = ? AND person = ? AND rowid > ? ORDER BY rowid LIMIT 1";
-        let row = self.db().query_row(sql, params![due.step as u8, due.people, *cursor], |row| row.try_into());
-        Ok(row.optional()?.map(|(at, id, kind)| {
-            *cursor = at;
+        let row = self.db().query_row(sql, params![filter.stage as u8, filter.users, *cursor], |row| row.try_into());
+        Ok(row.optional()?.map(|(rowid, id, kind)| {
+            *cursor = rowid;
             Channel { id, kind }
         }))
     }
 
     /// A step has ended.
-    pub fn advance(&self, subject: &Channel, to: Step, problems: &[String]) -> Result<()> {
+    pub fn advance(&self, subject: &Channel, to: Stage, problems: &[String]) -> Result<()> {
         self.write(|db| {
             let sql = "UPDATE subjects SET step = ? WHERE id = ? AND kind = ?";
             db.execute(sql, params![to as u8, subject.id, subject.kind])?;
@@ -150,24 +150,24 @@ impl State {
         self.write(|db| {
             db.execute("UPDATE subjects SET messages = ? WHERE id = ? AND kind = ?", params![last, id, kind])?;
             db.execute("DELETE FROM members WHERE id = ? AND kind = ?", params![id, kind])?;
-            let mut add = db.prepare("INSERT INTO members VALUES (?, ?, ?)")?;
-            members.try_for_each(|uid| add.execute(params![id, kind, uid]).map(drop))
+            let mut insert = db.prepare("INSERT INTO members VALUES (?, ?, ?)")?;
+            members.try_for_each(|uid| insert.execute(params![id, kind, uid]).map(drop))
         })
     }
 
     /// Of a channel that is copied: its last seq, and whether this is one of those members.
-    pub fn copied(&self, channel: &Channel, uid: &str) -> Result<Option<(u64, bool)>> {
+    pub fn copied_channel(&self, channel: &Channel, uid: &str) -> Result<Option<(u64, bool)>> {
         let sql = "SELECT messages, EXISTS (SELECT 1 FROM members WHERE id = ?1 AND kind = ?2 AND uid = ?3)
                    FROM subjects WHERE id = ?1 AND kind = ?2 AND NOT person AND step IN (?4, ?5)";
-        let of = params![channel.id, channel.kind, uid, Step::Check as u8, Step::Done as u8];
-        Ok(self.db().query_row(sql, of, |row| row.try_into()).optional()?)
+        let values = params![channel.id, channel.kind, uid, Stage::Check as u8, Stage::Done as u8];
+        Ok(self.db().query_row(sql, values, |row| row.try_into()).optional()?)
     }
 
     /// Hands over each problem, and returns how many there are.
-    pub fn problems(&self, mut take: impl FnMut(String)) -> Result<u64> {
+    pub fn for_each_problem(&self, mut visit: impl FnMut(String)) -> Result<u64> {
         let (db, mut count) = (self.db(), 0);
         for text in db.prepare("SELECT text FROM problems")?.query_map([], |row| row.get(0))? {
-            take(text?);
+            visit(text?);
             count += 1;
         }
         Ok(count)

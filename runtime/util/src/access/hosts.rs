@@ -7,7 +7,7 @@ use std::str::FromStr;
 /// Longer names do not exist in DNS.
 const NAME_MAX: usize = 253;
 /// Ends of names that public DNS gives to nobody.
-const PRIVATE_ENDS: [&str; 3] = ["local", "internal", "localhost"];
+const PRIVATE_TLDS: [&str; 3] = ["local", "internal", "localhost"];
 
 /// A machine. Names are lower case and do not end with a dot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,34 +19,34 @@ pub enum Host {
 impl Host {
     /// Reads `host` or `host:port`; an address of IPv6 stands in brackets. None: it is neither.
     #[must_use]
-    pub fn with_port(text: &str) -> Option<(Self, Option<u16>)> {
+    pub fn parse_with_port(text: &str) -> Option<(Self, Option<u16>)> {
         if let Some(rest) = text.strip_prefix('[') {
             let (address, rest) = rest.split_once(']')?;
             let address = IpAddr::V6(address.parse::<Ipv6Addr>().ok()?).to_canonical();
-            return Some((Self::Address(address), port(rest)?));
+            return Some((Self::Address(address), parse_port(rest)?));
         }
         let (name, rest) = text.split_at(text.find(':').unwrap_or(text.len()));
-        Some((Self::bare(name)?, port(rest)?))
+        Some((Self::parse_without_port(name)?, parse_port(rest)?))
     }
 
-    fn bare(text: &str) -> Option<Self> {
+    fn parse_without_port(text: &str) -> Option<Self> {
         let name = text.strip_suffix('.').unwrap_or(text);
         if let Ok(address) = name.parse::<IpAddr>() {
             return Some(Self::Address(address.to_canonical()));
         }
         // Underscores are no part of host names, but of the names of containers.
-        let fine =
+        let is_valid_label =
             |label: &str| !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b));
-        (name.len() <= NAME_MAX && name.split('.').all(fine)).then(|| Self::Name(name.to_ascii_lowercase()))
+        (name.len() <= NAME_MAX && name.split('.').all(is_valid_label)).then(|| Self::Name(name.to_ascii_lowercase()))
     }
 
     /// The host of what operators write for `external.*`: `host`, `host:port`, or a URL.
     #[must_use]
-    pub fn of_address(text: &str) -> Option<Self> {
+    pub fn from_address(text: &str) -> Option<Self> {
         let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
         let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
-        let alone = authority.parse::<IpAddr>().map(|ip| Self::Address(ip.to_canonical())).ok();
-        alone.or_else(|| Self::with_port(authority).map(|(host, _)| host))
+        let bare_ip = authority.parse::<IpAddr>().map(|ip| Self::Address(ip.to_canonical())).ok();
+        bare_ip.or_else(|| Self::parse_with_port(authority).map(|(host, _)| host))
     }
 
     /// Only programs of the same machine are there.
@@ -62,19 +62,19 @@ impl Host {
     /// Whoever owns a name in public DNS can point it at any address, also at one that only the victim's browser reaches, and
     /// the browser then takes this server for a part of the stranger's site.
     #[must_use]
-    pub fn may_be_a_strangers(&self) -> bool {
+    pub fn is_public_dns_name(&self) -> bool {
         match self {
             Self::Address(_) => false,
-            Self::Name(name) => name.rsplit_once('.').is_some_and(|(_, end)| {
+            Self::Name(name) => name.rsplit_once('.').is_some_and(|(_, tld)| {
                 // 127.1 is an address too, in a short form.
-                !PRIVATE_ENDS.contains(&end) && !end.bytes().all(|b| b.is_ascii_digit())
+                !PRIVATE_TLDS.contains(&tld) && !tld.bytes().all(|b| b.is_ascii_digit())
             }),
         }
     }
 }
 
 /// The port behind a host, with its colon.
-fn port(text: &str) -> Option<Option<u16>> {
+fn parse_port(text: &str) -> Option<Option<u16>> {
     match text.strip_prefix(':') {
         None => text.is_empty().then_some(None),
         Some("") => Some(None),
@@ -94,7 +94,7 @@ impl FromStr for Host {
             _ if text.contains('*') => "name each host, or set a manager token: then every name is served",
             _ => "give one like im.example.com",
         };
-        Self::of_address(text)
+        Self::from_address(text)
             .filter(|_| !text.contains("://") && !text.contains(['/', '?', '#']))
             .ok_or_else(|| format!("\"{text}\" is not the name of a host; {hint}"))
     }
@@ -115,11 +115,11 @@ mod tests {
     use super::*;
 
     fn host(text: &str) -> Host {
-        Host::with_port(text).unwrap_or_else(|| panic!("{text}")).0
+        Host::parse_with_port(text).unwrap_or_else(|| panic!("{text}")).0
     }
 
     #[test]
-    fn hosts_are_compared_without_case_port_and_last_dot() {
+    fn host_comparison_ignores_case_port_and_trailing_dot() {
         for (a, b) in [
             ("IM.Example.com", "im.example.com:5001"),
             ("im.example.com.", "im.example.com"),
@@ -129,23 +129,23 @@ mod tests {
         ] {
             assert_eq!(host(a), host(b));
         }
-        assert_eq!(Host::with_port("[::1]:80").unwrap().1, Some(80));
+        assert_eq!(Host::parse_with_port("[::1]:80").unwrap().1, Some(80));
         assert_ne!(host("im.example.com"), host("example.com"));
     }
 
     #[test]
-    fn what_is_no_host_is_refused() {
-        for bad in [
+    fn invalid_host_is_rejected() {
+        for invalid in [
             "", ".", "..", "a..b", ".a", "::1", "[::1", "[::1]x", "[im]", "a b", "a/b", "a@b", "a:b", "a:+1",
             "a:70000", "a:1:2", "a,b", "ä", "*", "a%2e", "a..",
         ] {
-            assert_eq!(Host::with_port(bad), None, "{bad}");
+            assert_eq!(Host::parse_with_port(invalid), None, "{invalid}");
         }
-        assert_eq!(Host::with_port(&"a".repeat(254)), None);
+        assert_eq!(Host::parse_with_port(&"a".repeat(254)), None);
     }
 
     #[test]
-    fn a_stranger_may_own_names_with_a_dot() {
+    fn dotted_names_are_public_unless_tld_is_private() {
         for (name, expected) in [
             ("im.example.com", true),
             ("evil.com.:5001", true),
@@ -166,12 +166,12 @@ mod tests {
             ("8.8.8.8", false),
             ("[2001:db8::1]:5001", false),
         ] {
-            assert_eq!(host(name).may_be_a_strangers(), expected, "{name}");
+            assert_eq!(host(name).is_public_dns_name(), expected, "{name}");
         }
     }
 
     #[test]
-    fn loopback_has_many_names() {
+    fn loopback_names_and_addresses_are_recognized() {
         for (name, expected) in [
             ("localhost", true),
             ("LOCALHOST.:1", true),
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_for_clients_name_a_host() {
+    fn host_is_extracted_from_external_address() {
         for (text, expected) in [
             ("im.example.com", Some("im.example.com")),
             ("im.example.com:5100", Some("im.example.com")),
@@ -200,17 +200,17 @@ mod tests {
             ("", None),
             ("://", None),
         ] {
-            assert_eq!(Host::of_address(text).map(|h| h.to_string()).as_deref(), expected, "{text}");
+            assert_eq!(Host::from_address(text).map(|h| h.to_string()).as_deref(), expected, "{text}");
         }
     }
 
     #[test]
-    fn names_of_the_configuration_are_checked() {
+    fn configured_hosts_are_validated() {
         assert_eq!("IM.example.com:5001".parse(), Ok(host("im.example.com")));
         assert!("https://im.example.com".parse::<Host>().unwrap_err().contains("leave out the scheme"));
         assert!("*.example.com".parse::<Host>().unwrap_err().contains("manager token"));
-        for bad in ["", " ", "im.example.com/api", "a b"] {
-            assert!(bad.parse::<Host>().is_err(), "{bad}");
+        for invalid in ["", " ", "im.example.com/api", "a b"] {
+            assert!(invalid.parse::<Host>().is_err(), "{invalid}");
         }
     }
 }

@@ -16,20 +16,20 @@ pub struct Origin {
 impl Origin {
     /// Reads what a browser says. None: it is no origin, or `null`, which browsers say of pages that hide theirs.
     #[must_use]
-    pub fn read(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let (scheme, rest) = text.split_once("://")?;
-        let fine = |b: u8| b.is_ascii_alphanumeric() || b"+-.".contains(&b);
-        if !scheme.starts_with(|c: char| c.is_ascii_alphabetic()) || !scheme.bytes().all(fine) {
+        let is_scheme_char = |b: u8| b.is_ascii_alphanumeric() || b"+-.".contains(&b);
+        if !scheme.starts_with(|c: char| c.is_ascii_alphabetic()) || !scheme.bytes().all(is_scheme_char) {
             return None;
         }
         let scheme = scheme.to_ascii_lowercase();
-        let (host, port) = Host::with_port(rest)?;
-        let own = match scheme.as_str() {
+        let (host, port) = Host::parse_with_port(rest)?;
+        let default_port = match scheme.as_str() {
             "http" | "ws" => Some(80),
             "https" | "wss" => Some(443),
             _ => None,
         };
-        Some(Self { scheme, host, port: port.filter(|port| Some(*port) != own) })
+        Some(Self { scheme, host, port: port.filter(|port| Some(*port) != default_port) })
     }
 
     #[must_use]
@@ -50,7 +50,7 @@ impl FromStr for Origin {
             _ if !text.contains("://") => "it lacks the scheme, like https://chat.example.com",
             _ => "give the scheme, the host and the port only, like https://chat.example.com",
         };
-        Self::read(text.strip_suffix('/').unwrap_or(text))
+        Self::parse(text.strip_suffix('/').unwrap_or(text))
             .ok_or_else(|| format!("\"{text}\" is not the origin of a web page; {hint}"))
     }
 }
@@ -69,8 +69,8 @@ pub struct Origins(pub Vec<Origin>);
 impl Origins {
     /// Whether the page that a browser names is listed.
     #[must_use]
-    pub fn list(&self, header: &str) -> bool {
-        Origin::read(header).is_some_and(|page| self.0.contains(&page))
+    pub fn allows(&self, header: &str) -> bool {
+        Origin::parse(header).is_some_and(|origin| self.0.contains(&origin))
     }
 }
 
@@ -79,13 +79,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn origins_are_equal_whatever_way_they_are_written() {
+    fn origins_are_normalized_for_comparison() {
         for (a, b) in [
             ("https://chat.example.com", "HTTPS://Chat.Example.com:443"),
             ("http://chat.example.com:80", "http://chat.example.com."),
             ("http://[::1]:3000", "http://[0::1]:3000"),
         ] {
-            assert_eq!(Origin::read(a).unwrap(), Origin::read(b).unwrap());
+            assert_eq!(Origin::parse(a).unwrap(), Origin::parse(b).unwrap());
         }
         for (a, b) in [
             ("https://chat.example.com", "http://chat.example.com"),
@@ -93,18 +93,18 @@ mod tests {
             ("https://chat.example.com", "https://evil.chat.example.com"),
             ("https://chat.example.com", "https://chat.example.com.evil.org"),
         ] {
-            assert_ne!(Origin::read(a).unwrap(), Origin::read(b).unwrap());
+            assert_ne!(Origin::parse(a).unwrap(), Origin::parse(b).unwrap());
         }
         for text in
             ["https://chat.example.com", "http://[::1]:3000", "chrome-extension://abcdef", "capacitor://localhost"]
         {
-            assert_eq!(Origin::read(text).unwrap().to_string(), text);
+            assert_eq!(Origin::parse(text).unwrap().to_string(), text);
         }
     }
 
     #[test]
-    fn what_is_no_origin_is_nobodys() {
-        for bad in [
+    fn invalid_origin_is_rejected() {
+        for invalid in [
             "",
             "null",
             "chat.example.com",
@@ -120,17 +120,17 @@ mod tests {
             "1http://a",
             "ht tp://a",
         ] {
-            assert_eq!(Origin::read(bad), None, "{bad}");
+            assert_eq!(Origin::parse(invalid), None, "{invalid}");
         }
     }
 
     #[test]
-    fn origins_of_the_configuration_are_checked() {
+    fn configured_origins_are_validated() {
         let listed =
             Origins(vec!["https://chat.example.com/".parse().unwrap(), "http://10.0.0.1:8080".parse().unwrap()]);
-        assert!(listed.list("https://chat.example.com") && listed.list("http://10.0.0.1:8080"));
-        assert!(!listed.list("http://10.0.0.1") && !listed.list("null") && !listed.list(""));
-        for (bad, hint) in [
+        assert!(listed.allows("https://chat.example.com") && listed.allows("http://10.0.0.1:8080"));
+        assert!(!listed.allows("http://10.0.0.1") && !listed.allows("null") && !listed.allows(""));
+        for (invalid, hint) in [
             ("chat.example.com", "lacks the scheme"),
             ("*", "name each origin"),
             ("https://*.example.com", "name each origin"),
@@ -138,8 +138,8 @@ mod tests {
             ("https://chat.example.com/app", "the port only"),
             ("", "lacks the scheme"),
         ] {
-            let told = bad.parse::<Origin>().unwrap_err();
-            assert!(told.contains(hint), "{told}");
+            let error = invalid.parse::<Origin>().unwrap_err();
+            assert!(error.contains(hint), "{error}");
         }
     }
 }

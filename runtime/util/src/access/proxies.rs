@@ -8,16 +8,17 @@ use std::str::FromStr;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Subnet {
     base: IpAddr,
-    bits: u8,
+    prefix_len: u8,
 }
 
 impl Subnet {
     #[must_use]
     pub fn contains(self, ip: IpAddr) -> bool {
-        let same = |a: u128, b: u128, width: u32| (a ^ b).checked_shr(width - u32::from(self.bits)).unwrap_or(0) == 0;
+        let same_prefix =
+            |a: u128, b: u128, width: u32| (a ^ b).checked_shr(width - u32::from(self.prefix_len)).unwrap_or(0) == 0;
         match (self.base, ip.to_canonical()) {
-            (IpAddr::V4(a), IpAddr::V4(b)) => same(a.to_bits().into(), b.to_bits().into(), 32),
-            (IpAddr::V6(a), IpAddr::V6(b)) => same(a.to_bits(), b.to_bits(), 128),
+            (IpAddr::V4(a), IpAddr::V4(b)) => same_prefix(a.to_bits().into(), b.to_bits().into(), 32),
+            (IpAddr::V6(a), IpAddr::V6(b)) => same_prefix(a.to_bits(), b.to_bits(), 128),
             _ => false,
         }
     }
@@ -27,18 +28,18 @@ impl FromStr for Subnet {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("\"{text}\" is no address and no subnet; give one like 10.0.0.7 or 10.0.0.0/8");
+        let error = || format!("\"{text}\" is no address and no subnet; give one like 10.0.0.7 or 10.0.0.0/8");
         let (address, bits) = text.split_once('/').map_or((text, None), |(address, bits)| (address, Some(bits)));
-        let base = address.trim().parse::<IpAddr>().map_err(|_| wrong())?.to_canonical();
+        let base = address.trim().parse::<IpAddr>().map_err(|_| error())?.to_canonical();
         let width = if base.is_ipv4() { 32 } else { 128 };
-        let bits = bits.map_or(Ok(width), |bits| bits.trim().parse().map_err(|_| wrong()))?;
-        if bits > width { Err(wrong()) } else { Ok(Self { base, bits }) }
+        let prefix_len = bits.map_or(Ok(width), |prefix_len| prefix_len.trim().parse().map_err(|_| error()))?;
+        if prefix_len > width { Err(error()) } else { Ok(Self { base, prefix_len }) }
     }
 }
 
 impl fmt::Display for Subnet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.base, self.bits)
+        write!(f, "{}/{}", self.base, self.prefix_len)
     }
 }
 
@@ -68,20 +69,20 @@ mod tests {
     }
 
     #[test]
-    fn subnets_hold_what_begins_like_them() {
-        let holds = |subnet: &str, address: &str| subnet.parse::<Subnet>().unwrap().contains(ip(address));
-        assert!(holds("10.0.0.0/8", "10.255.1.2") && !holds("10.0.0.0/8", "11.0.0.0"));
-        assert!(holds("10.0.0.7", "::ffff:10.0.0.7") && !holds("10.0.0.7", "10.0.0.6"));
-        assert!(holds("0.0.0.0/0", "8.8.8.8") && !holds("0.0.0.0/0", "2001:db8::1"));
-        assert!(holds("::/0", "2001:db8::1") && holds("2001:db8::/33", "2001:db8:7fff::1"));
-        assert!(!holds("2001:db8::/33", "2001:db8:8000::1"));
-        for bad in ["", "10.0.0.0/33", "10.0.0/8", "10.0.0.0/x", "proxy", "::/129", "10.0.0.0/-1"] {
-            assert!(bad.parse::<Subnet>().is_err(), "{bad}");
+    fn subnet_contains_addresses_with_same_prefix() {
+        let contains = |subnet: &str, address: &str| subnet.parse::<Subnet>().unwrap().contains(ip(address));
+        assert!(contains("10.0.0.0/8", "10.255.1.2") && !contains("10.0.0.0/8", "11.0.0.0"));
+        assert!(contains("10.0.0.7", "::ffff:10.0.0.7") && !contains("10.0.0.7", "10.0.0.6"));
+        assert!(contains("0.0.0.0/0", "8.8.8.8") && !contains("0.0.0.0/0", "2001:db8::1"));
+        assert!(contains("::/0", "2001:db8::1") && contains("2001:db8::/33", "2001:db8:7fff::1"));
+        assert!(!contains("2001:db8::/33", "2001:db8:8000::1"));
+        for invalid in ["", "10.0.0.0/33", "10.0.0/8", "10.0.0.0/x", "proxy", "::/129", "10.0.0.0/-1"] {
+            assert!(invalid.parse::<Subnet>().is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn neighbours_are_trusted_unless_there_is_a_list() {
+    fn private_addresses_are_trusted_unless_proxies_are_listed() {
         let default = TrustedProxies::default();
         for (peer, expected) in [
             ("127.0.0.1", true),

@@ -3,12 +3,12 @@
 
 use crate::history::{Call, ChannelIx, Event, History};
 use std::collections::{BTreeMap, BTreeSet};
-use wukong_api::api::{ApiAnswer, ApiRequest};
+use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::store::Record;
 
 /// A generation that somebody proposed to end.
 #[derive(Clone, Debug)]
-pub struct Ended {
+pub struct EndedGeneration {
     pub channel: ChannelIx,
     /// When that was proposed, ns.
     pub at: u64,
@@ -24,21 +24,21 @@ struct Ack {
 }
 
 /// Adds the generations to the channels and their logs, and says of each call what it may have met.
-pub fn split(h: &mut History, logs: &mut Vec<Vec<Record>>, ended: Vec<Ended>) {
-    for Ended { channel, at, log } in ended {
-        let (generation, asked) = (h.channels.len() as ChannelIx, asked(h, channel, at));
-        h.generation_of.extend(log.iter().map(|r| (r.message_id, generation)));
-        h.generation_ends.insert(generation, asked);
+pub fn split(h: &mut History, logs: &mut Vec<Vec<Record>>, ended: Vec<EndedGeneration>) {
+    for EndedGeneration { channel, at, log } in ended {
+        let (generation, delete_started) = (h.channels.len() as ChannelIx, earliest_delete_start(h, channel, at));
+        h.generation_by_message.extend(log.iter().map(|r| (r.message_id, generation)));
+        h.generation_ends.insert(generation, delete_started);
         h.deleted.insert(channel);
         h.channels.push(h.channels[channel as usize].clone());
         logs.push(log);
     }
-    let acks = acks(h);
+    let acks = acks_by_channel(h);
     for call in 0..h.calls.len() {
-        for at in 0..h.calls[call].bounds.len() {
-            let bounds = h.calls[call].bounds[at];
+        for index in 0..h.calls[call].bounds.len() {
+            let bounds = h.calls[call].bounds[index];
             if let Some(acks) = acks.get(&bounds.0) {
-                h.calls[call].bounds[at] = met(h, logs, &h.calls[call], bounds, acks);
+                h.calls[call].bounds[index] = resolve_bounds(h, logs, &h.calls[call], bounds, acks);
             }
         }
     }
@@ -46,8 +46,8 @@ pub fn split(h: &mut History, logs: &mut Vec<Vec<Record>>, ended: Vec<Ended>) {
 
 /// Intents that were deleted with their channel before they were acknowledged, and that a repetition stored anew.
 #[must_use]
-pub fn stored_anew(h: &History) -> BTreeSet<u32> {
-    let (mut deleted, mut acked, mut anew) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+pub fn stored_again(h: &History) -> BTreeSet<u32> {
+    let (mut deleted, mut acked, mut again) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
     for (_, event) in h.events.iter().take_while(|_| !h.deleted.is_empty()) {
         if let Event::AckOut { intent, reason: 1, .. } = *event {
             acked.insert(intent);
@@ -56,33 +56,33 @@ pub fn stored_anew(h: &History) -> BTreeSet<u32> {
         if acked.contains(&intent) {
             continue;
         }
-        let generation = h.generation_of.get(&id);
+        let generation = h.generation_by_message.get(&id);
         if deleted.get(&intent).is_some_and(|first| Some(*first) != generation) {
-            anew.insert(intent);
+            again.insert(intent);
         } else if let Some(generation) = generation {
             deleted.insert(intent, generation);
         }
     }
-    anew
+    again
 }
 
 /// When the first call began that may have led to a proposal at this time. One that was refused may still take effect.
-fn asked(h: &History, channel: ChannelIx, proposed: u64) -> u64 {
+fn earliest_delete_start(h: &History, channel: ChannelIx, proposed: u64) -> u64 {
     let id = &h.channels[channel as usize].key.id;
     let deletes = |c: &&Call| matches!(&c.request, ApiRequest::DeleteChannel { channel_id, .. } if channel_id == id);
-    let was_done = |c: &&Call| matches!(c.answer, Some(ApiAnswer::Done)) && c.ended < Some(proposed);
-    h.calls.iter().filter(deletes).filter(|c| !was_done(c)).map(|c| c.began).fold(proposed, u64::min)
+    let was_done = |c: &&Call| matches!(c.response, Some(ApiResponse::Done)) && c.ended < Some(proposed);
+    h.calls.iter().filter(deletes).filter(|c| !was_done(c)).map(|c| c.started).fold(proposed, u64::min)
 }
 
 /// Of each channel that was deleted, in the order of time.
-fn acks(h: &History) -> BTreeMap<ChannelIx, Vec<Ack>> {
+fn acks_by_channel(h: &History) -> BTreeMap<ChannelIx, Vec<Ack>> {
     let mut all: BTreeMap<ChannelIx, Vec<Ack>> = h.deleted.iter().map(|c| (*c, Vec::new())).collect();
     let to_clients = h.events.iter().filter_map(|(at, event)| match *event {
         Event::AckOut { intent, id, seq, reason: 1, .. } => Some((*at, intent, id, seq)),
         _ => None,
     });
-    let to_callers = h.calls.iter().filter_map(|call| match &call.answer {
-        Some(ApiAnswer::Sent(sent)) => Some((call.ended?, call.intent?, sent.message_id, sent.seq)),
+    let to_callers = h.calls.iter().filter_map(|call| match &call.response {
+        Some(ApiResponse::Sent(sent)) => Some((call.ended?, call.intent?, sent.message_id, sent.seq)),
         _ => None,
     });
     for (at, intent, id, seq) in to_clients.chain(to_callers).filter(|(.., seq)| *seq > 0) {
@@ -97,36 +97,37 @@ fn acks(h: &History) -> BTreeMap<ChannelIx, Vec<Ack>> {
 
 /// [`Call::bounds`] of a channel that was deleted. What a read returns names its generation; else that of the last acknowledgement is meant,
 /// or the first one that outlasts the call.
-fn met(
+fn resolve_bounds(
     h: &History,
     logs: &[Vec<Record>],
     call: &Call,
     (channel, _, high): (ChannelIx, u64, u64),
     acks: &[Ack],
 ) -> (ChannelIx, u64, u64) {
-    let before = &acks[..acks.partition_point(|ack| ack.at < call.began)];
-    let lasts = |generation: ChannelIx| {
+    let before = &acks[..acks.partition_point(|ack| ack.at < call.started)];
+    let outlasts_call = |generation: ChannelIx| {
         h.generation_ends.get(&generation).is_none_or(|end| call.ended.is_some_and(|at| at < *end))
     };
-    let (is_read, shown) = match &call.answer {
-        Some(ApiAnswer::Messages(page)) => (true, page.messages.first()),
-        Some(ApiAnswer::Conversations(list)) => {
+    let (is_read, returned) = match &call.response {
+        Some(ApiResponse::Messages(page)) => (true, page.messages.first()),
+        Some(ApiResponse::Conversations(list)) => {
             let own = list.iter().find(|c| c.stored_id == h.channels[channel as usize].key.id);
             (true, own.and_then(|c| c.recents.first()))
         }
         _ => (false, None),
     };
-    let shown = shown.map(|r| h.generation(channel, r.message_id));
-    let acked = before.iter().rfind(|ack| lasts(ack.generation)).or(before.last()).map(|ack| ack.generation);
+    let returned = returned.map(|r| h.generation(channel, r.message_id));
+    let acked = before.iter().rfind(|ack| outlasts_call(ack.generation)).or(before.last()).map(|ack| ack.generation);
     let ended = || h.generation_ends.keys().copied().filter(|e| h.channel_of_generation(*e) == channel);
-    let first_lasting = || ended().filter(|e| lasts(*e)).min_by_key(|e| h.generation_ends[e]);
-    let generation = shown.or(acked).or_else(first_lasting).unwrap_or(channel);
+    let first_outlasting = || ended().filter(|e| outlasts_call(*e)).min_by_key(|e| h.generation_ends[e]);
+    let generation = returned.or(acked).or_else(first_outlasting).unwrap_or(channel);
     // A call that meets a deletion may find nothing.
-    let owed = before.iter().filter(|ack| ack.generation == generation && (shown.is_some() || lasts(generation)));
-    let low = owed.map(|ack| ack.seq).max().unwrap_or(0);
+    let required =
+        before.iter().filter(|ack| ack.generation == generation && (returned.is_some() || outlasts_call(generation)));
+    let low = required.map(|ack| ack.seq).max().unwrap_or(0);
     // The disks may have lost, by the time of the answer, what it saw.
-    let gone = ended().filter(|e| !lasts(*e) && (*e == generation || !is_read));
-    let high = gone.map(|e| logs[e as usize].len() as u64).fold(high, u64::max);
+    let deleted = ended().filter(|e| !outlasts_call(*e) && (*e == generation || !is_read));
+    let high = deleted.map(|e| logs[e as usize].len() as u64).fold(high, u64::max);
     (if is_read { generation } else { channel }, low, high)
 }
 

@@ -4,27 +4,38 @@ use crate::oracle::synthetic::*;
 use wukong_api::api::{MessagePage, MessageSync};
 
 /// Seqs 1 and 2 are acknowledged, the channel is deleted from 10 s to 12 s, and another seq 1 is acknowledged at 20 s.
-fn broken(began: u64, ended: u64, messages: Vec<Record>) -> bool {
-    let again = Event::AckOut { link: 0, intent: 2, id: anew().message_id, seq: 1, reason: 1, wrong: <_>::default() };
+fn is_violation(started: u64, ended: u64, messages: Vec<Record>) -> bool {
+    let again = Event::AckOut {
+        conn: 0,
+        intent: 2,
+        id: recreated_record().message_id,
+        seq: 1,
+        reason: 1,
+        violations: <_>::default(),
+    };
     let mut h = history(&[(1, ack(0, 1)), (2, ack(1, 2)), (20, again)]);
     let delete = ApiRequest::DeleteChannel { channel_id: h.channels[0].key.id.clone(), channel_type: 1 };
-    call(&mut h, 10, 12, delete, ApiAnswer::Done);
+    add_call(&mut h, 10, 12, delete, ApiResponse::Done);
     let page = MessagePage { messages, ..MessagePage::default() };
-    call(&mut h, began, ended, ApiRequest::MessageSync(MessageSync::default()), ApiAnswer::Messages(page));
-    h.calls[1].bounds = vec![(0, 2, if began < 10 { 2 } else { u64::from(began > 20) })];
-    let mut logs = vec![vec![anew()]];
-    split(&mut h, &mut logs, vec![Ended { channel: 0, at: 11 * SEC, log: log(2).remove(0) }]);
-    crate::oracle::window::check(&h, &logs).is_err()
+    add_call(&mut h, started, ended, ApiRequest::MessageSync(MessageSync::default()), ApiResponse::Messages(page));
+    h.calls[1].bounds = vec![(0, 2, if started < 10 { 2 } else { u64::from(started > 20) })];
+    let mut logs = vec![vec![recreated_record()]];
+    split(&mut h, &mut logs, vec![EndedGeneration { channel: 0, at: 11 * SEC, log: log(2).remove(0) }]);
+    crate::oracle::message_sync::check(&h, &logs).is_err()
 }
 
-fn anew() -> Record {
+fn recreated_record() -> Record {
     Record { seq: 1, ..record(2) }
 }
 
 #[test]
-fn a_read_is_judged_by_the_generation_that_it_met() {
+fn read_is_checked_against_generation_it_saw() {
     let old = || log(2).remove(0);
-    assert!(!broken(3, 4, old()) && broken(3, 4, vec![record(0)]) && broken(3, 4, vec![]));
-    assert!(!broken(10, 11, old()) && !broken(10, 11, vec![]) && broken(10, 11, vec![record(0)]));
-    assert!(!broken(21, 22, vec![anew()]) && broken(21, 22, vec![]) && broken(21, 22, vec![anew(), record(1)]));
+    assert!(!is_violation(3, 4, old()) && is_violation(3, 4, vec![record(0)]) && is_violation(3, 4, vec![]));
+    assert!(!is_violation(10, 11, old()) && !is_violation(10, 11, vec![]) && is_violation(10, 11, vec![record(0)]));
+    assert!(
+        !is_violation(21, 22, vec![recreated_record()])
+            && is_violation(21, 22, vec![])
+            && is_violation(21, 22, vec![recreated_record(), record(1)])
+    );
 }

@@ -1,20 +1,20 @@
 //! The calls that hook receivers and interceptors saw in a run, and the dead letters that the operator saw.
 
 use crate::clock::MS;
-use crate::history::{IntentIx, LinkInfo, LinkIx};
-use crate::scenario::fault::Kind;
-use crate::scenario::hooks::{Checker, Feed};
+use crate::history::{ConnInfo, ConnIx, IntentIx};
+use crate::scenario::fault::FaultKind;
+use crate::scenario::hooks::{Feed, Interceptor};
 use crate::scenario::{Scenario, Timing};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use wukong_api::api::hooks::{Asked, HookAnswer, HookCall, Item, SendCheck};
-use wukong_api::ids::{self, HookId, LetterId};
+use wukong_api::api::hooks::{HookCall, HookItem, HookPayload, HookResult, SendCheck};
+use wukong_api::ids::{self, DeadLetterId, HookId};
 use wukong_api::store::hooks::DeadLetter;
 
 /// One call, and what became of it.
 #[derive(Clone, Debug)]
-pub struct Exchange {
-    /// As `world::net::process_number` counts.
+pub struct HookExchange {
+    /// As `world::net::global_process_id` counts.
     pub process: u64,
     pub shard: u8,
     pub at: u64,
@@ -24,10 +24,10 @@ pub struct Exchange {
     /// Places of the items that the receiver cannot digest.
     pub poison: Vec<usize>,
     /// The first answer, and when the shard read it.
-    pub heard: Option<(u64, HookAnswer)>,
+    pub result: Option<(u64, HookResult)>,
 }
 
-impl Exchange {
+impl HookExchange {
     #[must_use]
     pub const fn node(&self) -> u8 {
         (self.process >> 32) as u8
@@ -36,44 +36,44 @@ impl Exchange {
     /// From when on its time may be over, by a clock that runs a little fast.
     #[must_use]
     pub const fn deadline(&self) -> u64 {
-        self.at + self.call.within.as_nanos() as u64 / 1000 * 999
+        self.at + self.call.timeout.as_nanos() as u64 / 1000 * 999
     }
 
     /// The answer that has to count: it was read in time.
     #[must_use]
-    pub fn answer(&self) -> Option<&HookAnswer> {
-        self.heard.as_ref().filter(|(at, _)| *at < self.deadline()).map(|(_, answer)| answer)
+    pub fn timely_result(&self) -> Option<&HookResult> {
+        self.result.as_ref().filter(|(at, _)| *at < self.deadline()).map(|(_, result)| result)
     }
 
     /// From when on the shard may be done with it.
     #[must_use]
-    pub fn over(&self) -> u64 {
-        self.heard.as_ref().map_or(u64::MAX, |(at, _)| *at).min(self.deadline())
+    pub fn finished_at(&self) -> u64 {
+        self.result.as_ref().map_or(u64::MAX, |(at, _)| *at).min(self.deadline())
     }
 
     /// The shard knows that it was accepted, or has a verdict.
     #[must_use]
     pub fn succeeded(&self) -> bool {
-        !matches!(self.answer(), None | Some(HookAnswer::Failed(_) | HookAnswer::Unavailable(_)))
+        !matches!(self.timely_result(), None | Some(HookResult::Failed(_) | HookResult::Unavailable(_)))
     }
 
     #[must_use]
-    pub fn items(&self) -> &[Item] {
-        if let Asked::Tell { items, .. } = &self.call.what { items } else { &[] }
+    pub fn items(&self) -> &[HookItem] {
+        if let HookPayload::Notify { items, .. } = &self.call.payload { items } else { &[] }
     }
 
     #[must_use]
-    pub fn check(&self) -> Option<&SendCheck> {
-        if let Asked::Send(check) = &self.call.what { Some(check) } else { None }
+    pub fn send_check(&self) -> Option<&SendCheck> {
+        if let HookPayload::CheckSend(check) = &self.call.payload { Some(check) } else { None }
     }
 }
 
 /// A dead letter that the operator has seen.
 #[derive(Clone, Debug)]
-pub struct Letter {
-    pub letter: DeadLetter,
+pub struct DeadLetterRecord {
+    pub dead_letter: DeadLetter,
     /// It was made at this time or before.
-    pub born: u64,
+    pub created_by: u64,
     /// When the operator asked for a retry. Each letter is asked for once at most, to be retried or dropped.
     pub retried: Option<u64>,
     pub dropped: bool,
@@ -83,7 +83,7 @@ pub struct Letter {
 
 /// A message at the instant at which it was first stored or written to a client.
 #[derive(Clone, Debug)]
-pub struct Passed {
+pub struct PassedMessage {
     pub at: u64,
     pub intent: IntentIx,
     pub payload: Bytes,
@@ -91,74 +91,80 @@ pub struct Passed {
 
 /// The part of a history that is about hooks.
 #[derive(Clone, Debug, Default)]
-pub struct Hooked {
+pub struct HookHistory {
     pub feeds: Vec<Feed>,
-    pub checkers: Vec<Checker>,
+    pub interceptors: Vec<Interceptor>,
     pub token_check: bool,
     /// Machines are not slower, and pages not smaller, than by default: tight promises of time can be judged.
-    pub brisk: bool,
+    pub normal_speed: bool,
     /// An acceptance that nothing holds up is durable within this.
-    pub recorded: u64,
-    pub exchanges: Vec<Exchange>,
+    pub durable_within: u64,
+    pub exchanges: Vec<HookExchange>,
     /// Calls whose result the shard has not read yet: their index in `exchanges`, by process, shard and id.
-    pub unheard: BTreeMap<(u64, u8, HookId), usize>,
+    pub in_flight: BTreeMap<(u64, u8, HookId), usize>,
     /// By message id, where anybody is told or asked.
-    pub passed: BTreeMap<i64, Passed>,
+    pub passed: BTreeMap<i64, PassedMessage>,
     /// The same of a SEND that was repeated to another leader, whose checkers gave it another payload.
-    pub passed_anew: BTreeMap<(i64, Bytes), Passed>,
+    pub passed_again: BTreeMap<(i64, Bytes), PassedMessage>,
     /// Payloads that checkers made up.
-    pub made_up: BTreeSet<Bytes>,
+    pub rewritten_payloads: BTreeSet<Bytes>,
     /// When a shard was told of the end of a connection.
-    pub closed: BTreeMap<LinkIx, u64>,
-    pub letters: BTreeMap<LetterId, Letter>,
+    pub closed: BTreeMap<ConnIx, u64>,
+    pub dead_letters: BTreeMap<DeadLetterId, DeadLetterRecord>,
     /// Those of the operator's last look.
-    pub left: BTreeSet<LetterId>,
+    pub remaining_dead_letters: BTreeSet<DeadLetterId>,
     /// What the last processes counted as lost.
     pub lost: BTreeMap<ids::Feed, u64>,
     /// From when on receivers digest everything; before that they had long been given nothing but poison.
-    pub mended: Option<u64>,
+    pub repaired_at: Option<u64>,
     /// When the operator's last look was over.
-    pub settled: Option<u64>,
+    pub final_listing_at: Option<u64>,
 }
 
-impl Hooked {
+impl HookHistory {
     #[must_use]
-    pub fn of(sc: &Scenario) -> Self {
-        let (t, usual) = (&sc.time, Timing::default());
-        let quick = t.sync.1 <= usual.sync.1 && t.load.1 <= usual.load.1 && t.turn.1 <= usual.turn.1;
-        let brisk = quick && t.mail.1 <= 2 * MS && sc.node.pages.0.is_none();
+    pub fn new(sc: &Scenario) -> Self {
+        let (t, default) = (&sc.time, Timing::default());
+        let fast = t.sync.1 <= default.sync.1 && t.load.1 <= default.load.1 && t.turn.1 <= default.turn.1;
+        let normal_speed = fast && t.shard_msg.1 <= 2 * MS && sc.node.page_size.0.is_none();
         // A slow sync outlasts the fault in which it began.
-        let slow = sc.faults.iter().filter(|f| f.kind == Kind::Slow).map(|f| f.fields.by.unsigned_abs() * MS);
-        let slow = slow.fold(sc.node.cold.0, u64::max);
+        let slow =
+            sc.faults.iter().filter(|f| f.kind == FaultKind::SlowDisk).map(|f| f.fields.amount.unsigned_abs() * MS);
+        let slow = slow.fold(sc.node.cold_sync.0, u64::max);
         Self {
             feeds: sc.feeds.clone(),
-            checkers: sc.checkers.clone(),
-            token_check: sc.hooks.token.0 > 0,
-            brisk,
-            recorded: slow + if brisk && sc.node.nodes == 1 { 100 * MS } else { 3_000 * MS },
+            interceptors: sc.interceptors.clone(),
+            token_check: sc.hooks.token_timeout.0 > 0,
+            normal_speed,
+            durable_within: slow + if normal_speed && sc.node.nodes == 1 { 100 * MS } else { 3_000 * MS },
             ..Self::default()
         }
     }
 
     /// Somebody is told or asked of messages.
     #[must_use]
-    pub const fn is_on(&self) -> bool {
-        !self.feeds.is_empty() || !self.checkers.is_empty()
+    pub const fn is_enabled(&self) -> bool {
+        !self.feeds.is_empty() || !self.interceptors.is_empty()
     }
 
     /// The calls of a feed, in order.
-    pub fn calls_of(&self, of: &Feed) -> impl Iterator<Item = &Exchange> {
-        let id = of.id();
-        self.exchanges.iter().filter(move |x| matches!(x.call.what, Asked::Tell { feed, .. } if feed == id))
+    pub fn calls_of(&self, target: &Feed) -> impl Iterator<Item = &HookExchange> {
+        let id = target.id();
+        self.exchanges.iter().filter(move |x| matches!(x.call.payload, HookPayload::Notify { feed, .. } if feed == id))
     }
 
     /// What the token check said of a connection's login until `to`.
-    pub fn logins<'a>(&'a self, uid: &'a str, l: &'a LinkInfo, to: u64) -> impl Iterator<Item = &'a HookAnswer> {
-        let since = &self.exchanges[self.exchanges.partition_point(|x| x.at < l.opened)..];
+    pub fn token_check_results<'a>(
+        &'a self,
+        uid: &'a str,
+        info: &'a ConnInfo,
+        to: u64,
+    ) -> impl Iterator<Item = &'a HookResult> {
+        let since = &self.exchanges[self.exchanges.partition_point(|x| x.at < info.opened)..];
         since.iter().take_while(move |x| x.at <= to).filter_map(move |x| {
-            let (Asked::Token(t), Some((at, answer))) = (&x.call.what, &x.heard) else { return None };
-            let device = t.uid == *uid && t.device_id == l.device_id && t.device_flag == l.flag;
-            (device && Some(&t.token) == l.token.as_ref() && *at <= to).then_some(answer)
+            let (HookPayload::CheckToken(t), Some((at, result))) = (&x.call.payload, &x.result) else { return None };
+            let device = t.uid == *uid && t.device_id == info.device_id && t.device_flag == info.flag;
+            (device && Some(&t.token) == info.token.as_ref() && *at <= to).then_some(result)
         })
     }
 }

@@ -1,50 +1,50 @@
 //! INV-33: the cursors of a row never go back while it lives, except that a back end may mark messages unread; nobody has read what is
 //! not there.
 
-use super::{Logs, broken};
+use super::{Logs, violation};
 use crate::history::{ChannelIx, Event, History, Violation};
 use std::collections::BTreeMap;
 use wukong_api::api::{ApiRequest, CursorMove};
 
 /// Rows keep their numbers when their channel is deleted, and a call may have read the end before that.
-fn deleted_end(h: &History, logs: &Logs, channel: ChannelIx, at: u64) -> u64 {
-    let over = h
+fn deleted_last_seq(h: &History, logs: &Logs, channel: ChannelIx, at: u64) -> u64 {
+    let deleted = h
         .generation_ends
         .iter()
         .filter(|(generation, end)| h.channel_of_generation(**generation) == channel && **end <= at);
-    over.map(|(generation, _)| logs[*generation as usize].len() as u64).max().unwrap_or(0)
+    deleted.map(|(generation, _)| logs[*generation as usize].len() as u64).max().unwrap_or(0)
 }
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
-    let mut unread: BTreeMap<(u32, u32), u64> = BTreeMap::new();
+    let mut marked_unread_at: BTreeMap<(u32, u32), u64> = BTreeMap::new();
     for call in &h.calls {
         if let ApiRequest::MoveCursor { uid, to: CursorMove::Unread(_), .. } = &call.request
             && let (Some(user), Some((channel, ..))) = (h.user_ix(uid), call.bounds.first())
         {
-            unread.entry((user, *channel)).or_insert(call.began);
+            marked_unread_at.entry((user, *channel)).or_insert(call.started);
         }
     }
-    let mut judged = 0;
+    let mut checked = 0;
     for (at, event) in &h.events {
-        let (user, channel, what) = match *event {
-            Event::RowMoved { user, channel, old, new, last } => {
-                judged += 1;
-                let excused = unread.get(&(user, channel)).is_some_and(|began| began <= at);
+        let (user, channel, message) = match *event {
+            Event::CursorsChanged { user, channel, old, new, last } => {
+                checked += 1;
+                let excused = marked_unread_at.get(&(user, channel)).is_some_and(|started| started <= at);
                 // It may have ended and begun again since it was written last.
-                let ended = h.model().may_end(&h.channels[channel as usize].key, &h.users[user as usize], *at);
-                let anew = (new.live && !old.live) || ended;
-                let back = new.join < old.join || new.deleted < old.deleted || (new.read < old.read && !excused);
-                let what = if back && !anew {
+                let ended = h.model().may_have_ended(&h.channels[channel as usize].key, &h.users[user as usize], *at);
+                let recreated = (new.live && !old.live) || ended;
+                let regressed = new.join < old.join || new.deleted < old.deleted || (new.read < old.read && !excused);
+                let message = if regressed && !recreated {
                     format!("cursors went back: {old:?}, then {new:?}")
-                } else if new.read > last.max(deleted_end(h, logs, channel, *at)) && new.read > old.read {
+                } else if new.read > last.max(deleted_last_seq(h, logs, channel, *at)) && new.read > old.read {
                     format!("read up to {} of {last}", new.read)
                 } else {
                     continue;
                 };
-                (user, channel, what)
+                (user, channel, message)
             }
-            Event::TakenMoved { user, channel, old, new } => {
-                judged += 1;
+            Event::CommandCursorChanged { user, channel, old, new } => {
+                checked += 1;
                 // Who joins again begins at the end of the commands that are there, never before.
                 if new >= old {
                     continue;
@@ -53,9 +53,13 @@ pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
             }
             _ => continue,
         };
-        return broken("INV-33", *at, format!("{} of {}: {what}", h.users[user as usize], h.show_channel(channel)));
+        return violation(
+            "INV-33",
+            *at,
+            format!("{} of {}: {message}", h.users[user as usize], h.show_channel(channel)),
+        );
     }
-    Ok(judged)
+    Ok(checked)
 }
 
 #[cfg(test)]
@@ -63,27 +67,32 @@ mod tests {
     use super::super::synthetic::*;
     use super::*;
     use crate::history::Cursors;
-    use wukong_api::api::ApiAnswer;
+    use wukong_api::api::ApiResponse;
 
     fn moved(old: (bool, u64), new: (bool, u64)) -> Event {
-        let of = |(live, read)| Cursors { live, join: 1, read, deleted: 0 };
-        Event::RowMoved { user: 0, channel: 0, old: of(old), new: of(new), last: 10 }
+        let cursors = |(live, read)| Cursors { live, join: 1, read, deleted: 0 };
+        Event::CursorsChanged { user: 0, channel: 0, old: cursors(old), new: cursors(new), last: 10 }
     }
 
     #[test]
-    fn cursors_go_forward() {
-        good(check, &[(1, moved((true, 3), (true, 5)))], 0);
-        bad(check, &[(1, moved((true, 5), (true, 3)))], 0, "INV-33");
-        bad(check, &[(1, moved((true, 5), (true, 11)))], 0, "INV-33");
-        good(check, &[(1, moved((false, 5), (true, 3)))], 0);
-        bad(check, &[(1, Event::TakenMoved { user: 0, channel: 0, old: 4, new: 3 })], 0, "INV-33");
+    fn cursors_only_advance() {
+        assert_events_pass(check, &[(1, moved((true, 3), (true, 5)))], 0);
+        assert_events_violate(check, &[(1, moved((true, 5), (true, 3)))], 0, "INV-33");
+        assert_events_violate(check, &[(1, moved((true, 5), (true, 11)))], 0, "INV-33");
+        assert_events_pass(check, &[(1, moved((false, 5), (true, 3)))], 0);
+        assert_events_violate(
+            check,
+            &[(1, Event::CommandCursorChanged { user: 0, channel: 0, old: 4, new: 3 })],
+            0,
+            "INV-33",
+        );
         let mut h = history(&[(3, moved((true, 5), (true, 3)))]);
         let request = |to| ApiRequest::MoveCursor { uid: "a".into(), channel_id: "b".into(), channel_type: 1, to };
-        call(&mut h, 1, 2, request(CursorMove::Clear), ApiAnswer::Done);
+        add_call(&mut h, 1, 2, request(CursorMove::Clear), ApiResponse::Done);
         h.calls[0].bounds = vec![(0, 5, 5)];
-        broken_by(check, &h, &[], "INV-33");
-        call(&mut h, 2, 3, request(CursorMove::Unread(2)), ApiAnswer::Done);
+        assert_violates(check, &h, &[], "INV-33");
+        add_call(&mut h, 2, 3, request(CursorMove::Unread(2)), ApiResponse::Done);
         h.calls[1].bounds = vec![(0, 5, 5)];
-        fine(check, &h, &[]);
+        assert_passes(check, &h, &[]);
     }
 }

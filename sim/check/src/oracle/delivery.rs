@@ -1,17 +1,17 @@
 //! INV-14: every stored message is written to every connection of its recipients that was open all the time; one that is not stored too,
 //! if nothing goes wrong meanwhile.
 
-use super::{LinksByUser, Logs, Spans, broken, first_read, recipient, spans};
+use super::{ConnLifetimes, ConnsByUser, Logs, conn_lifetimes, first_read_times, is_recipient, violation};
 use crate::clock::SEC;
-use crate::history::troubles::Troubles;
-use crate::history::{Event, History, LinkIx, Violation};
+use crate::history::fault_windows::FaultWindows;
+use crate::history::{ConnIx, Event, History, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// After faults stop, a message is delivered within this.
-const WITHIN: u64 = 5 * SEC;
+const DELIVERY_TIMEOUT: u64 = 5 * SEC;
 
 /// A message that somebody must have been given.
-struct Due {
+struct ExpectedDelivery {
     at: u64,
     intent: u32,
     channel: u32,
@@ -20,83 +20,95 @@ struct Due {
 }
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
-    let troubles = Troubles::of(h);
-    let s = spans(h);
-    let first = first_read(h);
+    let fault_windows = FaultWindows::new(h);
+    let lifetimes = conn_lifetimes(h);
+    let first_read_at = first_read_times(h);
     let end = h.events.last().map_or(0, |(at, _)| *at);
     let mut stored: BTreeMap<(u32, u64), (u64, u32)> = BTreeMap::new();
-    let mut passing: Vec<(u64, u32)> = Vec::new();
-    let mut received: BTreeSet<(LinkIx, u32)> = BTreeSet::new();
-    let mut origins: BTreeSet<(LinkIx, u32)> = BTreeSet::new();
-    let mut quiet = None;
-    let kept = |channel: u32, seq: u64, id: i64| {
+    let mut no_persist: Vec<(u64, u32)> = Vec::new();
+    let mut received: BTreeSet<(ConnIx, u32)> = BTreeSet::new();
+    let mut origins: BTreeSet<(ConnIx, u32)> = BTreeSet::new();
+    let mut recovery_start = None;
+    let is_in_log = |channel: u32, seq: u64, id: i64| {
         let row = logs.get(channel as usize).and_then(|log| log.get(seq as usize - 1));
         row.is_some_and(|row| row.message_id == id)
     };
     for (at, event) in &h.events {
         match *event {
             // A leader that is cut off writes rows, too, which it will cut.
-            Event::Stored { channel, seq, intent, id, .. } if kept(channel, seq, id) => {
+            Event::Stored { channel, seq, intent, id, .. } if is_in_log(channel, seq, id) => {
                 stored.entry((channel, seq)).or_insert((*at, intent));
             }
             Event::AckOut { intent, reason: 1, .. } if h.intents[intent as usize].flags.no_persist() => {
-                passing.push((*at, intent));
+                no_persist.push((*at, intent));
             }
-            Event::RecvOut { link, intent, .. } => {
-                received.insert((link, intent));
+            Event::RecvOut { conn, intent, .. } => {
+                received.insert((conn, intent));
             }
-            Event::SendIn { link, intent } => {
-                origins.insert((link, intent));
+            Event::SendIn { conn, intent } => {
+                origins.insert((conn, intent));
             }
-            Event::Quiet => quiet = Some(*at),
+            Event::RecoveryStarted => recovery_start = Some(*at),
             _ => {}
         }
     }
     // A run that was stopped before its quiet phase says nothing.
-    let Some(quiet) = quiet else { return Ok(0) };
-    let dues = stored.into_iter().map(|((channel, seq), (at, intent))| Due { at, intent, channel, seq });
-    let calm = passing
+    let Some(recovery_start) = recovery_start else { return Ok(0) };
+    let persistent =
+        stored.into_iter().map(|((channel, seq), (at, intent))| ExpectedDelivery { at, intent, channel, seq });
+    let transient = no_persist
         .into_iter()
-        .filter(|(at, _)| h.calm && !troubles.shaken(*at, at + WITHIN))
-        .filter_map(|(at, intent)| Some(Due { at, intent, channel: h.intents[intent as usize].channel?, seq: 0 }));
-    let links = LinksByUser::of(h);
-    let mut judged = 0;
-    for due in dues.chain(calm) {
+        .filter(|(at, _)| h.fault_free && !fault_windows.is_disrupted(*at, at + DELIVERY_TIMEOUT))
+        .filter_map(|(at, intent)| {
+            Some(ExpectedDelivery { at, intent, channel: h.intents[intent as usize].channel?, seq: 0 })
+        });
+    let conns = ConnsByUser::new(h);
+    let mut checked = 0;
+    for expected in persistent.chain(transient) {
         // What has a lifetime may be over before it is written.
-        if due.at.max(quiet) + WITHIN > end || h.intents[due.intent as usize].expire > 0 {
+        if expected.at.max(recovery_start) + DELIVERY_TIMEOUT > end || h.intents[expected.intent as usize].expire > 0 {
             continue;
         }
-        let from = first[due.intent as usize].min(due.at);
-        let open = links.candidates(h, due.intent).into_iter().filter(|l| s.ended[*l as usize].is_none());
-        for link in open.filter(|l| !origins.contains(&(*l, due.intent))) {
-            if !reaches(h, &s, &due, link, from, end) {
+        let from = first_read_at[expected.intent as usize].min(expected.at);
+        let open =
+            conns.candidates(h, expected.intent).into_iter().filter(|conn| lifetimes.ended[*conn as usize].is_none());
+        for conn in open.filter(|conn| !origins.contains(&(*conn, expected.intent))) {
+            if !must_receive(h, &lifetimes, &expected, conn, from, end) {
                 continue;
             }
-            judged += 1;
-            if !received.contains(&(link, due.intent)) {
-                let name = h.show_channel(due.channel);
-                let what = format!(
+            checked += 1;
+            if !received.contains(&(conn, expected.intent)) {
+                let name = h.show_channel(expected.channel);
+                let message = format!(
                     "{name} seq {} (message {}), stored at {}, was never written to {}",
-                    due.seq,
-                    due.intent,
-                    due.at,
-                    h.show_link(link)
+                    expected.seq,
+                    expected.intent,
+                    expected.at,
+                    h.show_conn(conn)
                 );
-                return broken("INV-14", due.at, what);
+                return violation("INV-14", expected.at, message);
             }
         }
     }
-    Ok(judged)
+    Ok(checked)
 }
 
 /// The connection was there before the message was, and its user is among the recipients all the time. What is not stored is for
 /// those who are there before it is sent, and do not lag. A lagging one gets everything else: late, or it is closed.
-fn reaches(h: &History, s: &Spans, due: &Due, link: LinkIx, from: u64, end: u64) -> bool {
-    let since = if due.seq == 0 { from } else { due.at };
-    let user = h.links[link as usize].user;
-    let able = due.seq > 0 || !h.lagged(link);
-    able && s.connected[link as usize].is_some_and(|c| c < since)
-        && recipient(h, due.intent, user, from, end).certainly()
+fn must_receive(
+    h: &History,
+    lifetimes: &ConnLifetimes,
+    expected: &ExpectedDelivery,
+    conn: ConnIx,
+    from: u64,
+    end: u64,
+) -> bool {
+    let since = if expected.seq == 0 { from } else { expected.at };
+    let user = h.conns[conn as usize].user;
+    let can_receive = expected.seq > 0 || !h.may_have_lagged(conn);
+    can_receive
+        && lifetimes.connected[conn as usize].is_some_and(|c| c < since)
+        && is_recipient(h, expected.intent, user, from, end).is_certain()
 }
 
 #[cfg(test)]
@@ -107,62 +119,62 @@ mod tests {
     use wukong_proto::Flags;
 
     const END: (u64, Event) = (20, Event::Boot { incarnation: 1 });
-    const QUIET: (u64, Event) = (3, Event::Quiet);
+    const RECOVERY: (u64, Event) = (3, Event::RecoveryStarted);
 
     #[test]
-    fn open_connections_receive_everything() {
-        good(check, &[(1, send(0)), (1, stored(0, 1)), (2, recv(0, 1)), QUIET, END], 1);
-        bad(check, &[(1, send(0)), (1, stored(0, 1)), QUIET, END], 1, "INV-14");
-        let broken = (2, Event::Broken { link: 1 });
-        assert_eq!(check(&history(&[(1, send(0)), (1, stored(0, 1)), broken, QUIET, END]), &log(1)), Ok(0));
+    fn open_connections_receive_every_message() {
+        assert_events_pass(check, &[(1, send(0)), (1, stored(0, 1)), (2, recv(0, 1)), RECOVERY, END], 1);
+        assert_events_violate(check, &[(1, send(0)), (1, stored(0, 1)), RECOVERY, END], 1, "INV-14");
+        let broken = (2, Event::ConnBroken { conn: 1 });
+        assert_eq!(check(&history(&[(1, send(0)), (1, stored(0, 1)), broken, RECOVERY, END]), &log(1)), Ok(0));
     }
 
     #[test]
-    fn members_receive_and_others_need_not() {
-        let told = |leaves: bool| {
+    fn delivery_is_required_only_for_members() {
+        let history_with = |is_removed: bool| {
             let mut h = history(&[
                 (2, send(0)),
                 (2, Event::Stored { channel: 1, seq: 1, intent: 0, id: 100, node: 0 }),
-                QUIET,
+                RECOVERY,
                 END,
             ]);
-            group(&mut h);
-            if leaves {
-                members(&mut h, 2, 4, ListChange::Remove(vec!["b".into()]));
+            add_group(&mut h);
+            if is_removed {
+                change_members(&mut h, 2, 4, ListChange::Remove(vec!["b".into()]));
             }
             h
         };
         let logs = vec![Vec::new(), log(1).remove(0)];
-        broken_by(check, &told(false), &logs, "INV-14");
-        assert_eq!(check(&told(true), &logs), Ok(0));
+        assert_violates(check, &history_with(false), &logs, "INV-14");
+        assert_eq!(check(&history_with(true), &logs), Ok(0));
     }
 
     #[test]
-    fn who_lags_catches_up_with_what_is_stored() {
-        let frozen = |on| Event::Frozen { link: 1, on };
-        let told = |more: &[(u64, Event)]| {
-            let mut events = vec![(1, frozen(true)), (1, send(0)), (1, stored(0, 1)), (3, frozen(false)), QUIET];
-            events.extend_from_slice(more);
+    fn lagging_client_catches_up_on_stored_messages() {
+        let frozen = |on| Event::Frozen { conn: 1, on };
+        let history_with = |extra_events: &[(u64, Event)]| {
+            let mut events = vec![(1, frozen(true)), (1, send(0)), (1, stored(0, 1)), (3, frozen(false)), RECOVERY];
+            events.extend_from_slice(extra_events);
             events.push(END);
             let mut h = history(&events);
-            (h.outbound, h.links[1].most_waiting) = ((10, 20), 15);
+            (h.output_buffer_limits, h.conns[1].peak_buffered) = ((10, 20), 15);
             h
         };
-        fine(check, &told(&[(4, recv(0, 1))]), &log(1));
-        broken_by(check, &told(&[]), &log(1), "INV-14");
-        let mut passing = told(&[(4, ack(0, 0))]);
-        (passing.calm, passing.intents[0].flags) = (true, Flags::NO_PERSIST);
-        assert_eq!(check(&passing, &log(0)), Ok(0));
-        passing.links[1].most_waiting = 10;
-        broken_by(check, &passing, &log(0), "INV-14");
+        assert_passes(check, &history_with(&[(4, recv(0, 1))]), &log(1));
+        assert_violates(check, &history_with(&[]), &log(1), "INV-14");
+        let mut no_persist = history_with(&[(4, ack(0, 0))]);
+        (no_persist.fault_free, no_persist.intents[0].flags) = (true, Flags::NO_PERSIST);
+        assert_eq!(check(&no_persist, &log(0)), Ok(0));
+        no_persist.conns[1].peak_buffered = 10;
+        assert_violates(check, &no_persist, &log(0), "INV-14");
     }
 
     #[test]
-    fn what_passes_is_lost_by_faults_alone() {
-        let mut h = history(&[(1, send(0)), (2, ack(0, 0)), QUIET, END]);
+    fn no_persist_message_may_be_lost_only_with_faults() {
+        let mut h = history(&[(1, send(0)), (2, ack(0, 0)), RECOVERY, END]);
         h.intents[0].flags = Flags::NO_PERSIST;
         assert_eq!(check(&h, &log(0)), Ok(0));
-        h.calm = true;
-        broken_by(check, &h, &log(0), "INV-14");
+        h.fault_free = true;
+        assert_violates(check, &h, &log(0), "INV-14");
     }
 }

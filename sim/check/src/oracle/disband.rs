@@ -1,51 +1,52 @@
 //! INV-45: nothing is added to a disbanded channel, nor to its commands, by what was sent after the disband was answered.
 
-use super::{Logs, broken, judgements};
+use super::{Logs, observed_sends, violation};
 use crate::history::{History, Violation};
 use wukong_api::ids::channel_type as t;
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let mut judged = 0;
-    for j in judgements(h).into_iter().filter(|j| j.reason.is_some()) {
-        let Some(channel) = h.intents[j.intent as usize].channel else { continue };
+    let mut checked = 0;
+    for send in observed_sends(h).into_iter().filter(|send| send.reason.is_some()) {
+        let Some(channel) = h.intents[send.intent as usize].channel else { continue };
         let key = &h.channels[h.origin(channel) as usize].key;
-        let binds = !matches!(key.kind, t::CUSTOMER_SERVICE | t::INFO | t::VISITORS | t::AGENT);
-        if !binds || !h.model().flag(key, |f| f.disband, j.from, j.to).certainly() {
+        let can_disband = !matches!(key.kind, t::CUSTOMER_SERVICE | t::INFO | t::VISITORS | t::AGENT);
+        if !can_disband || !h.model().flag(key, |f| f.disband, send.from, send.to).is_certain() {
             continue;
         }
-        judged += 1;
-        if j.reason == Some(1) {
-            let what =
-                format!("message {} was accepted into {}, which was disbanded", j.intent, h.show_channel(channel));
-            return broken("INV-45", j.to, what);
+        checked += 1;
+        if send.reason == Some(1) {
+            let message =
+                format!("message {} was accepted into {}, which was disbanded", send.intent, h.show_channel(channel));
+            return violation("INV-45", send.to, message);
         }
     }
-    Ok(judged)
+    Ok(checked)
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::synthetic::*;
     use super::*;
-    use crate::history::{Event, Wrongs};
-    use wukong_api::api::{ApiAnswer, ApiRequest};
+    use crate::history::{Event, ViolationFlags};
+    use wukong_api::api::{ApiRequest, ApiResponse};
 
     #[test]
-    fn a_disband_is_the_end() {
-        let told = |answer, ended, command: bool| {
-            let mut h = history(&[(5, send(0)), (6, answer)]);
-            let channel = group(&mut h);
+    fn disbanded_channel_accepts_no_messages() {
+        let history_with = |response, ended, command: bool| {
+            let mut h = history(&[(5, send(0)), (6, response)]);
+            let channel = add_group(&mut h);
             let key = h.channels[channel as usize].key.clone();
-            call(&mut h, 2, ended, ApiRequest::Disband { channel: key }, ApiAnswer::Done);
+            add_call(&mut h, 2, ended, ApiRequest::Disband { channel: key }, ApiResponse::Done);
             if command {
-                h.intents[0].channel = Some(h.commands(channel));
+                h.intents[0].channel = Some(h.intern_command_channel(channel));
             }
             h
         };
-        let refused = Event::AckOut { link: 0, intent: 0, id: 1, seq: 0, reason: 24, wrong: Wrongs::default() };
-        fine(check, &told(refused, 3, false), &[]);
-        broken_by(check, &told(ack(0, 1), 3, false), &[], "INV-45");
-        broken_by(check, &told(ack(0, 1), 3, true), &[], "INV-45");
-        assert_eq!(check(&told(ack(0, 1), 7, false), &[]), Ok(0));
+        let refused =
+            Event::AckOut { conn: 0, intent: 0, id: 1, seq: 0, reason: 24, violations: ViolationFlags::default() };
+        assert_passes(check, &history_with(refused, 3, false), &[]);
+        assert_violates(check, &history_with(ack(0, 1), 3, false), &[], "INV-45");
+        assert_violates(check, &history_with(ack(0, 1), 3, true), &[], "INV-45");
+        assert_eq!(check(&history_with(ack(0, 1), 7, false), &[]), Ok(0));
     }
 }

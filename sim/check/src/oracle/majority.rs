@@ -1,58 +1,58 @@
 //! MINORITY: a node without a majority closes its clients, so that they go elsewhere. MAJORITY: nodes that have one come to serve.
 
-use super::{Logs, broken, open_at, spans};
+use super::{Logs, conn_lifetimes, is_open_at, violation};
 use crate::clock::SEC;
-use crate::history::cluster::Periods;
-use crate::history::troubles::{hindrances, stood_still};
+use crate::history::cluster::Intervals;
+use crate::history::fault_windows::{outages, stalled_within};
 use crate::history::{Event, History, Violation};
 
 /// A node waits five seconds for a majority and spreads the closes over two more (semantics 3.8.8); clocks and timers have one.
-const CLOSED: u64 = 8 * SEC;
+const MINORITY_CLOSE_TIMEOUT: u64 = 8 * SEC;
 /// Enough for a stop that uses up its grace, and for several elections whose votes split.
-const LED: u64 = 15 * SEC;
+const STABILIZE_TIMEOUT: u64 = 15 * SEC;
 
-pub fn closes(h: &History, _: &Logs) -> Result<u64, Violation> {
-    let s = spans(h);
+pub fn check_minority_closes_conns(h: &History, _: &Logs) -> Result<u64, Violation> {
+    let lifetimes = conn_lifetimes(h);
     let end = h.events.last().map_or(0, |(at, _)| *at);
-    let mut judged = 0;
-    for (link, l) in (0..).zip(&h.links) {
-        let Some(connected) = s.connected[link as usize] else { continue };
-        for (from, to) in h.cluster.minority[usize::from(l.node())].since(connected) {
-            let due = from + CLOSED + stood_still(h, from, to);
-            if due >= to.min(end) || !open_at(&s, link, from) {
+    let mut checked = 0;
+    for (conn, info) in (0..).zip(&h.conns) {
+        let Some(connected) = lifetimes.connected[conn as usize] else { continue };
+        for (from, to) in h.cluster.minority[usize::from(info.node())].since(connected) {
+            let deadline = from + MINORITY_CLOSE_TIMEOUT + stalled_within(h, from, to);
+            if deadline >= to.min(end) || !is_open_at(&lifetimes, conn, from) {
                 continue;
             }
-            judged += 1;
-            if open_at(&s, link, due) {
-                return broken(
+            checked += 1;
+            if is_open_at(&lifetimes, conn, deadline) {
+                return violation(
                     "MINORITY",
-                    due,
-                    format!("{} is served by a node without a majority since {from}", h.show_link(link)),
+                    deadline,
+                    format!("{} is served by a node without a majority since {from}", h.show_conn(conn)),
                 );
             }
         }
     }
-    Ok(judged)
+    Ok(checked)
 }
 
 /// Other oracles wait while a cluster changes, by its own word. So that must end.
-pub fn leads(h: &History, _: &Logs) -> Result<u64, Violation> {
+pub fn check_majority_elects_leaders(h: &History, _: &Logs) -> Result<u64, Violation> {
     let end = h.events.last().map_or(0, |(at, _)| *at);
-    let ends = h.events.iter().filter(|(_, e)| matches!(e, Event::Crash { .. } | Event::Stopping { .. }));
-    let causes: Periods = hindrances(h).chain(ends.map(|(at, _)| (*at, *at))).collect();
-    let mut judged = 0;
-    for (from, to) in h.cluster.changing.since(0) {
-        judged += 1;
-        let due = causes.due(from, LED);
-        if due < to.min(end) {
-            return broken(
+    let shutdowns = h.events.iter().filter(|(_, e)| matches!(e, Event::Crash { .. } | Event::Stopping { .. }));
+    let causes: Intervals = outages(h).chain(shutdowns.map(|(at, _)| (*at, *at))).collect();
+    let mut checked = 0;
+    for (from, to) in h.cluster.unstable.since(0) {
+        checked += 1;
+        let deadline = causes.deadline(from, STABILIZE_TIMEOUT);
+        if deadline < to.min(end) {
+            return violation(
                 "MAJORITY",
-                due,
+                deadline,
                 format!("nothing is wrong, and since {from} a node is not ready or a slot has not one leader"),
             );
         }
     }
-    Ok(judged)
+    Ok(checked)
 }
 
 #[cfg(test)]
@@ -61,22 +61,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_is_cut_off_keeps_nobody() {
+    fn minority_node_closes_all_clients() {
         let closed = |at| {
-            let mut h = history(&[(6, Event::Broken { link: 0 }), (at, Event::Broken { link: 1 }), (40, Event::Quiet)]);
+            let mut h = history(&[
+                (6, Event::ConnBroken { conn: 0 }),
+                (at, Event::ConnBroken { conn: 1 }),
+                (40, Event::RecoveryStarted),
+            ]);
             h.cluster.minority = vec![[(SEC, 30 * SEC)].into_iter().collect()];
             h
         };
-        fine(closes, &closed(8), &[]);
-        broken_by(closes, &closed(10), &[], "MINORITY");
+        assert_passes(check_minority_closes_conns, &closed(8), &[]);
+        assert_violates(check_minority_closes_conns, &closed(10), &[], "MINORITY");
     }
 
     #[test]
-    fn only_a_cause_excuses_a_slot_without_leader() {
-        let mut h = history(&[(40, Event::Quiet)]);
-        h.cluster.changing = [(SEC, 30 * SEC)].into_iter().collect();
-        broken_by(leads, &h, &[], "MAJORITY");
-        h.cluster.apart = [(SEC, 28 * SEC)].into_iter().collect();
-        fine(leads, &h, &[]);
+    fn leaderless_slot_is_excused_only_by_fault() {
+        let mut h = history(&[(40, Event::RecoveryStarted)]);
+        h.cluster.unstable = [(SEC, 30 * SEC)].into_iter().collect();
+        assert_violates(check_majority_elects_leaders, &h, &[], "MAJORITY");
+        h.cluster.partitioned = [(SEC, 28 * SEC)].into_iter().collect();
+        assert_passes(check_majority_elects_leaders, &h, &[]);
     }
 }

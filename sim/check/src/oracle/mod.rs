@@ -1,64 +1,64 @@
 //! Guarantees, one file each: pure functions over a history and the logs that the disk held at the end.
 //! A timeout or a lost connection means "unknown", never "did not happen".
 
-mod accounts;
-mod acks;
 mod audience;
-mod batch;
-mod bypass;
-mod bystanders;
-mod calls;
-mod canonical;
-mod comeback;
-mod commands;
-mod conversations;
+mod availability;
+mod batch_send;
+mod call_deadlines;
+mod canonical_channel_ids;
+mod command_isolation;
+mod command_sync;
+mod conversation_sync;
 mod cursors;
-mod deleted;
+mod deduplication;
+mod deleted_channels;
 mod delivery;
+mod delivery_latency;
 mod disband;
-mod durable;
-mod echo;
-mod events;
-mod farewell;
-mod fifo;
-mod forwards;
-mod found;
-mod halt;
+mod durability;
+mod fault_isolation;
+mod forwarding;
+mod frame_contents;
+mod full_sync;
+mod graceful_shutdown;
 mod hooks;
-mod idempotent;
-mod idle;
-mod ids;
-mod isolation;
+mod idempotent_acks;
+mod idle_timeout;
 mod kick;
-mod lagging;
-mod lists;
-mod log;
+mod kick_disconnect;
+mod list_reads;
+mod log_integrity;
+mod login;
+mod low_disk_space;
 mod majority;
-mod members;
-mod neighbours;
-mod once;
-mod online;
-mod order;
-pub mod pages;
+mod membership_rows;
+mod message_lookup;
+pub mod message_sync;
+mod no_echo;
+mod no_persist;
+mod noisy_neighbor;
+mod online_query;
+pub mod pagination;
+mod permission_bypass;
 mod presence;
-mod progress;
-mod prompt;
-mod recovery;
-mod refusal;
-mod retry;
-mod rows;
-mod served;
-mod session;
-mod space;
-mod stop;
-mod transient;
-mod view;
-pub mod window;
+mod recipients;
+mod recv_order;
+mod recv_retry;
+mod restart_redelivery;
+mod send_order;
+mod send_progress;
+mod send_refusals;
+mod sendacks;
+mod slow_readers;
+mod stream_events;
+mod system_uids;
+mod unique_ids;
+mod write_failure;
 
 use crate::history::model::Maybe;
-use crate::history::{Event, History, IntentIx, LinkIx, UserIx, Violation};
+use crate::history::{ConnIx, Event, History, IntentIx, UserIx, Violation};
 use std::collections::BTreeMap;
-use wukong_api::api::{ApiAnswer, ApiRequest};
+use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::store::Record;
 
 /// The log of each channel, by index, as the disk held it in the end.
@@ -69,101 +69,102 @@ pub type Check = fn(&History, &Logs) -> Result<u64, Violation>;
 
 /// Every oracle by name.
 pub const ALL: [(&str, Check); 54] = [
-    ("durable", durable::check),
-    ("log", log::check),
-    ("once", once::check),
-    ("idempotent", idempotent::check),
-    ("ids", ids::check),
-    ("acks", acks::check),
-    ("refusal", refusal::check),
-    ("echo", echo::check),
-    ("order", order::check),
-    ("view", view::check),
-    ("retry", retry::check),
+    ("durable", durability::check),
+    ("log", log_integrity::check),
+    ("once", deduplication::check),
+    ("idempotent", idempotent_acks::check),
+    ("ids", unique_ids::check),
+    ("acks", sendacks::check),
+    ("refusal", send_refusals::check),
+    ("echo", no_echo::check),
+    ("order", recv_order::check),
+    ("view", frame_contents::check),
+    ("retry", recv_retry::check),
     ("delivery", delivery::check),
-    ("prompt", prompt::check),
-    ("lagging", lagging::check),
-    ("comeback", comeback::check),
-    ("neighbours", neighbours::check),
-    ("session", session::check),
-    ("halt", halt::check),
-    ("stop", stop::check),
-    ("calls", calls::check),
-    ("space", space::check),
-    ("window", window::check),
-    ("bypass", bypass::check),
+    ("prompt", delivery_latency::check),
+    ("lagging", slow_readers::check),
+    ("comeback", restart_redelivery::check),
+    ("neighbours", noisy_neighbor::check),
+    ("session", login::check),
+    ("halt", write_failure::check),
+    ("stop", graceful_shutdown::check),
+    ("calls", call_deadlines::check),
+    ("space", low_disk_space::check),
+    ("window", message_sync::check),
+    ("bypass", permission_bypass::check),
     ("disband", disband::check),
-    ("members", members::check),
+    ("members", recipients::check),
     ("audience", audience::check),
-    ("transient", transient::check),
-    ("isolation", isolation::check),
+    ("transient", no_persist::check),
+    ("isolation", command_isolation::check),
     ("kick", kick::check),
-    ("farewell", farewell::check),
-    ("idle", idle::check),
+    ("farewell", kick_disconnect::check),
+    ("idle", idle_timeout::check),
     ("cursors", cursors::check),
-    ("rows", rows::check),
-    ("recovery", recovery::check),
-    ("commands", commands::check),
-    ("fifo", fifo::check),
-    ("canonical", canonical::check),
-    ("progress", progress::check),
-    ("lists", lists::check),
-    ("pages", pages::check),
-    ("online", online::check),
-    ("accounts", accounts::check),
-    ("batch", batch::check),
-    ("found", found::check),
-    ("conversations", conversations::check),
-    ("events", events::check),
-    ("deleted", deleted::check),
-    ("notify", hooks::notify::check),
-    ("offline", hooks::offline::check),
-    ("status", hooks::status::check),
-    ("streams", hooks::streams::check),
-    ("letters", hooks::letters::check),
-    ("checks", hooks::checks::check),
-    ("unhindered", hooks::unhindered::check),
+    ("rows", membership_rows::check),
+    ("recovery", full_sync::check),
+    ("commands", command_sync::check),
+    ("fifo", send_order::check),
+    ("canonical", canonical_channel_ids::check),
+    ("progress", send_progress::check),
+    ("lists", list_reads::check),
+    ("pages", pagination::check),
+    ("online", online_query::check),
+    ("accounts", system_uids::check),
+    ("batch", batch_send::check),
+    ("found", message_lookup::check),
+    ("conversations", conversation_sync::check),
+    ("events", stream_events::check),
+    ("deleted", deleted_channels::check),
+    ("notify", hooks::stored_messages::check),
+    ("offline", hooks::offline_recipients::check),
+    ("status", hooks::online_status::check),
+    ("streams", hooks::stream_ends::check),
+    ("letters", hooks::dead_letters::check),
+    ("checks", hooks::interceptors::check),
+    ("unhindered", hooks::sendack_latency::check),
 ];
 
 /// Those of clusters, each with the number of nodes that it takes.
-const OF_CLUSTERS: [(usize, (&str, Check)); 5] = [
-    (2, ("forwards", forwards::check)),
-    (2, ("served", served::check)),
-    (2, ("minority", majority::closes)),
-    (2, ("majority", majority::leads)),
-    (3, ("bystanders", bystanders::check)),
+const CLUSTER_ORACLES: [(usize, (&str, Check)); 5] = [
+    (2, ("forwards", forwarding::check)),
+    (2, ("served", availability::check)),
+    (2, ("minority", majority::check_minority_closes_conns)),
+    (2, ("majority", majority::check_majority_elects_leaders)),
+    (3, ("bystanders", fault_isolation::check)),
 ];
 
 /// The oracle that found a violation; none if the world did while it ran.
 #[must_use]
-pub fn finder(violation: &Violation) -> Option<&str> {
-    Some(violation.what.strip_prefix('[')?.split_once(']')?.0)
+pub fn oracle_name(violation: &Violation) -> Option<&str> {
+    Some(violation.message.strip_prefix('[')?.split_once(']')?.0)
 }
 
 /// Longer silences of a connection are noted.
-pub const SILENT: u64 = wukong_api::limits::IDLE.as_nanos() as u64;
+pub const IDLE_TIMEOUT_NS: u64 = wukong_api::limits::IDLE_TIMEOUT.as_nanos() as u64;
 
 /// Judges a run: all violations, at most one per oracle, and how much each had to judge.
 #[must_use]
-pub fn judge(history: &History, logs: &Logs) -> (Vec<Violation>, Vec<(&'static str, u64)>) {
-    let (mut violations, mut judged) = (Vec::new(), Vec::new());
-    let more = OF_CLUSTERS.into_iter().filter(|(nodes, _)| history.nodes >= *nodes).map(|(_, oracle)| oracle);
-    for (name, check) in ALL.iter().copied().chain(more) {
+pub fn check_all(history: &History, logs: &Logs) -> (Vec<Violation>, Vec<(&'static str, u64)>) {
+    let (mut violations, mut checked) = (Vec::new(), Vec::new());
+    let cluster_oracles =
+        CLUSTER_ORACLES.into_iter().filter(|(nodes, _)| history.nodes >= *nodes).map(|(_, oracle)| oracle);
+    for (name, check) in ALL.iter().copied().chain(cluster_oracles) {
         match check(history, logs) {
-            Ok(n) => judged.push((name, n)),
-            Err(v) => violations.push(Violation { what: format!("[{name}] {}", v.what), ..v }),
+            Ok(n) => checked.push((name, n)),
+            Err(v) => violations.push(Violation { message: format!("[{name}] {}", v.message), ..v }),
         }
     }
     violations.sort_by_key(|v| v.at);
-    (violations, judged)
+    (violations, checked)
 }
 
-fn broken<T>(invariant: &'static str, at: u64, what: String) -> Result<T, Violation> {
-    Err(Violation { invariant, at, what })
+fn violation<T>(invariant: &'static str, at: u64, message: String) -> Result<T, Violation> {
+    Err(Violation { invariant, at, message })
 }
 
 /// One judgement of a message: on a connection, or by a call that waits for it.
-struct Judged {
+struct ObservedSend {
     intent: IntentIx,
     /// It was judged within this span, ns.
     from: u64,
@@ -172,48 +173,57 @@ struct Judged {
     reason: Option<u8>,
     id: i64,
     seq: u64,
-    link: Option<LinkIx>,
+    conn: Option<ConnIx>,
 }
 
 /// Every judgement of the run. Of several SENDs of one intent on a connection an answer belongs to its own, or to the one before.
-fn judgements(h: &History) -> Vec<Judged> {
-    let mut asked: BTreeMap<(LinkIx, IntentIx), (Vec<u64>, usize)> = BTreeMap::new();
+fn observed_sends(h: &History) -> Vec<ObservedSend> {
+    let mut sends: BTreeMap<(ConnIx, IntentIx), (Vec<u64>, usize)> = BTreeMap::new();
     let mut out = Vec::new();
     for (at, event) in &h.events {
         match *event {
-            Event::SendIn { link, intent } => asked.entry((link, intent)).or_default().0.push(*at),
-            Event::AckOut { link, intent, reason, id, seq, .. } => {
-                let (times, answered) = asked.entry((link, intent)).or_default();
-                let from = times.get(answered.saturating_sub(1)).copied().unwrap_or(0);
-                *answered += 1;
-                out.push(Judged { intent, from, to: *at, reason: Some(reason), id, seq, link: Some(link) });
+            Event::SendIn { conn, intent } => sends.entry((conn, intent)).or_default().0.push(*at),
+            Event::AckOut { conn, intent, reason, id, seq, .. } => {
+                let (times, acked) = sends.entry((conn, intent)).or_default();
+                let from = times.get(acked.saturating_sub(1)).copied().unwrap_or(0);
+                *acked += 1;
+                out.push(ObservedSend { intent, from, to: *at, reason: Some(reason), id, seq, conn: Some(conn) });
             }
             _ => {}
         }
     }
-    for ((link, intent), (times, answered)) in asked {
-        let open = times.iter().skip(answered);
-        let unanswered =
-            |from: &u64| Judged { intent, from: *from, to: u64::MAX, reason: None, id: 0, seq: 0, link: Some(link) };
-        out.extend(open.map(unanswered));
+    for ((conn, intent), (times, acked)) in sends {
+        let pending = times.iter().skip(acked);
+        let to_unacked = |from: &u64| ObservedSend {
+            intent,
+            from: *from,
+            to: u64::MAX,
+            reason: None,
+            id: 0,
+            seq: 0,
+            conn: Some(conn),
+        };
+        out.extend(pending.map(to_unacked));
     }
     for call in &h.calls {
         let (Some(intent), ApiRequest::Send(q)) = (call.intent, &call.request) else { continue };
-        let known = match &call.answer {
-            Some(ApiAnswer::Sent(s)) if q.wait || q.check || !(q.channel_id.is_empty() || q.subscribers.is_empty()) => {
-                Some((s.reason.0, s.message_id, s.seq))
+        let result = match &call.response {
+            Some(ApiResponse::Sent(sent))
+                if q.wait || q.check || !(q.channel_id.is_empty() || q.subscribers.is_empty()) =>
+            {
+                Some((sent.reason.0, sent.message_id, sent.seq))
             }
             _ => None,
         };
-        let (reason, id, seq) = known.map_or((None, 0, 0), |(r, i, s)| (Some(r), i, s));
+        let (reason, id, seq) = result.map_or((None, 0, 0), |(r, i, s)| (Some(r), i, s));
         let to = if reason.is_some() { call.ended.unwrap_or(u64::MAX) } else { u64::MAX };
-        out.push(Judged { intent, from: call.began, to, reason, id, seq, link: None });
+        out.push(ObservedSend { intent, from: call.started, to, reason, id, seq, conn: None });
     }
     out
 }
 
 /// When each intent was first read, on any connection or by any call.
-fn first_read(h: &History) -> Vec<u64> {
+fn first_read_times(h: &History) -> Vec<u64> {
     let mut first = vec![u64::MAX; h.intents.len()];
     for (at, event) in &h.events {
         if let Event::SendIn { intent, .. } = event {
@@ -225,7 +235,7 @@ fn first_read(h: &History) -> Vec<u64> {
         if let Some(intent) = call.intent {
             let batch = h.intents[intent as usize].batch.max(1);
             for f in &mut first[intent as usize..(intent + batch) as usize] {
-                *f = (*f).min(call.began);
+                *f = (*f).min(call.started);
             }
         }
     }
@@ -233,31 +243,31 @@ fn first_read(h: &History) -> Vec<u64> {
 }
 
 /// Who a message is for: those it names, or whoever may be in its channel within the span.
-fn recipient(h: &History, intent: IntentIx, user: UserIx, from: u64, to: u64) -> Maybe {
+fn is_recipient(h: &History, intent: IntentIx, user: UserIx, from: u64, to: u64) -> Maybe {
     let i = &h.intents[intent as usize];
     match i.channel {
-        _ if !i.only.is_empty() => Maybe::is(i.only.contains(&user)),
+        _ if !i.audience.is_empty() => Maybe::from_bool(i.audience.contains(&user)),
         Some(c) => h.model().receives(h, c, user, from, to),
         None => Maybe::NO,
     }
 }
 
 /// The connections of each user.
-struct LinksByUser(Vec<Vec<LinkIx>>);
+struct ConnsByUser(Vec<Vec<ConnIx>>);
 
-impl LinksByUser {
-    fn of(h: &History) -> Self {
+impl ConnsByUser {
+    fn new(h: &History) -> Self {
         let mut all = vec![Vec::new(); h.users.len()];
-        (0..).zip(&h.links).for_each(|(link, l)| all[l.user as usize].push(link));
+        (0..).zip(&h.conns).for_each(|(conn, info)| all[info.user as usize].push(conn));
         Self(all)
     }
 
     /// In order, those of everybody whom [`recipient`] does not rule out at once.
-    fn candidates(&self, h: &History, intent: IntentIx) -> Vec<LinkIx> {
+    fn candidates(&self, h: &History, intent: IntentIx) -> Vec<ConnIx> {
         let i = &h.intents[intent as usize];
-        let pair = i.channel.filter(|_| i.only.is_empty()).and_then(|c| h.channels[h.origin(c) as usize].pair());
-        let Some(pair) = pair else { return (0..h.links.len() as LinkIx).collect() };
-        let mut all: Vec<LinkIx> = pair.iter().flat_map(|user| &self.0[*user as usize]).copied().collect();
+        let pair = i.channel.filter(|_| i.audience.is_empty()).and_then(|c| h.channels[h.origin(c) as usize].pair());
+        let Some(pair) = pair else { return (0..h.conns.len() as ConnIx).collect() };
+        let mut all: Vec<ConnIx> = pair.iter().flat_map(|user| &self.0[*user as usize]).copied().collect();
         all.sort_unstable();
         all.dedup();
         all
@@ -265,31 +275,31 @@ impl LinksByUser {
 }
 
 /// When each connection began to be served, and when it ended.
-struct Spans {
+struct ConnLifetimes {
     connected: Vec<Option<u64>>,
     ended: Vec<Option<u64>>,
     frozen: Vec<bool>,
 }
 
-fn spans(h: &History) -> Spans {
-    let n = h.links.len();
-    let mut s = Spans { connected: vec![None; n], ended: vec![None; n], frozen: vec![false; n] };
+fn conn_lifetimes(h: &History) -> ConnLifetimes {
+    let n = h.conns.len();
+    let mut lifetimes = ConnLifetimes { connected: vec![None; n], ended: vec![None; n], frozen: vec![false; n] };
     for (at, event) in &h.events {
         match *event {
-            Event::Connack { link, reason: 1 } => s.connected[link as usize] = Some(*at),
-            Event::CloseOut { link, .. } | Event::Broken { link } => {
-                s.ended[link as usize].get_or_insert(*at);
+            Event::Connack { conn, reason: 1 } => lifetimes.connected[conn as usize] = Some(*at),
+            Event::CloseOut { conn, .. } | Event::ConnBroken { conn } => {
+                lifetimes.ended[conn as usize].get_or_insert(*at);
             }
-            Event::Frozen { link, on: true } => s.frozen[link as usize] = true,
+            Event::Frozen { conn, on: true } => lifetimes.frozen[conn as usize] = true,
             _ => {}
         }
     }
-    s
+    lifetimes
 }
 
 /// Links of the process that ends at the last crash or still runs are compared by their end only.
-fn open_at(s: &Spans, link: LinkIx, at: u64) -> bool {
-    s.ended[link as usize].is_none_or(|end| end > at)
+fn is_open_at(lifetimes: &ConnLifetimes, conn: ConnIx, at: u64) -> bool {
+    lifetimes.ended[conn as usize].is_none_or(|end| end > at)
 }
 
 #[cfg(test)]
@@ -298,20 +308,20 @@ pub(crate) mod synthetic {
 
     use super::*;
     use crate::clock::SEC;
-    use crate::history::{Call, ChannelIx, Intent, LinkInfo, Wrongs};
+    use crate::history::{Call, ChannelIx, ConnInfo, Intent, ViolationFlags};
     use bytes::Bytes;
     use wukong_api::api::ListChange;
     use wukong_api::ids::ChannelKey;
-    use wukong_api::store::lists::List;
+    use wukong_api::store::lists::ListKind;
     use wukong_proto::Text;
 
     /// Two users, one channel, two connections (0 of the sender, 1 of the receiver), three messages.
     pub fn history(events: &[(u64, Event)]) -> History {
         let mut h = History::default();
-        let (a, b) = (h.user("a"), h.user("b"));
-        let channel = h.channel(a, b);
+        let (a, b) = (h.intern_user("a"), h.intern_user("b"));
+        let channel = h.intern_person_channel(a, b);
         for user in [a, b] {
-            h.links.push(LinkInfo { device: user, user, version: 5, incarnation: 1, ..LinkInfo::default() });
+            h.conns.push(ConnInfo { device: user, user, version: 5, incarnation: 1, ..ConnInfo::default() });
         }
         for i in 0..3 {
             h.intents.push(Intent {
@@ -319,22 +329,22 @@ pub(crate) mod synthetic {
                 device: 0,
                 channel: Some(channel),
                 client_seq: i + 1,
-                no: Text::from(format!("m{i}")),
+                msg_no: Text::from(format!("m{i}")),
                 bytes: 8,
                 ..Intent::default()
             });
         }
-        h.events = vec![(0, Event::Connack { link: 0, reason: 1 }), (0, Event::Connack { link: 1, reason: 1 })];
-        h.events.extend(events.iter().map(|(s, e)| (s * SEC, *e)));
+        h.events = vec![(0, Event::Connack { conn: 0, reason: 1 }), (0, Event::Connack { conn: 1, reason: 1 })];
+        h.events.extend(events.iter().map(|(secs, e)| (secs * SEC, *e)));
         h
     }
 
     /// A group `g` of which both are members from the first second on; its channel.
-    pub fn group(h: &mut History) -> ChannelIx {
+    pub fn add_group(h: &mut History) -> ChannelIx {
         let key = ChannelKey { id: Text::from("g"), kind: 2 };
-        let channel = h.place(key, Vec::new());
+        let channel = h.intern_channel(key, Vec::new());
         let uids = vec![Text::from("a"), Text::from("b")];
-        members(h, 0, 1, ListChange::Add(uids));
+        change_members(h, 0, 1, ListChange::Add(uids));
         for i in &mut h.intents {
             i.channel = Some(channel);
         }
@@ -342,23 +352,29 @@ pub(crate) mod synthetic {
     }
 
     /// A change of the members of `g` that was answered; times are seconds.
-    pub fn members(h: &mut History, began: u64, ended: u64, change: ListChange) {
+    pub fn change_members(h: &mut History, started: u64, ended: u64, change: ListChange) {
         let channel = ChannelKey { id: Text::from("g"), kind: 2 };
-        call(h, began, ended, ApiRequest::ChangeList { channel, list: List::Members, change }, ApiAnswer::Done);
+        add_call(
+            h,
+            started,
+            ended,
+            ApiRequest::ChangeList { channel, list: ListKind::Members, change },
+            ApiResponse::Done,
+        );
     }
 
-    pub fn call(h: &mut History, began: u64, ended: u64, request: ApiRequest, answer: ApiAnswer) {
-        h.calls.push(Call::answered(request, began * SEC, ended * SEC, answer));
+    pub fn add_call(h: &mut History, started: u64, ended: u64, request: ApiRequest, response: ApiResponse) {
+        h.calls.push(Call::completed(request, started * SEC, ended * SEC, response));
     }
 
     /// The same as `good` and `bad`, of a history that was worked on.
-    pub fn fine(check: Check, h: &History, logs: &Logs) {
+    pub fn assert_passes(check: Check, h: &History, logs: &Logs) {
         assert!(check(h, logs).unwrap() > 0, "vacuous");
     }
 
-    pub fn broken_by(check: Check, h: &History, logs: &Logs, invariant: &str) {
+    pub fn assert_violates(check: Check, h: &History, logs: &Logs, invariant: &str) {
         let v = check(h, logs).unwrap_err();
-        assert_eq!(v.invariant, invariant, "{}", v.what);
+        assert_eq!(v.invariant, invariant, "{}", v.message);
     }
 
     /// The log that holds messages 0, 1, … in order.
@@ -378,12 +394,12 @@ pub(crate) mod synthetic {
     }
 
     pub fn ack(intent: u32, seq: u64) -> Event {
-        Event::AckOut { link: 0, intent, id: 99 + seq as i64, seq, reason: 1, wrong: Wrongs::default() }
+        Event::AckOut { conn: 0, intent, id: 99 + seq as i64, seq, reason: 1, violations: ViolationFlags::default() }
     }
 
     pub fn recv(intent: u32, seq: u64) -> Event {
         let id = 99 + seq as i64;
-        Event::RecvOut { link: 1, channel: 0, seq, id, intent, dup: false, wrong: Wrongs::default() }
+        Event::RecvOut { conn: 1, channel: 0, seq, id, intent, dup: false, violations: ViolationFlags::default() }
     }
 
     pub fn stored(intent: u32, seq: u64) -> Event {
@@ -391,15 +407,15 @@ pub(crate) mod synthetic {
     }
 
     pub fn send(intent: u32) -> Event {
-        Event::SendIn { link: 0, intent }
+        Event::SendIn { conn: 0, intent }
     }
 
-    pub fn good(check: Check, events: &[(u64, Event)], rows: u64) {
+    pub fn assert_events_pass(check: Check, events: &[(u64, Event)], rows: u64) {
         assert!(check(&history(events), &log(rows)).unwrap() > 0, "vacuous");
     }
 
-    pub fn bad(check: Check, events: &[(u64, Event)], rows: u64, invariant: &str) {
+    pub fn assert_events_violate(check: Check, events: &[(u64, Event)], rows: u64, invariant: &str) {
         let v = check(&history(events), &log(rows)).unwrap_err();
-        assert_eq!(v.invariant, invariant, "{}", v.what);
+        assert_eq!(v.invariant, invariant, "{}", v.message);
     }
 }

@@ -1,125 +1,140 @@
 //! When the registry of its user counted a connection, as far as a history tells. It judges nothing itself.
 
-use super::kick::master;
-use super::session::may_be_let_in;
+use super::kick::is_master;
+use super::login::may_be_accepted;
 use crate::clock::SEC;
+use crate::history::fault_windows::{FaultWindows, RECOVERY_MARGIN};
 use crate::history::model::Maybe;
-use crate::history::troubles::{SETTLES, Troubles};
-use crate::history::{Event, History, LinkIx};
+use crate::history::{ConnIx, Event, History};
 use std::collections::BTreeMap;
-use wukong_api::limits::TOKEN_KICK_CLOSE;
+use wukong_api::limits::TOKEN_KICK_CLOSE_DELAY;
 use wukong_proto::Text;
 
 /// The home of a user and the owner of a connection hear from each other within this.
-pub const HEARD: u64 = 5 * SEC;
+pub const PROPAGATION_TIMEOUT: u64 = 5 * SEC;
 
 /// When the home of a user counted a connection.
 pub struct Presence {
-    pub link: LinkIx,
+    pub conn: ConnIx,
     pub master: Maybe,
     pub opened: u64,
     pub connected: Option<u64>,
     /// When it was closed, or its process ended.
     pub ended: u64,
     /// The earliest and the latest time at which it ceased to count.
-    pub leaves: (u64, u64),
-    /// See [`Self::find_lapses`].
-    pub lapses: Vec<u64>,
+    pub removed_between: (u64, u64),
+    /// See [`Self::find_possible_drops`].
+    pub possible_drops: Vec<u64>,
 }
 
 impl Presence {
     /// When a registry may have dropped it although it was open, so that it is reported as gone, and perhaps as back (semantics 3.8.9).
     /// A change of the leader alone is not among these.
-    fn find_lapses(&self, h: &History, troubles: &Troubles) -> Vec<u64> {
-        let l = &h.links[self.link as usize];
-        let (slot, open) = (h.slot(&h.users[l.user as usize]), self.opened..=self.ended);
-        let offices = || h.offices_of(slot).filter(|(at, _, on)| *on && open.contains(at)).map(|(at, ..)| at);
-        let login_repeated = offices().filter(|at| self.connected.is_none_or(|connected| *at <= connected));
+    fn find_possible_drops(&self, h: &History, fault_windows: &FaultWindows) -> Vec<u64> {
+        let info = &h.conns[self.conn as usize];
+        let (slot, open) = (h.slot(&h.users[info.user as usize]), self.opened..=self.ended);
+        let elections = || h.leader_changes_of(slot).filter(|(at, _, on)| *on && open.contains(at)).map(|(at, ..)| at);
+        let login_retried = elections().filter(|at| self.connected.is_none_or(|connected| *at <= connected));
         // Whoever misses a roll call is closed.
-        let not_called =
-            offices().filter(|at| troubles.unheard(*at, at + SETTLES) && self.ended <= troubles.due(*at, HEARD));
-        let cut = |(at, node, from): &&(u64, u8, u8)| {
-            *from == l.shard >> 4 && open.contains(at) && leads(h, slot, *node, *at)
+        let missed_resync = elections().filter(|at| {
+            fault_windows.has_outage(*at, at + RECOVERY_MARGIN)
+                && self.ended <= fault_windows.deadline(*at, PROPAGATION_TIMEOUT)
+        });
+        let is_leader_link_drop = |(at, node, from): &&(u64, u8, u8)| {
+            *from == info.shard >> 4 && open.contains(at) && is_slot_leader(h, slot, *node, *at)
         };
-        let unlinked = h.cluster.unlinks.iter().filter(cut).map(|(at, ..)| *at);
-        let kicks = h.cluster.kicks.get(&self.link).into_iter().flatten().copied();
-        let kick_lost = kicks.filter(|at| troubles.shaken(*at, at + SETTLES));
-        login_repeated.chain(not_called).chain(unlinked).chain(kick_lost).collect()
+        let link_drops = h.cluster.link_drops.iter().filter(is_leader_link_drop).map(|(at, ..)| *at);
+        let kicks = h.cluster.kicks.get(&self.conn).into_iter().flatten().copied();
+        let kick_lost = kicks.filter(|at| fault_windows.is_disrupted(*at, at + RECOVERY_MARGIN));
+        login_retried.chain(missed_resync).chain(link_drops).chain(kick_lost).collect()
     }
 
-    pub fn has_lapsed(&self, by: u64) -> bool {
-        self.lapses.iter().any(|at| *at <= by)
+    pub fn may_have_dropped(&self, until: u64) -> bool {
+        self.possible_drops.iter().any(|at| *at <= until)
     }
 
-    pub fn within(&self, from: u64, to: u64) -> Maybe {
-        let surely = self.connected.is_some_and(|at| at < from) && self.leaves.0 > to;
-        Maybe { yes: self.opened <= to && self.leaves.1 >= from, no: !surely }
+    pub fn is_present_within(&self, from: u64, to: u64) -> Maybe {
+        let certainly = self.connected.is_some_and(|at| at < from) && self.removed_between.0 > to;
+        Maybe { yes: self.opened <= to && self.removed_between.1 >= from, no: !certainly }
     }
 }
 
 /// Of each user, the connections that said CONNECT and may have been accepted.
 pub fn presences(h: &History) -> BTreeMap<&Text, Vec<Presence>> {
-    let (mut answers, mut closed, mut ends) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    let (mut connacks, mut closed, mut crashes) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     for (at, event) in &h.events {
         match *event {
-            Event::Connack { link, reason } => answers.extend([(link, (*at, reason))]),
-            Event::CloseOut { link, .. } => closed.extend([(link, *at)]),
-            Event::Crash { node, .. } => ends.push((*at, node)),
+            Event::Connack { conn, reason } => connacks.extend([(conn, (*at, reason))]),
+            Event::CloseOut { conn, .. } => closed.extend([(conn, *at)]),
+            Event::Crash { node, .. } => crashes.push((*at, node)),
             _ => {}
         }
     }
-    let (troubles, mut all) = (Troubles::of(h), BTreeMap::<_, Vec<_>>::new());
-    for (link, l) in (0..).zip(&h.links).filter(|(_, l)| l.token.is_some()) {
-        let answer = answers.get(&link);
-        let connected = answer.filter(|(_, reason)| *reason == 1).map(|(at, _)| *at);
-        let crash = ends.iter().find(|(at, node)| *at >= l.opened && *node == l.shard >> 4).map(|(at, _)| *at);
-        let ends = [crash, closed.get(&link).copied(), h.hooks.closed.get(&link).copied()];
+    let (fault_windows, mut all) = (FaultWindows::new(h), BTreeMap::<_, Vec<_>>::new());
+    for (conn, info) in (0..).zip(&h.conns).filter(|(_, info)| info.token.is_some()) {
+        let connack = connacks.get(&conn);
+        let connected = connack.filter(|(_, reason)| *reason == 1).map(|(at, _)| *at);
+        let crash = crashes.iter().find(|(at, node)| *at >= info.opened && *node == info.shard >> 4).map(|(at, _)| *at);
+        let ends = [crash, closed.get(&conn).copied(), h.hooks.closed.get(&conn).copied()];
         let ended = ends.into_iter().flatten().min().unwrap_or(u64::MAX);
         // Whoever has to go counts as gone before the connection ends, in whatever way it then does.
-        let early = TOKEN_KICK_CLOSE.as_nanos() as u64 + HEARD + h.pause_max + h.behind_within(l.opened, ended);
-        let late = if h.hooks.brisk { troubles.due(ended, HEARD) } else { u64::MAX };
+        let early_margin = TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64
+            + PROPAGATION_TIMEOUT
+            + h.pause_max
+            + h.overloaded_within(info.opened, ended);
+        let latest = if h.hooks.normal_speed { fault_windows.deadline(ended, PROPAGATION_TIMEOUT) } else { u64::MAX };
         // The registry ends with the process only where that is the only one.
         let crash = crash.filter(|_| !h.is_cluster());
-        let leaves = (ended.saturating_sub(early), late.min(crash.unwrap_or(u64::MAX)));
-        let master = master(h, link, connected.unwrap_or(leaves.1));
-        let mut presence = Presence { link, master, opened: l.opened, connected, ended, leaves, lapses: Vec::new() };
-        presence.lapses = presence.find_lapses(h, &troubles);
+        let removed_between = (ended.saturating_sub(early_margin), latest.min(crash.unwrap_or(u64::MAX)));
+        let master = is_master(h, conn, connected.unwrap_or(removed_between.1));
+        let mut presence = Presence {
+            conn,
+            master,
+            opened: info.opened,
+            connected,
+            ended,
+            removed_between,
+            possible_drops: Vec::new(),
+        };
+        presence.possible_drops = presence.find_possible_drops(h, &fault_windows);
         // An acceptance that was lost may have come before the refusal of the same CONNECT.
-        let was_in = |at| presence.has_lapsed(at) && may_be_let_in(h, link, at);
-        if answer.is_some_and(|(at, reason)| matches!(reason, 2 | 19) && !was_in(*at)) {
+        let was_accepted = |at| presence.may_have_dropped(at) && may_be_accepted(h, conn, at);
+        if connack.is_some_and(|(at, reason)| matches!(reason, 2 | 19) && !was_accepted(*at)) {
             continue;
         }
-        all.entry(&h.users[l.user as usize]).or_default().push(presence);
+        all.entry(&h.users[info.user as usize]).or_default().push(presence);
     }
     all
 }
 
 /// Whether nobody has taken the slot over from this node. One that is cut off goes on telling what it knows.
-pub fn leads(h: &History, slot: u16, node: u8, at: u64) -> bool {
-    let last = h.offices_of(slot).rfind(|(when, of, on)| *when <= at && (*on || *of == node));
-    !h.is_cluster() || last.is_some_and(|(_, of, on)| on && of == node)
+pub fn is_slot_leader(h: &History, slot: u16, node: u8, at: u64) -> bool {
+    let last = h
+        .leader_changes_of(slot)
+        .rfind(|(changed_at, changed_node, on)| *changed_at <= at && (*on || *changed_node == node));
+    !h.is_cluster() || last.is_some_and(|(_, changed_node, on)| on && changed_node == node)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::LinkInfo;
-    use crate::oracle::synthetic::{call, history};
-    use wukong_api::api::{ApiAnswer, ApiRequest};
+    use crate::history::ConnInfo;
+    use crate::oracle::synthetic::{add_call, history};
+    use wukong_api::api::{ApiRequest, ApiResponse};
 
     #[test]
-    fn a_login_that_is_refused_over_an_election_counts_only_if_its_token_was_right_once() {
-        let counts = |token: &'static str| {
-            let mut h = History { tokens: true, ..history(&[(10, Event::Connack { link: 2, reason: 2 })]) };
-            h.links.push(LinkInfo { token: Some(token.into()), opened: 5 * SEC, ..h.links[0].clone() });
+    fn login_refused_across_election_counts_only_if_token_was_valid() {
+        let is_counted = |token: &'static str| {
+            let mut h = History { token_auth: true, ..history(&[(10, Event::Connack { conn: 2, reason: 2 })]) };
+            h.conns.push(ConnInfo { token: Some(token.into()), opened: 5 * SEC, ..h.conns[0].clone() });
             for (at, token) in [(1, "old"), (7, "new")] {
                 let (uid, token) = ("a".into(), token.into());
                 let request = ApiRequest::SetToken { uid, token, device_flag: 0, device_level: 0 };
-                call(&mut h, at, at + 1, request, ApiAnswer::Done);
+                add_call(&mut h, at, at + 1, request, ApiResponse::Done);
             }
-            h.offices.push((6 * SEC, h.slot("a"), 0, true));
-            presences(&h).values().flatten().any(|p| p.link == 2)
+            h.leader_changes.push((6 * SEC, h.slot("a"), 0, true));
+            presences(&h).values().flatten().any(|p| p.conn == 2)
         };
-        assert_eq!([counts("old"), counts("never")], [true, false]);
+        assert_eq!([is_counted("old"), is_counted("never")], [true, false]);
     }
 }

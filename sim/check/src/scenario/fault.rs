@@ -1,31 +1,31 @@
 //! Fault episodes: drawn or written beforehand, never rolled per event, so that a run can be shrunk.
 
-use super::hooks::How;
-use super::line::{Line, Span, Value, lines, words};
+use super::hooks::HookFaultMode;
+use super::line::{Line, Nanos, Value, lines, words};
 use crate::clock::MS;
 use wukong_api::store::keys::table;
 use wukong_api::store::{Family, Query};
 
 /// What goes wrong.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum FaultKind {
     /// The process dies, at once or after `after` more events of kind `of`; it starts again after `down`.
     #[default]
     Crash,
     /// Graceful stop, then start after `down`.
-    Stop,
+    Shutdown,
     /// No sync completes.
-    Stall,
+    DiskStall,
     /// Every sync takes `by` more.
-    Slow,
+    SlowDisk,
     /// Writes are refused: no space.
-    Full,
+    DiskFull,
     /// Syncs fail.
-    Io,
+    SyncError,
     /// Reads fail.
-    Read,
+    ReadError,
     /// The calendar jumps by `by`.
-    Jump,
+    ClockJump,
     /// One shard (or all, `shard=255`) does nothing.
     Pause,
     /// A share of all connections breaks.
@@ -33,21 +33,21 @@ pub enum Kind {
     /// A share of all clients stops reading.
     Freeze,
     /// There is little space left, and the shards are told so.
-    Low,
+    LowSpace,
     /// The next load that asks for certain `rows`, or the one `after` so many of them, cannot read them; then a list changes.
-    Miss,
+    LoadError,
     /// Somebody sends `after` messages of `by` bytes at once, more than a connection may have unanswered.
     Flood,
     /// Nothing passes between two nodes.
-    Cut,
+    Partition,
     /// Nothing passes from the one to the other.
     OneWay,
     /// The same for class Mail alone: votes, logs and pings pass.
-    MailCut,
+    BlockShardMsgs,
     /// Nothing passes between a node and all others.
     Isolate,
     /// What is under way between two nodes arrives late.
-    Late,
+    Delay,
     /// The connection of two nodes breaks, and comes back.
     Reset,
     /// Latency between nodes is `by` times higher.
@@ -55,9 +55,9 @@ pub enum Kind {
     /// Clients and back ends pause: channels settle.
     Idle,
     /// The operator deletes channel `after`, and tries again until it is done.
-    Delete,
+    DeleteChannel,
     /// All nodes stop gracefully and start again, one after the other. The next one waits until the cluster is whole, and `span` at least.
-    Roll,
+    RollingRestart,
     /// In the middle of a fan-out, when it has written `after` more RECVs, the node stands still.
     Hang,
     /// Receiver or checker `to` treats a `share` of its calls as `how` says.
@@ -66,7 +66,7 @@ pub enum Kind {
 
 /// What a crash or a hang waits for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Of {
+pub enum Trigger {
     #[default]
     Outputs,
     Persists,
@@ -74,24 +74,24 @@ pub enum Of {
     Acks,
     Recvs,
     GroupRecvs,
-    Mails,
+    ShardMsgs,
 }
 
 /// What a crash leaves of what was not synced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Keep {
+pub enum CrashSurvival {
     /// Only what was synced: the power failed.
     #[default]
     Synced,
     /// Everything written: the process was killed.
     All,
     /// A prefix of random length.
-    Some,
+    Prefix,
 }
 
 /// Which rows cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Rows {
+pub enum RowKind {
     /// The record of a channel or a user.
     Record,
     /// Who is on a channel's lists.
@@ -101,47 +101,47 @@ pub enum Rows {
     /// What a user is in, and has taken.
     User,
     /// Where a channel is, and whether its participants see it.
-    Place,
+    Assignment,
     /// Events of messages.
     Events,
     /// What a slot owes to others, and lists that go.
-    Owed,
+    Outbox,
     /// A channel's head row.
     Head,
     Log,
     /// Keys of messages.
-    Keys,
+    Dedup,
 }
 
-impl Rows {
+impl RowKind {
     pub const ALL: [Self; 10] = [
         Self::Record,
         Self::Members,
         Self::Device,
         Self::User,
-        Self::Place,
+        Self::Assignment,
         Self::Events,
-        Self::Owed,
+        Self::Outbox,
         Self::Head,
         Self::Log,
-        Self::Keys,
+        Self::Dedup,
     ];
 
     /// What a query asks for.
     #[must_use]
-    pub fn of(query: &Query) -> Option<Self> {
+    pub fn from_query(query: &Query) -> Option<Self> {
         let (Query::Get { family, key } | Query::Range { family, from: key, .. }) = query;
         Some(match (family, *key.get(2)?) {
             (Family::Meta, table::RECORD) => Self::Record,
             (Family::Meta, table::MEMBERS | table::DENIED | table::ALLOWED) => Self::Members,
             (Family::Meta, table::DEVICE) => Self::Device,
-            (Family::Meta, table::MEMBERSHIP | table::COMMAND_CURSOR | table::HAND_OUT) => Self::User,
-            (Family::Meta, table::ASSIGNMENT | table::CHANNEL_META) => Self::Place,
+            (Family::Meta, table::MEMBERSHIP | table::COMMAND_CURSOR | table::UNACKED_COMMANDS) => Self::User,
+            (Family::Meta, table::ASSIGNMENT | table::CHANNEL_META) => Self::Assignment,
             (Family::Meta, table::EVENTS | table::STREAM) => Self::Events,
-            (Family::Meta, table::OWED | table::DEAD) => Self::Owed,
+            (Family::Meta, table::OUTBOX | table::OBSOLETE_LIST) => Self::Outbox,
             (Family::Raft, table::HEAD | table::DIRTY) => Self::Head,
-            (Family::Log | Family::Marks, _) => Self::Log,
-            (Family::Index, table::DEDUP) => Self::Keys,
+            (Family::Log | Family::EpochMarkers, _) => Self::Log,
+            (Family::Index, table::DEDUP) => Self::Dedup,
             _ => return None,
         })
     }
@@ -149,7 +149,7 @@ impl Rows {
 
 /// Which nodes a fault means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Where {
+pub enum Target {
     /// Counted from 0.
     Node(u8),
     All,
@@ -157,7 +157,7 @@ pub enum Where {
     Leader,
 }
 
-impl Value for Where {
+impl Value for Target {
     fn parse(word: &str) -> Result<Self, String> {
         match word {
             "all" => Ok(Self::All),
@@ -178,52 +178,60 @@ impl Value for Where {
 }
 
 words! {
-    Kind: "crash" = Kind::Crash, "stop" = Kind::Stop, "stall" = Kind::Stall, "slow" = Kind::Slow, "full" = Kind::Full,
-        "io" = Kind::Io, "read" = Kind::Read, "jump" = Kind::Jump, "pause" = Kind::Pause, "storm" = Kind::Storm,
-        "freeze" = Kind::Freeze, "low" = Kind::Low, "miss" = Kind::Miss, "flood" = Kind::Flood,
-        "cut" = Kind::Cut, "one-way" = Kind::OneWay, "isolate" = Kind::Isolate, "late" = Kind::Late,
-        "reset" = Kind::Reset, "slow-net" = Kind::SlowNet, "idle" = Kind::Idle, "delete" = Kind::Delete,
-        "roll" = Kind::Roll, "hang" = Kind::Hang, "mail-cut" = Kind::MailCut,
-        "hook" = Kind::Hook;
-    Rows: "record" = Rows::Record, "members" = Rows::Members, "device" = Rows::Device, "user" = Rows::User,
-        "place" = Rows::Place, "events" = Rows::Events, "owed" = Rows::Owed, "head" = Rows::Head, "log" = Rows::Log,
-        "keys" = Rows::Keys;
-    Of: "outputs" = Of::Outputs, "persists" = Of::Persists, "syncs" = Of::Syncs, "acks" = Of::Acks,
-        "recvs" = Of::Recvs, "group-recvs" = Of::GroupRecvs, "mails" = Of::Mails;
-    Keep: "synced" = Keep::Synced, "all" = Keep::All, "some" = Keep::Some;
+    FaultKind: "crash" = FaultKind::Crash, "stop" = FaultKind::Shutdown, "stall" = FaultKind::DiskStall, "slow" = FaultKind::SlowDisk, "full" = FaultKind::DiskFull,
+        "io" = FaultKind::SyncError, "read" = FaultKind::ReadError, "jump" = FaultKind::ClockJump, "pause" = FaultKind::Pause, "storm" = FaultKind::Storm,
+        "freeze" = FaultKind::Freeze, "low" = FaultKind::LowSpace, "miss" = FaultKind::LoadError, "flood" = FaultKind::Flood,
+        "cut" = FaultKind::Partition, "one-way" = FaultKind::OneWay, "isolate" = FaultKind::Isolate, "late" = FaultKind::Delay,
+        "reset" = FaultKind::Reset, "slow-net" = FaultKind::SlowNet, "idle" = FaultKind::Idle, "delete" = FaultKind::DeleteChannel,
+        "roll" = FaultKind::RollingRestart, "hang" = FaultKind::Hang, "mail-cut" = FaultKind::BlockShardMsgs,
+        "hook" = FaultKind::Hook;
+    RowKind: "record" = RowKind::Record, "members" = RowKind::Members, "device" = RowKind::Device, "user" = RowKind::User,
+        "place" = RowKind::Assignment, "events" = RowKind::Events, "owed" = RowKind::Outbox, "head" = RowKind::Head, "log" = RowKind::Log,
+        "keys" = RowKind::Dedup;
+    Trigger: "outputs" = Trigger::Outputs, "persists" = Trigger::Persists, "syncs" = Trigger::Syncs, "acks" = Trigger::Acks,
+        "recvs" = Trigger::Recvs, "group-recvs" = Trigger::GroupRecvs, "mails" = Trigger::ShardMsgs;
+    CrashSurvival: "synced" = CrashSurvival::Synced, "all" = CrashSurvival::All, "some" = CrashSurvival::Prefix;
 }
 
-impl Kind {
+impl FaultKind {
     /// What may happen to a node alone.
-    pub const ALONE: [Self; 12] = [
+    pub const STANDALONE: [Self; 12] = [
         Self::Crash,
-        Self::Stop,
-        Self::Stall,
-        Self::Slow,
-        Self::Full,
-        Self::Io,
-        Self::Read,
-        Self::Jump,
+        Self::Shutdown,
+        Self::DiskStall,
+        Self::SlowDisk,
+        Self::DiskFull,
+        Self::SyncError,
+        Self::ReadError,
+        Self::ClockJump,
         Self::Pause,
         Self::Storm,
         Self::Freeze,
-        Self::Low,
+        Self::LowSpace,
     ];
 
     /// What may happen between nodes, with one of which it begins.
-    pub const BETWEEN: [Self; 8] =
-        [Self::Cut, Self::OneWay, Self::Isolate, Self::Late, Self::Reset, Self::SlowNet, Self::Idle, Self::MailCut];
+    pub const CLUSTER: [Self; 8] = [
+        Self::Partition,
+        Self::OneWay,
+        Self::Isolate,
+        Self::Delay,
+        Self::Reset,
+        Self::SlowNet,
+        Self::Idle,
+        Self::BlockShardMsgs,
+    ];
 
     /// Something has to be undone when it is over.
     #[must_use]
-    pub const fn ends(self) -> bool {
+    pub const fn needs_undo(self) -> bool {
         matches!(
             self,
             Self::Freeze
-                | Self::Low
-                | Self::Cut
+                | Self::LowSpace
+                | Self::Partition
                 | Self::OneWay
-                | Self::MailCut
+                | Self::BlockShardMsgs
                 | Self::Isolate
                 | Self::SlowNet
                 | Self::Idle
@@ -233,34 +241,34 @@ impl Kind {
 
 lines! {
     /// One episode.
-    Fields "fault" {
-        at: Span = Span(0),
-        node: Where = Where::Node(0),
+    FaultFields "fault" {
+        at: Nanos = Nanos(0),
+        node: Target = Target::Node(0),
         /// Of `node=leader`: the slot.
         slot: u16 = 0,
         /// The node at the other end of a connection, or a receiver.
         to: u8 = 1,
         /// How long it lasts.
-        span: Span = Span(0),
+        duration: Nanos = Nanos(0),
         after: u32 = 0,
-        of: Of = Of::Outputs,
-        keep: Keep = Keep::Synced,
-        down: Span = Span(200 * MS),
+        trigger: Trigger = Trigger::Outputs,
+        keep: CrashSurvival = CrashSurvival::Synced,
+        down: Nanos = Nanos(200 * MS),
         /// Milliseconds, signed.
-        by: i64 = 0,
+        amount: i64 = 0,
         shard: u8 = 255,
         /// Per mille.
         share: u32 = 1000,
-        rows: Rows = Rows::Record,
-        how: How = How::Down,
+        rows: RowKind = RowKind::Record,
+        mode: HookFaultMode = HookFaultMode::Down,
     }
 }
 
 /// One episode of one kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fault {
-    pub kind: Kind,
-    pub fields: Fields,
+    pub kind: FaultKind,
+    pub fields: FaultFields,
 }
 
 impl Fault {
@@ -268,7 +276,7 @@ impl Fault {
     /// What is wrong with the words.
     pub fn parse(words: &[&str]) -> Result<Self, String> {
         let (kind, rest) = words.split_first().ok_or("fault: which one?")?;
-        Ok(Self { kind: Kind::parse(kind)?, fields: super::line::made(rest)? })
+        Ok(Self { kind: FaultKind::parse(kind)?, fields: super::line::parse_fields(rest)? })
     }
 
     #[must_use]

@@ -1,11 +1,11 @@
 //! Lines of `key=value` words: what is not written is the default, what is the default is not written.
 
-use super::{Quiet, Size, Sort};
+use super::{PopulationKind, RecoveryLength, Size};
 use crate::clock::{MS, SEC, US};
 
 /// A duration in nanoseconds, written `3s`, `20ms`, `5us`, `7ns`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Span(pub u64);
+pub struct Nanos(pub u64);
 
 /// Something that can stand after `=`.
 pub trait Value: Sized {
@@ -49,14 +49,14 @@ impl Value for PageSize {
 
 const UNITS: [(&str, u64); 4] = [("ns", 1), ("us", US), ("ms", MS), ("s", SEC)];
 
-impl Value for Span {
+impl Value for Nanos {
     fn parse(word: &str) -> Result<Self, String> {
-        let wrong = || format!("`{word}` is no duration such as 3s, 20ms, 5us or 7ns");
-        let digits = word.find(|c: char| !c.is_ascii_digit()).ok_or_else(wrong)?;
+        let invalid = || format!("`{word}` is no duration such as 3s, 20ms, 5us or 7ns");
+        let digits = word.find(|c: char| !c.is_ascii_digit()).ok_or_else(invalid)?;
         let (number, unit) = word.split_at(digits);
-        let number: u64 = number.parse().map_err(|_| wrong())?;
-        let (_, scale) = UNITS.iter().find(|(u, _)| *u == unit).ok_or_else(wrong)?;
-        number.checked_mul(*scale).map(Self).ok_or_else(wrong)
+        let number: u64 = number.parse().map_err(|_| invalid())?;
+        let (_, scale) = UNITS.iter().find(|(u, _)| *u == unit).ok_or_else(invalid)?;
+        number.checked_mul(*scale).map(Self).ok_or_else(invalid)
     }
 
     fn show(&self) -> String {
@@ -72,12 +72,12 @@ impl Value for Span {
 impl Value for (u64, u64) {
     fn parse(word: &str) -> Result<Self, String> {
         let (a, b) = word.split_once("..").ok_or_else(|| format!("`{word}` is no range such as 1ms..20ms"))?;
-        let (a, b) = (Span::parse(a)?.0, Span::parse(b)?.0);
+        let (a, b) = (Nanos::parse(a)?.0, Nanos::parse(b)?.0);
         if a > b { Err(format!("`{word}`: the range runs backwards")) } else { Ok((a, b)) }
     }
 
     fn show(&self) -> String {
-        format!("{}..{}", Span(self.0).show(), Span(self.1).show())
+        format!("{}..{}", Nanos(self.0).show(), Nanos(self.1).show())
     }
 }
 
@@ -105,8 +105,8 @@ pub(crate) use words;
 words! {
     bool: "off" = false, "on" = true;
     Size: "0" = Size::Zero, "small" = Size::Small, "large" = Size::Large;
-    Quiet: "short" = Quiet::Short, "long" = Quiet::Long;
-    Sort: "chat" = Sort::Chat, "hot" = Sort::Hot, "storm" = Sort::Storm, "roam" = Sort::Roam, "abuse" = Sort::Abuse;
+    RecoveryLength: "short" = RecoveryLength::Short, "long" = RecoveryLength::Long;
+    PopulationKind: "chat" = PopulationKind::Chat, "hot" = PopulationKind::HotChannel, "storm" = PopulationKind::Storm, "roam" = PopulationKind::MultiDevice, "abuse" = PopulationKind::Abuse;
 }
 
 /// A kind of line.
@@ -118,11 +118,11 @@ pub trait Line: Default {
 }
 
 /// # Errors
-/// As [`Line::read`].
-pub fn made<L: Line>(words: &[&str]) -> Result<L, String> {
-    let mut made = L::default();
-    made.read(words)?;
-    Ok(made)
+/// As [`Line::read_bytes`].
+pub fn parse_fields<L: Line>(words: &[&str]) -> Result<L, String> {
+    let mut line = L::default();
+    line.read(words)?;
+    Ok(line)
 }
 
 macro_rules! lines {
@@ -171,13 +171,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_use_the_largest_exact_unit() {
+    fn durations_use_largest_exact_unit() {
         for (ns, text) in
             [(0, "0ns"), (1_500, "1500ns"), (2_000, "2us"), (3_000_000_000, "3s"), (1_500_000_000, "1500ms")]
         {
-            assert_eq!(Span(ns).show(), text);
-            assert_eq!(Span::parse(text), Ok(Span(ns)));
+            assert_eq!(Nanos(ns).show(), text);
+            assert_eq!(Nanos::parse(text), Ok(Nanos(ns)));
         }
-        assert!(Span::parse("5").is_err() && Span::parse("s").is_err() && Span::parse("1h").is_err());
+        assert!(Nanos::parse("5").is_err() && Nanos::parse("s").is_err() && Nanos::parse("1h").is_err());
     }
 }

@@ -1,22 +1,22 @@
 //! A scenario: everything that decides a run, as text. The text is the artefact of record; seeds die with generators.
 
 mod cluster;
-pub mod corners;
+pub mod edge_cases;
 pub mod fault;
 pub mod hooks;
 pub mod line;
-pub mod people;
 pub mod plan;
 pub mod retention;
 pub mod script;
+pub mod workload;
 
 use crate::clock::{MS, SEC, US};
 use fault::Fault;
 use line::{Line, lines};
-use script::{DeviceLine, Step};
+use script::{DeviceLine, ScriptStep};
 use std::fmt::Write as _;
 use wukong_api::config::UserLimits;
-use wukong_api::pages::Pages;
+use wukong_api::page_sizes::PageSizes;
 
 /// First line of every scenario.
 const MAGIC: &str = "wukong-scenario 1";
@@ -31,20 +31,20 @@ pub enum Size {
 
 /// Sorts of populations that the generator makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Sort {
+pub enum PopulationKind {
     Chat,
     /// Many senders and members of one channel.
-    Hot,
+    HotChannel,
     /// Connections break together, and everybody resends.
     Storm,
     /// Several devices per user, with flags, levels, tokens and kicks.
-    Roam,
+    MultiDevice,
     Abuse,
 }
 
 /// Whether the run ends with a short quiet phase or one in which everything settles and leaves memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Quiet {
+pub enum RecoveryLength {
     Short,
     Long,
 }
@@ -66,41 +66,41 @@ lines! {
         wire: u32 = 0,
         /// How much may wait for a client before it lags: 2 KiB, 16 KiB, or the default. It may miss 32, 256 or 1024 messages
         /// while it does not read, and is closed when eight times as much waits (the default: twice).
-        outbound: Size = Size::Large,
+        output_buffer: Size = Size::Large,
         /// Rows of a user that are read at once, and conversations of one answer: 2 and 3, 3 and the default, or the defaults.
-        chats: Size = Size::Large,
+        conversations: Size = Size::Large,
         /// What one user may do in a second, and once more at once: 5 messages of 2,000 bytes and 2 new chats, ten times that, or the
         /// default.
-        pace: Size = Size::Large,
+        rate_limit: Size = Size::Large,
         /// How much may wait for all clients of a shard: 8 KiB, 64 KiB, or the default.
-        backlog: Size = Size::Large,
+        shard_output_buffer: Size = Size::Large,
         /// How much is done at once where more may follow: rows read, messages appended, channels opened, and so on.
-        pages: line::PageSize = line::PageSize(None),
-        tokens: bool = false,
+        page_size: line::PageSize = line::PageSize(None),
+        token_auth: bool = false,
         /// There is a manager token.
-        manager: bool = false,
+        manager_token: bool = false,
         /// A person is written to by those alone whom they allow.
-        allowing: bool = false,
+        person_whitelist: bool = false,
         /// Of several: settled channels are compared; without, nothing hides what replication itself forgets.
-        audit: bool = true,
+        anti_entropy: bool = true,
         /// Several nodes have the cluster's slot, as those of every seed do. Older scenarios depend on their timing without it.
-        state: bool = false,
+        cluster_slot: bool = false,
         /// One shard begins so much later than the others, whenever the process starts.
-        late: line::Span = line::Span(0),
+        shard_delay: line::Nanos = line::Nanos(0),
         /// In the first second after each start a sync takes so much longer.
-        cold: line::Span = line::Span(0),
+        cold_sync: line::Nanos = line::Nanos(0),
         /// Entries that a slot's log keeps, in chunks of three rows what it sends instead; 0: as in production.
-        log: u64 = 0,
+        log_entries: u64 = 0,
         /// Another seed for the hash maps of the core; no client may see the difference.
-        hash: u64 = 0,
+        hash_seed: u64 = 0,
     }
 }
 
 impl Node {
     /// Bytes waiting for a client from which on it lags; none: the default.
     #[must_use]
-    pub const fn lagging(&self) -> Option<usize> {
-        match self.outbound {
+    pub const fn lag_threshold(&self) -> Option<usize> {
+        match self.output_buffer {
             Size::Zero => Some(2 * 1024),
             Size::Small => Some(16 * 1024),
             Size::Large => None,
@@ -110,7 +110,7 @@ impl Node {
     /// What one user may do.
     #[must_use]
     pub fn user_limits(&self) -> UserLimits {
-        match self.pace {
+        match self.rate_limit {
             Size::Zero => UserLimits { messages: 5, bytes: 2_000, new_chats: 2, burst: 1 },
             Size::Small => UserLimits { messages: 50, bytes: 20_000, new_chats: 20, burst: 1 },
             Size::Large => UserLimits::default(),
@@ -119,20 +119,20 @@ impl Node {
 
     /// How much the shards do at once. Chunks of snapshots are as `log` says.
     #[must_use]
-    pub fn pages(&self) -> Pages {
-        let Some(size) = self.pages.0 else { return Pages::default() };
+    pub fn page_sizes(&self) -> PageSizes {
+        let Some(size) = self.page_size.0 else { return PageSizes::default() };
         // In the end all pages of all users are asked for at once, and each reads all rows of its user.
-        let loads = if self.nodes > 1 && self.chats == Size::Zero { Pages::default().loads } else { size };
-        Pages { snapshot: Pages::default().snapshot, loads, ..Pages::all(size) }
+        let loads = if self.nodes > 1 && self.conversations == Size::Zero { PageSizes::default().loads } else { size };
+        PageSizes { snapshot: PageSizes::default().snapshot, loads, ..PageSizes::all(size) }
     }
 
     /// Bytes that may wait for all clients of a shard.
     #[must_use]
-    pub const fn backlog_max(&self) -> usize {
-        match self.backlog {
+    pub const fn shard_output_buffer_max(&self) -> usize {
+        match self.shard_output_buffer {
             Size::Zero => 8 * 1024,
             Size::Small => 64 * 1024,
-            Size::Large => wukong_api::limits::BACKLOG_MAX,
+            Size::Large => wukong_api::limits::OUTPUT_BUFFER_TOTAL_MAX,
         }
     }
 }
@@ -141,9 +141,9 @@ lines! {
     /// Latencies as ranges, and how inputs are gathered. Durations are nanoseconds.
     Timing "time" {
         net: (u64, u64) = (200 * US, 5 * MS),
-        mail: (u64, u64) = (US, 50 * US),
+        shard_msg: (u64, u64) = (US, 50 * US),
         /// Between two nodes, on average.
-        wire: line::Span = line::Span(300 * US),
+        link: line::Nanos = line::Nanos(300 * US),
         load: (u64, u64) = (20 * US, 2 * MS),
         sync: (u64, u64) = (100 * US, 3 * MS),
         /// Wait before a shard handles what arrived.
@@ -153,17 +153,17 @@ lines! {
         /// Per mille of client writes that are cut into chunks.
         chunk: u32 = 200,
         /// Longest time without a sync when only lazy batches wait; 0 = for ever.
-        lazy: line::Span = line::Span(SEC),
+        lazy_sync: line::Nanos = line::Nanos(SEC),
     }
 }
 
 lines! {
     /// How long the active phase lasts, and what follows it.
     Run "run" {
-        length: line::Span = line::Span(30 * SEC),
+        length: line::Nanos = line::Nanos(30 * SEC),
         /// The active phase goes on until so many inputs were handled (but never ten times as long as `length`).
         events: u64 = 0,
-        quiet: Quiet = Quiet::Short,
+        recovery: RecoveryLength = RecoveryLength::Short,
         /// Clock rate against true time, parts per million.
         drift: i64 = 0,
         /// An operator restarts the process when the faults have ended.
@@ -175,22 +175,22 @@ lines! {
     /// Generated clients and what they tend to do. Weights are relative; shares are per mille.
     Population "population" {
         /// Of which sort the generator made it; only counted.
-        kind: Sort = Sort::Chat,
+        kind: PopulationKind = PopulationKind::Chat,
         users: u32 = 10,
         /// Devices per user, 1 to this many.
         devices: u32 = 2,
         /// Peers each user talks to.
         peers: u32 = 3,
         /// Mean time between two actions of a device.
-        think: line::Span = line::Span(500 * MS),
+        think: line::Nanos = line::Nanos(500 * MS),
         /// SENDs per action, 1 to this many.
         burst: u32 = 3,
         /// Longest payload.
         payload: u32 = 64,
         /// Messages of each user, by a script that no timing changes; 0: they do as they like until the run calms down.
-        sends: u32 = 0,
+        scripted_sends: u32 = 0,
         /// By their scripts two speak in turns, so that the order of a channel is determined.
-        turns: bool = false,
+        alternate: bool = false,
         /// Share of RECVs that are acknowledged at once.
         ack: u32 = 950,
         /// Share of devices that ping.
@@ -198,44 +198,44 @@ lines! {
         /// Share of devices that speak JSON-RPC.
         json: u32 = 0,
         /// Mean time before a lost connection is made again.
-        backoff: line::Span = line::Span(500 * MS),
+        backoff: line::Nanos = line::Nanos(500 * MS),
         send: u32 = 100,
-        cut: u32 = 4,
-        bye: u32 = 2,
+        abort: u32 = 4,
+        disconnect: u32 = 2,
         idle: u32 = 2,
         garbage: u32 = 1,
         freeze: u32 = 1,
         sync: u32 = 6,
-        token: u32 = 0,
+        set_token: u32 = 0,
         /// Reads its commands, and then acknowledges them.
-        commands: u32 = 0,
+        command_sync: u32 = 0,
         /// A connection that says nothing, or half of a CONNECT.
-        mute: u32 = 0,
+        no_login: u32 = 0,
         /// Goes before the login is answered.
-        hang: u32 = 0,
+        early_close: u32 = 0,
         /// People who log in as one of the users without the token, or as the manager.
-        strangers: u32 = 0,
+        impostors: u32 = 0,
         /// All connections of the population break, this often.
-        storm: line::Span = line::Span(0),
+        storm: line::Nanos = line::Nanos(0),
         /// Of the users the share whose uid is that of a visitor.
         visitors: u32 = 0,
         /// Of the SENDs the share that: goes to a group; is a command; is not stored; expires within seconds; is too long.
         group: u32 = 0,
         command: u32 = 0,
-        passing: u32 = 0,
+        no_persist: u32 = 0,
         expire: u32 = 0,
-        big: u32 = 0,
+        oversized: u32 = 0,
         /// Of the SENDs, the share that: is repeated at once; reuses a key with another payload; has a wrong
         /// signature; names an impossible channel; has no client_msg_no; is not encrypted; goes to oneself.
-        again: u32 = 10,
+        duplicate: u32 = 10,
         conflict: u32 = 5,
         /// Of the actions the share that sends again what was acknowledged, as an application does that forgot it.
-        repeat: u32 = 0,
-        badkey: u32 = 5,
-        badchannel: u32 = 5,
-        nokey: u32 = 20,
-        plain: u32 = 20,
-        myself: u32 = 5,
+        resend_acked: u32 = 0,
+        bad_signature: u32 = 5,
+        bad_channel: u32 = 5,
+        no_msg_no: u32 = 20,
+        unencrypted: u32 = 20,
+        to_self: u32 = 5,
     }
 }
 
@@ -243,17 +243,17 @@ lines! {
     /// Channels with members, made by the back end when the run begins.
     Groups "groups" {
         /// The population whose users speak in them.
-        of: u32 = 0,
+        population: u32 = 0,
         count: u32 = 1,
         /// Type of the channels (semantics 4.5).
-        kind: u8 = 2,
+        channel_type: u8 = 2,
         /// Share of the users who are members at first.
         share: u32 = 800,
         /// Members who never connect, and how many of them come before the users in the order of uids.
-        pad: u32 = 0,
-        before: u32 = 0,
+        offline: u32 = 0,
+        offline_first: u32 = 0,
         /// Their uids are so many bytes longer.
-        longer: u32 = 0,
+        uid_padding: u32 = 0,
     }
 }
 
@@ -261,28 +261,28 @@ lines! {
     /// A back end that changes things while people talk. Weights are relative; shares are per mille.
     Backend "backend" {
         /// The population it is concerned with.
-        of: u32 = 0,
-        think: line::Span = line::Span(200 * MS),
+        population: u32 = 0,
+        think: line::Nanos = line::Nanos(200 * MS),
         /// Somebody joins or leaves; all members are replaced; the deny list, or the allow list, of a channel changes.
         members: u32 = 0,
-        set: u32 = 0,
+        set_members: u32 = 0,
         deny: u32 = 0,
         allow: u32 = 0,
         /// Flags of a channel; a channel is disbanded.
         flags: u32 = 0,
         disband: u32 = 0,
         /// Lists, or flags, of a user.
-        person: u32 = 0,
-        ban: u32 = 0,
-        system: u32 = 0,
+        user_lists: u32 = 0,
+        user_flags: u32 = 0,
+        system_uids: u32 = 0,
         cursor: u32 = 0,
         read: u32 = 0,
         send: u32 = 0,
         batch: u32 = 0,
         /// Commands to a list of users.
-        push: u32 = 0,
+        command: u32 = 0,
         quit: u32 = 0,
-        token: u32 = 0,
+        set_token: u32 = 0,
         /// Events of messages that are written while they are read.
         stream: u32 = 0,
         /// Share of changes that are taken back soon after, and of messages whose outcome is waited for.
@@ -290,9 +290,9 @@ lines! {
         wait: u32 = 500,
         /// Share of its messages in groups that have an audience, and of its messages that are judged by the sender's rights.
         audience: u32 = 0,
-        check: u32 = 0,
+        check_permissions: u32 = 0,
         /// Share of a user's flags with which only those on their allow list may write to them.
-        closed: u32 = 0,
+        whitelist_only: u32 = 0,
     }
 }
 
@@ -309,9 +309,9 @@ pub struct Scenario {
     pub hooks: hooks::Hooks,
     pub retention: retention::Retention,
     pub feeds: Vec<hooks::Feed>,
-    pub checkers: Vec<hooks::Checker>,
+    pub interceptors: Vec<hooks::Interceptor>,
     pub devices: Vec<DeviceLine>,
-    pub steps: Vec<Step>,
+    pub steps: Vec<ScriptStep>,
     pub faults: Vec<Fault>,
 }
 
@@ -321,14 +321,14 @@ impl Scenario {
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut s = Self::default();
         let mut magic = false;
-        for (at, raw) in text.lines().enumerate() {
+        for (index, raw) in text.lines().enumerate() {
             let line = raw.split('#').next().unwrap_or_default().trim();
             if line.is_empty() {
                 continue;
             }
             if !magic {
                 if line != MAGIC {
-                    return Err(format!("line {}: a scenario begins with `{MAGIC}`", at + 1));
+                    return Err(format!("line {}: a scenario begins with `{MAGIC}`", index + 1));
                 }
                 magic = true;
                 continue;
@@ -336,12 +336,12 @@ impl Scenario {
             let mut words = line.split_whitespace();
             let word = words.next().unwrap_or_default();
             let rest: Vec<&str> = words.collect();
-            s.parse_line(word, &rest).map_err(|e| format!("line {}: {e}", at + 1))?;
+            s.parse_line(word, &rest).map_err(|e| format!("line {}: {e}", index + 1))?;
         }
         if !magic {
             return Err(format!("empty: a scenario begins with `{MAGIC}`"));
         }
-        s.check()?;
+        s.validate()?;
         s.check_hooks()?;
         Ok(s)
     }
@@ -352,39 +352,39 @@ impl Scenario {
             "node" => self.node.read(rest)?,
             "time" => self.time.read(rest)?,
             "run" => self.run.read(rest)?,
-            "population" => self.populations.push(line::made(rest)?),
-            "groups" => self.groups.push(line::made(rest)?),
-            "backend" => self.backends.push(line::made(rest)?),
+            "population" => self.populations.push(line::parse_fields(rest)?),
+            "groups" => self.groups.push(line::parse_fields(rest)?),
+            "backend" => self.backends.push(line::parse_fields(rest)?),
             "hooks" => self.hooks.read(rest)?,
             "retention" => self.retention.read(rest)?,
-            "feed" => self.feeds.push(line::made(rest)?),
-            "checker" => self.checkers.push(line::made(rest)?),
+            "feed" => self.feeds.push(line::parse_fields(rest)?),
+            "checker" => self.interceptors.push(line::parse_fields(rest)?),
             "fault" => self.faults.push(Fault::parse(rest)?),
             "device" => self.devices.push(DeviceLine::parse(rest)?),
-            "at" => self.steps.push(Step::parse(rest)?),
+            "at" => self.steps.push(ScriptStep::parse(rest)?),
             other => return Err(format!("`{other}` begins no line of a scenario")),
         }
         Ok(())
     }
 
-    fn check(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), String> {
         if self.node.shards == 0 || self.node.shards > 16 {
             return Err("node: shards must be between 1 and 16".into());
         }
         if !(1..=9).contains(&self.node.nodes) {
             return Err("node: nodes must be between 1 and 9".into());
         }
-        if self.node.pages.0 == Some(0) {
+        if self.node.page_size.0 == Some(0) {
             return Err("node: pages must be above 0".into());
         }
         if self.node.slots == 0 {
             return Err("node: slots must be above 0".into());
         }
-        let of = self.groups.iter().map(|g| g.of).chain(self.backends.iter().map(|b| b.of));
-        if let Some(of) = of.into_iter().find(|of| *of as usize >= self.populations.len()) {
-            return Err(format!("no population has the number {of}"));
+        let populations = self.groups.iter().map(|g| g.population).chain(self.backends.iter().map(|b| b.population));
+        if let Some(index) = populations.into_iter().find(|index| *index as usize >= self.populations.len()) {
+            return Err(format!("no population has the number {index}"));
         }
-        if self.groups.iter().any(|g| g.kind < 2) {
+        if self.groups.iter().any(|g| g.channel_type < 2) {
             return Err("groups: kind must be between 2 and 255".into());
         }
         for step in &self.steps {
@@ -397,7 +397,7 @@ impl Scenario {
 
     /// The text this scenario is parsed from; only what differs from the defaults.
     #[must_use]
-    pub fn text(&self) -> String {
+    pub fn to_text(&self) -> String {
         let mut out = format!("{MAGIC}\nseed {:#x}\n", self.seed);
         for line in [self.node.line(), self.time.line(), self.run.line(), self.hooks.line(), self.retention.line()] {
             if line.contains(' ') {
@@ -408,7 +408,7 @@ impl Scenario {
             let _ = writeln!(out, "{}", p.line());
         });
         let groups = self.groups.iter().map(Line::line).chain(self.backends.iter().map(Line::line));
-        let hooks = self.feeds.iter().map(Line::line).chain(self.checkers.iter().map(Line::line));
+        let hooks = self.feeds.iter().map(Line::line).chain(self.interceptors.iter().map(Line::line));
         groups.chain(hooks).chain(self.devices.iter().map(DeviceLine::line)).for_each(|line| {
             let _ = writeln!(out, "{line}");
         });
@@ -427,16 +427,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn generated_scenarios_survive_their_text() {
+    fn generated_scenarios_round_trip_through_text() {
         for seed in 0..200 {
             let s = plan::generate_on(1, seed, 10_000);
-            let text = s.text();
+            let text = s.to_text();
             assert_eq!(Scenario::parse(&text).as_ref(), Ok(&s), "{text}");
         }
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn parse_errors_name_their_cause() {
         for (text, message) in [
             ("", "empty"),
             ("seed 1", "line 1: a scenario begins"),

@@ -1,6 +1,6 @@
 //! Scripted clients: devices by name and what each does when.
 
-use super::line::{Line, Span, Value, lines, made, words};
+use super::line::{Line, Nanos, Value, lines, parse_fields, words};
 
 /// What a device does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -13,13 +13,13 @@ pub enum Action {
     Acks,
     Ping,
     /// The connection breaks.
-    Cut,
+    Abort,
     /// DISCONNECT.
-    Bye,
+    Disconnect,
     Garbage,
     /// Stop reading.
     Freeze,
-    Thaw,
+    Unfreeze,
     /// Message sync of the channel with `to`.
     Sync,
     /// Conversation sync.
@@ -28,8 +28,8 @@ pub enum Action {
 
 words! {
     Action: "connect" = Action::Connect, "send" = Action::Send, "acks" = Action::Acks, "ping" = Action::Ping,
-        "cut" = Action::Cut, "bye" = Action::Bye, "garbage" = Action::Garbage, "freeze" = Action::Freeze,
-        "thaw" = Action::Thaw, "sync" = Action::Sync, "conversations" = Action::Conversations;
+        "cut" = Action::Abort, "bye" = Action::Disconnect, "garbage" = Action::Garbage, "freeze" = Action::Freeze,
+        "thaw" = Action::Unfreeze, "sync" = Action::Sync, "conversations" = Action::Conversations;
 }
 
 impl Value for String {
@@ -68,7 +68,7 @@ impl DeviceLine {
     /// What is wrong with the words.
     pub fn parse(words: &[&str]) -> Result<Self, String> {
         let (name, rest) = words.split_first().ok_or("device: its name?")?;
-        let mut fields: DeviceFields = made(rest)?;
+        let mut fields: DeviceFields = parse_fields(rest)?;
         if fields.uid.is_empty() {
             (*name).clone_into(&mut fields.uid);
         }
@@ -85,7 +85,7 @@ lines! {
     StepFields "step" {
         to: String = String::new(),
         /// client_msg_no; a number is given to a message without one.
-        no: String = String::new(),
+        msg_no: String = String::new(),
         on: bool = true,
         bytes: u32 = 8,
         times: u32 = 1,
@@ -98,14 +98,14 @@ lines! {
 
 /// One scripted action.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Step {
-    pub at: Span,
+pub struct ScriptStep {
+    pub at: Nanos,
     pub device: String,
     pub action: Action,
     pub fields: StepFields,
 }
 
-impl Step {
+impl ScriptStep {
     /// # Errors
     /// What is wrong with the words.
     pub fn parse(words: &[&str]) -> Result<Self, String> {
@@ -113,10 +113,10 @@ impl Step {
             return Err("at: a step is `at TIME DEVICE ACTION`".into());
         };
         Ok(Self {
-            at: Span::parse(at)?,
+            at: Nanos::parse(at)?,
             device: (*device).to_owned(),
             action: Action::parse(action)?,
-            fields: made(rest)?,
+            fields: parse_fields(rest)?,
         })
     }
 

@@ -1,25 +1,25 @@
 //! What devices do of their own accord.
 
-use super::State;
-use super::json::{CONNECT_ID, LEAVE_ID, PING_ID};
-use super::say::Draft;
-use crate::machine::Machine;
-use crate::world::net::Mark;
+use super::DeviceState;
+use super::json::{CONNECT_ID, DISCONNECT_ID, PING_ID};
+use super::send::Draft;
+use crate::state_machine::SimStateMachine;
+use crate::world::net::InputMarker;
 use crate::world::{Event, Phase, World};
 use bytes::BufMut;
 use wukong_check::clock::{MS, SEC};
-use wukong_check::history::{LinkIx, MANAGER_TOKEN, UserIx};
+use wukong_check::history::{ConnIx, MANAGER_TOKEN, UserIx};
 use wukong_check::scenario::Population;
 use wukong_check::scenario::script::Action;
 use wukong_client::session::{Login, Session};
 use wukong_core::api::{ApiRequest, ConversationSync, MessageSync};
-use wukong_proto::jsonrpc::{put_connect, put_leave, put_ping};
+use wukong_proto::jsonrpc::{put_connect, put_disconnect_request, put_ping};
 use wukong_proto::{Connect, Disconnect, Flags, Text, encode_disconnect, encode_ping};
 
 /// Mean pause of a device before it connects again, if its population has none of its own.
-const USUAL_BACKOFF: u64 = 200 * MS;
+const DEFAULT_BACKOFF: u64 = 200 * MS;
 /// After so many failures in a row even the most eager device pauses as usual. Millions of logins at a dead token check show nothing new.
-const EAGER_ATTEMPTS: u32 = 5_000;
+const FAST_RECONNECTS_MAX: u32 = 5_000;
 
 /// Breaks of the protocol, each closing the connection (wire-protocol 10).
 const GARBAGE: [&[u8]; 6] = [
@@ -31,211 +31,214 @@ const GARBAGE: [&[u8]; 6] = [
     &[0x20, 0x00],
 ];
 
-impl<M: Machine> World<M> {
+impl<M: SimStateMachine> World<M> {
     /// A device of a population wakes up.
-    pub(crate) fn act(&mut self, device: u32, life: u32) {
+    pub(crate) fn on_device_action(&mut self, device: u32, timer_generation: u32) {
         let d = &mut self.devices[device as usize];
-        if self.phase != Phase::Active || d.life != life {
+        if self.phase != Phase::Active || d.timer_generation != timer_generation {
             return;
         }
-        let Some(p) = d.population.and_then(|p| self.sc.populations.get(p)).cloned() else { return };
-        let mut next = d.rng.spread(p.think.0);
-        if let (State::Active(link), 1..) = (d.state, p.sends) {
-            self.follow_script(device, link);
-        } else if let (State::Active(link), false) = (d.state, self.is_idle()) {
-            next += self.choose(device, link, &p);
+        let Some(p) = d.population.and_then(|p| self.scenario.populations.get(p)).cloned() else { return };
+        let mut delay = d.rng.around(p.think.0);
+        if let (DeviceState::Active(conn), 1..) = (d.state, p.scripted_sends) {
+            self.run_script_step(device, conn);
+        } else if let (DeviceState::Active(conn), false) = (d.state, self.is_workload_paused()) {
+            delay += self.run_random_action(device, conn, &p);
         }
-        self.later(next, Event::Act { device, life });
+        self.schedule(delay, Event::DeviceAction { device, timer_generation });
     }
 
-    fn choose(&mut self, device: u32, link: LinkIx, p: &Population) -> u64 {
-        let weights = [p.send, p.cut, p.bye, p.idle, p.garbage, p.freeze, p.sync, p.token, p.commands];
+    fn run_random_action(&mut self, device: u32, conn: ConnIx, p: &Population) -> u64 {
+        let weights = [p.send, p.abort, p.disconnect, p.idle, p.garbage, p.freeze, p.sync, p.set_token, p.command_sync];
         let rng = &mut self.devices[device as usize].rng;
         let choice = rng.weighted(&weights);
         match choice {
-            0 => self.talk(device, link, p),
+            0 => self.send_burst(device, conn, p),
             1 => {
-                let heard = self.devices[device as usize].rng.chance(800);
-                self.cut(link, heard);
+                let server_notified = self.devices[device as usize].rng.chance(800);
+                self.abort_conn(conn, server_notified);
             }
-            2 => self.bye(link),
+            2 => self.send_disconnect(conn),
             3 => return self.devices[device as usize].rng.between(5 * SEC, 400 * SEC),
-            4 => self.garbage(device, link),
+            4 => self.send_garbage(device, conn),
             5 => {
-                let after = self.devices[device as usize].rng.between(100 * MS, 20 * SEC);
-                self.freeze(link, true);
-                self.later(after, Event::Step { index: u32::MAX - link });
+                let delay = self.devices[device as usize].rng.between(100 * MS, 20 * SEC);
+                self.set_frozen(conn, true);
+                self.schedule(delay, Event::ScenarioStep { index: u32::MAX - conn });
             }
-            6 => self.some_sync(device),
-            7 => self.some_token(device),
+            6 => self.send_random_sync(device),
+            7 => self.rotate_token(device),
             _ => {
                 let user = self.devices[device as usize].user;
-                self.command_sync(user);
+                self.sync_commands(user);
             }
         }
         0
     }
 
-    pub(crate) fn bye(&mut self, link: LinkIx) {
-        let (json, out) = (self.links[link as usize].json, self.out(link));
+    pub(crate) fn send_disconnect(&mut self, conn: ConnIx) {
+        let (json, out) = (self.conns[conn as usize].json, self.client_buffer(conn));
         if json {
-            put_leave(&LEAVE_ID, &Disconnect::default(), out);
+            put_disconnect_request(&DISCONNECT_ID, &Disconnect::default(), out);
         } else {
             let _ = encode_disconnect(&Disconnect::default(), out);
         }
-        self.mark(link, Mark::End);
-        self.flush_up(link);
+        self.add_marker(conn, InputMarker::End);
+        self.flush_to_server(conn);
     }
 
-    pub(crate) fn garbage(&mut self, device: u32, link: LinkIx) {
-        self.seen.garbage += 1;
-        if self.links[link as usize].json {
-            return self.json_garbage(device, link);
+    pub(crate) fn send_garbage(&mut self, device: u32, conn: ConnIx) {
+        self.coverage.garbage += 1;
+        if self.conns[conn as usize].json {
+            return self.send_json_garbage(device, conn);
         }
         let bytes = *self.devices[device as usize].rng.pick(&GARBAGE);
-        self.out(link).put_slice(bytes);
-        self.mark(link, Mark::End);
-        self.flush_up(link);
+        self.client_buffer(conn).put_slice(bytes);
+        self.add_marker(conn, InputMarker::End);
+        self.flush_to_server(conn);
     }
 
-    pub(crate) fn ping_timer(&mut self, device: u32, link: LinkIx) {
+    pub(crate) fn on_ping_timer(&mut self, device: u32, conn: ConnIx) {
         let d = &self.devices[device as usize];
-        if d.state != State::Active(link) || !(d.pings || self.phase > Phase::Active) {
+        if d.state != DeviceState::Active(conn) || !(d.sends_pings || self.phase > Phase::Active) {
             return;
         }
-        self.ping(link);
-        self.later(60 * SEC, Event::Ping { device, link });
+        self.send_ping(conn);
+        self.schedule(60 * SEC, Event::Ping { device, conn });
     }
 
-    pub(crate) fn ping(&mut self, link: LinkIx) {
-        let (json, out) = (self.links[link as usize].json, self.out(link));
+    pub(crate) fn send_ping(&mut self, conn: ConnIx) {
+        let (json, out) = (self.conns[conn as usize].json, self.client_buffer(conn));
         if json {
             put_ping(&PING_ID, out);
         } else {
             encode_ping(out);
         }
-        self.mark(link, Mark::Ping);
-        self.flush_up(link);
+        self.add_marker(conn, InputMarker::Ping);
+        self.flush_to_server(conn);
     }
 
     /// Connects if the device still wants to and is not connected.
-    pub(crate) fn reconnect(&mut self, device: u32, life: u32) {
+    pub(crate) fn reconnect(&mut self, device: u32, timer_generation: u32) {
         let d = &self.devices[device as usize];
-        if d.life != life || !d.wanted || d.state != State::Off {
+        if d.timer_generation != timer_generation || !d.wants_connection || d.state != DeviceState::Disconnected {
             return;
         }
-        let Some(link) = self.open(device) else {
-            self.come_back(device);
+        let Some(conn) = self.open_conn(device) else {
+            self.schedule_reconnect(device);
             return;
         };
-        if self.phase == Phase::Active && self.silent(device, link) {
+        if self.phase == Phase::Active && self.maybe_skip_login(device, conn) {
             return;
         }
         let d = &mut self.devices[device as usize];
         // Strangers choose among tokens of their own.
-        let wrong_token = self.sc.node.tokens && self.phase == Phase::Active && d.rng.chance(50) && !d.stranger;
-        let client_timestamp = self.wall_ms(self.links[link as usize].node) as i64;
+        let wrong_token =
+            self.scenario.node.token_auth && self.phase == Phase::Active && d.rng.chance(50) && !d.is_impostor;
+        let client_timestamp = self.wall_ms(self.conns[conn as usize].node) as i64;
         let d = &mut self.devices[device as usize];
-        d.state = State::Connecting(link);
+        d.state = DeviceState::Connecting(conn);
         d.unacked.clear();
         let uid = self.history.users[d.user as usize].clone();
-        let token = match d.stranger {
+        let token = match d.is_impostor {
             true => d.rng.pick(&["", "no such token", MANAGER_TOKEN].map(Text::from_static)).clone(),
             false if wrong_token => Text::from_static("no such token"),
             false => d.token.clone(),
         };
-        let info = &mut self.history.links[link as usize];
+        let info = &mut self.history.conns[conn as usize];
         info.token = Some(token.clone());
         let (version, device_flag, device_id) = (d.version, d.flag, d.id.clone());
-        self.links[link as usize].wrong_token = wrong_token;
-        let pair = self.key_pair(device);
-        if self.links[link as usize].json {
-            let (flags, client_key) = (Flags::default(), pair.public().clone());
+        self.conns[conn as usize].wrong_token = wrong_token;
+        let key_pair = self.key_pair(device);
+        if self.conns[conn as usize].json {
+            let (flags, client_key) = (Flags::default(), key_pair.public().clone());
             let connect = Connect { flags, version, device_flag, device_id, uid, token, client_timestamp, client_key };
-            put_connect(&CONNECT_ID, &connect, self.out(link));
+            put_connect(&CONNECT_ID, &connect, self.client_buffer(conn));
         } else {
             let [uid, token, device_id] = [uid, token, device_id].map(|text| text.to_string());
             let login = Login { uid, token, device_flag, device_id, version };
-            let session = Session::begin_with(&login, pair, client_timestamp, self.out(link));
-            self.links[link as usize].session = session.ok().map(Box::new);
+            let session = Session::start_with(&login, key_pair, client_timestamp, self.client_buffer(conn));
+            self.conns[conn as usize].session = session.ok().map(Box::new);
         }
-        self.pipelined(device, link);
-        self.flush_up(link);
-        self.hang_up_early(device, link);
+        self.maybe_send_before_connack(device, conn);
+        self.flush_to_server(conn);
+        self.maybe_close_early(device, conn);
     }
 
     /// Some do not wait for the answer to their login.
-    fn hang_up_early(&mut self, device: u32, link: LinkIx) {
+    fn maybe_close_early(&mut self, device: u32, conn: ConnIx) {
         let d = &mut self.devices[device as usize];
-        let share = d.population.and_then(|p| self.sc.populations.get(p)).map_or(0, |p| p.hang);
+        let share = d.population.and_then(|p| self.scenario.populations.get(p)).map_or(0, |p| p.early_close);
         if self.phase == Phase::Active && d.rng.chance(share) {
-            let heard = d.rng.chance(900);
-            self.seen.hung_up += 1;
-            self.cut(link, heard);
+            let server_notified = d.rng.chance(900);
+            self.coverage.closed_before_connack += 1;
+            self.abort_conn(conn, server_notified);
         }
     }
 
     /// Some connect and say nothing, or do not finish what they say.
-    fn silent(&mut self, device: u32, link: LinkIx) -> bool {
+    fn maybe_skip_login(&mut self, device: u32, conn: ConnIx) -> bool {
         let d = &mut self.devices[device as usize];
-        let mute = d.population.and_then(|p| self.sc.populations.get(p)).map_or(0, |p| p.mute);
-        if !d.rng.chance(mute) {
+        let share = d.population.and_then(|p| self.scenario.populations.get(p)).map_or(0, |p| p.no_login);
+        if !d.rng.chance(share) {
             return false;
         }
-        d.state = State::Connecting(link);
+        d.state = DeviceState::Connecting(conn);
         if !d.json && d.rng.chance(500) {
-            self.out(link).put_slice(&[0x10, 0x20, 0x05]);
-            self.flush_up(link);
+            self.client_buffer(conn).put_slice(&[0x10, 0x20, 0x05]);
+            self.flush_to_server(conn);
         }
-        self.seen.mute += 1;
+        self.coverage.no_login += 1;
         true
     }
 
     /// All connections of a population break.
-    pub(crate) fn storm(&mut self, population: usize) {
-        let every = self.sc.populations[population].storm.0;
-        if self.phase != Phase::Active || every == 0 {
+    pub(crate) fn on_reconnect_storm(&mut self, population: usize) {
+        let interval = self.scenario.populations[population].storm.0;
+        if self.phase != Phase::Active || interval == 0 {
             return;
         }
-        self.seen.storms += 1;
+        self.coverage.reconnect_storms += 1;
         for device in 0..self.devices.len() as u32 {
             let d = &mut self.devices[device as usize];
-            if let (true, State::Active(link)) = (d.population == Some(population), d.state) {
-                let heard = d.rng.chance(700);
-                self.cut(link, heard);
+            if let (true, DeviceState::Active(conn)) = (d.population == Some(population), d.state) {
+                let server_notified = d.rng.chance(700);
+                self.abort_conn(conn, server_notified);
             }
         }
-        self.later(every, Event::Storm { population });
+        self.schedule(interval, Event::ReconnectStorm { population });
     }
 
     /// Some clients do not wait for CONNACK.
-    fn pipelined(&mut self, device: u32, link: LinkIx) {
+    fn maybe_send_before_connack(&mut self, device: u32, conn: ConnIx) {
         let d = &mut self.devices[device as usize];
-        let plain = d.population.and_then(|p| self.sc.populations.get(p)).map_or(0, |p| p.plain);
-        if self.phase == Phase::Active && d.rng.chance(plain * 4) && !d.peers.is_empty() {
+        let share = d.population.and_then(|p| self.scenario.populations.get(p)).map_or(0, |p| p.unencrypted);
+        if self.phase == Phase::Active && d.rng.chance(share * 4) && !d.peers.is_empty() {
             let (user, peer) = (d.user, *d.rng.pick(&d.peers));
-            let channel = Some(self.history.channel(user, peer));
-            let intent = self.intend(device, Draft { channel, bytes: 8, ..Draft::default() });
-            self.send(device, link, intent, true);
-            self.seen.pipelined += 1;
+            let channel = Some(self.history.intern_person_channel(user, peer));
+            let intent = self.add_intent(device, Draft { channel, bytes: 8, ..Draft::default() });
+            self.send(device, conn, intent, true);
+            self.coverage.pipelined += 1;
         }
     }
 
     /// A device without connection tries again later.
-    pub(crate) fn come_back(&mut self, device: u32) {
+    pub(crate) fn schedule_reconnect(&mut self, device: u32) {
         let d = &mut self.devices[device as usize];
-        if !d.wanted {
+        if !d.wants_connection {
             return;
         }
-        let mean = d.population.and_then(|p| self.sc.populations.get(p)).map_or(USUAL_BACKOFF, |p| p.backoff.0);
-        d.failures += 1;
-        let mean = if d.failures > EAGER_ATTEMPTS { mean.max(USUAL_BACKOFF) } else { mean };
-        let after = if self.phase == Phase::Active { d.rng.spread(mean) } else { d.rng.spread(300 * MS) };
-        let life = d.life;
-        self.later(after, Event::Reconnect { device, life });
+        let mean_backoff =
+            d.population.and_then(|p| self.scenario.populations.get(p)).map_or(DEFAULT_BACKOFF, |p| p.backoff.0);
+        d.connect_failures += 1;
+        let mean_backoff =
+            if d.connect_failures > FAST_RECONNECTS_MAX { mean_backoff.max(DEFAULT_BACKOFF) } else { mean_backoff };
+        let delay = if self.phase == Phase::Active { d.rng.around(mean_backoff) } else { d.rng.around(300 * MS) };
+        let timer_generation = d.timer_generation;
+        self.schedule(delay, Event::Reconnect { device, timer_generation });
     }
 
-    pub(crate) fn some_token(&mut self, device: u32) {
+    pub(crate) fn rotate_token(&mut self, device: u32) {
         let n = self.history.calls.len();
         let d = &mut self.devices[device as usize];
         let token = Text::from(format!("token {n}"));
@@ -246,7 +249,7 @@ impl<M: Machine> World<M> {
 
     pub(crate) fn set_token(&mut self, user: UserIx, device_flag: u8, token: Text, level: u8) {
         for d in &mut self.devices {
-            if d.user == user && d.flag == device_flag && !d.stranger {
+            if d.user == user && d.flag == device_flag && !d.is_impostor {
                 d.token = token.clone();
             }
         }
@@ -255,67 +258,67 @@ impl<M: Machine> World<M> {
     }
 
     /// Steps of a script; large numbers end a freeze.
-    pub(crate) fn scripted(&mut self, index: u32) {
-        let Some(step) = self.sc.steps.get(index as usize).cloned() else {
-            let link = u32::MAX - index;
-            if (link as usize) < self.links.len() {
-                self.freeze(link, false);
+    pub(crate) fn run_scenario_step(&mut self, index: u32) {
+        let Some(step) = self.scenario.steps.get(index as usize).cloned() else {
+            let conn = u32::MAX - index;
+            if (conn as usize) < self.conns.len() {
+                self.set_frozen(conn, false);
             }
             return;
         };
-        let Some(device) = self.sc.devices.iter().position(|d| d.name == step.device) else { return };
+        let Some(device) = self.scenario.devices.iter().position(|d| d.name == step.device) else { return };
         let device = device as u32;
         let f = &step.fields;
-        let link = match self.devices[device as usize].state {
-            State::Active(link) => Some(link),
-            State::Connecting(link) if step.action == Action::Cut => Some(link),
+        let conn = match self.devices[device as usize].state {
+            DeviceState::Active(conn) => Some(conn),
+            DeviceState::Connecting(conn) if step.action == Action::Abort => Some(conn),
             _ => None,
         };
         let user = self.devices[device as usize].user;
-        let peer = if f.to.is_empty() { user } else { self.history.user(&f.to) };
-        match (step.action, link) {
+        let peer = if f.to.is_empty() { user } else { self.history.intern_user(&f.to) };
+        match (step.action, conn) {
             (Action::Connect, _) => {
                 let d = &mut self.devices[device as usize];
-                d.wanted = true;
-                let life = d.life;
-                self.reconnect(device, life);
+                d.wants_connection = true;
+                let timer_generation = d.timer_generation;
+                self.reconnect(device, timer_generation);
             }
             (Action::Send, _) => {
                 for _ in 0..f.times {
-                    let no = (!f.no.is_empty()).then(|| Text::from(f.no.as_str()));
-                    let channel = Some(self.history.channel(user, peer));
-                    let draft = Draft { channel, no, bytes: f.bytes, ..Draft::default() };
-                    let intent = self.intend(device, draft);
-                    if let Some(link) = link {
-                        self.send(device, link, intent, false);
+                    let msg_no = (!f.msg_no.is_empty()).then(|| Text::from(f.msg_no.as_str()));
+                    let channel = Some(self.history.intern_person_channel(user, peer));
+                    let draft = Draft { channel, msg_no, bytes: f.bytes, ..Draft::default() };
+                    let intent = self.add_intent(device, draft);
+                    if let Some(conn) = conn {
+                        self.send(device, conn, intent, false);
                     }
                 }
-                if let Some(link) = link {
-                    self.flush_up(link);
+                if let Some(conn) = conn {
+                    self.flush_to_server(conn);
                 }
             }
-            (Action::Acks, _) => self.devices[device as usize].acks = if f.on { 1000 } else { 0 },
-            (Action::Ping, Some(link)) => self.ping(link),
-            (Action::Cut, Some(link)) => {
-                self.devices[device as usize].wanted = f.on;
-                self.cut(link, true);
+            (Action::Acks, _) => self.devices[device as usize].ack_share = if f.on { 1000 } else { 0 },
+            (Action::Ping, Some(conn)) => self.send_ping(conn),
+            (Action::Abort, Some(conn)) => {
+                self.devices[device as usize].wants_connection = f.on;
+                self.abort_conn(conn, true);
             }
-            (Action::Bye, Some(link)) => {
-                self.devices[device as usize].wanted = false;
-                self.bye(link);
+            (Action::Disconnect, Some(conn)) => {
+                self.devices[device as usize].wants_connection = false;
+                self.send_disconnect(conn);
             }
-            (Action::Garbage, Some(link)) => self.garbage(device, link),
-            (Action::Freeze, Some(link)) => self.freeze(link, true),
-            (Action::Thaw, Some(link)) => self.freeze(link, false),
+            (Action::Garbage, Some(conn)) => self.send_garbage(device, conn),
+            (Action::Freeze, Some(conn)) => self.set_frozen(conn, true),
+            (Action::Unfreeze, Some(conn)) => self.set_frozen(conn, false),
             (Action::Sync, _) => {
-                let channel = self.history.channel(user, peer);
-                let window =
-                    MessageSync { start: f.start, end: f.end, limit: f.limit, up: f.up, ..MessageSync::default() };
-                self.messages(user, channel, window, false);
+                let channel = self.history.intern_person_channel(user, peer);
+                let query =
+                    MessageSync { start: f.start, end: f.end, limit: f.limit, pull_up: f.up, ..MessageSync::default() };
+                self.sync_messages(user, channel, query, false);
             }
             (Action::Conversations, _) => {
                 let query = ConversationSync { msg_count: f.limit, ..ConversationSync::default() };
-                self.conversations(user, query, false);
+                self.sync_conversations(user, query, false);
             }
             (_, None) => {}
         }

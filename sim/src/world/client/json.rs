@@ -1,17 +1,17 @@
 //! Devices that speak JSON-RPC: the ids of their requests, what they break, and what they are told, as the frames it stands for.
 
-use crate::machine::Machine;
+use crate::state_machine::SimStateMachine;
 use crate::world::World;
-use crate::world::net::Mark;
+use crate::world::net::InputMarker;
 use bytes::{BufMut, Bytes};
-use wukong_check::history::{Event as Happened, LinkIx};
+use wukong_check::history::{ConnIx, Event as HistoryEvent};
 use wukong_core::Transport;
-use wukong_proto::jsonrpc::{Reply, Said, reply};
+use wukong_proto::jsonrpc::{Reply, ReplyBody, parse_reply};
 use wukong_proto::{ConnAck, Frame, ReasonCode, SendAck, Text};
 
 pub const CONNECT_ID: Text = Text::from_static("\"connect\"");
 pub const PING_ID: Text = Text::from_static("\"ping\"");
-pub const LEAVE_ID: Text = Text::from_static("\"bye\"");
+pub const DISCONNECT_ID: Text = Text::from_static("\"bye\"");
 
 /// Breaks of the protocol. Each is answered with one error; the last one closes, and over TCP all do (wire-protocol 9.4).
 const GARBAGE: [&str; 6] = [
@@ -24,47 +24,47 @@ const GARBAGE: [&str; 6] = [
 ];
 
 /// The id of a SEND: its client_seq, as a string or as a number.
-pub fn number_id(client_seq: u32) -> Text {
+pub fn send_request_id(client_seq: u32) -> Text {
     Text::from(if client_seq.is_multiple_of(2) { client_seq.to_string() } else { format!("\"{client_seq}\"") })
 }
 
-impl<M: Machine> World<M> {
-    pub(super) fn json_garbage(&mut self, device: u32, link: LinkIx) {
+impl<M: SimStateMachine> World<M> {
+    pub(super) fn send_json_garbage(&mut self, device: u32, conn: ConnIx) {
         let bytes = *self.devices[device as usize].rng.pick(&GARBAGE);
-        self.out(link).put_slice(bytes.as_bytes());
-        self.links[link as usize].errors_due += 1;
-        if self.transport(link) == Transport::Tcp || bytes == GARBAGE[5] {
-            self.mark(link, Mark::End);
+        self.client_buffer(conn).put_slice(bytes.as_bytes());
+        self.conns[conn as usize].expected_errors += 1;
+        if self.transport(conn) == Transport::Tcp || bytes == GARBAGE[5] {
+            self.add_marker(conn, InputMarker::End);
         }
-        self.flush_up(link);
+        self.flush_to_server(conn);
     }
 
     /// What a document of the server stands for.
-    pub(crate) fn document(&mut self, link: LinkIx, document: &Bytes) -> Option<Frame> {
-        let Ok(Reply { id, said }) = reply(document) else {
-            self.happened(Happened::Illegal { link, what: "a document that no server sends" });
+    pub(crate) fn decode_json_reply(&mut self, conn: ConnIx, document: &Bytes) -> Option<Frame> {
+        let Ok(Reply { id, body }) = parse_reply(document) else {
+            self.record_event(HistoryEvent::ProtocolViolation { conn, reason: "a document that no server sends" });
             return None;
         };
-        let number = id.trim_matches('"').parse().ok().filter(|n| number_id(*n) == id);
-        match (said, number) {
-            (Said::Connected(ack), _) if id == CONNECT_ID => Some(Frame::ConnAck(ack)),
-            (Said::Error { code, .. }, _) if id == CONNECT_ID => {
-                let server_version = Some(self.links[link as usize].version.min(6));
+        let numeric_id = id.trim_matches('"').parse().ok().filter(|n| send_request_id(*n) == id);
+        match (body, numeric_id) {
+            (ReplyBody::ConnAck(ack), _) if id == CONNECT_ID => Some(Frame::ConnAck(ack)),
+            (ReplyBody::Error { code, .. }, _) if id == CONNECT_ID => {
+                let server_version = Some(self.conns[conn as usize].version.min(6));
                 let reason = u8::try_from(code).map_or(ReasonCode::UNKNOWN, ReasonCode);
                 Some(Frame::ConnAck(ConnAck { server_version, reason, ..ConnAck::default() }))
             }
-            (Said::Sent(ack), Some(client_seq)) => Some(Frame::SendAck(SendAck { client_seq, ..ack })),
-            (Said::Pong, _) if id == PING_ID => Some(Frame::Pong),
-            (Said::Recv(recv), _) => Some(Frame::Recv(recv)),
-            (Said::Event(event), _) => Some(Frame::Event(event)),
-            (Said::Disconnect(disconnect), _) => Some(Frame::Disconnect(disconnect)),
-            (Said::Error { code: 0, .. }, _) if self.links[link as usize].errors_due > 0 => {
-                self.links[link as usize].errors_due -= 1;
-                self.seen.json_errors += 1;
+            (ReplyBody::SendAck(ack), Some(client_seq)) => Some(Frame::SendAck(SendAck { client_seq, ..ack })),
+            (ReplyBody::Pong, _) if id == PING_ID => Some(Frame::Pong),
+            (ReplyBody::Recv(recv), _) => Some(Frame::Recv(recv)),
+            (ReplyBody::Event(event), _) => Some(Frame::Event(event)),
+            (ReplyBody::Disconnect(disconnect), _) => Some(Frame::Disconnect(disconnect)),
+            (ReplyBody::Error { code: 0, .. }, _) if self.conns[conn as usize].expected_errors > 0 => {
+                self.conns[conn as usize].expected_errors -= 1;
+                self.coverage.json_errors += 1;
                 None
             }
             _ => {
-                self.happened(Happened::Illegal { link, what: "a document that answers nothing" });
+                self.record_event(HistoryEvent::ProtocolViolation { conn, reason: "a document that answers nothing" });
                 None
             }
         }

@@ -1,11 +1,11 @@
 //! Scripts: what each user says and in which order, whatever the timing. Two runs of one scenario can then be compared.
 
-use super::State;
-use super::say::Draft;
-use crate::machine::Machine;
+use super::DeviceState;
+use super::send::Draft;
+use crate::state_machine::SimStateMachine;
 use crate::world::World;
 use std::collections::VecDeque;
-use wukong_check::history::{ChannelIx, LinkIx, UserIx};
+use wukong_check::history::{ChannelIx, ConnIx, UserIx};
 use wukong_check::rng::Rng;
 use wukong_check::scenario::Population;
 use wukong_proto::Text;
@@ -15,125 +15,126 @@ const PENDING_MAX: usize = 12;
 
 /// One thing that a device does.
 #[derive(Clone, Debug)]
-pub enum Step {
+pub enum ScriptStep {
     /// Messages of so many bytes, by their `client_msg_no`.
-    Say(Vec<(Text, ChannelIx, u32)>),
+    Send(Vec<(Text, ChannelIx, u32)>),
     /// Sends a message again when it is acknowledged.
-    Again(Text),
+    Resend(Text),
     /// Waits until it has read that message.
-    Await(Text),
+    AwaitRecv(Text),
     /// Hangs up, whatever is unanswered, and comes back.
-    Leave,
+    Reconnect,
 }
 
-impl<M: Machine> World<M> {
+impl<M: SimStateMachine> World<M> {
     /// The scripts of a population; of each user the first device follows one, the others listen.
-    pub(crate) fn write_scripts(&mut self, index: usize, p: &Population) {
-        if p.sends == 0 {
+    pub(crate) fn generate_scripts(&mut self, index: usize, p: &Population) {
+        if p.scripted_sends == 0 {
             return;
         }
-        let all = (0..self.devices.len() as u32).filter(|d| self.devices[*d as usize].population == Some(index));
-        let speakers: Vec<u32> = all.filter(|d| *self.devices[*d as usize].id == *"dev0").collect();
-        if p.turns {
-            return self.write_turns(p, &speakers);
+        let devices = (0..self.devices.len() as u32).filter(|d| self.devices[*d as usize].population == Some(index));
+        let senders: Vec<u32> = devices.filter(|d| *self.devices[*d as usize].id == *"dev0").collect();
+        if p.alternate {
+            return self.generate_alternating_scripts(p, &senders);
         }
-        for device in speakers {
-            let script = self.draw_script(device, p);
+        for device in senders {
+            let script = self.generate_script(device, p);
             self.devices[device as usize].script = script;
         }
     }
 
-    fn draw_script(&mut self, device: u32, p: &Population) -> VecDeque<Step> {
-        let mut rng = Rng::fork(self.sc.seed, "script", u64::from(device));
-        let (mut script, mut said): (_, Vec<Text>) = (VecDeque::new(), Vec::new());
-        while said.len() < p.sends as usize {
-            let most = (p.sends as u64 - said.len() as u64).min(4);
+    fn generate_script(&mut self, device: u32, p: &Population) -> VecDeque<ScriptStep> {
+        let mut rng = Rng::fork(self.scenario.seed, "script", u64::from(device));
+        let (mut script, mut msg_nos): (_, Vec<Text>) = (VecDeque::new(), Vec::new());
+        while msg_nos.len() < p.scripted_sends as usize {
+            let burst_max = (p.scripted_sends as u64 - msg_nos.len() as u64).min(4);
             let mut messages = Vec::new();
-            for _ in 0..rng.between(1, most) {
+            for _ in 0..rng.between(1, burst_max) {
                 let d = &self.devices[device as usize];
-                let (user, peers, rooms) = (d.user, d.peers.clone(), d.rooms.clone());
-                let channel = match rng.index(peers.len() + rooms.len()) {
-                    at if at < peers.len() => self.history.channel(user, peers[at]),
-                    at => rooms[at - peers.len()],
+                let (user, peers, groups) = (d.user, d.peers.clone(), d.groups.clone());
+                let channel = match rng.index(peers.len() + groups.len()) {
+                    index if index < peers.len() => self.history.intern_person_channel(user, peers[index]),
+                    index => groups[index - peers.len()],
                 };
-                let no = Text::from(format!("d{device}s{}", said.len()));
-                said.push(no.clone());
-                messages.push((no, channel, rng.between(8, u64::from(p.payload.max(8))) as u32));
+                let msg_no = Text::from(format!("d{device}s{}", msg_nos.len()));
+                msg_nos.push(msg_no.clone());
+                messages.push((msg_no, channel, rng.between(8, u64::from(p.payload.max(8))) as u32));
             }
-            script.push_back(Step::Say(messages));
+            script.push_back(ScriptStep::Send(messages));
             if rng.chance(100) {
-                script.push_back(Step::Again(rng.pick(&said).clone()));
+                script.push_back(ScriptStep::Resend(rng.pick(&msg_nos).clone()));
             }
             if rng.chance(80) {
-                script.push_back(Step::Leave);
+                script.push_back(ScriptStep::Reconnect);
             }
         }
         script
     }
 
     /// In each channel of two one user after the other: nobody speaks before it has read what came before.
-    fn write_turns(&mut self, p: &Population, speakers: &[u32]) {
-        let pairs: Vec<(u32, u32)> = speakers.iter().copied().zip(speakers.iter().copied().skip(1)).collect();
-        let mut last: Vec<Option<Text>> = vec![None; pairs.len()];
-        for round in 0..p.sends as usize {
-            for (at, (a, b)) in pairs.iter().enumerate() {
-                let [speaks, listens] = if round.is_multiple_of(2) { [*a, *b] } else { [*b, *a] };
+    fn generate_alternating_scripts(&mut self, p: &Population, senders: &[u32]) {
+        let pairs: Vec<(u32, u32)> = senders.iter().copied().zip(senders.iter().copied().skip(1)).collect();
+        let mut last_msg_nos: Vec<Option<Text>> = vec![None; pairs.len()];
+        for round in 0..p.scripted_sends as usize {
+            for (index, (a, b)) in pairs.iter().enumerate() {
+                let [sender, recipient] = if round.is_multiple_of(2) { [*a, *b] } else { [*b, *a] };
                 let user = |d: u32| -> UserIx { self.devices[d as usize].user };
-                let (from, to) = (user(speaks), user(listens));
-                let channel = self.history.channel(from, to);
-                let no = Text::from(format!("p{at}r{round}"));
-                let script = &mut self.devices[speaks as usize].script;
-                script.extend(last[at].replace(no.clone()).map(Step::Await));
-                script.push_back(Step::Say(vec![(no, channel, 8)]));
+                let (from, to) = (user(sender), user(recipient));
+                let channel = self.history.intern_person_channel(from, to);
+                let msg_no = Text::from(format!("p{index}r{round}"));
+                let script = &mut self.devices[sender as usize].script;
+                script.extend(last_msg_nos[index].replace(msg_no.clone()).map(ScriptStep::AwaitRecv));
+                script.push_back(ScriptStep::Send(vec![(msg_no, channel, 8)]));
             }
         }
     }
 
     /// Somebody has not come to the end of its script.
-    pub(crate) fn has_more_to_say(&self) -> bool {
+    pub(crate) fn has_unfinished_script(&self) -> bool {
         self.devices.iter().any(|d| !d.script.is_empty())
     }
 
-    pub(super) fn follow_script(&mut self, device: u32, link: LinkIx) {
+    pub(super) fn run_script_step(&mut self, device: u32, conn: ConnIx) {
         // Nobody begins before everybody is there, and the channels have their members.
-        self.assembled |=
-            self.due.iter().all(|due| due.done) && self.devices.iter().all(|d| matches!(d.state, State::Active(_)));
-        let goes_on = self.assembled
+        self.scripts_started |= self.retried_calls.iter().all(|call| call.done)
+            && self.devices.iter().all(|d| matches!(d.state, DeviceState::Active(_)));
+        let can_proceed = self.scripts_started
             && match self.devices[device as usize].script.front() {
                 None => false,
-                Some(Step::Say(_)) => self.devices[device as usize].pending.len() < PENDING_MAX,
-                Some(Step::Again(no)) => self.is_answered(device, no),
-                Some(Step::Await(no)) => self.devices[device as usize].read.contains(no),
-                Some(Step::Leave) => true,
+                Some(ScriptStep::Send(_)) => self.devices[device as usize].pending.len() < PENDING_MAX,
+                Some(ScriptStep::Resend(msg_no)) => self.is_acked(device, msg_no),
+                Some(ScriptStep::AwaitRecv(msg_no)) => self.devices[device as usize].received_msg_nos.contains(msg_no),
+                Some(ScriptStep::Reconnect) => true,
             };
-        if !goes_on {
+        if !can_proceed {
             return;
         }
         match self.devices[device as usize].script.pop_front() {
-            Some(Step::Say(messages)) => {
-                for (no, channel, bytes) in messages {
-                    let draft = Draft { channel: Some(channel), no: Some(no), bytes, ..Draft::default() };
-                    let intent = self.intend(device, draft);
-                    self.send(device, link, intent, false);
+            Some(ScriptStep::Send(messages)) => {
+                for (msg_no, channel, bytes) in messages {
+                    let draft = Draft { channel: Some(channel), msg_no: Some(msg_no), bytes, ..Draft::default() };
+                    let intent = self.add_intent(device, draft);
+                    self.send(device, conn, intent, false);
                 }
-                self.flush_up(link);
+                self.flush_to_server(conn);
             }
-            Some(Step::Again(no)) => {
+            Some(ScriptStep::Resend(msg_no)) => {
                 let d = &self.devices[device as usize];
-                let intent = d.sent.iter().copied().find(|i| self.history.intents[*i as usize].no == no);
+                let intent =
+                    d.sent_intents.iter().copied().find(|i| self.history.intents[*i as usize].msg_no == msg_no);
                 if let Some(intent) = intent {
-                    self.send(device, link, intent, false);
-                    self.flush_up(link);
+                    self.send(device, conn, intent, false);
+                    self.flush_to_server(conn);
                 }
             }
-            Some(Step::Leave) => self.cut(link, true),
-            Some(Step::Await(_)) | None => {}
+            Some(ScriptStep::Reconnect) => self.abort_conn(conn, true),
+            Some(ScriptStep::AwaitRecv(_)) | None => {}
         }
     }
 
-    fn is_answered(&self, device: u32, no: &Text) -> bool {
+    fn is_acked(&self, device: u32, msg_no: &Text) -> bool {
         let d = &self.devices[device as usize];
-        let is = |intent: &u32| self.history.intents[*intent as usize].no == *no;
-        d.sent.iter().any(is) && !d.pending.values().any(is)
+        let has_msg_no = |intent: &u32| self.history.intents[*intent as usize].msg_no == *msg_no;
+        d.sent_intents.iter().any(has_msg_no) && !d.pending.values().any(has_msg_no)
     }
 }

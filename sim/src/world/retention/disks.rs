@@ -1,113 +1,130 @@
 //! INV-51 on the disks: a replica loses only rows that it knows to be deleted and has handed on, and in the end it has lost them all.
 
 use super::INVARIANT;
-use super::book::Book;
+use super::model::ChannelModel;
 use crate::disk::Disk;
-use crate::machine::Machine;
+use crate::state_machine::SimStateMachine;
 use crate::world::World;
-use crate::world::truth::{head_of, log_of_key};
+use crate::world::ground_truth::{channel_head_by_key, channel_log_by_key};
 use bytes::Bytes;
-use wukong_check::scenario::fault::Kind;
+use wukong_check::scenario::fault::FaultKind;
 use wukong_core::ids::{ChannelKey, SlotId, slot_of};
 use wukong_core::store::keys::{self, table};
 use wukong_core::store::retention::{Deletions, SeqSet};
-use wukong_core::store::rows::{ChannelHead, Format};
+use wukong_core::store::rows::{ChannelHead, RowFormat};
 use wukong_core::store::{Family, Record, Write, WriteBatch};
 
-impl<M: Machine> World<M> {
+impl<M: SimStateMachine> World<M> {
     /// What any node knows to be deleted of a channel.
-    pub(crate) fn deleted_of(&self, key: &ChannelKey) -> SeqSet {
-        self.archivist.books.iter().find(|book| book.key == *key).map(|book| book.deleted.clone()).unwrap_or_default()
+    pub(crate) fn deleted_seqs(&self, key: &ChannelKey) -> SeqSet {
+        self.retention
+            .models
+            .iter()
+            .find(|model| model.key == *key)
+            .map(|model| model.deleted.clone())
+            .unwrap_or_default()
     }
 
-    fn has_jumps(&self) -> bool {
-        self.sc.faults.iter().any(|fault| fault.kind == Kind::Jump)
+    fn has_clock_jumps(&self) -> bool {
+        self.scenario.faults.iter().any(|fault| fault.kind == FaultKind::ClockJump)
     }
 
     /// A batch was written.
-    pub(crate) fn note_retention(&mut self, n: usize, batch: &WriteBatch) {
-        for write in batch.iter().take(if self.archivist.books.is_empty() { 0 } else { usize::MAX }) {
-            if let Err(what) = self.judge_write(n, write) {
-                self.violation(INVARIANT, format!("n{n}: {what}"));
+    pub(crate) fn check_retention_batch(&mut self, n: usize, batch: &WriteBatch) {
+        for write in batch.iter().take(if self.retention.models.is_empty() { 0 } else { usize::MAX }) {
+            if let Err(message) = self.check_retention_write(n, write) {
+                self.report_violation(INVARIANT, format!("n{n}: {message}"));
             }
         }
     }
 
     /// The book and the head of the log that this key is of.
-    fn book_of(&mut self, n: usize, key: &[u8]) -> Option<(&mut Book, ChannelHead)> {
-        let (disk, slots) = (&self.nodes[n].storage.disk, self.sc.node.slots);
-        self.archivist.books.iter_mut().find_map(|book| {
-            let head = head_of(disk, slots, &book.key)?;
-            (keys::log(slot_of(&book.key.id, slots), head.channel_no, 0)[..10] == key[..10]).then_some((book, head))
+    fn model_for_log_key(&mut self, n: usize, key: &[u8]) -> Option<(&mut ChannelModel, ChannelHead)> {
+        let (disk, slots) = (&self.nodes[n].storage.disk, self.scenario.node.slots);
+        self.retention.models.iter_mut().find_map(|model| {
+            let head = channel_head_by_key(disk, slots, &model.key)?;
+            (keys::log(slot_of(&model.key.id, slots), head.channel_no, 0)[..10] == key[..10]).then_some((model, head))
         })
     }
 
-    fn judge_write(&mut self, n: usize, write: Write) -> Result<(), String> {
+    fn check_retention_write(&mut self, n: usize, write: Write) -> Result<(), String> {
         match write {
             Write::Put { family: Family::Meta, key, value } if key[2] == table::DELETIONS => {
                 let row = Deletions::decode(&Bytes::copy_from_slice(value)).map_err(|_| "damaged deletions")?;
                 // A process that starts believes its calendar.
-                let timed = !self.has_jumps() || (0..self.nodes.len()).all(|n| self.life(n) == 1);
-                let book = self.archivist.books.iter_mut().find(|book| book.key == row.channel);
-                book.ok_or("deletions of another channel")?.applied(&mut self.seen, &row.seqs, self.now, timed)?;
+                let check_ages = !self.has_clock_jumps() || (0..self.nodes.len()).all(|n| self.incarnation(n) == 1);
+                let model = self.retention.models.iter_mut().find(|model| model.key == row.channel);
+                model.ok_or("deletions of another channel")?.on_deletions_applied(
+                    &mut self.coverage,
+                    &row.seqs,
+                    self.now,
+                    check_ages,
+                )?;
             }
             Write::Put { family: Family::Log, key, value } => {
-                let Some((book, head)) = self.book_of(n, key) else { return Ok(()) };
+                let Some((model, head)) = self.model_for_log_key(n, key) else { return Ok(()) };
                 let seq = keys::parse_log_seq(key).unwrap_or_default();
                 let record = Record::decode(seq, &Bytes::copy_from_slice(value)).map_err(|_| "a damaged row")?;
-                let longest = book.written.entry(seq).or_default();
+                let longest = model.written_sizes.entry(seq).or_default();
                 *longest = (record.payload.len() as u64).max(*longest);
                 if record.is_tombstone() {
-                    may_lack(book, &head, seq)?;
-                    self.seen.hit("a follower got a tombstone");
+                    check_prunable(model, &head, seq)?;
+                    self.coverage.hit("a follower got a tombstone");
                 }
             }
             Write::Delete { family: Family::Log, key } => {
-                let (book, head) = self.book_of(n, key).ok_or("a row of another channel is pruned")?;
-                may_lack(book, &head, keys::parse_log_seq(key).unwrap_or_default())?;
-                self.seen.hit("rows were pruned");
+                let (model, head) = self.model_for_log_key(n, key).ok_or("a row of another channel is pruned")?;
+                check_prunable(model, &head, keys::parse_log_seq(key).unwrap_or_default())?;
+                self.coverage.hit("rows were pruned");
             }
             _ => {}
         }
         Ok(())
     }
 
-    pub(super) fn rule_unmet(&self) -> Option<String> {
-        let overdue = |book: &Book| Some(format!("{} keeps {}", book.key.id, book.overdue(!self.has_jumps())?));
-        self.archivist.books.iter().find_map(overdue)
+    pub(super) fn find_unmet_rule(&self) -> Option<String> {
+        let overdue = |model: &ChannelModel| {
+            Some(format!("{} keeps {}", model.key.id, model.first_overdue(!self.has_clock_jumps())?))
+        };
+        self.retention.models.iter().find_map(overdue)
     }
 
     /// What retention has still to do.
-    pub(crate) fn retention_left(&self) -> Option<String> {
-        let slots = self.sc.node.slots;
-        let on_disks = |book: &Book| {
-            let slot = slot_of(&book.key.id, slots);
-            let wrong = |n: usize| Some(format!("n{n} {}", left(&self.nodes[n].storage.disk, slots, slot, book)?));
-            self.hosts(slot).into_iter().find_map(wrong).map(|what| format!("{what} of {}", book.key.id))
+    pub(crate) fn pending_retention_work(&self) -> Option<String> {
+        let slots = self.scenario.node.slots;
+        let check_disks = |model: &ChannelModel| {
+            let slot = slot_of(&model.key.id, slots);
+            let check_node = |n: usize| {
+                Some(format!("n{n} {}", find_disk_mismatch(&self.nodes[n].storage.disk, slots, slot, model)?))
+            };
+            self.slot_hosts(slot)
+                .into_iter()
+                .find_map(check_node)
+                .map(|message| format!("{message} of {}", model.key.id))
         };
-        let waits = || self.archivist.jobs.values().next().map(|job| format!("{:?} is not served", job.request));
-        self.rule_unmet().or_else(waits).or_else(|| self.archivist.books.iter().find_map(on_disks))
+        let pending_job = || self.retention.jobs.values().next().map(|job| format!("{:?} is not served", job.request));
+        self.find_unmet_rule().or_else(pending_job).or_else(|| self.retention.models.iter().find_map(check_disks))
     }
 }
 
-fn may_lack(book: &Book, head: &ChannelHead, seq: u64) -> Result<(), String> {
-    if book.deleted.contains(seq) && seq <= head.distributed {
+fn check_prunable(model: &ChannelModel, head: &ChannelHead, seq: u64) -> Result<(), String> {
+    if model.deleted.contains(seq) && seq <= head.distributed {
         return Ok(());
     }
-    Err(format!("{} loses {seq}; deleted are {:?}, handed on {}", book.key.id, book.deleted, head.distributed))
+    Err(format!("{} loses {seq}; deleted are {:?}, handed on {}", model.key.id, model.deleted, head.distributed))
 }
 
-fn left(disk: &Disk, slots: u16, slot: SlotId, book: &Book) -> Option<String> {
-    let log = log_of_key(disk, slots, &book.key).unwrap_or_default();
-    if let Some(record) = log.iter().find(|record| book.deleted.contains(record.seq)) {
+fn find_disk_mismatch(disk: &Disk, slots: u16, slot: SlotId, model: &ChannelModel) -> Option<String> {
+    let log = channel_log_by_key(disk, slots, &model.key).unwrap_or_default();
+    if let Some(record) = log.iter().find(|record| model.deleted.contains(record.seq)) {
         return Some(format!("still has message {}", record.seq));
     }
-    book.acks.iter().find_map(|(seq, ack)| {
-        if !book.deleted.contains(*seq) {
+    model.acks.iter().find_map(|(seq, ack)| {
+        if !model.deleted.contains(*seq) {
             return (!log.iter().any(|r| (r.seq, r.message_id) == (*seq, ack.id)))
                 .then(|| format!("lacks message {seq}"));
         }
-        let events = disk.row(Family::Meta, &keys::events(slot, &book.key, &ack.number.to_string()));
-        (book.with_events.contains(seq) && events.is_some()).then(|| format!("still has the events of message {seq}"))
+        let events = disk.row(Family::Meta, &keys::events(slot, &model.key, &ack.index.to_string()));
+        (model.with_events.contains(seq) && events.is_some()).then(|| format!("still has the events of message {seq}"))
     })
 }

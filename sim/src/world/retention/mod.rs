@@ -1,25 +1,25 @@
 //! Worlds in which messages are deleted (semantics 6.9). A back end with channels of its own writes, deletes, enforces rules and reads, all
-//! at once and under the faults of the world. The other oracles take logs for whole, so these channels have their own: `book.rs` judges
+//! at once and under the faults of the world. The other oracles take logs for whole, so these channels have their own: `model.rs` judges
 //! answers and deletions, `disks.rs` what the replicas hold.
 
-mod book;
 mod disks;
+mod model;
 
-use crate::machine::Machine;
+use crate::state_machine::SimStateMachine;
 use crate::world::{Event, Phase, World};
-use book::{Book, Message};
 use bytes::Bytes;
+use model::{ChannelModel, SentMessage};
 use std::collections::{BTreeMap, BTreeSet};
 use wukong_check::clock::{MS, SEC};
 use wukong_check::rng::Rng;
 use wukong_check::scenario::Scenario;
 use wukong_core::Input;
-use wukong_core::api::retention::{Deletion, RetentionAnswer, RetentionRequest, Selection};
-use wukong_core::api::{ApiAnswer, ApiRequest, EventRequest, MessageSync, Place, SendRequest};
+use wukong_core::api::retention::{Deletion, RetentionRequest, RetentionResponse, Selection};
+use wukong_core::api::{ApiRequest, ApiResponse, ChannelLocator, EventRequest, MessageSync, SendRequest};
 use wukong_core::error::Refusal;
 use wukong_core::ids::{CallId, ChannelKey, channel_type};
 use wukong_core::store::Record;
-use wukong_core::store::retention::Rule;
+use wukong_core::store::retention::RetentionRule;
 use wukong_proto::Text;
 
 /// What a sweep of such worlds has to reach.
@@ -37,99 +37,103 @@ pub const REQUIRED: &[&str] = &[
 ];
 const INVARIANT: &str = "INV-51";
 /// The numbers of these calls lie above those of all others.
-pub const FIRST_CALL: u64 = 1 << 40;
+pub const FIRST_CALL_ID: u64 = 1 << 40;
 /// A call without an answer is repeated after this; its node has died.
-const PATIENCE: u64 = 12 * SEC;
+const CALL_TIMEOUT: u64 = 12 * SEC;
 const JOBS_MAX: usize = 12;
 const SENDERS: [&str; 3] = ["scribe0", "scribe1", "scribe2"];
 
 /// Whether a row of a log belongs to this back end.
 #[must_use]
-pub fn owns(record: &Record) -> bool {
+pub fn is_workload_record(record: &Record) -> bool {
     record.is_tombstone() || SENDERS.contains(&record.from_uid.as_str())
 }
 
 /// A call that is repeated until it is served.
 #[derive(Clone, Debug)]
 struct Job {
-    book: usize,
+    channel: usize,
     request: ApiRequest,
     /// Of its first try, or first step; and when it is tried next.
-    began: u64,
-    again_at: u64,
+    started_at: u64,
+    retry_at: u64,
 }
 
 /// See the module.
 #[derive(Debug)]
-pub struct Archivist {
+pub struct RetentionWorkload {
     rng: Rng,
-    books: Vec<Book>,
+    models: Vec<ChannelModel>,
     /// The rule of channels without their own.
-    usual: Rule,
+    default_rule: RetentionRule,
     jobs: BTreeMap<u64, Job>,
-    next_call: u64,
+    last_call_id: u64,
     /// Books and numbers of the messages that were sent an event.
-    followed: BTreeSet<(usize, usize)>,
+    messages_with_event: BTreeSet<(usize, usize)>,
 }
 
-fn retention(request: RetentionRequest) -> ApiRequest {
+fn retention_request(request: RetentionRequest) -> ApiRequest {
     ApiRequest::Retention(Box::new(request))
 }
 
-impl Archivist {
+impl RetentionWorkload {
     #[must_use]
-    pub fn of(sc: &Scenario) -> Self {
-        let mut rng = Rng::fork(sc.seed, "archivist", 0);
-        let rule = |rng: &mut Rng| {
-            let mut some = |from, to| if rng.chance(330) { rng.between(from, to) } else { 0 };
-            Rule { age_ms: some(3_000, 8_000), count: some(3, 30), bytes: some(200, 2_000) }
+    pub fn new(scenario: &Scenario) -> Self {
+        let mut rng = Rng::fork(scenario.seed, "archivist", 0);
+        let random_rule = |rng: &mut Rng| {
+            let mut random_limit = |from, to| if rng.chance(330) { rng.between(from, to) } else { 0 };
+            RetentionRule {
+                age_ms: random_limit(3_000, 8_000),
+                count: random_limit(3, 30),
+                bytes: random_limit(200, 2_000),
+            }
         };
-        let usual = rule(&mut rng);
-        let mut me = Self {
+        let default_rule = random_rule(&mut rng);
+        let mut workload = Self {
             rng,
-            books: Vec::new(),
-            usual,
+            models: Vec::new(),
+            default_rule,
             jobs: BTreeMap::new(),
-            next_call: FIRST_CALL,
-            followed: BTreeSet::new(),
+            last_call_id: FIRST_CALL_ID,
+            messages_with_event: BTreeSet::new(),
         };
-        for book in 0..sc.retention.channels as usize {
-            let key = ChannelKey { id: Text::from(format!("archive{book}")), kind: channel_type::GROUP };
-            let own = me.rng.chance(700).then(|| rule(&mut me.rng));
-            me.books.push(Book::new(key.clone(), own.unwrap_or(usual)));
-            me.add(book, retention(RetentionRequest::SetRule { scope: key, rule: own }), 0);
+        for channel in 0..scenario.retention.channels as usize {
+            let key = ChannelKey { id: Text::from(format!("archive{channel}")), kind: channel_type::GROUP };
+            let own_rule = workload.rng.chance(700).then(|| random_rule(&mut workload.rng));
+            workload.models.push(ChannelModel::new(key.clone(), own_rule.unwrap_or(default_rule)));
+            workload.add_job(channel, retention_request(RetentionRequest::SetRule { scope: key, rule: own_rule }), 0);
         }
-        me
+        workload
     }
 
-    fn add(&mut self, book: usize, request: ApiRequest, now: u64) {
-        self.next_call += 1;
-        self.jobs.insert(self.next_call, Job { book, request, began: now, again_at: now });
+    fn add_job(&mut self, channel: usize, request: ApiRequest, now: u64) {
+        self.last_call_id += 1;
+        self.jobs.insert(self.last_call_id, Job { channel, request, started_at: now, retry_at: now });
     }
 
-    fn delete(&mut self, book: usize, selection: Selection) -> ApiRequest {
-        self.books[book].asks(&selection);
-        retention(RetentionRequest::Delete(Deletion::new(self.books[book].key.clone(), selection)))
+    fn delete_request(&mut self, channel: usize, selection: Selection) -> ApiRequest {
+        self.models[channel].on_delete_requested(&selection);
+        retention_request(RetentionRequest::Delete(Deletion::new(self.models[channel].key.clone(), selection)))
     }
 
     /// A new message, or now and then one of the last ones again.
-    fn send(&mut self, book: usize, now: u64) -> ApiRequest {
-        let (rng, book) = (&mut self.rng, &mut self.books[book]);
-        let old = book.sent.len().checked_sub(1 + rng.index(25)).filter(|_| rng.chance(200));
-        let number = old.unwrap_or(book.sent.len());
-        if old.is_none() {
+    fn send_request(&mut self, channel: usize, now: u64) -> ApiRequest {
+        let (rng, model) = (&mut self.rng, &mut self.models[channel]);
+        let resend_index = model.sent.len().checked_sub(1 + rng.index(25)).filter(|_| rng.chance(200));
+        let index = resend_index.unwrap_or(model.sent.len());
+        if resend_index.is_none() {
             let expire = if rng.chance(150) { rng.between(1, 6) as u32 } else { 0 };
             let audience = if rng.chance(100) { vec![Text::from(*rng.pick(&SENDERS))] } else { Vec::new() };
             let (from, bytes) = (Text::from(*rng.pick(&SENDERS)), rng.between(1, 120));
-            book.sent.push(Message { from, audience, bytes, expire, first_sent: now });
+            model.sent.push(SentMessage { from, audience, bytes, expire, first_sent_at: now });
         }
-        let message = &book.sent[number];
+        let message = &model.sent[index];
         ApiRequest::Send(Box::new(SendRequest {
             from_uid: message.from.clone(),
-            channel_id: book.key.id.clone(),
-            channel_type: book.key.kind,
+            channel_id: model.key.id.clone(),
+            channel_type: model.key.kind,
             subscribers: message.audience.clone(),
-            client_msg_no: Text::from(number.to_string()),
+            client_msg_no: Text::from(index.to_string()),
             expire: message.expire,
             payload: Bytes::from(vec![b'x'; message.bytes as usize]),
             wait: true,
@@ -137,28 +141,30 @@ impl Archivist {
         }))
     }
 
-    fn draw(&mut self, book: usize, now: u64, writes: bool) -> ApiRequest {
-        let (rng, last) = (&mut self.rng, self.books[book].last_acked());
-        let ChannelKey { id: channel_id, kind: channel_type } = self.books[book].key.clone();
-        let seqs: Vec<u64> = (0..3).map(|_| (last + 2).saturating_sub(rng.spread(8))).collect();
-        let (uid, limit, up) = (Text::from(*rng.pick(&SENDERS)), *rng.pick(&[1, 3, 8, 100]), rng.chance(500));
+    fn random_request(&mut self, channel: usize, now: u64, may_write: bool) -> ApiRequest {
+        let (rng, last_seq) = (&mut self.rng, self.models[channel].last_acked());
+        let ChannelKey { id: channel_id, kind: channel_type } = self.models[channel].key.clone();
+        let seqs: Vec<u64> = (0..3).map(|_| (last_seq + 2).saturating_sub(rng.around(8))).collect();
+        let (uid, limit, pull_up) = (Text::from(*rng.pick(&SENDERS)), *rng.pick(&[1, 3, 8, 100]), rng.chance(500));
         let (seq, ids, client_msg_nos) = (seqs[0], Vec::new(), Vec::new());
-        match rng.weighted(&[if writes { 110 } else { 0 }, 6, 3, 1, 1, 10, 8, 5, 40]) {
-            0 => self.send(book, now),
-            1 => self.delete(book, Selection::Named { seqs, ids, client_msg_nos }),
-            2 => self.delete(book, Selection::Range { from: seq, to: seq + 3 }),
-            3 => self.delete(book, Selection::Range { from: 1, to: if up { u64::MAX } else { seq } }),
-            4 => self.delete(book, Selection::Sender(uid)),
-            5 => self.delete(book, Selection::Rule(self.usual)),
+        match rng.weighted(&[if may_write { 110 } else { 0 }, 6, 3, 1, 1, 10, 8, 5, 40]) {
+            0 => self.send_request(channel, now),
+            1 => self.delete_request(channel, Selection::Explicit { seqs, ids, client_msg_nos }),
+            2 => self.delete_request(channel, Selection::Range { from: seq, to: seq + 3 }),
+            3 => self.delete_request(channel, Selection::Range { from: 1, to: if pull_up { u64::MAX } else { seq } }),
+            4 => self.delete_request(channel, Selection::Sender(uid)),
+            5 => self.delete_request(channel, Selection::Rule(self.default_rule)),
             6 => {
-                let at = Place { login_uid: uid, channel_id, channel_type };
-                ApiRequest::FindMessages { at, seqs, ids, client_msg_nos }
+                let locator = ChannelLocator { login_uid: uid, channel_id, channel_type };
+                ApiRequest::FindMessages { locator, seqs, ids, client_msg_nos }
             }
-            7 if writes && self.followed.insert((book, self.books[book].sent.len().saturating_sub(2))) => {
+            7 if may_write
+                && self.messages_with_event.insert((channel, self.models[channel].sent.len().saturating_sub(2))) =>
+            {
                 ApiRequest::AppendEvent(Box::new(EventRequest {
                     channel_id,
                     channel_type,
-                    client_msg_no: Text::from(self.books[book].sent.len().saturating_sub(2).to_string()),
+                    client_msg_no: Text::from(self.models[channel].sent.len().saturating_sub(2).to_string()),
                     event_id: Text::from("e"),
                     event_type: Text::from("stream.close"),
                     ..EventRequest::default()
@@ -171,80 +177,83 @@ impl Archivist {
                 start: seq,
                 end: 0,
                 limit,
-                up,
+                pull_up,
             }),
         }
     }
 }
 
-impl<M: Machine> World<M> {
+impl<M: SimStateMachine> World<M> {
     /// The back end does something new, and repeats what is due.
-    pub(crate) fn archive(&mut self) {
+    pub(crate) fn on_retention_action(&mut self) {
         let (now, active) = (self.now, self.phase == Phase::Active);
-        let unfinished = !active && self.archivist.jobs.is_empty() && self.rule_unmet().is_some();
-        let (idle, me) = (self.is_idle(), &mut self.archivist);
-        let book = me.rng.index(me.books.len());
-        if active && me.jobs.len() < JOBS_MAX && me.books[book].has_rule {
+        let needs_rule_pass = !active && self.retention.jobs.is_empty() && self.find_unmet_rule().is_some();
+        let (idle, workload) = (self.is_workload_paused(), &mut self.retention);
+        let channel = workload.rng.index(workload.models.len());
+        if active && workload.jobs.len() < JOBS_MAX && workload.models[channel].has_rule {
             // Nobody writes to the first channel for long, so that it settles.
-            let request = me.draw(book, now, !idle && (book > 0 || now < self.sc.run.length.0 / 3));
-            me.add(book, request, now);
-        } else if unfinished {
-            for book in 0..me.books.len() {
-                let request = me.delete(book, Selection::Rule(me.usual));
-                me.add(book, request, now);
+            let request =
+                workload.random_request(channel, now, !idle && (channel > 0 || now < self.scenario.run.length.0 / 3));
+            workload.add_job(channel, request, now);
+        } else if needs_rule_pass {
+            for channel in 0..workload.models.len() {
+                let request = workload.delete_request(channel, Selection::Rule(workload.default_rule));
+                workload.add_job(channel, request, now);
             }
         }
         let (due, waiting): (BTreeMap<_, _>, _) =
-            std::mem::take(&mut me.jobs).into_iter().partition(|(_, job)| job.again_at <= now);
-        me.jobs = waiting;
-        let pause = if active { me.rng.spread(self.sc.retention.think.0) } else { 500 * MS };
-        due.into_values().for_each(|job| self.try_job(job));
-        self.later(pause, Event::Archivist);
+            std::mem::take(&mut workload.jobs).into_iter().partition(|(_, job)| job.retry_at <= now);
+        workload.jobs = waiting;
+        let delay = if active { workload.rng.around(self.scenario.retention.think.0) } else { 500 * MS };
+        due.into_values().for_each(|job| self.start_job(job));
+        self.schedule(delay, Event::RetentionAction);
     }
 
-    fn try_job(&mut self, mut job: Job) {
-        self.archivist.next_call += 1;
-        let call = self.archivist.next_call;
-        if let Some(n) = self.any_node().filter(|n| self.is_up(*n)) {
-            job.again_at = self.now + PATIENCE;
-            self.narrate(format_args!("call {call} at n{n}: {:?}", job.request));
-            let shard = job.request.home(self.sc.node.slots, self.shards_up(n)).0;
-            self.arrive(n, shard, Input::Call { call: CallId(call), request: job.request.clone() });
+    fn start_job(&mut self, mut job: Job) {
+        self.retention.last_call_id += 1;
+        let call = self.retention.last_call_id;
+        if let Some(n) = self.pick_node().filter(|n| self.is_up(*n)) {
+            job.retry_at = self.now + CALL_TIMEOUT;
+            self.log_event(format_args!("call {call} at n{n}: {:?}", job.request));
+            let shard = job.request.target_shard(self.scenario.node.slots, self.running_shard_count(n)).0;
+            self.deliver_input(n, shard, Input::Call { call: CallId(call), request: job.request.clone() });
         }
-        self.archivist.jobs.insert(call, job);
+        self.retention.jobs.insert(call, job);
     }
 
     /// Takes the answer if the call was this back end's.
-    pub(crate) fn archivist_takes(&mut self, call: CallId, answer: &ApiAnswer) -> bool {
-        if let Some(job) = self.archivist.jobs.remove(&call.0) {
-            self.narrate(format_args!("call {call} is answered {answer:?}"));
-            let name = self.archivist.books[job.book].key.id.clone();
-            if let Err(what) = self.on_job_answer(call, job, answer) {
-                self.violation(INVARIANT, format!("{name}: {what}"));
+    pub(crate) fn try_take_retention_response(&mut self, call: CallId, response: &ApiResponse) -> bool {
+        if let Some(job) = self.retention.jobs.remove(&call.0) {
+            self.log_event(format_args!("call {call} is answered {response:?}"));
+            let name = self.retention.models[job.channel].key.id.clone();
+            if let Err(message) = self.on_job_response(call, job, response) {
+                self.report_violation(INVARIANT, format!("{name}: {message}"));
             }
         }
-        call.0 > FIRST_CALL
+        call.0 > FIRST_CALL_ID
     }
 
-    fn on_job_answer(&mut self, call: CallId, job: Job, answer: &ApiAnswer) -> Result<(), String> {
-        let (now, seen, book) = (self.now, &mut self.seen, &mut self.archivist.books[job.book]);
-        match (&job.request, answer) {
-            (ApiRequest::AppendEvent(event), ApiAnswer::Event(_)) => book.has_event(&event.client_msg_no),
+    fn on_job_response(&mut self, call: CallId, job: Job, response: &ApiResponse) -> Result<(), String> {
+        let (now, coverage, model) = (self.now, &mut self.coverage, &mut self.retention.models[job.channel]);
+        match (&job.request, response) {
+            (ApiRequest::AppendEvent(event), ApiResponse::Event(_)) => model.on_event_stored(&event.client_msg_no),
             (ApiRequest::AppendEvent(_), _) => {}
-            (request, ApiAnswer::Refused(Refusal::Invalid(why))) => return Err(format!("{request:?}: {why}")),
-            (ApiRequest::Send(send), ApiAnswer::Sent(sent)) if sent.seq > 0 => {
-                book.acked(seen, &send.client_msg_no, sent, now, self.sc.retention.delay.0)?;
+            (request, ApiResponse::Refused(Refusal::Invalid(reason))) => return Err(format!("{request:?}: {reason}")),
+            (ApiRequest::Send(send), ApiResponse::Sent(sent)) if sent.seq > 0 => {
+                model.on_acked(coverage, &send.client_msg_no, sent, now, self.scenario.retention.delay.0)?;
             }
-            (request, ApiAnswer::Messages(page)) => book.read(seen, request, page, job.began)?,
-            (_, ApiAnswer::Done) => book.has_rule = true,
-            (_, ApiAnswer::Retention(answer)) => match &**answer {
-                RetentionAnswer::Delete(done) if done.is_done() => book.done(&done.selection, job.began, now)?,
-                RetentionAnswer::Delete(next) => {
-                    self.try_job(Job { request: retention(RetentionRequest::Delete(next.clone())), ..job });
+            (request, ApiResponse::Messages(page)) => model.check_read(coverage, request, page, job.started_at)?,
+            (_, ApiResponse::Done) => model.has_rule = true,
+            (_, ApiResponse::Retention(response)) => match &**response {
+                RetentionResponse::Delete(done) if done.is_done() => {
+                    model.on_delete_done(&done.selection, job.started_at, now)?
+                }
+                RetentionResponse::Delete(next) => {
+                    self.start_job(Job { request: retention_request(RetentionRequest::Delete(next.clone())), ..job });
                 }
                 other => return Err(format!("a deletion was answered {other:?}")),
             },
-            _ => _ = self.archivist.jobs.insert(call.0, Job { again_at: now + 200 * MS, ..job }),
+            _ => _ = self.retention.jobs.insert(call.0, Job { retry_at: now + 200 * MS, ..job }),
         }
         Ok(())
     }

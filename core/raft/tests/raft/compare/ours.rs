@@ -1,6 +1,6 @@
-//! `GroupCore` as a [`System`]: instant disks, a clock for each node.
+//! `RaftGroup` as a [`System`]: instant disks, a clock for each node.
 
-use super::world::{Fate, Packet, System, View};
+use super::world::{NodeState, Packet, ProposalOutcome, System};
 use bytes::Bytes;
 use core::time::Duration;
 use std::sync::Arc;
@@ -9,11 +9,13 @@ use wukong_base::mutants::RaftMutant;
 use wukong_base::time::Instant;
 use wukong_raft::Log;
 use wukong_raft::config::{Config, Replica};
-use wukong_raft::group::{Alarm, Bounds, GroupConfig, GroupCore, Input, Mode, Op, Outcome, Output, Stored, Timing};
+use wukong_raft::group::{
+    Alarm, Bounds, GroupConfig, Input, Mode, Op, Outcome, Output, RaftGroup, StoredState, Timing,
+};
 use wukong_raft::message::{Body, Entry, Envelope, Item, Message};
 
-const T_MIN: Duration = Duration::from_secs(1_000);
-const BEAT: Duration = Duration::from_millis(1);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(1_000);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(1);
 
 fn replica(n: usize) -> Replica {
     Replica { node: NodeId(n as u16), store: StoreId(n as u128) }
@@ -34,34 +36,34 @@ fn payload(entry: &Entry) -> u32 {
 struct Disk {
     epoch: Epoch,
     voted_for: Option<Replica>,
-    marks: Vec<(Epoch, u64)>,
+    markers: Vec<(Epoch, u64)>,
     entries: Vec<Entry>,
     hw: u64,
 }
 
 impl Disk {
-    fn stored(&self, members: &Arc<Config>) -> Stored {
-        Stored {
+    fn stored_state(&self, members: &Arc<Config>) -> StoredState {
+        StoredState {
             epoch: self.epoch,
             voted_for: self.voted_for,
-            log: Log::recovered(Position::default(), self.marks.clone(), self.entries.len() as u64),
+            log: Log::recover(Position::default(), self.markers.clone(), self.entries.len() as u64),
             hw: self.hw,
             distributed: 0,
             tail: Vec::new(),
             configs: vec![(0, Arc::clone(members))],
             snapshot: None,
-            damaged: false,
+            corrupt: false,
         }
     }
 
     /// Returns how many entries were cut.
     fn write(&mut self, op: Op) -> usize {
         match op {
-            Op::Hard { epoch, voted_for } => (self.epoch, self.voted_for) = (epoch, voted_for),
+            Op::HardState { epoch, voted_for } => (self.epoch, self.voted_for) = (epoch, voted_for),
             Op::Append(items) => {
                 for item in items {
                     match item {
-                        Item::Mark { epoch, at } => self.marks.push((epoch, at)),
+                        Item::EpochMarker { epoch, at } => self.markers.push((epoch, at)),
                         Item::Entry(e) => {
                             assert_eq!(e.index, self.entries.len() as u64 + 1, "entries follow each other on disk");
                             self.entries.push(e);
@@ -71,13 +73,13 @@ impl Disk {
             }
             Op::Truncate(Position { epoch, index }) => {
                 assert!(index >= self.hw, "committed entries were cut");
-                let before = self.entries.len();
+                let len_before = self.entries.len();
                 self.entries.truncate(index as usize);
-                self.marks.retain(|(e, _)| *e <= epoch);
-                return before - self.entries.len();
+                self.markers.retain(|(e, _)| *e <= epoch);
+                return len_before - self.entries.len();
             }
-            Op::Hint { hw } => self.hw = hw,
-            Op::Rebase { .. } | Op::Compact { .. } => unreachable!("there are no snapshots here"),
+            Op::CommitHint { hw } => self.hw = hw,
+            Op::ApplySnapshot { .. } | Op::Compact { .. } => unreachable!("there are no snapshots here"),
         }
         0
     }
@@ -85,25 +87,31 @@ impl Disk {
 
 struct Node {
     config: GroupConfig,
-    group: GroupCore,
+    group: RaftGroup,
     disk: Disk,
     now: Instant,
 }
 
-pub struct Ours {
+pub struct OurRaft {
     nodes: Vec<Node>,
     members: Arc<Config>,
     sent: Vec<Packet<Envelope>>,
     /// Where each was proposed, and what became of it.
-    proposals: Vec<(usize, Fate)>,
+    proposals: Vec<(usize, ProposalOutcome)>,
     truncated: usize,
 }
 
-impl Ours {
+impl OurRaft {
     pub fn new(nodes: usize, mutant: Option<RaftMutant>) -> Self {
-        let members = Arc::new(Config::of((0..nodes).map(replica).collect()));
-        let timing =
-            Timing { t_min: T_MIN, beat_every: BEAT, retry: BEAT, retry_max: BEAT, hw_news: BEAT, ..Timing::default() };
+        let members = Arc::new(Config::with_voters((0..nodes).map(replica).collect()));
+        let timing = Timing {
+            election_timeout: ELECTION_TIMEOUT,
+            heartbeat_interval: HEARTBEAT_INTERVAL,
+            retry: HEARTBEAT_INTERVAL,
+            retry_max: HEARTBEAT_INTERVAL,
+            hw_update_delay: HEARTBEAT_INTERVAL,
+            ..Timing::default()
+        };
         let node = |n| {
             let config = GroupConfig {
                 me: replica(n),
@@ -117,7 +125,7 @@ impl Ours {
                 mutant,
             };
             let (disk, now) = (Disk::default(), Instant(0));
-            Node { group: GroupCore::new(config.clone(), disk.stored(&members), now), config, disk, now }
+            Node { group: RaftGroup::new(config.clone(), disk.stored_state(&members), now), config, disk, now }
         };
         let nodes = (0..nodes).map(node).collect();
         Self { nodes, members: Arc::clone(&members), sent: Vec::new(), proposals: Vec::new(), truncated: 0 }
@@ -137,8 +145,8 @@ impl Ours {
             // A leader that resigns names a successor, who campaigns: raft-rs has no such message. It is lost.
             Output::Send(Envelope { message: Message::EndEpoch { .. }, .. }) => {}
             Output::Send(m) => {
-                let replicates = matches!(m.message, Message::Items { .. } | Message::Diverged { .. });
-                self.sent.push(Packet { from: n, to: index(m.to), message: m, replicates });
+                let is_replication = matches!(m.message, Message::Items { .. } | Message::Diverged { .. });
+                self.sent.push(Packet { from: n, to: index(m.to), message: m, is_replication });
             }
             Output::Persist { token, ops } => {
                 self.truncated += ops.into_iter().map(|op| node.disk.write(op)).sum::<usize>();
@@ -151,25 +159,25 @@ impl Ours {
             // As raft-rs, which stores its commit index with each write.
             Output::Committed { hw } => node.disk.hw = hw,
             Output::Outcome { ctx, outcome } => {
-                let fate = match outcome {
+                let result = match outcome {
                     Outcome::Committed { first, last, epoch } => {
                         let e = &node.disk.entries[first as usize - 1];
                         assert_eq!((first, epoch, u64::from(payload(e))), (last, e.epoch, ctx), "another entry");
-                        Fate::Committed
+                        ProposalOutcome::Committed
                     }
-                    Outcome::Unknown => Fate::Unknown,
+                    Outcome::Unknown => ProposalOutcome::Unknown,
                     Outcome::Refused { .. } => panic!("a leader refused {ctx}: {outcome:?}"),
                 };
                 let proposal = &mut self.proposals[ctx as usize];
-                assert_eq!(*proposal, (n, Fate::Open), "a second outcome: {outcome:?}");
-                proposal.1 = fate;
+                assert_eq!(*proposal, (n, ProposalOutcome::Pending), "a second outcome: {outcome:?}");
+                proposal.1 = result;
             }
             Output::Alarm(
                 alarm @ (Alarm::TwoLeaders
                 | Alarm::TruncateBelowCommit
-                | Alarm::ForeignTail
-                | Alarm::LostAck
-                | Alarm::BadItems),
+                | Alarm::FollowerAhead
+                | Alarm::AckedEntriesLost
+                | Alarm::InvalidItems),
             ) => {
                 panic!("node {n}: {alarm:?}");
             }
@@ -179,15 +187,15 @@ impl Ours {
     }
 }
 
-impl System for Ours {
+impl System for OurRaft {
     type Message = Envelope;
 
     fn restart(&mut self, n: usize) {
         let node = &mut self.nodes[n];
         node.config.incarnation.0 += 1;
-        node.group = GroupCore::new(node.config.clone(), node.disk.stored(&self.members), node.now);
-        for (_, fate) in self.proposals.iter_mut().filter(|p| **p == (n, Fate::Open)) {
-            *fate = Fate::Unknown;
+        node.group = RaftGroup::new(node.config.clone(), node.disk.stored_state(&self.members), node.now);
+        for (_, result) in self.proposals.iter_mut().filter(|p| **p == (n, ProposalOutcome::Pending)) {
+            *result = ProposalOutcome::Unknown;
         }
     }
 
@@ -195,60 +203,60 @@ impl System for Ours {
         self.step(to, Input::Message(message));
     }
 
-    fn sent(&mut self) -> Vec<Packet<Envelope>> {
+    fn take_sent(&mut self) -> Vec<Packet<Envelope>> {
         core::mem::take(&mut self.sent)
     }
 
     fn propose(&mut self, n: usize, payload: u32) {
-        self.proposals.push((n, Fate::Open));
+        self.proposals.push((n, ProposalOutcome::Pending));
         let batch = [Bytes::copy_from_slice(&payload.to_le_bytes())].into_iter().collect();
         self.step(n, Input::Propose { ctx: u64::from(payload), batch });
     }
 
     fn campaign(&mut self, n: usize) {
         let node = &mut self.nodes[n];
-        node.now = node.now + T_MIN * 2;
-        self.step(n, Input::Time);
+        node.now = node.now + ELECTION_TIMEOUT * 2;
+        self.step(n, Input::Tick);
     }
 
-    fn stride(&mut self, n: usize) {
+    fn advance_time(&mut self, n: usize) {
         let node = &mut self.nodes[n];
-        node.now = node.now + T_MIN / 2;
+        node.now = node.now + ELECTION_TIMEOUT / 2;
         if node.group.is_leader() {
-            self.step(n, Input::Time);
+            self.step(n, Input::Tick);
         }
     }
 
-    fn beat(&mut self) {
+    fn send_heartbeats(&mut self) {
         for n in 0..self.nodes.len() {
             if self.nodes[n].group.is_leader() {
-                self.nodes[n].now = self.nodes[n].now + BEAT;
-                self.step(n, Input::Time);
+                self.nodes[n].now = self.nodes[n].now + HEARTBEAT_INTERVAL;
+                self.step(n, Input::Tick);
             }
         }
     }
 
-    fn leads(&self, n: usize) -> bool {
+    fn is_leader(&self, n: usize) -> bool {
         self.nodes[n].group.is_leader()
     }
 
     /// Judged by raft-rs alone.
-    fn loyal_in_vain(&self, _: usize) -> bool {
+    fn has_stale_leader_lease(&self, _: usize) -> bool {
         false
     }
 
-    fn view(&self, n: usize) -> View {
+    fn state(&self, n: usize) -> NodeState {
         let node = &self.nodes[n];
         assert_eq!(node.group.log().end().index, node.disk.entries.len() as u64, "all is written");
-        View {
-            leads: self.leads(n),
+        NodeState {
+            is_leader: self.is_leader(n),
             leader: node.group.leader().map(index),
             log: node.disk.entries.iter().map(payload).collect(),
             committed: node.group.hw() as usize,
         }
     }
 
-    fn fates(&self) -> Vec<Fate> {
+    fn outcomes(&self) -> Vec<ProposalOutcome> {
         self.proposals.iter().map(|p| p.1).collect()
     }
 

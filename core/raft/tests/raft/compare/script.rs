@@ -23,17 +23,17 @@ impl Rng {
 
 /// Some of the nodes, one bit each.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Nodes(pub u8);
+pub struct NodeSet(pub u8);
 
-impl Nodes {
-    pub const fn has(self, n: usize) -> bool {
+impl NodeSet {
+    pub const fn contains(self, n: usize) -> bool {
         self.0 & (1 << n) != 0
     }
 }
 
-impl core::fmt::Debug for Nodes {
+impl core::fmt::Debug for NodeSet {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.debug_set().entries((0..8).filter(|n| self.has(*n))).finish()
+        f.debug_set().entries((0..8).filter(|n| self.contains(*n))).finish()
     }
 }
 
@@ -41,24 +41,24 @@ impl core::fmt::Debug for Nodes {
 #[derive(Clone, Debug)]
 pub struct Round {
     /// Whom each node reaches. Stays so for the whole round.
-    pub reach: Vec<Nodes>,
+    pub reachable: Vec<NodeSet>,
     /// No entries get through to them.
-    pub starved: Nodes,
+    pub replication_blocked: NodeSet,
     /// Loses everything but its disk.
     pub restart: Option<usize>,
     /// Proposals at each node that leads, before anyone misses it.
-    pub early: usize,
+    pub early_proposals: usize,
     /// Nodes for which time passes: three times what a lease or a quorum check lasts.
-    pub waits: Nodes,
+    pub ticking: NodeSet,
     /// The one node whose election timeout runs out.
     pub campaigner: Option<usize>,
     /// Proposals at each node that leads then.
-    pub late: usize,
+    pub late_proposals: usize,
 }
 
 impl Round {
-    pub fn both_ways(&self, a: usize, b: usize) -> bool {
-        self.reach[a].has(b) && self.reach[b].has(a)
+    pub fn is_connected(&self, a: usize, b: usize) -> bool {
+        self.reachable[a].contains(b) && self.reachable[b].contains(a)
     }
 }
 
@@ -72,70 +72,71 @@ impl Script {
     pub fn new(seed: u64) -> Self {
         let mut rng = Rng(seed);
         let nodes = if rng.percent(50) { 3 } else { 5 };
-        let all = Nodes((1 << nodes) - 1);
-        let mut last = rng.below(nodes);
-        let mut rounds: Vec<Round> = (0..4 + rng.below(8)).map(|_| round(&mut rng, nodes, &mut last)).collect();
+        let all = NodeSet((1 << nodes) - 1);
+        let mut last_campaigner = rng.below(nodes);
+        let mut rounds: Vec<Round> =
+            (0..4 + rng.below(8)).map(|_| generate_round(&mut rng, nodes, &mut last_campaigner)).collect();
         // At last everybody hears everybody, and what diverged has to be repaired.
         rounds.push(Round {
-            reach: vec![all; nodes],
-            starved: Nodes(0),
+            reachable: vec![all; nodes],
+            replication_blocked: NodeSet(0),
             restart: None,
-            early: rng.below(3),
-            waits: all,
+            early_proposals: rng.below(3),
+            ticking: all,
             campaigner: Some(rng.below(nodes)),
-            late: 1,
+            late_proposals: 1,
         });
         Self { nodes, rounds }
     }
 }
 
 /// `last` is who campaigned last: it may lead, which is why it is the one to be cut off rather often.
-fn round(rng: &mut Rng, nodes: usize, last: &mut usize) -> Round {
+fn generate_round(rng: &mut Rng, nodes: usize, last_campaigner: &mut usize) -> Round {
     let all = (1 << nodes) - 1;
-    let waits = match rng.below(10) {
+    let ticking = match rng.below(10) {
         0..6 => all,
         6..9 => rng.below(1 << nodes) as u8,
         _ => 0,
     };
     Round {
-        reach: reach(rng, nodes, *last),
-        starved: Nodes(if rng.percent(20) { rng.below(1 << nodes) as u8 } else { 0 }),
+        reachable: generate_reachability(rng, nodes, *last_campaigner),
+        replication_blocked: NodeSet(if rng.percent(20) { rng.below(1 << nodes) as u8 } else { 0 }),
         restart: rng.percent(25).then(|| rng.below(nodes)),
-        early: rng.below(5),
-        waits: Nodes(waits),
+        early_proposals: rng.below(5),
+        ticking: NodeSet(ticking),
         campaigner: rng.percent(80).then(|| {
-            *last = rng.below(nodes);
-            *last
+            *last_campaigner = rng.below(nodes);
+            *last_campaigner
         }),
-        late: rng.below(5),
+        late_proposals: rng.below(5),
     }
 }
 
-fn reach(rng: &mut Rng, nodes: usize, last: usize) -> Vec<Nodes> {
+fn generate_reachability(rng: &mut Rng, nodes: usize, last_campaigner: usize) -> Vec<NodeSet> {
     let all = (1_u8 << nodes) - 1;
-    let mut reach = vec![all; nodes];
+    let mut reachable = vec![all; nodes];
     let kind = rng.below(10);
     let group = match kind {
         0..2 | 9 => 0,
-        2..5 => 1 << last | if nodes > 3 { 1 << rng.below(nodes) } else { 0 },
+        2..5 => 1 << last_campaigner | if nodes > 3 { 1 << rng.below(nodes) } else { 0 },
         _ => rng.below(1 << nodes) as u8,
     };
-    for (n, to) in reach.iter_mut().enumerate() {
+    for (n, to) in reachable.iter_mut().enumerate() {
         *to &= if group & (1 << n) != 0 { group } else { all & !group };
     }
     // Single directions on top.
-    let holes = match kind {
+    let link_loss_percent = match kind {
         8 => 15,
         9 => 25,
         _ if rng.percent(20) => 10,
         _ => 0,
     };
-    for to in &mut reach {
+    for to in &mut reachable {
         for n in 0..nodes {
-            if rng.percent(holes) {
+            if rng.percent(link_loss_percent) {
                 *to &= !(1 << n);
             }
         }
     }
-    reach.into_iter().map(Nodes).collect()
+    reachable.into_iter().map(NodeSet).collect()
 }

@@ -8,13 +8,13 @@ use super::script::{Rng, Round, Script};
 use std::collections::VecDeque;
 
 /// Campaigns in a round. The first may only teach the campaigner a newer term.
-const ATTEMPTS: usize = 3;
+const CAMPAIGN_ATTEMPTS: usize = 3;
 /// Enough for a follower to be asked, repaired, and told what is committed.
-const BEATS: usize = 4;
+const HEARTBEATS: usize = 4;
 /// Three leases: one that was just renewed runs out, and two quorum checks find nobody.
-const STRIDES: usize = 6;
+const TIME_STEPS: usize = 6;
 /// Messages until a round is given up.
-const PATIENCE: usize = 5_000;
+const MESSAGES_MAX: usize = 5_000;
 
 #[derive(Debug)]
 pub struct Packet<M> {
@@ -22,13 +22,13 @@ pub struct Packet<M> {
     pub to: usize,
     pub message: M,
     /// From a leader, about a follower's log.
-    pub replicates: bool,
+    pub is_replication: bool,
 }
 
 /// What the node where it was proposed says of a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
-    Open,
+pub enum ProposalOutcome {
+    Pending,
     Committed,
     /// That node stopped leading before it was committed.
     Unknown,
@@ -36,8 +36,8 @@ pub enum Fate {
 
 /// What is compared of a node once nothing is under way.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct View {
-    pub leads: bool,
+pub struct NodeState {
+    pub is_leader: bool,
     /// Whom it takes for the leader, if it is in touch with one. What the others last heard depends on who tells deposed
     /// leaders' followers of newer terms: our answer to a stale request does, that of raft-rs does not.
     pub leader: Option<usize>,
@@ -53,172 +53,172 @@ pub trait System {
     fn restart(&mut self, node: usize);
     fn receive(&mut self, to: usize, message: Self::Message);
     /// What was sent since this was asked last.
-    fn sent(&mut self) -> Vec<Packet<Self::Message>>;
+    fn take_sent(&mut self) -> Vec<Packet<Self::Message>>;
     fn propose(&mut self, node: usize, payload: u32);
     /// Its election timeout runs out; a leader has none.
     fn campaign(&mut self, node: usize);
     /// Half of what a lease lasts passes for `node`. Nobody's election timeout runs out.
-    fn stride(&mut self, node: usize);
+    fn advance_time(&mut self, node: usize);
     /// All leaders send a beat; no time to speak of passes.
-    fn beat(&mut self);
-    fn leads(&self, node: usize) -> bool;
+    fn send_heartbeats(&mut self);
+    fn is_leader(&self, node: usize) -> bool;
     /// Whether it would help nobody into office for the sake of a leader that does not lead any more.
-    fn loyal_in_vain(&self, node: usize) -> bool;
-    fn view(&self, node: usize) -> View;
+    fn has_stale_leader_lease(&self, node: usize) -> bool;
+    fn state(&self, node: usize) -> NodeState;
     /// Of all proposals, in order.
-    fn fates(&self) -> Vec<Fate>;
+    fn outcomes(&self) -> Vec<ProposalOutcome>;
     /// Proposed entries that were cut from some log.
     fn truncated(&self) -> usize;
 }
 
 /// What is compared after a round.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct After {
-    pub nodes: Vec<View>,
-    pub fates: Vec<Fate>,
+pub struct RoundResult {
+    pub nodes: Vec<NodeState>,
+    pub outcomes: Vec<ProposalOutcome>,
 }
 
 #[derive(Debug)]
 pub struct Trace {
-    pub rounds: Vec<After>,
+    pub rounds: Vec<RoundResult>,
     pub truncated: usize,
     /// Someone in touch with a campaigner was loyal in vain: then it depends on who told it of the newer term.
-    pub vain_loyalty: bool,
+    pub stale_lease: bool,
     /// A node that restarted heard what is committed before its log was confirmed anew. Raft-rs goes by what the leader remembers
     /// of the node, ours by what the node had confirmed in its life.
-    pub hearsay: bool,
+    pub unconfirmed_commit: bool,
 }
 
 /// Messages went on and on.
 #[derive(Debug)]
-pub struct Restless;
+pub struct NeverIdle;
 
 struct World<S: System> {
     system: S,
     queue: VecDeque<Packet<S::Message>>,
-    order: Order,
+    order: DeliveryOrder,
     proposed: u32,
-    vain_loyalty: bool,
-    hearsay: bool,
+    stale_lease: bool,
+    unconfirmed_commit: bool,
     /// Restarted, and its log not confirmed by a leader since.
-    forgetful: Vec<bool>,
+    unconfirmed: Vec<bool>,
     nodes: usize,
 }
 
 /// When messages arrive, apart from the order on one link.
 #[derive(Clone, Debug)]
-pub enum Order {
+pub enum DeliveryOrder {
     /// First in, first out.
-    AsSent,
+    Fifo,
     /// The links differ in speed.
-    Mixed(Rng),
+    RandomLinks(Rng),
     /// And beats come at any time, as clocks would have it.
-    Loose(Rng),
+    RandomLinksAndHeartbeats(Rng),
 }
 
-pub fn play<S: System>(system: S, script: &Script, order: Order) -> Result<Trace, Restless> {
+pub fn run_script<S: System>(system: S, script: &Script, order: DeliveryOrder) -> Result<Trace, NeverIdle> {
     let nodes = script.nodes;
     let mut world = World {
         system,
         queue: VecDeque::new(),
         order,
         proposed: 0,
-        vain_loyalty: false,
-        hearsay: false,
-        forgetful: vec![false; nodes],
+        stale_lease: false,
+        unconfirmed_commit: false,
+        unconfirmed: vec![false; nodes],
         nodes,
     };
     let mut rounds = Vec::new();
     for round in &script.rounds {
-        let before: Vec<usize> = (0..nodes).map(|n| world.system.view(n).committed).collect();
-        world.round(round)?;
-        let views = (0..nodes).map(|n| world.view(round, n)).collect::<Vec<_>>();
+        let committed_before: Vec<usize> = (0..nodes).map(|n| world.system.state(n).committed).collect();
+        world.run_round(round)?;
+        let states = (0..nodes).map(|n| world.state(round, n)).collect::<Vec<_>>();
         for n in 0..nodes {
-            world.forgetful[n] &= !world.in_touch(round, n) || round.starved.has(n);
-            world.hearsay |= world.forgetful[n] && views[n].committed > before[n];
+            world.unconfirmed[n] &= !world.is_connected_to_leader(round, n) || round.replication_blocked.contains(n);
+            world.unconfirmed_commit |= world.unconfirmed[n] && states[n].committed > committed_before[n];
         }
-        rounds.push(After { nodes: views, fates: world.system.fates() });
+        rounds.push(RoundResult { nodes: states, outcomes: world.system.outcomes() });
     }
-    let World { system, vain_loyalty, hearsay, .. } = world;
-    Ok(Trace { rounds, truncated: system.truncated(), vain_loyalty, hearsay })
+    let World { system, stale_lease, unconfirmed_commit, .. } = world;
+    Ok(Trace { rounds, truncated: system.truncated(), stale_lease, unconfirmed_commit })
 }
 
 impl<S: System> World<S> {
-    fn round(&mut self, round: &Round) -> Result<(), Restless> {
-        if let Some(n) = round.restart {
+    fn run_round(&mut self, run_round: &Round) -> Result<(), NeverIdle> {
+        if let Some(n) = run_round.restart {
             self.system.restart(n);
-            self.forgetful[n] = true;
+            self.unconfirmed[n] = true;
         }
-        self.propose(round, round.early)?;
-        for _ in 0..STRIDES {
-            for n in (0..self.nodes).filter(|n| round.waits.has(*n)) {
-                self.system.stride(n);
+        self.propose(run_round, run_round.early_proposals)?;
+        for _ in 0..TIME_STEPS {
+            for n in (0..self.nodes).filter(|n| run_round.ticking.contains(*n)) {
+                self.system.advance_time(n);
             }
-            self.settle(round)?;
+            self.run_until_idle(run_round)?;
         }
-        if let Some(n) = round.campaigner {
-            let in_touch = |m: &usize| *m != n && round.both_ways(n, *m);
-            self.vain_loyalty |= (0..self.nodes).filter(in_touch).any(|m| self.system.loyal_in_vain(m));
-            for _ in 0..ATTEMPTS {
-                if !self.system.leads(n) {
+        if let Some(n) = run_round.campaigner {
+            let is_neighbor = |m: &usize| *m != n && run_round.is_connected(n, *m);
+            self.stale_lease |= (0..self.nodes).filter(is_neighbor).any(|m| self.system.has_stale_leader_lease(m));
+            for _ in 0..CAMPAIGN_ATTEMPTS {
+                if !self.system.is_leader(n) {
                     self.system.campaign(n);
-                    self.settle(round)?;
+                    self.run_until_idle(run_round)?;
                 }
             }
         }
-        self.beats(round)?;
-        self.propose(round, round.late)
+        self.run_heartbeats(run_round)?;
+        self.propose(run_round, run_round.late_proposals)
     }
 
-    fn view(&self, round: &Round, n: usize) -> View {
-        let mut view = self.system.view(n);
-        if !self.in_touch(round, n) {
-            view.leader = None;
+    fn state(&self, round: &Round, n: usize) -> NodeState {
+        let mut state = self.system.state(n);
+        if !self.is_connected_to_leader(round, n) {
+            state.leader = None;
         }
-        view
+        state
     }
 
     /// Whether it and someone who leads hear each other.
-    fn in_touch(&self, round: &Round, n: usize) -> bool {
-        (0..self.nodes).any(|l| self.system.leads(l) && round.both_ways(n, l))
+    fn is_connected_to_leader(&self, round: &Round, n: usize) -> bool {
+        (0..self.nodes).any(|l| self.system.is_leader(l) && round.is_connected(n, l))
     }
 
-    fn propose(&mut self, round: &Round, count: usize) -> Result<(), Restless> {
+    fn propose(&mut self, round: &Round, count: usize) -> Result<(), NeverIdle> {
         for n in 0..self.nodes {
-            if self.system.leads(n) {
+            if self.system.is_leader(n) {
                 for _ in 0..count {
                     self.system.propose(n, self.proposed);
                     self.proposed += 1;
                 }
             }
         }
-        self.settle(round)?;
-        self.beats(round)
+        self.run_until_idle(round)?;
+        self.run_heartbeats(round)
     }
 
-    fn beats(&mut self, round: &Round) -> Result<(), Restless> {
-        for _ in 0..BEATS {
-            self.system.beat();
-            self.settle(round)?;
+    fn run_heartbeats(&mut self, round: &Round) -> Result<(), NeverIdle> {
+        for _ in 0..HEARTBEATS {
+            self.system.send_heartbeats();
+            self.run_until_idle(round)?;
         }
         Ok(())
     }
 
     /// Delivers until nothing is under way.
-    fn settle(&mut self, round: &Round) -> Result<(), Restless> {
-        let reaches = |from: usize, to: usize| from == to || round.reach[from].has(to);
-        let mut beats = BEATS;
-        for _ in 0..PATIENCE {
-            if let Order::Loose(rng) = &mut self.order
-                && beats > 0
+    fn run_until_idle(&mut self, round: &Round) -> Result<(), NeverIdle> {
+        let reaches = |from: usize, to: usize| from == to || round.reachable[from].contains(to);
+        let mut heartbeats_left = HEARTBEATS;
+        for _ in 0..MESSAGES_MAX {
+            if let DeliveryOrder::RandomLinksAndHeartbeats(rng) = &mut self.order
+                && heartbeats_left > 0
                 && rng.below(4) == 0
             {
-                beats -= 1;
-                self.system.beat();
+                heartbeats_left -= 1;
+                self.system.send_heartbeats();
             }
-            for packet in self.system.sent() {
+            for packet in self.system.take_sent() {
                 let (from, to) = (packet.from, packet.to);
-                let arrives = !packet.replicates || (reaches(to, from) && !round.starved.has(to));
+                let arrives = !packet.is_replication || (reaches(to, from) && !round.replication_blocked.contains(to));
                 if reaches(from, to) && arrives {
                     self.queue.push_back(packet);
                 }
@@ -226,17 +226,17 @@ impl<S: System> World<S> {
             let Some(packet) = self.next() else { return Ok(()) };
             self.system.receive(packet.to, packet.message);
         }
-        Err(Restless)
+        Err(NeverIdle)
     }
 
     fn next(&mut self) -> Option<Packet<S::Message>> {
         let mut at = 0;
-        if let Order::Mixed(rng) | Order::Loose(rng) = &mut self.order
+        if let DeliveryOrder::RandomLinks(rng) | DeliveryOrder::RandomLinksAndHeartbeats(rng) = &mut self.order
             && self.queue.len() > 1
         {
-            let any = rng.below(self.queue.len());
+            let random_index = rng.below(self.queue.len());
             let link = |p: &Packet<S::Message>| (p.from, p.to);
-            let chosen = link(&self.queue[any]);
+            let chosen = link(&self.queue[random_index]);
             at = self.queue.iter().position(|p| link(p) == chosen)?;
         }
         self.queue.remove(at)

@@ -1,6 +1,6 @@
 //! Invariants that hold after every step, whatever the script does.
 
-use super::names::{at, name};
+use super::names::{format_position, name};
 use super::print;
 use super::world::Node;
 use std::collections::BTreeMap;
@@ -12,10 +12,10 @@ use wukong_raft::message::{Body, Envelope, Item, Message};
 
 /// What is known of the whole group.
 #[derive(Debug, Default)]
-pub struct Check {
+pub struct Invariants {
     pub violations: Vec<String>,
     /// Alarms that the script provokes.
-    pub allowed: Vec<String>,
+    pub allowed_alarms: Vec<String>,
     pub alarms: Vec<String>,
     pub outcomes: BTreeMap<String, String>,
     pub reads: BTreeMap<String, Option<u64>>,
@@ -23,73 +23,73 @@ pub struct Check {
     pub hw: u64,
     leaders: BTreeMap<u64, (Replica, u64)>,
     items: BTreeMap<Position, Body>,
-    marks: BTreeMap<u64, u64>,
+    markers: BTreeMap<u64, u64>,
     committed: BTreeMap<u64, Epoch>,
-    started: BTreeMap<Replica, u64>,
+    last_hw: BTreeMap<Replica, u64>,
     resolved: BTreeMap<u64, ()>,
     /// What each proposal holds.
     proposals: BTreeMap<u64, Vec<String>>,
     /// What was committed when a read began.
-    asked: BTreeMap<u64, u64>,
+    hw_at_read_start: BTreeMap<u64, u64>,
 }
 
-impl Check {
+impl Invariants {
     fn fail(&mut self, text: String) {
         self.violations.push(text);
     }
 
-    pub fn started(&mut self, r: Replica) {
-        self.started.insert(r, 0);
+    pub fn on_start(&mut self, r: Replica) {
+        self.last_hw.insert(r, 0);
     }
 
-    pub fn proposed(&mut self, ctx: u64, batch: Vec<String>) {
+    pub fn on_propose(&mut self, ctx: u64, batch: Vec<String>) {
         self.proposals.insert(ctx, batch);
     }
 
-    pub fn asked(&mut self, ctx: u64) {
-        self.asked.insert(ctx, self.hw);
+    pub fn on_read_request(&mut self, ctx: u64) {
+        self.hw_at_read_start.insert(ctx, self.hw);
     }
 
-    pub fn leads(&mut self, r: Replica, incarnation: u64, epoch: u64) {
-        let (first, life) = *self.leaders.entry(epoch).or_insert((r, incarnation));
-        if (first, life) != (r, incarnation) {
+    pub fn on_leader(&mut self, r: Replica, incarnation: u64, epoch: u64) {
+        let (first, first_incarnation) = *self.leaders.entry(epoch).or_insert((r, incarnation));
+        if (first, first_incarnation) != (r, incarnation) {
             self.fail(format!(
-                "epoch {epoch} is led by {} (process {life}) and {} (process {incarnation})",
+                "epoch {epoch} is led by {} (process {first_incarnation}) and {} (process {incarnation})",
                 name(first),
                 name(r)
             ));
         }
     }
 
-    pub fn written(&mut self, r: Replica, op: &Op) {
+    pub fn on_write(&mut self, r: Replica, op: &Op) {
         let Op::Append(items) = op else { return };
         for item in items {
             match item {
-                Item::Mark { epoch, at } => {
-                    let first = *self.marks.entry(epoch.0).or_insert(*at);
+                Item::EpochMarker { epoch, at } => {
+                    let first = *self.markers.entry(epoch.0).or_insert(*at);
                     if first != *at {
                         self.fail(format!("{} writes mark {} at {at}, elsewhere it is at {first}", name(r), epoch.0));
                     }
                 }
-                Item::Entry(e) => self.known(r, Position { epoch: e.epoch, index: e.index }, &e.body),
+                Item::Entry(e) => self.check_entry(r, Position { epoch: e.epoch, index: e.index }, &e.body),
             }
         }
     }
 
-    pub fn known(&mut self, r: Replica, p: Position, body: &Body) {
+    pub fn check_entry(&mut self, r: Replica, p: Position, body: &Body) {
         let first = self.items.entry(p).or_insert_with(|| body.clone());
         if first != body {
             let (a, b) = (print::body(first), print::body(body));
-            self.fail(format!("{} has {b} at {}, elsewhere it is {a}", name(r), at(p)));
+            self.fail(format!("{} has {b} at {}, elsewhere it is {a}", name(r), format_position(p)));
         }
     }
 
     /// Promises are durable before anything of their epoch leaves; nothing that is not durable is claimed.
-    pub fn sent(&mut self, node: &Node, m: &Envelope) {
-        let who = name(node.me);
+    pub fn on_send(&mut self, node: &Node, m: &Envelope) {
+        let node_name = name(node.me);
         if m.epoch > node.disk.epoch {
             self.fail(format!(
-                "{who} sends {} of epoch {} but promised {}",
+                "{node_name} sends {} of epoch {} but promised {}",
                 m.message.name(),
                 m.epoch.0,
                 node.disk.epoch.0
@@ -97,32 +97,37 @@ impl Check {
         }
         match &m.message {
             Message::VoteResp { granted: true } if node.disk.voted_for != Some(m.to) || node.disk.epoch != m.epoch => {
-                self.fail(format!("{who} votes for {} before that is durable", name(m.to)));
+                self.fail(format!("{node_name} votes for {} before that is durable", name(m.to)));
             }
             Message::VoteReq { .. } if node.disk.voted_for != Some(node.me) => {
-                self.fail(format!("{who} asks for votes before its own is durable"));
+                self.fail(format!("{node_name} asks for votes before its own is durable"));
             }
-            Message::Fetch(f) => self.claimed(node, f.durable),
-            Message::FenceResp { durable, .. } => self.claimed(node, *durable),
+            Message::Fetch(f) => self.check_durable_claim(node, f.durable),
+            Message::FenceResp { durable, .. } => self.check_durable_claim(node, *durable),
             _ => {}
         }
     }
 
-    fn claimed(&mut self, node: &Node, p: Position) {
-        let below = |d: &super::disk::Disk| d.log.is_below_base(p);
-        let holds = |d: &super::disk::Disk| d.log.consistent(p) || below(d);
-        if !holds(&node.disk) || !holds(&node.memory) {
-            self.fail(format!("{} claims {}, its disk has {}", name(node.me), at(p), print::runs(&node.disk.log)));
+    fn check_durable_claim(&mut self, node: &Node, p: Position) {
+        let is_below_base = |d: &super::disk::Disk| d.log.is_below_base(p);
+        let contains = |d: &super::disk::Disk| d.log.contains(p) || is_below_base(d);
+        if !contains(&node.disk) || !contains(&node.memory) {
+            self.fail(format!(
+                "{} claims {}, its disk has {}",
+                name(node.me),
+                format_position(p),
+                print::log_summary(&node.disk.log)
+            ));
         }
     }
 
     /// What is committed never changes, and a leader commits only what a quorum has on its disks.
-    pub fn committed(&mut self, nodes: &[Node], r: Replica, hw: u64) {
+    pub fn on_commit(&mut self, nodes: &[Node], r: Replica, hw: u64) {
         let node = nodes.iter().find(|n| n.me == r).expect("it commits");
-        let core = node.core.as_ref().expect("it commits");
+        let group = node.group.as_ref().expect("it commits");
         let log = &node.memory.log;
         if hw > log.end().index {
-            self.fail(format!("{} commits {hw} beyond its end {}", name(r), at(log.end())));
+            self.fail(format!("{} commits {hw} beyond its end {}", name(r), format_position(log.end())));
         }
         for index in 1..=hw {
             let epoch = log.epoch_of(index);
@@ -139,19 +144,20 @@ impl Check {
                 _ => {}
             }
         }
-        if core.is_leader() {
-            let p = Position { epoch: core.epoch(), index: hw };
+        if group.is_leader() {
+            let p = Position { epoch: group.epoch(), index: hw };
             // What was damaged since, or went into a snapshot, was there.
-            let gone = |d: &super::disk::Disk| d.damaged || d.log.is_below_base(p);
-            let holds = |r: Replica| nodes.iter().any(|n| n.me == r && (gone(&n.disk) || n.disk.log.consistent(p)));
-            if !core.members().quorum(holds) {
-                self.fail(format!("{} commits {} which no quorum has on disk", name(r), at(p)));
+            let is_exempt = |d: &super::disk::Disk| d.corrupt || d.log.is_below_base(p);
+            let is_on_disk =
+                |r: Replica| nodes.iter().any(|n| n.me == r && (is_exempt(&n.disk) || n.disk.log.contains(p)));
+            if !group.membership().has_quorum(is_on_disk) {
+                self.fail(format!("{} commits {} which no quorum has on disk", name(r), format_position(p)));
             }
             self.hw = self.hw.max(hw);
         }
     }
 
-    pub fn resolved(&mut self, ctx: u64, label: &str, outcome: &Outcome) {
+    pub fn on_outcome(&mut self, ctx: u64, label: &str, outcome: &Outcome) {
         if self.resolved.insert(ctx, ()).is_some() {
             self.fail(format!("{label} has two outcomes"));
         }
@@ -172,44 +178,48 @@ impl Check {
         }
     }
 
-    pub fn read(&mut self, ctx: u64, label: &str, index: Option<u64>) {
+    pub fn on_read_result(&mut self, ctx: u64, label: &str, index: Option<u64>) {
         if self.reads.insert(label.to_owned(), index).is_some() {
             self.fail(format!("{label} has two answers"));
         }
-        let asked = self.asked.get(&ctx).copied().unwrap_or(0);
-        if index.is_some_and(|i| i < asked) {
-            self.fail(format!("{label} is served at {index:?}, {asked} was committed before it was asked"));
+        let hw_at_start = self.hw_at_read_start.get(&ctx).copied().unwrap_or(0);
+        if index.is_some_and(|i| i < hw_at_start) {
+            self.fail(format!("{label} is served at {index:?}, {hw_at_start} was committed before it was asked"));
         }
     }
 
-    pub fn alarmed(&mut self, r: Replica, alarm: Alarm) {
+    pub fn on_alarm(&mut self, r: Replica, alarm: Alarm) {
         let text = format!("{alarm:?}");
-        if !self.allowed.contains(&text) {
+        if !self.allowed_alarms.contains(&text) {
             self.fail(format!("{} raises {text}", name(r)));
         }
         self.alarms.push(text);
     }
 
-    pub fn stepped(&mut self, node: &Node, now: Instant, timed: bool) {
-        let Some(core) = &node.core else { return };
-        let who = name(node.me);
-        if timed && core.deadline() <= now {
-            self.fail(format!("{who} wants to be woken at {:?}, it is {now:?}: a busy loop", core.deadline()));
+    pub fn on_step(&mut self, node: &Node, now: Instant, is_tick: bool) {
+        let Some(group) = &node.group else { return };
+        let node_name = name(node.me);
+        if is_tick && group.deadline() <= now {
+            self.fail(format!("{node_name} wants to be woken at {:?}, it is {now:?}: a busy loop", group.deadline()));
         }
-        let before = self.started.insert(node.me, core.hw()).unwrap_or(0);
-        if core.hw() < before {
-            self.fail(format!("{who} takes back its commit index, {before} to {}", core.hw()));
+        let previous_hw = self.last_hw.insert(node.me, group.hw()).unwrap_or(0);
+        if group.hw() < previous_hw {
+            self.fail(format!("{node_name} takes back its commit index, {previous_hw} to {}", group.hw()));
         }
-        if core.log() != &node.memory.log {
-            self.fail(format!("{who} has {:?} in memory and wrote {:?}", core.log(), node.memory.log));
+        if group.log() != &node.memory.log {
+            self.fail(format!("{node_name} has {:?} in memory and wrote {:?}", group.log(), node.memory.log));
         }
-        if core.epoch() != node.memory.epoch || core.voted_for() != node.memory.voted_for {
-            self.fail(format!("{who} keeps another promise than it wrote"));
+        if group.epoch() != node.memory.epoch || group.voted_for() != node.memory.voted_for {
+            self.fail(format!("{node_name} keeps another promise than it wrote"));
         }
         let current = node.memory.configs.last().expect("a group has a config");
-        let elected = core.config_index() > 0 || core.members().version == current.1.version;
-        if elected && core.config_index() != current.0 {
-            self.fail(format!("{who} has the config of {} in force, its log says {}", core.config_index(), current.0));
+        let elected = group.config_index() > 0 || group.membership().version == current.1.version;
+        if elected && group.config_index() != current.0 {
+            self.fail(format!(
+                "{node_name} has the config of {} in force, its log says {}",
+                group.config_index(),
+                current.0
+            ));
         }
     }
 }

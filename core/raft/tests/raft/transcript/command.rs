@@ -14,21 +14,21 @@
 //!   [learners=] [version=] [incarnation=]`, `handover A B`, `peer-up A B`.
 //! - `state [A]`, `log A`, and `expect ..` (see there).
 
-use super::names::{duration, name, replica, replicas};
-use super::world::{Rule, World};
+use super::names::{name, parse_duration, replica, replicas};
+use super::world::{LinkRule, World};
 use super::{expect, forge, print};
 use std::sync::Arc;
 use wukong_base::ids::{Epoch, Incarnation, Position};
 use wukong_base::replica::Assignment;
-use wukong_raft::config::{Change, Config, Replica};
+use wukong_raft::config::{ConfChange, Config, Replica};
 use wukong_raft::group::Input;
 use wukong_raft::message::{Body, Entry, Envelope, Item, Message, Snapshot};
 
 /// The words of a command.
 #[derive(Clone, Debug)]
-pub struct Words(Vec<String>);
+pub struct Args(Vec<String>);
 
-impl Words {
+impl Args {
     /// The nth word that is no `key=value`.
     pub fn get(&self, n: usize) -> Option<&str> {
         self.0.iter().filter(|w| !w.contains('=')).nth(n).map(String::as_str)
@@ -38,7 +38,7 @@ impl Words {
         self.get(n).unwrap_or_else(|| panic!("too few words: {:?}", self.0))
     }
 
-    pub fn from(&self, n: usize) -> Vec<&str> {
+    pub fn starting_at(&self, n: usize) -> Vec<&str> {
         self.0.iter().filter(|w| !w.contains('=')).skip(n).map(String::as_str).collect()
     }
 
@@ -57,85 +57,83 @@ impl Words {
 
 /// Runs one command; what it prints is in `world.out`.
 pub fn run(world: &mut World, line: &str) {
-    let words = Words(line.split_whitespace().map(str::to_owned).collect());
-    let verb = words.at(0).to_owned();
-    world.show_messages = words.has("msgs") || verb == "deliver";
+    let args = Args(line.split_whitespace().map(str::to_owned).collect());
+    let verb = args.at(0).to_owned();
+    world.show_messages = args.has("msgs") || verb == "deliver";
     match verb.as_str() {
-        "cluster" => cluster(world, &words),
-        "node" => node(world, &words),
-        "join" => replicas(words.at(1)).into_iter().for_each(|r| world.add(r)),
-        "alarms" => world.check.allowed.extend(words.from(1).into_iter().map(str::to_owned)),
+        "cluster" => cmd_cluster(world, &args),
+        "node" => cmd_node(world, &args),
+        "join" => replicas(args.at(1)).into_iter().for_each(|r| world.add(r)),
+        "alarms" => world.invariants.allowed_alarms.extend(args.starting_at(1).into_iter().map(str::to_owned)),
         "time" => {
-            world.stamp = true;
-            world.pass(duration(words.at(1)));
-            world.stamp = false;
+            world.show_timestamps = true;
+            world.advance_time(parse_duration(args.at(1)));
+            world.show_timestamps = false;
         }
-        "stabilize" => world.run(),
+        "stabilize" => world.run_until_idle(),
         // The timers of these fire now, whatever those of others say.
-        "timeout" => replicas(words.at(1)).into_iter().for_each(|r| world.time_out(r)),
-        "deliver" | "drop" | "dup" => mail(world, &verb, &words),
+        "timeout" => replicas(args.at(1)).into_iter().for_each(|r| world.fire_timer(r)),
+        "deliver" | "drop" | "dup" => cmd_messages(world, &verb, &args),
         "queue" => {
             let lines: Vec<String> = world.net.iter().map(print::envelope).collect();
-            lines.into_iter().for_each(|line| world.say(line));
+            lines.into_iter().for_each(|line| world.print_line(line));
         }
-        "cut" | "hold" | "heal" => links(world, &verb, &words),
-        "disk" => disk(world, &words),
+        "cut" | "hold" | "heal" => cmd_links(world, &verb, &args),
+        "disk" => cmd_disk(world, &args),
         "crash" => {
-            let keep = words.number("keep").unwrap_or(0) as usize;
-            replicas(words.at(1)).into_iter().for_each(|r| world.crash(r, keep));
+            let keep = args.number("keep").unwrap_or(0) as usize;
+            replicas(args.at(1)).into_iter().for_each(|r| world.crash(r, keep));
         }
         "restart" => {
-            for r in replicas(words.at(1)) {
+            for r in replicas(args.at(1)) {
                 world.crash(r, 0);
                 world.start(r);
             }
-            world.settle();
+            world.drain_io();
         }
-        "pause" | "resume" => {
-            replicas(words.at(1)).into_iter().for_each(|r| world.node_mut(r).paused = verb == "pause")
-        }
+        "pause" | "resume" => replicas(args.at(1)).into_iter().for_each(|r| world.node_mut(r).paused = verb == "pause"),
         "state" => {
-            let shown = words.get(1).map(replicas);
+            let shown = args.get(1).map(replicas);
             let nodes = world.nodes.iter().filter(|n| shown.as_ref().is_none_or(|s| s.contains(&n.me)));
             let lines: Vec<String> = nodes.map(print::state).collect();
-            lines.into_iter().for_each(|line| world.say(line));
+            lines.into_iter().for_each(|line| world.print_line(line));
         }
         "log" => {
-            for r in replicas(words.at(1)) {
+            for r in replicas(args.at(1)) {
                 let node = world.node(r);
-                let line = node.core.as_ref().map_or(format!("{} down", name(r)), |core| print::log(core, node));
-                world.say(line);
+                let line = node.group.as_ref().map_or(format!("{} down", name(r)), |group| print::log(group, node));
+                world.print_line(line);
             }
         }
-        "send" => forge::send(world, &words),
-        "expect" => expect::run(world, &words),
-        _ => request(world, &verb, &words),
+        "send" => forge::send(world, &args),
+        "expect" => expect::run(world, &args),
+        _ => cmd_request(world, &verb, &args),
     }
 }
 
-fn cluster(world: &mut World, words: &Words) {
-    let list = |key| words.key(key).map(replicas).unwrap_or_default();
+fn cmd_cluster(world: &mut World, args: &Args) {
+    let list = |key| args.key(key).map(replicas).unwrap_or_default();
     let (out, mutant) = (std::mem::take(&mut world.out), world.mutant);
-    *world = World::planted(mutant);
+    *world = World::with_mutant(mutant);
     world.out = out;
     let s = &mut world.settings;
-    s.assigned = words.key("mode") == Some("assigned");
-    s.lease = words.key("lease") == Some("on");
-    s.seed = words.number("seed").unwrap_or(1);
+    s.assigned = args.key("mode") == Some("assigned");
+    s.lease = args.key("lease") == Some("on");
+    s.seed = args.number("seed").unwrap_or(1);
     s.preferred = list("preferred");
     let bounds = &mut s.bounds;
     let sizes = [
-        ("fetch", &mut bounds.fetch),
-        ("uncommitted", &mut bounds.uncommitted),
-        ("tail", &mut bounds.tail),
-        ("unsynced", &mut bounds.unsynced),
-        ("reads", &mut bounds.reads),
+        ("fetch", &mut bounds.fetch_bytes),
+        ("uncommitted", &mut bounds.uncommitted_bytes),
+        ("tail", &mut bounds.tail_bytes),
+        ("unsynced", &mut bounds.unsynced_bytes),
+        ("reads", &mut bounds.pending_reads),
     ];
     for (key, bound) in sizes {
-        *bound = words.number(key).map_or(*bound, |n| n as usize);
+        *bound = args.number(key).map_or(*bound, |n| n as usize);
     }
-    bounds.catch_up = words.number("catch-up").unwrap_or(bounds.catch_up);
-    let config = Config { learners: list("learners"), ..Config::of(list("voters")) };
+    bounds.catch_up_entries = args.number("catch-up").unwrap_or(bounds.catch_up_entries);
+    let config = Config { learners: list("learners"), ..Config::with_voters(list("voters")) };
     let members = config.members();
     // Assigned groups learn their members from the slot.
     s.config = Arc::new(if s.assigned { Config::default() } else { config });
@@ -143,15 +141,15 @@ fn cluster(world: &mut World, words: &Words) {
 }
 
 /// Starts a replica anew on a given stored state.
-fn node(world: &mut World, words: &Words) {
-    let r = replica(words.at(1));
+fn cmd_node(world: &mut World, args: &Args) {
+    let r = replica(args.at(1));
     let mut stored = super::disk::Disk::empty(Arc::clone(&world.settings.config));
     let mut items = Vec::new();
     let mut index = 0;
-    for run in words.key("log").unwrap_or("-").split(',').filter(|r| *r != "-") {
+    for run in args.key("log").unwrap_or("-").split(',').filter(|r| *r != "-") {
         let (epoch, count) = run.split_once('x').expect("epoch x count");
         let epoch = Epoch(epoch.parse().expect("an epoch"));
-        items.push(Item::Mark { epoch, at: index });
+        items.push(Item::EpochMarker { epoch, at: index });
         for _ in 0..count.parse().expect("a count") {
             index += 1;
             let body = Body::Data(format!("old{}.{index}", epoch.0).into());
@@ -159,63 +157,63 @@ fn node(world: &mut World, words: &Words) {
         }
     }
     let op = wukong_raft::group::Op::Append(items.into());
-    world.check.written(r, &op);
+    world.invariants.on_write(r, &op);
     stored.apply(&op);
-    stored.epoch = Epoch(words.number("epoch").unwrap_or(stored.log.end().epoch.0));
-    stored.voted_for = words.key("vote").map(replica);
-    stored.hw = words.number("hw").unwrap_or(0);
-    stored.damaged = words.has("damaged");
+    stored.epoch = Epoch(args.number("epoch").unwrap_or(stored.log.end().epoch.0));
+    stored.voted_for = args.key("vote").map(replica);
+    stored.hw = args.number("hw").unwrap_or(0);
+    stored.corrupt = args.has("damaged");
     world.node_mut(r).disk = stored;
     world.start(r);
 }
 
 /// `A>B`, a message kind, how many: what of the queue is meant.
-fn mail(world: &mut World, verb: &str, words: &Words) {
-    let link = words.get(1).filter(|w| w.contains('>')).and_then(|w| w.split_once('>'));
-    let kind = words
-        .from(1)
+fn cmd_messages(world: &mut World, verb: &str, args: &Args) {
+    let link = args.get(1).filter(|w| w.contains('>')).and_then(|w| w.split_once('>'));
+    let kind = args
+        .starting_at(1)
         .into_iter()
         .find(|w| w.len() > 1 && w.starts_with(|c: char| c.is_ascii_uppercase()) && !w.contains('>'));
-    let count = words.from(1).iter().find_map(|w| w.parse::<usize>().ok()).unwrap_or(usize::MAX);
-    let last = words.has("last");
-    let fits = |m: &Envelope| {
+    let count = args.starting_at(1).iter().find_map(|w| w.parse::<usize>().ok()).unwrap_or(usize::MAX);
+    let last = args.has("last");
+    let is_match = |m: &Envelope| {
         link.is_none_or(|(a, b)| (a == "*" || replica(a) == m.from) && (b == "*" || replica(b) == m.to))
             && kind.is_none_or(|k| k == m.message.name())
     };
-    let matching = world.net.iter().filter(|m| fits(m)).count();
+    let matching = world.net.iter().filter(|m| is_match(m)).count();
     if matching == 0 {
-        return world.say("nothing matches");
+        return world.print_line("nothing matches");
     }
     let take = count.min(matching);
     let skip = if last { matching - take } else { 0 };
-    let (mut seen, mut chosen, mut rest) = (0, Vec::new(), std::collections::VecDeque::new());
+    let (mut matched, mut chosen, mut rest) = (0, Vec::new(), std::collections::VecDeque::new());
     for m in std::mem::take(&mut world.net) {
-        let hit = fits(&m) && seen >= skip && seen < skip + take;
-        seen += usize::from(fits(&m));
-        if hit && verb == "dup" {
+        let selected = is_match(&m) && matched >= skip && matched < skip + take;
+        matched += usize::from(is_match(&m));
+        if selected && verb == "dup" {
             rest.push_back(m.clone());
         }
-        if hit && verb != "dup" { chosen.push(m) } else { rest.push_back(m) }
+        if selected && verb != "dup" { chosen.push(m) } else { rest.push_back(m) }
     }
     world.net = rest;
     for m in chosen {
         if verb == "deliver" && !world.is_lost(&m) {
             world.deliver(m);
         } else {
-            world.say(format!("lost: {}", print::envelope(&m)));
+            world.print_line(format!("lost: {}", print::envelope(&m)));
         }
     }
 }
 
 /// `A`: all its links. `A-B`: both ways. `A>B`: one way. A kind after it: only those messages.
-fn links(world: &mut World, verb: &str, words: &Words) {
-    if verb == "heal" && words.get(1).is_none() {
+fn cmd_links(world: &mut World, verb: &str, args: &Args) {
+    if verb == "heal" && args.get(1).is_none() {
         return world.rules.clear();
     }
-    let kind = words.get(2).map(str::to_owned);
+    let kind = args.get(2).map(str::to_owned);
     let all: Vec<Replica> = world.nodes.iter().map(|n| n.me).collect();
     let mut pairs = Vec::new();
-    for spec in words.at(1).split(',') {
+    for spec in args.at(1).split(',') {
         if let Some((a, b)) = spec.split_once('>') {
             pairs.push((replica(a), replica(b)));
         } else if let Some((a, b)) = spec.split_once('-') {
@@ -228,23 +226,23 @@ fn links(world: &mut World, verb: &str, words: &Words) {
     for (from, to) in pairs {
         world.rules.retain(|r| (r.from, r.to) != (from, to) || (verb != "heal" && r.kind != kind));
         if verb != "heal" {
-            world.rules.push(Rule { from, to, kind: kind.clone(), lost: verb == "cut" });
+            world.rules.push(LinkRule { from, to, kind: kind.clone(), lost: verb == "cut" });
         }
     }
 }
 
-fn disk(world: &mut World, words: &Words) {
-    for r in replicas(words.at(1)) {
-        match words.at(2) {
-            "hold" => world.node_mut(r).hold = true,
+fn cmd_disk(world: &mut World, args: &Args) {
+    for r in replicas(args.at(1)) {
+        match args.at(2) {
+            "hold" => world.node_mut(r).hold_writes = true,
             "ok" => {
-                world.node_mut(r).hold = false;
-                world.settle();
+                world.node_mut(r).hold_writes = false;
+                world.drain_io();
             }
             "complete" => {
-                let count = words.get(3).map_or(usize::MAX, |n| n.parse().expect("a count"));
+                let count = args.get(3).map_or(usize::MAX, |n| n.parse().expect("a count"));
                 for _ in 0..count.min(world.node(r).writes.len()) {
-                    world.complete(r);
+                    world.complete_write(r);
                 }
             }
             "fail" => {
@@ -254,108 +252,105 @@ fn disk(world: &mut World, words: &Words) {
                     world.step(r, Input::PersistFailed(token));
                 }
             }
-            "fail-reads" => world.node_mut(r).failing_reads = words.at(3).parse().expect("a count"),
-            "spoil-snapshots" => world.node_mut(r).bad_snapshots = words.at(3).parse().expect("a count"),
+            "fail-reads" => world.node_mut(r).failing_reads = args.at(3).parse().expect("a count"),
+            "spoil-snapshots" => world.node_mut(r).corrupt_snapshots = args.at(3).parse().expect("a count"),
             // Down: what it acknowledged is gone from some place on, and it notices.
             "damage" => {
                 let node = world.node_mut(r);
-                assert!(node.core.is_none(), "only the disk of one that is down is damaged");
-                let index = words.number("keep").expect("keep");
+                assert!(node.group.is_none(), "only the disk of one that is down is damaged");
+                let index = args.number("keep").expect("keep");
                 let epoch = node.disk.log.epoch_of(index);
                 node.disk.truncate(Position { epoch, index });
-                node.disk.damaged = !words.has("unnoticed");
+                node.disk.corrupt = !args.has("unnoticed");
             }
             other => panic!("unknown: disk {other}"),
         }
     }
 }
 
-fn request(world: &mut World, verb: &str, words: &Words) {
-    let targets = replicas(words.at(1));
+fn cmd_request(world: &mut World, verb: &str, args: &Args) {
+    let targets = replicas(args.at(1));
     for r in targets {
-        let input = input(world, r, verb, words);
+        let input = parse_input(world, r, verb, args);
         world.step(r, input);
-        world.settle();
+        world.drain_io();
     }
 }
 
-fn input(world: &mut World, r: Replica, verb: &str, words: &Words) -> Input {
+fn parse_input(world: &mut World, r: Replica, verb: &str, args: &Args) -> Input {
     match verb {
         "propose" => {
-            let batch: Vec<String> = words.from(2).into_iter().map(str::to_owned).collect();
+            let batch: Vec<String> = args.starting_at(2).into_iter().map(str::to_owned).collect();
             let batch = batch.into_iter().filter(|w| w != "msgs").collect::<Vec<_>>();
-            let ctx = world.label(&batch.join("+"));
-            world.check.proposed(ctx, batch.clone());
+            let ctx = world.register_label(&batch.join("+"));
+            world.invariants.on_propose(ctx, batch.clone());
             Input::Propose {
                 ctx,
-                batch: batch
-                    .into_iter()
-                    .map(|w| w.repeat(words.number("times").unwrap_or(1) as usize).into())
-                    .collect(),
+                batch: batch.into_iter().map(|w| w.repeat(args.number("times").unwrap_or(1) as usize).into()).collect(),
             }
         }
         "read" | "lease-read" => {
-            let ctx = world.label(words.at(2));
-            world.check.asked(ctx);
+            let ctx = world.register_label(args.at(2));
+            world.invariants.on_read_request(ctx);
             if verb == "read" { Input::Read { ctx } } else { Input::LeaseRead { ctx } }
         }
         "transfer" => {
-            let ctx = world.label(&format!("transfer-{}", words.at(2)));
-            Input::Transfer { ctx, target: replica(words.at(2)) }
+            let ctx = world.register_label(&format!("transfer-{}", args.at(2)));
+            Input::Transfer { ctx, target: replica(args.at(2)) }
         }
         "config" => {
-            let ctx = world.label(&words.from(2).join("-"));
-            let who = words.get(3).map(replicas).unwrap_or_default();
-            let change = match words.at(2) {
-                "add-learner" => Change::AddLearner(who[0]),
-                "drop-learner" => Change::DropLearner(who[0]),
-                "promote" => Change::Promote(who[0]),
-                "remove" => Change::RemoveVoter(who[0]),
-                "replace" => Change::Replace(who),
-                "leave-joint" => Change::LeaveJoint,
+            let ctx = world.register_label(&args.starting_at(2).join("-"));
+            let targets = args.get(3).map(replicas).unwrap_or_default();
+            let change = match args.at(2) {
+                "add-learner" => ConfChange::AddLearner(targets[0]),
+                "drop-learner" => ConfChange::RemoveLearner(targets[0]),
+                "promote" => ConfChange::Promote(targets[0]),
+                "remove" => ConfChange::RemoveVoter(targets[0]),
+                "replace" => ConfChange::ReplaceVoters(targets),
+                "leave-joint" => ConfChange::LeaveJoint,
                 other => panic!("unknown change {other}"),
             };
             Input::ProposeConfig { ctx, change }
         }
         "snapshot" => {
-            let core = world.node(r).core.as_ref().expect("up");
-            let index = words.number("at").unwrap_or(core.hw());
-            let base = Position { epoch: core.log().epoch_of(index), index };
+            let group = world.node(r).group.as_ref().expect("up");
+            let index = args.number("at").unwrap_or(group.hw());
+            let base = Position { epoch: group.log().epoch_of(index), index };
             let configs = &world.node(r).memory.configs;
             let (config_index, config) = configs.iter().rev().find(|(i, _)| *i <= index).unwrap_or(&configs[0]).clone();
-            let size = words.number("size").unwrap_or(10);
-            let id = words.number("id").unwrap_or(base.epoch.0 * 1000 + base.index);
+            let size = args.number("size").unwrap_or(10);
+            let id = args.number("id").unwrap_or(base.epoch.0 * 1000 + base.index);
             let snapshot = Arc::new(Snapshot { id, base, config, config_index, size });
             let node = world.node_mut(r);
             node.snapshots = vec![Arc::clone(&snapshot)];
             node.disk.snapshot = Some(Arc::clone(&snapshot));
-            Input::Snapshot { snapshot, keep: words.number("keep").unwrap_or(0) }
+            Input::SnapshotTaken { snapshot, keep: args.number("keep").unwrap_or(0) }
         }
-        "assign" => Input::Assign(assignment(world, words)),
+        "assign" => Input::Assign(parse_assignment(world, args)),
         "fence" => Input::Message(Envelope {
-            from: super::names::SLOT,
+            from: super::names::SLOT_LEADER,
             to: r,
             from_incarnation: Incarnation(1),
-            epoch: Epoch(words.number("epoch").expect("epoch")),
+            epoch: Epoch(args.number("epoch").expect("epoch")),
             message: Message::Fence,
         }),
-        "handover" => Input::Handover { target: replica(words.at(2)) },
-        "peer-up" => Input::PeerUp(replica(words.at(2))),
+        "handover" => Input::Handover { target: replica(args.at(2)) },
+        "peer-up" => Input::PeerUp(replica(args.at(2))),
         other => panic!("unknown command {other}"),
     }
 }
 
-fn assignment(world: &World, words: &Words) -> Arc<Assignment> {
-    let list = |key| words.key(key).map(replicas).unwrap_or_default();
-    let leader = words
+fn parse_assignment(world: &World, args: &Args) -> Arc<Assignment> {
+    let list = |key| args.key(key).map(replicas).unwrap_or_default();
+    let leader = args
         .key("leader")
         .map(replica)
-        .map(|l| (l, Incarnation(words.number("incarnation").unwrap_or_else(|| world.node(l).incarnation))));
-    let epoch = words.number("epoch").expect("epoch");
+        .map(|l| (l, Incarnation(args.number("incarnation").unwrap_or_else(|| world.node(l).incarnation))));
+    let epoch = args.number("epoch").expect("epoch");
     Arc::new(Assignment {
         generation: 1,
         epoch: Epoch(epoch),
-        config_version: words.number("version").unwrap_or(epoch),
+        config_version: args.number("version").unwrap_or(epoch),
         leader,
         voters: list("voters"),
         voters_out: list("out"),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use wukong_base::ids::{Epoch, Position};
 use wukong_raft::Log;
 use wukong_raft::config::{Config, Replica};
-use wukong_raft::group::{Op, Stored};
+use wukong_raft::group::{Op, StoredState};
 use wukong_raft::message::{Body, Entry, Item, Snapshot};
 
 /// The durable state of one replica; also the mirror of its log in memory, when writes count before they are durable.
@@ -18,7 +18,7 @@ pub struct Disk {
     pub hw: u64,
     pub configs: Vec<(u64, Arc<Config>)>,
     pub snapshot: Option<Arc<Snapshot>>,
-    pub damaged: bool,
+    pub corrupt: bool,
     /// What its state machine was restored to; what is before it is not in `entries`.
     pub restored: u64,
 }
@@ -33,17 +33,17 @@ impl Disk {
             hw: 0,
             configs: vec![(0, config)],
             snapshot: None,
-            damaged: false,
+            corrupt: false,
             restored: 0,
         }
     }
 
     pub fn apply(&mut self, op: &Op) {
         match op {
-            Op::Hard { epoch, voted_for } => (self.epoch, self.voted_for) = (*epoch, *voted_for),
+            Op::HardState { epoch, voted_for } => (self.epoch, self.voted_for) = (*epoch, *voted_for),
             Op::Append(items) => items.iter().for_each(|item| self.append(item)),
             Op::Truncate(keep) => self.truncate(*keep),
-            Op::Rebase { snapshot, keep_log } => {
+            Op::ApplySnapshot { snapshot, keep_log } => {
                 if *keep_log {
                     self.log.rebase(snapshot.base);
                 } else {
@@ -51,21 +51,21 @@ impl Disk {
                     self.entries.clear();
                 }
                 let end = self.log.end().index;
-                self.forget_configs(end);
-                self.begin_at(snapshot.base.index, snapshot.config_index, &snapshot.config);
+                self.truncate_configs(end);
+                self.set_base(snapshot.base.index, snapshot.config_index, &snapshot.config);
                 self.snapshot = Some(Arc::clone(snapshot));
             }
             Op::Compact { base, config, config_index } => {
                 self.log.rebase(*base);
-                self.begin_at(base.index, *config_index, config);
+                self.set_base(base.index, *config_index, config);
             }
-            Op::Hint { hw } => self.hw = self.hw.max(*hw),
+            Op::CommitHint { hw } => self.hw = self.hw.max(*hw),
         }
     }
 
     fn append(&mut self, item: &Item) {
         match item {
-            Item::Mark { epoch, at } => self.log.mark(*epoch, *at),
+            Item::EpochMarker { epoch, at } => self.log.append_marker(*epoch, *at),
             Item::Entry(e) => {
                 self.log.extend(e.epoch, 1);
                 assert_eq!(self.log.end().index, e.index, "entries follow each other on disk");
@@ -78,26 +78,26 @@ impl Disk {
     }
 
     pub fn truncate(&mut self, keep: Position) {
-        self.log.cut(keep);
+        self.log.truncate(keep);
         let end = self.log.end().index;
         self.entries.split_off(&(end + 1));
-        self.forget_configs(end);
+        self.truncate_configs(end);
     }
 
-    fn forget_configs(&mut self, end: u64) {
+    fn truncate_configs(&mut self, end: u64) {
         while self.configs.len() > 1 && self.configs.last().is_some_and(|(at, _)| *at > end) {
             self.configs.pop();
         }
     }
 
-    fn begin_at(&mut self, base: u64, config_index: u64, config: &Arc<Config>) {
+    fn set_base(&mut self, base: u64, config_index: u64, config: &Arc<Config>) {
         self.entries = self.entries.split_off(&(base + 1));
         self.configs.retain(|(at, _)| *at > config_index);
         self.configs.insert(0, (config_index, Arc::clone(config)));
     }
 
-    pub fn stored(&self) -> Stored {
-        Stored {
+    pub fn stored_state(&self) -> StoredState {
+        StoredState {
             epoch: self.epoch,
             voted_for: self.voted_for,
             log: self.log.clone(),
@@ -106,22 +106,22 @@ impl Disk {
             tail: Vec::new(),
             configs: self.configs.clone(),
             snapshot: self.snapshot.clone(),
-            damaged: self.damaged,
+            corrupt: self.corrupt,
         }
     }
 
     /// Entries of an answer to a read of the log; None where one is missing.
     pub fn read(&self, from: u64, to: u64, max_bytes: usize) -> Option<Vec<Entry>> {
         let mut bytes = 0;
-        let mut found = Vec::new();
+        let mut entries = Vec::new();
         for index in from..=to {
             let entry = self.entries.get(&index)?;
             bytes += entry.size();
-            if !found.is_empty() && bytes > max_bytes {
+            if !entries.is_empty() && bytes > max_bytes {
                 break;
             }
-            found.push(entry.clone());
+            entries.push(entry.clone());
         }
-        Some(found)
+        Some(entries)
     }
 }

@@ -1,113 +1,126 @@
 //! What a scenario must show, whatever else is printed.
 
-use super::command::Words;
-use super::names::{members, name, replica, replicas};
+use super::command::Args;
+use super::names::{format_members, name, replica, replicas};
 use super::print;
 use super::world::{Node, World};
-use wukong_raft::group::{GroupCore, Role};
+use wukong_raft::group::{RaftGroup, Role};
 
-pub fn run(world: &mut World, words: &Words) {
-    if let Err(text) = judge(world, words) {
-        world.check.violations.push(format!("expected {}: {text}", words.from(1).join(" ")));
-        if world.check.violations.len() == 1 {
+pub fn run(world: &mut World, args: &Args) {
+    if let Err(text) = check(world, args) {
+        world.invariants.violations.push(format!("expected {}: {text}", args.starting_at(1).join(" ")));
+        if world.invariants.violations.len() == 1 {
             let lines: Vec<String> = world.nodes.iter().map(print::state).collect();
-            lines.into_iter().for_each(|line| world.say(line));
+            lines.into_iter().for_each(|line| world.print_line(line));
         }
     }
 }
 
-fn alive(world: &World) -> impl Iterator<Item = (&Node, &GroupCore)> {
-    world.nodes.iter().filter_map(|n| n.core.as_ref().map(|c| (n, c)))
+fn running_nodes(world: &World) -> impl Iterator<Item = (&Node, &RaftGroup)> {
+    world.nodes.iter().filter_map(|n| n.group.as_ref().map(|c| (n, c)))
 }
 
 /// The replicas that the nth word names, or all that run.
-fn named<'w>(world: &'w World, words: &Words, n: usize) -> Vec<(&'w Node, &'w GroupCore)> {
-    let list = words.get(n).map(replicas);
-    alive(world).filter(|(node, _)| list.as_ref().is_none_or(|l| l.contains(&node.me))).collect()
+fn named_nodes<'w>(world: &'w World, args: &Args, n: usize) -> Vec<(&'w Node, &'w RaftGroup)> {
+    let list = args.get(n).map(replicas);
+    running_nodes(world).filter(|(node, _)| list.as_ref().is_none_or(|l| l.contains(&node.me))).collect()
 }
 
-fn all(found: Vec<(&Node, &GroupCore)>, holds: impl Fn(&GroupCore) -> bool) -> Result<(), String> {
-    let wrong: String = found.iter().filter(|(_, c)| !holds(c)).map(|(n, _)| name(n.me)).collect();
-    if wrong.is_empty() { Ok(()) } else { Err(format!("not so on {wrong}")) }
+fn check_all(nodes: Vec<(&Node, &RaftGroup)>, predicate: impl Fn(&RaftGroup) -> bool) -> Result<(), String> {
+    let mismatches: String = nodes.iter().filter(|(_, c)| !predicate(c)).map(|(n, _)| name(n.me)).collect();
+    if mismatches.is_empty() { Ok(()) } else { Err(format!("not so on {mismatches}")) }
 }
 
-fn judge(world: &World, words: &Words) -> Result<(), String> {
-    let number = |n: usize| words.at(n).parse::<u64>().expect("a number");
-    let leaders: String = alive(world).filter(|(_, c)| c.is_leader()).map(|(n, _)| name(n.me)).collect();
-    match words.at(1) {
+fn check(world: &World, args: &Args) -> Result<(), String> {
+    let number = |n: usize| args.at(n).parse::<u64>().expect("a number");
+    let leaders: String = running_nodes(world).filter(|(_, c)| c.is_leader()).map(|(n, _)| name(n.me)).collect();
+    match args.at(1) {
         "one-leader" if leaders.chars().filter(char::is_ascii_uppercase).count() == 1 => Ok(()),
         "no-leader" if leaders.is_empty() => Ok(()),
-        "leader" if leaders == words.at(2) => Ok(()),
+        "leader" if leaders == args.at(2) => Ok(()),
         "one-leader" | "no-leader" | "leader" => Err(format!("leaders are {leaders}")),
         // Logs, commit indexes and members, of all that run or those named.
         "equal" => {
-            let found = named(world, words, 2);
-            let Some((first, core)) = found.first().copied() else { return Err("nobody".to_owned()) };
+            let nodes = named_nodes(world, args, 2);
+            let Some((first, group)) = nodes.first().copied() else { return Err("nobody".to_owned()) };
             let same = |a: &Node| {
                 let tail = |n: &Node, from| n.memory.entries.range(from..).map(|(_, e)| e.clone()).collect::<Vec<_>>();
                 let base = a.memory.log.base.index.max(first.memory.log.base.index) + 1;
                 let epoch = a.memory.log.base.epoch.max(first.memory.log.base.epoch);
-                let marks = |n: &Node| n.memory.log.marks_after(epoch).collect::<Vec<_>>();
-                tail(a, base) == tail(first, base) && marks(a) == marks(first)
+                let markers = |n: &Node| n.memory.log.markers_after(epoch).collect::<Vec<_>>();
+                tail(a, base) == tail(first, base) && markers(a) == markers(first)
             };
-            let differ: String = found
+            let differing: String = nodes
                 .iter()
-                .filter(|(n, c)| !same(n) || c.hw() != core.hw() || c.log().end() != core.log().end())
+                .filter(|(n, c)| !same(n) || c.hw() != group.hw() || c.log().end() != group.log().end())
                 .map(|(n, _)| name(n.me))
                 .collect();
-            if differ.is_empty() { Ok(()) } else { Err(format!("{differ} differ from {}", name(first.me))) }
+            if differing.is_empty() { Ok(()) } else { Err(format!("{differing} differ from {}", name(first.me))) }
         }
-        "hw" => all(named(world, words, 3), |c| c.hw() == number(2)),
-        "epoch" => all(named(world, words, 3), |c| c.epoch().0 == number(2)),
-        "epoch-above" => all(named(world, words, 3), |c| c.epoch().0 > number(2)),
-        "role" => all(named(world, words, 3), |c| print::role(c.role()) == words.at(2)),
-        "follows" => all(named(world, words, 3), |c| {
-            c.leader() == Some(replica(words.at(2))) && matches!(c.role(), Role::Follower | Role::Damaged)
+        "hw" => check_all(named_nodes(world, args, 3), |c| c.hw() == number(2)),
+        "epoch" => check_all(named_nodes(world, args, 3), |c| c.epoch().0 == number(2)),
+        "epoch-above" => check_all(named_nodes(world, args, 3), |c| c.epoch().0 > number(2)),
+        "role" => check_all(named_nodes(world, args, 3), |c| print::role(c.role()) == args.at(2)),
+        "follows" => check_all(named_nodes(world, args, 3), |c| {
+            c.leader() == Some(replica(args.at(2))) && matches!(c.role(), Role::Follower | Role::Corrupt)
         }),
-        "members" => all(named(world, words, 3), |c| members(c.members()) == words.at(2)),
-        "mark-open" => all(named(world, words, 2), |c| c.is_leader() && !c.epoch_committed()),
-        "settled" => all(named(world, words, 2), GroupCore::is_settled),
-        "awake" => all(named(world, words, 2), |c| !c.is_settled()),
-        "stopped" => all(named(world, words, 2), GroupCore::is_stopped),
-        "log" => all(named(world, words, 3), |c| print::runs(c.log()).replace(' ', ",") == words.at(2)),
+        "members" => check_all(named_nodes(world, args, 3), |c| format_members(c.membership()) == args.at(2)),
+        "mark-open" => check_all(named_nodes(world, args, 2), |c| c.is_leader() && !c.is_epoch_committed()),
+        "settled" => check_all(named_nodes(world, args, 2), RaftGroup::is_quiesced),
+        "awake" => check_all(named_nodes(world, args, 2), |c| !c.is_quiesced()),
+        "stopped" => check_all(named_nodes(world, args, 2), RaftGroup::is_transferring),
+        "log" => {
+            check_all(named_nodes(world, args, 3), |c| print::log_summary(c.log()).replace(' ', ",") == args.at(2))
+        }
         "committed" | "unknown" | "refused" | "open" => {
-            let wrong: Vec<String> = words
-                .from(2)
+            let mismatches: Vec<String> = args
+                .starting_at(2)
                 .into_iter()
                 .map(|l| {
-                    (l, world.check.outcomes.get(l).map_or(if world.knows(l) { "open" } else { "not asked" }, |o| o))
+                    (
+                        l,
+                        world
+                            .invariants
+                            .outcomes
+                            .get(l)
+                            .map_or(if world.has_label(l) { "open" } else { "not asked" }, |o| o),
+                    )
                 })
-                .filter(|(_, found)| *found != words.at(1))
-                .map(|(l, found)| format!("{l} is {found}"))
+                .filter(|(_, actual)| *actual != args.at(1))
+                .map(|(l, actual)| format!("{l} is {actual}"))
                 .collect();
-            if wrong.is_empty() { Ok(()) } else { Err(wrong.join(", ")) }
+            if mismatches.is_empty() { Ok(()) } else { Err(mismatches.join(", ")) }
         }
         "served" | "unserved" | "waiting" => {
-            let kind = |l: &str| match world.check.reads.get(l) {
-                None if world.knows(l) => "waiting",
+            let kind = |l: &str| match world.invariants.reads.get(l) {
+                None if world.has_label(l) => "waiting",
                 None => "not asked",
                 Some(None) => "unserved",
                 Some(Some(_)) => "served",
             };
-            let wrong: Vec<&str> = words.from(2).into_iter().filter(|l| kind(l) != words.at(1)).collect();
-            if wrong.is_empty() { Ok(()) } else { Err(wrong.iter().map(|l| format!("{l} is {} ", kind(l))).collect()) }
+            let mismatches: Vec<&str> = args.starting_at(2).into_iter().filter(|l| kind(l) != args.at(1)).collect();
+            if mismatches.is_empty() {
+                Ok(())
+            } else {
+                Err(mismatches.iter().map(|l| format!("{l} is {} ", kind(l))).collect())
+            }
         }
         // How often an entry is in the log of those that run.
         "once" => {
-            let wrong: Vec<String> = words
-                .from(2)
+            let mismatches: Vec<String> = args
+                .starting_at(2)
                 .into_iter()
-                .flat_map(|text| alive(world).map(move |(n, _)| (text, n)))
+                .flat_map(|text| running_nodes(world).map(move |(n, _)| (text, n)))
                 .filter(|(text, n)| n.memory.entries.values().filter(|e| print::body(&e.body) == *text).count() != 1)
                 .map(|(text, n)| format!("{text} on {}", name(n.me)))
                 .collect();
-            if wrong.is_empty() { Ok(()) } else { Err(wrong.join(", ")) }
+            if mismatches.is_empty() { Ok(()) } else { Err(mismatches.join(", ")) }
         }
-        "alarm" if world.check.alarms.iter().any(|a| a == words.at(2)) => Ok(()),
-        "alarm" => Err(format!("alarms: {:?}", world.check.alarms)),
+        "alarm" if world.invariants.alarms.iter().any(|a| a == args.at(2)) => Ok(()),
+        "alarm" => Err(format!("alarms: {:?}", world.invariants.alarms)),
         "quiet" if world.net.is_empty() => Ok(()),
         "quiet" => Err(format!("{} messages are on the way", world.net.len())),
-        "idle" => all(named(world, words, 2), |c| c.deadline() == wukong_base::time::Instant::NEVER),
+        "idle" => check_all(named_nodes(world, args, 2), |c| c.deadline() == wukong_base::time::Instant::NEVER),
         other => panic!("cannot expect {other}"),
     }
 }

@@ -7,7 +7,7 @@ use super::world::World;
 #[derive(Debug)]
 struct Block {
     /// Comments and empty lines before it.
-    before: Vec<String>,
+    leading_lines: Vec<String>,
     line: usize,
     commands: Vec<String>,
     output: Vec<String>,
@@ -17,7 +17,7 @@ struct Block {
 #[derive(Debug)]
 pub struct Transcript {
     blocks: Vec<Block>,
-    rest: Vec<String>,
+    trailing_lines: Vec<String>,
 }
 
 /// Where a transcript and its run differ.
@@ -30,11 +30,11 @@ pub struct Mismatch {
 impl Transcript {
     pub fn parse(text: &str) -> Self {
         let mut blocks = Vec::new();
-        let mut before = Vec::new();
+        let mut leading_lines = Vec::new();
         let mut lines = text.lines().zip(1..).peekable();
         while let Some((line, number)) = lines.next() {
             if line.is_empty() || line.starts_with('#') {
-                before.push(line.to_owned());
+                leading_lines.push(line.to_owned());
                 continue;
             }
             let mut commands = vec![line.to_owned()];
@@ -48,14 +48,14 @@ impl Transcript {
                     output.push(line.to_owned());
                 }
             }
-            blocks.push(Block { before: std::mem::take(&mut before), line: number, commands, output });
+            blocks.push(Block { leading_lines: std::mem::take(&mut leading_lines), line: number, commands, output });
         }
-        Self { blocks, rest: before }
+        Self { blocks, trailing_lines: leading_lines }
     }
 
     /// Runs all blocks. A violation ends the run; a difference does not.
     pub fn run(&mut self, world: &mut World, update: bool) -> Vec<Mismatch> {
-        let mut found = Vec::new();
+        let mut mismatches = Vec::new();
         for block in &mut self.blocks {
             let mut printed = Vec::new();
             for line in block.commands.iter().filter(|l| !l.starts_with('#')) {
@@ -65,31 +65,31 @@ impl Transcript {
             if printed.is_empty() {
                 printed.push("ok".to_owned());
             }
-            let violations = std::mem::take(&mut world.check.violations);
-            let broken = !violations.is_empty();
-            if broken {
+            let violations = std::mem::take(&mut world.invariants.violations);
+            let violated = !violations.is_empty();
+            if violated {
                 let context = printed.iter().rev().take(30).rev().map(|l| format!("    {l}\n")).collect::<String>();
                 let violations = violations.join("\n  VIOLATION: ");
                 let text = format!("  {}\n{context}  VIOLATION: {violations}\n", block.commands.join("\n  "));
-                found.push(Mismatch { line: block.line, text });
+                mismatches.push(Mismatch { line: block.line, text });
             }
             if update {
                 block.output = printed;
             } else if printed != block.output {
-                let text = format!("  {}\n{}", block.commands.join("\n  "), difference(&block.output, &printed));
-                found.push(Mismatch { line: block.line, text });
+                let text = format!("  {}\n{}", block.commands.join("\n  "), diff(&block.output, &printed));
+                mismatches.push(Mismatch { line: block.line, text });
             }
-            if broken {
+            if violated {
                 break;
             }
         }
-        found
+        mismatches
     }
 
     pub fn print(&self) -> String {
         let mut text = String::new();
         for block in &self.blocks {
-            for line in block.before.iter().chain(&block.commands) {
+            for line in block.leading_lines.iter().chain(&block.commands) {
                 text += line;
                 text += "\n";
             }
@@ -99,7 +99,7 @@ impl Transcript {
                 text += "\n";
             }
         }
-        for line in &self.rest {
+        for line in &self.trailing_lines {
             text += line;
             text += "\n";
         }
@@ -108,7 +108,7 @@ impl Transcript {
 }
 
 /// Lines that left and lines that came, by the longest common subsequence.
-fn difference(expected: &[String], printed: &[String]) -> String {
+fn diff(expected: &[String], printed: &[String]) -> String {
     let (n, m) = (expected.len(), printed.len());
     let mut common = vec![vec![0_usize; m + 1]; n + 1];
     for i in (0..n).rev() {

@@ -3,12 +3,12 @@
 use wukong_base::ids::{Epoch, NodeId, Position, StoreId};
 use wukong_raft::config::{Config, Replica};
 
-pub const SLOT: Replica = Replica { node: NodeId(99), store: StoreId(99) };
+pub const SLOT_LEADER: Replica = Replica { node: NodeId(99), store: StoreId(99) };
 
 /// `A`, `B'`, `S`.
 pub fn replica(name: &str) -> Replica {
     if name == "S" {
-        return SLOT;
+        return SLOT_LEADER;
     }
     let letter = name.bytes().next().filter(u8::is_ascii_uppercase).unwrap_or_else(|| panic!("no replica: {name}"));
     let node = u16::from(letter - b'A') + 1;
@@ -22,7 +22,7 @@ pub fn replicas(list: &str) -> Vec<Replica> {
 }
 
 pub fn name(r: Replica) -> String {
-    if r == SLOT {
+    if r == SLOT_LEADER {
         return "S".to_owned();
     }
     let letter = char::from(b'A' + u8::try_from(r.node.0 - 1).expect("a letter"));
@@ -35,17 +35,17 @@ pub fn names(list: &[Replica]) -> String {
 }
 
 /// `2.7`: epoch 2, index 7.
-pub fn position(text: &str) -> Position {
+pub fn parse_position(text: &str) -> Position {
     let (epoch, index) = text.split_once('.').unwrap_or_else(|| panic!("no position: {text}"));
     Position { epoch: Epoch(epoch.parse().unwrap()), index: index.parse().unwrap() }
 }
 
-pub fn at(p: Position) -> String {
+pub fn format_position(p: Position) -> String {
     format!("{}.{}", p.epoch.0, p.index)
 }
 
 /// `ABC`, joint `BCD/ABC`, with learners `ABC+D`.
-pub fn members(c: &Config) -> String {
+pub fn format_members(c: &Config) -> String {
     let mut text = names(&c.voters);
     if c.is_joint() {
         text += &format!("/{}", names(&c.voters_out));
@@ -57,7 +57,7 @@ pub fn members(c: &Config) -> String {
 }
 
 /// `250ms`, `3s`.
-pub fn duration(text: &str) -> core::time::Duration {
+pub fn parse_duration(text: &str) -> core::time::Duration {
     let (number, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len()));
     let number: u64 = number.parse().unwrap_or_else(|_| panic!("no duration: {text}"));
     match unit {

@@ -1,9 +1,12 @@
 //! `/bench/v1`: load generators prepare users and channels in batches (http-api 18.4). Only when it was asked for.
 
-use super::channels::flags;
-use super::node::Totals;
-use super::users::set_token;
-use super::{Answer, Api, Child, Failed, Members, Named, Table, answer, filled, unexpected};
+use super::channels::parse_flags;
+use super::node::ShardTotals;
+use super::users::parse_set_token;
+use super::{
+    Api, ChannelParam, Fields, HandlerResult, HttpError, LazyObject, RouteTable, response, unexpected_response,
+    without_blanks,
+};
 use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
@@ -11,34 +14,34 @@ use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::oneshot;
-use wukong_api::api::{ApiAnswer, ApiRequest, ListChange};
+use wukong_api::api::{ApiRequest, ApiResponse, ListChange};
 use wukong_api::error::Refusal;
 use wukong_api::limits;
-use wukong_api::store::lists::List;
+use wukong_api::store::lists::ListKind;
 
 const VERSION: &str = "bench/v1";
 const BATCH_MAX: usize = 10_000;
 /// Subscribers of all items together.
 const SUBSCRIBERS_MAX: usize = 1_000_000;
-const PAYLOAD_MAX: usize = 10 * 1024 * 1024;
+const PAYLOAD_BYTES_MAX: usize = 10 * 1024 * 1024;
 /// Calls of one batch that are under way: they share the disk's syncs.
-const UNDER_WAY: usize = 256;
+const IN_FLIGHT_MAX: usize = 256;
 
-pub(super) fn routes(table: Table) -> Table {
+pub(super) fn routes(table: RouteTable) -> RouteTable {
     table
         .get("/bench/v1/capabilities", capabilities)
-        .get("/bench/v1/capacity-target", target)
+        .get("/bench/v1/capacity-target", capacity_target)
         .get("/bench/v1/snapshot", snapshot)
-        .post("/bench/v1/users/tokens", tokens)
-        .post("/bench/v1/channels", channels)
-        .post("/bench/v1/channels/subscribers", subscribers)
+        .post("/bench/v1/users/tokens", set_tokens)
+        .post("/bench/v1/channels", create_channels)
+        .post("/bench/v1/channels/subscribers", subscribers_add)
         .post("/bench/v1/channels/subscribers/remove", subscribers_remove)
 }
 
 /// GET capabilities
 pub async fn capabilities() -> Response {
     let types = ["person", "group"];
-    answer::raw(&json!({
+    response::raw(&json!({
         "enabled": true,
         "version": VERSION,
         "supports": {
@@ -58,67 +61,70 @@ pub async fn capabilities() -> Response {
         },
         // Older generators look for them here.
         "channel_types": types,
-        "limits": {"max_batch_size": BATCH_MAX, "max_payload_bytes": PAYLOAD_MAX},
+        "limits": {"max_batch_size": BATCH_MAX, "max_payload_bytes": PAYLOAD_BYTES_MAX},
     }))
 }
 
 /// GET capacity-target
-pub async fn target(State(api): State<Arc<Api>>) -> Response {
-    answer::raw(&json!({"version": VERSION, "gateway": api.addresses}))
+pub async fn capacity_target(State(api): State<Arc<Api>>) -> Response {
+    response::raw(&json!({"version": VERSION, "gateway": api.addresses}))
 }
 
 /// GET snapshot
 pub async fn snapshot(State(api): State<Arc<Api>>) -> Response {
-    answer::raw(&json!({"version": VERSION, "counts": Totals::of(&api).await.into_value()}))
+    response::raw(&json!({"version": VERSION, "counts": ShardTotals::collect(&api).await.into_value()}))
 }
 
 /// A batch: its names, and its items under either of two names.
 struct Batch<'a> {
     run_id: String,
     batch_id: String,
-    items: Vec<Child<'a>>,
+    items: Vec<LazyObject<'a>>,
 }
 
 impl<'a> Batch<'a> {
-    fn parse(body: &'a [u8], name: &str) -> Result<Self, Failed> {
-        let m = Members::parse(body)?;
-        let (run_id, batch_id) = (m.needed("run_id")?, m.needed("batch_id")?);
-        let mut items = m.children(name, BATCH_MAX)?;
+    fn parse(body: &'a [u8], name: &str) -> Result<Self, HttpError> {
+        let fields = Fields::parse(body)?;
+        let (run_id, batch_id) = (fields.required("run_id")?, fields.required("batch_id")?);
+        let mut items = fields.objects(name, BATCH_MAX)?;
         if items.is_empty() {
-            items = m.children("items", BATCH_MAX)?;
+            items = fields.objects("items", BATCH_MAX)?;
         }
         if items.is_empty() {
-            return Err(Failed::new("the batch is empty"));
+            return Err(HttpError::new("the batch is empty"));
         }
         Ok(Self { run_id, batch_id, items })
     }
 
     /// What each item asks for.
-    fn calls(&self, call: impl Fn(&Members<'a>) -> Result<ApiRequest, Failed>) -> Result<Vec<ApiRequest>, Failed> {
-        self.items.iter().map(|item| call(&item.members()?)).collect()
+    fn build_requests(
+        &self,
+        build: impl Fn(&Fields<'a>) -> Result<ApiRequest, HttpError>,
+    ) -> Result<Vec<ApiRequest>, HttpError> {
+        self.items.iter().map(|item| build(&item.fields()?)).collect()
     }
 
-    fn accepted(&self) -> Value {
+    fn accepted_json(&self) -> Value {
         json!({"run_id": self.run_id, "batch_id": self.batch_id, "accepted": self.items.len()})
     }
 }
 
 /// Does all calls, some at a time, and fails with the first that fails.
-async fn all(api: &Api, calls: Vec<ApiRequest>) -> Result<(), Failed> {
-    let mut under_way: VecDeque<oneshot::Receiver<ApiAnswer>> = VecDeque::new();
-    let mut calls = calls.into_iter().peekable();
-    while calls.peek().is_some() || !under_way.is_empty() {
-        if under_way.len() < UNDER_WAY
-            && let Some(call) = calls.next()
+async fn call_all(api: &Api, requests: Vec<ApiRequest>) -> Result<(), HttpError> {
+    let mut in_flight: VecDeque<oneshot::Receiver<ApiResponse>> = VecDeque::new();
+    let mut requests = requests.into_iter().peekable();
+    while requests.peek().is_some() || !in_flight.is_empty() {
+        if in_flight.len() < IN_FLIGHT_MAX
+            && let Some(request) = requests.next()
         {
-            under_way.push_back(api.core.call(call)?);
+            in_flight.push_back(api.core.call(request)?);
             continue;
         }
-        let Some(oldest) = under_way.pop_front() else { break };
-        match tokio::time::timeout(limits::CALL + super::GRACE, oldest).await {
-            Ok(Ok(ApiAnswer::Done)) => {}
-            Ok(Ok(ApiAnswer::Refused(refusal))) => return Err(refusal.into()),
-            Ok(Ok(_)) => return Err(unexpected()),
+        let Some(oldest) = in_flight.pop_front() else { break };
+        match tokio::time::timeout(limits::CALL_TIMEOUT + super::CALL_TIMEOUT_MARGIN, oldest).await {
+            Ok(Ok(ApiResponse::Done)) => {}
+            Ok(Ok(ApiResponse::Refused(refusal))) => return Err(refusal.into()),
+            Ok(Ok(_)) => return Err(unexpected_response()),
             Ok(Err(_)) => return Err(Refusal::Busy.into()),
             Err(_) => return Err(Refusal::Timeout.into()),
         }
@@ -127,57 +133,65 @@ async fn all(api: &Api, calls: Vec<ApiRequest>) -> Result<(), Failed> {
 }
 
 /// POST users/tokens
-pub async fn tokens(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
+pub async fn set_tokens(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let batch = Batch::parse(&body, "users")?;
-    all(&api, batch.calls(set_token)?).await?;
-    Ok(answer::raw(&batch.accepted()))
+    call_all(&api, batch.build_requests(parse_set_token)?).await?;
+    Ok(response::raw(&batch.accepted_json()))
 }
 
 /// POST channels
-pub async fn channels(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
+pub async fn create_channels(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     let batch = Batch::parse(&body, "channels")?;
-    let calls = batch.calls(|m| {
-        let channel = Named::of(m)?.typed()?.plain()?.key();
-        Ok(ApiRequest::SetChannel { channel, flags: flags(m)? })
+    let requests = batch.build_requests(|fields| {
+        let channel = ChannelParam::from_fields(fields)?.require_type()?.reject_reserved_chars()?.into_key();
+        Ok(ApiRequest::SetChannel { channel, flags: parse_flags(fields)? })
     })?;
-    all(&api, calls).await?;
-    Ok(answer::raw(&batch.accepted()))
+    call_all(&api, requests).await?;
+    Ok(response::raw(&batch.accepted_json()))
 }
 
 /// POST channels/subscribers
-pub async fn subscribers(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
+pub async fn subscribers_add(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     change_members(&api, &body, ListChange::Add).await
 }
 
 /// POST channels/subscribers/remove
-pub async fn subscribers_remove(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
+pub async fn subscribers_remove(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
     change_members(&api, &body, ListChange::Remove).await
 }
 
-async fn change_members(api: &Api, body: &[u8], how: fn(Vec<wukong_proto::Text>) -> ListChange) -> Answer {
+async fn change_members(
+    api: &Api,
+    body: &[u8],
+    make_change: fn(Vec<wukong_proto::Text>) -> ListChange,
+) -> HandlerResult {
     let batch = Batch::parse(body, "items")?;
     let mut changes = Vec::new();
     let mut accepted = 0;
     for item in &batch.items {
-        let m = item.members()?;
-        if m.boolean("reset")? {
-            return Err(Failed::new("reset is not taken here: add to a new channel instead"));
+        let fields = item.fields()?;
+        if fields.boolean("reset")? {
+            return Err(HttpError::new("reset is not taken here: add to a new channel instead"));
         }
-        let channel = Named::of(&m)?.typed()?.plain()?.not_a_person()?.key();
-        let uids = filled(m.texts("subscribers", limits::LIST_CHANGE_MAX)?);
+        let channel = ChannelParam::from_fields(&fields)?
+            .require_type()?
+            .reject_reserved_chars()?
+            .reject_person_channel()?
+            .into_key();
+        let uids = without_blanks(fields.texts("subscribers", limits::LIST_CHANGE_MAX)?);
         accepted += uids.len();
         if accepted > SUBSCRIBERS_MAX {
-            return Err(Failed::new(format!(
+            return Err(HttpError::new(format!(
                 "the batch names more than {SUBSCRIBERS_MAX} subscribers; send it in parts"
             )));
         }
         if uids.is_empty() {
             continue;
         }
-        changes.push(ApiRequest::ChangeList { channel, list: List::Members, change: how(uids) });
+        changes.push(ApiRequest::ChangeList { channel, list: ListKind::Members, change: make_change(uids) });
     }
-    all(api, changes).await?;
-    let mut told = batch.accepted();
-    told["accepted_subscribers"] = json!(accepted);
-    Ok(answer::raw(&told))
+    call_all(api, changes).await?;
+    let mut result = batch.accepted_json();
+    result["accepted_subscribers"] = json!(accepted);
+    Ok(response::raw(&result))
 }

@@ -1,31 +1,34 @@
 //! Channels and their lists (http-api 6).
 
-use super::super::long;
-use super::{Answer, Api, Failed, Members, Named, Params, Table, answer, ask, done, filled, some_uids, unexpected};
+use super::super::streaming;
+use super::{
+    Api, ChannelParam, Fields, HandlerResult, HttpError, Params, RouteTable, call_expect_done, call_shard,
+    required_uids, response, unexpected_response, without_blanks,
+};
 use axum::extract::State;
 use axum::http::Uri;
 use bytes::Bytes;
 use serde::Serialize;
 use std::sync::Arc;
-use wukong_api::api::{ApiAnswer, ApiRequest, ListChange, ListEntry};
-use wukong_api::ids::channel::of_list;
+use wukong_api::api::{ApiRequest, ApiResponse, ListChange, ListEntry};
+use wukong_api::ids::channel::temp_channel_id;
 use wukong_api::ids::{ChannelKey, channel_type};
 use wukong_api::limits;
-use wukong_api::store::lists::{ChannelFlags, List};
+use wukong_api::store::lists::{ChannelFlags, ListKind};
 use wukong_proto::Text;
-use wukong_util::clock_text::rfc3339;
+use wukong_util::time_format::rfc3339;
 
 /// A list that is told in one answer has at most so many entries.
-const LIST_TOLD_MAX: usize = 1_000_000;
+const FULL_LIST_ENTRIES_MAX: usize = 1_000_000;
 /// Memory that an entry takes, with the longest uid.
 pub(super) const ENTRY_BYTES: usize = 200;
 /// Uids of one call that adds or removes.
 const UIDS_PER_CALL: usize = 10_000;
 
-pub(super) fn routes(table: Table) -> Table {
+pub(super) fn routes(table: RouteTable) -> RouteTable {
     table
         .post("/channel", create)
-        .post("/channel/info", write)
+        .post("/channel/info", update)
         .post("/channel/delete", disband)
         .post("/channel/subscriber_add", subscriber_add)
         .post("/channel/subscriber_remove", subscriber_remove)
@@ -39,172 +42,173 @@ pub(super) fn routes(table: Table) -> Table {
         .post("/channel/whitelist_remove", whitelist_remove)
         .post("/channel/whitelist_remove_all", whitelist_remove_all)
         .get("/channel/whitelist", whitelist)
-        .post("/tmpchannel/subscriber_set", temporary_set)
+        .post("/tmpchannel/subscriber_set", temp_subscriber_set)
 }
 
 /// Every flag of the record: one that is not given is 0.
-pub(super) fn flags(m: &Members) -> Result<ChannelFlags, Failed> {
+pub(super) fn parse_flags(fields: &Fields) -> Result<ChannelFlags, HttpError> {
     Ok(ChannelFlags {
-        large: m.boolean("large")?,
-        ban: m.boolean("ban")?,
-        disband: m.boolean("disband")?,
-        send_ban: m.boolean("send_ban")?,
-        allow_stranger: m.boolean("allow_stranger")?,
-        whitelist_only: m.boolean("whitelist_only")?,
+        large: fields.boolean("large")?,
+        ban: fields.boolean("ban")?,
+        disband: fields.boolean("disband")?,
+        send_ban: fields.boolean("send_ban")?,
+        allow_stranger: fields.boolean("allow_stranger")?,
+        whitelist_only: fields.boolean("whitelist_only")?,
     })
 }
 
-async fn set(api: &Api, channel: ChannelKey, flags: ChannelFlags) -> Result<(), Failed> {
-    done(api, ApiRequest::SetChannel { channel, flags }).await
+async fn set_flags(api: &Api, channel: ChannelKey, flags: ChannelFlags) -> Result<(), HttpError> {
+    call_expect_done(api, ApiRequest::SetChannel { channel, flags }).await
 }
 
 /// Long additions and removals go in parts, each within the deadline of a call; a list that is put in another's place changes at once.
-async fn change(api: &Api, channel: ChannelKey, list: List, change: ListChange) -> Result<(), Failed> {
-    let (uids, part): (_, fn(Vec<Text>) -> ListChange) = match change {
+async fn change_list(api: &Api, channel: ChannelKey, list: ListKind, change: ListChange) -> Result<(), HttpError> {
+    let (uids, make_change): (_, fn(Vec<Text>) -> ListChange) = match change {
         ListChange::Add(uids) => (uids, ListChange::Add),
         ListChange::Remove(uids) => (uids, ListChange::Remove),
-        ListChange::Set(_) => return done(api, ApiRequest::ChangeList { channel, list, change }).await,
+        ListChange::Set(_) => return call_expect_done(api, ApiRequest::ChangeList { channel, list, change }).await,
     };
     for uids in uids.chunks(UIDS_PER_CALL) {
-        let change = part(uids.to_vec());
-        done(api, ApiRequest::ChangeList { channel: channel.clone(), list, change }).await?;
+        let change = make_change(uids.to_vec());
+        call_expect_done(api, ApiRequest::ChangeList { channel: channel.clone(), list, change }).await?;
     }
     Ok(())
 }
 
-async fn changed(api: &Api, channel: Named, list: List, by: ListChange) -> Answer {
-    change(api, channel.key(), list, by).await.map(super::ok)
+async fn handle_list_change(api: &Api, channel: ChannelParam, list: ListKind, change: ListChange) -> HandlerResult {
+    change_list(api, channel.into_key(), list, change).await.map(super::ok_response)
 }
 
 /// POST /channel
-pub async fn create(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
-    let m = Members::parse(&body)?;
-    let channel = Named::of(&m)?.typed()?.plain()?.key();
-    let uids = filled(m.texts("subscribers", limits::LIST_CHANGE_MAX)?);
-    let (flags, reset) = (flags(&m)?, m.flag("reset")?);
-    let person = channel.kind == channel_type::PERSON;
-    if person && !uids.is_empty() {
-        return Err(Failed::new("a person channel (channel_type 1) has no subscribers"));
+pub async fn create(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    let fields = Fields::parse(&body)?;
+    let channel = ChannelParam::from_fields(&fields)?.require_type()?.reject_reserved_chars()?.into_key();
+    let uids = without_blanks(fields.texts("subscribers", limits::LIST_CHANGE_MAX)?);
+    let (flags, reset) = (parse_flags(&fields)?, fields.flag("reset")?);
+    let is_person = channel.kind == channel_type::PERSON;
+    if is_person && !uids.is_empty() {
+        return Err(HttpError::new("a person channel (channel_type 1) has no subscribers"));
     }
-    set(&api, channel.clone(), flags).await?;
-    if !person && (reset || !uids.is_empty()) {
-        let members = if reset { ListChange::Set(uids) } else { ListChange::Add(uids) };
-        change(&api, channel, List::Members, members).await?;
+    set_flags(&api, channel.clone(), flags).await?;
+    if !is_person && (reset || !uids.is_empty()) {
+        let change = if reset { ListChange::Set(uids) } else { ListChange::Add(uids) };
+        change_list(&api, channel, ListKind::Members, change).await?;
     }
-    Ok(answer::ok())
+    Ok(response::ok())
 }
 
 /// POST /channel/info
-pub async fn write(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
-    let m = Members::parse(&body)?;
-    let channel = Named::of(&m)?.typed()?.key();
-    set(&api, channel, flags(&m)?).await.map(super::ok)
+pub async fn update(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    let fields = Fields::parse(&body)?;
+    let channel = ChannelParam::from_fields(&fields)?.require_type()?.into_key();
+    set_flags(&api, channel, parse_flags(&fields)?).await.map(super::ok_response)
 }
 
 /// POST /channel/delete
-pub async fn disband(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
-    let channel = Named::of(&Members::parse(&body)?)?.not_a_person()?.key();
-    done(&api, ApiRequest::Disband { channel }).await.map(super::ok)
+pub async fn disband(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    let channel = ChannelParam::from_fields(&Fields::parse(&body)?)?.reject_person_channel()?.into_key();
+    call_expect_done(&api, ApiRequest::Disband { channel }).await.map(super::ok_response)
 }
 
 /// The channel whose members change: a group, unless said otherwise.
-fn group(m: &Members) -> Result<Named, Failed> {
-    let mut at = Named::of(m)?.plain()?.not_a_person()?;
-    if at.kind == 0 {
-        at.kind = channel_type::GROUP;
+fn parse_group_channel(fields: &Fields) -> Result<ChannelParam, HttpError> {
+    let mut channel = ChannelParam::from_fields(fields)?.reject_reserved_chars()?.reject_person_channel()?;
+    if channel.kind == 0 {
+        channel.kind = channel_type::GROUP;
     }
-    Ok(at)
+    Ok(channel)
 }
 
 /// POST /channel/subscriber_add
-pub async fn subscriber_add(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
-    let m = Members::parse(&body)?;
-    let at = group(&m)?;
-    if m.flag("temp_subscriber")? {
-        return Err(Failed::new("temporary subscribers are not supported; send a command to a list of subscribers"));
+pub async fn subscriber_add(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    let fields = Fields::parse(&body)?;
+    let channel = parse_group_channel(&fields)?;
+    if fields.flag("temp_subscriber")? {
+        return Err(HttpError::new("temporary subscribers are not supported; send a command to a list of subscribers"));
     }
-    let (reset, uids) = (m.flag("reset")?, some_uids(&m, "subscribers")?);
-    let by = if reset { ListChange::Set(uids) } else { ListChange::Add(uids) };
-    changed(&api, at, List::Members, by).await
+    let (reset, uids) = (fields.flag("reset")?, required_uids(&fields, "subscribers")?);
+    let change = if reset { ListChange::Set(uids) } else { ListChange::Add(uids) };
+    handle_list_change(&api, channel, ListKind::Members, change).await
 }
 
 /// POST /channel/subscriber_remove
-pub async fn subscriber_remove(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
-    let m = Members::parse(&body)?;
-    let at = group(&m)?;
-    changed(&api, at, List::Members, ListChange::Remove(some_uids(&m, "subscribers")?)).await
+pub async fn subscriber_remove(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    let fields = Fields::parse(&body)?;
+    let channel = parse_group_channel(&fields)?;
+    handle_list_change(&api, channel, ListKind::Members, ListChange::Remove(required_uids(&fields, "subscribers")?))
+        .await
 }
 
 /// POST /channel/subscriber_remove_all
-pub async fn subscriber_remove_all(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
-    let at = Named::of(&Members::parse(&body)?)?.typed()?.not_a_person()?;
-    changed(&api, at, List::Members, ListChange::Set(Vec::new())).await
+pub async fn subscriber_remove_all(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    let channel = ChannelParam::from_fields(&Fields::parse(&body)?)?.require_type()?.reject_person_channel()?;
+    handle_list_change(&api, channel, ListKind::Members, ListChange::Set(Vec::new())).await
 }
 
 /// POST /channel/blacklist_add
-pub async fn blacklist_add(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
-    let m = Members::parse(&body)?;
-    let at = Named::of(&m)?.typed()?;
-    changed(&api, at, List::Denied, ListChange::Add(some_uids(&m, "uids")?)).await
+pub async fn blacklist_add(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    let fields = Fields::parse(&body)?;
+    let channel = ChannelParam::from_fields(&fields)?.require_type()?;
+    handle_list_change(&api, channel, ListKind::Denied, ListChange::Add(required_uids(&fields, "uids")?)).await
 }
 
 /// POST /channel/blacklist_remove
-pub async fn blacklist_remove(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
-    let m = Members::parse(&body)?;
-    let at = Named::of(&m)?.typed()?;
-    changed(&api, at, List::Denied, ListChange::Remove(some_uids(&m, "uids")?)).await
+pub async fn blacklist_remove(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    let fields = Fields::parse(&body)?;
+    let channel = ChannelParam::from_fields(&fields)?.require_type()?;
+    handle_list_change(&api, channel, ListKind::Denied, ListChange::Remove(required_uids(&fields, "uids")?)).await
 }
 
 /// POST /channel/blacklist_set
-pub async fn blacklist_set(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
-    replace(&api, &body, List::Denied).await
+pub async fn blacklist_set(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    replace_list(&api, &body, ListKind::Denied).await
 }
 
 /// POST /channel/blacklist_remove_all
-pub async fn blacklist_remove_all(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
-    empty(&api, &body, List::Denied).await
+pub async fn blacklist_remove_all(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    clear_list(&api, &body, ListKind::Denied).await
 }
 
 /// POST /channel/whitelist_add
-pub async fn whitelist_add(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
-    let m = Members::parse(&body)?;
-    let at = Named::of(&m)?.typed()?.plain()?;
-    changed(&api, at, List::Allowed, ListChange::Add(some_uids(&m, "uids")?)).await
+pub async fn whitelist_add(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    let fields = Fields::parse(&body)?;
+    let channel = ChannelParam::from_fields(&fields)?.require_type()?.reject_reserved_chars()?;
+    handle_list_change(&api, channel, ListKind::Allowed, ListChange::Add(required_uids(&fields, "uids")?)).await
 }
 
 /// POST /channel/whitelist_remove
-pub async fn whitelist_remove(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
-    let m = Members::parse(&body)?;
-    let at = Named::of(&m)?.typed()?.plain()?;
-    changed(&api, at, List::Allowed, ListChange::Remove(some_uids(&m, "uids")?)).await
+pub async fn whitelist_remove(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    let fields = Fields::parse(&body)?;
+    let channel = ChannelParam::from_fields(&fields)?.require_type()?.reject_reserved_chars()?;
+    handle_list_change(&api, channel, ListKind::Allowed, ListChange::Remove(required_uids(&fields, "uids")?)).await
 }
 
 /// POST /channel/whitelist_set
-pub async fn whitelist_set(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
-    replace(&api, &body, List::Allowed).await
+pub async fn whitelist_set(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    replace_list(&api, &body, ListKind::Allowed).await
 }
 
 /// POST /channel/whitelist_remove_all
-pub async fn whitelist_remove_all(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
-    empty(&api, &body, List::Allowed).await
+pub async fn whitelist_remove_all(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    clear_list(&api, &body, ListKind::Allowed).await
 }
 
 /// The list becomes what the body says, perhaps nobody.
-async fn replace(api: &Api, body: &[u8], list: List) -> Answer {
-    let m = Members::parse(body)?;
-    let at = Named::of(&m)?;
-    let uids = filled(m.texts("uids", limits::LIST_CHANGE_MAX)?);
-    changed(api, at, list, ListChange::Set(uids)).await
+async fn replace_list(api: &Api, body: &[u8], list: ListKind) -> HandlerResult {
+    let fields = Fields::parse(body)?;
+    let channel = ChannelParam::from_fields(&fields)?;
+    let uids = without_blanks(fields.texts("uids", limits::LIST_CHANGE_MAX)?);
+    handle_list_change(api, channel, list, ListChange::Set(uids)).await
 }
 
-async fn empty(api: &Api, body: &[u8], list: List) -> Answer {
-    let at = Named::of(&Members::parse(body)?)?.typed()?;
-    changed(api, at, list, ListChange::Set(Vec::new())).await
+async fn clear_list(api: &Api, body: &[u8], list: ListKind) -> HandlerResult {
+    let channel = ChannelParam::from_fields(&Fields::parse(body)?)?.require_type()?;
+    handle_list_change(api, channel, list, ListChange::Set(Vec::new())).await
 }
 
 /// An entry of a list as back ends know it.
 #[derive(Serialize)]
-pub(super) struct Entry {
+pub(super) struct ListEntryJson {
     /// The reference's row number: FNV-1a of the uid.
     id: u64,
     uid: String,
@@ -212,46 +216,54 @@ pub(super) struct Entry {
     updated_at: String,
 }
 
-impl From<ListEntry> for Entry {
+impl From<ListEntry> for ListEntryJson {
     fn from(entry: ListEntry) -> Self {
-        let id = of_list(std::slice::from_ref(&entry.uid)).parse().unwrap_or_default();
-        let at = rfc3339(entry.since_ms);
-        Self { id, uid: entry.uid.as_str().to_owned(), created_at: at.clone(), updated_at: at }
+        let id = temp_channel_id(std::slice::from_ref(&entry.uid)).parse().unwrap_or_default();
+        let timestamp = rfc3339(entry.since_ms);
+        Self { id, uid: entry.uid.as_str().to_owned(), created_at: timestamp.clone(), updated_at: timestamp }
     }
 }
 
 /// GET /channel/whitelist
-pub async fn whitelist(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
-    let p = Params::of(&uri);
-    if p.get("limit").is_some() {
-        return super::lookups::page(&api, &p, List::Allowed).await;
+pub async fn whitelist(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
+    let params = Params::from_uri(&uri);
+    if params.get("limit").is_some() {
+        return super::lookups::list_page(&api, &params, ListKind::Allowed).await;
     }
-    let channel = ChannelKey { id: Text::from(p.needed("channel_id")?), kind: p.number("channel_type") };
-    let mut all: Vec<ListEntry> = Vec::new();
-    let mut held = api.answers.reserve(limits::LIST_PAGE_MAX as usize * ENTRY_BYTES).await?;
+    let channel = ChannelKey { id: Text::from(params.required("channel_id")?), kind: params.number("channel_type") };
+    let mut all_entries: Vec<ListEntry> = Vec::new();
+    let mut reservation = api.response_budget.reserve(limits::LIST_PAGE_MAX as usize * ENTRY_BYTES).await?;
     loop {
-        let after = all.last().map(|e| e.uid.clone()).unwrap_or_default();
+        let after = all_entries.last().map(|e| e.uid.clone()).unwrap_or_default();
         let (channel, limit) = (channel.clone(), limits::LIST_PAGE_MAX);
-        let request = ApiRequest::ReadList { channel, list: List::Allowed, after, limit };
-        let ApiAnswer::List { entries, more } = ask(&api, request).await? else { return Err(unexpected()) };
-        let (stuck, first) = (entries.is_empty(), all.is_empty());
-        all.extend(entries);
-        if !more || stuck {
-            held.settle(all.len() * ENTRY_BYTES);
-            return Ok(long::list("[", all.into_iter().map(|e| long::element(&Entry::from(e))), "]", held));
+        let request = ApiRequest::ReadList { channel, list: ListKind::Allowed, after, limit };
+        let ApiResponse::List { entries, more } = call_shard(&api, request).await? else {
+            return Err(unexpected_response());
+        };
+        let (is_empty_page, is_first_page) = (entries.is_empty(), all_entries.is_empty());
+        all_entries.extend(entries);
+        if !more || is_empty_page {
+            reservation.shrink_to(all_entries.len() * ENTRY_BYTES);
+            return Ok(streaming::json_list(
+                "[",
+                all_entries.into_iter().map(|e| streaming::encode(&ListEntryJson::from(e))),
+                "]",
+                reservation,
+            ));
         }
-        if first {
-            held = api.answers.reserve(LIST_TOLD_MAX * ENTRY_BYTES).await?;
+        if is_first_page {
+            reservation = api.response_budget.reserve(FULL_LIST_ENTRIES_MAX * ENTRY_BYTES).await?;
         }
-        if all.len() >= LIST_TOLD_MAX {
-            return Err(Failed::new(format!("the list has more than {LIST_TOLD_MAX} entries")));
+        if all_entries.len() >= FULL_LIST_ENTRIES_MAX {
+            return Err(HttpError::new(format!("the list has more than {FULL_LIST_ENTRIES_MAX} entries")));
         }
     }
 }
 
 /// POST /tmpchannel/subscriber_set
-pub async fn temporary_set(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
-    let m = Members::parse(&body)?;
-    let at = Named { kind: channel_type::TEMP, ..Named::of(&m)?.plain()? };
-    changed(&api, at, List::Members, ListChange::Set(some_uids(&m, "uids")?)).await
+pub async fn temp_subscriber_set(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    let fields = Fields::parse(&body)?;
+    let channel =
+        ChannelParam { kind: channel_type::TEMP, ..ChannelParam::from_fields(&fields)?.reject_reserved_chars()? };
+    handle_list_change(&api, channel, ListKind::Members, ListChange::Set(required_uids(&fields, "uids")?)).await
 }

@@ -1,63 +1,64 @@
 //! Who is in a channel, what its flags are, and where a user is: pages for people and back ends that want to see what is stored. The
 //! reference has no such routes.
 
-use super::super::long::{self, Held};
-use super::channels::{ENTRY_BYTES, Entry};
-use super::{Answer, Api, Failed, Params, Table, answer, ask, unexpected};
+use super::super::streaming::{self, ResponseReservation};
+use super::channels::{ENTRY_BYTES, ListEntryJson};
+use super::{Api, HandlerResult, HttpError, Params, RouteTable, call_shard, response, unexpected_response};
 use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
 use serde::Serialize;
 use serde_json::json;
 use std::sync::Arc;
-use wukong_api::api::{ApiAnswer, ApiRequest};
+use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::ids::channel::split;
 use wukong_api::ids::{ChannelKey, channel_type};
 use wukong_api::limits;
-use wukong_api::store::lists::List;
+use wukong_api::store::lists::ListKind;
 use wukong_proto::Text;
-use wukong_util::clock_text::rfc3339;
+use wukong_util::time_format::rfc3339;
 
 /// Elements of a page when the caller gives no limit.
-const PAGE_DEFAULT: u32 = 100;
+const PAGE_SIZE_DEFAULT: u32 = 100;
 /// Between type and id of a channel that pages go on behind.
-pub(super) const TYPE_END: char = '-';
+pub(super) const CURSOR_SEPARATOR: char = '-';
 
-pub(super) fn routes(table: Table) -> Table {
+pub(super) fn routes(table: RouteTable) -> RouteTable {
     table
         .get("/channel/info", info)
         .get("/channel/subscribers", subscribers)
         .get("/channel/blacklist", blacklist)
-        .get("/user/channels", channels)
+        .get("/user/channels", user_channels)
 }
 
 /// The channel of a query. The lists and flags of a person stand under their uid.
-pub(super) fn named(p: &Params) -> Result<ChannelKey, Failed> {
-    let (id, kind) = (p.needed("channel_id")?, p.needed("channel_type")?);
+pub(super) fn channel_from_query(params: &Params) -> Result<ChannelKey, HttpError> {
+    let (id, kind) = (params.required("channel_id")?, params.required("channel_type")?);
     match kind.parse() {
         Ok(kind) if kind > 0 => Ok(ChannelKey { id: Text::from(id), kind }),
-        _ => Err(Failed::new(format!("channel_type must be a number from 1 to 255, and is '{kind}'"))),
+        _ => Err(HttpError::new(format!("channel_type must be a number from 1 to 255, and is '{kind}'"))),
     }
 }
 
-fn limit(p: &Params) -> u32 {
-    match p.number::<u64>("limit") {
-        0 => PAGE_DEFAULT,
+fn page_size(params: &Params) -> u32 {
+    match params.number::<u64>("limit") {
+        0 => PAGE_SIZE_DEFAULT,
         limit => u32::try_from(limit).unwrap_or(u32::MAX).min(limits::LIST_PAGE_MAX),
     }
 }
 
 /// GET /channel/info
-pub async fn info(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
-    let channel = named(&Params::of(&uri))?;
-    let ApiAnswer::Channel(record) = ask(&api, ApiRequest::ReadChannel { channel: channel.clone() }).await? else {
-        return Err(unexpected());
+pub async fn info(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
+    let channel = channel_from_query(&Params::from_uri(&uri))?;
+    let ApiResponse::Channel(record) = call_shard(&api, ApiRequest::ReadChannel { channel: channel.clone() }).await?
+    else {
+        return Err(unexpected_response());
     };
     let exists = u8::from(record.is_some());
     let record = record.unwrap_or_default();
     let (flags, count) = (record.flags, |list| record.list(list).count);
-    let at = |ms| if ms == 0 { String::new() } else { rfc3339(ms) };
-    Ok(answer::raw(&json!({
+    let format_time = |ms| if ms == 0 { String::new() } else { rfc3339(ms) };
+    Ok(response::raw(&json!({
         "channel_id": channel.id.as_str(),
         "channel_type": channel.kind,
         "exists": exists,
@@ -67,83 +68,84 @@ pub async fn info(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
         "send_ban": u8::from(flags.send_ban),
         "allow_stranger": u8::from(flags.allow_stranger),
         "whitelist_only": u8::from(flags.whitelist_only),
-        "subscriber_count": count(List::Members),
-        "blacklist_count": count(List::Denied),
-        "whitelist_count": count(List::Allowed),
-        "created_at": at(record.created_ms),
-        "updated_at": at(record.updated_ms),
+        "subscriber_count": count(ListKind::Members),
+        "blacklist_count": count(ListKind::Denied),
+        "whitelist_count": count(ListKind::Allowed),
+        "created_at": format_time(record.created_ms),
+        "updated_at": format_time(record.updated_ms),
     })))
 }
 
 /// Elements, and behind which the next page begins: nothing after the last.
-fn page_of<T: Serialize>(
+fn page_response<T: Serialize>(
     items: impl ExactSizeIterator<Item = T> + Send + 'static,
     next: &str,
-    mut held: Held,
+    mut reservation: ResponseReservation,
 ) -> Response {
-    held.settle(items.len() * ENTRY_BYTES);
-    let head = format!("{{\"next\":{},\"items\":[", json!(next));
-    long::list(head, items.map(|item| long::element(&item)), "]}", held)
+    reservation.shrink_to(items.len() * ENTRY_BYTES);
+    let prefix = format!("{{\"next\":{},\"items\":[", json!(next));
+    streaming::json_list(prefix, items.map(|item| streaming::encode(&item)), "]}", reservation)
 }
 
 /// A page of one of the lists of a channel, by uid.
-pub(super) async fn page(api: &Api, p: &Params, list: List) -> Answer {
-    let (channel, after, limit) = (named(p)?, Text::from(p.text("after")), limit(p));
-    let held = api.answers.reserve(limit as usize * ENTRY_BYTES).await?;
-    match ask(api, ApiRequest::ReadList { channel, list, after, limit }).await? {
-        ApiAnswer::List { entries, more } => {
+pub(super) async fn list_page(api: &Api, params: &Params, list: ListKind) -> HandlerResult {
+    let (channel, after, limit) = (channel_from_query(params)?, Text::from(params.text("after")), page_size(params));
+    let reservation = api.response_budget.reserve(limit as usize * ENTRY_BYTES).await?;
+    match call_shard(api, ApiRequest::ReadList { channel, list, after, limit }).await? {
+        ApiResponse::List { entries, more } => {
             let next = entries.last().filter(|_| more).map_or_else(String::new, |e| e.uid.as_str().to_owned());
-            Ok(page_of(entries.into_iter().map(Entry::from), &next, held))
+            Ok(page_response(entries.into_iter().map(ListEntryJson::from), &next, reservation))
         }
-        _ => Err(unexpected()),
+        _ => Err(unexpected_response()),
     }
 }
 
 /// GET /channel/subscribers
-pub async fn subscribers(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
-    page(&api, &Params::of(&uri), List::Members).await
+pub async fn subscribers(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
+    list_page(&api, &Params::from_uri(&uri), ListKind::Members).await
 }
 
 /// GET /channel/blacklist
-pub async fn blacklist(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
-    page(&api, &Params::of(&uri), List::Denied).await
+pub async fn blacklist(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
+    list_page(&api, &Params::from_uri(&uri), ListKind::Denied).await
 }
 
 #[derive(Serialize)]
-struct Channel {
+struct ChannelJson {
     channel_id: String,
     channel_type: u8,
 }
 
 /// As clients name it: a person channel by the other one.
-fn shown(uid: &str, channel: &ChannelKey) -> Channel {
+fn channel_for_viewer(uid: &str, channel: &ChannelKey) -> ChannelJson {
     let id = match split(&channel.id).filter(|_| channel.kind == channel_type::PERSON) {
         Some((a, b)) if a == uid => b,
         Some((a, _)) => a,
         None => channel.id.as_str(),
     };
-    Channel { channel_id: id.to_owned(), channel_type: channel.kind }
+    ChannelJson { channel_id: id.to_owned(), channel_type: channel.kind }
 }
 
 /// GET /user/channels
-pub async fn channels(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
-    let p = Params::of(&uri);
-    let (uid, limit) = (p.needed("uid")?, limit(&p));
-    let after = match p.text("after") {
+pub async fn user_channels(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
+    let params = Params::from_uri(&uri);
+    let (uid, limit) = (params.required("uid")?, page_size(&params));
+    let after = match params.text("after") {
         "" => None,
         after => {
-            let parts = after.split_once(TYPE_END).and_then(|(kind, id)| Some((kind.parse().ok()?, id)));
-            let (kind, id) = parts.ok_or_else(|| Failed::new("after must be the `next` of the page before"))?;
+            let parts = after.split_once(CURSOR_SEPARATOR).and_then(|(kind, id)| Some((kind.parse().ok()?, id)));
+            let (kind, id) = parts.ok_or_else(|| HttpError::new("after must be the `next` of the page before"))?;
             Some(ChannelKey { id: Text::from(id), kind })
         }
     };
-    let held = api.answers.reserve(limit as usize * ENTRY_BYTES).await?;
+    let reservation = api.response_budget.reserve(limit as usize * ENTRY_BYTES).await?;
     // One more tells whether there is another page.
     let request = ApiRequest::UserChannels { uid: Text::from(uid), after, limit: limit + 1 };
-    let ApiAnswer::Channels(mut list) = ask(&api, request).await? else { return Err(unexpected()) };
+    let ApiResponse::Channels(mut list) = call_shard(&api, request).await? else { return Err(unexpected_response()) };
     let more = list.len() > limit as usize;
     list.truncate(limit as usize);
-    let next = list.last().filter(|_| more).map_or_else(String::new, |c| format!("{}{TYPE_END}{}", c.kind, c.id));
+    let next =
+        list.last().filter(|_| more).map_or_else(String::new, |c| format!("{}{CURSOR_SEPARATOR}{}", c.kind, c.id));
     let uid = uid.to_owned();
-    Ok(page_of(list.into_iter().map(move |channel| shown(&uid, &channel)), &next, held))
+    Ok(page_response(list.into_iter().map(move |channel| channel_for_viewer(&uid, &channel)), &next, reservation))
 }

@@ -1,14 +1,17 @@
 //! Messages of one channel (http-api 4.5 to 4.10, and the batch of 18.2).
 
-use super::super::long::{self, Held};
-use super::{Answer, Api, Failed, Members, Named, Params, Table, answer, ask, place, reader, unexpected};
+use super::super::streaming::{self, ResponseReservation};
+use super::{
+    Api, ChannelParam, Fields, HandlerResult, HttpError, Params, RouteTable, call_shard, check_login_uid,
+    locator_from_query, response, unexpected_response,
+};
 use axum::extract::State;
 use axum::http::Uri;
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::json;
 use std::sync::Arc;
-use wukong_api::api::{ApiAnswer, ApiRequest, MessagePage, MessageSync, Place};
+use wukong_api::api::{ApiRequest, ApiResponse, ChannelLocator, MessagePage, MessageSync};
 use wukong_api::ids::channel::split;
 use wukong_api::limits;
 use wukong_api::store::Record;
@@ -16,11 +19,11 @@ use wukong_hooks::message::{Message, Page};
 use wukong_proto::Text;
 
 /// Channels of one batch.
-const BATCH_MAX: usize = 200;
+const BATCH_CHANNELS_MAX: usize = 200;
 /// Bytes of a batch's answer: the items after it are told to ask again.
 const BATCH_BYTES_MAX: usize = 48 * 1024 * 1024;
 
-pub(super) fn routes(table: Table) -> Table {
+pub(super) fn routes(table: RouteTable) -> RouteTable {
     table
         .post("/messages", find_many)
         .post("/message", find_one)
@@ -31,114 +34,127 @@ pub(super) fn routes(table: Table) -> Table {
         .get("/channel/last_message", last_message)
 }
 
-async fn page_of(api: &Api, request: ApiRequest) -> Result<MessagePage, Failed> {
-    held_page_of(api, request).await.map(|(page, _)| page)
+async fn fetch_page(api: &Api, request: ApiRequest) -> Result<MessagePage, HttpError> {
+    fetch_page_with_reservation(api, request).await.map(|(page, _)| page)
 }
 
 /// The page, with its part of the memory.
-async fn held_page_of(api: &Api, request: ApiRequest) -> Result<(MessagePage, Held), Failed> {
-    match long::ask_for_messages(api, request).await? {
-        (ApiAnswer::Messages(page), held) => Ok((page, held)),
-        _ => Err(unexpected()),
+async fn fetch_page_with_reservation(
+    api: &Api,
+    request: ApiRequest,
+) -> Result<(MessagePage, ResponseReservation), HttpError> {
+    match streaming::call_with_reservation(api, request).await? {
+        (ApiResponse::Messages(page), reservation) => Ok((page, reservation)),
+        _ => Err(unexpected_response()),
     }
 }
 
 /// A page as the answer. `full`: with all that events add up to.
-fn shown((page, held): (MessagePage, Held), full: bool) -> Answer {
+fn page_response((page, reservation): (MessagePage, ResponseReservation), with_snapshots: bool) -> HandlerResult {
     let MessagePage { channel_id: id, channel_type: kind, messages, events, .. } = page;
-    let frame = MessagePage {
+    let empty_page = MessagePage {
         start: page.start,
         end: page.end,
         more: page.more,
         deleted_to: page.deleted_to,
         ..MessagePage::default()
     };
-    let mut head = long::element(&Page::new(&frame, full)).map_err(|_| unexpected())?;
-    head.truncate(head.len() - Page::END.len());
-    let text = move |r: Record| long::element(&Message::with(&r, &id, kind, &events, full));
-    Ok(long::list(head, messages.into_iter().map(text), Page::END, held))
+    let mut prefix = streaming::encode(&Page::new(&empty_page, with_snapshots)).map_err(|_| unexpected_response())?;
+    prefix.truncate(prefix.len() - Page::JSON_SUFFIX.len());
+    let encode_message =
+        move |record: Record| streaming::encode(&Message::with_events(&record, &id, kind, &events, with_snapshots));
+    Ok(streaming::json_list(prefix, messages.into_iter().map(encode_message), Page::JSON_SUFFIX, reservation))
 }
 
 /// The first message of a page, or that there is none.
-fn single(page: &MessagePage) -> Answer {
-    let message = |record| answer::raw(&Message::new(record, &page.channel_id, page.channel_type));
-    Ok(page.messages.first().map_or_else(answer::not_there, message))
+fn single_message_response(page: &MessagePage) -> HandlerResult {
+    let to_response = |record| response::raw(&Message::new(record, &page.channel_id, page.channel_type));
+    Ok(page.messages.first().map_or_else(response::message_not_found, to_response))
 }
 
-fn place_of(m: &Members) -> Result<Place, Failed> {
-    let at = Named::of(m)?.typed()?;
-    Ok(Place { login_uid: reader(&m.text("login_uid")?, at.kind)?, channel_id: at.id, channel_type: at.kind })
+fn locator_from_body(fields: &Fields) -> Result<ChannelLocator, HttpError> {
+    let channel = ChannelParam::from_fields(fields)?.require_type()?;
+    Ok(ChannelLocator {
+        login_uid: check_login_uid(&fields.text("login_uid")?, channel.kind)?,
+        channel_id: channel.id,
+        channel_type: channel.kind,
+    })
 }
 
 /// POST /messages
-pub async fn find_many(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
-    let m = Members::parse(&body)?;
-    let at = place_of(&m)?;
-    let negative = |_| Failed::new("message_seqs must be integers of 0 or more");
-    let seqs = m.i64s("message_seqs", limits::FIND_MAX)?;
-    let seqs = seqs.into_iter().map(u64::try_from).collect::<Result<Vec<u64>, _>>().map_err(negative)?;
-    let ids = m.i64s("message_ids", limits::FIND_MAX)?;
-    let client_msg_nos = m.texts("client_msg_nos", limits::FIND_MAX)?;
-    let asked = seqs.len() + ids.len() + client_msg_nos.len();
-    if asked > limits::FIND_MAX {
-        let most = limits::FIND_MAX;
-        return Err(Failed::new(format!("{asked} messages are named; at most {most} are looked up in one request")));
+pub async fn find_many(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    let fields = Fields::parse(&body)?;
+    let locator = locator_from_body(&fields)?;
+    let negative_error = |_| HttpError::new("message_seqs must be integers of 0 or more");
+    let seqs = fields.i64s("message_seqs", limits::FIND_MESSAGES_MAX)?;
+    let seqs = seqs.into_iter().map(u64::try_from).collect::<Result<Vec<u64>, _>>().map_err(negative_error)?;
+    let ids = fields.i64s("message_ids", limits::FIND_MESSAGES_MAX)?;
+    let client_msg_nos = fields.texts("client_msg_nos", limits::FIND_MESSAGES_MAX)?;
+    let count = seqs.len() + ids.len() + client_msg_nos.len();
+    if count > limits::FIND_MESSAGES_MAX {
+        let limit = limits::FIND_MESSAGES_MAX;
+        return Err(HttpError::new(format!(
+            "{count} messages are named; at most {limit} are looked up in one request"
+        )));
     }
-    let (page, held) = held_page_of(&api, ApiRequest::FindMessages { at, seqs, ids, client_msg_nos }).await?;
-    shown((MessagePage { start: 0, end: 0, ..page }, held), true)
+    let (page, reservation) =
+        fetch_page_with_reservation(&api, ApiRequest::FindMessages { locator, seqs, ids, client_msg_nos }).await?;
+    page_response((MessagePage { start: 0, end: 0, ..page }, reservation), true)
 }
 
 /// POST /message
-pub async fn find_one(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
-    let m = Members::parse(&body)?;
-    let at = place_of(&m)?;
-    let (id, no) = (m.i64("message_id")?, m.text("client_msg_no")?);
-    let (ids, client_msg_nos) = match (id, no.trim().is_empty()) {
-        (0, true) => return Err(Failed::new("message_id or client_msg_no is required")),
-        (0, false) => (Vec::new(), vec![Text::from(no)]),
+pub async fn find_one(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    let fields = Fields::parse(&body)?;
+    let locator = locator_from_body(&fields)?;
+    let (id, client_msg_no) = (fields.i64("message_id")?, fields.text("client_msg_no")?);
+    let (ids, client_msg_nos) = match (id, client_msg_no.trim().is_empty()) {
+        (0, true) => return Err(HttpError::new("message_id or client_msg_no is required")),
+        (0, false) => (Vec::new(), vec![Text::from(client_msg_no)]),
         _ => (vec![id], Vec::new()),
     };
-    single(&page_of(&api, ApiRequest::FindMessages { at, seqs: Vec::new(), ids, client_msg_nos }).await?)
+    single_message_response(
+        &fetch_page(&api, ApiRequest::FindMessages { locator, seqs: Vec::new(), ids, client_msg_nos }).await?,
+    )
 }
 
 /// GET /message/byclientmsgno
-pub async fn find_by_client_msg_no(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
-    let p = Params::of(&uri);
-    let at = place(&p)?;
-    if at.channel_type == 0 {
-        return Err(Failed::new("channel_type is required"));
+pub async fn find_by_client_msg_no(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
+    let params = Params::from_uri(&uri);
+    let locator = locator_from_query(&params)?;
+    if locator.channel_type == 0 {
+        return Err(HttpError::new("channel_type is required"));
     }
-    let client_msg_nos = vec![Text::from(p.needed("client_msg_no")?)];
-    let request = ApiRequest::FindMessages { at, seqs: Vec::new(), ids: Vec::new(), client_msg_nos };
-    single(&page_of(&api, request).await?)
+    let client_msg_nos = vec![Text::from(params.required("client_msg_no")?)];
+    let request = ApiRequest::FindMessages { locator, seqs: Vec::new(), ids: Vec::new(), client_msg_nos };
+    single_message_response(&fetch_page(&api, request).await?)
 }
 
 /// What one messagesync asks for; `login_uid` is that of the batch it is part of.
-fn window(m: &Members, login_uid: String) -> Result<MessageSync, Failed> {
-    let at = Named::of(m)?;
+fn parse_message_sync(fields: &Fields, login_uid: String) -> Result<MessageSync, HttpError> {
+    let channel = ChannelParam::from_fields(fields)?;
     Ok(MessageSync {
         login_uid: Text::from(login_uid),
-        channel_id: at.id,
-        channel_type: at.kind,
-        start: m.u64("start_message_seq")?,
-        end: m.u64("end_message_seq")?,
-        limit: m.i64("limit")?,
-        up: m.i64("pull_mode")? == 1,
+        channel_id: channel.id,
+        channel_type: channel.kind,
+        start: fields.u64("start_message_seq")?,
+        end: fields.u64("end_message_seq")?,
+        limit: fields.i64("limit")?,
+        pull_up: fields.i64("pull_mode")? == 1,
     })
 }
 
 /// POST /channel/messagesync
-pub async fn message_sync(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
-    let m = Members::parse(&body)?;
-    let request = ApiRequest::MessageSync(window(&m, m.needed("login_uid")?)?);
-    let mode = m.text("event_summary_mode")?;
-    let full = mode.is_empty() || mode == "full";
-    shown(held_page_of(&api, request).await?, full)
+pub async fn message_sync(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    let fields = Fields::parse(&body)?;
+    let request = ApiRequest::MessageSync(parse_message_sync(&fields, fields.required("login_uid")?)?);
+    let mode = fields.text("event_summary_mode")?;
+    let with_snapshots = mode.is_empty() || mode == "full";
+    page_response(fetch_page_with_reservation(&api, request).await?, with_snapshots)
 }
 
 /// What became of one window of a batch.
 #[derive(Serialize)]
-struct Outcome<'a> {
+struct BatchItem<'a> {
     #[serde(flatten)]
     page: Page<'a>,
     channel_id: String,
@@ -148,52 +164,52 @@ struct Outcome<'a> {
 }
 
 /// POST /channel/messagesyncbatch: several windows, each with its own outcome.
-pub async fn message_sync_batch(State(api): State<Arc<Api>>, body: Bytes) -> Answer {
-    let m = Members::parse(&body)?;
-    let login_uid = m.needed("login_uid")?;
+pub async fn message_sync_batch(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    let fields = Fields::parse(&body)?;
+    let login_uid = fields.required("login_uid")?;
     // One after the other, and at once for all: a batch that holds memory must not wait for more.
-    let mut held = api.answers.reserve(BATCH_BYTES_MAX + limits::SYNC_BYTES_MAX as usize).await?;
+    let mut reservation = api.response_budget.reserve(BATCH_BYTES_MAX + limits::SYNC_BYTES_MAX as usize).await?;
     let (mut items, mut bytes) = (Vec::new(), 0);
-    for item in m.children("items", BATCH_MAX)? {
-        let item = item.members()?;
-        let page = match window(&item, login_uid.clone()) {
-            Ok(_) if bytes > BATCH_BYTES_MAX => Err(Failed::new("the answer is full; ask for this channel again")),
-            Ok(window) => match ask(&api, ApiRequest::MessageSync(window)).await {
-                Ok(ApiAnswer::Messages(page)) => Ok(page),
-                Ok(_) => Err(unexpected()),
+    for item in fields.objects("items", BATCH_CHANNELS_MAX)? {
+        let item = item.fields()?;
+        let page = match parse_message_sync(&item, login_uid.clone()) {
+            Ok(_) if bytes > BATCH_BYTES_MAX => Err(HttpError::new("the answer is full; ask for this channel again")),
+            Ok(sync) => match call_shard(&api, ApiRequest::MessageSync(sync)).await {
+                Ok(ApiResponse::Messages(page)) => Ok(page),
+                Ok(_) => Err(unexpected_response()),
                 Err(refusal) => Err(refusal.into()),
             },
-            Err(failed) => Err(failed),
+            Err(error) => Err(error),
         };
-        let none = MessagePage::default();
-        let outcome = Outcome {
-            page: Page::from(page.as_ref().unwrap_or(&none)),
+        let empty_page = MessagePage::default();
+        let batch_item = BatchItem {
+            page: Page::from(page.as_ref().unwrap_or(&empty_page)),
             channel_id: item.text("channel_id").unwrap_or_default(),
             channel_type: item.u8("channel_type").unwrap_or_default(),
-            error: page.as_ref().err().map(|failed| failed.msg.as_str()),
+            error: page.as_ref().err().map(|error| error.msg.as_str()),
         };
         // Text as soon as it is known: the messages behind it need not stay.
-        let outcome = long::element(&outcome).map_err(|_| unexpected())?;
-        bytes += outcome.len();
-        items.push(outcome);
+        let encoded = streaming::encode(&batch_item).map_err(|_| unexpected_response())?;
+        bytes += encoded.len();
+        items.push(encoded);
     }
-    held.settle(bytes);
-    Ok(long::list("{\"items\":[", items.into_iter().map(Ok), "]}", held))
+    reservation.shrink_to(bytes);
+    Ok(streaming::json_list("{\"items\":[", items.into_iter().map(Ok), "]}", reservation))
 }
 
 /// GET /channel/max_message_seq
-pub async fn max_message_seq(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
-    let at = place(&Params::of(&uri))?;
-    if split(&at.channel_id).is_none() {
-        reader(&at.login_uid, at.channel_type)?;
+pub async fn max_message_seq(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
+    let locator = locator_from_query(&Params::from_uri(&uri))?;
+    if split(&locator.channel_id).is_none() {
+        check_login_uid(&locator.login_uid, locator.channel_type)?;
     }
-    let page = page_of(&api, ApiRequest::LastMessage { at }).await?;
-    Ok(answer::raw(&json!({"message_seq": page.end})))
+    let page = fetch_page(&api, ApiRequest::LastMessage { locator }).await?;
+    Ok(response::raw(&json!({"message_seq": page.end})))
 }
 
 /// GET /channel/last_message
-pub async fn last_message(State(api): State<Arc<Api>>, uri: Uri) -> Answer {
-    let at = place(&Params::of(&uri))?;
-    reader(&at.login_uid, at.channel_type)?;
-    single(&page_of(&api, ApiRequest::LastMessage { at }).await?)
+pub async fn last_message(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
+    let locator = locator_from_query(&Params::from_uri(&uri))?;
+    check_login_uid(&locator.login_uid, locator.channel_type)?;
+    single_message_response(&fetch_page(&api, ApiRequest::LastMessage { locator }).await?)
 }

@@ -1,8 +1,10 @@
 //! Serves the node RPCs of all features, and declares those that the HTTP routes send.
 
-use super::{Api, Failed, Params, backup, calls, cluster, figures, hooks, inspect, node, plugins, search, trail};
-use crate::inspect::Inspection;
-use crate::monitor::{Range, Wanted};
+use super::{
+    Api, HttpError, Params, backup, cluster, hook_calls, hooks, inspect, node, plugins, search, stats, timeline,
+};
+use crate::inspect::InspectRequest;
+use crate::monitor::{TimeRange, TimelineQuery};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -11,8 +13,8 @@ use wukong_backup::BackupRpc;
 use wukong_hooks::plugins::PluginRpc;
 use wukong_hooks::search::SearchRpc;
 use wukong_net::cluster::{Cluster, ClusterRpc};
-use wukong_net::peers::Questions;
-use wukong_net::rpc::{self, Packed, Rpc, RpcClass};
+use wukong_net::peers::IncomingRpcs;
+use wukong_net::rpc::{self, Base64Bytes, Rpc, RpcClass};
 
 /// Node RPCs with which a route reads or changes the state of another node.
 #[derive(Debug, Serialize, Deserialize)]
@@ -22,19 +24,19 @@ pub(super) enum ApiRpc {
     /// `/varz`, with the query string of the request.
     Varz(String),
     /// The node's part of `/figures`.
-    Figures,
+    Stats,
     /// The node's part of `/figures/history`.
-    History(Range),
+    History(TimeRange),
     /// The node's part of `/trail`.
-    Trail(Wanted),
+    Timeline(TimelineQuery),
     /// `/conn/kick` or `/conn/remove`.
-    End { uid: String, conn_id: i64, kick: bool },
+    CloseConn { uid: String, conn_id: i64, kick: bool },
     /// The state of the node's hook receivers.
     Hooks,
     /// The node's most recent calls to hook receivers.
     HookCalls,
     /// Reads from these slots, which the node leads.
-    Inspect(Vec<SlotId>, Inspection),
+    Inspect(Vec<SlotId>, InspectRequest),
     /// The state of the slots that the node leads.
     Slots,
     /// `/plugin/files`.
@@ -47,13 +49,13 @@ pub(super) enum ApiRpc {
 
 impl Rpc for ApiRpc {
     fn class(&self) -> RpcClass {
-        if matches!(self, Self::Inspect(_, Inspection::Message(_))) { RpcClass::Slow } else { RpcClass::General }
+        if matches!(self, Self::Inspect(_, InspectRequest::Message(_))) { RpcClass::Slow } else { RpcClass::General }
     }
 }
 
 /// A request of any feature.
 #[derive(Debug)]
-enum Request {
+enum NodeRequest {
     Api(ApiRpc),
     Backup(BackupRpc),
     Cluster(ClusterRpc),
@@ -61,7 +63,7 @@ enum Request {
     Search(SearchRpc),
 }
 
-impl Request {
+impl NodeRequest {
     /// `None`: the request is malformed or unknown to this version.
     fn decode(bytes: &[u8]) -> Option<Self> {
         // An enum without the variant fails at its name, before the arguments are parsed.
@@ -75,59 +77,67 @@ impl Request {
 }
 
 /// Responds to the requests of other nodes until the tokio runtime shuts down.
-pub async fn serve_node_rpc(api: Arc<Api>, cluster: Arc<Cluster>, requests: Questions) {
-    tokio::spawn(hooks::compare_receivers(api.clone()));
+pub async fn serve_node_rpc(api: Arc<Api>, cluster: Arc<Cluster>, requests: IncomingRpcs) {
+    tokio::spawn(hooks::run_receiver_comparison(api.clone()));
     let handle = |request: Bytes| {
         let (api, cluster) = (api.clone(), cluster.clone());
         async move {
             let response = dispatch(&api, &cluster, &request).await;
-            response.unwrap_or_else(|failed| rpc::encode_response::<()>(Err(failed.msg)))
+            response.unwrap_or_else(|error| rpc::encode_response::<()>(Err(error.msg)))
         }
     };
-    cluster.clone().attend(requests, handle).await;
+    cluster.clone().serve_rpc(requests, handle).await;
 }
 
-async fn dispatch(api: &Api, cluster: &Cluster, request: &[u8]) -> Result<Bytes, Failed> {
-    let unknown = || Failed::new("it does not know this question; do the versions differ?");
-    Ok(match Request::decode(request).ok_or_else(unknown)? {
-        Request::Api(request) => dispatch_api(api, request).await?,
-        Request::Backup(BackupRpc::Backup(request)) => {
-            ok(Packed::of(&backup::views(api)?.answer(request).await.map_err(Failed::new)?))
+async fn dispatch(api: &Api, cluster: &Cluster, request: &[u8]) -> Result<Bytes, HttpError> {
+    let unknown = || HttpError::new("it does not know this question; do the versions differ?");
+    Ok(match NodeRequest::decode(request).ok_or_else(unknown)? {
+        NodeRequest::Api(request) => dispatch_api(api, request).await?,
+        NodeRequest::Backup(BackupRpc::Backup(request)) => {
+            encode_ok(Base64Bytes::encode(&backup::snapshots(api)?.handle(request).await.map_err(HttpError::new)?))
         }
-        Request::Cluster(ClusterRpc::Card(_)) => ok(cluster.card()),
-        Request::Cluster(ClusterRpc::About) => ok(cluster::about(api).await),
-        Request::Plugin(PluginRpc::PluginNews(version)) => ok(plugins::plugins(api)?.news(&version)),
-        Request::Plugin(PluginRpc::PluginChanges(shared)) => {
-            plugins::plugins(api)?.merge(shared).await.map(ok).map_err(Failed::new)?
+        NodeRequest::Cluster(ClusterRpc::NodeInfo(_)) => encode_ok(cluster.current_info()),
+        NodeRequest::Cluster(ClusterRpc::ProcessInfo) => encode_ok(cluster::process_info(api).await),
+        NodeRequest::Plugin(PluginRpc::PluginFetch(version)) => {
+            encode_ok(plugins::plugins(api)?.shared_state_if_newer(&version))
         }
-        Request::Plugin(PluginRpc::PluginRoute(sent)) => {
-            ok(plugins::plugins(api)?.forwarded(&sent).await.map_err(Failed::new)?)
+        NodeRequest::Plugin(PluginRpc::PluginChanges(shared)) => {
+            plugins::plugins(api)?.merge(shared).await.map(encode_ok).map_err(HttpError::new)?
         }
-        Request::Search(SearchRpc::Index(sent)) => search::search(api)?.add_sent(sent).await.map(ok)?,
-        Request::Search(SearchRpc::Owed(to)) => ok(search::search(api)?.owed_here(to).await?),
+        NodeRequest::Plugin(PluginRpc::PluginRoute(forwarded)) => {
+            encode_ok(plugins::plugins(api)?.handle_forwarded_http(&forwarded).await.map_err(HttpError::new)?)
+        }
+        NodeRequest::Search(SearchRpc::Index(documents)) => {
+            search::search(api)?.add_remote_documents(documents).await.map(encode_ok)?
+        }
+        NodeRequest::Search(SearchRpc::IndexBacklog(to)) => encode_ok(search::search(api)?.local_backlog(to).await?),
     })
 }
 
-async fn dispatch_api(api: &Api, request: ApiRpc) -> Result<Bytes, Failed> {
-    let params = |query: &str| Params::of(&format!("/?{query}").parse().unwrap_or_default());
+async fn dispatch_api(api: &Api, request: ApiRpc) -> Result<Bytes, HttpError> {
+    let parse_query = |query: &str| Params::from_uri(&format!("/?{query}").parse().unwrap_or_default());
     Ok(match request {
-        ApiRpc::Connz(query) => ok(node::connections(api, &params(&query)).await?),
-        ApiRpc::Varz(query) => ok(node::figures(api, &params(&query)).await),
-        ApiRpc::Figures => ok(figures::report(api).await?),
-        ApiRpc::History(range) => ok(figures::points(api, range).await?),
-        ApiRpc::Trail(wanted) => ok(trail::find_here(api, wanted).await?),
-        ApiRpc::End { uid, conn_id, kick } => node::end_here(api, &uid, conn_id, kick).await.map(ok)?,
-        ApiRpc::Hooks => ok(hooks::States::here(api).await?),
-        ApiRpc::HookCalls => ok(calls::here(api)),
-        ApiRpc::Inspect(slots, inspection) => ok(inspect::inspector(api)?.answer(slots, inspection).await?),
-        ApiRpc::Slots => ok(inspect::inspector(api)?.slots().await?),
-        ApiRpc::PluginFiles => ok(plugins::plugins(api)?.files()),
-        ApiRpc::Plugins(kind) => ok(plugins::rows(api, &kind)),
-        ApiRpc::Uninstall(no) => plugins::plugins(api)?.uninstall(no).await.map(ok).map_err(Failed::new)?,
+        ApiRpc::Connz(query) => encode_ok(node::local_connz(api, &parse_query(&query)).await?),
+        ApiRpc::Varz(query) => encode_ok(node::local_varz(api, &parse_query(&query)).await),
+        ApiRpc::Stats => encode_ok(stats::local_report(api).await?),
+        ApiRpc::History(range) => encode_ok(stats::local_history(api, range).await?),
+        ApiRpc::Timeline(query) => encode_ok(timeline::find_local(api, query).await?),
+        ApiRpc::CloseConn { uid, conn_id, kick } => {
+            node::close_local_conn(api, &uid, conn_id, kick).await.map(encode_ok)?
+        }
+        ApiRpc::Hooks => encode_ok(hooks::ReceiverStates::collect_local(api).await?),
+        ApiRpc::HookCalls => encode_ok(hook_calls::local_calls(api)),
+        ApiRpc::Inspect(slots, inspection) => encode_ok(inspect::inspector(api)?.handle(slots, inspection).await?),
+        ApiRpc::Slots => encode_ok(inspect::inspector(api)?.slot_reports().await?),
+        ApiRpc::PluginFiles => encode_ok(plugins::plugins(api)?.files()),
+        ApiRpc::Plugins(kind) => encode_ok(plugins::local_plugins(api, &kind)),
+        ApiRpc::Uninstall(plugin_no) => {
+            plugins::plugins(api)?.uninstall(plugin_no).await.map(encode_ok).map_err(HttpError::new)?
+        }
     })
 }
 
-fn ok(response: impl Serialize) -> Bytes {
+fn encode_ok(response: impl Serialize) -> Bytes {
     rpc::encode_response(Ok(response))
 }
 
@@ -137,7 +147,7 @@ mod tests {
     use serde::de::DeserializeOwned;
 
     /// The variant names of `R`, from the error with which serde rejects an unknown one.
-    fn methods<R: DeserializeOwned>() -> Vec<String> {
+    fn method_names<R: DeserializeOwned>() -> Vec<String> {
         let error = serde_json::from_str::<R>(r#""?""#).err().expect("no variant has this name").to_string();
         error.split('`').skip(3).step_by(2).map(str::to_owned).collect()
     }
@@ -145,11 +155,11 @@ mod tests {
     #[test]
     fn method_names_are_stable_and_unique_across_features() {
         let mut names = [
-            methods::<ApiRpc>(),
-            methods::<BackupRpc>(),
-            methods::<ClusterRpc>(),
-            methods::<PluginRpc>(),
-            methods::<SearchRpc>(),
+            method_names::<ApiRpc>(),
+            method_names::<BackupRpc>(),
+            method_names::<ClusterRpc>(),
+            method_names::<PluginRpc>(),
+            method_names::<SearchRpc>(),
         ]
         .concat();
         names.sort();
@@ -159,13 +169,13 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_decoded_by_the_feature_that_declares_them() {
-        let decode = |json: &str| Request::decode(json.as_bytes());
-        assert!(matches!(decode(r#"{"Varz":""}"#), Some(Request::Api(ApiRpc::Varz(_)))));
-        assert!(matches!(decode(r#"{"Backup":{"Close":"a"}}"#), Some(Request::Backup(_))));
-        assert!(matches!(decode(r#""About""#), Some(Request::Cluster(ClusterRpc::About))));
-        assert!(matches!(decode(r#"{"PluginRoute":""}"#), Some(Request::Plugin(PluginRpc::PluginRoute(_)))));
-        assert!(matches!(decode(r#"{"Index":""}"#), Some(Request::Search(SearchRpc::Index(_)))));
+    fn requests_decode_to_their_feature_enum() {
+        let decode = |json: &str| NodeRequest::decode(json.as_bytes());
+        assert!(matches!(decode(r#"{"Varz":""}"#), Some(NodeRequest::Api(ApiRpc::Varz(_)))));
+        assert!(matches!(decode(r#"{"Backup":{"Close":"a"}}"#), Some(NodeRequest::Backup(_))));
+        assert!(matches!(decode(r#""About""#), Some(NodeRequest::Cluster(ClusterRpc::ProcessInfo))));
+        assert!(matches!(decode(r#"{"PluginRoute":""}"#), Some(NodeRequest::Plugin(PluginRpc::PluginRoute(_)))));
+        assert!(matches!(decode(r#"{"Index":""}"#), Some(NodeRequest::Search(SearchRpc::Index(_)))));
         assert!(decode(r#""Unknown""#).is_none());
     }
 }

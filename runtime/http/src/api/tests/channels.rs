@@ -1,45 +1,45 @@
 //! Channels, their lists, and conversations.
 
-use super::{list, site};
+use super::{server, texts};
 use axum::http::StatusCode;
 use serde_json::json;
-use wukong_api::api::{ApiAnswer, ApiRequest, Conversation, CursorMove, Events, ListChange, ListEntry};
+use wukong_api::api::{ApiRequest, ApiResponse, Conversation, CursorMove, Events, ListChange, ListEntry};
 use wukong_api::ids::ChannelKey;
-use wukong_api::store::lists::{ChannelFlags, List};
+use wukong_api::store::lists::{ChannelFlags, ListKind};
 use wukong_proto::Text;
 
 fn key(id: &str, kind: u8) -> ChannelKey {
     ChannelKey { id: Text::from(id), kind }
 }
 
-fn change(id: &str, kind: u8, of: List, change: ListChange) -> ApiRequest {
-    ApiRequest::ChangeList { channel: key(id, kind), list: of, change }
+fn change_request(id: &str, kind: u8, list_kind: ListKind, change: ListChange) -> ApiRequest {
+    ApiRequest::ChangeList { channel: key(id, kind), list: list_kind, change }
 }
 
 #[test]
-fn a_channel_is_written_whole_and_then_its_members() {
-    let site = site(ApiAnswer::Done);
+fn create_channel_sets_all_flags_then_members() {
+    let server = server(ApiResponse::Done);
     let body = r#"{"channel_id":"g","channel_type":2,"large":1,"ban":2,"send_ban":1,"subscribers":["a",""," ","b"]}"#;
-    let members = site.does("/channel", body);
-    assert_eq!(members, change("g", 2, List::Members, ListChange::Add(list(&["a", "b"]))));
+    let members = server.post_ok("/channel", body);
+    assert_eq!(members, change_request("g", 2, ListKind::Members, ListChange::Add(texts(&["a", "b"]))));
     let flags = ChannelFlags { large: true, send_ban: true, ..ChannelFlags::default() };
-    assert_eq!(site.asked(), ApiRequest::SetChannel { channel: key("g", 2), flags });
-    let reset = site.does("/channel", r#"{"channel_id":"g","channel_type":2,"reset":1}"#);
-    assert_eq!(reset, change("g", 2, List::Members, ListChange::Set(vec![])));
-    site.asked();
+    assert_eq!(server.pop_request(), ApiRequest::SetChannel { channel: key("g", 2), flags });
+    let reset = server.post_ok("/channel", r#"{"channel_id":"g","channel_type":2,"reset":1}"#);
+    assert_eq!(reset, change_request("g", 2, ListKind::Members, ListChange::Set(vec![])));
+    server.pop_request();
     // No members are given: none are touched.
     for path in ["/channel", "/channel/info"] {
         let body = r#"{"channel_id":"g","channel_type":2,"disband":1,"allow_stranger":1}"#;
         let flags = ChannelFlags { disband: true, allow_stranger: true, ..ChannelFlags::default() };
-        assert_eq!(site.does(path, body), ApiRequest::SetChannel { channel: key("g", 2), flags });
+        assert_eq!(server.post_ok(path, body), ApiRequest::SetChannel { channel: key("g", 2), flags });
     }
     // The record of a uid, and of a pair.
     let flags = ChannelFlags { ban: true, ..ChannelFlags::default() };
-    let own = site.does("/channel", r#"{"channel_id":"u","channel_type":1,"ban":1,"reset":1}"#);
-    assert_eq!(own, ApiRequest::SetChannel { channel: key("u", 1), flags });
-    let pair = site.does("/channel/info", r#"{"channel_id":"a@b","channel_type":1,"ban":1}"#);
+    let user_record = server.post_ok("/channel", r#"{"channel_id":"u","channel_type":1,"ban":1,"reset":1}"#);
+    assert_eq!(user_record, ApiRequest::SetChannel { channel: key("u", 1), flags });
+    let pair = server.post_ok("/channel/info", r#"{"channel_id":"a@b","channel_type":1,"ban":1}"#);
     assert_eq!(pair, ApiRequest::SetChannel { channel: key("a@b", 1), flags });
-    assert!(site.fake.asked.lock().unwrap().is_empty());
+    assert!(server.shards.requests.lock().unwrap().is_empty());
 
     for body in [
         r#"{"channel_type":2}"#,
@@ -47,115 +47,133 @@ fn a_channel_is_written_whole_and_then_its_members() {
         r#"{"channel_id":"g@","channel_type":2}"#,
         r#"{"channel_id":"u","channel_type":1,"subscribers":["a"]}"#,
     ] {
-        site.refuses("/channel", body);
+        server.assert_rejected("/channel", body);
     }
-    site.refuses("/channel/info", r#"{"channel_id":" ","channel_type":2}"#);
-    site.refuses("/channel/info", r#"{"channel_id":"g","channel_type":0}"#);
+    server.assert_rejected("/channel/info", r#"{"channel_id":" ","channel_type":2}"#);
+    server.assert_rejected("/channel/info", r#"{"channel_id":"g","channel_type":0}"#);
 }
 
 #[test]
-fn a_channel_is_disbanded() {
-    let site = site(ApiAnswer::Done);
-    let asked = site.does("/channel/delete", r#"{"channel_id":"g","channel_type":2}"#);
-    assert_eq!(asked, ApiRequest::Disband { channel: key("g", 2) });
-    site.refuses("/channel/delete", r#"{"channel_id":"u","channel_type":1}"#);
-    site.refuses("/channel/delete", r#"{"channel_type":2}"#);
+fn delete_disbands_channel() {
+    let server = server(ApiResponse::Done);
+    let request = server.post_ok("/channel/delete", r#"{"channel_id":"g","channel_type":2}"#);
+    assert_eq!(request, ApiRequest::Disband { channel: key("g", 2) });
+    server.assert_rejected("/channel/delete", r#"{"channel_id":"u","channel_type":1}"#);
+    server.assert_rejected("/channel/delete", r#"{"channel_type":2}"#);
 }
 
 #[test]
-fn members_come_and_go() {
-    let site = site(ApiAnswer::Done);
-    let add = site.does("/channel/subscriber_add", r#"{"channel_id":"g","subscribers":["a","","b"]}"#);
-    assert_eq!(add, change("g", 2, List::Members, ListChange::Add(list(&["a", "b"]))));
-    let reset =
-        site.does("/channel/subscriber_add", r#"{"channel_id":"g","channel_type":4,"reset":1,"subscribers":["a"]}"#);
-    assert_eq!(reset, change("g", 4, List::Members, ListChange::Set(list(&["a"]))));
+fn subscribers_are_added_removed_and_replaced() {
+    let server = server(ApiResponse::Done);
+    let add = server.post_ok("/channel/subscriber_add", r#"{"channel_id":"g","subscribers":["a","","b"]}"#);
+    assert_eq!(add, change_request("g", 2, ListKind::Members, ListChange::Add(texts(&["a", "b"]))));
+    let reset = server
+        .post_ok("/channel/subscriber_add", r#"{"channel_id":"g","channel_type":4,"reset":1,"subscribers":["a"]}"#);
+    assert_eq!(reset, change_request("g", 4, ListKind::Members, ListChange::Set(texts(&["a"]))));
     let remove =
-        site.does("/channel/subscriber_remove", r#"{"channel_id":"g","subscribers":["a"],"temp_subscriber":1}"#);
-    assert_eq!(remove, change("g", 2, List::Members, ListChange::Remove(list(&["a"]))));
-    let all = site.does("/channel/subscriber_remove_all", r#"{"channel_id":"g","channel_type":2}"#);
-    assert_eq!(all, change("g", 2, List::Members, ListChange::Set(vec![])));
-    let temporary = site.does("/tmpchannel/subscriber_set", r#"{"channel_id":"t","uids":["a"]}"#);
-    assert_eq!(temporary, change("t", 8, List::Members, ListChange::Set(list(&["a"]))));
+        server.post_ok("/channel/subscriber_remove", r#"{"channel_id":"g","subscribers":["a"],"temp_subscriber":1}"#);
+    assert_eq!(remove, change_request("g", 2, ListKind::Members, ListChange::Remove(texts(&["a"]))));
+    let remove_all = server.post_ok("/channel/subscriber_remove_all", r#"{"channel_id":"g","channel_type":2}"#);
+    assert_eq!(remove_all, change_request("g", 2, ListKind::Members, ListChange::Set(vec![])));
+    let temporary = server.post_ok("/tmpchannel/subscriber_set", r#"{"channel_id":"t","uids":["a"]}"#);
+    assert_eq!(temporary, change_request("t", 8, ListKind::Members, ListChange::Set(texts(&["a"]))));
     for path in ["/channel/subscriber_add", "/channel/subscriber_remove"] {
-        site.refuses(path, r#"{"channel_id":"","subscribers":["a"]}"#);
-        site.refuses(path, r#"{"channel_id":"g#","subscribers":["a"]}"#);
-        site.refuses(path, r#"{"channel_id":"g","channel_type":1,"subscribers":["a"]}"#);
-        site.refuses(path, r#"{"channel_id":"g","subscribers":[]}"#);
-        site.refuses(path, r#"{"channel_id":"g","subscribers":["", " "]}"#);
-        site.refuses(path, r#"{"channel_id":"g","subscribers":[1]}"#);
+        server.assert_rejected(path, r#"{"channel_id":"","subscribers":["a"]}"#);
+        server.assert_rejected(path, r#"{"channel_id":"g#","subscribers":["a"]}"#);
+        server.assert_rejected(path, r#"{"channel_id":"g","channel_type":1,"subscribers":["a"]}"#);
+        server.assert_rejected(path, r#"{"channel_id":"g","subscribers":[]}"#);
+        server.assert_rejected(path, r#"{"channel_id":"g","subscribers":["", " "]}"#);
+        server.assert_rejected(path, r#"{"channel_id":"g","subscribers":[1]}"#);
         let many = json!({"channel_id": "g", "subscribers": vec!["u"; 100_001]});
-        assert!(site.refuses(path, &many.to_string()).contains("at most 100000"));
+        assert!(server.assert_rejected(path, &many.to_string()).contains("at most 100000"));
     }
-    site.refuses("/channel/subscriber_add", r#"{"channel_id":"g","subscribers":["a"],"temp_subscriber":1}"#);
-    site.refuses("/channel/subscriber_remove_all", r#"{"channel_id":"g"}"#);
-    site.refuses("/channel/subscriber_remove_all", r#"{"channel_id":"g","channel_type":1}"#);
-    site.refuses("/tmpchannel/subscriber_set", r#"{"channel_id":"t@","uids":["a"]}"#);
-    site.refuses("/tmpchannel/subscriber_set", r#"{"channel_id":"t","uids":[]}"#);
+    server.assert_rejected("/channel/subscriber_add", r#"{"channel_id":"g","subscribers":["a"],"temp_subscriber":1}"#);
+    server.assert_rejected("/channel/subscriber_remove_all", r#"{"channel_id":"g"}"#);
+    server.assert_rejected("/channel/subscriber_remove_all", r#"{"channel_id":"g","channel_type":1}"#);
+    server.assert_rejected("/tmpchannel/subscriber_set", r#"{"channel_id":"t@","uids":["a"]}"#);
+    server.assert_rejected("/tmpchannel/subscriber_set", r#"{"channel_id":"t","uids":[]}"#);
 }
 
 #[test]
-fn long_changes_go_in_parts_unless_they_replace() {
-    let site = site(ApiAnswer::Done);
-    let asked = |reset: u8| {
+fn large_list_changes_are_chunked_except_replacements() {
+    let server = server(ApiResponse::Done);
+    let chunk_sizes = |reset: u8| {
         let uids: Vec<String> = (0..25_000).map(|n| format!("u{n}")).collect();
         let body = json!({"channel_id": "g", "subscribers": uids, "reset": reset}).to_string();
-        assert_eq!(site.post("/channel/subscriber_add", body).json(), json!({"status": 200}));
-        let asked = std::mem::take(&mut *site.fake.asked.lock().unwrap());
-        let parts = asked.into_iter().map(|request| match request {
+        assert_eq!(server.post("/channel/subscriber_add", body).json(), json!({"status": 200}));
+        let requests = std::mem::take(&mut *server.shards.requests.lock().unwrap());
+        let chunks = requests.into_iter().map(|request| match request {
             ApiRequest::ChangeList { change: ListChange::Add(uids) | ListChange::Set(uids), .. } => uids,
             other => panic!("{other:?}"),
         });
-        let parts: Vec<Vec<Text>> = parts.collect();
-        assert!(parts.concat().iter().zip(&uids).all(|(a, b)| a.as_str() == b));
-        parts.iter().map(Vec::len).collect::<Vec<_>>()
+        let chunks: Vec<Vec<Text>> = chunks.collect();
+        assert!(chunks.concat().iter().zip(&uids).all(|(a, b)| a.as_str() == b));
+        chunks.iter().map(Vec::len).collect::<Vec<_>>()
     };
-    assert_eq!(asked(0), [10_000, 10_000, 5_000]);
-    assert_eq!(asked(1), [25_000]);
+    assert_eq!(chunk_sizes(0), [10_000, 10_000, 5_000]);
+    assert_eq!(chunk_sizes(1), [25_000]);
 }
 
 #[test]
-fn the_other_lists_change_too() {
-    let site = site(ApiAnswer::Done);
-    for (name, of) in [("blacklist", List::Denied), ("whitelist", List::Allowed)] {
-        let path = |what: &str| format!("/channel/{name}_{what}");
+fn blacklist_and_whitelist_routes_change_lists() {
+    let server = server(ApiResponse::Done);
+    for (name, list_kind) in [("blacklist", ListKind::Denied), ("whitelist", ListKind::Allowed)] {
+        let path = |action: &str| format!("/channel/{name}_{action}");
         let body = r#"{"channel_id":"u","channel_type":1,"uids":["a"]}"#;
-        assert_eq!(site.does(&path("add"), body), change("u", 1, of, ListChange::Add(list(&["a"]))));
-        assert_eq!(site.does(&path("remove"), body), change("u", 1, of, ListChange::Remove(list(&["a"]))));
-        assert_eq!(site.does(&path("set"), body), change("u", 1, of, ListChange::Set(list(&["a"]))));
-        let none = r#"{"channel_id":"u","channel_type":1}"#;
-        assert_eq!(site.does(&path("set"), none), change("u", 1, of, ListChange::Set(vec![])));
-        assert_eq!(site.does(&path("remove_all"), none), change("u", 1, of, ListChange::Set(vec![])));
-        for what in ["add", "remove"] {
-            site.refuses(&path(what), none);
-            site.refuses(&path(what), r#"{"channel_id":"u","channel_type":0,"uids":["a"]}"#);
-            site.refuses(&path(what), r#"{"channel_id":"","channel_type":1,"uids":["a"]}"#);
+        assert_eq!(
+            server.post_ok(&path("add"), body),
+            change_request("u", 1, list_kind, ListChange::Add(texts(&["a"])))
+        );
+        assert_eq!(
+            server.post_ok(&path("remove"), body),
+            change_request("u", 1, list_kind, ListChange::Remove(texts(&["a"])))
+        );
+        assert_eq!(
+            server.post_ok(&path("set"), body),
+            change_request("u", 1, list_kind, ListChange::Set(texts(&["a"])))
+        );
+        let no_uids = r#"{"channel_id":"u","channel_type":1}"#;
+        assert_eq!(server.post_ok(&path("set"), no_uids), change_request("u", 1, list_kind, ListChange::Set(vec![])));
+        assert_eq!(
+            server.post_ok(&path("remove_all"), no_uids),
+            change_request("u", 1, list_kind, ListChange::Set(vec![]))
+        );
+        for action in ["add", "remove"] {
+            server.assert_rejected(&path(action), no_uids);
+            server.assert_rejected(&path(action), r#"{"channel_id":"u","channel_type":0,"uids":["a"]}"#);
+            server.assert_rejected(&path(action), r#"{"channel_id":"","channel_type":1,"uids":["a"]}"#);
         }
-        site.refuses(&path("set"), r#"{"channel_id":" ","channel_type":1,"uids":["a"]}"#);
-        site.refuses(&path("remove_all"), r#"{"channel_id":"u"}"#);
+        server.assert_rejected(&path("set"), r#"{"channel_id":" ","channel_type":1,"uids":["a"]}"#);
+        server.assert_rejected(&path("remove_all"), r#"{"channel_id":"u"}"#);
     }
-    let composed = r#"{"channel_id":"a@b","channel_type":1,"uids":["a"]}"#;
-    site.does("/channel/blacklist_add", composed);
-    site.refuses("/channel/whitelist_add", composed);
-    site.refuses("/channel/whitelist_remove", composed);
+    let pair_body = r#"{"channel_id":"a@b","channel_type":1,"uids":["a"]}"#;
+    server.post_ok("/channel/blacklist_add", pair_body);
+    server.assert_rejected("/channel/whitelist_add", pair_body);
+    server.assert_rejected("/channel/whitelist_remove", pair_body);
 }
 
 #[test]
-fn the_allow_list_is_told_as_objects() {
+fn whitelist_returns_entries_as_objects() {
     let entry = ListEntry { uid: Text::from("a"), since_ms: 1_700_000_000_123 };
-    let site = site(ApiAnswer::List { entries: vec![entry], more: false });
-    let got = site.get("/channel/whitelist?channel_id=g&channel_type=2").json();
-    let at = "2023-11-14T22:13:20.123Z";
-    assert_eq!(got, json!([{"id": 12_638_187_200_555_641_996_u64, "uid": "a", "created_at": at, "updated_at": at}]));
+    let server = server(ApiResponse::List { entries: vec![entry], more: false });
+    let response = server.get("/channel/whitelist?channel_id=g&channel_type=2").json();
+    let timestamp = "2023-11-14T22:13:20.123Z";
+    assert_eq!(
+        response,
+        json!([{"id": 12_638_187_200_555_641_996_u64, "uid": "a", "created_at": timestamp, "updated_at": timestamp}])
+    );
     let (after, limit) = (Text::default(), 10_000);
-    assert_eq!(site.asked(), ApiRequest::ReadList { channel: key("g", 2), list: List::Allowed, after, limit });
-    let empty = super::site(ApiAnswer::List { entries: vec![], more: false });
+    assert_eq!(
+        server.pop_request(),
+        ApiRequest::ReadList { channel: key("g", 2), list: ListKind::Allowed, after, limit }
+    );
+    let empty = super::server(ApiResponse::List { entries: vec![], more: false });
     assert_eq!(empty.get("/channel/whitelist?channel_id=g&channel_type=2").json(), json!([]));
     assert_eq!(empty.get("/channel/whitelist").code, StatusCode::BAD_REQUEST);
 }
 
 #[test]
-fn conversations_of_named_channels() {
+fn sync_by_channels_and_channel_list_return_conversations() {
     let row = Conversation {
         channel_id: Text::from("g"),
         stored_id: Text::from("g"),
@@ -165,41 +183,41 @@ fn conversations_of_named_channels() {
         recents: vec![],
         events: Events::new(),
     };
-    let site = site(ApiAnswer::Conversations(vec![row]));
+    let server = server(ApiResponse::Conversations(vec![row]));
     let body = r#"{"uid":"a","channels":[{"channel_id":"g","channel_type":2}],"msg_count":0}"#;
-    let got = site.post("/conversation/syncByChannels", body).json();
-    assert_eq!((&got[0]["recents"], &got[0]["version"]), (&json!([]), &json!(0)));
-    let asked =
+    let response = server.post("/conversation/syncByChannels", body).json();
+    assert_eq!((&response[0]["recents"], &response[0]["version"]), (&json!([]), &json!(0)));
+    let expected =
         ApiRequest::SyncByChannels { uid: Text::from("a"), channels: vec![(Text::from("g"), 2)], msg_count: 15 };
-    assert_eq!(site.asked(), asked);
-    site.refuses("/conversation/syncByChannels", r#"{"uid":"a","channels":[]}"#);
-    site.refuses("/conversation/syncByChannels", r#"{"channels":[{"channel_id":"g","channel_type":2}]}"#);
+    assert_eq!(server.pop_request(), expected);
+    server.assert_rejected("/conversation/syncByChannels", r#"{"uid":"a","channels":[]}"#);
+    server.assert_rejected("/conversation/syncByChannels", r#"{"channels":[{"channel_id":"g","channel_type":2}]}"#);
 
-    let site = super::site(ApiAnswer::Channels(vec![key("a@b", 1)]));
-    let got = site.post("/conversation/channels", r#"{"uid":"a"}"#).json();
-    assert_eq!(got, json!([{"channel_id": "a@b", "channel_type": 1}]));
-    site.asked();
-    site.refuses("/conversation/channels", r#"{"uid":""}"#);
+    let server = super::server(ApiResponse::Channels(vec![key("a@b", 1)]));
+    let response = server.post("/conversation/channels", r#"{"uid":"a"}"#).json();
+    assert_eq!(response, json!([{"channel_id": "a@b", "channel_type": 1}]));
+    server.pop_request();
+    server.assert_rejected("/conversation/channels", r#"{"uid":""}"#);
 }
 
 #[test]
-fn read_positions_move() {
-    let site = site(ApiAnswer::Done);
-    let moved = |path: &str, more: &str| {
-        let body = format!(r#"{{"uid":"a","channel_id":"b","channel_type":1{more}}}"#);
-        match site.does(path, &body) {
+fn conversation_routes_move_read_cursor() {
+    let server = server(ApiResponse::Done);
+    let move_cursor = |path: &str, extra_fields: &str| {
+        let body = format!(r#"{{"uid":"a","channel_id":"b","channel_type":1{extra_fields}}}"#);
+        match server.post_ok(path, &body) {
             ApiRequest::MoveCursor { uid, channel_id, channel_type: 1, to } if uid == "a" && channel_id == "b" => to,
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!(moved("/conversations/clearUnread", r#","message_seq":7"#), CursorMove::Clear);
-    assert_eq!(moved("/conversations/setUnread", ""), CursorMove::Unread(0));
-    assert_eq!(moved("/conversations/setUnread", r#","unread":3"#), CursorMove::Unread(3));
-    assert_eq!(moved("/conversations/delete", ""), CursorMove::Delete);
+    assert_eq!(move_cursor("/conversations/clearUnread", r#","message_seq":7"#), CursorMove::Clear);
+    assert_eq!(move_cursor("/conversations/setUnread", ""), CursorMove::Unread(0));
+    assert_eq!(move_cursor("/conversations/setUnread", r#","unread":3"#), CursorMove::Unread(3));
+    assert_eq!(move_cursor("/conversations/delete", ""), CursorMove::Delete);
     for path in ["/conversations/clearUnread", "/conversations/setUnread", "/conversations/delete"] {
-        site.refuses(path, r#"{"uid":"","channel_id":"b","channel_type":1}"#);
-        site.refuses(path, r#"{"uid":"a","channel_id":"","channel_type":1}"#);
-        site.refuses(path, r#"{"uid":"a","channel_id":"b"}"#);
+        server.assert_rejected(path, r#"{"uid":"","channel_id":"b","channel_type":1}"#);
+        server.assert_rejected(path, r#"{"uid":"a","channel_id":"","channel_type":1}"#);
+        server.assert_rejected(path, r#"{"uid":"a","channel_id":"b"}"#);
     }
-    site.refuses("/conversations/setUnread", r#"{"uid":"a","channel_id":"b","channel_type":1,"unread":-1}"#);
+    server.assert_rejected("/conversations/setUnread", r#"{"uid":"a","channel_id":"b","channel_type":1,"unread":-1}"#);
 }

@@ -1,11 +1,11 @@
 //! Bodies of every route, nearly right: each is refused or understood, and nothing panics.
 
 use super::*;
-use crate::api::BenchApi;
-use crate::api::body::{Members, text_list};
-use wukong_util::garbage::{Garbage, rounds};
+use crate::api::BenchSettings;
+use crate::api::input::{Fields, parse_text_list};
+use wukong_util::fuzz::{FuzzRng, run_rounds};
 
-const NAMES: &[&str] = &[
+const FIELD_NAMES: &[&str] = &[
     "uid",
     "UID",
     "token",
@@ -103,78 +103,85 @@ const VALUES: &[&str] = &[
     "\"1:2\"",
 ];
 
-fn value(g: &mut Garbage, depth: usize) -> String {
+fn random_value(g: &mut FuzzRng, depth: usize) -> String {
     match g.below(12) {
-        0 if depth > 0 => object(g, depth - 1),
-        1 if depth > 0 => ["[", &value(g, depth - 1), ",", &object(g, depth - 1), "]"].concat(),
+        0 if depth > 0 => random_object(g, depth - 1),
+        1 if depth > 0 => ["[", &random_value(g, depth - 1), ",", &random_object(g, depth - 1), "]"].concat(),
         _ => g.one_of(VALUES).to_owned(),
     }
 }
 
-fn object(g: &mut Garbage, depth: usize) -> String {
-    let member = |g: &mut Garbage| format!("{:?}:{}", g.one_of(NAMES), value(g, depth));
-    let members: Vec<String> = (0..g.below(10)).map(|_| member(g)).collect();
-    format!("{{{}}}", members.join(","))
+fn random_object(g: &mut FuzzRng, depth: usize) -> String {
+    let random_field = |g: &mut FuzzRng| format!("{:?}:{}", g.one_of(FIELD_NAMES), random_value(g, depth));
+    let fields: Vec<String> = (0..g.below(10)).map(|_| random_field(g)).collect();
+    format!("{{{}}}", fields.join(","))
 }
 
-fn body(g: &mut Garbage) -> Vec<u8> {
+fn random_body(g: &mut FuzzRng) -> Vec<u8> {
     let mut body = match g.below(16) {
         0 => g.bytes(64),
         // Deeper than any parser wants to go.
         1 => "[".repeat(g.below(3_000)).into_bytes(),
-        2 => value(g, 3).into_bytes(),
-        _ => object(g, 3).into_bytes(),
+        2 => random_value(g, 3).into_bytes(),
+        _ => random_object(g, 3).into_bytes(),
     };
-    if g.once_in(4) {
-        g.spoil(&mut body);
+    if g.one_in(4) {
+        g.corrupt(&mut body);
     }
     body
 }
 
 /// Every reader of a member gives a value of the member's type or a reason, whatever the case of its name.
-fn read(members: &Members, name: &str) {
-    let (text, number) = (members.text(name), members.u64(name));
-    assert!(text.is_ok() || number.is_ok() || members.has(name));
+fn check_accessors(fields: &Fields, name: &str) {
+    let (text, number) = (fields.text(name), fields.u64(name));
+    assert!(text.is_ok() || number.is_ok() || fields.has(name));
     if let Ok(text) = &text {
-        assert_eq!(members.needed(name).is_ok(), !text.trim().is_empty());
+        assert_eq!(fields.required(name).is_ok(), !text.trim().is_empty());
     }
-    assert_eq!(members.u8(name).is_ok(), number.as_ref().is_ok_and(|n| *n <= 255));
-    assert_eq!(members.u32(name).is_ok(), number.is_ok_and(|n| n <= u64::from(u32::MAX)));
-    assert!(members.flag(name).is_err() || members.boolean(name) == members.flag(name));
-    let most = |len: Option<usize>| assert!(len.is_none_or(|len| len <= 2));
-    most(members.texts(name, 2).ok().map(|l| l.len()));
-    most(members.i64s(name, 2).ok().map(|l| l.len()));
-    most(members.children(name, 2).ok().map(|l| l.len()));
-    let _ = (members.bytes(name), members.child(name));
+    assert_eq!(fields.u8(name).is_ok(), number.as_ref().is_ok_and(|n| *n <= 255));
+    assert_eq!(fields.u32(name).is_ok(), number.is_ok_and(|n| n <= u64::from(u32::MAX)));
+    assert!(fields.flag(name).is_err() || fields.boolean(name) == fields.flag(name));
+    let assert_within_limit = |len: Option<usize>| assert!(len.is_none_or(|len| len <= 2));
+    assert_within_limit(fields.texts(name, 2).ok().map(|l| l.len()));
+    assert_within_limit(fields.i64s(name, 2).ok().map(|l| l.len()));
+    assert_within_limit(fields.objects(name, 2).ok().map(|l| l.len()));
+    let _ = (fields.bytes(name), fields.object(name));
 }
 
 #[test]
 fn fuzz_http_body() {
-    rounds("http_body", |g| {
-        let body = body(g);
-        assert!(text_list(&body, 2).is_ok_and(|l| l.len() <= 2) || text_list(&body, 2).is_err());
-        if let Ok(members) = Members::parse(&body) {
-            NAMES.iter().for_each(|name| read(&members, name));
+    run_rounds("http_body", |g| {
+        let body = random_body(g);
+        assert!(parse_text_list(&body, 2).is_ok_and(|l| l.len() <= 2) || parse_text_list(&body, 2).is_err());
+        if let Ok(fields) = Fields::parse(&body) {
+            FIELD_NAMES.iter().for_each(|name| check_accessors(&fields, name));
         }
     });
 }
 
 #[test]
 fn fuzz_http_routes() {
-    let settings = || Settings { bench: Some(BenchApi { token: None }), ..Settings::default() };
-    let sites = [ApiAnswer::Done, ApiAnswer::Refused(Refusal::Busy)].map(|a| site_of(fake(a), None, settings()));
-    let api =
-        Api::new(sites[0].fake.clone(), None, 1, Addresses::default(), Box::new(Vec::new)).with_settings(settings());
-    let table = crate::api::routes::table(&api);
-    let routes: Vec<&str> = table.known().iter().filter(|(m, _)| m == Method::POST).map(|(_, path)| *path).collect();
+    let settings = || Settings { bench: Some(BenchSettings { token: None }), ..Settings::default() };
+    let servers = [ApiResponse::Done, ApiResponse::Refused(Refusal::Busy)]
+        .map(|a| server_with_settings(fake_shards(a), None, settings()));
+    let api = Api::new(servers[0].shards.clone(), None, 1, Addresses::default(), Box::new(Vec::new))
+        .with_settings(settings());
+    let table = crate::api::routes::route_table(&api);
+    let routes: Vec<&str> =
+        table.endpoints().iter().filter(|(m, _)| m == Method::POST).map(|(_, path)| *path).collect();
     assert!(routes.len() > 40, "{routes:?}");
-    rounds("http_routes", |g| {
-        let got = sites[g.below(2)].post(g.one_of(&routes), body(g));
+    run_rounds("http_routes", |g| {
+        let response = servers[g.below(2)].post(g.one_of(&routes), random_body(g));
         // 500: an answer that does not belong to the call.
-        let known = [200, 400, 401, 403, 404, 409, 413, 422, 500, 501, 503];
-        assert!(known.contains(&got.code.as_u16()) && !got.body.is_empty(), "{} {}", got.code, got.body);
-        for site in &sites {
-            site.fake.asked.lock().unwrap().clear();
+        let allowed_codes = [200, 400, 401, 403, 404, 409, 413, 422, 500, 501, 503];
+        assert!(
+            allowed_codes.contains(&response.code.as_u16()) && !response.body.is_empty(),
+            "{} {}",
+            response.code,
+            response.body
+        );
+        for server in &servers {
+            server.shards.requests.lock().unwrap().clear();
         }
     });
 }

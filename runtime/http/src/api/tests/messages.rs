@@ -1,9 +1,9 @@
 //! Sending, and reading what was sent.
 
-use super::{Site, list, site, site_with};
+use super::{TestServer, server, server_with, texts};
 use axum::http::StatusCode;
 use serde_json::json;
-use wukong_api::api::{ApiAnswer, ApiRequest, Events, MessagePage, Place, SendRequest, Sent};
+use wukong_api::api::{ApiRequest, ApiResponse, ChannelLocator, Events, MessagePage, SendRequest, SendResult};
 use wukong_api::error::Refusal;
 use wukong_api::ids::{ChannelKey, Epoch};
 use wukong_api::store::Record;
@@ -29,8 +29,8 @@ fn record(seq: u64) -> Record {
     }
 }
 
-fn page_of(seqs: &[u64]) -> ApiAnswer {
-    ApiAnswer::Messages(MessagePage {
+fn page_response(seqs: &[u64]) -> ApiResponse {
+    ApiResponse::Messages(MessagePage {
         deleted_to: 0,
         start: 5,
         end: 9,
@@ -42,32 +42,32 @@ fn page_of(seqs: &[u64]) -> ApiAnswer {
     })
 }
 
-fn sent(reason: ReasonCode) -> ApiAnswer {
-    ApiAnswer::Sent(Sent { message_id: 7, seq: 3, client_msg_no: Text::from("no"), reason })
+fn sent_response(reason: ReasonCode) -> ApiResponse {
+    ApiResponse::Sent(SendResult { message_id: 7, seq: 3, client_msg_no: Text::from("no"), reason })
 }
 
-fn asked_to_send(site: &Site) -> SendRequest {
-    match site.asked() {
+fn pop_send_request(server: &TestServer) -> SendRequest {
+    match server.pop_request() {
         ApiRequest::Send(request) => *request,
         other => panic!("asked {other:?}"),
     }
 }
 
 #[test]
-fn a_message_is_sent_and_its_fate_told_to_every_generation() {
-    let site = site(sent(ReasonCode::SUCCESS));
+fn send_returns_outcome_both_flat_and_nested() {
+    let server = server(sent_response(ReasonCode::SUCCESS));
     let body = r#"{"header":{"no_persist":1,"red_dot":1,"sync_once":2},"client_msg_no":"c1","from_uid":"a","channel_id":"g",
         "channel_type":2,"expire":60,"payload":"eA==","topic":"t","setting":128,"is_stream":1,"device_id":"d","tag_key":"k"}"#;
-    let got = site.post("/message/send", body);
-    let fate = json!({"message_id": 7, "message_seq": 3, "client_msg_no": "no", "reason": 1});
-    let mut expected = fate.clone();
+    let response = server.post("/message/send", body);
+    let outcome = json!({"message_id": 7, "message_seq": 3, "client_msg_no": "no", "reason": 1});
+    let mut expected = outcome.clone();
     expected["status"] = json!(200);
-    expected["data"] = fate;
-    assert_eq!((got.code, got.json()), (StatusCode::OK, expected));
+    expected["data"] = outcome;
+    assert_eq!((response.code, response.json()), (StatusCode::OK, expected));
     let expected = SendRequest {
         from_uid: Text::from("a"),
         check: false,
-        by_plugin: false,
+        from_plugin: false,
         channel_id: Text::from("g"),
         channel_type: 2,
         subscribers: Vec::new(),
@@ -79,34 +79,37 @@ fn a_message_is_sent_and_its_fate_told_to_every_generation() {
         payload: b"x".as_slice().into(),
         wait: true,
     };
-    assert_eq!(asked_to_send(&site), expected);
+    assert_eq!(pop_send_request(&server), expected);
     // A refusal is told with HTTP 200; not knowing is a failure.
-    let got = super::site(sent(ReasonCode::BAN)).post("/message/send", body);
+    let response = super::server(sent_response(ReasonCode::BAN)).post("/message/send", body);
     assert_eq!(
-        (got.code, &got.json()["data"]["reason"], &got.json()["reason"]),
+        (response.code, &response.json()["data"]["reason"], &response.json()["reason"]),
         (StatusCode::OK, &json!(19), &json!(19))
     );
-    let got = super::site(ApiAnswer::Refused(Refusal::Timeout)).post("/message/send", body);
-    assert_eq!((got.code, got.json()["status"].clone()), (StatusCode::BAD_REQUEST, json!(400)));
+    let response = super::server(ApiResponse::Refused(Refusal::Timeout)).post("/message/send", body);
+    assert_eq!((response.code, response.json()["status"].clone()), (StatusCode::BAD_REQUEST, json!(400)));
 }
 
 #[test]
-fn a_message_without_a_number_gets_one_by_which_it_can_be_sent_again() {
-    let site = site(ApiAnswer::Refused(Refusal::Timeout));
-    let numbers = [r#""client_msg_no":" ""#, r#""topic":"""#].map(|more| {
-        let body = format!(r#"{{"channel_id":"g","channel_type":2,"payload":"eA==",{more}}}"#);
-        let got = site.post("/message/send", body).json();
-        let no = asked_to_send(&site).client_msg_no;
-        assert!(no.len() == 33 && got["msg"].as_str().unwrap().ends_with(no.as_str()), "{no}: {got}");
-        no
+fn send_generates_client_msg_no_and_reports_it_on_timeout() {
+    let server = server(ApiResponse::Refused(Refusal::Timeout));
+    let msg_nos = [r#""client_msg_no":" ""#, r#""topic":"""#].map(|extra_fields| {
+        let body = format!(r#"{{"channel_id":"g","channel_type":2,"payload":"eA==",{extra_fields}}}"#);
+        let response = server.post("/message/send", body).json();
+        let msg_no = pop_send_request(&server).client_msg_no;
+        assert!(
+            msg_no.len() == 33 && response["msg"].as_str().unwrap().ends_with(msg_no.as_str()),
+            "{msg_no}: {response}"
+        );
+        msg_no
     });
-    assert_ne!(numbers[0], numbers[1]);
+    assert_ne!(msg_nos[0], msg_nos[1]);
 }
 
 #[test]
-fn what_a_message_needs_is_asked_in_order() {
-    let site = site(sent(ReasonCode::SUCCESS));
-    let wrong = [
+fn send_validates_fields_in_order() {
+    let server = server(sent_response(ReasonCode::SUCCESS));
+    let cases = [
         ("{", "JSON"),
         (r#"{"payload":""}"#, "payload"),
         (r#"{"payload":"e!"}"#, "payload"),
@@ -119,184 +122,197 @@ fn what_a_message_needs_is_asked_in_order() {
         (r#"{"payload":"eA==","channel_id":"g","channel_type":2,"expire":-1}"#, "expire"),
         (r#"{"payload":"eA==","channel_id":"g","channel_type":2,"header":[]}"#, "header"),
     ];
-    for (body, why) in wrong {
-        let msg = site.refuses("/message/send", body);
-        assert!(msg.contains(why), "{body}: {msg}");
+    for (body, expected) in cases {
+        let msg = server.assert_rejected("/message/send", body);
+        assert!(msg.contains(expected), "{body}: {msg}");
     }
 }
 
 #[test]
-fn newer_callers_and_those_who_do_not_wait() {
-    let site = site(sent(ReasonCode::SUCCESS));
-    let ask = |path: &str, more: &str| {
-        let body = format!(r#"{{"channel_id":"g","channel_type":2,"payload":[120],{more}}}"#);
-        assert_eq!(site.post(path, body).code, StatusCode::OK);
-        asked_to_send(&site)
+fn send_accepts_v3_fields_and_wait_option() {
+    let server = server(sent_response(ReasonCode::SUCCESS));
+    let send = |path: &str, extra_fields: &str| {
+        let body = format!(r#"{{"channel_id":"g","channel_type":2,"payload":[120],{extra_fields}}}"#);
+        assert_eq!(server.post(path, body).code, StatusCode::OK);
+        pop_send_request(&server)
     };
-    let newer = ask("/message/send", r#""sender_uid":"s","no_persist":true,"sync_once":1"#);
-    assert_eq!((newer.from_uid, newer.flags), (Text::from("s"), Flags::NO_PERSIST.with(Flags::SYNC_ONCE)));
-    assert_eq!(ask("/message/send", r#""from_uid":"a","sender_uid":"s""#).from_uid, Text::from("a"));
-    for (path, more, waits) in [
+    let v3_request = send("/message/send", r#""sender_uid":"s","no_persist":true,"sync_once":1"#);
+    assert_eq!((v3_request.from_uid, v3_request.flags), (Text::from("s"), Flags::NO_PERSIST.with(Flags::SYNC_ONCE)));
+    assert_eq!(send("/message/send", r#""from_uid":"a","sender_uid":"s""#).from_uid, Text::from("a"));
+    for (path, extra_fields, should_wait) in [
         ("/message/send", r#""wait":0"#, false),
         ("/message/send", r#""wait":false"#, false),
         ("/message/send", r#""wait":1"#, true),
         ("/message/send?wait=0", r#""wait":1"#, false),
         ("/message/send?wait=1", r#""wait":0"#, true),
     ] {
-        assert_eq!(ask(path, more).wait, waits, "{path} {more}");
+        assert_eq!(send(path, extra_fields).wait, should_wait, "{path} {extra_fields}");
     }
     let body = r#"{"subscribers":["a","","b"],"header":{"sync_once":1},"payload":"eA==","client_msg_no":"x"}"#;
-    let got = site.post("/message/send", body);
-    assert_eq!(got.json()["status"], json!(200));
-    let request = asked_to_send(&site);
-    assert_eq!((request.subscribers, request.client_msg_no.len()), (list(&["a", "b"]), 33));
+    let response = server.post("/message/send", body);
+    assert_eq!(response.json()["status"], json!(200));
+    let request = pop_send_request(&server);
+    assert_eq!((request.subscribers, request.client_msg_no.len()), (texts(&["a", "b"]), 33));
     assert_eq!((request.channel_id, request.channel_type), (Text::default(), 0));
 }
 
 #[test]
-fn a_batch_names_those_it_did_not_reach() {
-    let failed = vec![(Text::from("x@y"), ReasonCode::CHANNEL_ID_ERROR), (Text::from("z"), ReasonCode(200))];
-    let site = site(ApiAnswer::SentBatch(failed));
+fn send_batch_lists_failed_recipients() {
+    let failures = vec![(Text::from("x@y"), ReasonCode::CHANNEL_ID_ERROR), (Text::from("z"), ReasonCode(200))];
+    let server = server(ApiResponse::SentBatch(failures));
     let body = r#"{"from_uid":"a","subscribers":["x@y","z","b"],"payload":"eA==","header":{"red_dot":1}}"#;
-    let got = site.post("/message/sendbatch", body).json();
-    assert_eq!(got["fail_uids"], json!(["x@y", "z"]));
-    assert_eq!(got["reason"], json!([ReasonCode::CHANNEL_ID_ERROR.name().unwrap(), "reason 200"]));
+    let response = server.post("/message/sendbatch", body).json();
+    assert_eq!(response["fail_uids"], json!(["x@y", "z"]));
+    assert_eq!(response["reason"], json!([ReasonCode::CHANNEL_ID_ERROR.name().unwrap(), "reason 200"]));
     let request = ApiRequest::SendBatch {
         from_uid: Text::from("a"),
-        subscribers: list(&["x@y", "z", "b"]),
+        subscribers: texts(&["x@y", "z", "b"]),
         flags: Flags::RED_DOT,
         payload: b"x".as_slice().into(),
     };
-    assert_eq!(site.asked(), request);
-    let none = super::site(ApiAnswer::SentBatch(Vec::new())).post("/message/sendbatch", body).json();
-    assert_eq!(none, json!({"fail_uids": [], "reason": []}));
+    assert_eq!(server.pop_request(), request);
+    let no_failures = super::server(ApiResponse::SentBatch(Vec::new())).post("/message/sendbatch", body).json();
+    assert_eq!(no_failures, json!({"fail_uids": [], "reason": []}));
     let many = vec!["u"; 1_001];
-    for (body, why) in [
+    for (body, expected) in [
         (json!({"from_uid": " ", "subscribers": [], "payload": ""}), "from_uid"),
         (json!({"from_uid": "a", "subscribers": [], "payload": ""}), "subscribers"),
         (json!({"from_uid": "a", "subscribers": ["b"], "payload": ""}), "payload"),
         (json!({"from_uid": "a", "subscribers": many, "payload": "eA=="}), "at most 1000"),
     ] {
-        let msg = site.refuses("/message/sendbatch", &body.to_string());
-        assert!(msg.contains(why), "{msg}");
+        let msg = server.assert_rejected("/message/sendbatch", &body.to_string());
+        assert!(msg.contains(expected), "{msg}");
     }
 }
 
 #[test]
-fn commands_are_shown_in_their_own_channel() {
+fn command_sync_returns_command_channel_ids() {
     let channel = ChannelKey { id: Text::from("a@b"), kind: 1 };
-    let site = site(ApiAnswer::Commands(vec![(channel, record(4))], Events::new()));
-    let got = site.post("/message/sync", r#"{"uid":"a"}"#).json();
-    assert_eq!((&got[0]["message_seq"], &got[0]["channel_id"]), (&json!(4), &json!("b____cmd")));
-    let limit = |body: &str| {
-        site.post("/message/sync", body.to_owned());
-        match site.asked() {
+    let server = server(ApiResponse::Commands(vec![(channel, record(4))], Events::new()));
+    let response = server.post("/message/sync", r#"{"uid":"a"}"#).json();
+    assert_eq!((&response[0]["message_seq"], &response[0]["channel_id"]), (&json!(4), &json!("b____cmd")));
+    let effective_limit = |body: &str| {
+        server.post("/message/sync", body.to_owned());
+        match server.pop_request() {
             ApiRequest::CommandSync { uid, limit } if uid == "a" => limit,
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!(limit(r#"{"uid":"a","message_seq":9}"#), 200);
-    assert_eq!(limit(r#"{"uid":"a","limit":7}"#), 7);
-    assert_eq!(limit(r#"{"uid":"a","limit":99999999}"#), 10_000);
-    site.fake.asked.lock().unwrap().clear();
-    site.refuses("/message/sync", r#"{"uid":"a","limit":-1}"#);
-    site.refuses("/message/sync", r#"{"uid":" "}"#);
+    assert_eq!(effective_limit(r#"{"uid":"a","message_seq":9}"#), 200);
+    assert_eq!(effective_limit(r#"{"uid":"a","limit":7}"#), 7);
+    assert_eq!(effective_limit(r#"{"uid":"a","limit":99999999}"#), 10_000);
+    server.shards.requests.lock().unwrap().clear();
+    server.assert_rejected("/message/sync", r#"{"uid":"a","limit":-1}"#);
+    server.assert_rejected("/message/sync", r#"{"uid":" "}"#);
 
-    let site = super::site(ApiAnswer::Done);
-    let asked = site.does("/message/syncack", r#"{"uid":"a","last_message_seq":1}"#);
-    assert_eq!(asked, ApiRequest::CommandAck { uid: Text::from("a") });
-    site.refuses("/message/syncack", r#"{"uid":"a"}"#);
-    site.refuses("/message/syncack", r#"{"uid":"","last_message_seq":1}"#);
+    let server = super::server(ApiResponse::Done);
+    let request = server.post_ok("/message/syncack", r#"{"uid":"a","last_message_seq":1}"#);
+    assert_eq!(request, ApiRequest::CommandAck { uid: Text::from("a") });
+    server.assert_rejected("/message/syncack", r#"{"uid":"a"}"#);
+    server.assert_rejected("/message/syncack", r#"{"uid":"","last_message_seq":1}"#);
 }
 
-fn place(login_uid: &str, channel_id: &str, channel_type: u8) -> Place {
-    Place { login_uid: Text::from(login_uid), channel_id: Text::from(channel_id), channel_type }
+fn make_locator(login_uid: &str, channel_id: &str, channel_type: u8) -> ChannelLocator {
+    ChannelLocator { login_uid: Text::from(login_uid), channel_id: Text::from(channel_id), channel_type }
 }
 
 #[test]
-fn messages_are_looked_up() {
-    let site = site(page_of(&[2, 1]));
+fn messages_are_found_by_seq_id_and_client_msg_no() {
+    let server = server(page_response(&[2, 1]));
     let body = r#"{"login_uid":"a","channel_id":"b","channel_type":1,"message_seqs":[2],"message_ids":[101],
         "client_msg_nos":["x","y"]}"#;
-    let got = site.post("/messages", body).json();
-    assert_eq!((&got["start_message_seq"], &got["end_message_seq"], &got["more"]), (&json!(0), &json!(0), &json!(1)));
-    assert_eq!((&got["messages"][0]["message_seq"], &got["messages"][1]["message_seq"]), (&json!(2), &json!(1)));
-    let (seqs, ids, client_msg_nos) = (vec![2], vec![101], list(&["x", "y"]));
-    let at = place("a", "b", 1);
-    assert_eq!(site.asked(), ApiRequest::FindMessages { at, seqs, ids, client_msg_nos });
+    let response = server.post("/messages", body).json();
+    assert_eq!(
+        (&response["start_message_seq"], &response["end_message_seq"], &response["more"]),
+        (&json!(0), &json!(0), &json!(1))
+    );
+    assert_eq!(
+        (&response["messages"][0]["message_seq"], &response["messages"][1]["message_seq"]),
+        (&json!(2), &json!(1))
+    );
+    let (seqs, ids, client_msg_nos) = (vec![2], vec![101], texts(&["x", "y"]));
+    let locator = make_locator("a", "b", 1);
+    assert_eq!(server.pop_request(), ApiRequest::FindMessages { locator, seqs, ids, client_msg_nos });
     for body in [
         r#"{"channel_id":"b","channel_type":1}"#,
         r#"{"login_uid":"a","channel_id":" ","channel_type":1}"#,
         r#"{"login_uid":"a","channel_id":"b"}"#,
         r#"{"login_uid":"a","channel_id":"b","channel_type":1,"message_seqs":[-1]}"#,
     ] {
-        site.refuses("/messages", body);
-        site.refuses("/message", body);
+        server.assert_rejected("/messages", body);
+        server.assert_rejected("/message", body);
     }
     let many = json!({"channel_id": "g", "channel_type": 2, "message_ids": vec![1; 600], "message_seqs": vec![1; 401]});
-    assert!(site.refuses("/messages", &many.to_string()).contains("1001 messages"));
+    assert!(server.assert_rejected("/messages", &many.to_string()).contains("1001 messages"));
 }
 
 #[test]
-fn one_message_is_found_or_not() {
-    let (found, lost) = (site(page_of(&[2])), site(page_of(&[])));
+fn single_message_lookup_returns_message_or_status_404() {
+    let (found, missing) = (server(page_response(&[2])), server(page_response(&[])));
     let by_id = r#"{"login_uid":"a","channel_id":"b","channel_type":1,"message_id":102,"client_msg_no":"x"}"#;
-    let got = found.post("/message", by_id).json();
-    assert_eq!((&got["message_id"], &got["channel_id"]), (&json!(102), &json!("a")));
+    let response = found.post("/message", by_id).json();
+    assert_eq!((&response["message_id"], &response["channel_id"]), (&json!(102), &json!("a")));
     assert!(
-        matches!(found.asked(), ApiRequest::FindMessages { ids, client_msg_nos, .. } if ids == [102] && client_msg_nos.is_empty())
+        matches!(found.pop_request(), ApiRequest::FindMessages { ids, client_msg_nos, .. } if ids == [102] && client_msg_nos.is_empty())
     );
     found.post("/message", r#"{"channel_id":"g","channel_type":2,"client_msg_no":"x"}"#);
     assert!(
-        matches!(found.asked(), ApiRequest::FindMessages { ids, client_msg_nos, .. } if ids.is_empty() && client_msg_nos == list(&["x"]))
+        matches!(found.pop_request(), ApiRequest::FindMessages { ids, client_msg_nos, .. } if ids.is_empty() && client_msg_nos == texts(&["x"]))
     );
-    let get = "/message/byclientmsgno?channel_id=a%40b&channel_type=1&client_msg_no=x";
-    assert_eq!(found.get(get).json()["message_seq"], json!(2));
-    let (seqs, ids, client_msg_nos) = (vec![], vec![], list(&["x"]));
-    assert_eq!(found.asked(), ApiRequest::FindMessages { at: place("", "a@b", 1), seqs, ids, client_msg_nos });
-    let last = "/channel/last_message?login_uid=a&channel_id=b&channel_type=1";
-    assert_eq!(found.get(last).json()["message_seq"], json!(2));
-    assert_eq!(found.asked(), ApiRequest::LastMessage { at: place("a", "b", 1) });
-    for got in [lost.post("/message", by_id), lost.get(get), lost.get(last)] {
-        assert_eq!((got.code, got.json()), (StatusCode::OK, json!({"status": 404})));
+    let by_msg_no_path = "/message/byclientmsgno?channel_id=a%40b&channel_type=1&client_msg_no=x";
+    assert_eq!(found.get(by_msg_no_path).json()["message_seq"], json!(2));
+    let (seqs, ids, client_msg_nos) = (vec![], vec![], texts(&["x"]));
+    assert_eq!(
+        found.pop_request(),
+        ApiRequest::FindMessages { locator: make_locator("", "a@b", 1), seqs, ids, client_msg_nos }
+    );
+    let last_message_path = "/channel/last_message?login_uid=a&channel_id=b&channel_type=1";
+    assert_eq!(found.get(last_message_path).json()["message_seq"], json!(2));
+    assert_eq!(found.pop_request(), ApiRequest::LastMessage { locator: make_locator("a", "b", 1) });
+    for response in [missing.post("/message", by_id), missing.get(by_msg_no_path), missing.get(last_message_path)] {
+        assert_eq!((response.code, response.json()), (StatusCode::OK, json!({"status": 404})));
     }
-    found.refuses("/message", r#"{"channel_id":"g","channel_type":2}"#);
+    found.assert_rejected("/message", r#"{"channel_id":"g","channel_type":2}"#);
     for query in ["channel_type=1&client_msg_no=x", "channel_id=g&client_msg_no=x", "channel_id=g&channel_type=2"] {
-        let got = found.get(&format!("/message/byclientmsgno?{query}"));
-        assert_eq!((got.code, got.json()["status"].clone()), (StatusCode::BAD_REQUEST, json!(400)), "{query}");
+        let response = found.get(&format!("/message/byclientmsgno?{query}"));
+        assert_eq!(
+            (response.code, response.json()["status"].clone()),
+            (StatusCode::BAD_REQUEST, json!(400)),
+            "{query}"
+        );
     }
 }
 
 #[test]
-fn the_newest_seq_of_a_channel() {
-    let site = site(page_of(&[9]));
-    assert_eq!(site.get("/channel/max_message_seq?channel_id=g&channel_type=2").json(), json!({"message_seq": 9}));
-    assert_eq!(site.get("/channel/max_message_seq?channel_id=a%40b&channel_type=1").code, StatusCode::OK);
+fn max_message_seq_returns_latest_seq() {
+    let server = server(page_response(&[9]));
+    assert_eq!(server.get("/channel/max_message_seq?channel_id=g&channel_type=2").json(), json!({"message_seq": 9}));
+    assert_eq!(server.get("/channel/max_message_seq?channel_id=a%40b&channel_type=1").code, StatusCode::OK);
     for path in ["max_message_seq?channel_id=b&channel_type=1", "max_message_seq?channel_type=2", "last_message"] {
-        assert_eq!(site.get(&format!("/channel/{path}")).code, StatusCode::BAD_REQUEST, "{path}");
+        assert_eq!(server.get(&format!("/channel/{path}")).code, StatusCode::BAD_REQUEST, "{path}");
     }
     // The pair does not say who reads.
-    assert_eq!(site.get("/channel/last_message?channel_id=a%40b&channel_type=1").code, StatusCode::BAD_REQUEST);
+    assert_eq!(server.get("/channel/last_message?channel_id=a%40b&channel_type=1").code, StatusCode::BAD_REQUEST);
 }
 
 #[test]
-fn a_batch_of_windows_has_an_outcome_each() {
-    let site = site(page_of(&[1]));
+fn message_sync_batch_returns_result_per_item() {
+    let server = server(page_response(&[1]));
     let body = r#"{"login_uid":"a","items":[{"channel_id":"b","channel_type":1,"limit":5},{"channel_type":2}]}"#;
-    let got = site.post("/channel/messagesyncbatch", body).json();
-    assert_eq!((&got["items"][0]["channel_id"], &got["items"][0]["more"]), (&json!("b"), &json!(1)));
-    assert_eq!(got["items"][0].get("error"), None);
-    assert_eq!((&got["items"][1]["messages"], &got["items"][1]["channel_type"]), (&json!([]), &json!(2)));
-    assert!(got["items"][1]["error"].as_str().unwrap().contains("channel_id"));
-    assert!(matches!(site.asked(), ApiRequest::MessageSync(q) if q.login_uid == "a" && q.limit == 5));
-    site.refuses("/channel/messagesyncbatch", r#"{"items":[]}"#);
+    let response = server.post("/channel/messagesyncbatch", body).json();
+    assert_eq!((&response["items"][0]["channel_id"], &response["items"][0]["more"]), (&json!("b"), &json!(1)));
+    assert_eq!(response["items"][0].get("error"), None);
+    assert_eq!((&response["items"][1]["messages"], &response["items"][1]["channel_type"]), (&json!([]), &json!(2)));
+    assert!(response["items"][1]["error"].as_str().unwrap().contains("channel_id"));
+    assert!(matches!(server.pop_request(), ApiRequest::MessageSync(q) if q.login_uid == "a" && q.limit == 5));
+    server.assert_rejected("/channel/messagesyncbatch", r#"{"items":[]}"#);
 }
 
 #[test]
-fn the_core_failing_is_a_400() {
-    let site = site_with(ApiAnswer::Refused(Refusal::Busy), None, None);
+fn core_refusal_of_read_returns_400() {
+    let server = server_with(ApiResponse::Refused(Refusal::Busy), None, None);
     for path in ["/messages", "/message", "/channel/messagesync"] {
-        let got = site.post(path, r#"{"login_uid":"a","channel_id":"b","channel_type":1,"message_id":1}"#);
-        assert_eq!((got.code, got.json()["status"].clone()), (StatusCode::BAD_REQUEST, json!(400)));
+        let response = server.post(path, r#"{"login_uid":"a","channel_id":"b","channel_type":1,"message_id":1}"#);
+        assert_eq!((response.code, response.json()["status"].clone()), (StatusCode::BAD_REQUEST, json!(400)));
     }
 }

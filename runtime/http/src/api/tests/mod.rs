@@ -2,11 +2,11 @@
 
 mod bench;
 mod channels;
-mod description;
-mod figures;
+mod cross_origin;
 mod fuzz;
 mod messages;
-mod strangers;
+mod node;
+mod openapi;
 mod users;
 
 use super::{Api, Settings, router};
@@ -17,103 +17,103 @@ use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 use tower::ServiceExt;
-use wukong_api::api::{ApiAnswer, ApiRequest, ConversationSync, MessagePage, MessageSync};
+use wukong_api::api::{ApiRequest, ApiResponse, ConversationSync, MessagePage, MessageSync};
 use wukong_api::error::{Refusal, StoreFault};
 use wukong_net::cluster::Addresses;
-use wukong_net::inbox::{ConnPage, ShardSample};
-use wukong_net::shards::Core;
+use wukong_net::inbox::{ConnPage, ShardMetrics};
+use wukong_net::shards::ShardApi;
 use wukong_proto::{ReasonCode, Text};
 
-struct Fake {
-    answer: ApiAnswer,
-    asked: Mutex<Vec<ApiRequest>>,
-    not_ready: Option<String>,
+struct FakeShardApi {
+    response: ApiResponse,
+    requests: Mutex<Vec<ApiRequest>>,
+    not_ready_reason: Option<String>,
     /// Of the only shard.
-    sample: ShardSample,
+    metrics: ShardMetrics,
     connections: ConnPage,
 }
 
-impl Core for Fake {
-    fn call(&self, request: ApiRequest) -> Result<oneshot::Receiver<ApiAnswer>, Refusal> {
-        self.asked.lock().unwrap().push(request);
-        let (to, receiver) = oneshot::channel();
-        to.send(self.answer.clone()).unwrap();
+impl ShardApi for FakeShardApi {
+    fn call(&self, request: ApiRequest) -> Result<oneshot::Receiver<ApiResponse>, Refusal> {
+        self.requests.lock().unwrap().push(request);
+        let (sender, receiver) = oneshot::channel();
+        sender.send(self.response.clone()).unwrap();
         Ok(receiver)
     }
 
-    fn not_ready(&self) -> Option<String> {
-        self.not_ready.clone()
+    fn not_ready_reason(&self) -> Option<String> {
+        self.not_ready_reason.clone()
     }
 
-    fn samples(&self) -> Vec<oneshot::Receiver<ShardSample>> {
-        let (to, receiver) = oneshot::channel();
-        to.send(self.sample.clone()).unwrap();
+    fn request_metrics(&self) -> Vec<oneshot::Receiver<ShardMetrics>> {
+        let (sender, receiver) = oneshot::channel();
+        sender.send(self.metrics.clone()).unwrap();
         vec![receiver]
     }
 
-    fn connections(&self, shard: usize, from: usize) -> Option<oneshot::Receiver<ConnPage>> {
+    fn request_connections(&self, shard: usize, from: usize) -> Option<oneshot::Receiver<ConnPage>> {
         if shard > 0 {
             return None;
         }
         assert_eq!(from, 0);
-        let (to, receiver) = oneshot::channel();
-        to.send(self.connections.clone()).unwrap();
+        let (sender, receiver) = oneshot::channel();
+        sender.send(self.connections.clone()).unwrap();
         Some(receiver)
     }
 }
 
-struct Site {
-    fake: Arc<Fake>,
+struct TestServer {
+    shards: Arc<FakeShardApi>,
     router: Router,
 }
 
-struct Got {
+struct TestResponse {
     code: StatusCode,
     headers: axum::http::HeaderMap,
     body: String,
 }
 
-impl Got {
+impl TestResponse {
     fn json(&self) -> Value {
         assert_eq!(self.headers["content-type"], "application/json; charset=utf-8");
         serde_json::from_str(&self.body).unwrap()
     }
 }
 
-fn fake(answer: ApiAnswer) -> Fake {
-    Fake {
-        answer,
-        asked: Mutex::default(),
-        not_ready: None,
-        sample: ShardSample::default(),
+fn fake_shards(response: ApiResponse) -> FakeShardApi {
+    FakeShardApi {
+        response,
+        requests: Mutex::default(),
+        not_ready_reason: None,
+        metrics: ShardMetrics::default(),
         connections: ConnPage::default(),
     }
 }
 
-fn site_with(answer: ApiAnswer, token: Option<&str>, not_ready: Option<&str>) -> Site {
-    let fake = Fake { not_ready: not_ready.map(str::to_owned), ..fake(answer) };
-    site_of(fake, token, Settings::default())
+fn server_with(response: ApiResponse, token: Option<&str>, not_ready_reason: Option<&str>) -> TestServer {
+    let shards = FakeShardApi { not_ready_reason: not_ready_reason.map(str::to_owned), ..fake_shards(response) };
+    server_with_settings(shards, token, Settings::default())
 }
 
-fn site_of(fake: Fake, token: Option<&str>, settings: Settings) -> Site {
-    let fake = Arc::new(fake);
+fn server_with_settings(shards: FakeShardApi, token: Option<&str>, settings: Settings) -> TestServer {
+    let shards = Arc::new(shards);
     let addresses = Addresses {
         tcp_addr: "im.example:5100".into(),
         ws_addr: "ws://im.example:5200".into(),
         wss_addr: String::new(),
         intranet_tcp_addr: "10.0.0.1:5100".into(),
     };
-    let api = Api::new(fake.clone(), token.map(str::to_owned), 1001, addresses, Box::new(Vec::new));
+    let api = Api::new(shards.clone(), token.map(str::to_owned), 1001, addresses, Box::new(Vec::new));
     let api = api.with_settings(settings);
-    Site { fake, router: router(Arc::new(api)) }
+    TestServer { shards, router: router(Arc::new(api)) }
 }
 
-fn site(answer: ApiAnswer) -> Site {
-    site_with(answer, None, None)
+fn server(response: ApiResponse) -> TestServer {
+    server_with(response, None, None)
 }
 
-impl Site {
-    fn send(&self, request: Request<Body>) -> Got {
+impl TestServer {
+    fn send(&self, request: Request<Body>) -> TestResponse {
         let router = self.router.clone();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async move {
@@ -123,72 +123,76 @@ impl Site {
             for name in ["origin", "credentials", "headers", "methods"] {
                 assert!(parts.headers.contains_key(format!("access-control-allow-{name}")), "CORS on every answer");
             }
-            Got { code: parts.status, headers: parts.headers, body: String::from_utf8(body.to_vec()).unwrap() }
+            TestResponse { code: parts.status, headers: parts.headers, body: String::from_utf8(body.to_vec()).unwrap() }
         })
     }
 
-    fn get(&self, path: &str) -> Got {
+    fn get(&self, path: &str) -> TestResponse {
         self.send(Request::get(path).body(Body::empty()).unwrap())
     }
 
-    fn post(&self, path: &str, body: impl Into<Body>) -> Got {
+    fn post(&self, path: &str, body: impl Into<Body>) -> TestResponse {
         // The reference ignores the content type.
         self.send(Request::post(path).header("content-type", "text/weird").body(body.into()).unwrap())
     }
 
-    fn asked(&self) -> ApiRequest {
-        self.fake.asked.lock().unwrap().pop().unwrap()
+    fn pop_request(&self) -> ApiRequest {
+        self.shards.requests.lock().unwrap().pop().unwrap()
     }
 
     /// 400 with the envelope of every failure, before the core is asked anything. Gives what it says.
-    fn refuses(&self, path: &str, body: &str) -> String {
-        let got = self.post(path, body.to_owned());
-        let value = got.json();
+    fn assert_rejected(&self, path: &str, body: &str) -> String {
+        let response = self.post(path, body.to_owned());
+        let value = response.json();
         let msg = value["msg"].as_str().unwrap_or_default().to_owned();
-        assert_eq!((got.code, value), (StatusCode::BAD_REQUEST, json!({"msg": msg, "status": 400})), "{path} {body}");
-        assert!(!msg.is_empty() && self.fake.asked.lock().unwrap().is_empty(), "{path} {body}");
+        assert_eq!(
+            (response.code, value),
+            (StatusCode::BAD_REQUEST, json!({"msg": msg, "status": 400})),
+            "{path} {body}"
+        );
+        assert!(!msg.is_empty() && self.shards.requests.lock().unwrap().is_empty(), "{path} {body}");
         msg
     }
 
     /// `{"status":200}`, and what the core was asked.
-    fn does(&self, path: &str, body: &str) -> ApiRequest {
-        let got = self.post(path, body.to_owned());
-        assert_eq!((got.code, got.json()), (StatusCode::OK, json!({"status": 200})), "{path} {body}");
-        self.asked()
+    fn post_ok(&self, path: &str, body: &str) -> ApiRequest {
+        let response = self.post(path, body.to_owned());
+        assert_eq!((response.code, response.json()), (StatusCode::OK, json!({"status": 200})), "{path} {body}");
+        self.pop_request()
     }
 }
 
-fn list(uids: &[&str]) -> Vec<Text> {
+fn texts(uids: &[&str]) -> Vec<Text> {
     uids.iter().map(|uid| Text::from(*uid)).collect()
 }
 
 #[test]
-fn a_token_is_set() {
-    let site = site(ApiAnswer::Done);
-    let got = site.post("/user/token", r#"{"UID":"u1","token":"t","device_flag":1,"device_level":1,"x":[]}"#);
-    assert_eq!((got.code, got.json()), (StatusCode::OK, json!({"status": 200})));
+fn user_token_sends_set_token_request() {
+    let server = server(ApiResponse::Done);
+    let response = server.post("/user/token", r#"{"UID":"u1","token":"t","device_flag":1,"device_level":1,"x":[]}"#);
+    assert_eq!((response.code, response.json()), (StatusCode::OK, json!({"status": 200})));
     let (uid, token) = (Text::from("u1"), Text::from("t"));
-    assert_eq!(site.asked(), ApiRequest::SetToken { uid, token, device_flag: 1, device_level: 1 });
+    assert_eq!(server.pop_request(), ApiRequest::SetToken { uid, token, device_flag: 1, device_level: 1 });
 }
 
 #[test]
-fn failures_are_400_with_the_envelope() {
-    let site = site(ApiAnswer::Done);
+fn invalid_bodies_return_400_with_error_envelope() {
+    let server = server(ApiResponse::Done);
     for body in ["", "{", "[]", "{}", r#"{"uid":" ","token":"t"}"#, r#"{"uid":"u","token":1}"#] {
-        let got = site.post("/user/token", body);
-        assert_eq!(got.code, StatusCode::BAD_REQUEST, "{body}");
-        let value = got.json();
+        let response = server.post("/user/token", body);
+        assert_eq!(response.code, StatusCode::BAD_REQUEST, "{body}");
+        let value = response.json();
         assert_eq!(value["status"], json!(400));
         assert!(!value["msg"].as_str().unwrap().is_empty());
         assert_eq!(value.as_object().unwrap().len(), 2);
     }
-    let got = site.post("/user/token", r#"{"uid":"u","token":"t","device_flag":256}"#);
-    assert_eq!(got.code, StatusCode::BAD_REQUEST);
-    assert!(site.fake.asked.lock().unwrap().is_empty());
+    let response = server.post("/user/token", r#"{"uid":"u","token":"t","device_flag":256}"#);
+    assert_eq!(response.code, StatusCode::BAD_REQUEST);
+    assert!(server.shards.requests.lock().unwrap().is_empty());
 }
 
 #[test]
-fn refusals_of_the_core_are_400_but_for_a_banned_user() {
+fn core_refusals_return_400_except_for_banned_user() {
     let refusals = [
         (Refusal::invalid("no"), StatusCode::BAD_REQUEST, 400),
         (Refusal::Timeout, StatusCode::BAD_REQUEST, 400),
@@ -199,21 +203,21 @@ fn refusals_of_the_core_are_400_but_for_a_banned_user() {
         (Refusal::Reason(ReasonCode::DISBAND), StatusCode::OK, 24),
     ];
     for (refusal, code, status) in refusals {
-        let got = site(ApiAnswer::Refused(refusal.clone())).post("/user/token", r#"{"uid":"u","token":"t"}"#);
-        assert_eq!((got.code, got.json()["status"].clone()), (code, json!(status)), "{refusal:?}");
+        let response = server(ApiResponse::Refused(refusal.clone())).post("/user/token", r#"{"uid":"u","token":"t"}"#);
+        assert_eq!((response.code, response.json()["status"].clone()), (code, json!(status)), "{refusal:?}");
     }
     let body = r#"{"login_uid":"a","channel_id":"b","channel_type":1}"#;
-    let got = site(ApiAnswer::Refused(Refusal::Reason(ReasonCode::BAN))).post("/channel/messagesync", body);
-    assert_eq!(got.code, StatusCode::BAD_REQUEST);
+    let response = server(ApiResponse::Refused(Refusal::Reason(ReasonCode::BAN))).post("/channel/messagesync", body);
+    assert_eq!(response.code, StatusCode::BAD_REQUEST);
 }
 
 #[test]
-fn messages_are_asked_for_and_come_raw() {
-    let site = site(ApiAnswer::Messages(MessagePage { start: 5, ..MessagePage::default() }));
+fn message_sync_returns_page_without_envelope() {
+    let server = server(ApiResponse::Messages(MessagePage { start: 5, ..MessagePage::default() }));
     let body = r#"{"login_uid":"a","channel_id":"b","channel_type":1,"start_message_seq":5,"end_message_seq":1,
         "limit":-3,"pull_mode":1,"stream_v2":"x","event_summary_mode":"full"}"#;
-    let got = site.post("/channel/messagesync", body);
-    assert_eq!(got.json(), json!({"start_message_seq": 5, "end_message_seq": 0, "more": 0, "messages": []}));
+    let response = server.post("/channel/messagesync", body);
+    assert_eq!(response.json(), json!({"start_message_seq": 5, "end_message_seq": 0, "more": 0, "messages": []}));
     let expected = MessageSync {
         login_uid: Text::from("a"),
         channel_id: Text::from("b"),
@@ -221,20 +225,20 @@ fn messages_are_asked_for_and_come_raw() {
         start: 5,
         end: 1,
         limit: -3,
-        up: true,
+        pull_up: true,
     };
-    assert_eq!(site.asked(), ApiRequest::MessageSync(expected));
-    site.post("/channel/messagesync", r#"{"login_uid":"a","channel_id":"b","pull_mode":2}"#);
-    assert!(matches!(site.asked(), ApiRequest::MessageSync(q) if !q.up && q.channel_type == 0));
+    assert_eq!(server.pop_request(), ApiRequest::MessageSync(expected));
+    server.post("/channel/messagesync", r#"{"login_uid":"a","channel_id":"b","pull_mode":2}"#);
+    assert!(matches!(server.pop_request(), ApiRequest::MessageSync(q) if !q.pull_up && q.channel_type == 0));
 }
 
 #[test]
-fn conversations_are_asked_for_and_come_as_a_bare_list() {
-    let site = site(ApiAnswer::Conversations(Vec::new()));
+fn conversation_sync_returns_array_without_envelope() {
+    let server = server(ApiResponse::Conversations(Vec::new()));
     let body = r#"{"uid":"a","version":7,"last_msg_seqs":"b:1:9|c:1:2","msg_count":20,"only_unread":1,
         "exclude_channel_types":[2,3],"page":1,"page_size":50}"#;
-    let got = site.post("/conversation/sync", body);
-    assert_eq!((got.code, got.json()), (StatusCode::OK, json!([])));
+    let response = server.post("/conversation/sync", body);
+    assert_eq!((response.code, response.json()), (StatusCode::OK, json!([])));
     let expected = ConversationSync {
         uid: Text::from("a"),
         version: 7,
@@ -245,98 +249,101 @@ fn conversations_are_asked_for_and_come_as_a_bare_list() {
         page: 1,
         page_size: 50,
     };
-    assert_eq!(site.asked(), ApiRequest::ConversationSync(expected));
+    assert_eq!(server.pop_request(), ApiRequest::ConversationSync(expected));
     // Only 1 counts as true.
-    site.post("/conversation/sync", r#"{"uid":"a","only_unread":2}"#);
-    assert!(matches!(site.asked(), ApiRequest::ConversationSync(q) if !q.only_unread));
+    server.post("/conversation/sync", r#"{"uid":"a","only_unread":2}"#);
+    assert!(matches!(server.pop_request(), ApiRequest::ConversationSync(q) if !q.only_unread));
 }
 
 #[test]
-fn routes_name_the_addresses() {
-    let site = site(ApiAnswer::Done);
-    let outside = json!({"tcp_addr": "im.example:5100", "ws_addr": "ws://im.example:5200", "wss_addr": ""});
+fn route_returns_external_or_intranet_addresses() {
+    let server = server(ApiResponse::Done);
+    let external = json!({"tcp_addr": "im.example:5100", "ws_addr": "ws://im.example:5200", "wss_addr": ""});
     for path in ["/route", "/route?uid=u1", "/route?intranet=2", "/route?node_id=1001"] {
-        assert_eq!(site.get(path).json(), outside);
+        assert_eq!(server.get(path).json(), external);
     }
-    let inside = json!({"tcp_addr": "10.0.0.1:5100", "ws_addr": "", "wss_addr": ""});
-    assert_eq!(site.get("/route?uid=x&intranet=1").json(), inside);
-    assert_eq!(site.get("/route?node_id=7").code, StatusCode::BAD_REQUEST);
+    let intranet = json!({"tcp_addr": "10.0.0.1:5100", "ws_addr": "", "wss_addr": ""});
+    assert_eq!(server.get("/route?uid=x&intranet=1").json(), intranet);
+    assert_eq!(server.get("/route?node_id=7").code, StatusCode::BAD_REQUEST);
 }
 
 #[test]
-fn probes_say_what_is_the_matter() {
-    let up = site(ApiAnswer::Done);
+fn probes_report_not_ready_reason() {
+    let up = server(ApiResponse::Done);
     assert_eq!(up.get("/health").json(), json!({"status": "ok"}));
     assert_eq!(up.get("/healthz").json(), json!({"status": "ok"}));
     assert_eq!(up.get("/readyz").json(), json!({"ready": true}));
-    let down = site_with(ApiAnswer::Done, None, Some("loading"));
-    let got = down.get("/health");
-    assert_eq!(got.code, StatusCode::INTERNAL_SERVER_ERROR);
-    assert_eq!(got.json(), json!({"status": "error", "message": "loading"}));
+    let down = server_with(ApiResponse::Done, None, Some("loading"));
+    let response = down.get("/health");
+    assert_eq!(response.code, StatusCode::INTERNAL_SERVER_ERROR);
+    assert_eq!(response.json(), json!({"status": "error", "message": "loading"}));
     assert_eq!(down.get("/healthz").code, StatusCode::OK);
-    let got = down.get("/readyz");
-    assert_eq!(got.code, StatusCode::SERVICE_UNAVAILABLE);
-    assert_eq!(got.json(), json!({"ready": false, "reason": "loading"}));
+    let response = down.get("/readyz");
+    assert_eq!(response.code, StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(response.json(), json!({"ready": false, "reason": "loading"}));
 }
 
 #[test]
-fn unknown_paths_and_methods_are_404_in_text() {
-    let site = site(ApiAnswer::Done);
-    let put = |path| site.send(Request::put(path).body(Body::empty()).unwrap());
-    for got in [site.get("/"), site.get("/nope"), site.get("/nope/"), site.get("/user/token"), put("/health")] {
-        assert_eq!((got.code, got.body.as_str()), (StatusCode::NOT_FOUND, "404 page not found"));
-        assert_eq!(got.headers["content-type"], "text/plain");
+fn unknown_paths_and_methods_return_plain_text_404() {
+    let server = server(ApiResponse::Done);
+    let put = |path| server.send(Request::put(path).body(Body::empty()).unwrap());
+    for response in
+        [server.get("/"), server.get("/nope"), server.get("/nope/"), server.get("/user/token"), put("/health")]
+    {
+        assert_eq!((response.code, response.body.as_str()), (StatusCode::NOT_FOUND, "404 page not found"));
+        assert_eq!(response.headers["content-type"], "text/plain");
     }
 }
 
 #[test]
-fn a_slash_too_many_is_redirected() {
-    let site = site(ApiAnswer::Done);
-    let got = site.get("/route/?intranet=1");
-    assert_eq!(got.code, StatusCode::MOVED_PERMANENTLY);
-    assert_eq!(got.headers["location"], "/route?intranet=1");
-    let got = site.post("/user/token/", "{}");
-    assert_eq!(got.code, StatusCode::TEMPORARY_REDIRECT);
-    assert_eq!(got.headers["location"], "/user/token");
-    assert_eq!(site.post("/health/", "").code, StatusCode::NOT_FOUND);
+fn trailing_slash_is_redirected() {
+    let server = server(ApiResponse::Done);
+    let response = server.get("/route/?intranet=1");
+    assert_eq!(response.code, StatusCode::MOVED_PERMANENTLY);
+    assert_eq!(response.headers["location"], "/route?intranet=1");
+    let response = server.post("/user/token/", "{}");
+    assert_eq!(response.code, StatusCode::TEMPORARY_REDIRECT);
+    assert_eq!(response.headers["location"], "/user/token");
+    assert_eq!(server.post("/health/", "").code, StatusCode::NOT_FOUND);
 }
 
 #[test]
-fn preflight_needs_no_token_and_neither_do_probes() {
-    let site = site_with(ApiAnswer::Done, Some("secret"), None);
+fn token_is_required_except_for_preflight_and_probes() {
+    let server = server_with(ApiResponse::Done, Some("secret"), None);
     for path in ["/user/token", "/anything"] {
-        let got = site.send(Request::builder().method(Method::OPTIONS).uri(path).body(Body::empty()).unwrap());
-        assert_eq!((got.code, got.body.as_str()), (StatusCode::NO_CONTENT, ""));
+        let response = server.send(Request::builder().method(Method::OPTIONS).uri(path).body(Body::empty()).unwrap());
+        assert_eq!((response.code, response.body.as_str()), (StatusCode::NO_CONTENT, ""));
     }
     for path in ["/health", "/healthz", "/readyz"] {
-        assert_eq!(site.get(path).code, StatusCode::OK);
+        assert_eq!(server.get(path).code, StatusCode::OK);
     }
     for token in [None, Some("secre"), Some("secret2"), Some("Secret"), Some("")] {
         let mut request = Request::get("/metrics");
         if let Some(token) = token {
             request = request.header("token", token);
         }
-        let got = site.send(request.body(Body::empty()).unwrap());
-        assert_eq!(got.code, StatusCode::UNAUTHORIZED);
-        let about = if token.is_some() { "the header `token` is not" } else { "the header `token` is missing" };
-        assert!(got.body.contains(about) && got.body.contains("WK_MANAGERTOKEN"), "{}", got.body);
+        let response = server.send(request.body(Body::empty()).unwrap());
+        assert_eq!(response.code, StatusCode::UNAUTHORIZED);
+        let expected = if token.is_some() { "the header `token` is not" } else { "the header `token` is missing" };
+        assert!(response.body.contains(expected) && response.body.contains("WK_MANAGERTOKEN"), "{}", response.body);
     }
-    let got = site.send(Request::get("/metrics").header("Token", "secret").body(Body::empty()).unwrap());
-    assert_eq!(got.code, StatusCode::OK);
-    assert!(got.body.contains("wukongim_reactor_turns_total{shard=\"0\"} 0\n"), "{}", got.body);
+    let response = server.send(Request::get("/metrics").header("Token", "secret").body(Body::empty()).unwrap());
+    assert_eq!(response.code, StatusCode::OK);
+    assert!(response.body.contains("wukongim_reactor_turns_total{shard=\"0\"} 0\n"), "{}", response.body);
 }
 
 #[test]
-fn a_body_beyond_the_limit_is_413() {
-    let site = site(ApiAnswer::Done);
-    let declared = Request::post("/user/token").header("content-length", (32 << 20) + 1).body(Body::empty()).unwrap();
-    assert_eq!(site.send(declared).code, StatusCode::PAYLOAD_TOO_LARGE);
-    let long = || vec![b' '; (32 << 20) + 1];
-    assert_eq!(site.post("/user/token", long()).code, StatusCode::PAYLOAD_TOO_LARGE);
-    let chunked = Request::post("/user/token").header("transfer-encoding", "chunked").body(long().into()).unwrap();
-    let got = site.send(chunked);
-    assert_eq!((got.code, got.json()["status"].clone()), (StatusCode::PAYLOAD_TOO_LARGE, json!(413)));
+fn oversized_body_returns_413() {
+    let server = server(ApiResponse::Done);
+    let oversized = Request::post("/user/token").header("content-length", (32 << 20) + 1).body(Body::empty()).unwrap();
+    assert_eq!(server.send(oversized).code, StatusCode::PAYLOAD_TOO_LARGE);
+    let large_body = || vec![b' '; (32 << 20) + 1];
+    assert_eq!(server.post("/user/token", large_body()).code, StatusCode::PAYLOAD_TOO_LARGE);
+    let chunked =
+        Request::post("/user/token").header("transfer-encoding", "chunked").body(large_body().into()).unwrap();
+    let response = server.send(chunked);
+    assert_eq!((response.code, response.json()["status"].clone()), (StatusCode::PAYLOAD_TOO_LARGE, json!(413)));
     // Three megabytes are more than the framework's own default.
     let body = format!(r#"{{"uid":"u","token":"t"}}{}"#, " ".repeat(3 << 20));
-    assert_eq!(site.post("/user/token", body).code, StatusCode::OK);
+    assert_eq!(server.post("/user/token", body).code, StatusCode::OK);
 }

@@ -3,58 +3,58 @@
 use crate::peers::{FRAME_MAX, HANDSHAKE_MAX};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-const HEAD: usize = 5;
+const HEADER_BYTES: usize = 5;
 
 /// Bytes of a stream that are no whole message yet. They take the room of what has arrived, not of what was announced.
 #[derive(Debug)]
-pub(in crate::peers) struct Arrived {
-    bytes: BytesMut,
-    message_max: usize,
+pub(in crate::peers) struct MessageDecoder {
+    buffer: BytesMut,
+    message_bytes_max: usize,
 }
 
-impl Arrived {
+impl MessageDecoder {
     /// For a stream whose other side has proved nothing yet: its messages are those of the handshake.
     pub fn new() -> Self {
-        Self { bytes: BytesMut::new(), message_max: HANDSHAKE_MAX }
+        Self { buffer: BytesMut::new(), message_bytes_max: HANDSHAKE_MAX }
     }
 
     /// From now on messages of all sizes are taken.
-    pub fn prove(&mut self) {
-        self.message_max = FRAME_MAX;
+    pub fn mark_authenticated(&mut self) {
+        self.message_bytes_max = FRAME_MAX;
     }
 
     pub fn push(&mut self, data: &[u8]) {
-        self.bytes.extend_from_slice(data);
+        self.buffer.extend_from_slice(data);
     }
 
     /// The next whole message.
     ///
     /// # Errors
     /// It cannot be one; says why.
-    pub fn message(&mut self) -> Result<Option<Bytes>, String> {
-        let Some([compressed, length @ ..]) = self.bytes.first_chunk::<HEAD>() else { return Ok(None) };
+    pub fn next_message(&mut self) -> Result<Option<Bytes>, String> {
+        let Some([compressed, length @ ..]) = self.buffer.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
         if *compressed != 0 {
             return Err("a compressed message".to_owned());
         }
         let length = u32::from_be_bytes(*length) as usize;
-        if length > self.message_max {
-            return Err(format!("a message of {length} bytes, and {} are the most", self.message_max));
+        if length > self.message_bytes_max {
+            return Err(format!("a message of {length} bytes, and {} are the most", self.message_bytes_max));
         }
-        if self.bytes.len() < HEAD + length {
+        if self.buffer.len() < HEADER_BYTES + length {
             return Ok(None);
         }
-        self.bytes.advance(HEAD);
-        Ok(Some(self.bytes.split_to(length).freeze()))
+        self.buffer.advance(HEADER_BYTES);
+        Ok(Some(self.buffer.split_to(length).freeze()))
     }
 }
 
 /// Adds a message to what leaves.
-pub(super) fn frame(to: &mut BytesMut, message: &[u8]) {
-    to.reserve(HEAD + message.len());
-    to.put_u8(0);
+pub(super) fn encode_message(out: &mut BytesMut, message: &[u8]) {
+    out.reserve(HEADER_BYTES + message.len());
+    out.put_u8(0);
     // The queues take no message that is longer than the other side takes.
-    to.put_u32(message.len() as u32);
-    to.put_slice(message);
+    out.put_u32(message.len() as u32);
+    out.put_slice(message);
 }
 
 #[cfg(test)]
@@ -62,43 +62,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_come_back_however_they_are_cut() {
+    fn messages_round_trip_with_any_chunk_size() {
         let mut sent = BytesMut::new();
         for message in [&b"one"[..], b"", b"three"] {
-            frame(&mut sent, message);
+            encode_message(&mut sent, message);
         }
         assert_eq!(sent[..8], *b"\0\0\0\0\x03one");
         for size in 1..=sent.len() {
-            let (mut arrived, mut got) = (Arrived::new(), Vec::new());
-            for part in sent.chunks(size) {
-                arrived.push(part);
-                while let Some(message) = arrived.message().unwrap() {
-                    got.push(message);
+            let (mut decoder, mut decoded) = (MessageDecoder::new(), Vec::new());
+            for chunk in sent.chunks(size) {
+                decoder.push(chunk);
+                while let Some(message) = decoder.next_message().unwrap() {
+                    decoded.push(message);
                 }
             }
-            assert_eq!(got, [&b"one"[..], b"", b"three"]);
+            assert_eq!(decoded, [&b"one"[..], b"", b"three"]);
         }
     }
 
     #[test]
-    fn an_announced_size_is_judged_by_its_head() {
-        let announced = |length: usize| {
-            let mut arrived = Arrived::new();
-            arrived.push(&[0]);
-            arrived.push(&(length as u32).to_be_bytes());
-            arrived
+    fn message_size_is_checked_from_header() {
+        let with_length_header = |length: usize| {
+            let mut decoder = MessageDecoder::new();
+            decoder.push(&[0]);
+            decoder.push(&(length as u32).to_be_bytes());
+            decoder
         };
-        assert_eq!(announced(HANDSHAKE_MAX).message(), Ok(None));
-        assert!(announced(HANDSHAKE_MAX + 1).message().is_err());
-        let mut known = announced(FRAME_MAX);
-        known.prove();
-        assert_eq!(known.message(), Ok(None));
-        assert!(known.bytes.capacity() < 1024, "room for what was only announced");
-        let mut known = announced(FRAME_MAX + 1);
-        known.prove();
-        assert!(known.message().is_err());
-        let mut compressed = Arrived::new();
+        assert_eq!(with_length_header(HANDSHAKE_MAX).next_message(), Ok(None));
+        assert!(with_length_header(HANDSHAKE_MAX + 1).next_message().is_err());
+        let mut authenticated = with_length_header(FRAME_MAX);
+        authenticated.mark_authenticated();
+        assert_eq!(authenticated.next_message(), Ok(None));
+        assert!(authenticated.buffer.capacity() < 1024, "room for what was only announced");
+        let mut authenticated = with_length_header(FRAME_MAX + 1);
+        authenticated.mark_authenticated();
+        assert!(authenticated.next_message().is_err());
+        let mut compressed = MessageDecoder::new();
         compressed.push(&[1, 0, 0, 0, 0]);
-        assert!(compressed.message().is_err());
+        assert!(compressed.next_message().is_err());
     }
 }

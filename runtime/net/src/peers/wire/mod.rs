@@ -4,10 +4,10 @@
 //! their length in front over the simulated TCP, and everything above this module is the same source.
 
 mod framing;
-#[cfg(not(madsim))]
-mod secure;
 #[cfg(madsim)]
 mod tcp;
+#[cfg(not(madsim))]
+mod tls_connector;
 #[cfg(not(madsim))]
 mod tonic;
 
@@ -16,8 +16,8 @@ pub(super) use self::tcp::{Incoming, dial, serve};
 #[cfg(not(madsim))]
 pub(super) use self::tonic::{Incoming, dial, serve};
 
-use super::queue::OutQueue;
-use super::strangers::Visit;
+use super::queue::SendQueue;
+use super::unauthenticated::InboundConn;
 use bytes::Bytes;
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -29,18 +29,18 @@ pub type Listener = std::net::TcpListener;
 pub type Listener = ::tokio::net::TcpListener;
 
 /// Takes each stream that was opened to this node, with the connection that it came on.
-pub(super) type Accepted = Arc<dyn Fn(Wire, Arc<Visit>) + Send + Sync>;
+pub(super) type StreamHandler = Arc<dyn Fn(PeerStream, Arc<InboundConn>) + Send + Sync>;
 
 /// One stream, both ways.
-pub(super) struct Wire {
-    pub out: Arc<OutQueue>,
+pub(super) struct PeerStream {
+    pub out: Arc<SendQueue>,
     pub incoming: Incoming,
 }
 
 impl Incoming {
     /// The other side has proved that it knows the secret: its messages may have every size.
-    pub fn prove(&mut self) {
-        self.arrived.prove();
+    pub fn mark_authenticated(&mut self) {
+        self.decoder.mark_authenticated();
     }
 
     /// The next message. None: the stream ended.

@@ -1,10 +1,10 @@
 //! Messages over the simulated TCP. One connection for each stream.
 
-use super::framing::{Arrived, frame};
-use super::{Accepted, Listener, Wire};
-use crate::peers::limit_of_handshakes;
-use crate::peers::queue::OutQueue;
-use crate::peers::strangers::{Strangers, Visit};
+use super::framing::{MessageDecoder, encode_message};
+use super::{Listener, PeerStream, StreamHandler};
+use crate::peers::handshake_queue_bytes;
+use crate::peers::queue::SendQueue;
+use crate::peers::unauthenticated::{InboundConn, UnauthenticatedConns};
 use crate::tls::Credentials;
 use bytes::{Bytes, BytesMut};
 use std::future::poll_fn;
@@ -18,36 +18,36 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use wukong_api::ids::LinkClass;
 
-const READ: usize = 16 * 1024;
+const READ_BUFFER_BYTES: usize = 16 * 1024;
 
 /// The receiving half of a stream.
 pub(in crate::peers) struct Incoming {
     stream: ReadHalf<TcpStream>,
-    pub(super) arrived: Arrived,
+    pub(super) decoder: MessageDecoder,
     /// Of a connection that was accepted.
-    visit: Option<Arc<Visit>>,
+    conn: Option<Arc<InboundConn>>,
 }
 
 impl Incoming {
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, String>>> {
         loop {
-            match self.arrived.message() {
+            match self.decoder.next_message() {
                 Ok(None) => {}
                 other => return Poll::Ready(other.transpose()),
             }
-            if self.visit.as_ref().is_some_and(|visit| visit.poll_ended(cx).is_ready()) {
+            if self.conn.as_ref().is_some_and(|conn| conn.poll_closed(cx).is_ready()) {
                 return Poll::Ready(Some(Err("the connection was closed".to_owned())));
             }
-            let mut chunk = [0; READ];
+            let mut chunk = [0; READ_BUFFER_BYTES];
             let mut buf = ReadBuf::new(&mut chunk);
             match Pin::new(&mut self.stream).poll_read(cx, &mut buf) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Err(e)) => return Poll::Ready(Some(Err(e.to_string()))),
                 Poll::Ready(Ok(())) if buf.filled().is_empty() => return Poll::Ready(None),
                 Poll::Ready(Ok(())) => {
-                    self.arrived.push(buf.filled());
+                    self.decoder.push(buf.filled());
                     // One that sent too much has ended, which is seen above.
-                    let _ = self.visit.as_ref().is_none_or(|visit| visit.took(buf.filled().len()));
+                    let _ = self.conn.as_ref().is_none_or(|conn| conn.on_bytes_received(buf.filled().len()));
                 }
             }
         }
@@ -62,10 +62,10 @@ pub(in crate::peers) async fn dial(
     addr: &str,
     _: Option<&Arc<Credentials>>,
     _: LinkClass,
-    out: Arc<OutQueue>,
+    out: Arc<SendQueue>,
 ) -> Result<Incoming, String> {
     let stream = TcpStream::connect(addr).await.map_err(|e| e.to_string())?;
-    Ok(wired(stream, out, None))
+    Ok(split_and_spawn_writer(stream, out, None))
 }
 
 /// Accepts streams until it is dropped.
@@ -75,45 +75,45 @@ pub(in crate::peers) async fn dial(
 pub(in crate::peers) async fn serve(
     listener: Listener,
     _: Option<Arc<Credentials>>,
-    strangers: Arc<Strangers>,
-    accepted: Accepted,
+    unauthenticated: Arc<UnauthenticatedConns>,
+    on_stream: StreamHandler,
     _: watch::Receiver<bool>,
 ) -> io::Result<()> {
     loop {
         let (stream, peer) = listener.accept().await?;
-        let visit = strangers.enter(peer.ip(), Instant::now());
-        let out = OutQueue::new(limit_of_handshakes());
-        let incoming = wired(stream, out.clone(), Some(visit.clone()));
-        accepted(Wire { out, incoming }, visit);
+        let conn = unauthenticated.admit(peer.ip(), Instant::now());
+        let out = SendQueue::new(handshake_queue_bytes());
+        let incoming = split_and_spawn_writer(stream, out.clone(), Some(conn.clone()));
+        on_stream(PeerStream { out, incoming }, conn);
     }
 }
 
-fn wired(stream: TcpStream, out: Arc<OutQueue>, visit: Option<Arc<Visit>>) -> Incoming {
-    let (stream, write) = tokio::io::split(stream);
+fn split_and_spawn_writer(stream: TcpStream, out: Arc<SendQueue>, conn: Option<Arc<InboundConn>>) -> Incoming {
+    let (stream, write_half) = tokio::io::split(stream);
     tokio::spawn(async move {
         // A stream that broke shows on its reading side.
-        let _ = write_all(write, &out).await;
-        out.cut();
+        let _ = write_loop(write_half, &out).await;
+        out.abort();
     });
-    Incoming { stream, arrived: Arrived::new(), visit }
+    Incoming { stream, decoder: MessageDecoder::new(), conn }
 }
 
 /// Writes what waits with one flush, until the queue ends.
-async fn write_all(mut stream: WriteHalf<TcpStream>, out: &OutQueue) -> io::Result<()> {
-    let mut together = BytesMut::new();
+async fn write_loop(mut stream: WriteHalf<TcpStream>, out: &SendQueue) -> io::Result<()> {
+    let mut batch = BytesMut::new();
     loop {
         let Some(first) = poll_fn(|cx| out.poll_next(cx)).await else { return Ok(()) };
-        frame(&mut together, &first);
+        encode_message(&mut batch, &first);
         poll_fn(|cx| {
             while let Poll::Ready(Some(next)) = out.poll_next(cx) {
-                frame(&mut together, &next);
+                encode_message(&mut batch, &next);
             }
             Poll::Ready(())
         })
         .await;
-        stream.write_all(&together).await?;
+        stream.write_all(&batch).await?;
         // The simulated network delivers nothing before a flush.
         stream.flush().await?;
-        together.clear();
+        batch.clear();
     }
 }

@@ -4,12 +4,12 @@
 //! The few bytes around each message are our own, because the library takes one limit of their size for the whole stream, and here
 //! a stranger's may be much smaller than those of a node.
 
-use super::framing::{Arrived, frame};
-use super::secure::{Connector, wants_tls};
-use super::{Accepted, Listener, Wire};
-use crate::peers::queue::OutQueue;
-use crate::peers::strangers::{Strangers, Visit};
-use crate::peers::{CONNECT, SILENCE, WINDOW, limit_of_handshakes};
+use super::framing::{MessageDecoder, encode_message};
+use super::tls_connector::{Connector, requires_tls};
+use super::{Listener, PeerStream, StreamHandler};
+use crate::peers::queue::SendQueue;
+use crate::peers::unauthenticated::{InboundConn, UnauthenticatedConns};
+use crate::peers::{CONNECT_TIMEOUT, HTTP2_WINDOW_BYTES, KEEPALIVE_TIMEOUT, handshake_queue_bytes};
 use crate::tls::{self, Credentials, explain};
 use bytes::{Bytes, BytesMut};
 use hyper::body::Frame;
@@ -31,26 +31,26 @@ use tonic::codegen::{Body as _, Service, http};
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Server};
 use wukong_api::ids::LinkClass;
-use wukong_proto::Spoken;
+use wukong_proto::ForeignProtocol;
 
 const METHOD: &str = "/wukong.peer.Peer/Link";
 /// Streams of one connection: each class has a connection of its own.
 const STREAMS_PER_CONNECTION: u32 = 1;
 /// Bytes of the headers of a request, as HTTP/2 counts them. Those of a node are a few hundred.
-const HEADERS_MAX: u32 = 4 * 1024;
+const HEADER_BYTES_MAX: u32 = 4 * 1024;
 /// Messages that leave together are cut about here.
-const TOGETHER: usize = 32 * 1024;
+const WRITE_BATCH_BYTES: usize = 32 * 1024;
 /// Room for small messages that leave one by one.
-const BUFFER: usize = 8 * 1024;
+const WRITE_BUFFER_BYTES: usize = 8 * 1024;
 /// How long accepting rests after it failed for want of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// A shortage that goes on is told again after this.
-const TOLD_AGAIN: Duration = Duration::from_secs(60);
+const ACCEPT_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The receiving half of a stream.
 pub(in crate::peers) struct Incoming {
     body: Body,
-    pub(super) arrived: Arrived,
+    pub(super) decoder: MessageDecoder,
     /// The connection that was dialled for this stream.
     _channel: Option<Channel>,
 }
@@ -58,15 +58,15 @@ pub(in crate::peers) struct Incoming {
 impl Incoming {
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, String>>> {
         loop {
-            match self.arrived.message() {
+            match self.decoder.next_message() {
                 Ok(None) => {}
                 other => return Poll::Ready(other.transpose()),
             }
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 None => return Poll::Ready(None),
-                Some(Err(status)) => return Poll::Ready(Some(Err(told(&status)))),
+                Some(Err(status)) => return Poll::Ready(Some(Err(status_text(&status)))),
                 // What is no data is the end of the stream, with a status that says no more than that.
-                Some(Ok(frame)) => frame.data_ref().into_iter().for_each(|data| self.arrived.push(data)),
+                Some(Ok(frame)) => frame.data_ref().into_iter().for_each(|data| self.decoder.push(data)),
             }
         }
     }
@@ -80,42 +80,42 @@ pub(in crate::peers) async fn dial(
     addr: &str,
     tls: Option<&Arc<Credentials>>,
     _: LinkClass,
-    out: Arc<OutQueue>,
+    out: Arc<SendQueue>,
 ) -> Result<Incoming, String> {
     let endpoint = Endpoint::from_shared(format!("http://{addr}")).map_err(|e| format!("{addr} is no address: {e}"))?;
     let endpoint = endpoint
-        .connect_timeout(CONNECT)
+        .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
-        .initial_stream_window_size(WINDOW)
-        .initial_connection_window_size(WINDOW)
-        .http2_max_header_list_size(HEADERS_MAX)
-        .http2_keep_alive_interval(SILENCE / 3)
-        .keep_alive_timeout(SILENCE)
+        .initial_stream_window_size(HTTP2_WINDOW_BYTES)
+        .initial_connection_window_size(HTTP2_WINDOW_BYTES)
+        .http2_max_header_list_size(HEADER_BYTES_MAX)
+        .http2_keep_alive_interval(KEEPALIVE_TIMEOUT / 3)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .keep_alive_while_idle(true);
     let channel = match tls {
         Some(tls) => endpoint.connect_with_connector(Connector { tls: tls.clone(), addr: addr.to_owned() }).await,
         None => endpoint.connect().await,
     };
-    let opened = open(channel.map_err(|e| cause(&e))?, out).await;
-    if opened.is_err() && tls.is_none() && wants_tls(addr).await {
-        return Err(explain::ONLY_THERE.to_owned());
+    let result = open_stream(channel.map_err(|e| root_cause(&e))?, out).await;
+    if result.is_err() && tls.is_none() && requires_tls(addr).await {
+        return Err(explain::TLS_ONLY_REMOTE.to_owned());
     }
-    opened
+    result
 }
 
-async fn open(mut channel: Channel, out: Arc<OutQueue>) -> Result<Incoming, String> {
-    poll_fn(|cx| channel.poll_ready(cx)).await.map_err(|e| cause(&e))?;
+async fn open_stream(mut channel: Channel, out: Arc<SendQueue>) -> Result<Incoming, String> {
+    poll_fn(|cx| channel.poll_ready(cx)).await.map_err(|e| root_cause(&e))?;
     let request = http::Request::post(METHOD)
         .header(http::header::TE, "trailers")
-        .header(http::header::CONTENT_TYPE, GRPC)
+        .header(http::header::CONTENT_TYPE, GRPC_CONTENT_TYPE)
         .body(Body::new(Outgoing::new(out, false)))
-        .map_err(|e| cause(&e))?;
-    let response = channel.call(request).await.map_err(|e| cause(&e))?;
+        .map_err(|e| root_cause(&e))?;
+    let response = channel.call(request).await.map_err(|e| root_cause(&e))?;
     let status = response.status();
     if status != http::StatusCode::OK {
         return Err(format!("something else than a node answers there: {status}"));
     }
-    Ok(Incoming { body: response.into_body(), arrived: Arrived::new(), _channel: Some(channel) })
+    Ok(Incoming { body: response.into_body(), decoder: MessageDecoder::new(), _channel: Some(channel) })
 }
 
 /// Accepts streams until `stop` becomes true.
@@ -125,135 +125,138 @@ async fn open(mut channel: Channel, out: Arc<OutQueue>) -> Result<Incoming, Stri
 pub(in crate::peers) async fn serve(
     listener: Listener,
     tls: Option<Arc<Credentials>>,
-    strangers: Arc<Strangers>,
-    accepted: Accepted,
-    mut stop: watch::Receiver<bool>,
+    unauthenticated: Arc<UnauthenticatedConns>,
+    on_stream: StreamHandler,
+    mut shutdown: watch::Receiver<bool>,
 ) -> io::Result<()> {
     listener.set_nonblocking(true)?;
     let listener = TcpListener::from_std(listener)?;
-    let stopped = async move {
-        let _ = stop.wait_for(|stop| *stop).await;
+    let shutdown_signal = async move {
+        let _ = shutdown.wait_for(|shutdown| *shutdown).await;
     };
     let (sockets, incoming) = mpsc::channel(1);
-    let serving = Server::builder()
-        .initial_stream_window_size(WINDOW)
-        .initial_connection_window_size(WINDOW)
+    let server = Server::builder()
+        .initial_stream_window_size(HTTP2_WINDOW_BYTES)
+        .initial_connection_window_size(HTTP2_WINDOW_BYTES)
         .max_concurrent_streams(STREAMS_PER_CONNECTION)
-        .http2_max_header_list_size(HEADERS_MAX)
-        .http2_keepalive_interval(Some(SILENCE / 3))
-        .http2_keepalive_timeout(Some(SILENCE))
-        .serve_with_incoming_shutdown(PeerServer { accepted }, ReceiverStream::new(incoming), stopped);
+        .http2_max_header_list_size(HEADER_BYTES_MAX)
+        .http2_keepalive_interval(Some(KEEPALIVE_TIMEOUT / 3))
+        .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+        .serve_with_incoming_shutdown(PeerServer { on_stream }, ReceiverStream::new(incoming), shutdown_signal);
     tokio::select! {
-        served = serving => served.map_err(io::Error::other),
-        () = accept(&listener, tls, &strangers, &sockets) => Ok(()),
+        result = server => result.map_err(io::Error::other),
+        () = accept_loop(&listener, tls, &unauthenticated, &sockets) => Ok(()),
     }
 }
 
 /// Accepts connections for as long as somebody takes them. The library's own loop would try again at once when files ran out,
 /// and again.
-async fn accept(
+async fn accept_loop(
     listener: &TcpListener,
     tls: Option<Arc<Credentials>>,
-    strangers: &Arc<Strangers>,
-    sockets: &mpsc::Sender<io::Result<Socket>>,
+    unauthenticated: &Arc<UnauthenticatedConns>,
+    sockets: &mpsc::Sender<io::Result<InboundSocket>>,
 ) {
-    let mut told: Option<Instant> = None;
+    let mut last_logged: Option<Instant> = None;
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
                 // Frames are small and answers are waited for. A socket that refuses the option serves all the same.
                 let _ = stream.set_nodelay(true);
-                let stream = tls::Socket::new(stream, peer.ip(), tls.clone());
-                let socket = Socket { stream, heard: false, visit: strangers.enter(peer.ip(), Instant::now()) };
+                let stream = tls::MaybeTlsStream::new(stream, peer.ip(), tls.clone());
+                let socket =
+                    InboundSocket { stream, has_read: false, conn: unauthenticated.admit(peer.ip(), Instant::now()) };
                 if sockets.send(Ok(socket)).await.is_err() {
                     return;
                 }
             }
             Err(e) => {
-                if told.is_none_or(|at| at.elapsed() >= TOLD_AGAIN) {
-                    told = Some(Instant::now());
+                if last_logged.is_none_or(|at| at.elapsed() >= ACCEPT_ERROR_LOG_INTERVAL) {
+                    last_logged = Some(Instant::now());
                     tracing::warn!(
                         "cannot accept connections of other nodes: {e}. If files ran out, raise the limit (ulimit -n, LimitNOFILE)."
                     );
                 }
-                sleep(ACCEPT_PAUSE).await;
+                sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
 }
 
 /// An accepted connection, which ends when its visit does.
-struct Socket {
-    stream: tls::Socket,
+struct InboundSocket {
+    stream: tls::MaybeTlsStream,
     /// Something has been read.
-    heard: bool,
-    visit: Arc<Visit>,
+    has_read: bool,
+    conn: Arc<InboundConn>,
 }
 
-impl Socket {
+impl InboundSocket {
     /// Logs a failure of TLS, which the library would keep to itself.
-    fn told<T>(&self, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if let Poll::Ready(Err(e)) = &polled
-            && tls::is_fault(e)
+    fn log_tls_error<T>(&self, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if let Poll::Ready(Err(e)) = &result
+            && tls::is_tls_error(e)
         {
-            self.visit.tell(&e.to_string());
+            self.conn.log_failure(&e.to_string());
         }
-        polled
+        result
     }
 
-    fn check(&self, cx: &Context<'_>) -> io::Result<()> {
-        if self.visit.poll_ended(cx).is_ready() { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
+    fn check_open(&self, cx: &Context<'_>) -> io::Result<()> {
+        if self.conn.poll_closed(cx).is_ready() { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
     }
 }
 
-impl Drop for Socket {
+impl Drop for InboundSocket {
     fn drop(&mut self) {
-        self.visit.end();
+        self.conn.close();
     }
 }
 
-impl Connected for Socket {
-    type ConnectInfo = Arc<Visit>;
+impl Connected for InboundSocket {
+    type ConnectInfo = Arc<InboundConn>;
 
-    fn connect_info(&self) -> Arc<Visit> {
-        self.visit.clone()
+    fn connect_info(&self) -> Arc<InboundConn> {
+        self.conn.clone()
     }
 }
 
-impl AsyncRead for Socket {
+impl AsyncRead for InboundSocket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.check(cx)?;
+        self.check_open(cx)?;
         let before = buf.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(cx, buf);
-        ready!(self.told(read))?;
-        if !std::mem::replace(&mut self.heard, true) && Spoken::of(&buf.filled()[before..]) == Spoken::Tls {
-            self.visit.tell(explain::ONLY_THERE);
+        ready!(self.log_tls_error(read))?;
+        if !std::mem::replace(&mut self.has_read, true)
+            && ForeignProtocol::guess(&buf.filled()[before..]) == ForeignProtocol::Tls
+        {
+            self.conn.log_failure(explain::TLS_ONLY_REMOTE);
         }
-        let fine = self.visit.took(buf.filled().len() - before);
-        Poll::Ready(if fine { Ok(()) } else { Err(io::ErrorKind::ConnectionAborted.into()) })
+        let within_limit = self.conn.on_bytes_received(buf.filled().len() - before);
+        Poll::Ready(if within_limit { Ok(()) } else { Err(io::ErrorKind::ConnectionAborted.into()) })
     }
 }
 
-impl AsyncWrite for Socket {
+impl AsyncWrite for InboundSocket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        self.check(cx)?;
+        self.check_open(cx)?;
         let written = Pin::new(&mut self.stream).poll_write(cx, buf);
-        self.told(written)
+        self.log_tls_error(written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.stream.has_output() {
-            self.check(cx)?;
+            self.check_open(cx)?;
         }
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let closed = Pin::new(&mut self.stream).poll_shutdown(cx);
-        if closed.is_pending() {
-            self.check(cx)?;
+        let result = Pin::new(&mut self.stream).poll_shutdown(cx);
+        if result.is_pending() {
+            self.check_open(cx)?;
         }
-        closed
+        result
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -265,13 +268,13 @@ impl AsyncWrite for Socket {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.check(cx)?;
+        self.check_open(cx)?;
         let written = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
-        self.told(written)
+        self.log_tls_error(written)
     }
 }
 
-fn told(status: &Status) -> String {
+fn status_text(status: &Status) -> String {
     match status.message() {
         "" => status.code().to_string(),
         message => message.to_owned(),
@@ -279,23 +282,23 @@ fn told(status: &Status) -> String {
 }
 
 /// Only the innermost cause says something to an operator: the outermost one is "transport error".
-fn cause(error: &(dyn std::error::Error + 'static)) -> String {
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     std::iter::successors(Some(error), |&e| e.source()).last().unwrap_or(error).to_string()
 }
 
-const GRPC: &str = "application/grpc";
+const GRPC_CONTENT_TYPE: &str = "application/grpc";
 
 /// The sending half: what waits, as the body of a request or of an answer.
 struct Outgoing {
-    out: Arc<OutQueue>,
+    out: Arc<SendQueue>,
     buffer: BytesMut,
     /// An answer ends with its status.
-    status_owed: bool,
+    trailers_pending: bool,
 }
 
 impl Outgoing {
-    fn new(out: Arc<OutQueue>, answers: bool) -> Self {
-        Self { out, buffer: BytesMut::with_capacity(BUFFER), status_owed: answers }
+    fn new(out: Arc<SendQueue>, is_response: bool) -> Self {
+        Self { out, buffer: BytesMut::with_capacity(WRITE_BUFFER_BYTES), trailers_pending: is_response }
     }
 }
 
@@ -304,33 +307,33 @@ impl hyper::body::Body for Outgoing {
     type Error = Infallible;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let me = &mut *self;
-        let Some(first) = ready!(me.out.poll_next(cx)) else {
-            let fine = http::HeaderValue::from_static("0");
-            let status = http::HeaderMap::from_iter([(http::HeaderName::from_static("grpc-status"), fine)]);
-            return Poll::Ready(std::mem::take(&mut me.status_owed).then(|| Ok(Frame::trailers(status))));
+        let this = &mut *self;
+        let Some(first) = ready!(this.out.poll_next(cx)) else {
+            let status_ok = http::HeaderValue::from_static("0");
+            let trailers = http::HeaderMap::from_iter([(http::HeaderName::from_static("grpc-status"), status_ok)]);
+            return Poll::Ready(std::mem::take(&mut this.trailers_pending).then(|| Ok(Frame::trailers(trailers))));
         };
-        frame(&mut me.buffer, &first);
-        while me.buffer.len() < TOGETHER
-            && let Poll::Ready(Some(next)) = me.out.poll_next(cx)
+        encode_message(&mut this.buffer, &first);
+        while this.buffer.len() < WRITE_BATCH_BYTES
+            && let Poll::Ready(Some(next)) = this.out.poll_next(cx)
         {
-            frame(&mut me.buffer, &next);
+            encode_message(&mut this.buffer, &next);
         }
-        Poll::Ready(Some(Ok(Frame::data(me.buffer.split().freeze()))))
+        Poll::Ready(Some(Ok(Frame::data(this.buffer.split().freeze()))))
     }
 }
 
 impl Drop for Outgoing {
     /// The stream broke: nothing is taken any more.
     fn drop(&mut self) {
-        self.out.cut();
+        self.out.abort();
     }
 }
 
 /// The accepting side.
 #[derive(Clone)]
 struct PeerServer {
-    accepted: Accepted,
+    on_stream: StreamHandler,
 }
 
 impl Service<http::Request<Body>> for PeerServer {
@@ -343,15 +346,15 @@ impl Service<http::Request<Body>> for PeerServer {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let visit = request.extensions().get::<Arc<Visit>>().cloned();
-        let Some(visit) = visit.filter(|_| request.uri().path() == METHOD) else {
+        let conn = request.extensions().get::<Arc<InboundConn>>().cloned();
+        let Some(conn) = conn.filter(|_| request.uri().path() == METHOD) else {
             return ready(Ok(Status::unimplemented("there is only Link").into_http()));
         };
-        let out = OutQueue::new(limit_of_handshakes());
-        let incoming = Incoming { body: request.into_body(), arrived: Arrived::new(), _channel: None };
-        (self.accepted)(Wire { out: out.clone(), incoming }, visit);
+        let out = SendQueue::new(handshake_queue_bytes());
+        let incoming = Incoming { body: request.into_body(), decoder: MessageDecoder::new(), _channel: None };
+        (self.on_stream)(PeerStream { out: out.clone(), incoming }, conn);
         let mut response = http::Response::new(Body::new(Outgoing::new(out, true)));
-        response.headers_mut().insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static(GRPC));
+        response.headers_mut().insert(http::header::CONTENT_TYPE, http::HeaderValue::from_static(GRPC_CONTENT_TYPE));
         ready(Ok(response))
     }
 }

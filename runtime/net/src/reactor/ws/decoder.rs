@@ -11,9 +11,9 @@ use wukong_api::limits;
 /// What the context takes of a chunk at a time, and what it keeps room for.
 const READ_SIZE: usize = 1024;
 /// A context whose buffer grew for a longer frame is not used again: the buffer never shrinks.
-const REUSED_MAX: u64 = 64 * 1024;
+const REUSABLE_FRAME_BYTES_MAX: u64 = 64 * 1024;
 /// Longest head of a client's frame: 2 bytes, 8 of length, 4 of mask.
-const HEAD_MAX: usize = 14;
+const HEADER_BYTES_MAX: usize = 14;
 
 /// What a received chunk held.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,67 +34,71 @@ pub enum Event {
 #[derive(Debug)]
 pub struct Decoder {
     context: WebSocketContext,
-    place: Place,
+    position: FramePosition,
     /// Bytes that a message may have.
-    max: usize,
+    message_bytes_max: usize,
 }
 
 impl Default for Decoder {
     fn default() -> Self {
         // A message that the machine would refuse for its length is not put together.
-        let max = limits::INBOUND_BYTES_MAX;
+        let message_bytes_max = limits::INBOUND_BYTES_MAX;
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_SIZE)
             .write_buffer_size(0)
-            .max_message_size(Some(max))
-            .max_frame_size(Some(max));
-        Self { context: WebSocketContext::new(Role::Server, Some(config)), place: Place::default(), max }
+            .max_message_size(Some(message_bytes_max))
+            .max_frame_size(Some(message_bytes_max));
+        Self {
+            context: WebSocketContext::new(Role::Server, Some(config)),
+            position: FramePosition::default(),
+            message_bytes_max,
+        }
     }
 }
 
 impl Decoder {
     /// Messages of strangers are short: a longer one is refused by its head.
-    pub fn expect(&mut self, stranger: bool) {
-        let max = if stranger { limits::STRANGER_BYTES_MAX } else { limits::INBOUND_BYTES_MAX };
-        if self.max != max {
-            self.max = max;
+    pub fn set_unauthenticated(&mut self, unauthenticated: bool) {
+        let max = if unauthenticated { limits::UNAUTHENTICATED_BYTES_MAX } else { limits::INBOUND_BYTES_MAX };
+        if self.message_bytes_max != max {
+            self.message_bytes_max = max;
             self.context.set_config(|c| (c.max_message_size, c.max_frame_size) = (Some(max), Some(max)));
         }
     }
 
     /// What `bytes` completes; to be taken to its end. After `Close` or `Violation` the decoder is of no further use.
     pub fn decode<'a>(&'a mut self, bytes: &'a [u8]) -> impl Iterator<Item = Event> + 'a {
-        self.place.pass(bytes);
-        let mut chunk = Chunk { unread: bytes, answer: Vec::new() };
-        std::iter::from_fn(move || next(&mut self.context, &mut chunk))
+        self.position.advance(bytes);
+        let mut chunk = ChunkIo { unread: bytes, output: Vec::new() };
+        std::iter::from_fn(move || next_event(&mut self.context, &mut chunk))
     }
 
     /// Whether the last chunk ended where a message ended: dropping the decoder loses nothing.
     #[inline]
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.place.remaining == 0 && self.place.head_len == 0 && !self.place.in_message
+        self.position.remaining == 0 && self.position.header_len == 0 && !self.position.in_message
     }
 
     /// Whether the decoder is small enough to be kept for the next chunk of any client.
     #[inline]
     #[must_use]
     pub fn is_reusable(&self) -> bool {
-        self.is_idle() && self.place.longest <= REUSED_MAX
+        self.is_idle() && self.position.longest_frame <= REUSABLE_FRAME_BYTES_MAX
     }
 }
 
-fn next(context: &mut WebSocketContext, chunk: &mut Chunk<'_>) -> Option<Event> {
+fn next_event(context: &mut WebSocketContext, chunk: &mut ChunkIo<'_>) -> Option<Event> {
     let event = match context.read(chunk) {
         Ok(message @ (Message::Text(_) | Message::Binary(_))) => Event::Data(message.into_data()),
         Ok(Message::Ping(_)) => match context.flush(chunk) {
-            Ok(()) => Event::Ping(std::mem::take(&mut chunk.answer)),
+            Ok(()) => Event::Ping(std::mem::take(&mut chunk.output)),
             Err(e) => Event::Violation(close_code(&e)),
         },
         // Single frames are written only, never read.
         Ok(Message::Pong(_) | Message::Frame(_)) => Event::Pong,
         Ok(Message::Close(_)) => match context.flush(chunk) {
-            Ok(()) | Err(Error::ConnectionClosed) => Event::Close(std::mem::take(&mut chunk.answer)),
+            Ok(()) | Err(Error::ConnectionClosed) => Event::Close(std::mem::take(&mut chunk.output)),
             Err(e) => Event::Violation(close_code(&e)),
         },
         Err(Error::Io(e)) if e.kind() == io::ErrorKind::WouldBlock => return None,
@@ -112,20 +116,20 @@ fn close_code(error: &Error) -> CloseCode {
 }
 
 /// The socket as the context sees it: gives what was read, and keeps the context's answers.
-struct Chunk<'a> {
+struct ChunkIo<'a> {
     unread: &'a [u8],
-    answer: Vec<u8>,
+    output: Vec<u8>,
 }
 
-impl Read for Chunk<'_> {
+impl Read for ChunkIo<'_> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         if self.unread.is_empty() { Err(io::ErrorKind::WouldBlock.into()) } else { self.unread.read(buf) }
     }
 }
 
-impl Write for Chunk<'_> {
+impl Write for ChunkIo<'_> {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
-        self.answer.write(buf)
+        self.output.write(buf)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -136,18 +140,18 @@ impl Write for Chunk<'_> {
 /// Where in the stream of frames the chunks have come to. The context does not tell whether it holds a part of a
 /// message, and a connection that keeps one for nothing pays for its buffer.
 #[derive(Debug, Default)]
-struct Place {
-    head: [u8; HEAD_MAX],
-    head_len: usize,
+struct FramePosition {
+    header: [u8; HEADER_BYTES_MAX],
+    header_len: usize,
     /// Bytes of the current frame's payload that have not arrived.
     remaining: u64,
     /// The last data frame was not the last one of its message.
     in_message: bool,
-    longest: u64,
+    longest_frame: u64,
 }
 
-impl Place {
-    fn pass(&mut self, mut bytes: &[u8]) {
+impl FramePosition {
+    fn advance(&mut self, mut bytes: &[u8]) {
         loop {
             let skipped = usize::try_from(self.remaining).unwrap_or(usize::MAX).min(bytes.len());
             self.remaining -= skipped as u64;
@@ -155,17 +159,17 @@ impl Place {
             if bytes.is_empty() {
                 return;
             }
-            let before = self.head_len;
-            let taken = bytes.len().min(HEAD_MAX - before);
-            self.head_len += taken;
-            self.head[before..self.head_len].copy_from_slice(&bytes[..taken]);
-            let mut head = Cursor::new(&self.head[..self.head_len]);
+            let before = self.header_len;
+            let copied = bytes.len().min(HEADER_BYTES_MAX - before);
+            self.header_len += copied;
+            self.header[before..self.header_len].copy_from_slice(&bytes[..copied]);
+            let mut cursor = Cursor::new(&self.header[..self.header_len]);
             // An incomplete head has taken all bytes; a wrong one is refused by the context.
-            let Ok(Some((header, len))) = FrameHeader::parse(&mut head) else { return };
-            bytes = &bytes[head.position() as usize - before..];
-            self.head_len = 0;
+            let Ok(Some((header, len))) = FrameHeader::parse(&mut cursor) else { return };
+            bytes = &bytes[cursor.position() as usize - before..];
+            self.header_len = 0;
             self.remaining = len;
-            self.longest = self.longest.max(len);
+            self.longest_frame = self.longest_frame.max(len);
             if let OpCode::Data(_) = header.opcode {
                 self.in_message = !header.is_final;
             }
@@ -176,7 +180,7 @@ impl Place {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reactor::ws::data_head;
+    use crate::reactor::ws::data_header;
 
     const FIN: u8 = 0x80;
     const TEXT: u8 = 0x1;
@@ -187,9 +191,9 @@ mod tests {
     const MASKED: u8 = 0x80;
 
     /// A masked client frame.
-    fn client(first: u8, payload: &[u8]) -> Vec<u8> {
-        let mut out = data_head(payload).as_bytes().to_vec();
-        out[0] = first;
+    fn client_frame(first_byte: u8, payload: &[u8]) -> Vec<u8> {
+        let mut out = data_header(payload).as_bytes().to_vec();
+        out[0] = first_byte;
         out[1] |= MASKED;
         let mask = [0xA1, 0x02, 0x73, 0x44];
         out.extend_from_slice(&mask);
@@ -198,13 +202,13 @@ mod tests {
     }
 
     /// All events up to the first that ends the connection.
-    fn decode(bytes: &[u8], cut: usize) -> Vec<Event> {
+    fn decode(bytes: &[u8], chunk_size: usize) -> Vec<Event> {
         let (mut decoder, mut events) = (Decoder::default(), Vec::new());
-        for part in bytes.chunks(cut) {
-            for event in decoder.decode(part) {
-                let ended = matches!(event, Event::Close(_) | Event::Violation(_));
+        for chunk in bytes.chunks(chunk_size) {
+            for event in decoder.decode(chunk) {
+                let is_last = matches!(event, Event::Close(_) | Event::Violation(_));
                 events.push(event);
-                if ended {
+                if is_last {
                     return events;
                 }
             }
@@ -212,30 +216,30 @@ mod tests {
         events
     }
 
-    fn last_of(frames: &[Vec<u8>]) -> Option<Event> {
+    fn last_event(frames: &[Vec<u8>]) -> Option<Event> {
         let bytes = frames.concat();
-        let mut whole = decode(&bytes, bytes.len());
-        assert_eq!(whole, decode(&bytes, 1));
-        assert_eq!(whole, decode(&bytes, 3));
-        whole.pop()
+        let mut events = decode(&bytes, bytes.len());
+        assert_eq!(events, decode(&bytes, 1));
+        assert_eq!(events, decode(&bytes, 3));
+        events.pop()
     }
 
     #[test]
-    fn messages_come_through_however_they_are_cut() {
+    fn messages_are_decoded_with_any_chunk_size() {
         let big = vec![7_u8; 70_000];
         let bytes = [
-            client(FIN | BINARY, b"one"),
-            client(TEXT, "群".as_bytes().split_at(1).0),
-            client(FIN | PING, b"are you there"),
-            client(FIN, "群".as_bytes().split_at(1).1),
-            client(FIN | BINARY, b""),
-            client(FIN | PONG, b""),
-            client(FIN | BINARY, &big),
-            client(FIN | BINARY, &big[..300]),
-            client(FIN | CLOSE, &[0x03, 0xE8, b'x']),
+            client_frame(FIN | BINARY, b"one"),
+            client_frame(TEXT, "群".as_bytes().split_at(1).0),
+            client_frame(FIN | PING, b"are you there"),
+            client_frame(FIN, "群".as_bytes().split_at(1).1),
+            client_frame(FIN | BINARY, b""),
+            client_frame(FIN | PONG, b""),
+            client_frame(FIN | BINARY, &big),
+            client_frame(FIN | BINARY, &big[..300]),
+            client_frame(FIN | CLOSE, &[0x03, 0xE8, b'x']),
         ]
         .concat();
-        for cut in [1, 2, 3, 7, 64, 4_096, bytes.len()] {
+        for chunk_size in [1, 2, 3, 7, 64, 4_096, bytes.len()] {
             let expected = [
                 Event::Data(Bytes::from_static(b"one")),
                 Event::Ping([b"\x8A\x0D".as_slice(), b"are you there"].concat()),
@@ -246,86 +250,90 @@ mod tests {
                 Event::Data(big[..300].to_vec().into()),
                 Event::Close(b"\x88\x03\x03\xE8x".to_vec()),
             ];
-            assert!(decode(&bytes, cut) == expected, "cut {cut}");
+            assert!(decode(&bytes, chunk_size) == expected, "cut {chunk_size}");
         }
     }
 
     #[test]
-    fn what_breaks_the_protocol_is_refused() {
-        let mut unmasked = client(FIN | BINARY, b"x");
+    fn protocol_violations_are_rejected() {
+        let mut unmasked = client_frame(FIN | BINARY, b"x");
         unmasked[1] &= !MASKED;
         let cases: &[&[Vec<u8>]] = &[
             &[unmasked],
-            &[client(FIN | 0x40 | BINARY, b"x")],
-            &[client(FIN | 0x3, b"x")],
-            &[client(FIN | 0xB, b"x")],
-            &[client(PING, b"x")],
-            &[client(FIN | PING, &[0; 126])],
-            &[client(FIN, b"x")],
-            &[client(BINARY, b"x"), client(FIN | TEXT, b"y")],
-            &[client(FIN | CLOSE, b"x")],
+            &[client_frame(FIN | 0x40 | BINARY, b"x")],
+            &[client_frame(FIN | 0x3, b"x")],
+            &[client_frame(FIN | 0xB, b"x")],
+            &[client_frame(PING, b"x")],
+            &[client_frame(FIN | PING, &[0; 126])],
+            &[client_frame(FIN, b"x")],
+            &[client_frame(BINARY, b"x"), client_frame(FIN | TEXT, b"y")],
+            &[client_frame(FIN | CLOSE, b"x")],
         ];
         for frames in cases {
-            assert_eq!(last_of(frames), Some(Event::Violation(CloseCode::Protocol)), "{frames:x?}");
+            assert_eq!(last_event(frames), Some(Event::Violation(CloseCode::Protocol)), "{frames:x?}");
         }
         let invalid = Some(Event::Violation(CloseCode::Invalid));
-        assert_eq!(last_of(&[client(FIN | TEXT, b"\xff")]), invalid);
-        assert_eq!(last_of(&[client(TEXT, b"\xe7"), client(FIN, b"")]), invalid);
-        assert_eq!(last_of(&[client(FIN | CLOSE, b"\x03\xe8\xff")]), invalid);
-        assert_eq!(last_of(&[client(FIN | CLOSE, b"")]), Some(Event::Close(vec![0x88, 0])));
+        assert_eq!(last_event(&[client_frame(FIN | TEXT, b"\xff")]), invalid);
+        assert_eq!(last_event(&[client_frame(TEXT, b"\xe7"), client_frame(FIN, b"")]), invalid);
+        assert_eq!(last_event(&[client_frame(FIN | CLOSE, b"\x03\xe8\xff")]), invalid);
+        assert_eq!(last_event(&[client_frame(FIN | CLOSE, b"")]), Some(Event::Close(vec![0x88, 0])));
         // A code that no peer may send.
-        let Some(Event::Close(answer)) = last_of(&[client(FIN | CLOSE, &1005_u16.to_be_bytes())]) else { panic!() };
-        assert_eq!((answer[0], &answer[2..4]), (0x88, &1002_u16.to_be_bytes()[..]));
+        let Some(Event::Close(close_frame)) = last_event(&[client_frame(FIN | CLOSE, &1005_u16.to_be_bytes())]) else {
+            panic!()
+        };
+        assert_eq!((close_frame[0], &close_frame[2..4]), (0x88, &1002_u16.to_be_bytes()[..]));
     }
 
     #[test]
-    fn a_message_that_is_too_long_is_refused_before_it_is_there() {
+    fn oversized_message_is_rejected_from_its_header() {
         let max = limits::INBOUND_BYTES_MAX;
         let too_long = |len: u64| [&[0x82, 0xFF], &len.to_be_bytes()[..], &[1, 2, 3, 4]].concat();
         let refused = Some(Event::Violation(CloseCode::Size));
-        assert_eq!(last_of(&[too_long(max as u64 + 1)]), refused);
-        assert_eq!(last_of(&[too_long(u64::MAX)]), refused);
+        assert_eq!(last_event(&[too_long(max as u64 + 1)]), refused);
+        assert_eq!(last_event(&[too_long(u64::MAX)]), refused);
         let half = vec![0; max / 2 + 1];
-        let bytes = [client(BINARY, &half), client(FIN, &half)].concat();
+        let bytes = [client_frame(BINARY, &half), client_frame(FIN, &half)].concat();
         assert_eq!(decode(&bytes, 65_536), [Event::Violation(CloseCode::Size)]);
         let longest = vec![5; max];
-        assert!(decode(&client(FIN | BINARY, &longest), 65_536) == [Event::Data(longest.into())]);
+        assert!(decode(&client_frame(FIN | BINARY, &longest), 65_536) == [Event::Data(longest.into())]);
     }
 
     #[test]
-    fn a_stranger_sends_little_before_the_login() {
-        let max = limits::STRANGER_BYTES_MAX;
-        let (longest, longer) = (client(FIN | BINARY, &vec![1; max]), client(FIN | BINARY, &vec![1; max + 1]));
+    fn message_size_limit_is_lower_before_login() {
+        let max = limits::UNAUTHENTICATED_BYTES_MAX;
+        let (longest, longer) =
+            (client_frame(FIN | BINARY, &vec![1; max]), client_frame(FIN | BINARY, &vec![1; max + 1]));
         let mut decoder = Decoder::default();
-        decoder.expect(true);
+        decoder.set_unauthenticated(true);
         assert_eq!(decoder.decode(&longest).count(), 1);
-        decoder.expect(false);
+        decoder.set_unauthenticated(false);
         assert_eq!(decoder.decode(&longer).count(), 1);
-        decoder.expect(true);
+        decoder.set_unauthenticated(true);
         assert_eq!(decoder.decode(&longer[..8]).next(), Some(Event::Violation(CloseCode::Size)));
         // Parts add up.
         let mut decoder = Decoder::default();
-        decoder.expect(true);
-        assert_eq!(decoder.decode(&client(BINARY, &vec![1; max])).count(), 0);
-        assert_eq!(decoder.decode(&client(FIN, b"x")).next(), Some(Event::Violation(CloseCode::Size)));
+        decoder.set_unauthenticated(true);
+        assert_eq!(decoder.decode(&client_frame(BINARY, &vec![1; max])).count(), 0);
+        assert_eq!(decoder.decode(&client_frame(FIN, b"x")).next(), Some(Event::Violation(CloseCode::Size)));
     }
 
     #[test]
-    fn it_is_idle_between_messages_only() {
+    fn decoder_is_idle_only_between_messages() {
         let messages = [
-            client(FIN | BINARY, &[1; 200]),
-            [client(TEXT, b"a"), client(FIN | PING, b""), client(0, b"b"), client(FIN, b"c")].concat(),
-            client(FIN | BINARY, b""),
+            client_frame(FIN | BINARY, &[1; 200]),
+            [client_frame(TEXT, b"a"), client_frame(FIN | PING, b""), client_frame(0, b"b"), client_frame(FIN, b"c")]
+                .concat(),
+            client_frame(FIN | BINARY, b""),
         ];
         let mut decoder = Decoder::default();
         for message in &messages {
-            for (at, byte) in message.iter().enumerate() {
+            for (index, byte) in message.iter().enumerate() {
                 decoder.decode(&[*byte]).for_each(drop);
-                assert_eq!(decoder.is_idle(), at + 1 == message.len(), "byte {at} of {message:x?}");
+                assert_eq!(decoder.is_idle(), index + 1 == message.len(), "byte {index} of {message:x?}");
             }
         }
         assert!(decoder.is_reusable());
-        decoder.decode(&client(FIN | BINARY, &vec![1; REUSED_MAX as usize + 1])).for_each(drop);
+        decoder.decode(&client_frame(FIN | BINARY, &vec![1; REUSABLE_FRAME_BYTES_MAX as usize + 1])).for_each(drop);
         assert!(decoder.is_idle() && !decoder.is_reusable());
     }
 }

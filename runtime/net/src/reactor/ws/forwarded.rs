@@ -14,36 +14,36 @@ pub struct Forwarded {
 impl Forwarded {
     /// `X-Forwarded-For`, all its lines as one list, else `X-Real-IP`; the port from `X-Real-Port` (wire-protocol 1.4).
     #[must_use]
-    pub fn read(request: &httparse::Request<'_, '_>) -> Self {
-        let all = |name: &str| {
+    pub fn from_request(request: &httparse::Request<'_, '_>) -> Self {
+        let joined_header = |name: &str| {
             let lines = request.headers.iter().filter(|h| h.name.eq_ignore_ascii_case(name));
             // What is no text is kept: it ends the walk, and hides nothing that stands behind it.
             lines.map(|h| String::from_utf8_lossy(h.value).into_owned()).collect::<Vec<_>>().join(",")
         };
-        let forwarded = all("x-forwarded-for");
-        let hops = if forwarded.trim().is_empty() { all("x-real-ip") } else { forwarded };
-        Self { hops, port: all("x-real-port").trim().parse().unwrap_or(0) }
+        let forwarded = joined_header("x-forwarded-for");
+        let hops = if forwarded.trim().is_empty() { joined_header("x-real-ip") } else { forwarded };
+        Self { hops, port: joined_header("x-real-port").trim().parse().unwrap_or(0) }
     }
 
     /// The client's address. Anybody can write a header, so the walk begins at the socket's peer, and goes on to whom a hop names as
     /// long as the hop is trusted; whoever is not is the client.
     #[must_use]
-    pub fn client(&self, peer: SocketAddr, proxies: &TrustedProxies) -> SocketAddr {
+    pub fn client_addr(&self, peer: SocketAddr, proxies: &TrustedProxies) -> SocketAddr {
         let mut client = peer;
         for hop in self.hops.rsplit(',') {
             if !proxies.trusts(client.ip()) {
                 break;
             }
-            let Some(next) = self.address(hop.trim()) else { break };
+            let Some(next) = self.parse_hop(hop.trim()) else { break };
             client = next;
         }
         client
     }
 
-    fn address(&self, hop: &str) -> Option<SocketAddr> {
-        let bare = hop.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(hop);
-        let alone = bare.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, self.port));
-        let address = alone.or_else(|| hop.parse().ok())?;
+    fn parse_hop(&self, hop: &str) -> Option<SocketAddr> {
+        let unbracketed = hop.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(hop);
+        let without_port = unbracketed.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, self.port));
+        let address = without_port.or_else(|| hop.parse().ok())?;
         Some(SocketAddr::new(address.ip().to_canonical(), address.port()))
     }
 }
@@ -52,17 +52,17 @@ impl Forwarded {
 mod tests {
     use super::*;
 
-    fn client(headers: &str, peer: &str, proxies: &TrustedProxies) -> String {
+    fn client_addr(headers: &str, peer: &str, proxies: &TrustedProxies) -> String {
         let text = format!("GET / HTTP/1.1\r\n{headers}\r\n");
-        let mut space = [httparse::EMPTY_HEADER; 8];
-        let mut request = httparse::Request::new(&mut space);
+        let mut header_buf = [httparse::EMPTY_HEADER; 8];
+        let mut request = httparse::Request::new(&mut header_buf);
         assert!(request.parse(text.as_bytes()).unwrap().is_complete());
-        Forwarded::read(&request).client(SocketAddr::new(peer.parse().unwrap(), 7), proxies).to_string()
+        Forwarded::from_request(&request).client_addr(SocketAddr::new(peer.parse().unwrap(), 7), proxies).to_string()
     }
 
     #[test]
-    fn the_first_who_is_not_trusted_is_the_client() {
-        let neighbours = TrustedProxies::default();
+    fn first_untrusted_hop_is_client_address() {
+        let default_proxies = TrustedProxies::default();
         for (headers, peer, expected) in [
             ("", "10.0.0.1", "10.0.0.1:7"),
             ("X-Forwarded-For: 8.8.8.8\r\nX-Real-Port: 99\r\n", "10.0.0.1", "8.8.8.8:99"),
@@ -80,17 +80,17 @@ mod tests {
             ("X-Forwarded-For:\r\nX-Real-IP: 2001:db8::1\r\n", "10.0.0.1", "[2001:db8::1]:0"),
             ("X-Real-IP: 2001:db8::1\r\n", "8.8.4.4", "8.8.4.4:7"),
         ] {
-            assert_eq!(client(headers, peer, &neighbours), expected, "{headers:?} from {peer}");
+            assert_eq!(client_addr(headers, peer, &default_proxies), expected, "{headers:?} from {peer}");
         }
     }
 
     #[test]
-    fn a_list_replaces_the_neighbours() {
-        let listed = TrustedProxies(Some(vec!["203.0.113.0/24".parse().unwrap()]));
+    fn configured_proxies_replace_default_trusted_networks() {
+        let configured = TrustedProxies(Some(vec!["203.0.113.0/24".parse().unwrap()]));
         let header = "X-Forwarded-For: 1.1.1.1, 10.0.0.9, 203.0.113.7\r\n";
-        assert_eq!(client(header, "203.0.113.1", &listed), "10.0.0.9:0");
-        assert_eq!(client(header, "10.0.0.1", &listed), "10.0.0.1:7");
-        let nobody = TrustedProxies(Some(Vec::new()));
-        assert_eq!(client(header, "127.0.0.1", &nobody), "127.0.0.1:7");
+        assert_eq!(client_addr(header, "203.0.113.1", &configured), "10.0.0.9:0");
+        assert_eq!(client_addr(header, "10.0.0.1", &configured), "10.0.0.1:7");
+        let no_proxies = TrustedProxies(Some(Vec::new()));
+        assert_eq!(client_addr(header, "127.0.0.1", &no_proxies), "127.0.0.1:7");
     }
 }

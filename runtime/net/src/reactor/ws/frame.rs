@@ -7,16 +7,16 @@ use tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 use tungstenite::protocol::frame::{Frame, FrameHeader};
 
 /// Longest head of a frame without a mask: 2 bytes and 8 of length.
-const HEAD_MAX: usize = 10;
+const HEADER_BYTES_MAX: usize = 10;
 
 /// Head of a frame that the server sends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Head {
-    bytes: [u8; HEAD_MAX],
+pub struct EncodedHeader {
+    bytes: [u8; HEADER_BYTES_MAX],
     len: u8,
 }
 
-impl Head {
+impl EncodedHeader {
     /// The bytes to write; none for the default.
     #[inline]
     #[must_use]
@@ -29,16 +29,16 @@ impl Head {
 /// (its PING, that no server sends, would be the only frame to).
 #[inline]
 #[must_use]
-pub fn data_head(body: &[u8]) -> Head {
+pub fn data_header(body: &[u8]) -> EncodedHeader {
     let data = if body.first() == Some(&b'{') { Data::Text } else { Data::Binary };
     let header = FrameHeader { opcode: OpCode::Data(data), ..FrameHeader::default() };
-    let mut head = Cursor::new([0; HEAD_MAX]);
-    header.format(body.len() as u64, &mut head).expect("there is room for the longest head");
-    Head { len: head.position() as u8, bytes: head.into_inner() }
+    let mut cursor = Cursor::new([0; HEADER_BYTES_MAX]);
+    header.format(body.len() as u64, &mut cursor).expect("there is room for the longest head");
+    EncodedHeader { len: cursor.position() as u8, bytes: cursor.into_inner() }
 }
 
 /// A ping that says nothing.
-pub const PING: &[u8] = &[0x89, 0];
+pub const PING_FRAME: &[u8] = &[0x89, 0];
 
 /// A close frame that says no more than its code.
 #[must_use]
@@ -54,18 +54,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn heads_have_the_shortest_length() {
+    fn headers_use_shortest_length_encoding() {
         for (len, expected) in [(0, 2), (125, 2), (126, 4), (65_535, 4), (65_536, 10)] {
-            assert_eq!(data_head(&vec![0; len]).as_bytes().len(), expected);
+            assert_eq!(data_header(&vec![0; len]).as_bytes().len(), expected);
         }
-        assert_eq!(data_head(&[0x50; 300]).as_bytes(), [0x82, 126, 1, 44]);
-        assert_eq!(data_head(&[0x50; 70_000]).as_bytes(), [0x82, 127, 0, 0, 0, 0, 0, 1, 0x11, 0x70]);
-        assert_eq!(data_head(b"{}").as_bytes(), [0x81, 2]);
-        assert_eq!(Head::default().as_bytes(), [0; 0]);
+        assert_eq!(data_header(&[0x50; 300]).as_bytes(), [0x82, 126, 1, 44]);
+        assert_eq!(data_header(&[0x50; 70_000]).as_bytes(), [0x82, 127, 0, 0, 0, 0, 0, 1, 0x11, 0x70]);
+        assert_eq!(data_header(b"{}").as_bytes(), [0x81, 2]);
+        assert_eq!(EncodedHeader::default().as_bytes(), [0; 0]);
     }
 
     #[test]
-    fn a_close_frame_holds_its_code() {
+    fn close_frame_contains_close_code() {
         assert_eq!(close_frame(CloseCode::Normal), [0x88, 2, 0x03, 0xE8]);
     }
 }

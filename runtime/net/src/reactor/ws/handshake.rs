@@ -5,12 +5,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use std::sync::Arc;
 use tungstenite::handshake::derive_accept_key;
-use wukong_proto::Spoken;
+use wukong_proto::ForeignProtocol;
 use wukong_util::access::Origins;
 
 /// Bytes of a request: beyond it the request is refused. More than other strangers may send: browsers add all cookies of the site, and
 /// others allow them 8 KiB, too.
-const REQUEST_MAX: usize = 8 * 1024;
+const REQUEST_BYTES_MAX: usize = 8 * 1024;
 const HEADERS_MAX: usize = 64;
 
 /// A request that is still arriving.
@@ -22,9 +22,9 @@ pub struct Handshake {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub enum Progress {
-    More,
-    Accepted(Accepted),
+pub enum HandshakeProgress {
+    NeedMore,
+    Accepted(AcceptedUpgrade),
     /// Answer and close.
     Refused(Refusal),
 }
@@ -33,11 +33,11 @@ pub enum Progress {
 pub struct Refusal {
     pub response: String,
     /// The same in a few words, for the log.
-    pub why: &'static str,
+    pub reason: &'static str,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Accepted {
+pub struct AcceptedUpgrade {
     pub response: String,
     /// Frames that came in one piece with the request.
     pub rest: Vec<u8>,
@@ -51,48 +51,53 @@ impl Handshake {
         Self { received: Vec::new(), origins }
     }
 
-    pub fn feed(&mut self, bytes: &[u8]) -> Progress {
+    pub fn feed(&mut self, bytes: &[u8]) -> HandshakeProgress {
         // Only a request may be long; what follows it is bounded by one read.
         let before = self.received.len();
         self.received.extend_from_slice(bytes);
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let mut request = httparse::Request::new(&mut headers);
         match request.parse(&self.received) {
-            Ok(httparse::Status::Complete(used)) if used <= REQUEST_MAX => {
-                match allowed(&request, &self.origins).and_then(|()| accept(&request)) {
+            Ok(httparse::Status::Complete(request_len)) if request_len <= REQUEST_BYTES_MAX => {
+                match check_origin(&request, &self.origins).and_then(|()| accept(&request)) {
                     Ok(response) => {
-                        let rest = self.received[used..].to_vec();
-                        Progress::Accepted(Accepted { response, rest, forwarded: Forwarded::read(&request) })
+                        let rest = self.received[request_len..].to_vec();
+                        HandshakeProgress::Accepted(AcceptedUpgrade {
+                            response,
+                            rest,
+                            forwarded: Forwarded::from_request(&request),
+                        })
                     }
-                    Err(refusal) => Progress::Refused(refusal),
+                    Err(refusal) => HandshakeProgress::Refused(refusal),
                 }
             }
-            Ok(httparse::Status::Partial) if before + bytes.len() <= REQUEST_MAX => Progress::More,
-            Ok(_) | Err(httparse::Error::TooManyHeaders) => Progress::Refused(refuse(
+            Ok(httparse::Status::Partial) if before + bytes.len() <= REQUEST_BYTES_MAX => HandshakeProgress::NeedMore,
+            Ok(_) | Err(httparse::Error::TooManyHeaders) => HandshakeProgress::Refused(refuse(
                 "431 Request Header Fields Too Large",
                 "",
                 "the request head is longer than 8 KiB",
             )),
             Err(_) => {
-                let why = match Spoken::of(&self.received) {
-                    Spoken::Tls => Spoken::Tls.says(),
+                let reason = match ForeignProtocol::guess(&self.received) {
+                    ForeignProtocol::Tls => ForeignProtocol::Tls.description(),
                     _ => "this is not an HTTP request",
                 };
-                Progress::Refused(refuse("400 Bad Request", "", why))
+                HandshakeProgress::Refused(refuse("400 Bad Request", "", reason))
             }
         }
     }
 }
 
 /// Browsers name the page in whose name they ask; who says nothing is no page.
-fn allowed(request: &httparse::Request<'_, '_>, origins: &Origins) -> Result<(), Refusal> {
-    let mut pages = request.headers.iter().filter(|h| h.name.eq_ignore_ascii_case("origin"));
-    let listed = |h: &httparse::Header<'_>| std::str::from_utf8(h.value).is_ok_and(|page| origins.list(page.trim()));
-    if origins.0.is_empty() || pages.all(listed) {
+fn check_origin(request: &httparse::Request<'_, '_>, origins: &Origins) -> Result<(), Refusal> {
+    let mut origin_headers = request.headers.iter().filter(|h| h.name.eq_ignore_ascii_case("origin"));
+    let is_allowed =
+        |h: &httparse::Header<'_>| std::str::from_utf8(h.value).is_ok_and(|origin| origins.allows(origin.trim()));
+    if origins.0.is_empty() || origin_headers.all(is_allowed) {
         return Ok(());
     }
-    let why = "pages of this origin may not open a WebSocket here: --allowed-origins names those that may";
-    Err(refuse("403 Forbidden", "", why))
+    let reason = "pages of this origin may not open a WebSocket here: --allowed-origins names those that may";
+    Err(refuse("403 Forbidden", "", reason))
 }
 
 fn accept(request: &httparse::Request<'_, '_>) -> Result<String, Refusal> {
@@ -100,18 +105,18 @@ fn accept(request: &httparse::Request<'_, '_>) -> Result<String, Refusal> {
         return Err(refuse("400 Bad Request", "", "a WebSocket is opened with a GET request of HTTP/1.1"));
     }
     if !has_token(request, "upgrade", "websocket") || !has_token(request, "connection", "upgrade") {
-        let why = "this port speaks WebSocket; the HTTP API is on a port of its own (5001 unless configured)";
-        return Err(refuse("426 Upgrade Required", "Upgrade: websocket\r\n", why));
+        let reason = "this port speaks WebSocket; the HTTP API is on a port of its own (5001 unless configured)";
+        return Err(refuse("426 Upgrade Required", "Upgrade: websocket\r\n", reason));
     }
     if header(request, "sec-websocket-version") != Some("13") {
-        let why = "only version 13 of the WebSocket protocol is spoken here";
-        return Err(refuse("426 Upgrade Required", "Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n", why));
+        let reason = "only version 13 of the WebSocket protocol is spoken here";
+        return Err(refuse("426 Upgrade Required", "Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n", reason));
     }
     let key = header(request, "sec-websocket-key").unwrap_or_default();
     if STANDARD.decode(key).is_ok_and(|k| k.len() == 16) {
-        let answer = derive_accept_key(key.as_bytes());
+        let accept_key = derive_accept_key(key.as_bytes());
         let response = format!(
-            "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: {answer}\r\n\r\n"
+            "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: {accept_key}\r\n\r\n"
         );
         Ok(response)
     } else {
@@ -119,15 +124,15 @@ fn accept(request: &httparse::Request<'_, '_>) -> Result<String, Refusal> {
     }
 }
 
-fn refuse(status: &str, headers: &str, why: &'static str) -> Refusal {
-    let length = why.len() + 1;
+fn refuse(status: &str, headers: &str, reason: &'static str) -> Refusal {
+    let length = reason.len() + 1;
     let response = format!(
-        "HTTP/1.1 {status}\r\n{headers}Connection: close\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: {length}\r\n\r\n{why}\n"
+        "HTTP/1.1 {status}\r\n{headers}Connection: close\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: {length}\r\n\r\n{reason}\n"
     );
-    Refusal { response, why }
+    Refusal { response, reason }
 }
 
-fn headers<'r>(request: &'r httparse::Request<'_, '_>, name: &str) -> impl Iterator<Item = &'r str> {
+fn header_values<'r>(request: &'r httparse::Request<'_, '_>, name: &str) -> impl Iterator<Item = &'r str> {
     request
         .headers
         .iter()
@@ -137,57 +142,59 @@ fn headers<'r>(request: &'r httparse::Request<'_, '_>, name: &str) -> impl Itera
 }
 
 fn header<'r>(request: &'r httparse::Request<'_, '_>, name: &str) -> Option<&'r str> {
-    headers(request, name).next()
+    header_values(request, name).next()
 }
 
 fn has_token(request: &httparse::Request<'_, '_>, name: &str, token: &str) -> bool {
-    headers(request, name).flat_map(|v| v.split(',')).any(|t| t.trim().eq_ignore_ascii_case(token))
+    header_values(request, name).flat_map(|v| v.split(',')).any(|t| t.trim().eq_ignore_ascii_case(token))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const GOOD: &str = "GET /any?path=1 HTTP/1.1\r\nHost: x\r\nUpgrade: WebSocket\r\nConnection: keep-alive, Upgrade\r\n\
+    const VALID_REQUEST: &str = "GET /any?path=1 HTTP/1.1\r\nHost: x\r\nUpgrade: WebSocket\r\nConnection: keep-alive, Upgrade\r\n\
         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
         Sec-WebSocket-Extensions: permessage-deflate\r\n";
 
-    fn whole(text: &str) -> Progress {
+    fn feed_all(text: &str) -> HandshakeProgress {
         Handshake::default().feed(text.as_bytes())
     }
 
     fn status(text: &str) -> String {
-        match whole(text) {
-            Progress::Refused(refusal) => refusal.response.split(' ').nth(1).unwrap().to_owned(),
+        match feed_all(text) {
+            HandshakeProgress::Refused(refusal) => refusal.response.split(' ').nth(1).unwrap().to_owned(),
             other => format!("{other:?}"),
         }
     }
 
     #[test]
-    fn the_example_of_the_rfc_is_answered_and_what_follows_is_kept() {
-        let Progress::Accepted(a) = whole(&format!("{GOOD}\r\nframes")) else { panic!("refused") };
-        assert!(a.response.contains("Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"));
-        assert!(!a.response.contains("Extensions") && !a.response.contains("Sec-WebSocket-Protocol"));
-        assert_eq!((a.rest.as_slice(), a.forwarded), (&b"frames"[..], Forwarded::default()));
+    fn rfc_example_is_accepted_and_trailing_bytes_are_kept() {
+        let HandshakeProgress::Accepted(accepted) = feed_all(&format!("{VALID_REQUEST}\r\nframes")) else {
+            panic!("refused")
+        };
+        assert!(accepted.response.contains("Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"));
+        assert!(!accepted.response.contains("Extensions") && !accepted.response.contains("Sec-WebSocket-Protocol"));
+        assert_eq!((accepted.rest.as_slice(), accepted.forwarded), (&b"frames"[..], Forwarded::default()));
     }
 
     #[test]
-    fn a_request_may_arrive_byte_by_byte() {
+    fn request_can_arrive_byte_by_byte() {
         let mut handshake = Handshake::default();
-        let bytes = format!("{GOOD}\r\n");
-        let (last, front) = bytes.as_bytes().split_last().unwrap();
-        for byte in front {
-            assert_eq!(handshake.feed(&[*byte]), Progress::More);
+        let bytes = format!("{VALID_REQUEST}\r\n");
+        let (last, prefix) = bytes.as_bytes().split_last().unwrap();
+        for byte in prefix {
+            assert_eq!(handshake.feed(&[*byte]), HandshakeProgress::NeedMore);
         }
-        assert!(matches!(handshake.feed(&[*last]), Progress::Accepted(_)));
+        assert!(matches!(handshake.feed(&[*last]), HandshakeProgress::Accepted(_)));
     }
 
     #[test]
-    fn only_listed_pages_may_when_there_is_a_list() {
-        let listed = Arc::new(Origins(vec!["https://chat.example.com".parse().unwrap()]));
+    fn origin_allowlist_rejects_unlisted_origins() {
+        let allowlist = Arc::new(Origins(vec!["https://chat.example.com".parse().unwrap()]));
         let chat = "Origin: https://chat.example.com\r\n";
-        let two = format!("{chat}Origin: https://evil.example\r\n");
-        for (headers, any, some) in [
+        let two_origins = format!("{chat}Origin: https://evil.example\r\n");
+        for (headers, without_list, with_list) in [
             ("", true, true),
             (chat, true, true),
             ("origin: HTTPS://chat.example.com:443\r\n", true, true),
@@ -195,27 +202,30 @@ mod tests {
             ("Origin: null\r\n", true, false),
             ("Origin: \r\n", true, false),
             ("Origin: \u{e9}\r\n", true, false),
-            (&two, true, false),
+            (&two_origins, true, false),
         ] {
-            for (origins, expected) in [(Arc::default(), any), (listed.clone(), some)] {
-                let progress = Handshake::new(origins).feed(format!("{GOOD}{headers}\r\n").as_bytes());
-                let refused =
-                    matches!(&progress, Progress::Refused(told) if told.response.starts_with("HTTP/1.1 403 "));
-                assert_eq!((matches!(progress, Progress::Accepted(_)), refused), (expected, !expected), "{headers}");
+            for (origins, expected) in [(Arc::default(), without_list), (allowlist.clone(), with_list)] {
+                let progress = Handshake::new(origins).feed(format!("{VALID_REQUEST}{headers}\r\n").as_bytes());
+                let refused = matches!(&progress, HandshakeProgress::Refused(refusal) if refusal.response.starts_with("HTTP/1.1 403 "));
+                assert_eq!(
+                    (matches!(progress, HandshakeProgress::Accepted(_)), refused),
+                    (expected, !expected),
+                    "{headers}"
+                );
             }
         }
     }
 
     #[test]
-    fn everything_else_is_told_what_is_wrong() {
+    fn invalid_requests_get_matching_error_status() {
         assert_eq!(status("GET / HTTP/1.1\r\nHost: x\r\n\r\n"), "426");
-        assert_eq!(status(&format!("{}\r\n", GOOD.replace("Version: 13", "Version: 8"))), "426");
-        assert_eq!(status(&format!("{}\r\n", GOOD.replace("GET", "POST"))), "400");
-        assert_eq!(status(&format!("{}\r\n", GOOD.replace("dGhlIHNhbXBsZSBub25jZQ==", "short"))), "400");
+        assert_eq!(status(&format!("{}\r\n", VALID_REQUEST.replace("Version: 13", "Version: 8"))), "426");
+        assert_eq!(status(&format!("{}\r\n", VALID_REQUEST.replace("GET", "POST"))), "400");
+        assert_eq!(status(&format!("{}\r\n", VALID_REQUEST.replace("dGhlIHNhbXBsZSBub25jZQ==", "short"))), "400");
         assert_eq!(status("\x10\x4a\x05nonsense\r\n\r\n"), "400");
-        assert_eq!(status(&format!("{GOOD}X-Long: {}\r\n\r\n", "x".repeat(REQUEST_MAX))), "431");
+        assert_eq!(status(&format!("{VALID_REQUEST}X-Long: {}\r\n\r\n", "x".repeat(REQUEST_BYTES_MAX))), "431");
         let mut slow = Handshake::default();
-        let filler = format!("{GOOD}X-Long: {}", "x".repeat(REQUEST_MAX));
-        assert!(matches!(slow.feed(filler.as_bytes()), Progress::Refused(_)));
+        let filler = format!("{VALID_REQUEST}X-Long: {}", "x".repeat(REQUEST_BYTES_MAX));
+        assert!(matches!(slow.feed(filler.as_bytes()), HandshakeProgress::Refused(_)));
     }
 }

@@ -13,6 +13,6 @@ mod handshake;
 
 pub use decoder::{Decoder, Event};
 pub use forwarded::Forwarded;
-pub use frame::{Head, PING, close_frame, data_head};
-pub use handshake::{Accepted, Handshake, Progress};
+pub use frame::{EncodedHeader, PING_FRAME, close_frame, data_header};
+pub use handshake::{AcceptedUpgrade, Handshake, HandshakeProgress};
 pub use tungstenite::protocol::frame::coding::CloseCode;

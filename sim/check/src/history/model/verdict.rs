@@ -1,39 +1,39 @@
 //! Reasons that a SEND may be given (semantics 4.4, 4.6), over the span in which it was judged.
 
 use super::{Maybe, Model};
-use crate::history::{BACK_END, History, IntentIx, Wrong};
+use crate::history::{BACKEND, History, IntentIx, SendDefect};
 use std::collections::BTreeSet;
 use wukong_api::ids::{ChannelKey, channel_type as t};
-use wukong_api::store::lists::List;
+use wukong_api::store::lists::ListKind;
 use wukong_proto::ReasonCode;
 
 /// Reasons in the order of the checks, as far as they may be reached.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
-    pub may: BTreeSet<ReasonCode>,
-    over: bool,
+pub struct PossibleReasons {
+    pub reasons: BTreeSet<ReasonCode>,
+    decided: bool,
 }
 
-impl Verdict {
+impl PossibleReasons {
     /// A check that refuses when `fails` holds.
     fn check(&mut self, fails: Maybe, reason: ReasonCode) {
-        if !self.over && fails.yes {
-            self.may.insert(reason);
+        if !self.decided && fails.yes {
+            self.reasons.insert(reason);
         }
-        self.over |= !fails.no;
+        self.decided |= !fails.no;
     }
 
     /// A rule under which what follows is not asked.
     fn pass(&mut self, holds: Maybe) {
-        if !self.over && holds.yes {
-            self.may.insert(ReasonCode::SUCCESS);
+        if !self.decided && holds.yes {
+            self.reasons.insert(ReasonCode::SUCCESS);
         }
-        self.over |= !holds.no;
+        self.decided |= !holds.no;
     }
 
     #[must_use]
     pub fn allows(&self, reason: ReasonCode) -> bool {
-        self.may.contains(&reason)
+        self.reasons.contains(&reason)
     }
 }
 
@@ -46,82 +46,83 @@ pub fn is_visitor(uid: &str) -> bool {
 impl Model {
     /// What an intent of a channel may have been told when it was judged between `from` and `to`.
     #[must_use]
-    pub fn verdict(&self, h: &History, intent: IntentIx, from: u64, to: u64) -> Verdict {
+    pub fn possible_reasons(&self, h: &History, intent: IntentIx, from: u64, to: u64) -> PossibleReasons {
         let i = &h.intents[intent as usize];
-        let mut v = Verdict::default();
-        let wrong = match i.wrong {
-            Wrong::Signature => Some(ReasonCode::PAYLOAD_DECODE_ERROR),
-            Wrong::ChannelId => Some(ReasonCode::CHANNEL_ID_ERROR),
-            Wrong::ChannelType => Some(ReasonCode::NOT_SUPPORT_CHANNEL_TYPE),
-            Wrong::Size => Some(ReasonCode::NOT_ALLOW_SEND),
-            Wrong::Nothing | Wrong::Conflict => None,
+        let mut v = PossibleReasons::default();
+        let defect_reason = match i.defect {
+            SendDefect::Signature => Some(ReasonCode::PAYLOAD_DECODE_ERROR),
+            SendDefect::ChannelId => Some(ReasonCode::CHANNEL_ID_ERROR),
+            SendDefect::ChannelType => Some(ReasonCode::NOT_SUPPORT_CHANNEL_TYPE),
+            SendDefect::Size => Some(ReasonCode::NOT_ALLOW_SEND),
+            SendDefect::None | SendDefect::Conflict => None,
         };
-        let Some(channel) = i.channel.filter(|_| wrong.is_none()) else {
-            v.check(Maybe::YES, wrong.unwrap_or(ReasonCode::CHANNEL_ID_ERROR));
+        let Some(channel) = i.channel.filter(|_| defect_reason.is_none()) else {
+            v.check(Maybe::YES, defect_reason.unwrap_or(ReasonCode::CHANNEL_ID_ERROR));
             return v;
         };
         let c = &h.channels[h.origin(channel) as usize];
         let (key, uid) = (&c.key, &h.users[i.from as usize]);
-        let device = i.device == BACK_END && !i.checked;
-        if !device {
-            let person = ChannelKey { id: uid.clone(), kind: t::PERSON };
-            if i.checked {
-                v.check(self.flag(&person, |f| f.ban, from, to), ReasonCode::BAN);
+        let unchecked = i.device == BACKEND && !i.check_permissions;
+        if !unchecked {
+            let user_channel = ChannelKey { id: uid.clone(), kind: t::PERSON };
+            if i.check_permissions {
+                v.check(self.flag(&user_channel, |f| f.ban, from, to), ReasonCode::BAN);
             }
             let own = key.kind == t::VISITORS || (key.kind == t::CUSTOMER_SERVICE && c.users.contains(&i.from));
-            v.check(Maybe::is(is_visitor(uid) && !own), ReasonCode::NOT_ALLOW_SEND);
-            v.check(self.flag(&person, |f| f.send_ban, from, to), ReasonCode::SEND_BAN);
+            v.check(Maybe::from_bool(is_visitor(uid) && !own), ReasonCode::NOT_ALLOW_SEND);
+            v.check(self.flag(&user_channel, |f| f.send_ban, from, to), ReasonCode::SEND_BAN);
         }
         if !matches!(key.kind, t::CUSTOMER_SERVICE | t::INFO | t::VISITORS | t::AGENT) {
             v.check(self.flag(key, |f| f.ban, from, to), ReasonCode::BAN);
             v.check(self.flag(key, |f| f.disband, from, to), ReasonCode::DISBAND);
         }
         // Who was named by the back end itself is asked nothing more.
-        v.pass(Maybe::is(device));
+        v.pass(Maybe::from_bool(unchecked));
         v.pass(self.is_system(uid, from, to));
         if key.kind != t::PERSON {
             v.check(self.flag(key, |f| f.send_ban, from, to), ReasonCode::SEND_BAN);
         }
-        self.sender_rule(h, i.from, c, (from, to), &mut v);
+        self.check_sender(h, i.from, c, (from, to), &mut v);
         v
     }
 
-    fn sender_rule(
+    fn check_sender(
         &self,
         h: &History,
         from_user: u32,
         c: &crate::history::Channel,
         (from, to): (u64, u64),
-        v: &mut Verdict,
+        v: &mut PossibleReasons,
     ) {
         let (key, uid) = (&c.key, &h.users[from_user as usize]);
         match key.kind {
             t::CUSTOMER_SERVICE | t::INFO => {}
-            t::AGENT => v.check(Maybe::is(!c.users.contains(&from_user)), ReasonCode::NOT_ALLOW_SEND),
+            t::AGENT => v.check(Maybe::from_bool(!c.users.contains(&from_user)), ReasonCode::NOT_ALLOW_SEND),
             t::PERSON => {
                 let peer = c.users.iter().copied().find(|u| *u != from_user).unwrap_or(from_user);
                 let receiver = ChannelKey { id: h.users[peer as usize].clone(), kind: t::PERSON };
                 v.pass(self.is_system(&receiver.id, from, to));
-                v.check(self.on(&receiver, List::Denied, uid, from, to), ReasonCode::IN_BLACKLIST);
-                let allowed = self.on(&receiver, List::Allowed, uid, from, to);
-                let closed = self.flag(&receiver, |f| f.whitelist_only, from, to).and(Maybe::is(peer != from_user));
-                v.check(closed.and(allowed.not()), ReasonCode::NOT_IN_WHITELIST);
-                if self.whitelist {
-                    let anybody = self.flag(&receiver, |f| f.allow_stranger, from, to);
-                    v.check(allowed.or(anybody).not(), ReasonCode::NOT_IN_WHITELIST);
+                v.check(self.on_list(&receiver, ListKind::Denied, uid, from, to), ReasonCode::IN_BLACKLIST);
+                let allowed = self.on_list(&receiver, ListKind::Allowed, uid, from, to);
+                let whitelist_only =
+                    self.flag(&receiver, |f| f.whitelist_only, from, to).and(Maybe::from_bool(peer != from_user));
+                v.check(whitelist_only.and(allowed.not()), ReasonCode::NOT_IN_WHITELIST);
+                if self.person_whitelist {
+                    let allow_stranger = self.flag(&receiver, |f| f.allow_stranger, from, to);
+                    v.check(allowed.or(allow_stranger).not(), ReasonCode::NOT_IN_WHITELIST);
                 }
             }
             _ => {
-                v.pass(Maybe::is(key.kind == t::VISITORS && c.users.contains(&from_user)));
+                v.pass(Maybe::from_bool(key.kind == t::VISITORS && c.users.contains(&from_user)));
                 if !matches!(key.kind, t::TEMP | t::VISITORS) {
                     v.check(self.exists(key, from, to).not(), ReasonCode::CHANNEL_NOT_EXIST);
                 }
-                v.check(self.on(key, List::Denied, uid, from, to), ReasonCode::IN_BLACKLIST);
-                v.check(self.member(key, uid, from, to).not(), ReasonCode::SUBSCRIBER_NOT_EXIST);
-                let allowed = self.lists.get(&(key.clone(), List::Allowed));
+                v.check(self.on_list(key, ListKind::Denied, uid, from, to), ReasonCode::IN_BLACKLIST);
+                v.check(self.is_member(key, uid, from, to).not(), ReasonCode::SUBSCRIBER_NOT_EXIST);
+                let allowed = self.lists.get(&(key.clone(), ListKind::Allowed));
                 if let Some(allowed) = allowed {
-                    let barred = allowed.empty(from, to).not().and(allowed.on(uid, from, to).not());
-                    v.check(barred, ReasonCode::NOT_IN_WHITELIST);
+                    let blocked = allowed.is_empty(from, to).not().and(allowed.contains(uid, from, to).not());
+                    v.check(blocked, ReasonCode::NOT_IN_WHITELIST);
                 }
             }
         }

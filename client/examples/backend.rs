@@ -1,0 +1,34 @@
+//! What a back end does: it makes a group, writes to it, and reads what was said.
+//!
+//! ```sh
+//! cargo run -p wukong-client --example back_end
+//! ```
+//!
+//! An argument names the HTTP API of the server: `host:port`.
+
+use wukong_client::{Api, Channel, Draft, HistoryRange};
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let addr = std::env::args().nth(1).unwrap_or("127.0.0.1:5001".to_owned());
+    let api = Api::new(&addr);
+
+    // Making it again changes nothing, so a back end need not know whether it exists.
+    let team = Channel::group("team");
+    api.create_channel(&team, &["alice", "bob"]).await?;
+    api.add_members(&team, &["carol"]).await?;
+
+    // Should this fail half way, the same draft can be sent again: it is stored once.
+    let draft = Draft::text(&team, "Welcome, Carol");
+    let receipt = api.send("alice", &draft).await?;
+    println!("stored as message {} of {}", receipt.message_seq, team.id);
+
+    let page = api.history("bob", &team, HistoryRange::Newest, 10).await?;
+    for message in page.messages {
+        println!("{:>4} {}: {}", message.message_seq, message.from, message.text().unwrap_or_default());
+    }
+    for conversation in api.conversations("carol", 1).await? {
+        println!("carol has {} unread in {}", conversation.unread, conversation.channel.id);
+    }
+    Ok(())
+}

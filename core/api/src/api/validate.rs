@@ -1,0 +1,285 @@
+//! What can be said of a message that a back end sends, or of an event, without looking at anything stored (http-api 4.1, 4.2, 5.2, 5.3).
+//! The edge asks before a shard spends time on a request; the shard asks again, because it trusts no edge. The first fault counts.
+
+use super::hooks::HookRequest;
+use super::{ApiRequest, EventRequest, EventSync, SendRequest};
+use wukong_base::error::Refusal;
+use wukong_base::ids::ChannelKey;
+use wukong_base::ids::channel::{self, has_reserved};
+use wukong_base::ids::kind;
+use wukong_base::limits;
+use wukong_proto::Text;
+use wukong_proto::events::{is_json, parse_end_payload};
+use wukong_store::tables::events::FINISH_LANE;
+
+type CheckResult = Result<(), Refusal>;
+
+const fn invalid(reason: &'static str) -> CheckResult {
+    Err(Refusal::invalid(reason))
+}
+
+fn is_blank(text: &Text) -> bool {
+    text.trim().is_empty()
+}
+
+fn is_valid_name(text: &Text, len_max: usize) -> bool {
+    !is_blank(text) && text.len() <= len_max
+}
+
+fn check_payload(payload: &[u8]) -> CheckResult {
+    if payload.is_empty() || payload.len() > limits::PAYLOAD_MAX {
+        return invalid("payload must be 1 byte to 700 KiB");
+    }
+    Ok(())
+}
+
+/// Who sends, or nobody: then it is the system.
+fn check_sender(uid: &Text) -> CheckResult {
+    if uid.is_empty() || *uid == *channel::SYSTEM_UID {
+        return Ok(());
+    }
+    channel::check_uid(uid).map_err(Refusal::invalid)
+}
+
+impl ApiRequest {
+    /// Brings a request from outside into the form that shards want: what is blank is not there.
+    ///
+    /// # Errors
+    /// No shard would take it.
+    pub fn normalize_and_check(&mut self) -> CheckResult {
+        match self {
+            Self::Send(send) => send.normalize_and_check(),
+            Self::SendBatch { from_uid, subscribers, payload, .. } => check_batch(from_uid, subscribers, payload),
+            Self::AppendEvent(event) => {
+                event.from_uid = Text::from(event.from_uid.trim());
+                event.event_key = Text::from(event.event_key.trim());
+                event.check()
+            }
+            Self::EventSync(query) => {
+                query.event_key = Text::from(query.event_key.trim());
+                query.check()
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Of the names that a read only looks for. They need not be valid, but keys are made of them.
+    pub fn check_lookup_keys(&self) -> CheckResult {
+        let is_too_long = |name: &Text| name.len() > limits::LINK_CHANNEL_ID_MAX;
+        match self {
+            Self::FindMessages { locator, .. } | Self::LastMessage { locator }
+                if locator.login_uid.len() > limits::UID_MAX =>
+            {
+                invalid("login_uid must be at most 120 bytes")
+            }
+            Self::EventSync(query) if query.from_uid.len() > limits::UID_MAX => {
+                invalid("from_uid must be at most 120 bytes")
+            }
+            Self::FindMessages { client_msg_nos, .. }
+                if client_msg_nos.iter().any(|client_msg_no| client_msg_no.len() > limits::CLIENT_MSG_NO_MAX) =>
+            {
+                invalid("a client_msg_no must be at most 255 bytes")
+            }
+            Self::ReadList { after, .. }
+            | Self::UserChannels { after: Some(ChannelKey { id: after, .. }), .. }
+            | Self::Hooks(HookRequest::Channels { after: Some(ChannelKey { id: after, .. }), .. })
+                if is_too_long(after) =>
+            {
+                invalid("after must be the `next` of the page before")
+            }
+            Self::Hooks(HookRequest::Replay { channel, .. }) if is_too_long(&channel.id) => {
+                invalid("channel_id must be at most 255 bytes")
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl SendRequest {
+    fn normalize_and_check(&mut self) -> CheckResult {
+        for text in [&mut self.from_uid, &mut self.channel_id, &mut self.client_msg_no] {
+            if is_blank(text) {
+                *text = Text::EMPTY;
+            }
+        }
+        let had_subscribers = !self.subscribers.is_empty();
+        self.subscribers.retain(|uid| !is_blank(uid));
+        self.check()?;
+        if had_subscribers && self.subscribers.is_empty() {
+            return invalid(
+                "subscribers has only blank uids: name somebody, or leave it out to reach the whole channel",
+            );
+        }
+        if self.channel_id.is_empty() {
+            self.channel_type = 0;
+        } else if has_reserved(&self.channel_id) {
+            return invalid("channel_id must not contain @, # or &");
+        } else if self.channel_type == 0 {
+            return invalid("channel_type is required");
+        }
+        Ok(())
+    }
+
+    pub fn check(&self) -> CheckResult {
+        check_payload(&self.payload)?;
+        match (self.channel_id.is_empty(), self.subscribers.is_empty()) {
+            (true, true) => return invalid("channel_id or subscribers is required"),
+            (true, false) if !self.flags.sync_once() => {
+                return invalid("subscribers are sent a command: header.sync_once must be 1");
+            }
+            (true, false) if self.check => {
+                return invalid("check needs a channel_id: no client can send to subscribers");
+            }
+            (false, false) => self.check_audience()?,
+            _ => {}
+        }
+        if self.subscribers.len() > limits::LIST_CHANGE_MAX {
+            return invalid("at most 100000 subscribers may be sent to at once");
+        }
+        if self.client_msg_no.len() > limits::CLIENT_MSG_NO_MAX || self.topic.len() > limits::CHANNEL_ID_MAX {
+            return invalid("client_msg_no and topic must be at most 255 bytes");
+        }
+        check_sender(&self.from_uid)
+    }
+
+    fn check_audience(&self) -> CheckResult {
+        if self.flags.sync_once() {
+            return invalid("a command (sync_once) goes to channel_id or subscribers, not both");
+        }
+        if !kind::supports_audience(self.channel_type) {
+            return invalid("both see every message of a channel of two (channel_type 1, 11): leave subscribers out");
+        }
+        if self.check {
+            return invalid("no client can send to subscribers beside channel_id: leave out check or subscribers");
+        }
+        if self.subscribers.len() > limits::AUDIENCE_MAX {
+            return invalid("at most 1000 subscribers may stand beside channel_id: send several messages");
+        }
+        self.subscribers.iter().try_for_each(|uid| channel::check_uid(uid).map_err(Refusal::invalid))
+    }
+}
+
+/// Of a message to each of many.
+pub fn check_batch(from_uid: &Text, subscribers: &[Text], payload: &[u8]) -> CheckResult {
+    if is_blank(from_uid) {
+        return invalid("from_uid is required");
+    }
+    if subscribers.is_empty() {
+        return invalid("subscribers is required");
+    }
+    if subscribers.len() > limits::SEND_BATCH_MAX {
+        return invalid("at most 1000 subscribers may be sent to at once");
+    }
+    check_payload(payload)?;
+    check_sender(from_uid)
+}
+
+impl EventRequest {
+    pub fn check(&self) -> CheckResult {
+        if !is_valid_name(&self.channel_id, limits::CHANNEL_ID_MAX)
+            || !is_valid_name(&self.client_msg_no, limits::CLIENT_MSG_NO_MAX)
+        {
+            return invalid("channel_id and client_msg_no must be 1 to 255 bytes");
+        }
+        if !is_valid_name(&self.event_id, limits::EVENT_NAME_MAX)
+            || !is_valid_name(&self.event_type, limits::EVENT_NAME_MAX)
+        {
+            return invalid("event_id and event_type must be 1 to 255 bytes");
+        }
+        if self.event_key.len() > limits::EVENT_NAME_MAX || self.visibility.len() > limits::EVENT_NAME_MAX {
+            return invalid("event_key and visibility must be at most 255 bytes");
+        }
+        if *self.event_key == *FINISH_LANE && !self.event_type.trim().eq_ignore_ascii_case("stream.finish") {
+            return invalid("the event_key __finish__ is that of stream.finish alone");
+        }
+        if self.payload.len() > limits::EVENT_PAYLOAD_MAX || !(self.payload.is_empty() || is_json(&self.payload)) {
+            return invalid("payload must be JSON of at most 256 KiB");
+        }
+        if parse_end_payload(&self.payload).error.len() > limits::EVENT_ERROR_MAX {
+            return invalid("the error of a payload must be at most 1 KiB");
+        }
+        check_sender(&self.from_uid)
+    }
+}
+
+impl EventSync {
+    pub fn check(&self) -> CheckResult {
+        if is_blank(&self.channel_id) || !is_valid_name(&self.client_msg_no, limits::CLIENT_MSG_NO_MAX) {
+            return invalid("channel_id and client_msg_no must be 1 to 255 bytes");
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::boxed::Box;
+    use alloc::vec;
+    use alloc::vec::Vec;
+    use bytes::Bytes;
+    use wukong_proto::Flags;
+
+    fn normalize(send: SendRequest) -> Result<SendRequest, Text> {
+        let mut request = ApiRequest::Send(Box::new(send));
+        match (request.normalize_and_check(), request) {
+            (Ok(()), ApiRequest::Send(send)) => Ok(*send),
+            (Err(Refusal::Invalid(reason)), _) => Err(reason),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn send_validation_reports_first_error() {
+        let payload = Bytes::from_static(b"x");
+        let mut send = SendRequest { channel_id: " ".into(), subscribers: vec![" ".into()], ..SendRequest::default() };
+        let assert_refused = |send: &SendRequest, expected: &str| {
+            let message = normalize(send.clone()).expect_err(expected);
+            assert!(message.contains(expected), "{message}");
+        };
+        assert_refused(&send, "payload");
+        send.payload = payload;
+        assert_refused(&send, "channel_id or subscribers");
+        send.subscribers = vec!["u".into()];
+        assert_refused(&send, "sync_once");
+        (send.channel_id, send.flags) = ("a@b".into(), Flags::SYNC_ONCE);
+        assert_refused(&send, "not both");
+        send.subscribers = Vec::new();
+        assert_refused(&send, "@, #");
+        send.channel_id = "g".into();
+        assert_refused(&send, "channel_type");
+        send.channel_type = 2;
+        assert_eq!(normalize(send.clone()), Ok(send.clone()));
+        assert_refused(&SendRequest { from_uid: "a#".into(), ..send.clone() }, "uid");
+        assert_refused(
+            &SendRequest { client_msg_no: "n".repeat(256).as_str().into(), ..send.clone() },
+            "client_msg_no",
+        );
+        assert_refused(&SendRequest { payload: vec![0; limits::PAYLOAD_MAX + 1].into(), ..send }, "payload");
+    }
+
+    #[test]
+    fn blank_fields_are_treated_as_absent() {
+        let payload = Bytes::from_static(b"x");
+        let to = vec!["".into(), "a".into(), " ".into()];
+        let send = SendRequest { subscribers: to, flags: Flags::SYNC_ONCE, payload, ..SendRequest::default() };
+        let input = SendRequest { channel_id: " ".into(), channel_type: 2, client_msg_no: " ".into(), ..send.clone() };
+        assert_eq!(normalize(input), Ok(SendRequest { subscribers: vec!["a".into()], ..send }));
+    }
+
+    #[test]
+    fn batch_requires_sender_recipients_and_payload() {
+        let subscribers = vec![Text::from("u")];
+        assert_eq!(check_batch(&"a".into(), &subscribers, b"x"), Ok(()));
+        assert_eq!(check_batch(&channel::SYSTEM_UID.into(), &subscribers, b"x"), Ok(()));
+        for (from, to, payload) in [
+            (" ", subscribers.clone(), "x"),
+            ("a@", subscribers.clone(), "x"),
+            ("a", Vec::new(), "x"),
+            ("a", vec!["u".into(); 1_001], "x"),
+            ("a", subscribers, ""),
+        ] {
+            assert!(check_batch(&from.into(), &to, payload.as_bytes()).is_err(), "{from} {}", to.len());
+        }
+    }
+}

@@ -1,0 +1,492 @@
+//! What one shard of this node and one shard of a peer have between them: queues, credit, sessions (cluster-and-raft 4.20, 4.21).
+
+use super::from_wire::Endpoints;
+use super::pack::{Packer, Row, Unpacker};
+use super::{FrameError, Group, Item, LinkCounters, to_wire};
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use bytes::{Bytes, BytesMut};
+use wukong_base::ids::{Incarnation, LinkClass, PeerProcess, ShardId, SlotId};
+use wukong_base::limits;
+use wukong_base::time::Instant;
+use wukong_proto::peer as p;
+use wukong_proto::peer::Element;
+use wukong_raft::config::Replica;
+use wukong_raft::message::Message;
+
+/// More than the header of a frame and its packs in the steady state.
+const FRAME_OVERHEAD: usize = 512;
+
+/// What all frames of a shard have in common.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LocalEndpoint {
+    pub replica: Replica,
+    pub incarnation: Incarnation,
+    pub cluster: u128,
+    pub shard: ShardId,
+}
+
+/// Where the frames of a circuit go.
+#[derive(Clone, Copy)]
+pub(super) struct LinkRoute<'a> {
+    pub local: &'a LocalEndpoint,
+    pub peer: &'a PeerProcess,
+    pub shard: ShardId,
+    /// Counts my links to the peer.
+    pub session: u64,
+}
+
+impl LinkRoute<'_> {
+    const fn replica(&self) -> Replica {
+        Replica { node: self.peer.node, store: self.peer.store }
+    }
+}
+
+/// Whether there was credit for what waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CreditCheck {
+    /// For as much as one frame takes.
+    Sufficient,
+    /// No: for less than so many bytes there is no use in trying again. 0: not known.
+    Needs(u64),
+}
+
+/// The link is of no use any more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LinkBroken;
+
+const fn window(class: LinkClass) -> u64 {
+    [limits::LINK_CONTROL_WINDOW, limits::LINK_DATA_WINDOW, limits::LINK_BULK_WINDOW][class as usize] as u64
+}
+
+/// Bytes received that the peer is told of at the latest: half a window, and so soon that the largest item always finds credit.
+const fn unreported_bytes_max(class: LinkClass) -> u64 {
+    let half = window(class) / 2;
+    let spare = window(class) - (limits::LINK_ITEM_MAX + FRAME_OVERHEAD) as u64;
+    if half < spare { half } else { spare }
+}
+
+const fn queue_max(class: LinkClass) -> usize {
+    [limits::LINK_CONTROL_QUEUE_MAX, limits::LINK_DATA_QUEUE_MAX, limits::LINK_BULK_QUEUE_MAX][class as usize]
+}
+
+/// What is on its way out in one class.
+#[derive(Clone, Debug)]
+struct Outgoing {
+    queue: VecDeque<Item>,
+    /// Estimated bytes of the queue.
+    queued_bytes: usize,
+    /// Frames sent.
+    seq: u64,
+    /// Bytes sent that count against the window.
+    sent: u64,
+    /// How many of them arrived.
+    acked: u64,
+    /// Bytes that the next frame needs at least, as far as it is known that there is no credit for them.
+    credit_needed: u64,
+    /// Since when it waits for credit without getting any; NEVER when it does not.
+    blocked_since: Instant,
+}
+
+impl Outgoing {
+    const fn new() -> Self {
+        Self {
+            queue: VecDeque::new(),
+            queued_bytes: 0,
+            seq: 0,
+            sent: 0,
+            acked: 0,
+            credit_needed: 0,
+            blocked_since: Instant::NEVER,
+        }
+    }
+
+    /// Bytes that may be sent now.
+    const fn credit(&self, class: LinkClass) -> u64 {
+        window(class).saturating_sub(self.sent - self.acked)
+    }
+
+    fn pop(&mut self) {
+        if let Some(item) = self.queue.pop_front() {
+            self.queued_bytes -= item.estimated_size();
+            self.credit_needed = 0;
+        }
+    }
+
+    fn wait_for_credit(&mut self, now: Instant, credit_needed: u64, counters: &mut LinkCounters) {
+        self.credit_needed = credit_needed;
+        if self.blocked_since == Instant::NEVER {
+            self.blocked_since = now;
+            counters.credit_waits += 1;
+        }
+    }
+
+    /// Whether a frame is worth trying: there is credit for what it needs at least.
+    fn check_credit(&mut self, now: Instant, class: LinkClass, counters: &mut LinkCounters) -> bool {
+        let credit_needed = self.credit_needed.max(1);
+        if self.credit(class) < credit_needed {
+            self.wait_for_credit(now, credit_needed, counters);
+        }
+        self.credit(class) >= credit_needed
+    }
+}
+
+/// What came in in one class, in the peer's session.
+#[derive(Clone, Copy, Debug, Default)]
+struct Incoming {
+    /// Newest frame.
+    seq: u64,
+    /// Bytes that count against the peer's window.
+    received: u64,
+    /// How many of them the peer was told.
+    reported: u64,
+}
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub(super) struct RaftLink {
+    out: [Outgoing; 3],
+    heartbeats: Packer,
+    fetches: Packer,
+    /// The peer's session; 0: nothing came yet.
+    peer_session: u64,
+    incoming: [Incoming; 3],
+    heartbeats_in: Unpacker,
+    fetches_in: Unpacker,
+    /// A frame is due, even an empty one.
+    report_due: bool,
+}
+
+impl RaftLink {
+    pub fn new() -> Self {
+        Self {
+            out: [Outgoing::new(), Outgoing::new(), Outgoing::new()],
+            heartbeats: Packer::default(),
+            fetches: Packer::default(),
+            peer_session: 0,
+            incoming: [Incoming::default(); 3],
+            heartbeats_in: Unpacker::default(),
+            fetches_in: Unpacker::default(),
+            report_due: false,
+        }
+    }
+
+    /// A new session of mine: nothing that was sent is relied on. What the peer sent stays known.
+    pub fn restart(&mut self) {
+        self.out = [Outgoing::new(), Outgoing::new(), Outgoing::new()];
+        self.heartbeats = Packer::default();
+        self.fetches = Packer::default();
+    }
+
+    /// Bytes of data that wait.
+    pub const fn queued_data_bytes(&self) -> usize {
+        self.out[LinkClass::Data as usize].queued_bytes
+    }
+
+    /// Items that wait.
+    pub fn queued_items(&self) -> usize {
+        self.out.iter().map(|o| o.queue.len()).sum::<usize>() + self.heartbeats.len() + self.fetches.len()
+    }
+
+    pub fn push(&mut self, route: LinkRoute<'_>, item: Item, counters: &mut LinkCounters) -> Result<(), LinkBroken> {
+        let class = item.class();
+        if class == LinkClass::Control
+            && let Item::Group { group: Group::Slot(slot), envelope } = &item
+        {
+            // Rows leave after the items of a frame: what is said later of the same group must not overtake them.
+            self.move_rows_to_queue(route, *slot);
+            let epoch = envelope.epoch;
+            let packed = envelope.to == route.replica()
+                && match &envelope.message {
+                    Message::Heartbeat { seq, hw } => self.heartbeats.add(Row::from_heartbeat(*slot, epoch, *seq, *hw)),
+                    Message::Fetch(f) => self.fetches.add(Row::from_fetch(*slot, epoch, f)),
+                    _ => false,
+                };
+            if packed {
+                return Ok(());
+            }
+        }
+        self.enqueue(class, item, counters)
+    }
+
+    fn move_rows_to_queue(&mut self, route: LinkRoute<'_>, slot: SlotId) {
+        if self.heartbeats.is_empty() && self.fetches.is_empty() {
+            return;
+        }
+        let endpoints =
+            Endpoints { from: route.local.replica, from_incarnation: route.local.incarnation, to: route.replica() };
+        let heartbeat = self.heartbeats.take(slot).map(|r| (r.epoch, r.to_heartbeat()));
+        let fetch = self.fetches.take(slot).map(|r| (r.epoch, r.to_fetch()));
+        for (epoch, message) in heartbeat.into_iter().chain(fetch) {
+            let item = Item::Group { group: Group::Slot(slot), envelope: endpoints.envelope(epoch, message) };
+            let control = &mut self.out[LinkClass::Control as usize];
+            control.queued_bytes += item.estimated_size();
+            control.queue.push_back(item);
+        }
+    }
+
+    fn enqueue(&mut self, class: LinkClass, item: Item, counters: &mut LinkCounters) -> Result<(), LinkBroken> {
+        let out = &mut self.out[class as usize];
+        out.queued_bytes += item.estimated_size();
+        out.queue.push_back(item);
+        if out.queued_bytes <= queue_max(class) {
+            return Ok(());
+        }
+        if class == LinkClass::Control {
+            return Err(LinkBroken);
+        }
+        while out.queued_bytes > queue_max(class) && out.queue.len() > 1 {
+            out.pop();
+            counters.dropped_full += 1;
+        }
+        Ok(())
+    }
+
+    /// The frame that is due in a class, if there is one. At most one frame is made of what waits; `more` says if a rest remains
+    /// that could leave at once.
+    pub fn next_frame(
+        &mut self,
+        now: Instant,
+        class: LinkClass,
+        route: LinkRoute<'_>,
+        buf: &mut BytesMut,
+        counters: &mut LinkCounters,
+    ) -> Result<Option<Bytes>, LinkBroken> {
+        let is_control = class == LinkClass::Control;
+        let has_rows = is_control && !(self.heartbeats.is_empty() && self.fetches.is_empty());
+        let report_due = is_control && self.report_due;
+        let out = &mut self.out[class as usize];
+        if out.queue.is_empty() && !has_rows && !report_due {
+            return Ok(None);
+        }
+        if now.since(out.blocked_since) >= limits::LINK_STALL_TIMEOUT {
+            return Err(LinkBroken);
+        }
+        if !out.check_credit(now, class, counters) && !report_due {
+            return Ok(None);
+        }
+        let capacity = out.queued_bytes.min(limits::LINK_FRAME_BYTES) + FRAME_OVERHEAD;
+        if buf.capacity() < capacity {
+            *buf = BytesMut::with_capacity(capacity.max(limits::FRAME_CHUNK_BYTES));
+        }
+        p::start_frame(buf, class as u8, route.shard.0, &self.head(class, route));
+        let header_len = buf.len();
+        let mut credit_check = self.put_items(class, route, buf, counters);
+        if credit_check == CreditCheck::Sufficient && has_rows && self.out[class as usize].queue.is_empty() {
+            credit_check = self.put_packs(buf, counters);
+        }
+        let out = &mut self.out[class as usize];
+        match credit_check {
+            CreditCheck::Sufficient => out.blocked_since = Instant::NEVER,
+            CreditCheck::Needs(bytes) => out.wait_for_credit(now, bytes, counters),
+        }
+        let has_content = buf.len() > header_len;
+        if !has_content && !report_due {
+            buf.clear();
+            return Ok(None);
+        }
+        let out = &mut self.out[class as usize];
+        out.seq += 1;
+        if has_content {
+            out.sent += buf.len() as u64;
+        }
+        self.mark_reported(is_control);
+        counters.frames_out += 1;
+        counters.bytes_out += buf.len() as u64;
+        let frame = buf.split().freeze();
+        if frame.len() > limits::FRAME_CHUNK_BYTES {
+            // What is left of a large buffer would keep all of it alive.
+            *buf = BytesMut::new();
+        }
+        Ok(Some(frame))
+    }
+
+    fn head(&self, class: LinkClass, route: LinkRoute<'_>) -> p::FrameHead {
+        let out = &self.out[class as usize];
+        let received = |class: LinkClass| self.incoming[class as usize].received;
+        let local = route.local;
+        // What is about lists rides in the class that carries them.
+        let digests = if class == LinkClass::Control {
+            [
+                self.heartbeats_in.acked_digest,
+                self.fetches_in.acked_digest,
+                self.heartbeats_in.missed_digest,
+                self.fetches_in.missed_digest,
+            ]
+        } else {
+            [0; 4]
+        };
+        p::FrameHead {
+            cluster_high: (local.cluster >> 64) as u64,
+            cluster_low: local.cluster as u64,
+            from: u32::from(local.replica.node.0),
+            to: u32::from(route.peer.node.0),
+            from_incarnation: local.incarnation.0,
+            to_incarnation: route.peer.incarnation.0,
+            from_shard: u32::from(local.shard.0),
+            session: route.session,
+            peer_session: self.peer_session,
+            seq: out.seq + 1,
+            offset: out.sent,
+            received_control: received(LinkClass::Control),
+            received_data: received(LinkClass::Data),
+            received_bulk: received(LinkClass::Bulk),
+            heartbeats_cached: digests[0],
+            fetches_cached: digests[1],
+            heartbeats_missed: digests[2],
+            fetches_missed: digests[3],
+        }
+    }
+
+    /// Items from the front of the queue, as many as credit and the frame have room for.
+    fn put_items(
+        &mut self,
+        class: LinkClass,
+        route: LinkRoute<'_>,
+        buf: &mut BytesMut,
+        counters: &mut LinkCounters,
+    ) -> CreditCheck {
+        let out = &mut self.out[class as usize];
+        let credit = out.credit(class);
+        let (mut items, mut weight) = (0, 0);
+        let mut credit_check = CreditCheck::Sufficient;
+        while let Some(item) = out.queue.front()
+            && buf.len() < limits::LINK_FRAME_BYTES
+        {
+            let at = buf.len();
+            let item = to_wire::item(item, route.replica());
+            if weight + item.weight() > p::FRAME_ITEMS_MAX && items > 0 {
+                break;
+            }
+            weight += item.weight();
+            p::put_item(buf, &item);
+            if buf.len() - at > limits::LINK_ITEM_MAX || item.weight() > p::LOG_ITEMS_MAX {
+                buf.truncate(at);
+                out.pop();
+                counters.dropped_too_large += 1;
+                continue;
+            }
+            if buf.len() as u64 > credit {
+                credit_check = CreditCheck::Needs(if items == 0 { buf.len() as u64 } else { 0 });
+                buf.truncate(at);
+                break;
+            }
+            out.pop();
+            items += 1;
+        }
+        counters.items_out += items;
+        credit_check
+    }
+
+    /// The rows of this step, if there is credit for them at their longest.
+    fn put_packs(&mut self, buf: &mut BytesMut, counters: &mut LinkCounters) -> CreditCheck {
+        let credit_needed = (buf.len() + limits::LINK_PACK_BYTES) as u64;
+        if self.out[LinkClass::Control as usize].credit(LinkClass::Control) < credit_needed {
+            return CreditCheck::Needs(limits::LINK_PACK_BYTES as u64);
+        }
+        counters.items_out += (self.heartbeats.len() + self.fetches.len()) as u64;
+        if !self.heartbeats.is_empty() {
+            p::put_heartbeats(buf, &self.heartbeats.pack(counters));
+        }
+        if !self.fetches.is_empty() {
+            p::put_fetches(buf, &self.fetches.pack(counters));
+        }
+        CreditCheck::Sufficient
+    }
+
+    /// A frame left that says how much arrived, and in class Control which lists did.
+    fn mark_reported(&mut self, is_control: bool) {
+        self.incoming.iter_mut().for_each(|i| i.reported = i.received);
+        if is_control {
+            (self.heartbeats_in.missed_digest, self.fetches_in.missed_digest) = (0, 0);
+            self.report_due = false;
+        }
+    }
+
+    /// Something waits that could leave now, or a frame is due.
+    pub fn has_sendable(&self) -> bool {
+        let is_unblocked = |o: &Outgoing| o.blocked_since == Instant::NEVER;
+        let has_rows = !(self.heartbeats.is_empty() && self.fetches.is_empty());
+        self.report_due
+            || has_rows && is_unblocked(&self.out[LinkClass::Control as usize])
+            || self.out.iter().any(|o| !o.queue.is_empty() && is_unblocked(o))
+    }
+
+    /// When a class that gets no credit is given up.
+    pub fn deadline(&self) -> Instant {
+        self.out
+            .iter()
+            .map(|o| o.blocked_since)
+            .min()
+            .map_or(Instant::NEVER, |since| since + limits::LINK_STALL_TIMEOUT)
+    }
+
+    /// A frame of the peer. False: it is stale, and nothing of it counts.
+    pub fn receive(
+        &mut self,
+        endpoints: &Endpoints,
+        session: u64,
+        frame: p::Frame,
+        bytes: usize,
+        counters: &mut LinkCounters,
+        items: &mut Vec<Item>,
+    ) -> Result<bool, FrameError> {
+        let class = *LinkClass::RAFT.get(usize::from(frame.class)).ok_or(FrameError::Version)?;
+        let head = frame.head;
+        if head.session > self.peer_session {
+            self.peer_session = head.session;
+            self.incoming = [Incoming::default(); 3];
+            (self.heartbeats_in, self.fetches_in) = (Unpacker::default(), Unpacker::default());
+        }
+        let incoming = &mut self.incoming[class as usize];
+        if head.session < self.peer_session || head.seq <= incoming.seq {
+            return Ok(false);
+        }
+        incoming.seq = head.seq;
+        let has_content = !frame.items.is_empty() || frame.heartbeats.is_some() || frame.fetches.is_some();
+        if has_content {
+            let end = head.offset.checked_add(bytes as u64).ok_or(FrameError::Malformed)?;
+            incoming.received = incoming.received.max(end);
+        }
+        self.report_due |= incoming.received - incoming.reported >= unreported_bytes_max(class);
+        if head.peer_session == session {
+            self.on_peer_report(&head);
+        }
+        for item in frame.items {
+            items.push(endpoints.item(item)?);
+        }
+        let slot = |row: &Row| Group::Slot(row.slot);
+        let envelope = |row: &Row, message| endpoints.envelope(row.epoch, message);
+        if let Some(pack) = &frame.heartbeats {
+            let emit = |r: Row| items.push(Item::Group { group: slot(&r), envelope: envelope(&r, r.to_heartbeat()) });
+            self.heartbeats_in.unpack(pack, counters, emit)?;
+        }
+        if let Some(pack) = &frame.fetches {
+            let emit = |r: Row| items.push(Item::Group { group: slot(&r), envelope: envelope(&r, r.to_fetch()) });
+            self.fetches_in.unpack(pack, counters, emit)?;
+        }
+        self.report_due |= self.heartbeats_in.missed_digest != 0 || self.fetches_in.missed_digest != 0;
+        Ok(true)
+    }
+
+    /// For a planted bug.
+    pub fn withhold_bulk_credit(&mut self) {
+        self.incoming[LinkClass::Bulk as usize] = Incoming::default();
+    }
+
+    /// What the peer says of my session.
+    fn on_peer_report(&mut self, head: &p::FrameHead) {
+        let received = [head.received_control, head.received_data, head.received_bulk];
+        for (out, received) in self.out.iter_mut().zip(received) {
+            let received = received.min(out.sent);
+            if received > out.acked {
+                out.acked = received;
+                out.blocked_since = Instant::NEVER;
+            }
+        }
+        self.heartbeats.on_digest_acked(head.heartbeats_cached);
+        self.heartbeats.on_digest_missed(head.heartbeats_missed);
+        self.fetches.on_digest_acked(head.fetches_cached);
+        self.fetches.on_digest_missed(head.fetches_missed);
+    }
+}

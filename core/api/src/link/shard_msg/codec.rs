@@ -1,0 +1,120 @@
+//! A bundle: mails one after the other, as postcard writes their types. A [`Delivery`] that the bundle holds already is written as a
+//! blank one, and a list behind the mail says which one it stands for.
+
+use super::reader::{Clocks, take};
+use crate::link::FrameError;
+use crate::shard_msg::{Delivery, ShardMsg};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use postcard::ser_flavors::{Flavor, Size};
+use serde::Serialize;
+use wukong_base::ids::ChannelKey;
+use wukong_base::limits;
+use wukong_store::Record;
+
+/// Places among the deliveries of a mail, ascending, each with a place among those of the bundle.
+type BackRefs = Vec<(usize, usize)>;
+
+/// Most mails have fewer bytes than this.
+const TYPICAL_MSG_BYTES: usize = 256;
+
+/// Writes one bundle.
+#[derive(Clone, Debug, Default)]
+pub struct Batch {
+    bytes: Vec<u8>,
+    bodies: Vec<Arc<Delivery>>,
+    placeholder: Option<Arc<Delivery>>,
+}
+
+impl Batch {
+    /// One that holds this mail.
+    #[must_use]
+    pub fn from_msg(msg: ShardMsg) -> Self {
+        let mut batch = Self { bytes: Vec::with_capacity(TYPICAL_MSG_BYTES), ..Self::default() };
+        batch.put(msg);
+        batch
+    }
+
+    /// Adds a mail, and says how many of its deliveries were here before.
+    pub fn put(&mut self, mut msg: ShardMsg) -> usize {
+        let mut back_refs = BackRefs::new();
+        for (at, delivery) in msg.deliveries_mut().iter_mut().enumerate() {
+            let mut recent = self.bodies.iter().enumerate().rev().take(limits::SHARD_LINK_DEDUP_WINDOW);
+            if let Some((body, _)) = recent.find(|(_, body)| Arc::ptr_eq(body, delivery)) {
+                let new_placeholder = || Arc::new(Delivery::message(ChannelKey::default(), Record::default(), None));
+                *delivery = self.placeholder.get_or_insert_with(new_placeholder).clone();
+                back_refs.push((at, body));
+            } else {
+                self.bodies.push(delivery.clone());
+            }
+        }
+        append(&(&msg, &back_refs), &mut self.bytes);
+        back_refs.len()
+    }
+
+    /// What was written so far.
+    #[must_use]
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    #[must_use]
+    pub fn into_bytes(self) -> Vec<u8> {
+        self.bytes
+    }
+}
+
+/// The mails of a bundle. Payloads are copied, so that one that is kept does not keep a whole frame.
+///
+/// # Errors
+/// It is not what [`Batch`] writes.
+pub fn decode(mut batch: &[u8], clocks: Clocks) -> Result<Vec<ShardMsg>, FrameError> {
+    let (mut msgs, mut bodies) = (Vec::new(), Vec::<Arc<Delivery>>::new());
+    while !batch.is_empty() {
+        let ((mut msg, back_refs), rest) =
+            take::<(ShardMsg, BackRefs)>(batch, clocks).map_err(|_| FrameError::Malformed)?;
+        let mut back_refs = back_refs.into_iter().peekable();
+        for (at, delivery) in msg.deliveries_mut().iter_mut().enumerate() {
+            match back_refs.next_if(|(position, _)| *position == at) {
+                Some((_, body)) => *delivery = bodies.get(body).ok_or(FrameError::Malformed)?.clone(),
+                None => bodies.push(delivery.clone()),
+            }
+        }
+        if back_refs.next().is_some() {
+            return Err(FrameError::Malformed);
+        }
+        msgs.push(msg);
+        batch = rest;
+    }
+    Ok(msgs)
+}
+
+pub(super) fn append(value: &impl Serialize, to: &mut Vec<u8>) {
+    postcard::serialize_with_flavor(value, Append(to))
+        .expect("no variant of mail is skipped, and its lists know their lengths");
+}
+
+/// Bytes that [`append`] would add.
+pub(super) fn encoded_len(value: &impl Serialize) -> usize {
+    postcard::serialize_with_flavor(value, Size::default()).unwrap_or(usize::MAX)
+}
+
+struct Append<'a>(&'a mut Vec<u8>);
+
+impl Flavor for Append<'_> {
+    type Output = ();
+
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
+}

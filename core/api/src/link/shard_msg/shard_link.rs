@@ -1,0 +1,193 @@
+//! The mail between one shard here and one shard of a peer, for as long as one link lives.
+
+use super::codec::{Batch, append};
+use super::{ShardLinkCounters, ShardLinkFault};
+use crate::shard_msg::{ShardMsg, WorkClass};
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use core::mem::take;
+use serde::{Deserialize, Serialize};
+use wukong_base::ids::{LinkClass, ShardAddr};
+use wukong_base::limits;
+use wukong_base::time::Instant;
+use wukong_proto::peer::{FRAME_FORMAT, FRAME_HEADER_BYTES};
+
+/// More than a frame has before its part. Each part counts so much more against the window.
+const FRAME_OVERHEAD: usize = 64;
+
+/// Bytes of work, by its class.
+type WorkBytes = [usize; WorkClass::ALL.len()];
+
+/// Follows the three bytes that all frames begin with. The rest of the frame is a bundle, a part of one, or nothing.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct FrameHeader {
+    pub from: ShardAddr,
+    pub to: ShardAddr,
+    pub link_id: u64,
+    /// Bytes that were sent before this frame.
+    offset: u64,
+    /// The receipt: bytes that have arrived from the other side.
+    received: u64,
+    pub clock: Instant,
+    /// The bundle goes on in the next frame.
+    more: bool,
+}
+
+impl FrameHeader {
+    /// With the part behind it.
+    pub fn parse(frame: &Bytes) -> Option<(Self, Bytes)> {
+        let (head, fragment) = postcard::take_from_bytes(frame.get(FRAME_HEADER_BYTES..)?).ok()?;
+        Some((head, frame.slice_ref(fragment)))
+    }
+}
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub(super) struct ShardLink {
+    /// Of the next frame.
+    head: FrameHeader,
+    window: u64,
+    /// Takes the next mail; and how many of its bytes are work.
+    open: (Batch, WorkBytes),
+    /// Those before it. The first may have left in part.
+    closed: VecDeque<(Bytes, WorkBytes)>,
+    /// Bytes of all these, and of the work in them.
+    pub queued_bytes: usize,
+    pub work_bytes: WorkBytes,
+    /// The newest receipt of the other side, and when a newer one has to be here.
+    acked: u64,
+    stalled_at: Instant,
+    /// The newest receipt of this side, and when a newer one has to leave.
+    reported: u64,
+    report_at: Instant,
+    /// Parts of a bundle whose last has not come.
+    pub reassembly: Vec<u8>,
+}
+
+impl ShardLink {
+    pub fn new(from: ShardAddr, to: ShardAddr, link_id: u64, window: usize) -> Self {
+        Self {
+            head: FrameHeader { from, to, link_id, ..FrameHeader::default() },
+            window: window as u64,
+            open: Default::default(),
+            closed: VecDeque::new(),
+            queued_bytes: 0,
+            work_bytes: WorkBytes::default(),
+            acked: 0,
+            stalled_at: Instant::NEVER,
+            reported: 0,
+            report_at: Instant::NEVER,
+            reassembly: Vec::new(),
+        }
+    }
+
+    pub fn put(&mut self, msg: ShardMsg, counters: &mut ShardLinkCounters) {
+        let class = if let ShardMsg::Work(work) = &msg { Some(work.class() as usize) } else { None };
+        let before = self.open.0.bytes().len();
+        counters.remote_msgs_bodies_shared += self.open.0.put(msg) as u64;
+        let bytes = self.open.0.bytes().len() - before;
+        self.queued_bytes += bytes;
+        if let Some(class) = class {
+            self.open.1[class] += bytes;
+            self.work_bytes[class] += bytes;
+        }
+        if before + bytes >= limits::SHARD_LINK_FRAGMENT_BYTES {
+            self.close_batch();
+        }
+    }
+
+    fn close_batch(&mut self) {
+        let (batch, work) = take(&mut self.open);
+        self.closed.push_back((batch.into_bytes().into(), work));
+    }
+
+    /// Bytes that the window has room for in one more part.
+    const fn window_available(&self) -> usize {
+        (self.window - (self.head.offset - self.acked)).saturating_sub(FRAME_OVERHEAD as u64) as usize
+    }
+
+    /// When the next frame is due.
+    pub const fn next_frame_at(&self) -> Instant {
+        if self.queued_bytes > 0 && self.window_available() > 0 { Instant(0) } else { self.report_at }
+    }
+
+    pub fn deadline(&self) -> Instant {
+        self.next_frame_at().min(self.stalled_at)
+    }
+
+    pub fn is_stalled(&self, now: Instant) -> bool {
+        self.stalled_at <= now
+    }
+
+    /// The next frame, if one is due.
+    pub fn next_frame(&mut self, now: Instant, fragment_max: usize, counters: &mut ShardLinkCounters) -> Option<Bytes> {
+        if now < self.next_frame_at() {
+            return None;
+        }
+        let (fragment, more) = self.next_fragment(fragment_max.min(self.window_available())).unwrap_or_default();
+        let mut frame = Vec::with_capacity(FRAME_OVERHEAD + fragment.len());
+        frame.extend_from_slice(&[FRAME_FORMAT, LinkClass::ShardMsg as u8, self.head.to.id().0]);
+        append(&FrameHeader { clock: now, more, ..self.head }, &mut frame);
+        frame.extend_from_slice(&fragment);
+        (self.reported, self.report_at) = (self.head.received, Instant::NEVER);
+        if !fragment.is_empty() {
+            self.head.offset += (FRAME_OVERHEAD + fragment.len()) as u64;
+            self.stalled_at = self.stalled_at.min(now + limits::SHARD_LINK_STALL_TIMEOUT);
+        }
+        counters.remote_msgs_frames_out += 1;
+        counters.remote_msgs_fragments_out += u64::from(more);
+        counters.remote_msgs_bytes_out += frame.len() as u64;
+        Some(frame.into())
+    }
+
+    /// And whether its bundle has more.
+    fn next_fragment(&mut self, len_max: usize) -> Option<(Bytes, bool)> {
+        if self.queued_bytes == 0 || len_max == 0 {
+            return None;
+        }
+        if self.closed.is_empty() {
+            self.close_batch();
+        }
+        let (rest, work) = self.closed.front_mut()?;
+        let fragment = if rest.len() > len_max { rest.split_to(len_max) } else { take(rest) };
+        let more = !rest.is_empty();
+        self.queued_bytes -= fragment.len();
+        if !more {
+            self.work_bytes.iter_mut().zip(work).for_each(|(total, sent)| *total -= *sent);
+            self.closed.pop_front();
+        }
+        Some((fragment, more))
+    }
+
+    /// The bundle that this frame completes.
+    pub fn receive(
+        &mut self,
+        now: Instant,
+        head: &FrameHeader,
+        fragment: Bytes,
+    ) -> Result<Option<Bytes>, ShardLinkFault> {
+        if head.offset != self.head.received {
+            return Err(ShardLinkFault::Gap);
+        }
+        if head.received > self.head.offset {
+            return Err(ShardLinkFault::Unreadable);
+        }
+        if head.received > self.acked {
+            self.acked = head.received;
+            self.stalled_at =
+                if self.acked == self.head.offset { Instant::NEVER } else { now + limits::SHARD_LINK_STALL_TIMEOUT };
+        }
+        if fragment.is_empty() {
+            return Ok(None);
+        }
+        self.head.received += (FRAME_OVERHEAD + fragment.len()) as u64;
+        let urgent = self.head.received - self.reported >= self.window / 4;
+        self.report_at = self.report_at.min(if urgent { now } else { now + limits::SHARD_LINK_ACK_DELAY });
+        if !head.more && self.reassembly.is_empty() {
+            return Ok(Some(fragment));
+        }
+        self.reassembly.extend_from_slice(&fragment);
+        Ok((!head.more).then(|| take(&mut self.reassembly).into()))
+    }
+}

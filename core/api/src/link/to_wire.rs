@@ -1,0 +1,253 @@
+//! Items as the protobuf messages that go into a frame.
+
+use super::{Group, Item, anti_entropy};
+use wukong_base::ids::{ChannelKey, Position};
+use wukong_proto::peer as p;
+use wukong_proto::peer::{AntiEntropyKind, GroupMessage, ItemKind, LogItemKind, ReportKind};
+use wukong_raft::config::{Config, Replica};
+use wukong_raft::group::Report;
+use wukong_raft::message::{Body, Envelope, Fetch, Item as LogItem, Message, RefuseKind, Snapshot};
+use wukong_store::rows::Assignment;
+
+/// `to` is the process that the frame goes to: it need not be named.
+pub(super) fn item(item: &Item, to: Replica) -> p::Item {
+    let kind = match item {
+        Item::Group { group, envelope } => ItemKind::Group(group_item(group, envelope, to)),
+        Item::Assign { channel, assignment } => ItemKind::Assign(p::Assign {
+            channel: channel_name(channel, assignment.generation),
+            assignment: self::assignment(assignment),
+        }),
+        Item::Handover { channel, generation, target } => {
+            ItemKind::Handover(p::Handover { channel: channel_name(channel, *generation), target: replica(*target) })
+        }
+        Item::Report { channel, generation, report, .. } => {
+            ItemKind::Report(self::report(channel_name(channel, *generation), report))
+        }
+        Item::AntiEntropy { slot, scan, msg, .. } => ItemKind::AntiEntropy(p::AntiEntropy {
+            slot: u32::from(slot.0),
+            scan: *scan,
+            kind: Some(anti_entropy_msg(msg)),
+        }),
+        Item::Ping(ping) => {
+            ItemKind::Ping(p::Ping { clock_ms: ping.clock_ms, load: ping.load, progress: ping.progress })
+        }
+    };
+    p::Item { kind: Some(kind) }
+}
+
+fn group_item(group: &Group, envelope: &Envelope, to: Replica) -> p::GroupItem {
+    let group = match group {
+        Group::Slot(slot) => p::Group::Slot(u32::from(slot.0)),
+        Group::Channel { channel, generation } => p::Group::Channel(channel_name(channel, *generation)),
+    };
+    p::GroupItem {
+        group: Some(group),
+        to: (envelope.to != to).then(|| replica(envelope.to)),
+        epoch: envelope.epoch.0,
+        message: Some(raft_message(&envelope.message)),
+    }
+}
+
+fn raft_message(message: &Message) -> GroupMessage {
+    match message {
+        Message::PreVoteReq { next_epoch, pos } => {
+            GroupMessage::PreVoteReq(p::PreVoteReq { next_epoch: next_epoch.0, pos: position(*pos) })
+        }
+        Message::PreVoteResp { next_epoch, granted, leader } => GroupMessage::PreVoteResp(p::PreVoteResp {
+            next_epoch: next_epoch.0,
+            granted: *granted,
+            leader: leader.map(replica),
+        }),
+        Message::VoteReq { pos, transfer } => GroupMessage::VoteReq(p::VoteReq {
+            pos: position(*pos),
+            transfer: transfer.map(|t| p::TransferToken { epoch: t.epoch.0, nonce: t.nonce }),
+        }),
+        Message::VoteResp { granted } => GroupMessage::VoteResp(p::VoteResp { granted: *granted }),
+        Message::BeginEpoch { marker_index, hw, assignment } => GroupMessage::BeginEpoch(p::BeginEpoch {
+            marker_index: *marker_index,
+            hw: *hw,
+            assignment: assignment.as_deref().map(self::assignment),
+        }),
+        Message::Heartbeat { seq, hw } => GroupMessage::Heartbeat(p::Heartbeat { seq: *seq, hw: *hw }),
+        Message::Fetch(fetch) => GroupMessage::Fetch(self::fetch(fetch)),
+        Message::Items { prev, items, hw, distributed, leader_last_index, fetch_seq } => {
+            GroupMessage::Items(p::Items {
+                prev: position(*prev),
+                items: p::List(items.iter().map(log_item).collect()),
+                hw: *hw,
+                leader_last_index: *leader_last_index,
+                fetch_seq: *fetch_seq,
+                distributed: *distributed,
+            })
+        }
+        Message::Diverged { req_pos, keep } => {
+            GroupMessage::Diverged(p::Diverged { req_pos: position(*req_pos), keep: position(*keep) })
+        }
+        Message::NeedSnapshot { snapshot } => {
+            GroupMessage::NeedSnapshot(p::NeedSnapshot { snapshot: self::snapshot(snapshot) })
+        }
+        Message::SnapshotFetch { id, offset } => {
+            GroupMessage::SnapshotFetch(p::SnapshotFetch { id: *id, offset: *offset })
+        }
+        Message::SnapshotChunk { id, offset, bytes, last } => GroupMessage::SnapshotChunk(p::SnapshotChunk {
+            id: *id,
+            offset: *offset,
+            bytes: bytes.clone(),
+            last: *last,
+        }),
+        Message::Refuse { kind, leader } => {
+            GroupMessage::Refuse(p::Refuse { kind: refusal(*kind), leader: leader.map(replica) })
+        }
+        Message::EndEpoch { successors } => GroupMessage::EndEpoch(p::EndEpoch { successors: replicas(successors) }),
+        Message::TimeoutNow { token } => {
+            GroupMessage::TimeoutNow(p::TransferToken { epoch: token.epoch.0, nonce: token.nonce })
+        }
+        Message::ReadReq { ctx } => GroupMessage::ReadReq(p::ReadReq { ctx: *ctx }),
+        Message::ReadResp { ctx, index } => GroupMessage::ReadResp(p::ReadResp { ctx: *ctx, index: *index }),
+        Message::Fence => GroupMessage::Fence(p::Fence {}),
+        Message::FenceResp { durable, hw, corrupt } => GroupMessage::FenceResp(p::FenceResp {
+            durable: position(*durable),
+            hw: *hw,
+            corrupt: *corrupt,
+            distributed: 0,
+        }),
+        Message::Quiesce { pos, hw } => {
+            GroupMessage::Quiesce(p::Quiesce { pos: position(*pos), hw: *hw, distributed: 0 })
+        }
+        Message::QuiesceAck { pos } => GroupMessage::QuiesceAck(p::QuiesceAck { pos: position(*pos) }),
+        Message::Wake => GroupMessage::Wake(p::Empty {}),
+    }
+}
+
+fn anti_entropy_msg(msg: &anti_entropy::AntiEntropyMsg) -> AntiEntropyKind {
+    match msg {
+        anti_entropy::AntiEntropyMsg::GetSums => AntiEntropyKind::GetSums(p::Empty {}),
+        anti_entropy::AntiEntropyMsg::Sums(sums) => {
+            let convert = |(bucket, sum): &(u16, u64)| p::AntiEntropySum { bucket: u32::from(*bucket), sum: *sum };
+            AntiEntropyKind::Sums(p::List(sums.iter().map(convert).collect()))
+        }
+        anti_entropy::AntiEntropyMsg::GetRows { buckets, after } => AntiEntropyKind::GetRows(p::AntiEntropyGetRows {
+            buckets: buckets.0.iter().flat_map(|word| word.to_be_bytes()).collect(),
+            after: after.as_ref().map(|c| channel_name(c, 0)),
+        }),
+        anti_entropy::AntiEntropyMsg::Rows { rows, upto } => AntiEntropyKind::Rows(p::AntiEntropyRows {
+            rows: p::List(rows.iter().map(anti_entropy_row).collect()),
+            upto: upto.as_ref().map(|c| channel_name(c, 0)),
+        }),
+    }
+}
+
+fn anti_entropy_row(row: &anti_entropy::ReplicaSummary) -> p::AntiEntropyRow {
+    p::AntiEntropyRow {
+        channel: channel_name(&row.channel, row.generation),
+        epoch: row.epoch.0,
+        end: position(row.end),
+        hw: row.hw,
+        state: match row.state {
+            anti_entropy::ReplicaState::Quiesced => 1,
+            anti_entropy::ReplicaState::Dirty => 2,
+            anti_entropy::ReplicaState::Active => 3,
+        },
+    }
+}
+
+fn fetch(f: &Fetch) -> p::Fetch {
+    p::Fetch {
+        seq: f.seq,
+        pos: position(f.pos),
+        durable: position(f.durable),
+        hw: f.hw,
+        heartbeat_seq: f.heartbeat_seq,
+        respond_now: f.respond_now,
+        corrupt: f.corrupt,
+    }
+}
+
+fn log_item(item: &LogItem) -> p::LogItem {
+    let kind = match item {
+        LogItem::EpochMarker { epoch, at } => LogItemKind::EpochMarker(p::EpochMarker { epoch: epoch.0, at: *at }),
+        LogItem::Entry(e) => match &e.body {
+            Body::Data(body) => {
+                LogItemKind::Data(p::DataEntry { index: e.index, epoch: e.epoch.0, body: body.clone() })
+            }
+            Body::Config(c) => {
+                LogItemKind::Config(p::ConfigEntry { index: e.index, epoch: e.epoch.0, config: config(c) })
+            }
+        },
+    };
+    p::LogItem { kind: Some(kind) }
+}
+
+const fn refusal(kind: RefuseKind) -> u32 {
+    match kind {
+        RefuseKind::NotLeader => 1,
+        RefuseKind::Fenced => 2,
+        RefuseKind::Busy => 3,
+        RefuseKind::Removed => 4,
+        RefuseKind::Version => 5,
+    }
+}
+
+fn report(channel: p::ChannelName, report: &Report) -> p::Report {
+    let (epoch, kind) = match report {
+        Report::Ready { epoch } => (epoch, ReportKind::Ready(p::Empty {})),
+        Report::JointStable { epoch, config_version } => (epoch, ReportKind::JointStable(*config_version)),
+        Report::CaughtUp { epoch, learner } => (epoch, ReportKind::CaughtUp(replica(*learner))),
+        Report::HandoverReady { epoch, end, target } => {
+            (epoch, ReportKind::HandoverReady(p::HandoverReady { end: position(*end), target: replica(*target) }))
+        }
+        Report::NeedElect { epoch } => (epoch, ReportKind::NeedElect(p::Empty {})),
+    };
+    p::Report { channel, epoch: epoch.0, kind: Some(kind) }
+}
+
+fn channel_name(channel: &ChannelKey, generation: u64) -> p::ChannelName {
+    p::ChannelName { id: channel.id.clone().into_bytes(), kind: u32::from(channel.kind), generation }
+}
+
+const fn position(pos: Position) -> p::Position {
+    p::Position { epoch: pos.epoch.0, index: pos.index }
+}
+
+fn replica(r: Replica) -> p::Replica {
+    p::Replica { node: u32::from(r.node.0), store_high: (r.store.0 >> 64) as u64, store_low: r.store.0 as u64 }
+}
+
+fn replicas(list: &[Replica]) -> p::Replicas {
+    p::List(list.iter().copied().map(replica).collect())
+}
+
+fn config(c: &Config) -> p::Config {
+    p::Config {
+        version: c.version,
+        voters: replicas(&c.voters),
+        voters_out: replicas(&c.voters_out),
+        learners: replicas(&c.learners),
+    }
+}
+
+fn snapshot(s: &Snapshot) -> p::Snapshot {
+    p::Snapshot {
+        id: s.id,
+        base: position(s.base),
+        config: config(&s.config),
+        config_index: s.config_index,
+        size: s.size,
+    }
+}
+
+fn assignment(a: &Assignment) -> p::Assignment {
+    p::Assignment {
+        generation: a.generation,
+        epoch: a.epoch.0,
+        config_version: a.config_version,
+        leader: a.leader.map(|(r, _)| replica(r)),
+        leader_incarnation: a.leader.map_or(0, |(_, incarnation)| incarnation.0),
+        voters: replicas(&a.voters),
+        voters_out: replicas(&a.voters_out),
+        learners: replicas(&a.learners),
+        retention_floor: a.retention_floor,
+        deleted: a.deleted,
+        last_seq: a.last_seq,
+    }
+}

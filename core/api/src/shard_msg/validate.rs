@@ -1,0 +1,149 @@
+//! What no sound node sends to another (cluster-and-raft 4.21). Machines trust their mail, since the edges have checked what it is made of.
+//! A peer with a defect must not end this process through that trust, so its mail is looked at once more. Lies are not found here.
+//!
+//! Numbers of slots, shards, connections and tickets need no check: whoever looks one up expects that it may not be there.
+
+use super::{EventJob, Notification, ReadJob, ReadKind, SendEvent, ShardMsg, ShardRequest, ShardResponse, Work};
+use wukong_base::ids::{ChannelKey, ShardAddr};
+use wukong_base::limits;
+use wukong_proto::Text;
+
+fn are_valid_names<'a>(texts: impl IntoIterator<Item = &'a Text>) -> bool {
+    texts.into_iter().all(|text| text.len() <= limits::SHARD_MSG_NAME_MAX)
+}
+
+fn is_valid_channel(key: &ChannelKey) -> bool {
+    key.id.len() <= limits::LINK_CHANNEL_ID_MAX
+}
+
+fn is_valid_audience(uids: &[Text]) -> bool {
+    uids.len() <= limits::AUDIENCE_MAX && uids.iter().all(|uid| uid.len() <= limits::UID_MAX)
+}
+
+impl ShardMsg {
+    /// Whether the shard `from` of another node may have sent it to the shard `to`.
+    pub fn is_valid(&self, from: ShardAddr, to: ShardAddr) -> bool {
+        match self {
+            Self::Work(Work::Connect(event)) => event.conn.shard == from && are_valid_names([&event.uid]),
+            Self::Work(Work::ChannelSend(event)) => event.conn.shard == from && event.is_valid(),
+            Self::Work(Work::SlotPush(push)) => push.id.reply_to.shard == from,
+            Self::Work(Work::Deliver { .. }) => true,
+            Self::Request(ShardRequest::Invalidate { reply_to, .. } | ShardRequest::Lease { reply_to }) => {
+                reply_to.shard == from
+            }
+            Self::Request(ShardRequest::Heads { reply_to, .. }) => *reply_to == from,
+            Self::Request(ShardRequest::Dirty { reply_to, after, .. }) => {
+                *reply_to == from && after.iter().all(is_valid_channel)
+            }
+            Self::Response(ShardResponse::Dirty { from: sender, channels, .. }) => {
+                *sender == from && channels.iter().all(is_valid_channel)
+            }
+            Self::LeaderRequest(leader_request) => leader_request.request.is_valid(),
+            Self::Response(ShardResponse::PushAck(ack)) => ack.id.reply_to.shard.node() == to.node(),
+            Self::Response(response) => response.can_cross_nodes_unwrapped(),
+            // Only its asker knows what it should be.
+            Self::LeaderResponse(_) => true,
+            // These stay within a process.
+            Self::Work(Work::Push(_))
+            | Self::Request(_)
+            | Self::Notification(
+                Notification::Status { .. } | Notification::Transient { .. } | Notification::ReceiverHealthy { .. },
+            ) => false,
+            Self::Notification(Notification::PresenceResync(resync)) => {
+                are_valid_names(resync.conns.iter().map(|entry| &entry.uid))
+            }
+            Self::Notification(_) => true,
+            Self::Credit { count, .. } => *count as usize <= limits::SHARD_MSG_CREDIT_RETURN_MAX,
+        }
+    }
+}
+
+impl ShardResponse {
+    /// Whether it travels between nodes outside of a [`super::Told`].
+    const fn can_cross_nodes_unwrapped(&self) -> bool {
+        matches!(
+            self,
+            Self::Connected { .. }
+                | Self::Forwarded { .. }
+                | Self::Invalidated { .. }
+                | Self::Lease { .. }
+                | Self::Heads { .. }
+        )
+    }
+
+    /// Whether it is of the kind of this question to a leader, and for whoever asked it.
+    pub fn matches_request(&self, request: &ShardRequest) -> bool {
+        match (request, self) {
+            (ShardRequest::Membership { reply_to, .. }, Self::Membership { channel, .. }) => reply_to.id == *channel,
+            (ShardRequest::Memberships(memberships), Self::Memberships { part_id, .. }) => {
+                memberships.reply_to.id == *part_id
+            }
+            (ShardRequest::SendBan { reply_to, .. }, Self::SendBan { conn, .. }) => reply_to.id == *conn,
+            (ShardRequest::ContactCheck(check), Self::ContactCheck { channel, .. }) => check.reply_to.id == *channel,
+            (ShardRequest::Read(job), Self::Read { reader, .. }) => job.reply_to.id == *reader,
+            (ShardRequest::Event(job), Self::Event { call, .. }) => job.reply_to.id == *call,
+            (ShardRequest::Call { reply_to, .. }, Self::Call { call, .. }) => reply_to.id == *call,
+            (ShardRequest::Online { reply_to, .. }, Self::Online { call, .. })
+            | (ShardRequest::Propose { reply_to, .. }, Self::Proposed { call, .. })
+            | (ShardRequest::Delete { reply_to, .. }, Self::Deleted { call, .. }) => reply_to.id == *call,
+            _ => false,
+        }
+    }
+}
+
+impl ShardRequest {
+    fn is_valid(&self) -> bool {
+        match self {
+            Self::Membership { uid, channel, .. } => are_valid_names([uid]) && is_valid_channel(channel),
+            // Two rows are read for each user.
+            Self::Memberships(memberships) => {
+                2 * memberships.uids.len() <= limits::READ_SET_MAX
+                    && are_valid_names(&memberships.uids)
+                    && is_valid_channel(&memberships.channel)
+            }
+            Self::SendBan { uid, .. } => are_valid_names([uid]),
+            Self::ContactCheck(check) => are_valid_names([&check.recipient, &check.sender]),
+            Self::Read(job) => job.is_valid(),
+            Self::Event(job) => job.is_valid(),
+            Self::Propose { slot, command, .. } => command.read_keys(*slot).len() <= limits::READ_SET_MAX,
+            Self::Delete { channel, .. } => is_valid_channel(channel),
+            // A call is forwarded as its caller made it, and checked where it is served.
+            Self::Call { .. } | Self::Online { .. } => true,
+            Self::Invalidate { .. } | Self::Lease { .. } | Self::Heads { .. } | Self::Dirty { .. } => false,
+            Self::Intercept(_) | Self::Token { .. } => false,
+        }
+    }
+}
+
+impl SendEvent {
+    fn is_valid(&self) -> bool {
+        self.forward.is_some()
+            && self.payload.len() <= limits::PAYLOAD_MAX
+            && self.channel.as_ref().is_none_or(is_valid_channel)
+            && are_valid_names([&self.from_uid, &self.client_msg_no, &self.stream_no, &self.topic])
+            && are_valid_names(self.original().map(|original| &original.from_uid))
+            && self.extras.as_ref().is_none_or(|extras| is_valid_audience(&extras.audience))
+    }
+}
+
+impl ReadJob {
+    fn is_valid(&self) -> bool {
+        let kind_is_valid = match &self.kind {
+            ReadKind::Window { limit, .. } => *limit > 0,
+            ReadKind::Log { from, to, .. } => from.saturating_sub(1) <= *to,
+            ReadKind::Find { ids, client_msg_nos, .. } => {
+                ids.len() + client_msg_nos.len() <= limits::FIND_MESSAGES_MAX && are_valid_names(client_msg_nos)
+            }
+            ReadKind::Newest { .. } | ReadKind::Unread { .. } | ReadKind::Latest { .. } => true,
+        };
+        kind_is_valid && is_valid_channel(&self.channel) && are_valid_names([&self.viewer])
+    }
+}
+
+impl EventJob {
+    fn is_valid(&self) -> bool {
+        self.event.check().is_ok()
+            && is_valid_channel(&self.channel)
+            && is_valid_audience(&self.audience_session.audience)
+    }
+}

@@ -1,0 +1,238 @@
+//! The leader's side of replication: fetches, divergence, items (cluster-and-raft 4.10).
+
+use super::config::Replica;
+use super::group::{Alarm, Mode, Output, RaftGroup, Role};
+use super::leader::Progress;
+use super::message::{Entry, Fetch, Item, Message, RefuseKind};
+use alloc::vec::Vec;
+use wukong_base::ids::{Incarnation, Position};
+use wukong_base::limits::PROBE_BYTES;
+use wukong_base::mutants::RaftMutant;
+use wukong_base::time::Instant;
+
+impl RaftGroup {
+    pub(super) fn on_fetch(&mut self, from: Replica, incarnation: Incarnation, f: &Fetch) {
+        if self.role != Role::Leader {
+            return self.send(from, Message::Refuse { kind: RefuseKind::NotLeader, leader: self.leader });
+        }
+        if !self.membership().is_member(from) && self.refuse_non_member(from, f) {
+            return;
+        }
+        if !self.update_progress(from, incarnation, f) {
+            return;
+        }
+        if self.config.has_mutant(RaftMutant::AckBeforeLogMatch) {
+            self.leader_state_mut().progress_mut(from).expect("noted").durable =
+                Position { epoch: self.epoch, index: f.durable.index };
+        }
+        self.try_commit();
+        if self.role != Role::Leader {
+            return;
+        }
+        if self.log.is_below_base(f.pos) {
+            return self.offer_snapshot(from);
+        }
+        let diverged = !self.log.contains(f.pos);
+        let diverged =
+            self.config.mutate(RaftMutant::SingleRoundRepair, diverged, diverged && !self.was_repaired(from));
+        if diverged {
+            let keep = self.log.epoch_end(f.pos.epoch);
+            let p = self.leader_state_mut().progress_mut(from).expect("noted");
+            p.pos = None;
+            if self.config.has_mutant(RaftMutant::SingleRoundRepair) {
+                self.leader_state_mut().progress_mut(from).expect("noted").repaired = true;
+            }
+            return self.send(from, Message::Diverged { req_pos: f.pos, keep });
+        }
+        let end = self.log.end();
+        if f.pos != end && self.assigned.quiesced {
+            self.unquiesce();
+        }
+        let now = self.now;
+        let retry = self.config.timing.retry;
+        let p = self.leader_state_mut().progress_mut(from).expect("noted");
+        let advanced = p.pos.is_none_or(|old| f.pos > old);
+        p.pos = Some(f.pos);
+        p.respond_now |= f.respond_now;
+        if p.in_flight.is_some_and(|(to, deadline)| f.pos >= to || now >= deadline || f.pos == end) {
+            p.in_flight = None;
+        }
+        if advanced {
+            p.resend_backoff = retry;
+        }
+        if self.assigned.quiesced && self.leader_state_mut().progress_mut(from).is_some_and(|p| p.durable != end) {
+            // It lacks something: awake until it has it.
+            self.unquiesce();
+        }
+        self.maybe_send_timeout_now();
+        self.maybe_finish_handover();
+    }
+
+    /// For the planted bug M7: its log was compared with this one.
+    fn was_repaired(&self, peer: Replica) -> bool {
+        self.leader_state.as_ref().and_then(|l| l.progress(peer)).is_some_and(|p| p.repaired)
+    }
+
+    /// A fetch from someone who is no member: true when it is not served. A removed voter still gets its own removal.
+    fn refuse_non_member(&mut self, from: Replica, f: &Fetch) -> bool {
+        let knows_removal = f.hw >= self.config_history.index() && self.config.mode == Mode::Elected;
+        let knows_removal = self.config.mutate(RaftMutant::RemovedNotServed, knows_removal, true);
+        if knows_removal {
+            if let Some(lead) = self.leader_state.as_mut() {
+                lead.peers.retain(|p| p.peer != from);
+            }
+            self.send(from, Message::Refuse { kind: RefuseKind::Removed, leader: self.leader });
+            return true;
+        }
+        let (now, retry) = (self.now, self.config.timing.retry);
+        let lead = self.leader_state_mut();
+        if lead.progress_mut(from).is_none() {
+            lead.peers.push(Progress::new(from, now, retry));
+        }
+        false
+    }
+
+    /// Records what a fetch says of its sender. False: it is old, or contradicts what is known.
+    fn update_progress(&mut self, from: Replica, incarnation: Incarnation, f: &Fetch) -> bool {
+        let (epoch, end, now, retry) = (self.epoch, self.log.end(), self.now, self.config.timing.retry);
+        let lead = self.leader_state_mut();
+        if lead.progress_mut(from).is_none() {
+            lead.peers.push(Progress::new(from, now, retry));
+        }
+        let p = lead.progress_mut(from).expect("just added");
+        let restarted = incarnation > p.incarnation;
+        if restarted {
+            let (max_acked, catching_up, old_incarnation) = (p.max_acked, p.catching_up, p.incarnation);
+            *p = Progress { incarnation, max_acked, catching_up, ..Progress::new(from, now, retry) };
+            p.lost_acked_entries = max_acked.epoch == epoch && old_incarnation.0 > 0 && f.durable < max_acked;
+        } else if f.seq <= p.fetch_seq {
+            return false;
+        }
+        p.fetch_seq = f.seq;
+        p.last_seen = Some(now);
+        p.begin_epoch_at = Instant::NEVER;
+        p.heartbeat_seq = p.heartbeat_seq.max(f.heartbeat_seq);
+        p.lost_acked_entries |= f.corrupt;
+        let mut alarm = (restarted && p.lost_acked_entries && !f.corrupt).then_some(Alarm::AckedEntriesLost);
+        if f.durable.epoch == epoch {
+            if f.durable.index > end.index {
+                self.alarm(Alarm::FollowerAhead);
+                self.send(from, Message::Refuse { kind: RefuseKind::Version, leader: self.leader });
+                return false;
+            }
+            p.durable = p.durable.max(f.durable);
+            if f.durable >= p.max_acked && !f.corrupt {
+                p.lost_acked_entries = false;
+                p.max_acked = f.durable;
+            }
+        }
+        if let Some(alarm) = alarm.take() {
+            self.alarm(alarm);
+        }
+        self.advance_reads();
+        true
+    }
+
+    pub(super) fn leader_state_mut(&mut self) -> &mut super::leader::LeaderState {
+        self.leader_state.as_mut().expect("a leader leads")
+    }
+
+    /// Sends peer `i` what it lacks, unless something is on its way to it.
+    pub(super) fn replicate_to(&mut self, i: usize) {
+        let Some(lead) = self.leader_state.as_mut() else { return };
+        let Some(p) = lead.peers.get_mut(i) else { return };
+        let Some(pos) = p.pos else { return };
+        let end = self.log.end();
+        let response_due = core::mem::take(&mut p.respond_now);
+        if pos == end {
+            p.in_flight = None;
+        } else if p.in_flight.is_none() && p.pending_log_read.is_none() && !lead.paused.contains(&p.peer.node) {
+            return self.replicate_items(i, pos);
+        }
+        if response_due {
+            let (peer, seq) = (p.peer, p.fetch_seq);
+            p.hw_sent = self.hw;
+            let (hw, distributed, leader_last_index) = (self.hw, self.distributed, end.index);
+            self.send(
+                peer,
+                Message::Items { prev: pos, items: Vec::new(), hw, distributed, leader_last_index, fetch_seq: seq },
+            );
+        }
+    }
+
+    fn replicate_items(&mut self, i: usize, pos: Position) {
+        let end = self.log.end();
+        if self.log.is_below_base(pos) {
+            let peer = self.leader_state_mut().peers[i].peer;
+            return self.offer_snapshot(peer);
+        }
+        // Who has taken nothing for long is probed with a little. It may be dead for hours, and its backlog is not read for that.
+        let (timing, backoff) = (self.config.timing, self.leader_state_mut().peers[i].resend_backoff);
+        let is_unresponsive = backoff > timing.retry && backoff >= timing.resend_backoff_max();
+        let max_bytes = self.config.bounds.fetch_bytes.min(if is_unresponsive { PROBE_BYTES } else { usize::MAX });
+        let entries = if pos.index == end.index { Some(Vec::new()) } else { self.tail.from(pos.index + 1, max_bytes) };
+        match entries {
+            Some(entries) => self.send_items(i, pos, entries),
+            None => {
+                let request = self.next_request;
+                self.next_request += 1;
+                let to = self.tail.first_index().map_or(end.index, |first| first - 1);
+                self.leader_state_mut().peers[i].pending_log_read = Some(request);
+                self.out.push_back(Output::ReadLog { request, from: pos.index + 1, to, max_bytes });
+            }
+        }
+    }
+
+    pub(super) fn on_log_read(&mut self, request: u64, entries: Option<Vec<Entry>>) {
+        let Some(lead) = self.leader_state.as_mut() else { return };
+        let Some(i) = lead.peers.iter().position(|p| p.pending_log_read == Some(request)) else { return };
+        let (now, retry) = (self.now, self.config.timing.retry);
+        let p = &mut lead.peers[i];
+        if self.config.has_mutant(RaftMutant::CreditLeak) && entries.is_none() {
+            return;
+        }
+        p.pending_log_read = None;
+        match (entries, p.pos) {
+            // The log was cut meanwhile, with the marks that belong between these entries: it is served anew, from the base.
+            (Some(_), Some(pos)) if self.log.is_below_base(pos) => {}
+            (Some(entries), Some(pos)) if entries.first().is_some_and(|e| e.index == pos.index + 1) => {
+                self.send_items(i, pos, entries);
+            }
+            // Superseded: it is served anew at the end of this step.
+            (Some(_), _) | (None, None) => {}
+            (None, Some(pos)) => {
+                // As if it were lost on the way: tried again after the retry time.
+                p.in_flight = Some((pos, now + retry));
+                let (peer, leader) = (p.peer, self.leader);
+                self.send(peer, Message::Refuse { kind: RefuseKind::Busy, leader });
+            }
+        }
+    }
+
+    /// `entries` follow `pos`; the marks that lie between them are put in their places.
+    fn send_items(&mut self, i: usize, pos: Position, entries: Vec<Entry>) {
+        debug_assert!(!self.log.is_below_base(pos), "marks before the base are forgotten");
+        let last = entries.last().map_or(pos.index, |e| e.index);
+        let mut items = Vec::with_capacity(entries.len() + 1);
+        let mut markers = self.log.markers_after(pos.epoch).filter(|(_, at)| *at <= last).peekable();
+        let mut epoch = pos.epoch;
+        for entry in entries {
+            while let Some((e, at)) = markers.next_if(|(_, at)| *at < entry.index) {
+                items.push(Item::EpochMarker { epoch: e, at });
+                epoch = e;
+            }
+            items.push(Item::Entry(entry));
+        }
+        for (e, at) in markers {
+            items.push(Item::EpochMarker { epoch: e, at });
+            epoch = e;
+        }
+        let (now, hw, leader_last_index) = (self.now, self.hw, self.log.end().index);
+        let distributed = self.distributed;
+        let p = &mut self.leader_state_mut().peers[i];
+        p.in_flight = Some((Position { epoch, index: last }, now + p.resend_backoff));
+        p.hw_sent = hw;
+        let (peer, fetch_seq) = (p.peer, p.fetch_seq);
+        self.send(peer, Message::Items { prev: pos, items, hw, distributed, leader_last_index, fetch_seq });
+    }
+}

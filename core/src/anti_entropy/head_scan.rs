@@ -1,0 +1,148 @@
+//! A walk over the head rows of a slot, a page at a time, with what the slot's record says of each channel.
+
+use crate::channel::Channels;
+use crate::ctx::{Ctx, LoadWaiter};
+use crate::ids::{ChannelKey, SlotId};
+use crate::limits;
+use crate::link::anti_entropy::{ReplicaState, ReplicaSummary};
+use crate::raft::config::Replica;
+use crate::slot::Slots;
+use crate::store::rows::{Assignment, ChannelHead, RowFormat};
+use crate::store::{Family, Query, QueryResult, keys};
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+/// A channel on the way.
+#[derive(Clone, Debug)]
+pub(super) struct ScannedChannel {
+    /// The key of its head row, by which channels are ordered.
+    pub key: Bytes,
+    pub channel: ChannelKey,
+    /// None: there is none, or it cannot be read.
+    head: Option<ChannelHead>,
+    dirty: bool,
+    assignment: Option<Assignment>,
+}
+
+/// What a read gave.
+pub(super) enum ScanProgress {
+    /// The next one is on its way.
+    Loading,
+    Page {
+        scanned: Vec<ScannedChannel>,
+        more: bool,
+    },
+    Unreadable,
+}
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub(super) struct HeadScanner {
+    slot: SlotId,
+    from: Bytes,
+    to: Bytes,
+    /// Channels of this page whose records are being read, and whether more follow.
+    pending_page: Option<(Vec<ScannedChannel>, bool)>,
+    pub load_id: u64,
+}
+
+impl HeadScanner {
+    /// From behind `after`; None: from the first.
+    pub fn new(slot: SlotId, after: Option<&ChannelKey>) -> Self {
+        use keys::table::HEAD;
+        let from = after.map_or_else(|| keys::singleton(slot, HEAD), |c| keys::after(&keys::head(slot, c)));
+        Self { slot, from, to: keys::table_end(slot, HEAD), pending_page: None, load_id: 0 }
+    }
+
+    /// Up to this one, and no further.
+    pub fn set_end(&mut self, upto: Option<&ChannelKey>) {
+        if let Some(upto) = upto {
+            self.to = keys::after(&keys::head(self.slot, upto));
+        }
+    }
+
+    /// Asks for the next page.
+    pub fn load_page(&mut self, ctx: &mut Ctx, load_id: u64) {
+        self.load_id = load_id;
+        let (from, to) = (self.from.clone(), self.to.clone());
+        let (rows_max, bytes_max) = (ctx.config.page_sizes.anti_entropy, limits::APPEND_BYTES_MAX as u32);
+        let query = Query::Range { family: Family::Raft, from, to, rows_max, bytes_max, reverse: false };
+        ctx.load(LoadWaiter::AntiEntropy(load_id), [query]);
+    }
+
+    /// A read was answered. `others` are channels to look at too, ordered.
+    pub fn on_loaded(
+        &mut self,
+        ctx: &mut Ctx,
+        results: Option<Vec<QueryResult>>,
+        remote_rows: &[ReplicaSummary],
+    ) -> ScanProgress {
+        if results.is_none() {
+            return ScanProgress::Unreadable;
+        }
+        if let Some((mut scanned, more)) = self.pending_page.take() {
+            let rows = QueryResult::rows(results).ok().filter(|rows| rows.len() == 2 * scanned.len());
+            let Some(mut rows) = rows.map(Vec::into_iter) else { return ScanProgress::Unreadable };
+            for entry in &mut scanned {
+                entry.dirty = rows.next().flatten().is_some();
+                entry.assignment = rows.next().flatten().and_then(|row| Assignment::decode(&row).ok());
+            }
+            return ScanProgress::Page { scanned, more };
+        }
+        let Ok((rows, more)) = QueryResult::page(results) else { return ScanProgress::Unreadable };
+        let next_key =
+            rows.last().filter(|_| more).map_or_else(|| self.to.clone(), |(last_key, _)| keys::after(last_key));
+        let mut scanned: Vec<ScannedChannel> =
+            rows.into_iter().filter_map(|(key, row)| ScannedChannel::decode(key, &row)).collect();
+        for remote_row in remote_rows {
+            let key = keys::head(self.slot, &remote_row.channel);
+            let is_in_page = key >= self.from && key < next_key;
+            if is_in_page && let Err(index) = scanned.binary_search_by(|entry| entry.key.cmp(&key)) {
+                let channel = remote_row.channel.clone();
+                scanned.insert(index, ScannedChannel { key, channel, head: None, dirty: false, assignment: None });
+            }
+        }
+        self.from = next_key;
+        if scanned.is_empty() {
+            return ScanProgress::Page { scanned, more };
+        }
+        let get = |family, key| Query::Get { family, key };
+        let queries = scanned.iter().flat_map(|entry| {
+            let (dirty_key, assignment_key) =
+                (keys::dirty(self.slot, &entry.channel), keys::assignment(self.slot, &entry.channel));
+            [get(Family::Raft, dirty_key), get(Family::Meta, assignment_key)]
+        });
+        ctx.load(LoadWaiter::AntiEntropy(self.load_id), queries.collect::<Vec<_>>());
+        self.pending_page = Some((scanned, more));
+        ScanProgress::Loading
+    }
+}
+
+impl ScannedChannel {
+    fn decode(key: Bytes, row: &Bytes) -> Option<Self> {
+        let channel = keys::parse_channel(&key)?;
+        let channel = ChannelKey { id: channel.id.detached(), kind: channel.kind };
+        Some(Self { key, channel, head: ChannelHead::decode(row).ok(), dirty: false, assignment: None })
+    }
+
+    /// Both have a replica of the channel, as far as the slot's record is applied here.
+    pub fn is_shared(&self, a: Replica, b: Replica) -> bool {
+        self.assignment.as_ref().is_some_and(|r| !r.deleted && r.is_member(a) && r.is_member(b))
+    }
+
+    /// What is here of the channel. What is left of a generation that is over goes.
+    pub fn summarize(&self, ctx: &mut Ctx, slots: &mut Slots, channels: &mut Channels) -> Option<ReplicaSummary> {
+        let (head, assignment) = (self.head.as_ref()?, self.assignment.as_ref()?);
+        if head.generation <= assignment.last_stale_generation() {
+            channels.on_delete_applied(ctx, slots, &self.channel, assignment.last_stale_generation());
+            return None;
+        }
+        let state = match channels.is_active(&self.channel) {
+            true => ReplicaState::Active,
+            false if self.dirty => ReplicaState::Dirty,
+            false => ReplicaState::Quiesced,
+        };
+        let ChannelHead { generation, epoch, end, hw, .. } = *head;
+        Some(ReplicaSummary { channel: self.channel.clone(), generation, epoch, end, hw, state })
+    }
+}

@@ -1,0 +1,215 @@
+//! Anti-entropy (cluster-and-raft 4.19): once an hour, and soon after a process or a leader is new, the leader of a slot compares the
+//! slot's settled channels with those of each other member. Whoever was away while a channel settled may lack entries that nobody
+//! remembers it to lack: its channel is woken, and replication does the rest. Nothing here changes a log.
+//!
+//! ```text
+//!   leader of the slot                      member
+//!     reads its head rows, folds them         |
+//!     |--- AskSums --------------------------->| reads its own, folds them
+//!     |<-- Sums: 1,024 buckets, empty ones out |
+//!     |--- AskRows: buckets that differ ------>|
+//!     |<-- Rows: some, up to a channel --------|   and so on, up to the end
+//!     wakes what differs
+//! ```
+//!
+//! The leader of a slot is compared with every member. So if nothing differs, all are equal. One slot is compared at a time, one page of
+//! rows is read at a time, and a message that is lost only ends the comparison with that member until the next time.
+
+mod compare;
+mod head_scan;
+mod serve;
+
+use crate::channel::Channels;
+use crate::ctx::{Ctx, Timer};
+use crate::ids::{ChannelKey, SlotId};
+use crate::limits;
+use crate::link::Item;
+use crate::link::anti_entropy::{AntiEntropyMsg, ReplicaState, ReplicaSummary};
+use crate::map::BTreeMap;
+use crate::raft::config::Replica;
+use crate::slot::Slots;
+use crate::store::QueryResult;
+use crate::store::record::payload_hash;
+use crate::time::Instant;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::time::Duration;
+
+/// One sum for each bucket.
+type BucketSums = Box<[u64]>;
+
+fn empty_sums() -> BucketSums {
+    alloc::vec![0; limits::ANTI_ENTROPY_BUCKETS].into_boxed_slice()
+}
+
+/// Spreads the bits of what was hashed over the whole word.
+const fn mix_bits(mut h: u64) -> u64 {
+    h = (h ^ (h >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
+    h = (h ^ (h >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);
+    h ^ (h >> 33)
+}
+
+/// Where a channel is counted: the same at every node.
+fn bucket_of(channel: &ChannelKey) -> usize {
+    mix_bits(payload_hash(channel.id.as_bytes()) ^ u64::from(channel.kind)) as usize % limits::ANTI_ENTROPY_BUCKETS
+}
+
+/// Adds a row. Sums do not depend on the order.
+fn add_to_sums(sums: &mut BucketSums, row: &ReplicaSummary) {
+    let mut h = payload_hash(row.channel.id.as_bytes());
+    let dirty = u64::from(row.state == ReplicaState::Dirty);
+    for field in
+        [u64::from(row.channel.kind), row.generation, row.epoch.0, row.end.epoch.0, row.end.index, row.hw, dirty]
+    {
+        h = mix_bits(h ^ field).wrapping_add(field);
+    }
+    let sum = &mut sums[bucket_of(&row.channel)];
+    *sum = sum.wrapping_add(h);
+}
+
+/// The machine of a shard.
+#[derive(Clone, Debug)]
+pub struct AntiEntropy {
+    /// When each slot is compared next, if it is led here.
+    next_scan_at: BTreeMap<u16, Instant>,
+    comparison: Option<compare::Comparison>,
+    responder: serve::Responder,
+    /// Numbers of comparisons and of reads.
+    last_id: u64,
+    timer_at: Instant,
+}
+
+impl Default for AntiEntropy {
+    fn default() -> Self {
+        Self {
+            next_scan_at: BTreeMap::new(),
+            comparison: None,
+            responder: serve::Responder::default(),
+            last_id: 1,
+            timer_at: Instant::NEVER,
+        }
+    }
+}
+
+/// What a step may touch.
+pub struct AntiEntropyEnv<'a> {
+    pub ctx: &'a mut Ctx,
+    pub slots: &'a mut Slots,
+    pub channels: &'a mut Channels,
+}
+
+impl AntiEntropyEnv<'_> {
+    fn send(&mut self, to: Replica, slot: SlotId, scan_id: u64, msg: AntiEntropyMsg) {
+        let from = self.ctx.replica();
+        self.ctx.links.send(to.node, slot, Item::AntiEntropy { slot, from, scan: scan_id, msg });
+    }
+}
+
+fn with_jitter(ctx: &mut Ctx, base: Duration) -> Duration {
+    base + Duration::from_nanos(ctx.jitter() % (base.as_nanos() as u64).max(1))
+}
+
+impl AntiEntropy {
+    /// This node leads the slot from now on: what its leader before knew of others is not known here.
+    pub fn on_leadership_won(&mut self, ctx: &mut Ctx, slot: SlotId) {
+        let at = ctx.now.mono + with_jitter(ctx, ctx.config.anti_entropy_delay);
+        let scan_at = self.next_scan_at.entry(slot.0).or_insert(Instant::NEVER);
+        *scan_at = (*scan_at).min(at);
+        self.arm_timer(ctx);
+    }
+
+    /// A process is there that was not, or could not be reached, or took nothing while it restored a snapshot.
+    pub fn on_peer_up(&mut self, ctx: &mut Ctx) {
+        let at = ctx.now.mono + with_jitter(ctx, ctx.config.anti_entropy_delay);
+        self.next_scan_at.values_mut().for_each(|scan_at| *scan_at = (*scan_at).min(at));
+        self.arm_timer(ctx);
+    }
+
+    pub fn on_message(
+        &mut self,
+        env: &mut AntiEntropyEnv,
+        slot: SlotId,
+        from: Replica,
+        scan_id: u64,
+        msg: AntiEntropyMsg,
+    ) {
+        if !env.slots.hosts(slot) {
+            return;
+        }
+        match msg {
+            AntiEntropyMsg::GetSums => {
+                self.on_request(env, serve::ScanRequest { from, slot, scan_id, row_filter: None })
+            }
+            AntiEntropyMsg::GetRows { buckets, after } => {
+                self.on_request(env, serve::ScanRequest { from, slot, scan_id, row_filter: Some((buckets, after)) });
+            }
+            AntiEntropyMsg::Sums(sums) => self.on_sums(env, from, scan_id, &sums),
+            AntiEntropyMsg::Rows { rows, upto } => self.on_rows(env, from, scan_id, rows, upto),
+        }
+        self.arm_timer(env.ctx);
+    }
+
+    /// Rows that one of both sides asked for.
+    pub fn on_loaded(&mut self, env: &mut AntiEntropyEnv, load_id: u64, results: Option<Vec<QueryResult>>) {
+        if self.comparison.as_ref().is_some_and(|c| c.scanner.load_id == load_id) {
+            self.on_comparison_loaded(env, results);
+        } else {
+            self.on_responder_loaded(env, load_id, results);
+        }
+        self.arm_timer(env.ctx);
+    }
+
+    pub fn on_timer(&mut self, env: &mut AntiEntropyEnv) {
+        self.timer_at = Instant::NEVER;
+        self.tick_comparison(env);
+        self.tick_responder(env);
+        self.arm_timer(env.ctx);
+    }
+
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    fn arm_timer(&mut self, ctx: &mut Ctx) {
+        let scan_at = self.next_scan_at.values().copied().min().unwrap_or(Instant::NEVER);
+        let at = self.comparison.as_ref().map_or(scan_at, |c| c.next_step_at).min(self.responder.next_page_at());
+        ctx.arm(Timer::AntiEntropy, &mut self.timer_at, at);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{Epoch, Position};
+    use wukong_proto::Text;
+
+    fn row(id: &str, hw: u64) -> ReplicaSummary {
+        let end = Position { epoch: Epoch(2), index: hw };
+        let channel = ChannelKey { id: Text::from(id), kind: 1 };
+        ReplicaSummary { channel, generation: 3, epoch: Epoch(2), end, hw, state: ReplicaState::Quiesced }
+    }
+
+    #[test]
+    fn sums_depend_on_every_field_but_not_on_row_order() {
+        let sum = |rows: &[ReplicaSummary]| {
+            let mut sums = empty_sums();
+            rows.iter().for_each(|r| add_to_sums(&mut sums, r));
+            sums
+        };
+        let (a, b) = (row("a@b", 4), row("c@d", 9));
+        assert_eq!(sum(&[a.clone(), b.clone()]), sum(&[b.clone(), a.clone()]));
+        let variants = [
+            row("a@b", 5),
+            ReplicaSummary { generation: 4, ..a.clone() },
+            ReplicaSummary { epoch: Epoch(3), ..a.clone() },
+            ReplicaSummary { end: Position { epoch: Epoch(1), index: 4 }, ..a.clone() },
+            ReplicaSummary { hw: 3, ..a.clone() },
+            ReplicaSummary { state: ReplicaState::Dirty, ..a.clone() },
+        ];
+        for variant in variants {
+            assert_ne!(sum(core::slice::from_ref(&a)), sum(core::slice::from_ref(&variant)), "{variant:?}");
+            assert_eq!(bucket_of(&a.channel), bucket_of(&variant.channel));
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Questions of person channels about the lists of who is written to, answered where that person's slot is (semantics 4.6.4).
+
+use crate::ctx::{Ctx, LoadWaiter};
+use crate::ids::channel::person_key;
+use crate::ids::slot_of;
+use crate::map::BTreeMap;
+use crate::shard_msg::{ContactCheckRequest, ContactMetadata, ShardResponse};
+use crate::slot::Slots;
+use crate::store::lists::{ChannelRecord, ListKind};
+use crate::store::rows::RowFormat;
+use crate::store::{Family, Query, QueryResult, keys};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+#[derive(Clone, Debug)]
+struct PendingCheck {
+    request: Box<ContactCheckRequest>,
+    /// The record, once it was read.
+    record: Option<ChannelRecord>,
+}
+
+/// Questions whose rows are being read.
+#[derive(Clone, Debug, Default)]
+pub struct ContactChecks {
+    in_flight: BTreeMap<u64, PendingCheck>,
+    next_load_id: u64,
+}
+
+fn respond(ctx: &mut Ctx, request: &ContactCheckRequest, metadata: ContactMetadata) {
+    let metadata = ContactMetadata { cache_version: request.cache_version, ..metadata };
+    ctx.respond(
+        request.reply_to.shard,
+        ShardResponse::ContactCheck { channel: request.reply_to.id, sender: request.sender.clone(), metadata },
+    );
+}
+
+impl ContactChecks {
+    /// Questions that are not answered.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.in_flight.len()
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
+    pub fn on_request(&mut self, ctx: &mut Ctx, slots: &Slots, request: Box<ContactCheckRequest>) {
+        let slot = slot_of(&request.recipient, ctx.config.slots);
+        // Before it serves, changes that were committed may not be applied.
+        if !slots.leads(slot) {
+            return respond(ctx, &request, ContactMetadata { retry_later: true, ..ContactMetadata::default() });
+        }
+        let key = keys::record(slot, &person_key(&request.recipient));
+        self.load(ctx, PendingCheck { request, record: None }, alloc::vec![Query::Get { family: Family::Meta, key }]);
+    }
+
+    fn load(&mut self, ctx: &mut Ctx, check: PendingCheck, queries: Vec<Query>) {
+        let load_id = self.next_load_id;
+        self.next_load_id += 1;
+        self.in_flight.insert(load_id, check);
+        ctx.load(LoadWaiter::ContactCheck(load_id), queries);
+    }
+
+    /// Rows were read; `None` = the store could not.
+    pub fn on_loaded(&mut self, ctx: &mut Ctx, load_id: u64, results: Option<Vec<QueryResult>>) {
+        let Some(PendingCheck { request, record }) = self.in_flight.remove(&load_id) else { return };
+        let unreadable = ContactMetadata { unreadable: true, ..ContactMetadata::default() };
+        let Ok(rows) = QueryResult::rows(results) else { return respond(ctx, &request, unreadable) };
+        if let Some(record) = record {
+            let metadata = ContactMetadata {
+                denied: rows[0].is_some(),
+                allowed: rows[1].is_some(),
+                allow_stranger: record.flags.allow_stranger,
+                whitelist_only: record.flags.whitelist_only,
+                ..ContactMetadata::default()
+            };
+            return respond(ctx, &request, metadata);
+        }
+        match rows[0].as_ref().map(ChannelRecord::decode) {
+            // Most people have no lists.
+            None => respond(ctx, &request, ContactMetadata::default()),
+            Some(Err(_)) => respond(ctx, &request, unreadable),
+            Some(Ok(record)) => {
+                let (slot, key) = (slot_of(&request.recipient, ctx.config.slots), person_key(&request.recipient));
+                let list_query = |list| {
+                    let key = keys::list_entry(slot, &key, list, record.list(list).generation, &request.sender);
+                    Query::Get { family: Family::Meta, key }
+                };
+                let queries = alloc::vec![list_query(ListKind::Denied), list_query(ListKind::Allowed)];
+                self.load(ctx, PendingCheck { request, record: Some(record) }, queries);
+            }
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! What became of messages that events followed, for whoever syncs them (semantics 7.5.2). Only messages with the stream bit are
+//! looked up, a page of them at once.
+
+use super::Channels;
+use super::read::{empty_response, respond};
+use crate::ctx::{Ctx, LoadWaiter};
+use crate::error::{Refusal, StoreFault};
+use crate::ids::channel::base_key;
+use crate::ids::slot_of;
+use crate::limits;
+use crate::mutants::Mutant;
+use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
+use crate::slot::Slots;
+use crate::store::events::MessageEvents;
+use crate::store::rows::RowFormat;
+use crate::store::{Family, Query, QueryResult, keys};
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use wukong_proto::Text;
+
+/// An answer that lacks events.
+#[derive(Clone, Debug)]
+pub(super) struct EventSummaryRead {
+    response: ReadResponse,
+    /// Messages to look up, by id and number, the next ones last.
+    remaining: Vec<(i64, Text)>,
+    /// Those being looked up, with their keys.
+    loading: Vec<(i64, Text, Bytes)>,
+    /// Of the snapshots so far.
+    bytes: usize,
+}
+
+impl Channels {
+    /// The messages of a read are there.
+    pub(super) fn read_events(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: Box<ReadJob>, response: ReadResponse) {
+        let streamed = response.records.iter().filter(|r| r.setting.stream() && !r.client_msg_no.is_empty());
+        let mut remaining: Vec<_> = streamed.map(|r| (r.message_id, r.client_msg_no.clone())).collect();
+        // Of the newest messages the newest is looked up first, so that it has what became of it whatever the others have.
+        if !matches!(job.kind, ReadKind::Newest { .. }) {
+            remaining.reverse();
+        }
+        if remaining.is_empty() {
+            return respond(ctx, &job, response);
+        }
+        self.load_events_page(
+            ctx,
+            slots,
+            job,
+            Box::new(EventSummaryRead { response, remaining, loading: Vec::new(), bytes: 0 }),
+        );
+    }
+
+    fn load_events_page(
+        &mut self,
+        ctx: &mut Ctx,
+        slots: &mut Slots,
+        job: Box<ReadJob>,
+        mut summary: Box<EventSummaryRead>,
+    ) {
+        let (slot, channel) = (slot_of(&job.channel.id, ctx.config.slots), base_key(&job.channel));
+        let split_at = summary.remaining.len().saturating_sub(ctx.config.page_sizes.events as usize);
+        let next = summary.remaining.split_off(split_at).into_iter().rev();
+        summary.loading = next
+            .map(|(id, client_msg_no)| (id, client_msg_no.clone(), keys::events(slot, &channel, &client_msg_no)))
+            .collect();
+        if ctx.mutant(Mutant::EventsPageSkipsLast) && !summary.remaining.is_empty() {
+            summary.loading.pop();
+        }
+        let get = |(_, _, key): &(i64, Text, Bytes)| {
+            // Kept until then, so that what was applied meanwhile is seen beside what is in memory.
+            slots.start_read(slot, key);
+            Query::Get { family: Family::Meta, key: key.clone() }
+        };
+        let queries: Vec<Query> = summary.loading.iter().map(get).collect();
+        let read_id = self.reads.next_id;
+        self.reads.next_id += 1;
+        ctx.load(LoadWaiter::Read(read_id), queries);
+        self.reads.summaries.insert(read_id, (job, summary));
+    }
+
+    /// Events were read; `None` = the store could not.
+    pub(super) fn on_events_loaded(
+        &mut self,
+        ctx: &mut Ctx,
+        slots: &mut Slots,
+        job: Box<ReadJob>,
+        mut summary: Box<EventSummaryRead>,
+        results: Option<Vec<QueryResult>>,
+    ) {
+        let (slot, channel) = (slot_of(&job.channel.id, ctx.config.slots), base_key(&job.channel));
+        let bytes_max = match job.kind {
+            ReadKind::Newest { bytes, .. } | ReadKind::Window { bytes, .. } => bytes,
+            ReadKind::Latest { .. } | ReadKind::Unread { .. } | ReadKind::Find { .. } | ReadKind::Log { .. } => {
+                limits::SYNC_BYTES_MAX
+            }
+        } as usize;
+        let is_newest = matches!(job.kind, ReadKind::Newest { .. });
+        let mut results = results.map(Vec::into_iter);
+        let (mut fault, mut truncated) = (None, false);
+        for (id, client_msg_no, key) in core::mem::take(&mut summary.loading) {
+            let loaded = results.as_mut().and_then(Iterator::next).and_then(|row| row.into_row().ok());
+            fault = fault.or(loaded.is_none().then_some(StoreFault::Io));
+            let row = slots.finish_read(slot, &key, loaded);
+            let Ok(events) = row.map(|r| MessageEvents::decode(&r)).transpose() else {
+                fault = Some(StoreFault::Corrupt);
+                continue;
+            };
+            if truncated {
+                continue;
+            }
+            let mut events = events.filter(|e| e.belong_to(id)).unwrap_or_default();
+            self.streams.apply_overlay(&(channel.clone(), client_msg_no), &mut events);
+            summary.bytes += events.bytes();
+            if summary.bytes > bytes_max && !summary.response.events.is_empty() {
+                if is_newest {
+                    // A message without its text would look empty. Older ones are left out with it.
+                    summary.response.drop_through(id);
+                    summary.remaining.clear();
+                    truncated = true;
+                    continue;
+                }
+                // Too much for one answer: /message/eventsync has it.
+                events.lanes.iter_mut().for_each(|l| l.snapshot = Bytes::new());
+            }
+            events.applied = Vec::new();
+            summary.response.events.insert(id, Box::new(events));
+        }
+        match fault {
+            Some(fault) => respond(ctx, &job, empty_response(Err(Refusal::Store(fault)))),
+            None if summary.remaining.is_empty() => respond(ctx, &job, summary.response),
+            None => self.load_events_page(ctx, slots, job, summary),
+        }
+    }
+}

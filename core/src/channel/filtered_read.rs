@@ -1,0 +1,298 @@
+//! Reads of a log in which some messages have an audience (semantics 4.11.7): its viewer reads it as if those for others were not there.
+//! So does everybody with messages that are deleted (6.9).
+//!
+//! The index says which seqs are hidden, so that a page is full however many lie between its messages, and no message is read to be
+//! counted. A read that stays above the last such message, which the head row knows, does not come here.
+
+use super::read::empty_response;
+use super::read_range::{log_key, newest_range, window_range};
+use crate::ctx::Ctx;
+use crate::ids::{ChannelNo, SlotId};
+use crate::limits;
+use crate::mutants::Mutant;
+use crate::shard_msg::{ReadJob, ReadKind, ReadResponse};
+use crate::store::retention::SeqSet;
+use crate::store::rows::{ChannelHead, Counter};
+use crate::store::{Family, Page, Query, QueryResult, Record, keys};
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+/// The seqs from `lo` to `hi`, which are gone through from one end.
+#[derive(Clone, Copy, Debug)]
+struct SeqRange {
+    lo: u64,
+    hi: u64,
+    reverse: bool,
+}
+
+impl SeqRange {
+    const fn len(self) -> u64 {
+        (self.hi + 1).saturating_sub(self.lo)
+    }
+
+    /// How many come before this one.
+    const fn offset_of(self, seq: u64) -> u64 {
+        if self.reverse { self.hi.saturating_sub(seq) } else { seq.saturating_sub(self.lo) }
+    }
+
+    /// Takes the next ones away.
+    fn take(&mut self, count: u64) -> Self {
+        let (original, count) = (*self, count.min(self.len()));
+        if self.reverse {
+            self.hi -= count;
+            Self { lo: self.hi + 1, ..original }
+        } else {
+            self.lo += count;
+            Self { hi: self.lo - 1, ..original }
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FilterPhase {
+    /// The index says where the messages are that the viewer wants.
+    Selecting,
+    Reading,
+    /// The index says how many are hidden among those that the viewer has not read.
+    Counting,
+}
+
+/// Such a read on its way.
+#[derive(Clone, Debug)]
+pub(super) struct FilteredRead {
+    slot: SlotId,
+    channel_no: ChannelNo,
+    deleted: SeqSet,
+    phase: FilterPhase,
+    /// What the index was not asked about yet, and how many messages are still wanted of it.
+    unscanned: SeqRange,
+    remaining: u64,
+    /// What is to be read of the log. Few hidden messages between two others are read along, which is cheaper than another load.
+    selected: VecDeque<SeqRange>,
+    /// Room in the answer.
+    bytes_left: usize,
+    /// The viewer's sender row is read with the next load.
+    needs_sender_row: bool,
+    /// Their last own message among those that were read.
+    own_seen_seq: u64,
+    response: ReadResponse,
+}
+
+impl FilteredRead {
+    /// Of a log that is committed up to `last`. `None`: nothing that the read looks at can be hidden.
+    pub fn new_if_needed(
+        job: &ReadJob,
+        slot: SlotId,
+        head: &ChannelHead,
+        last_seq: u64,
+        deleted: &SeqSet,
+    ) -> Option<Self> {
+        let hidden_to = deleted.last().max(if job.viewer.is_empty() { 0 } else { head.audience_to });
+        if hidden_to == 0 {
+            return None;
+        }
+        let (remaining, bytes, from, read_to) = match job.kind {
+            ReadKind::Window { limit, bytes, .. } => (limit, bytes, 0, last_seq),
+            ReadKind::Newest { from, count, bytes, read_to } => (count, bytes, from, read_to),
+            ReadKind::Latest { from, count } => (count, 0, from, last_seq),
+            ReadKind::Unread { count } => (count, 0, 0, last_seq),
+            ReadKind::Log { .. } => (limits::DELETE_PAGE as u64, limits::HOOK_READ_BYTES, 0, last_seq),
+            ReadKind::Find { .. } => return None,
+        };
+        let range_for = |count| match job.kind {
+            ReadKind::Window { start, end, pull_up, .. } => window_range(start, end, count, pull_up, last_seq),
+            ReadKind::Log { from, to, .. } => {
+                Some((from.max(1), to.min(last_seq), false)).filter(|(lo, hi, _)| lo <= hi)
+            }
+            _ => newest_range(from, count, last_seq),
+        };
+        if hidden_to <= read_to.min(range_for(remaining)?.0 - 1) {
+            return None;
+        }
+        let (lo, hi, reverse) = range_for(u64::MAX)?;
+        Some(Self {
+            slot,
+            channel_no: head.channel_no,
+            deleted: deleted.clone(),
+            phase: if matches!(job.kind, ReadKind::Unread { .. }) {
+                FilterPhase::Counting
+            } else {
+                FilterPhase::Selecting
+            },
+            unscanned: SeqRange { lo, hi, reverse },
+            remaining,
+            selected: VecDeque::new(),
+            bytes_left: bytes as usize,
+            needs_sender_row: matches!(job.kind, ReadKind::Newest { .. }),
+            own_seen_seq: 0,
+            response: ReadResponse { last: last_seq, deleted_to: deleted.floor(), ..empty_response(Ok(())) },
+        })
+    }
+
+    pub const fn channel_no(&self) -> ChannelNo {
+        self.channel_no
+    }
+
+    /// What has to be loaded next; nothing when the answer is whole. `own`: the viewer's last own seq, as far as memory has it.
+    pub fn next_queries(&mut self, ctx: &Ctx, job: &ReadJob, own_last_seq: u64) -> Vec<Query> {
+        if self.phase == FilterPhase::Selecting && self.is_scan_done() {
+            (self.phase, self.response.full) = (FilterPhase::Reading, self.remaining == 0);
+        }
+        if self.phase == FilterPhase::Reading {
+            if let Some(SeqRange { lo, hi, reverse }) = self.selected.front().copied() {
+                let (from, to) = (log_key(self.slot, self.channel_no, lo), log_key(self.slot, self.channel_no, hi + 1));
+                let (rows_max, bytes_max) = (ctx.config.page_sizes.log, self.bytes_left as u32);
+                return alloc::vec![Query::Range { family: Family::Log, from, to, rows_max, bytes_max, reverse }];
+            }
+            self.start_counting(job);
+        }
+        if self.is_scan_done() {
+            return Vec::new();
+        }
+        let mut queries = alloc::vec![self.index_query(ctx, ""), self.index_query(ctx, &job.viewer)];
+        if self.needs_sender_row {
+            self.response.own_last = own_last_seq;
+            queries
+                .push(Query::Get { family: Family::Index, key: keys::sender(self.slot, self.channel_no, &job.viewer) });
+        }
+        queries
+    }
+
+    const fn is_scan_done(&self) -> bool {
+        self.remaining == 0 || self.unscanned.len() == 0
+    }
+
+    fn index_query(&self, ctx: &Ctx, uid: &str) -> Query {
+        let (page_sizes, SeqRange { lo, hi, reverse }) = (&ctx.config.page_sizes, self.unscanned);
+        // Who wants one message reads a few rows, and twice as many each time that they were not enough.
+        let rows = self.remaining.saturating_add(self.response.hidden + u64::from(page_sizes.hidden));
+        let (rows_max, bytes_max) = (rows.min(u64::from(page_sizes.audience)) as u32, limits::AUDIENCE_PAGE_BYTES);
+        let key = |seq| keys::audience(self.slot, self.channel_no, uid, seq);
+        Query::Range { family: Family::Index, from: key(lo), to: key(hi + 1), rows_max, bytes_max, reverse }
+    }
+
+    fn start_counting(&mut self, job: &ReadJob) {
+        let last_seq = self.response.last;
+        // It may be one that is not committed; then it is the newest that is, if that was read.
+        if self.response.own_last > last_seq && self.own_seen_seq > 0 {
+            self.response.own_last = self.own_seen_seq;
+        }
+        let read_to = if let ReadKind::Newest { read_to, .. } = job.kind { read_to } else { last_seq };
+        self.unscanned =
+            SeqRange { lo: read_to.max(self.response.own_last).min(last_seq) + 1, hi: last_seq, reverse: false };
+        (self.phase, self.remaining, self.response.hidden) = (FilterPhase::Counting, u64::MAX, 0);
+    }
+
+    /// Takes what was loaded; `None` = a row is damaged.
+    pub fn on_loaded(&mut self, ctx: &Ctx, job: &ReadJob, results: Vec<QueryResult>) -> Option<()> {
+        let mut results = results.into_iter();
+        let page = results.next()?.into_page().ok()?;
+        if self.phase == FilterPhase::Reading {
+            return self.on_log_page(ctx, job, page);
+        }
+        let visible_rows = results.next()?.into_page().ok()?;
+        if core::mem::take(&mut self.needs_sender_row) {
+            let stored = QueryResult::decode_row::<Counter>(results.next()).ok()?.map_or(0, |c| c.value);
+            self.response.own_last = self.response.own_last.max(stored);
+        }
+        self.on_index_page(ctx, &page, &visible_rows)
+    }
+
+    /// Messages with an audience, and those of them that the viewer sees. The second page reaches at least as far as the first.
+    fn on_index_page(&mut self, ctx: &Ctx, (audience_rows, more): &Page, (visible_rows, _): &Page) -> Option<()> {
+        let mut visible_rows = visible_rows.iter().filter_map(|(key, _)| keys::parse_audience(key)).peekable();
+        for (key, _) in audience_rows {
+            let (_, seq) = keys::parse_audience(key)?;
+            let visible = visible_rows.next_if(|(_, at)| *at == seq).is_some();
+            self.select(ctx, self.unscanned.offset_of(seq) + u64::from(visible));
+            if self.remaining == 0 {
+                return Some(());
+            }
+            if !visible {
+                self.unscanned.take(1);
+                self.response.hidden += 1;
+            }
+        }
+        let more = *more;
+        let more = ctx.mutate(Mutant::AudienceIndexFirstPageOnly, more, false);
+        if !more {
+            self.select(ctx, self.unscanned.len());
+        }
+        Some(())
+    }
+
+    /// The next `count` seqs are for the viewer, as far as they are not deleted.
+    fn select(&mut self, ctx: &Ctx, mut count: u64) {
+        while count > 0 && !self.is_scan_done() {
+            let SeqRange { lo, hi, reverse } = self.unscanned;
+            let (deleted, run) = self.deleted.run_at(if reverse { hi } else { lo });
+            let run_len = count.min(if reverse { hi + 1 - run.start } else { run.end - lo });
+            let deleted = ctx.mutate(Mutant::DeletedCountTowardPageLimit, deleted, false);
+            if deleted {
+                self.response.hidden += self.unscanned.take(run_len).len();
+            } else {
+                self.select_run(ctx, run_len);
+            }
+            count -= run_len;
+        }
+    }
+
+    /// The viewer sees the next `count` messages.
+    fn select_run(&mut self, ctx: &Ctx, count: u64) {
+        let next = self.unscanned.take(count.min(self.remaining));
+        self.remaining -= next.len();
+        if self.phase != FilterPhase::Selecting || next.len() == 0 {
+            return;
+        }
+        if let Some(previous) = self.selected.back_mut() {
+            let merged = SeqRange { lo: previous.lo.min(next.lo), hi: previous.hi.max(next.hi), ..next };
+            if merged.len() - previous.len() - next.len() <= u64::from(ctx.config.page_sizes.hidden) {
+                *previous = merged;
+                return;
+            }
+        }
+        self.selected.push_back(next);
+    }
+
+    fn on_log_page(&mut self, ctx: &Ctx, job: &ReadJob, (rows, more): Page) -> Option<()> {
+        let mut seqs = self.selected.pop_front()?;
+        for (key, row) in rows {
+            let record = Record::decode(keys::parse_log_seq(&key)?, &row).ok()?;
+            seqs.take(seqs.offset_of(record.seq) + 1);
+            let deleted = self.deleted.contains(record.seq);
+            let deleted = ctx.mutate(Mutant::RangeReadReturnsDeleted, deleted, false);
+            if !deleted && job.is_visible(&record) && !self.add_record(ctx, job, record) {
+                self.response.full = true;
+                self.selected.clear();
+                return Some(());
+            }
+        }
+        if more {
+            self.selected.push_front(seqs);
+        }
+        Some(())
+    }
+
+    /// False: the answer has no room for more.
+    fn add_record(&mut self, ctx: &Ctx, job: &ReadJob, record: Record) -> bool {
+        if record.size() > self.bytes_left && !self.response.records.is_empty() {
+            return false;
+        }
+        let (seq, (first, last)) = (record.seq, self.response.scanned);
+        self.response.scanned = (if last == 0 { seq } else { first.min(seq) }, last.max(seq));
+        if record.from_uid == job.viewer {
+            self.own_seen_seq = self.own_seen_seq.max(seq);
+        }
+        if record.is_expired(ctx.now.wall.0) && !matches!(job.kind, ReadKind::Log { .. }) {
+            return true;
+        }
+        self.bytes_left = self.bytes_left.saturating_sub(record.size());
+        self.response.records.push(record);
+        self.bytes_left > 0
+    }
+
+    pub fn into_response(mut self) -> ReadResponse {
+        self.response.records.sort_unstable_by_key(|r| r.seq);
+        self.response
+    }
+}

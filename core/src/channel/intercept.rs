@@ -1,0 +1,138 @@
+//! The last stage before the append: checkers outside are asked about a message that is allowed and new (semantics 9.2.3). All of a
+//! sender's messages are asked about at once, and go on in their order; those of others pass.
+
+use super::Channels;
+use super::admission::AdmittedSend;
+use crate::api::hooks::SendCheck;
+use crate::ctx::Ctx;
+use crate::hook::intercept::is_intercepted;
+use crate::limits;
+use crate::mutants::Mutant;
+use crate::shard_msg::{ChannelRef, InterceptJob, SendEvent, ShardRequest};
+use crate::store::record::{Extras, payload_hash};
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use bytes::Bytes;
+use wukong_proto::{ReasonCode, Text};
+
+/// The payload with which a message may be sent, or why it may not.
+type InterceptResult = Result<Bytes, ReasonCode>;
+
+/// Messages that wait for their verdict, or for that of an earlier one of their sender.
+#[derive(Clone, Debug, Default)]
+pub(super) struct InterceptQueue(VecDeque<(AdmittedSend, Option<InterceptResult>)>);
+
+impl InterceptQueue {
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn take_all(&mut self) -> impl Iterator<Item = AdmittedSend> {
+        self.0.drain(..).map(|(a, _)| a)
+    }
+
+    /// Nobody fills the channel's queue alone, however many connections they have.
+    fn is_full_for(&self, sender: &Text) -> bool {
+        let limit = limits::INTERCEPT_PER_CHANNEL_MAX;
+        self.0.len() >= limit && self.0.iter().filter(|(a, _)| a.event.from_uid == *sender).count() >= limit
+    }
+
+    fn first_position_of(&self, sender: &Text) -> Option<usize> {
+        self.0.iter().position(|(a, _)| a.event.from_uid == *sender)
+    }
+
+    /// Returns the sender of the message, if it still waits.
+    fn set_result(&mut self, ctx: &Ctx, message_id: i64, result: InterceptResult) -> Option<Text> {
+        let mut position = self.0.iter().position(|(a, _)| a.event.message_id == message_id);
+        if ctx.mutant(Mutant::VerdictAppliedToWrongMessage) {
+            position = self.0.iter().position(|(_, result)| result.is_none());
+        }
+        let (admitted, stored_result) = self.0.get_mut(position?)?;
+        *stored_result = Some(result);
+        Some(admitted.event.from_uid.clone())
+    }
+
+    /// The sender's first message, if it has its verdict.
+    fn pop_completed(&mut self, ctx: &Ctx, sender: &Text) -> Option<(AdmittedSend, InterceptResult)> {
+        let mut position = self.first_position_of(sender);
+        if ctx.mutant(Mutant::InterceptorReordersMessages) {
+            position = self.0.iter().position(|(_, result)| result.is_some());
+        }
+        let result = self.0[position?].1.take()?;
+        Some((self.0.remove(position?)?.0, result))
+    }
+}
+
+impl Channels {
+    /// Takes a message that is new, once those who have a say have agreed.
+    #[inline]
+    pub(super) fn intercept_and_accept(&mut self, ctx: &mut Ctx, index: u32, mut admitted: AdmittedSend) {
+        let channel = &mut self.slab[index as usize];
+        let result = if is_intercepted(ctx, &admitted.event) {
+            if channel.admission.intercepting.is_full_for(&admitted.event.from_uid) {
+                ctx.counters.queue_refusals += 1;
+                return self.refuse_send(ctx, index, admitted, ReasonCode::RATE_LIMIT);
+            }
+            let job = InterceptJob {
+                reply_to: ctx.local_address(channel.to_ref(index)),
+                deadline: admitted.event.deadline,
+                message: to_send_check(&mut admitted.event),
+            };
+            ctx.send_request(ctx.me(), ShardRequest::Intercept(Box::new(job)));
+            None
+        } else if channel.admission.intercepting.first_position_of(&admitted.event.from_uid).is_some() {
+            Some(Ok(admitted.event.payload.clone()))
+        } else {
+            return self.accept_send(ctx, index, admitted);
+        };
+        channel.admission.intercepting.0.push_back((admitted, result));
+    }
+
+    /// The checkers have decided.
+    pub fn on_intercepted(&mut self, ctx: &mut Ctx, channel_ref: ChannelRef, message_id: i64, result: InterceptResult) {
+        let Some(channel) = self.get(channel_ref.index, channel_ref.activation) else { return };
+        let Some(sender) = channel.admission.intercepting.set_result(ctx, message_id, result) else { return };
+        channel.schedule(ctx, channel_ref.index);
+        while let Some((admitted, result)) =
+            self.slab[channel_ref.index as usize].admission.intercepting.pop_completed(ctx, &sender)
+        {
+            match result {
+                Ok(payload) if admitted.event.deadline > ctx.now.mono => {
+                    self.accept_send(ctx, channel_ref.index, with_payload(ctx, admitted, payload))
+                }
+                // Its owner has answered already.
+                Ok(_) => self.refuse_send(ctx, channel_ref.index, admitted, ReasonCode::SYSTEM_ERROR),
+                Err(reason) => self.refuse_send(ctx, channel_ref.index, admitted, reason),
+            }
+        }
+    }
+}
+
+fn to_send_check(event: &mut SendEvent) -> SendCheck {
+    SendCheck {
+        message_id: event.message_id,
+        from_uid: event.from_uid.clone(),
+        channel_id: event.channel_id.clone(),
+        channel_type: event.channel_type,
+        flags: event.flags,
+        setting: event.setting,
+        client_msg_no: event.client_msg_no.clone(),
+        topic: event.topic.clone(),
+        payload: event.payload.clone(),
+        device: event.device.take().map(|device| *device),
+    }
+}
+
+/// A resend is still known by what its sender sent, also at a replica that has only the log (semantics 9.2.4).
+fn with_payload(ctx: &Ctx, mut admitted: AdmittedSend, payload: Bytes) -> AdmittedSend {
+    if payload != admitted.event.payload {
+        if ctx.mutant(Mutant::ChangedPayloadConflicts) {
+            admitted.payload_hash = payload_hash(&payload);
+        }
+        let extras = admitted.event.extras.as_deref().cloned().unwrap_or_default();
+        admitted.event.extras =
+            Extras { sent_hash: admitted.key.map(|_| admitted.payload_hash), ..extras }.into_non_empty();
+        admitted.event.payload = payload;
+    }
+    admitted
+}

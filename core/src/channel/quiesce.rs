@@ -1,0 +1,202 @@
+//! A channel's timer: its replica and controller, the head row that follows what was handed on, membership rows asked for again,
+//! and leaving memory once the replica has settled (cluster-and-raft 4.19).
+
+use super::{Channel, Channels, Phase};
+use crate::ctx::{Ctx, PersistWaiter, Timer};
+use crate::error::StoreFault;
+use crate::limits;
+use crate::mutants::Mutant;
+use crate::output::PersistClass;
+use crate::raft::group::Input;
+use crate::slot::Slots;
+use crate::time::Instant;
+
+impl Channels {
+    pub fn on_timer(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
+        let now = ctx.now.mono;
+        let Some(channel) = self.slab.get_mut(index as usize) else { return };
+        channel.timer_at = Instant::NEVER;
+        if channel.phase != Phase::Stopped && channel.directory.on_tick(now) {
+            channel.ensure_directory(ctx, index);
+        }
+        let channel = &mut self.slab[index as usize];
+        if channel.head.take_flush_due(now) && channel.is_head_behind() {
+            // At most a second behind what was accepted (semantics 4.10.5), riding on someone's sync.
+            channel.write_head(ctx);
+            ctx.persist(PersistWaiter::SyncOnly, PersistClass::Lazy);
+        }
+        self.on_control_timer(ctx, slots, index);
+        if self.slab[index as usize].group.as_ref().is_some_and(|g| g.deadline() <= now) {
+            self.step(ctx, slots, index, Input::Tick);
+        }
+        self.retry_reads(ctx, slots, index);
+        self.retry_members(ctx, index);
+        let channel = &mut self.slab[index as usize];
+        if channel.retry_at <= now {
+            channel.retry_at = Instant::NEVER;
+            if channel.is_waiting_for_slot_leader() {
+                channel.notify_slot_leader(ctx, slots);
+            }
+            channel.retry_redelivery(ctx, index);
+            channel.schedule(ctx, index);
+            self.on_opening_timer(ctx, slots, index);
+            self.retry_reconcile(ctx, slots, index);
+        }
+        let channel = &mut self.slab[index as usize];
+        if channel.should_evict(now) {
+            ctx.counters.channels_evicted += u64::from(channel.phase != Phase::Stopped);
+            return self.evict_and_refill(ctx, slots, index);
+        }
+        channel.arm(ctx, index);
+    }
+
+    /// The process stops: channels from number `from` on that were active settle at once; if they cannot, their head row follows. What
+    /// was handed on is not handed on again then. Returns where to go on, and whether something is still on its way.
+    pub fn flush_for_shutdown(&mut self, ctx: &mut Ctx, slots: &mut Slots, from: u32) -> (Option<u32>, bool) {
+        if ctx.mutant(Mutant::HeadsNotFlushedOnShutdown) {
+            return (None, false);
+        }
+        self.hook_batcher.flush_now = true;
+        let (mut written, mut has_pending) = (0, !self.activation_backlog.is_empty() || !self.dirty_queue.is_empty());
+        for index in from..self.slab.capacity() as u32 {
+            let Some(channel) =
+                self.slab.get_mut(index as usize).filter(|c| c.head.is_dirty() && c.phase != Phase::Stopped)
+            else {
+                continue;
+            };
+            if ctx.mutant(Mutant::ShutdownFlushSkipsChannel) && written >= ctx.config.page_sizes.shutdown_flush {
+                return (Some(index + 1), has_pending);
+            }
+            if written >= ctx.config.page_sizes.shutdown_flush {
+                return (Some(index), has_pending);
+            }
+            written += 1;
+            if channel.leading && (channel.is_appending() || channel.distributed() < channel.hw())
+                || !channel.leading && ctx.config.is_standalone()
+            {
+                has_pending = true;
+            } else if let Some(group) = channel.group.as_mut().filter(|_| channel.leading) {
+                group.quiesce_soon();
+                self.step(ctx, slots, index, Input::Tick);
+            }
+            if let Some(channel) = self.slab.get_mut(index as usize).filter(|c| c.is_head_behind()) {
+                channel.write_head(ctx);
+            }
+        }
+        (None, has_pending)
+    }
+
+    /// Room for another channel, if need be that of one that has settled. False: there is none, as far as was looked.
+    pub(super) fn ensure_capacity(&mut self, ctx: &mut Ctx) -> bool {
+        if self.slab.len() < ctx.config.channels_max {
+            return true;
+        }
+        for _ in 0..limits::EVICT_SCAN_MAX {
+            self.evict_cursor = if self.evict_cursor < self.slab.capacity() { self.evict_cursor + 1 } else { 0 };
+            let now = ctx.now.mono;
+            if self.slab.get(self.evict_cursor).is_some_and(|c| c.can_evict_early(now)) {
+                ctx.counters.channels_evicted += 1;
+                self.evict(ctx, self.evict_cursor as u32);
+                return true;
+            }
+        }
+        false
+    }
+
+    /// The channel leaves memory.
+    fn evict(&mut self, ctx: &mut Ctx, index: u32) {
+        let mut channel = self.slab.remove(index as usize);
+        debug_assert!(!channel.admission.has_ready(), "a channel with messages to write stays");
+        ctx.arm(Timer::Channel(index), &mut channel.timer_at, Instant::NEVER);
+        self.by_key.remove(&channel.key);
+        self.open_limiter.remove((index, channel.activation));
+    }
+
+    fn evict_and_refill(&mut self, ctx: &mut Ctx, slots: &mut Slots, index: u32) {
+        let channel = &self.slab[index as usize];
+        let retry_key = (channel.from_dirty_list && channel.fault == Some(StoreFault::Io)).then(|| channel.key.clone());
+        self.evict(ctx, index);
+        self.activate_dirty(ctx, slots, retry_key);
+        while let Some(key) = self.activation_backlog.pop_front() {
+            let Some(index) = self.ensure_leader_if_exists(ctx, slots, &key) else {
+                self.activation_backlog.push_front(key);
+                break;
+            };
+            self.slab[index as usize].from_dirty_list = true;
+        }
+    }
+}
+
+impl Channel {
+    /// Nothing is queued, owed or on its way here.
+    fn has_no_pending_work(&self) -> bool {
+        self.admission.is_empty()
+            && self.outgoing.is_drained()
+            && !self.members.is_scanning()
+            && self.directory.pending_ack_count() == 0
+            && self.append_state.is_empty()
+            && self.read_queue.is_empty()
+            && !self.control.has_delete_requests()
+    }
+
+    fn is_group_idle(&self) -> bool {
+        self.group.as_ref().is_none_or(|g| g.is_idle() && !g.is_handing_over() && (g.is_quiesced() || !g.is_leader()))
+    }
+
+    /// Nothing would be lost with it, were it needed elsewhere; it has done its work a while ago.
+    fn can_evict_early(&self, now: Instant) -> bool {
+        let idle = self.phase == Phase::Running && now >= self.last_active + limits::QUIESCE_IDLE_TIMEOUT;
+        idle && self.is_group_idle()
+            && !self.head.is_dirty()
+            && self.writes_in_flight == 0
+            && self.loads_in_flight == 0
+            && self.has_no_pending_work()
+    }
+
+    fn should_evict(&self, now: Instant) -> bool {
+        // A follower whose leader died before it settled would wait for ever. Its dirty row stays, as it does over a restart.
+        let orphaned = !self.leading && !self.control.is_managed();
+        let group_idle = self.is_group_idle() && (orphaned || !self.head.is_dirty());
+        let expired = match self.phase {
+            Phase::Loading => false,
+            Phase::Stopped => now >= self.last_active + limits::READ_RETRY_INTERVAL && self.writes_in_flight == 0,
+            Phase::Running => now >= self.last_active + limits::EVICT_IDLE_TIMEOUT && group_idle,
+        };
+        expired && self.loads_in_flight == 0 && self.has_no_pending_work()
+    }
+
+    /// The head row on disk is behind what the recipients' push queues accepted.
+    fn is_head_behind(&self) -> bool {
+        self.is_running() && self.head.is_behind(self.distributed())
+    }
+
+    /// One timer for everything: it may fire early, never late.
+    pub(super) fn arm(&mut self, ctx: &mut Ctx, index: u32) {
+        let group_at = self.group.as_ref().map_or(Instant::NEVER, |g| g.deadline());
+        let directory_at = if self.phase == Phase::Stopped { Instant::NEVER } else { self.directory.deadline() };
+        let evict_at = match self.phase {
+            Phase::Loading => Instant::NEVER,
+            Phase::Stopped => self.last_active + limits::READ_RETRY_INTERVAL,
+            Phase::Running => self.last_active + limits::EVICT_IDLE_TIMEOUT,
+        };
+        // Reads that a leader could not confirm are tried again.
+        let retry_reads_at = if self.leading && self.read_queue.has_waiting() {
+            ctx.now.mono + limits::READ_RETRY_INTERVAL
+        } else {
+            Instant::NEVER
+        };
+        // What is overdue and did not happen is looked at again in a while.
+        let evict_at = if evict_at <= ctx.now.mono { ctx.now.mono + limits::QUIESCE_IDLE_TIMEOUT } else { evict_at };
+        let at = group_at
+            .min(self.control.deadline())
+            .min(directory_at)
+            .min(self.head.flush_at())
+            .min(retry_reads_at)
+            .min(self.members.retry_at())
+            .min(self.retry_at)
+            .min(evict_at);
+        if at < self.timer_at || self.timer_at <= ctx.now.mono {
+            ctx.arm(Timer::Channel(index), &mut self.timer_at, at);
+        }
+    }
+}

@@ -1,0 +1,279 @@
+//! Quiet reads (cluster-and-raft 4.19): in a cluster, too, reading a settled channel wakes nobody, elects nobody and writes nothing. The
+//! slot is confirmed first, so its record of the channel is not older than the read. Then the rows of this node are the whole log
+//!
+//! - if the record names this very process as the leader: nobody else has committed anything, and a load sees all of its writes; or
+//! - if a majority of the voters is settled at the same end: whatever was committed is on one of them, which would be dirty or longer.
+//!
+//! Otherwise the channel is activated, and its group confirms the read.
+
+use super::read::{empty_response, respond};
+use super::{Channels, Phase, head};
+use crate::ctx::{Ctx, LoadWaiter, Timer};
+use crate::error::{Refusal, StoreFault};
+use crate::ids::{ChannelKey, ShardAddr, SlotId, channel, shard_of};
+use crate::limits;
+use crate::map::BTreeMap;
+use crate::mutants::Mutant;
+use crate::raft::config::{Config, Replica};
+use crate::shard_msg::{QuiescedEnd, ReadJob, ShardRequest, ShardResponse};
+use crate::slot::{SlotWaiter, Slots};
+use crate::store::rows::{Assignment, ChannelHead, RowFormat};
+use crate::store::{Family, Query, QueryResult, keys};
+use crate::tables::Outcome;
+use crate::time::Instant;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+/// A read that waits for the head rows of other voters.
+#[derive(Clone, Debug)]
+struct HeadComparison {
+    job: Box<ReadJob>,
+    head: ChannelHead,
+    has_deletions: bool,
+    config: Config,
+    /// Settled at the same end; this replica is the first.
+    matching: Vec<Replica>,
+    awaiting: Vec<(ShardAddr, Replica)>,
+    deadline: Instant,
+}
+
+/// Reads by their tickets, and what other nodes ask for theirs.
+#[derive(Clone, Debug)]
+pub(super) struct QuiescedReads {
+    confirming: BTreeMap<u64, Box<ReadJob>>,
+    /// Later tickets are given up later.
+    comparing: BTreeMap<u64, HeadComparison>,
+    /// What each shard is asked at the end of the turn.
+    batched: BTreeMap<ShardAddr, Vec<(u64, ChannelKey)>>,
+    /// Questions whose rows are being read: who asks, with its tickets.
+    serving: BTreeMap<u64, (ShardAddr, Vec<u64>)>,
+    last_id: u64,
+    timer_at: Instant,
+}
+
+impl Default for QuiescedReads {
+    fn default() -> Self {
+        let (confirming, comparing, batched, serving) = Default::default();
+        Self { confirming, comparing, batched, serving, last_id: 0, timer_at: Instant::NEVER }
+    }
+}
+
+impl QuiescedReads {
+    pub fn len(&self) -> usize {
+        self.confirming.len() + self.comparing.len() + self.batched.len() + self.serving.len()
+    }
+
+    pub fn record_deletions(&mut self, key: &ChannelKey) {
+        self.comparing.values_mut().for_each(|c| c.has_deletions |= c.job.channel == *key);
+    }
+
+    const fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    /// One mail to each shard for all channels of the turn.
+    pub fn flush(&mut self, ctx: &mut Ctx) {
+        while let Some((to, requests)) = self.batched.pop_first() {
+            for channels in requests.chunks(limits::HEAD_REQUEST_CHANNELS_MAX) {
+                ctx.counters.head_requests += 1;
+                ctx.send_request(to, ShardRequest::Heads { reply_to: ctx.me(), channels: channels.to_vec() });
+            }
+        }
+    }
+
+    fn arm(&mut self, ctx: &mut Ctx) {
+        let at = self.comparing.first_key_value().map_or(Instant::NEVER, |(_, first)| first.deadline);
+        ctx.arm(Timer::Heads, &mut self.timer_at, at);
+    }
+}
+
+/// The head row of a load that begins with it and with the dirty row, if it is exact.
+fn quiesced_head(results: &[QueryResult]) -> Option<ChannelHead> {
+    let [QueryResult::Point(Some(head)), QueryResult::Point(None), ..] = results else { return None };
+    ChannelHead::decode(head).ok()
+}
+
+/// Epochs do not count: all entries of a settled log are committed, so two of one length have the same ones.
+const fn quiesced_end(head: &ChannelHead) -> QuiescedEnd {
+    QuiescedEnd { generation: head.generation, last: head.end.index }
+}
+
+/// The shard that has the slot at another voter, if mail reaches it.
+pub(super) fn voter_shard(ctx: &Ctx, voter: Replica, slot: SlotId) -> Option<ShardAddr> {
+    let peer = ctx.peer(voter.node).filter(|peer| peer.store == voter.store)?;
+    Some(ctx.linked_process(voter.node)?.with_shard(shard_of(slot, peer.shards)))
+}
+
+impl Channels {
+    /// A read at a node that is not alone.
+    pub(super) fn read_in_cluster(&mut self, ctx: &mut Ctx, slots: &mut Slots, job: Box<ReadJob>) {
+        let channel = self.by_key.get(&job.channel).map(|index| &self.slab[*index as usize]);
+        if channel.is_some_and(|c| c.head.is_dirty() || c.phase == Phase::Stopped) {
+            return self.read_via_raft(ctx, slots, *job);
+        }
+        let (read_id, slot) = (self.reads.quiesced.next_id(), ctx.leader_for_key(&job.channel.id).slot);
+        self.reads.quiesced.confirming.insert(read_id, job);
+        slots.confirm(ctx, slot, SlotWaiter::Read { read_id });
+    }
+
+    /// The slot of a read is confirmed, or not.
+    pub fn on_read_confirmed(&mut self, ctx: &mut Ctx, slots: &mut Slots, read_id: u64, outcome: &Outcome) {
+        let Some(job) = self.reads.quiesced.confirming.remove(&read_id) else { return };
+        match outcome {
+            Outcome::Done => self.read_head(ctx, slots, job),
+            _ => respond(ctx, &job, empty_response(Err(Refusal::Busy))),
+        }
+    }
+
+    /// This node's head row and dirty row were read, and the slot's record.
+    pub(super) fn on_cluster_head_loaded(
+        &mut self,
+        ctx: &mut Ctx,
+        slots: &mut Slots,
+        job: Box<ReadJob>,
+        results: &[QueryResult],
+        assignment: Option<&Bytes>,
+    ) {
+        let mut assignment = match assignment.map(Assignment::decode) {
+            Some(Ok(assignment)) if !assignment.deleted => assignment,
+            Some(Err(_)) => return respond(ctx, &job, empty_response(Err(Refusal::Store(StoreFault::Corrupt)))),
+            // Nothing is created by looking.
+            _ => return respond(ctx, &job, empty_response(Ok(()))),
+        };
+        let Some(head) = quiesced_head(results).filter(|head| head.generation == assignment.generation) else {
+            return self.read_via_raft(ctx, slots, *job);
+        };
+        if ctx.mutant(Mutant::StaleLocalReadAfterRestart) {
+            assignment.leader = assignment.leader.map(|(replica, _)| (replica, ctx.incarnation));
+        }
+        if head::is_led_locally(ctx, &head, &assignment) {
+            return self.read_quiesced(ctx, &head, assignment.has_deletions, job);
+        }
+        self.compare_heads(ctx, slots, job, head, assignment);
+    }
+
+    fn compare_heads(
+        &mut self,
+        ctx: &mut Ctx,
+        slots: &mut Slots,
+        job: Box<ReadJob>,
+        head: ChannelHead,
+        assignment: Assignment,
+    ) {
+        let reads = &mut self.reads.quiesced;
+        let (read_id, slot) = (reads.next_id(), ctx.leader_for_key(&job.channel.id).slot);
+        let leaving = assignment.voters_out.iter().filter(|voter| !assignment.voters.contains(voter));
+        let reachable = |voter: &Replica| Some((voter_shard(ctx, *voter, slot)?, *voter));
+        let awaiting: Vec<_> = assignment.voters.iter().chain(leaving).filter_map(reachable).collect();
+        for (shard, _) in &awaiting {
+            reads.batched.entry(*shard).or_default().push((read_id, job.channel.clone()));
+        }
+        let config = Config { voters: assignment.voters, voters_out: assignment.voters_out, ..Config::default() };
+        let (matching, deadline) = (alloc::vec![ctx.replica()], ctx.now.mono + limits::HEAD_REQUEST_TIMEOUT);
+        self.evaluate_heads(
+            ctx,
+            slots,
+            read_id,
+            HeadComparison { job, head, has_deletions: assignment.has_deletions, config, matching, awaiting, deadline },
+        );
+    }
+
+    /// Serves the read, leaves it to the group, or lets it wait for more answers.
+    fn evaluate_heads(&mut self, ctx: &mut Ctx, slots: &mut Slots, read_id: u64, comparison: HeadComparison) {
+        let has_quorum = comparison.config.has_quorum(|voter| comparison.matching.contains(&voter));
+        let has_quorum = ctx.mutate(Mutant::QuiescedReadWithoutQuorum, has_quorum, true);
+        let could_match = |voter| {
+            comparison.matching.contains(&voter) || comparison.awaiting.iter().any(|(_, awaited)| *awaited == voter)
+        };
+        if has_quorum {
+            self.read_quiesced(ctx, &comparison.head, comparison.has_deletions, comparison.job);
+        } else if ctx.now.mono < comparison.deadline && comparison.config.has_quorum(could_match) {
+            self.reads.quiesced.comparing.insert(read_id, comparison);
+        } else {
+            ctx.counters.reads_unconfirmed += 1;
+            self.read_via_raft(ctx, slots, *comparison.job);
+        }
+        self.reads.quiesced.arm(ctx);
+    }
+
+    fn read_quiesced(&mut self, ctx: &mut Ctx, head: &ChannelHead, has_deletions: bool, job: Box<ReadJob>) {
+        ctx.counters.reads_quiesced += 1;
+        let has_deletions = ctx.mutate(Mutant::QuiescedReadShowsDeleted, has_deletions, false);
+        self.read_log(ctx, head, head.end.index, has_deletions, job);
+    }
+
+    /// Another voter says where its logs end.
+    pub fn on_heads_response(
+        &mut self,
+        ctx: &mut Ctx,
+        slots: &mut Slots,
+        from: ShardAddr,
+        ends: Vec<(u64, Option<QuiescedEnd>)>,
+    ) {
+        for (read_id, end) in ends {
+            let Some(mut comparison) = self.reads.quiesced.comparing.remove(&read_id) else { continue };
+            let voter = comparison
+                .awaiting
+                .iter()
+                .position(|(shard, _)| *shard == from)
+                .map(|at| comparison.awaiting.swap_remove(at).1);
+            comparison.matching.extend(voter.filter(|_| end == Some(quiesced_end(&comparison.head))));
+            self.evaluate_heads(ctx, slots, read_id, comparison);
+        }
+    }
+
+    /// This process will not answer.
+    pub fn on_heads_link_down(&mut self, ctx: &mut Ctx, slots: &mut Slots, process: ShardAddr) {
+        for (read_id, mut comparison) in core::mem::take(&mut self.reads.quiesced.comparing) {
+            comparison.awaiting.retain(|(shard, _)| !shard.is_same_process(process));
+            self.evaluate_heads(ctx, slots, read_id, comparison);
+        }
+    }
+
+    /// Voters that stand still are not waited for any longer.
+    pub fn on_heads_timer(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
+        self.reads.quiesced.timer_at = Instant::NEVER;
+        while let Some(first) = self.reads.quiesced.comparing.first_entry().filter(|c| c.get().deadline <= ctx.now.mono)
+        {
+            let (read_id, comparison) = first.remove_entry();
+            self.evaluate_heads(ctx, slots, read_id, comparison);
+        }
+        self.reads.quiesced.arm(ctx);
+    }
+
+    /// The leader of a slot asks where logs end here. Rows tell, and no channel is loaded.
+    pub fn on_heads_request(&mut self, ctx: &mut Ctx, reply_to: ShardAddr, channels: &[(u64, ChannelKey)]) {
+        let reads = &mut self.reads.quiesced;
+        let read_ids = channels.iter().map(|(read_id, _)| *read_id).collect();
+        let is_valid = (1..=limits::HEAD_REQUEST_CHANNELS_MAX).contains(&channels.len())
+            && channels.iter().all(|(_, key)| channel::base_id(&key.id).len() <= limits::CHANNEL_ID_MAX);
+        if !is_valid || reads.serving.len() >= limits::HEAD_REQUESTS_MAX {
+            return respond_with_ends(ctx, reply_to, read_ids, &[]);
+        }
+        let row_keys = channels.iter().flat_map(|(_, key)| {
+            let slot = ctx.leader_for_key(&key.id).slot;
+            [keys::head(slot, key), keys::dirty(slot, key)]
+        });
+        let queries: Vec<Query> = row_keys.map(|key| Query::Get { family: Family::Raft, key }).collect();
+        let load_id = reads.next_id();
+        reads.serving.insert(load_id, (reply_to, read_ids));
+        ctx.load(LoadWaiter::Heads(load_id), queries);
+    }
+
+    /// They were read; `None` = the store could not.
+    pub fn on_heads_loaded(&mut self, ctx: &mut Ctx, load_id: u64, results: Option<Vec<QueryResult>>) {
+        if let Some((reply_to, read_ids)) = self.reads.quiesced.serving.remove(&load_id) {
+            respond_with_ends(ctx, reply_to, read_ids, &results.unwrap_or_default());
+        }
+    }
+}
+
+/// Two rows for each ticket. What was not read counts as not settled.
+fn respond_with_ends(ctx: &mut Ctx, to: ShardAddr, read_ids: Vec<u64>, results: &[QueryResult]) {
+    let mut heads = results.chunks_exact(2).map(quiesced_head);
+    let ends =
+        read_ids.into_iter().map(|read_id| (read_id, heads.next().flatten().as_ref().map(quiesced_end))).collect();
+    ctx.respond(to, ShardResponse::Heads { from: ctx.me(), ends });
+}

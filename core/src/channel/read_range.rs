@@ -1,0 +1,149 @@
+//! Which rows of a log a read needs, and the messages in them (semantics 6.6).
+
+use super::read::empty_response;
+use crate::ids::{ChannelNo, SlotId};
+use crate::shard_msg::ReadResponse;
+use crate::store::retention::SeqSet;
+use crate::store::rows::{Counter, DedupRow, MessageLocation, RowFormat};
+use crate::store::{QueryResult, Record, keys};
+use alloc::vec::Vec;
+use bytes::Bytes;
+use wukong_proto::Text;
+
+/// The seqs to read, inclusive, for a log that ends at `last`; `None` = nothing (semantics 6.6).
+#[must_use]
+pub fn window_range(start: u64, end: u64, limit: u64, pull_up: bool, last_seq: u64) -> Option<(u64, u64, bool)> {
+    let range = if last_seq == 0 {
+        return None;
+    } else if start == 0 && end == 0 {
+        (last_seq.saturating_sub(limit - 1).max(1), last_seq, true)
+    } else if pull_up {
+        let hi = if end == 0 || end > last_seq { last_seq } else { end - 1 };
+        let lo = start.max(1);
+        (lo, hi.min(lo.saturating_add(limit - 1)), false)
+    } else if end > start || start == 0 {
+        return None;
+    } else {
+        let hi = start.min(last_seq);
+        (hi.saturating_sub(limit - 1).max(end.saturating_add(1)), hi, true)
+    };
+    (range.0 <= range.1).then_some(range)
+}
+
+pub(super) fn log_key(slot: SlotId, channel_no: ChannelNo, seq: u64) -> Bytes {
+    Bytes::copy_from_slice(&keys::log(slot, channel_no, seq))
+}
+
+/// Where the newest `count` messages with seq ≥ `from` are, in a log that ends at `last`; `None` = nowhere.
+pub(super) fn newest_range(from: u64, count: u64, last_seq: u64) -> Option<(u64, u64, bool)> {
+    let lo = last_seq.saturating_sub(count.saturating_sub(1)).max(from).max(1);
+    (lo <= last_seq && count > 0).then_some((lo, last_seq, true))
+}
+
+/// The seqs that index rows name, those by id first; `None` = a row is damaged.
+pub(super) fn decode_locations(
+    channel_no: ChannelNo,
+    results: &[QueryResult],
+    id_count: usize,
+    deleted: &SeqSet,
+) -> Option<Vec<u64>> {
+    let mut seqs = Vec::new();
+    for (position, row) in results.iter().enumerate().take(results.len().saturating_sub(1)) {
+        match row {
+            QueryResult::Point(Some(row)) if position < id_count => {
+                let location = MessageLocation::decode(row).ok()?;
+                // An id names one message, wherever it is; this channel was asked for.
+                seqs.extend((location.channel_no == channel_no).then_some(location.seq));
+            }
+            QueryResult::Point(None) => {}
+            QueryResult::Page { rows, .. } => {
+                let len_max = seqs.len() + crate::limits::SAME_CLIENT_MSG_NO_MAX as usize;
+                for (_, row) in rows {
+                    seqs.extend(Some(DedupRow::decode(row).ok()?.seq).filter(|seq| !deleted.contains(*seq)));
+                }
+                seqs.truncate(len_max);
+            }
+            _ => return None,
+        }
+    }
+    Some(seqs)
+}
+
+/// The messages of these seqs, in this order.
+pub(super) fn decode_points(
+    results: Vec<QueryResult>,
+    seqs: &[u64],
+    last_seq: u64,
+    now_ms: u64,
+) -> Option<ReadResponse> {
+    let mut records = Vec::new();
+    for (point, seq) in results.into_iter().zip(seqs) {
+        if let Some(row) = point.into_row().ok()? {
+            records.push(Record::decode(*seq, &row).ok()?);
+        }
+    }
+    records.retain(|r| !r.is_expired(now_ms));
+    Some(ReadResponse { last: last_seq, records, ..empty_response(Ok(())) })
+}
+
+/// `own`: the reader, and their last own seq as far as memory has it.
+pub(super) fn decode_rows(
+    results: Vec<QueryResult>,
+    viewer: Option<(&Text, u64)>,
+    last_seq: u64,
+    limit: u64,
+    now_ms: u64,
+) -> Option<ReadResponse> {
+    let mut results = results.into_iter();
+    let (rows, more) = results.next()?.into_page().ok()?;
+    let full = more || rows.len() as u64 >= limit;
+    let mut records = Vec::with_capacity(rows.len());
+    let mut scanned = (u64::MAX, 0);
+    let mut own_seen_seq = 0;
+    for (key, row) in rows {
+        let record = Record::decode(keys::parse_log_seq(&key)?, &row).ok()?;
+        if viewer.is_some_and(|(uid, _)| *uid == record.from_uid) {
+            own_seen_seq = record.seq.max(own_seen_seq);
+        }
+        scanned = (scanned.0.min(record.seq), scanned.1.max(record.seq));
+        // Expired messages are hidden; the window was computed on seqs (6.6.3).
+        if !record.is_expired(now_ms) {
+            records.push(record);
+        }
+    }
+    records.sort_by_key(|r| r.seq);
+    let stored_seq = match results.next() {
+        None => 0,
+        row => QueryResult::decode_row::<Counter>(row).ok()?.map_or(0, |c| c.value),
+    };
+    let own_newest_seq = stored_seq.max(viewer.map_or(0, |(_, seq)| seq));
+    // It may be one that is not committed; then it is the newest that is, expired or not, if that was scanned.
+    let own_last = if own_newest_seq > last_seq && own_seen_seq > 0 { own_seen_seq } else { own_newest_seq };
+    let scanned = if scanned.1 == 0 { (0, 0) } else { scanned };
+    Some(ReadResponse { last: last_seq, own_last, records, full, scanned, ..empty_response(Ok(())) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::window_range;
+
+    #[test]
+    fn window_range_matches_spec_examples() {
+        let range =
+            |start, end, limit, pull_up| window_range(start, end, limit, pull_up, 100).map(|(lo, hi, _)| (lo, hi));
+        assert_eq!(range(0, 0, 30, false), Some((71, 100)));
+        assert_eq!(range(0, 0, 30, true), Some((71, 100)));
+        assert_eq!(range(10, 0, 5, true), Some((10, 14)));
+        assert_eq!(range(10, 12, 5, true), Some((10, 11)));
+        assert_eq!(range(99, 500, 5, true), Some((99, 100)));
+        assert_eq!(range(101, 0, 5, true), None);
+        assert_eq!(range(0, 50, 5, false), None);
+        assert_eq!(range(10, 20, 5, false), None);
+        assert_eq!(range(50, 0, 5, false), Some((46, 50)));
+        assert_eq!(range(500, 0, 5, false), Some((96, 100)));
+        assert_eq!(range(50, 48, 5, false), Some((49, 50)));
+        assert_eq!(range(50, 50, 5, false), None);
+        assert_eq!(range(3, 0, 5, false), Some((1, 3)));
+        assert_eq!(window_range(0, 0, 5, false, 0), None);
+    }
+}

@@ -1,0 +1,252 @@
+//! The owner's half of presence in a cluster (semantics 3.8): logins wait for the leader of their user's slot, a new leader is told which
+//! connections there are, and connections that no leader serves are closed, so that their clients go elsewhere and sync.
+
+use super::Conns;
+use crate::ctx::{Ctx, Timer};
+use crate::error::CloseReason;
+use crate::ids::{ConnId, ConnRef, Epoch, ShardAddr, SlotId};
+use crate::limits;
+use crate::map::BTreeMap;
+use crate::mutants::Mutant;
+use crate::route::Route;
+use crate::shard_msg::{ConnectEvent, ConnectVerdict, Notification, PresenceResync, ResyncEntry, Work, WorkClass};
+use crate::store::presence::LoginSeq;
+use crate::time::Instant;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+/// The connections of this shard whose users belong to one slot.
+#[derive(Clone, Debug, Default)]
+struct SlotConns {
+    /// Who was told of them. CONNECTs and ends go there, not where the routes say, so that none overtakes the roll call.
+    resync_target: Route,
+    /// The roll call is answered: logins are taken.
+    registered: bool,
+    /// Without a leader until then, they are closed.
+    close_at: Option<Instant>,
+    sessions: BTreeMap<ConnId, LoginSeq>,
+    /// CONNECTs without an answer, and whether any leader has had them.
+    pending_logins: BTreeMap<ConnId, (Box<ConnectEvent>, bool)>,
+}
+
+/// Those of all slots.
+#[derive(Clone, Debug)]
+pub(super) struct OwnerPresence {
+    /// Empty at a node alone.
+    by_slot: Vec<SlotConns>,
+    /// Since when no majority is reached, or no leader.
+    no_quorum_since: Option<Instant>,
+    partitioned: bool,
+    timer_at: Instant,
+}
+
+impl OwnerPresence {
+    pub fn new(ctx: &Ctx) -> Self {
+        let slots = if ctx.config.is_standalone() { 0 } else { usize::from(ctx.config.slots) };
+        Self {
+            by_slot: alloc::vec![SlotConns::default(); slots],
+            no_quorum_since: None,
+            partitioned: false,
+            timer_at: Instant::NEVER,
+        }
+    }
+
+    fn slot_mut(&mut self, slot: SlotId) -> Option<&mut SlotConns> {
+        self.by_slot.get_mut(usize::from(slot.0))
+    }
+
+    pub fn pending_login_count(&self) -> usize {
+        self.by_slot.iter().map(|slot_conns| slot_conns.pending_logins.len()).sum()
+    }
+}
+
+impl Conns {
+    /// The node has reached no majority for so long that it keeps no clients.
+    #[must_use]
+    pub const fn is_partitioned(&self) -> bool {
+        self.presence.partitioned
+    }
+
+    /// Has a CONNECT judged by the authority of its user, as soon as there is one.
+    pub(super) fn start_login(&mut self, ctx: &mut Ctx, event: Box<ConnectEvent>) {
+        let (slot_leader, id) = (ctx.leader_for_key(&event.uid), event.conn.id);
+        if self.presence.partitioned {
+            return self.close(ctx, id, CloseReason::ConnectUnavailable);
+        }
+        let Some(slot_conns) = self.presence.slot_mut(slot_leader.slot) else {
+            return self.forward_login(ctx, slot_leader.shard, event);
+        };
+        slot_conns.pending_logins.insert(id, (event.clone(), slot_conns.registered));
+        if slot_conns.registered {
+            let leader = slot_conns.resync_target.leader;
+            self.forward_login(ctx, leader, event);
+        }
+    }
+
+    fn forward_login(&mut self, ctx: &mut Ctx, to: ShardAddr, event: Box<ConnectEvent>) {
+        if !ctx.has_credit(to, WorkClass::Admit) {
+            return self.close(ctx, event.conn.id, CloseReason::ConnectUnavailable);
+        }
+        ctx.counters.connects_forwarded += u64::from(!ctx.is_local(to));
+        ctx.send_work(to, Work::Connect(event));
+    }
+
+    /// Whether a verdict ends the login. An acceptance by an earlier leader does not: the roll call to the next one lacked this connection.
+    pub(super) fn apply_verdict(&mut self, ctx: &mut Ctx, id: ConnId, verdict: ConnectVerdict) -> bool {
+        let Some(conn) = self.map.get(&id) else { return false };
+        let Some(slot_conns) = self.presence.slot_mut(ctx.leader_for_key(&conn.uid).slot) else { return true };
+        if !slot_conns.pending_logins.contains_key(&id) {
+            return false;
+        }
+        match verdict {
+            ConnectVerdict::Accepted { login_seq, .. }
+                if slot_conns.registered && login_seq.epoch == slot_conns.resync_target.epoch =>
+            {
+                slot_conns.pending_logins.remove(&id);
+                slot_conns.sessions.insert(id, login_seq);
+            }
+            ConnectVerdict::Accepted { .. } => return false,
+            // The next leader may have the same CONNECT by now.
+            ConnectVerdict::Refused(_) | ConnectVerdict::Unavailable => self.unregister(ctx, id),
+        }
+        true
+    }
+
+    /// Whether a kick is that of an earlier leader, and so of a login that was repeated since.
+    #[must_use]
+    pub fn is_stale_kick(&self, ctx: &Ctx, from: ShardAddr, conn: ConnRef) -> bool {
+        let slot_conns = self
+            .map
+            .get(&conn.id)
+            .and_then(|c| self.presence.by_slot.get(usize::from(ctx.leader_for_key(&c.uid).slot.0)));
+        slot_conns
+            .filter(|slot_conns| slot_conns.registered && from != slot_conns.resync_target.leader && from != ctx.me())
+            .is_some_and(|slot_conns| {
+                slot_conns
+                    .sessions
+                    .get(&conn.id)
+                    .is_some_and(|login_seq| login_seq.epoch == slot_conns.resync_target.epoch)
+            })
+    }
+
+    /// The authority of its user forgets the connection, and no later one hears of it.
+    pub(super) fn unregister(&mut self, ctx: &mut Ctx, id: ConnId) {
+        let Some(uid) = self.map.get(&id).map(|conn| conn.uid.clone()) else { return };
+        let slot_leader = ctx.leader_for_key(&uid);
+        let mut to = slot_leader.shard;
+        if let Some(slot_conns) = self.presence.slot_mut(slot_leader.slot) {
+            if slot_conns.sessions.remove(&id).is_none() && slot_conns.pending_logins.remove(&id).is_none() {
+                return;
+            }
+            to = slot_conns.resync_target.leader;
+        }
+        ctx.notify(to, Notification::ConnClosed { conn: ctx.local_address(id), uid });
+    }
+
+    /// Routes or links have changed: calls every leader that was not called yet, and begins to wait for those that there are not.
+    pub fn resync_presence(&mut self, ctx: &mut Ctx) {
+        if ctx.config.is_standalone() {
+            return;
+        }
+        let now = ctx.now.mono;
+        for slot in (0..ctx.config.slots).map(SlotId) {
+            let route = ctx.routes.get(slot);
+            let Some(slot_conns) = self.presence.slot_mut(slot).filter(|slot_conns| slot_conns.resync_target != route)
+            else {
+                continue;
+            };
+            (slot_conns.resync_target, slot_conns.registered) = (route, false);
+            if route.leader == ShardAddr::NONE {
+                slot_conns.close_at.get_or_insert(now + limits::PARTITION_TIMEOUT);
+            } else {
+                slot_conns.close_at = None;
+                self.send_resync(ctx, slot);
+            }
+        }
+        let nodes = &ctx.config.replicas;
+        let has_quorum = 2 * (1 + nodes.iter().filter(|r| ctx.linked_process(r.node).is_some()).count()) > nodes.len();
+        if has_quorum
+            && self.presence.by_slot.iter().any(|slot_conns| slot_conns.resync_target.leader != ShardAddr::NONE)
+        {
+            (self.presence.no_quorum_since, self.presence.partitioned) = (None, false);
+        } else {
+            self.presence.no_quorum_since.get_or_insert(now);
+        }
+        self.close_partitioned(ctx);
+    }
+
+    fn send_resync(&self, ctx: &mut Ctx, slot: SlotId) {
+        let SlotConns { resync_target, sessions, .. } = &self.presence.by_slot[usize::from(slot.0)];
+        let entry = |(id, login_seq): (&ConnId, &LoginSeq)| {
+            let conn = self.map.get(id)?;
+            let (uid, device_id) = (conn.uid.clone(), conn.device_id.clone());
+            Some(ResyncEntry {
+                conn: *id,
+                uid,
+                device_id,
+                device_flag: conn.device_flag,
+                level: conn.level,
+                login_seq: *login_seq,
+            })
+        };
+        let (mut entries, mut last) = (sessions.iter().filter_map(entry).peekable(), false);
+        ctx.counters.presence_resyncs += 1;
+        while !last {
+            let conns = entries.by_ref().take(limits::PRESENCE_RESYNC_PAGE).collect();
+            let conns = ctx.mutate(Mutant::PresenceResyncSkipped, conns, Vec::new());
+            last = entries.peek().is_none();
+            ctx.notify(
+                resync_target.leader,
+                Notification::PresenceResync(PresenceResync { slot, epoch: resync_target.epoch, conns, last }),
+            );
+        }
+    }
+
+    /// The roll call is answered. `missed`: connections that some registry has lacked; their clients have to sync.
+    pub fn on_registered(&mut self, ctx: &mut Ctx, slot: SlotId, epoch: Epoch, missed: Vec<ConnId>) {
+        let is_current = |slot_conns: &&mut SlotConns| {
+            slot_conns.resync_target.epoch == epoch && slot_conns.resync_target.leader != ShardAddr::NONE
+        };
+        let Some(slot_conns) = self.presence.slot_mut(slot).filter(is_current) else { return };
+        slot_conns.registered = true;
+        let (leader, mut logins) = (slot_conns.resync_target.leader, Vec::new());
+        for (event, sent) in slot_conns.pending_logins.values_mut() {
+            ctx.counters.connects_retried += u64::from(core::mem::replace(sent, true));
+            logins.push(event.clone());
+        }
+        for id in missed {
+            ctx.counters.connections_missed_by_registry += 1;
+            self.close(ctx, id, CloseReason::Partitioned);
+        }
+        logins.into_iter().for_each(|event| self.forward_login(ctx, leader, event));
+    }
+
+    /// Closes the connections that have been without a leader or a majority for too long, and not all at once.
+    pub fn close_partitioned(&mut self, ctx: &mut Ctx) {
+        if ctx.mutant(Mutant::PartitionedNodeKeepsClients) {
+            return;
+        }
+        let (now, presence) = (ctx.now.mono, &mut self.presence);
+        let partition_deadline =
+            presence.no_quorum_since.map_or(Instant::NEVER, |since| since + limits::PARTITION_TIMEOUT);
+        presence.partitioned = partition_deadline <= now;
+        let mut next = if presence.partitioned { Instant::NEVER } else { partition_deadline };
+        let (mut sessions, mut logins) = (Vec::new(), Vec::new());
+        for slot_conns in &mut presence.by_slot {
+            if slot_conns.close_at.take_if(|at| *at <= now).is_some() || presence.partitioned {
+                sessions.extend(slot_conns.sessions.keys());
+            }
+            if presence.partitioned {
+                logins.extend(slot_conns.pending_logins.keys());
+            }
+            next = next.min(slot_conns.close_at.unwrap_or(Instant::NEVER));
+        }
+        ctx.arm(Timer::Partition, &mut presence.timer_at, next);
+        logins.into_iter().for_each(|id| self.close(ctx, id, CloseReason::ConnectUnavailable));
+        ctx.counters.connections_partitioned += sessions.len() as u64;
+        let interval = limits::PARTITION_CLOSE_JITTER / sessions.len().max(1) as u32;
+        for (n, id) in (0..).zip(sessions) {
+            self.on_kick(ctx, ctx.local_address(id), None, interval * n, CloseReason::Partitioned);
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Connections that have not logged in, by how long they have waited. When there is no place for a new one, the one that has waited
+//! longest makes room: who says nothing, or is slow, shuts nobody out.
+
+use super::address::Network;
+use crate::ids::ConnId;
+use crate::map::BTreeSet;
+use crate::time::Instant;
+
+/// See the module.
+#[derive(Clone, Debug, Default)]
+pub(super) struct UnauthenticatedConns {
+    all: BTreeSet<(Instant, ConnId)>,
+    /// Those that are counted by their address.
+    by_network: BTreeSet<(Network, Instant, ConnId)>,
+}
+
+impl UnauthenticatedConns {
+    pub fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub fn insert(&mut self, opened_at: Instant, conn: ConnId, network: Option<Network>) {
+        self.all.insert((opened_at, conn));
+        if let Some(network) = network {
+            self.by_network.insert((network, opened_at, conn));
+        }
+    }
+
+    pub fn remove(&mut self, opened_at: Instant, conn: ConnId, network: Option<Network>) {
+        self.all.remove(&(opened_at, conn));
+        if let Some(network) = network {
+            self.by_network.remove(&(network, opened_at, conn));
+        }
+    }
+
+    /// Who has waited longest.
+    pub fn oldest(&self) -> Option<ConnId> {
+        self.all.first().map(|(_, conn)| *conn)
+    }
+
+    pub fn oldest_in_network(&self, network: Network) -> Option<ConnId> {
+        let first = self.by_network.range((network, Instant(0), ConnId(0))..).next();
+        first.filter(|(entry_network, ..)| *entry_network == network).map(|(.., conn)| *conn)
+    }
+}

@@ -1,0 +1,253 @@
+//! Mail leaves here, to a shard that is near (of this process) or far, and credit for work is kept.
+
+use super::{Ctx, RunKey};
+use crate::config::ShardConfig;
+use crate::ids::ShardAddr;
+use crate::ids::{NodeId, ShardId};
+use crate::limits;
+use crate::mutants::Mutant;
+use crate::output::Output;
+use crate::shard_msg::{Notification, SendEvent, SendOutcome, ShardMsg, ShardRequest, ShardResponse, Work, WorkClass};
+use crate::time::Instant;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use wukong_proto::ReasonCode;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct CreditWindow {
+    /// Below zero after work that waits for no credit, such as answers to calls: what is under way is bounded, whoever began it.
+    credit: isize,
+    to_return: u32,
+    /// Work of a far shard that came on this link and is not dealt with.
+    remote_in_flight: u32,
+    waiting: VecDeque<RunKey>,
+}
+
+/// Credit with each shard that mail reaches, by class of work.
+pub(super) type CreditWindows = Vec<(ShardAddr, [CreditWindow; WorkClass::ALL.len()])>;
+
+impl Ctx {
+    /// Whether it is a shard of this process: mail to it is never lost, and its credit may be waited for.
+    pub const fn is_local(&self, shard: ShardAddr) -> bool {
+        self.me.is_same_process(shard)
+    }
+
+    /// Whether it is near, or its process is linked.
+    pub fn is_reachable(&self, shard: ShardAddr) -> bool {
+        self.credit_index(shard).is_some()
+    }
+
+    /// The shards of this process, this one among them.
+    pub fn local_shards(&self) -> impl Iterator<Item = ShardAddr> + use<> {
+        let me = self.me;
+        (0..self.config.shards).map(move |shard| me.with_shard(ShardId(shard)))
+    }
+
+    /// All shards that mail reaches, near ones first.
+    pub fn all_shards(&self) -> Vec<ShardAddr> {
+        self.credit_windows.iter().map(|(shard, _)| *shard).collect()
+    }
+
+    /// Mail reaches these shards from now on.
+    pub fn open_credit_windows(&mut self, shards: impl Iterator<Item = ShardAddr>) {
+        let full = WorkClass::ALL
+            .map(|class| CreditWindow { credit: full_credit(&self.config, class), ..CreditWindow::default() });
+        self.credit_windows.extend(shards.map(|shard| (shard, full.clone())));
+    }
+
+    /// A shard of the process of another node that mail reaches.
+    pub fn linked_process(&self, node: NodeId) -> Option<ShardAddr> {
+        self.credit_windows.iter().map(|(shard, _)| *shard).find(|shard| shard.node() == node && !self.is_local(*shard))
+    }
+
+    /// Credit ends with the link to the process of this shard.
+    pub fn close_credit_windows(&mut self, process: ShardAddr) {
+        self.shard_links.on_link_down(process.node());
+        if self.mutant(Mutant::CreditLeakOnReconnect) {
+            let mut process_windows = self
+                .credit_windows
+                .iter()
+                .filter(|(shard, _)| shard.is_same_process(process))
+                .flat_map(|(_, by_class)| by_class.iter().zip(WorkClass::ALL));
+            if process_windows.any(|(window, class)| window.credit < full_credit(&self.config, class)) {
+                return;
+            }
+        }
+        self.credit_windows.retain(|(shard, _)| !shard.is_same_process(process));
+    }
+
+    fn credit_index(&self, shard: ShardAddr) -> Option<usize> {
+        if self.is_local(shard) {
+            return (shard.id().0 < self.config.shards).then_some(usize::from(shard.id().0));
+        }
+        self.credit_windows.iter().position(|(addr, _)| *addr == shard)
+    }
+
+    fn credit_window(&mut self, shard: ShardAddr, class: WorkClass) -> Option<&mut CreditWindow> {
+        self.credit_index(shard).map(|index| &mut self.credit_windows[index].1[class as usize])
+    }
+
+    /// Whether work for `to` may be sent now.
+    pub fn has_credit(&self, to: ShardAddr, class: WorkClass) -> bool {
+        self.credit(to, class) > 0
+    }
+
+    /// How much work may be sent to `to` now. Far work is bounded in bytes too; when these are used up, credit is still to come back.
+    pub fn credit(&self, to: ShardAddr, class: WorkClass) -> usize {
+        if !self.is_local(to) && self.shard_links.is_work_credit_exhausted(to, class) {
+            return 0;
+        }
+        self.credit_index(to)
+            .map_or(0, |index| usize::try_from(self.credit_windows[index].1[class as usize].credit).unwrap_or(0))
+    }
+
+    /// Runs `key` again when `to` has credit.
+    pub fn wait_for_credit(&mut self, to: ShardAddr, class: WorkClass, key: RunKey) {
+        self.counters.shard_msgs_credit_waits += 1;
+        debug_assert!(self.is_local(to), "near waits, far refuses");
+        if let Some(window) = self.credit_window(to, class) {
+            window.waiting.push_back(key);
+        }
+    }
+
+    /// Sends work; the caller has checked `has_credit`.
+    pub fn send_work(&mut self, to: ShardAddr, work: Work) {
+        if let Some(window) = self.credit_window(to, work.class()) {
+            window.credit -= 1;
+        }
+        self.send_msg(to, ShardMsg::Work(work));
+    }
+
+    /// Asks one shard, whatever it leads. Nothing is kept: the answer of a far one may never come.
+    pub fn send_request(&mut self, to: ShardAddr, request: ShardRequest) {
+        self.send_msg(to, ShardMsg::Request(request));
+    }
+
+    /// Answers whoever asked, or whose work it was.
+    pub fn respond(&mut self, to: ShardAddr, response: ShardResponse) {
+        match to.request_id() {
+            Some(number) => self.finish_request(number, Ok(response)),
+            None => self.send_msg(to, ShardMsg::Response(response)),
+        }
+    }
+
+    /// Tells something that wants no answer.
+    pub fn notify(&mut self, to: ShardAddr, notification: Notification) {
+        self.send_msg(to, ShardMsg::Notification(notification));
+    }
+
+    pub(super) fn send_msg(&mut self, to: ShardAddr, mut msg: ShardMsg) {
+        if self.config.shard_msg_encode_every > 0 && self.is_local(to) {
+            self.sample_codec_round_trip(&mut msg);
+        }
+        if to == self.me {
+            self.loopback.push_back(msg);
+        } else if self.is_local(to) && to.id().0 < self.config.shards {
+            self.counters.shard_msgs_out += 1;
+            self.push_output(Output::ShardMsg { to: to.id(), msg });
+        } else {
+            self.send_remote(to, msg);
+        }
+    }
+
+    /// What is under way between machines, and at the store.
+    pub fn in_flight(&self) -> [(&'static str, usize); 9] {
+        let windows = || self.credit_windows.iter().flat_map(|(_, by_class)| by_class.iter().zip(WorkClass::ALL));
+        let used_credit = |(window, class): (&CreditWindow, WorkClass)| {
+            (full_credit(&self.config, class) - window.credit).unsigned_abs()
+        };
+        [
+            ("things to do", self.run_queue.len() + self.loopback.len()),
+            ("bytes that wait for an append", self.ready_bytes),
+            ("bytes on their way to the disk", self.writing_bytes),
+            ("loads", self.loads_in_flight + self.load_waiters.len()),
+            ("credit for work that is not dealt with", windows().map(used_credit).sum()),
+            ("credit that is owed back", windows().map(|(window, _)| window.to_return as usize).sum()),
+            ("work of other nodes", windows().map(|(window, _)| window.remote_in_flight as usize).sum()),
+            ("bytes of mail to and from other nodes", self.shard_links.buffered_bytes()),
+            ("machines that wait for credit", windows().map(|(window, _)| window.waiting.len()).sum()),
+        ]
+    }
+
+    /// Work of a far shard has arrived.
+    pub(super) fn hold_remote_credit(&mut self, from: ShardAddr, class: WorkClass) {
+        if let Some(window) = self.credit_window(from, class) {
+            window.remote_in_flight += 1;
+        }
+    }
+
+    /// Work from `from` is dealt with: its credit goes back. That of far work ends with its link, so whoever keeps such work forgets the
+    /// credit in `on_link_down`; and a link is never given back more than came on it.
+    pub fn finish_work(&mut self, from: ShardAddr, class: WorkClass) {
+        let remote_count = u32::from(!self.is_local(from));
+        if let Some(window) = self.credit_window(from, class).filter(|window| window.remote_in_flight >= remote_count) {
+            window.remote_in_flight -= remote_count;
+            window.to_return += 1;
+        }
+    }
+
+    /// Credit came back.
+    pub fn on_credit(&mut self, from: ShardAddr, class: WorkClass, count: u32) {
+        let Some(index) = self.credit_index(from) else { return };
+        let window = &mut self.credit_windows[index].1[class as usize];
+        window.credit += count as isize;
+        for key in window.waiting.drain(..) {
+            self.run_queue.push_back(key);
+        }
+        if class == WorkClass::Route && !self.is_local(from) {
+            self.on_forward_credit(from);
+        }
+    }
+
+    /// Returns this shard's own credits to itself; true when some machine may go on.
+    pub fn flush_credit_self(&mut self) -> bool {
+        let me = self.me;
+        for class in WorkClass::ALL {
+            let count = core::mem::take(&mut self.credit_windows[usize::from(me.id().0)].1[class as usize].to_return);
+            if count > 0 {
+                self.on_credit(me, class, count);
+            }
+        }
+        !self.run_queue.is_empty()
+    }
+
+    /// Returns the other shards' credits. Far credit gets a frame of its own only when it is much, or has waited for long.
+    pub fn flush_credit_out(&mut self) {
+        let deadline = core::mem::replace(&mut self.credit_flush_at, Instant::NEVER);
+        for i in 0..self.credit_windows.len() {
+            let to = self.credit_windows[i].0;
+            if to == self.me {
+                continue;
+            }
+            for class in WorkClass::ALL {
+                let count = self.credit_windows[i].1[class as usize].to_return;
+                if count == 0 {
+                    continue;
+                }
+                let over_threshold = || count as isize >= full_credit(&self.config, class) / 4;
+                if self.is_local(to)
+                    || deadline <= self.now.mono
+                    || over_threshold()
+                    || self.shard_links.has_frame_for(to, self.now.mono)
+                {
+                    self.credit_windows[i].1[class as usize].to_return = 0;
+                    self.send_msg(to, ShardMsg::Credit { class, count });
+                } else {
+                    self.credit_flush_at = deadline.min(self.now.mono + limits::SHARD_LINK_CREDIT_DELAY);
+                }
+            }
+        }
+    }
+}
+
+/// Work of a class that may be in flight to one shard.
+fn full_credit(config: &ShardConfig, class: WorkClass) -> isize {
+    let credit_max = if class == WorkClass::Push { limits::PUSHES_MAX } else { usize::MAX };
+    config.shard_msg_credit.min(credit_max) as isize
+}
+
+/// The terminal answer of a SEND that is not stored: seq 0, and the id it was given.
+pub(crate) fn ack_unstored(ctx: &mut Ctx, event: &SendEvent, reason: ReasonCode) {
+    let accepted = SendOutcome::Accepted { message_id: event.message_id, seq: 0 };
+    ctx.finish_send(event, if reason == ReasonCode::SUCCESS { accepted } else { SendOutcome::Refused(reason) });
+}

@@ -1,0 +1,354 @@
+//! Questions to the leaders of slots, at the shard that asks (cluster-and-raft 4.24). It keeps each until the asking machine has its one
+//! answer: the leader's, or a refusal of the same kind.
+
+use super::{Ctx, Timer};
+use crate::api::RetryPolicy;
+use crate::error::Refusal;
+use crate::ids::{ShardAddr, SlotId, SlotLeader};
+use crate::limits;
+use crate::link::shard_msg::ShardLinkFault;
+use crate::map::{BTreeMap, BTreeSet};
+use crate::mutants::Mutant;
+use crate::route::Route;
+use crate::shard_msg::{LeaderRequest, LeaderResponse, RejectReason, RequestId, ShardMsg, ShardRequest, ShardResponse};
+use crate::time::Instant;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+/// Each has a queue of its own: calls wait for the questions that they ask, and reads need not wait for writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum RequestClass {
+    Calls,
+    Ordered,
+    Unordered,
+}
+
+type QueueKey = (SlotId, RequestClass);
+
+#[derive(Clone, Debug)]
+struct PendingRequest {
+    queue_key: QueueKey,
+    request: ShardRequest,
+    deadline: Instant,
+    attempt: u32,
+    /// Refusals that named another leader.
+    redirects: u32,
+    /// Nobody knows what became of an earlier attempt.
+    outcome_unknown: bool,
+}
+
+/// Questions of one class to one slot, by their numbers. All that are sent went by one route, so none overtakes another.
+#[derive(Clone, Debug, Default)]
+struct RequestQueue {
+    waiting: BTreeSet<u64>,
+    sent: BTreeSet<u64>,
+    route: Route,
+    /// Its leader said that it does not serve.
+    rejected: bool,
+    /// Whom it named instead. That is hearsay, and stays out of the table of routes.
+    redirect_hint: Route,
+    /// The route is not the slot's any more: until when its leader may still say what became of writes.
+    grace_deadline: Option<Instant>,
+}
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub struct OutboundRequests {
+    /// In the order of their deadlines.
+    pending: BTreeMap<u64, PendingRequest>,
+    queues: BTreeMap<QueueKey, RequestQueue>,
+    call_count: usize,
+    last_number: u64,
+    timer_at: Instant,
+}
+
+impl Default for OutboundRequests {
+    fn default() -> Self {
+        Self {
+            pending: BTreeMap::new(),
+            queues: BTreeMap::new(),
+            call_count: 0,
+            last_number: 0,
+            timer_at: Instant::NEVER,
+        }
+    }
+}
+
+impl OutboundRequests {
+    /// Calls that were handed to this shard, and wait for the leaders of their slots.
+    pub const fn call_count(&self) -> usize {
+        self.call_count
+    }
+
+    pub fn in_flight(&self) -> [(&'static str, usize); 3] {
+        [
+            ("questions to leaders", self.pending.len()),
+            ("calls among them", self.call_count),
+            ("queues of such questions", self.queues.len()),
+        ]
+    }
+
+    fn remove(&mut self, number: u64) -> Option<PendingRequest> {
+        let mut pending = self.pending.remove(&number)?;
+        self.call_count -= usize::from(pending.request.is_call());
+        let queue = self.queues.get_mut(&pending.queue_key)?;
+        queue.waiting.remove(&number);
+        pending.outcome_unknown |= queue.sent.remove(&number);
+        Some(pending)
+    }
+
+    /// It waits to be sent again, in its old place.
+    fn requeue(&mut self, number: u64) -> Option<(&mut PendingRequest, &mut RequestQueue)> {
+        let pending = self.pending.get_mut(&number)?;
+        let queue = self.queues.get_mut(&pending.queue_key)?;
+        queue.sent.remove(&number);
+        queue.waiting.insert(number);
+        Some((pending, queue))
+    }
+
+    fn find_sent(&self, predicate: impl Fn(&RequestQueue) -> bool) -> Vec<u64> {
+        self.queues.values().filter(|queue| predicate(queue)).flat_map(|queue| &queue.sent).copied().collect()
+    }
+}
+
+impl Ctx {
+    /// Asks the leader of the slot in which the thing in question is at home. Exactly one answer comes, if need be a refusal.
+    pub fn send_to_leader(&mut self, leader: SlotLeader, mut request: ShardRequest) {
+        debug_assert!(
+            request.reply_to_mut().is_some(),
+            "a question to a leader has its lines in shard_msg/leader_request.rs"
+        );
+        if self.config.is_standalone() {
+            // No mail is lost and no slot moves: there is nothing to keep it for.
+            return self.send_request(leader.shard, request);
+        }
+        let outbound = &mut self.outbound_requests;
+        if outbound.pending.len() >= limits::LEADER_REQUESTS_MAX
+            || (request.is_call() && outbound.call_count >= limits::CALLS_MAX)
+        {
+            return self.refuse_request(request, Refusal::Busy);
+        }
+        let class = match request.retry_policy() {
+            _ if request.is_call() => RequestClass::Calls,
+            RetryPolicy::AnyOrder => RequestClass::Unordered,
+            RetryPolicy::InOrder | RetryPolicy::Never => RequestClass::Ordered,
+        };
+        let (queue_key, deadline) = ((leader.slot, class), self.now.mono + limits::LEADER_REQUEST_TIMEOUT);
+        outbound.last_number += 1;
+        outbound.call_count += usize::from(request.is_call());
+        outbound.pending.insert(
+            outbound.last_number,
+            PendingRequest { queue_key, request, deadline, attempt: 0, redirects: 0, outcome_unknown: false },
+        );
+        outbound.queues.entry(queue_key).or_default().waiting.insert(outbound.last_number);
+        self.counters.leader_requests += 1;
+        self.arm_requests_timer(deadline);
+        self.advance_queue(queue_key);
+    }
+
+    /// Sends what waits, as far as it can be.
+    fn advance_queue(&mut self, key: QueueKey) {
+        self.update_queue_route(key);
+        while let Some(queue) = self.outbound_requests.queues.get_mut(&key) {
+            if queue.waiting.is_empty() && queue.sent.is_empty() {
+                self.outbound_requests.queues.remove(&key);
+                return;
+            }
+            let route = queue.route;
+            let blocked = queue.rejected || queue.grace_deadline.is_some() || route.leader == ShardAddr::NONE;
+            if blocked || queue.sent.len() >= limits::LEADER_REQUESTS_IN_FLIGHT_MAX {
+                return;
+            }
+            let Some(number) = queue.waiting.pop_first() else { return };
+            if self
+                .outbound_requests
+                .pending
+                .get(&number)
+                .is_some_and(|pending| !self.shard_links.has_capacity(route.leader, &pending.request))
+            {
+                self.abandon_request(number);
+                continue;
+            }
+            queue.sent.insert(number);
+            self.send_request_attempt(number, route);
+        }
+    }
+
+    /// A queue takes the slot's newest route once nothing is under way on the old one.
+    fn update_queue_route(&mut self, key: QueueKey) {
+        let Some(queue) = self.outbound_requests.queues.get(&key) else { return };
+        let (known_route, redirect_hint) = (self.routes.get(key.0), queue.redirect_hint);
+        let route = if redirect_hint.epoch > known_route.epoch && self.is_reachable(redirect_hint.leader) {
+            redirect_hint
+        } else {
+            known_route
+        };
+        if queue.grace_deadline.is_none() {
+            if route == queue.route {
+                return;
+            }
+            let is_any_order = |n: &u64| {
+                self.outbound_requests
+                    .pending
+                    .get(n)
+                    .is_some_and(|pending| pending.request.retry_policy() == RetryPolicy::AnyOrder)
+            };
+            let any_order: Vec<u64> = queue.sent.iter().copied().filter(is_any_order).collect();
+            any_order.into_iter().for_each(|number| self.on_attempt_lost(number));
+        }
+        let Some(queue) = self.outbound_requests.queues.get_mut(&key) else { return };
+        if queue.sent.is_empty() {
+            (queue.route, queue.rejected, queue.grace_deadline) = (route, false, None);
+        } else {
+            let grace_deadline = *queue.grace_deadline.get_or_insert(self.now.mono + limits::LEADER_REQUEST_GRACE);
+            self.arm_requests_timer(grace_deadline);
+        }
+    }
+
+    fn send_request_attempt(&mut self, number: u64, route: Route) {
+        let is_remote = !self.is_local(route.leader);
+        let Some(pending) = self.outbound_requests.pending.get_mut(&number) else { return };
+        assert!(pending.redirects <= limits::LEADER_REDIRECTS_MAX, "a question follows a bounded number of hints");
+        self.counters.leader_requests_retried += u64::from(pending.attempt > 0);
+        self.counters.leader_requests_forwarded += u64::from(is_remote);
+        self.counters.calls_forwarded += u64::from(is_remote && pending.request.is_call());
+        pending.attempt += 1;
+        let (id, request) = (RequestId { number, attempt: pending.attempt }, pending.request.clone());
+        let leader_request =
+            LeaderRequest { id, slot: pending.queue_key.0, epoch: route.epoch, deadline: pending.deadline, request };
+        self.send_msg(route.leader, ShardMsg::LeaderRequest(Box::new(leader_request)));
+    }
+
+    /// Nobody will say what became of it.
+    fn on_attempt_lost(&mut self, number: u64) {
+        if self.mutant(Mutant::LeaderRequestLost) {
+            self.outbound_requests.remove(number);
+        }
+        let Some((pending, _)) = self.outbound_requests.requeue(number) else { return };
+        pending.outcome_unknown = true;
+        let retry = pending.request.retry_policy() != RetryPolicy::Never;
+        let retry = self.mutate(Mutant::UnknownWriteRetried, retry, true);
+        if !retry {
+            self.abandon_request(number);
+        }
+    }
+
+    fn abandon_request(&mut self, number: u64) {
+        if let Some(pending) = self.outbound_requests.remove(number) {
+            self.refuse_request(
+                pending.request,
+                if pending.outcome_unknown { Refusal::Timeout } else { Refusal::Busy },
+            );
+        }
+    }
+
+    fn refuse_request(&mut self, request: ShardRequest, refusal: Refusal) {
+        self.counters.leader_requests_busy += u64::from(refusal == Refusal::Busy);
+        self.counters.leader_requests_outcome_unknown += u64::from(refusal == Refusal::Timeout);
+        self.loopback.extend(request.into_refusal(refusal).map(ShardMsg::Response));
+    }
+
+    /// A leader said what became of a question. Returns the answer for the asking machine, if this is it.
+    pub fn on_leader_response(&mut self, from: ShardAddr, leader_response: LeaderResponse) -> Option<ShardResponse> {
+        let RequestId { number, attempt } = leader_response.id;
+        let key = self.outbound_requests.pending.get(&number)?.queue_key;
+        // A leader that resigns says so before its machines refuse their reads: these go to the next one instead.
+        self.advance_queue(key);
+        let pending = self.outbound_requests.pending.get(&number).filter(|pending| pending.attempt == attempt)?;
+        self.outbound_requests
+            .queues
+            .get(&key)
+            .filter(|queue| queue.route.leader == from && queue.sent.contains(&number))?;
+        let outcome_unknown = pending.outcome_unknown && pending.request.retry_policy() != RetryPolicy::AnyOrder;
+        let mut result = leader_response.result;
+        if result.as_ref().is_ok_and(|response| !response.matches_request(&pending.request)) {
+            self.shard_links.fail(from.node(), ShardLinkFault::Invalid);
+            result = Err(RejectReason::Unknown);
+        }
+        if outcome_unknown && let Ok(ShardResponse::Call { response, .. }) = &mut result {
+            response.mark_outcome_unknown();
+        }
+        match &result {
+            Ok(_) => _ = self.outbound_requests.remove(number),
+            Err(reason) => self.on_request_rejected(number, *reason),
+        }
+        self.advance_queue(key);
+        result.ok()
+    }
+
+    fn on_request_rejected(&mut self, number: u64, reason: RejectReason) {
+        if self.mutant(Mutant::RedirectLoop)
+            && matches!(reason, RejectReason::Moved(_) | RejectReason::NoLeader)
+            && let Some(pending) = self.outbound_requests.pending.get_mut(&number)
+            && let Some(route) = self.outbound_requests.queues.get(&pending.queue_key).map(|queue| queue.route)
+        {
+            pending.redirects += 1;
+            return self.send_request_attempt(number, route);
+        }
+        let Some((pending, queue)) = self.outbound_requests.requeue(number) else { return };
+        match reason {
+            RejectReason::Moved(redirect_hint) => {
+                self.counters.leader_requests_moved += 1;
+                (queue.rejected, queue.redirect_hint) = (true, redirect_hint);
+                pending.redirects += 1;
+                if pending.redirects > limits::LEADER_REDIRECTS_MAX {
+                    self.abandon_request(number);
+                }
+            }
+            RejectReason::NoLeader => {
+                self.counters.leader_requests_without_leader += 1;
+                queue.rejected = true;
+            }
+            // Not asked again: what was sent behind it may have been taken.
+            RejectReason::Busy | RejectReason::Unknown => {
+                pending.outcome_unknown |= reason == RejectReason::Unknown;
+                self.abandon_request(number);
+            }
+        }
+    }
+
+    /// Routes have changed.
+    pub fn reroute_requests(&mut self) {
+        for key in self.outbound_requests.queues.keys().copied().collect::<Vec<_>>() {
+            self.advance_queue(key);
+        }
+    }
+
+    /// No answer of this process comes any more, and none reaches it. Its routes are vacated.
+    pub fn on_requests_link_down(&mut self, process: ShardAddr) {
+        self.inbound_requests.on_link_down(process);
+        for number in self.outbound_requests.find_sent(|queue| queue.route.leader.is_same_process(process)) {
+            self.on_attempt_lost(number);
+        }
+        self.reroute_requests();
+    }
+
+    /// Deadlines of questions, asked and taken, and of former leaders.
+    pub fn on_requests_timer(&mut self) {
+        let now = self.now.mono;
+        self.outbound_requests.timer_at = Instant::NEVER;
+        for number in self
+            .outbound_requests
+            .find_sent(|queue| queue.grace_deadline.is_some_and(|grace_deadline| grace_deadline <= now))
+        {
+            self.on_attempt_lost(number);
+        }
+        while let Some((number, pending)) = self.outbound_requests.pending.first_key_value() {
+            if pending.deadline > now {
+                self.arm_requests_timer(pending.deadline);
+                break;
+            }
+            self.abandon_request(*number);
+        }
+        self.reroute_requests();
+        self.expire_inbound_requests();
+    }
+
+    pub(super) fn arm_requests_timer(&mut self, at: Instant) {
+        let mut armed = self.outbound_requests.timer_at;
+        if at < armed {
+            self.arm(Timer::LeaderRequests, &mut armed, at);
+            self.outbound_requests.timer_at = armed;
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Mail to and from other processes passes here, between the machines and the links.
+
+use super::Ctx;
+use crate::ids::{Incarnation, NodeId, PeerProcess, ShardAddr};
+use crate::limits;
+use crate::link::shard_msg::{Batch, Clocks, ReceivedBatch, ShardLinkFault, decode};
+use crate::mutants::Mutant;
+use crate::observation::{Observation, ShardMsgTrace};
+use crate::output::Output;
+use crate::shard_msg::ShardMsg;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+impl Ctx {
+    pub(super) fn send_remote(&mut self, to: ShardAddr, msg: ShardMsg) {
+        if let Some((trace, batch)) = self.trace_msg(self.me, to, &msg) {
+            self.observe(Observation::ShardMsgSent(trace, batch.into()));
+        }
+        if self.mutant(Mutant::ShardMsgToWrongIncarnation)
+            && let Some(process) = self.linked_process(to.node())
+        {
+            return self.shard_links.send(process.with_shard(to.id()), msg);
+        }
+        self.shard_links.send(to, msg);
+    }
+
+    /// The mail that a frame brings, and its sender.
+    pub fn receive_remote(&mut self, node: NodeId, frame: &Bytes) -> Option<(ShardAddr, Vec<ShardMsg>)> {
+        if self.mutant(Mutant::FragmentLost) {
+            self.shard_links.discard_fragments();
+        }
+        let ReceivedBatch { from, clocks, batch } = self.shard_links.receive(self.now.mono, node, frame)?;
+        let msgs =
+            decode(&batch, clocks).inspect_err(|_| self.shard_links.fail(node, ShardLinkFault::Unreadable)).ok()?;
+        if !msgs.iter().all(|msg| msg.is_valid(from, self.me)) {
+            self.shard_links.fail(node, ShardLinkFault::Invalid);
+            return None;
+        }
+        for msg in &msgs {
+            if let ShardMsg::Work(work) = msg {
+                self.hold_remote_credit(from, work.class());
+            }
+        }
+        if self.config.trace_shard_msgs {
+            // On the sender's clock, as its checksum was made.
+            for msg in decode(&batch, Clocks::default()).unwrap_or_default() {
+                self.out.extend(
+                    self.trace_msg(from, self.me, &msg)
+                        .map(|(trace, _)| Output::Observation(Observation::ShardMsgReceived(trace))),
+                );
+            }
+        }
+        Some((from, msgs))
+    }
+
+    /// With the bundle of this mail alone, of which the checksum is.
+    fn trace_msg(&self, from: ShardAddr, to: ShardAddr, msg: &ShardMsg) -> Option<(ShardMsgTrace, Vec<u8>)> {
+        if !self.config.trace_shard_msgs {
+            return None;
+        }
+        let link = self.shard_links.link_id(if from == self.me { to.node() } else { from.node() })?;
+        let batch = Batch::from_msg(msg.clone()).into_bytes();
+        Some((ShardMsgTrace { from, to, link, checksum: crc32fast::hash(&batch) }, batch))
+    }
+
+    /// See `ShardConfig::shard_msg_encode_every`.
+    #[cold]
+    pub(super) fn sample_codec_round_trip(&mut self, msg: &mut ShardMsg) {
+        self.msgs_since_codec_check = (self.msgs_since_codec_check + 1) % self.config.shard_msg_encode_every;
+        if self.msgs_since_codec_check == 0 {
+            let decoded = decode(Batch::from_msg(msg.clone()).bytes(), Clocks::default());
+            *msg = decoded.ok().and_then(|mut msgs| msgs.pop()).expect("the codec reads what it wrote");
+        }
+    }
+
+    /// The shell ends these links, and then tells all shards at both ends.
+    pub(super) fn reset_failed_links(&mut self) {
+        while let Some((process, fault)) = self.shard_links.take_failed() {
+            self.observe(Observation::ShardLinkFailed { node: process.node(), fault });
+            self.push_output(Output::PeerReset { to: process.node(), incarnation: process.incarnation() });
+        }
+    }
+
+    /// The link to this process is about to end, and both ends have agreed on that.
+    pub fn expect_reconnect(&mut self, node: NodeId, incarnation: Incarnation) {
+        if let Some(process) = self.peer(node).filter(|process| process.incarnation == incarnation) {
+            self.reconnecting_peers.insert(node, (*process, self.now.mono + limits::LINK_RESET_GRACE));
+        }
+    }
+
+    /// The process of a node that is linked, or whose link was reset a moment ago.
+    pub(super) fn live_peer(&self, node: NodeId) -> Option<&PeerProcess> {
+        let reconnecting = || self.reconnecting_peers.get(&node).filter(|(_, deadline)| self.now.mono < *deadline);
+        self.peer(node).or_else(|| reconnecting().map(|(process, _)| process))
+    }
+}

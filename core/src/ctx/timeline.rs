@@ -1,0 +1,112 @@
+//! How machines write to the trail and the meters. Without a trail no step is even put together.
+
+use super::Ctx;
+use crate::api::hooks::HookItem;
+use crate::histograms::since_send;
+use crate::ids::Feed;
+use crate::ids::channel::SYSTEM_UID;
+use crate::limits;
+use crate::shard_msg::{Deliveries, Delivery};
+use crate::store::Record;
+use crate::timeline::{HookOutcome, Snippet, StepKind, TimelineStep};
+use wukong_proto::{ReasonCode, Text};
+
+/// A step of this message.
+fn with_message<'a>(record: &'a Record, step: TimelineStep<'a>) -> TimelineStep<'a> {
+    TimelineStep { message_id: record.message_id, client_msg_no: Snippet::from(&record.client_msg_no), ..step }
+}
+
+impl Ctx {
+    #[inline]
+    pub fn record_step<'a>(&mut self, step: impl FnOnce() -> TimelineStep<'a>) {
+        if self.timeline.is_enabled() {
+            self.timeline.record(self.now.mono, &step());
+        }
+    }
+
+    /// A step of a message on its way to recipients. Events leave none.
+    #[inline]
+    pub fn record_delivery_step<'a>(&mut self, delivery: &'a Delivery, step: impl FnOnce() -> TimelineStep<'a>) {
+        let (now, timeout) = (self.now.mono, self.config.timeouts.send);
+        if delivery.event.is_none() {
+            let since_send_us = || delivery.deadline.map(|deadline| since_send(now, deadline, timeout));
+            self.record_step(|| TimelineStep {
+                since_send_us: since_send_us(),
+                ..with_message(&delivery.record, step())
+            });
+        }
+    }
+
+    pub fn record_stored_step(&mut self, delivery: &Delivery) {
+        let Delivery { channel, record, .. } = delivery;
+        let kind =
+            || StepKind::Stored { channel_id: Snippet::from(&channel.id), channel_type: channel.kind, seq: record.seq };
+        self.record_delivery_step(delivery, || TimelineStep::for_user(&record.from_uid, kind()));
+    }
+
+    /// The message that was given `ack_id` is answered. `after_us`: to a client, after this time.
+    pub fn record_send_ack(
+        &mut self,
+        ack_id: i64,
+        (message_id, seq): (i64, u64),
+        reason: ReasonCode,
+        since_send_us: Option<u32>,
+    ) {
+        self.histograms.record_send_result(reason);
+        if let Some(us) = since_send_us {
+            self.histograms.sendack.record(us);
+        }
+        let kind = StepKind::SendAcked { reason, seq, stored_as: (message_id != ack_id).then_some(message_id) };
+        self.record_step(|| TimelineStep { message_id: ack_id, since_send_us, ..TimelineStep::new(kind) });
+    }
+
+    /// A push was for so many `recipients`, of whom so many are `online`. The `others` are looked for only in a short list.
+    pub fn record_offline_steps<'a>(
+        &mut self,
+        deliveries: &Deliveries,
+        (recipients, online): (usize, u32),
+        offline_uids: impl Iterator<Item = &'a Text>,
+    ) {
+        let count = (recipients as u32).saturating_sub(online);
+        if count == 0 || !self.timeline.is_enabled() {
+            return;
+        }
+        if recipients > limits::TIMELINE_OFFLINE_UIDS_MAX {
+            return deliveries
+                .iter()
+                .for_each(|d| self.record_delivery_step(d, || TimelineStep::new(StepKind::Offline { count })));
+        }
+        for uid in offline_uids.filter(|uid| **uid != SYSTEM_UID) {
+            for delivery in deliveries.iter().filter(|d| d.record.from_uid != *uid && d.record.is_visible_to(uid)) {
+                self.record_delivery_step(delivery, || TimelineStep::for_user(uid, StepKind::Offline { count: 1 }));
+            }
+        }
+    }
+
+    /// What became of these items of a feed, as far as they are about messages.
+    pub fn record_hook_steps<'a>(
+        &mut self,
+        feed: Feed,
+        outcome: HookOutcome,
+        error: &Text,
+        items: impl Iterator<Item = &'a HookItem>,
+    ) {
+        if !self.timeline.is_enabled() {
+            return;
+        }
+        let kind = StepKind::Hook { feed, outcome, error: error.into() };
+        for item in items {
+            match item {
+                HookItem::Offline { record, to, .. } if to.len() <= limits::TIMELINE_OFFLINE_UIDS_MAX => {
+                    to.iter().for_each(|recipient| {
+                        self.record_step(|| with_message(record, TimelineStep::for_user(&recipient.uid, kind)))
+                    });
+                }
+                HookItem::Offline { record, .. } | HookItem::Stored { record, .. } => {
+                    self.record_step(|| with_message(record, TimelineStep::new(kind)));
+                }
+                HookItem::Status { .. } | HookItem::Stream(_) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,350 @@
+//! Questions that wait for an answer from outside: whether a message may be sent (semantics 9.2.3), and whether a token is right.
+
+use crate::api::hooks::{HookCall, HookPayload, HookResult, InterceptorState, TokenCheck};
+use crate::ctx::{Ctx, Timer};
+use crate::error::LoginError;
+use crate::ids::{Address, HookId, Receiver};
+use crate::limits;
+use crate::map::{BTreeMap, BTreeSet};
+use crate::mutants::Mutant;
+use crate::observation::Observation;
+use crate::shard_msg::{ConnectVerdict, InterceptJob, SendEvent, ShardResponse};
+use crate::time::Instant;
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use core::time::Duration;
+use smallvec::SmallVec;
+use wukong_proto::{ReasonCode, Text};
+
+/// Whether anybody is asked about this message.
+pub fn is_intercepted(ctx: &Ctx, event: &SendEvent) -> bool {
+    let has_interceptor =
+        ctx.config.hooks.interceptors.iter().any(|interceptor| interceptor.channel_types.contains(event.channel_type));
+    has_interceptor && !event.system && !ctx.is_system_uid(&event.from_uid)
+}
+
+/// A message on its way through the checkers.
+#[derive(Clone, Debug)]
+struct Interception {
+    job: Box<InterceptJob>,
+    /// Of the payload as it was sent.
+    bytes: usize,
+    /// Who is still to be asked, the next one last.
+    remaining: SmallVec<[Receiver; 4]>,
+    /// Whether it passes if the one who is being asked does not answer.
+    fail_open: bool,
+    deadline: Instant,
+}
+
+#[derive(Clone, Debug)]
+enum CallSubject {
+    Send(Interception),
+    Token(Address<u64>),
+}
+
+/// A call without an answer.
+#[derive(Clone, Debug)]
+struct InterceptorCall {
+    to: Receiver,
+    subject: CallSubject,
+    started_at: Instant,
+    timeout: Duration,
+}
+
+/// The messages of one sender. A burst of them must not be what everybody else's wait behind at the checker.
+#[derive(Clone, Debug, Default)]
+struct SenderQueue {
+    in_flight: usize,
+    waiting: VecDeque<Box<InterceptJob>>,
+    bytes: usize,
+}
+
+/// Spares senders the wait for a checker that does not answer. Failures that cost no time do not open it.
+#[derive(Clone, Debug)]
+struct CircuitBreaker {
+    state: InterceptorState,
+    failures: u8,
+    /// All of them were about messages of this sender, who alone is kept away then.
+    only_sender: Option<Text>,
+    responded_at: Instant,
+    /// While it is open: when the next call is let through.
+    probe_at: Instant,
+}
+
+impl CircuitBreaker {
+    const fn new(receiver: Receiver) -> Self {
+        let state = InterceptorState {
+            receiver,
+            breaker_open: false,
+            allowed: 0,
+            denied: 0,
+            unanswered: 0,
+            error: Text::EMPTY,
+        };
+        Self { state, failures: 0, only_sender: None, responded_at: Instant(0), probe_at: Instant(0) }
+    }
+
+    fn try_admit(&mut self, ctx: &Ctx, timeout: Duration, sender: Option<&Text>) -> bool {
+        let is_open = self.state.breaker_open && (self.only_sender.is_none() || self.only_sender.as_ref() == sender);
+        let is_probe_due = ctx.now.mono >= self.probe_at;
+        let is_probe_due = ctx.mutate(Mutant::BreakerNeverCloses, is_probe_due, false);
+        if timeout.is_zero() || is_open && !is_probe_due {
+            self.state.unanswered += 1;
+            return false;
+        }
+        self.probe_at = ctx.now.mono + timeout + limits::BREAKER_COOLDOWN;
+        true
+    }
+
+    /// `verdict`: whether the checker said yes, or why it said nothing.
+    fn on_call_end(&mut self, ctx: &mut Ctx, call: &InterceptorCall, verdict: Result<bool, Text>) {
+        let (now, state) = (ctx.now.mono, &mut self.state);
+        match verdict {
+            Ok(allowed) => {
+                *(if allowed { &mut state.allowed } else { &mut state.denied }) += 1;
+                (self.failures, self.responded_at) = (0, now);
+            }
+            Err(_) => {
+                // Whoever answers others is not dead, whatever one sender makes it think about.
+                let was_slow = now.since(call.started_at) >= call.timeout / 2 && call.started_at >= self.responded_at;
+                if was_slow {
+                    let sender = if let CallSubject::Send(interception) = &call.subject {
+                        Some(&interception.job.message.from_uid)
+                    } else {
+                        None
+                    };
+                    self.only_sender =
+                        sender.filter(|uid| self.failures == 0 || self.only_sender.as_ref() == Some(uid)).cloned();
+                    self.failures = self.failures.saturating_add(1);
+                }
+                self.probe_at = now + limits::BREAKER_COOLDOWN;
+                state.unanswered += 1;
+            }
+        }
+        state.breaker_open = self.failures >= limits::BREAKER_FAILURES;
+        let error = verdict.err().unwrap_or_default();
+        if error.is_empty() != state.error.is_empty() {
+            ctx.observe(Observation::InterceptorHealthChanged { receiver: call.to, error: error.clone() });
+        }
+        state.error = error;
+    }
+}
+
+/// The questions of one shard.
+#[derive(Clone, Debug)]
+pub struct Interceptors {
+    calls: BTreeMap<HookId, InterceptorCall>,
+    deadlines: BTreeSet<(Instant, HookId)>,
+    breakers: BTreeMap<Receiver, CircuitBreaker>,
+    senders: BTreeMap<Text, SenderQueue>,
+    /// Their messages, and their payloads' bytes. Logins have a bound of their own, so strangers take no room from messages.
+    message_count: usize,
+    bytes: usize,
+    timer_at: Instant,
+}
+
+impl Default for Interceptors {
+    fn default() -> Self {
+        let (calls, deadlines, breakers) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
+        Self {
+            calls,
+            deadlines,
+            breakers,
+            senders: BTreeMap::new(),
+            message_count: 0,
+            bytes: 0,
+            timer_at: Instant::NEVER,
+        }
+    }
+}
+
+impl Interceptors {
+    pub fn on_send(&mut self, ctx: &mut Ctx, job: Box<InterceptJob>) {
+        let (uid, bytes) = (job.message.from_uid.clone(), job.message.payload.len());
+        let is_full = |message_count: usize, bytes: usize| {
+            message_count >= limits::INTERCEPT_QUEUE_MAX || bytes >= limits::INTERCEPT_QUEUE_BYTES_MAX
+        };
+        let is_over_quota = |sender: &SenderQueue| {
+            is_full(
+                limits::INTERCEPT_SENDER_DIVISOR * (sender.in_flight + sender.waiting.len()),
+                limits::INTERCEPT_SENDER_DIVISOR * sender.bytes,
+            )
+        };
+        if is_full(self.message_count, self.bytes) || self.senders.get(&uid).is_some_and(is_over_quota) {
+            ctx.counters.queue_refusals += 1;
+            return send_verdict(ctx, &job, Err(ReasonCode::RATE_LIMIT));
+        }
+        let sender = self.senders.entry(uid.clone()).or_default();
+        (self.message_count, self.bytes, sender.bytes) =
+            (self.message_count + 1, self.bytes + bytes, sender.bytes + bytes);
+        sender.waiting.push_back(job);
+        self.start_queued(ctx, &uid);
+    }
+
+    /// Those of a sender's messages whose turn it is.
+    fn start_queued(&mut self, ctx: &mut Ctx, uid: &Text) {
+        let concurrency = limits::intercept_concurrency(ctx.config.shards);
+        while let Some(sender) = self.senders.get_mut(uid).filter(|sender| sender.in_flight < concurrency) {
+            let Some(job) = sender.waiting.pop_front() else {
+                if sender.in_flight == 0 {
+                    self.senders.remove(uid);
+                }
+                return;
+            };
+            sender.in_flight += 1;
+            let matching = ctx
+                .config
+                .hooks
+                .interceptors
+                .iter()
+                .filter(|interceptor| interceptor.channel_types.contains(job.message.channel_type));
+            let remaining = matching.rev().map(|interceptor| interceptor.receiver).collect();
+            let (bytes, deadline) = (job.message.payload.len(), ctx.now.mono + limits::INTERCEPT_TIMEOUT);
+            let interception = Interception { job, bytes, remaining, fail_open: false, deadline };
+            if interception.job.deadline <= ctx.now.mono {
+                self.finish(ctx, &interception, Err(ReasonCode::SYSTEM_ERROR));
+            } else {
+                self.call_next(ctx, interception);
+            }
+        }
+    }
+
+    fn finish(&mut self, ctx: &mut Ctx, interception: &Interception, payload: Result<Bytes, ReasonCode>) {
+        let sender =
+            self.senders.get_mut(&interception.job.message.from_uid).expect("it stays while it is asked about");
+        (sender.in_flight, sender.bytes) = (sender.in_flight - 1, sender.bytes - interception.bytes);
+        (self.message_count, self.bytes) = (self.message_count - 1, self.bytes - interception.bytes);
+        send_verdict(ctx, &interception.job, payload);
+    }
+
+    /// Asks the next checker, or lets the message pass.
+    fn call_next(&mut self, ctx: &mut Ctx, mut interception: Interception) {
+        while let Some(to) = interception.remaining.pop() {
+            let Some(interceptor) = ctx.config.hooks.interceptors.iter().find(|interceptor| interceptor.receiver == to)
+            else {
+                continue;
+            };
+            let timeout = interceptor.timeout.min(interception.deadline.since(ctx.now.mono));
+            interception.fail_open = interceptor.fail_open.contains(interception.job.message.channel_type);
+            if self.breaker(to).try_admit(ctx, timeout, Some(&interception.job.message.from_uid)) {
+                let payload = HookPayload::CheckSend(Box::new(interception.job.message.clone()));
+                return self.start_call(ctx, HookCall { to, timeout, payload }, CallSubject::Send(interception));
+            }
+            if !interception.fail_open {
+                return self.finish(ctx, &interception, Err(ReasonCode::SYSTEM_ERROR));
+            }
+        }
+        self.finish(ctx, &interception, Ok(interception.job.message.payload.clone()));
+    }
+
+    pub fn on_token(&mut self, ctx: &mut Ctx, reply_to: Address<u64>, check: Box<TokenCheck>) {
+        let (to, timeout) = (Receiver::TOKEN_CHECK, ctx.config.hooks.token_check.unwrap_or_default());
+        if self.breaker(to).try_admit(ctx, timeout, None) {
+            return self.start_call(
+                ctx,
+                HookCall { to, timeout, payload: HookPayload::CheckToken(check) },
+                CallSubject::Token(reply_to),
+            );
+        }
+        ctx.respond(
+            reply_to.shard,
+            ShardResponse::Token { auth: reply_to.id, level: Err(ConnectVerdict::Unavailable) },
+        );
+    }
+
+    fn breaker(&mut self, receiver: Receiver) -> &mut CircuitBreaker {
+        self.breakers.entry(receiver).or_insert_with(|| CircuitBreaker::new(receiver))
+    }
+
+    fn start_call(&mut self, ctx: &mut Ctx, call: HookCall, subject: CallSubject) {
+        let (to, started_at, timeout) = (call.to, ctx.now.mono, call.timeout);
+        let id = ctx.call_hook(call);
+        self.calls.insert(id, InterceptorCall { to, subject, started_at, timeout });
+        self.deadlines.insert((started_at + timeout, id));
+        let at = self.timer_at.min(started_at + timeout);
+        ctx.arm(Timer::Interceptors, &mut self.timer_at, at);
+    }
+
+    /// False: it is no call of these.
+    pub fn on_result(&mut self, ctx: &mut Ctx, id: HookId, result: &HookResult) -> bool {
+        let Some(call) = self.calls.remove(&id) else { return false };
+        self.deadlines.remove(&(call.started_at + call.timeout, id));
+        let verdict = match (&call.subject, result) {
+            (CallSubject::Send(_), HookResult::Allowed(_)) | (CallSubject::Token(_), HookResult::LoggedIn { .. }) => {
+                Ok(true)
+            }
+            (_, HookResult::Denied(_)) => Ok(false),
+            _ => Err(super::error_text(result)),
+        };
+        let result = verdict.is_ok().then_some(result);
+        self.breaker(call.to).on_call_end(ctx, &call, verdict);
+        match call.subject {
+            CallSubject::Send(interception) => {
+                let uid = interception.job.message.from_uid.clone();
+                self.on_verdict(ctx, interception, result);
+                self.start_queued(ctx, &uid);
+            }
+            CallSubject::Token(reply_to) => {
+                let level = match result {
+                    Some(HookResult::LoggedIn { level }) => Ok(u8::from(*level == 1)),
+                    Some(_) => Err(ConnectVerdict::Refused(LoginError::WrongToken)),
+                    None => Err(ConnectVerdict::Unavailable),
+                };
+                ctx.respond(reply_to.shard, ShardResponse::Token { auth: reply_to.id, level });
+            }
+        }
+        true
+    }
+
+    fn on_verdict(&mut self, ctx: &mut Ctx, mut interception: Interception, result: Option<&HookResult>) {
+        match result {
+            Some(HookResult::Denied(reason)) => {
+                // A refusal must not read as a promise.
+                let reason = if reason.0 <= ReasonCode::SUCCESS.0 { ReasonCode::NOT_ALLOW_SEND } else { *reason };
+                return self.finish(ctx, &interception, Err(reason));
+            }
+            // No failure, which might let the message pass as it was.
+            Some(HookResult::Allowed(Some(payload))) if payload.len() > limits::PAYLOAD_MAX => {
+                return self.finish(ctx, &interception, Err(ReasonCode::SYSTEM_ERROR));
+            }
+            Some(HookResult::Allowed(Some(payload))) => interception.job.message.payload = payload.clone(),
+            None if !interception.fail_open => return self.finish(ctx, &interception, Err(ReasonCode::SYSTEM_ERROR)),
+            _ => {}
+        }
+        self.call_next(ctx, interception);
+    }
+
+    pub fn on_timer(&mut self, ctx: &mut Ctx) {
+        self.timer_at = Instant::NEVER;
+        while let Some((at, id)) = self.deadlines.first().copied() {
+            if at > ctx.now.mono {
+                return ctx.arm(Timer::Interceptors, &mut self.timer_at, at);
+            }
+            self.on_result(ctx, id, &super::TIMED_OUT);
+        }
+    }
+
+    pub fn states(&self, ctx: &Ctx) -> Vec<InterceptorState> {
+        let hooks = &ctx.config.hooks;
+        let receivers = hooks
+            .interceptors
+            .iter()
+            .map(|interceptor| interceptor.receiver)
+            .chain(hooks.token_check.map(|_| Receiver::TOKEN_CHECK));
+        receivers
+            .map(|receiver| self.breakers.get(&receiver).cloned().unwrap_or(CircuitBreaker::new(receiver)).state)
+            .collect()
+    }
+
+    /// Nothing, when all are answered.
+    pub fn in_flight(&self) -> usize {
+        self.calls.len() + self.senders.len() + self.message_count + self.bytes
+    }
+}
+
+fn send_verdict(ctx: &mut Ctx, job: &InterceptJob, payload: Result<Bytes, ReasonCode>) {
+    let (channel, message_id) = (job.reply_to.id, job.message.message_id);
+    ctx.respond(job.reply_to.shard, ShardResponse::Intercepted { channel, message_id, payload: Box::new(payload) });
+}

@@ -1,0 +1,237 @@
+//! Mail goes to the machine that it is for.
+
+use super::Shard;
+use crate::call::Ack;
+use crate::channel::dirty;
+use crate::ctx::Ctx;
+use crate::error::CloseReason;
+use crate::ids::ShardAddr;
+use crate::ids::{Address, ChannelKey, channel, slot_of};
+use crate::mutants::Mutant;
+use crate::output::Output;
+use crate::pusher::cluster;
+use crate::route::Route;
+use crate::shard_msg::{ChannelRef, Notification, Reader, ShardMsg, ShardRequest, ShardResponse, Work, WorkClass};
+use crate::slot::outbox::{self};
+use crate::slot::{SlotWaiter, Slots};
+use crate::system::{self};
+use crate::tables::events::EventCommand;
+use crate::tables::user::UserCommand;
+use crate::tables::{Command, Outcome};
+use crate::time::Instant;
+use crate::user::ban;
+use wukong_proto::Text;
+
+impl Shard {
+    pub(super) fn on_shard_msg(&mut self, from: ShardAddr, msg: ShardMsg) {
+        let Self { ctx, conns, users, channels, pusher, slots, .. } = self;
+        match msg {
+            ShardMsg::Credit { class, count } => {
+                ctx.on_credit(from, class, count);
+                self.on_credit(from, class);
+            }
+            ShardMsg::Work(work) => match work {
+                Work::Connect(event) => users.on_connect(ctx, slots, from, event),
+                Work::ChannelSend(event) => {
+                    ctx.finish_work(from, WorkClass::Route);
+                    channels.on_send(ctx, slots, event);
+                }
+                Work::Push(push) => pusher.accept(ctx, users, *push),
+                Work::SlotPush(push) if ctx.is_local(from) => {
+                    self.cluster_pusher.on_push(ctx, slots, users, from, *push)
+                }
+                Work::SlotPush(push) => self.cluster_pusher.relay.on_push(ctx, from, *push),
+                Work::Deliver { conn, delivery, slot, epoch } => {
+                    ctx.finish_work(from, WorkClass::Deliver);
+                    if !cluster::is_outdated(ctx, &delivery, slot, epoch) {
+                        conns.deliver(ctx, conn, &delivery);
+                    }
+                }
+            },
+            ShardMsg::Request(request) => self.on_request(request),
+            ShardMsg::Response(response) => self.on_response(response),
+            ShardMsg::LeaderRequest(leader_request) => self.on_leader_request(from, leader_request),
+            ShardMsg::LeaderResponse(leader_response) => {
+                if let Some(response) = ctx.on_leader_response(from, *leader_response) {
+                    self.on_response(response);
+                }
+            }
+            ShardMsg::Notification(notification) => match notification {
+                Notification::LeaderAnnounced { slots } => {
+                    slots.into_iter().for_each(|(slot, epoch)| ctx.routes.update(slot, Route { epoch, leader: from }))
+                }
+                Notification::LeaderResigned { slot } => {
+                    ctx.routes.clear_leaders_if(|route_slot, leader| route_slot == slot && leader == from)
+                }
+                Notification::TransferReadiness { links } => self.on_transfer_readiness(from.node(), links),
+                Notification::PresenceResync(resync) => users.on_presence_resync(ctx, from, resync),
+                Notification::Registered { slot, epoch, missed } => conns.on_registered(ctx, slot, epoch, missed),
+                Notification::Kick { conn, .. } if conns.is_stale_kick(ctx, from, conn) => {}
+                Notification::Kick { conn, disconnect, after, reason } => {
+                    conns.on_kick(ctx, conn, disconnect, after, reason)
+                }
+                Notification::CloseConn { conn, disconnect, after } => {
+                    conns.on_kick(ctx, conn, disconnect, after, CloseReason::Kicked)
+                }
+                Notification::ConnClosed { conn, uid } => users.on_conn_closed(ctx, conn, &uid),
+                Notification::Throttle { conn, until } => conns.on_throttle(ctx, conn, until),
+                Notification::Status { conn, uid, device_flag, online } => {
+                    self.feeds.on_status(ctx, &uid, (conn, device_flag), online)
+                }
+                Notification::DeliveryBarrier { push_seq } => cluster::on_delivery_barrier(ctx, from, push_seq),
+                Notification::DeliveryBarrierAck { push_seq, epochs } => {
+                    self.cluster_pusher.on_barrier_ack(from, push_seq, &epochs)
+                }
+                Notification::Transient { feed, item } => self.feeds.on_transient(ctx, feed, *item),
+                Notification::ReceiverHealthy { feed, at } => self.feeds.on_receiver_healthy(ctx, feed, at),
+                Notification::UsageReport { conn, uid, messages, bytes } => {
+                    users.on_usage_report(ctx, &uid, conn, messages, bytes)
+                }
+                Notification::NewChat { conn, uid } => users.on_new_chat(ctx, &uid, conn),
+                Notification::FanOut { conn, uid, count } => users.on_fan_out(ctx, &uid, conn, count),
+            },
+        }
+        self.drain_slots();
+    }
+
+    pub(super) fn on_request(&mut self, request: ShardRequest) {
+        let Self { ctx, users, channels, slots, contact_checks, .. } = self;
+        match request {
+            ShardRequest::Membership { reply_to, uid, channel } => {
+                ensure_membership(ctx, slots, reply_to, uid, channel)
+            }
+            ShardRequest::Memberships(memberships) => outbox::on_memberships_request(ctx, slots, *memberships),
+            ShardRequest::SendBan { reply_to, uid } => ban::load_send_ban(ctx, reply_to, &uid),
+            ShardRequest::ContactCheck(check) => contact_checks.on_request(ctx, slots, check),
+            ShardRequest::Invalidate { reply_to, invalidation } => system::on_invalidate(ctx, reply_to, invalidation),
+            ShardRequest::Lease { reply_to } => self.on_lease_request(reply_to),
+            ShardRequest::Online { reply_to, uids } => {
+                let devices = Ok(users.online_devices(&uids));
+                ctx.respond(reply_to.shard, ShardResponse::Online { call: reply_to.id, devices });
+            }
+            ShardRequest::Read(job) => channels.on_read(ctx, slots, job),
+            ShardRequest::Heads { reply_to, channels: requested } => {
+                channels.on_heads_request(ctx, reply_to, &requested)
+            }
+            ShardRequest::Dirty { reply_to, slot, after } => dirty::on_request(ctx, reply_to, slot, after.as_ref()),
+            ShardRequest::Event(job) => channels.on_event(ctx, slots, job),
+            ShardRequest::Intercept(job) => self.interceptors.on_send(ctx, job),
+            ShardRequest::Token { reply_to, check } => self.interceptors.on_token(ctx, reply_to, check),
+            ShardRequest::Call { reply_to, request } => {
+                self.with_calls(|calls, env| calls.start(env, reply_to, *request))
+            }
+            ShardRequest::Propose { reply_to, slot, command } => {
+                // Without the row of a message that is stored already, its events would reach people who are not its audience.
+                let is_required = matches!(*command, Command::Events(EventCommand::Register { .. }));
+                if (ctx.is_write_queue_full() && !is_required)
+                    || !slots.propose(ctx, slot, *command, SlotWaiter::RemoteCall(reply_to))
+                {
+                    ctx.respond(
+                        reply_to.shard,
+                        ShardResponse::Proposed { call: reply_to.id, outcome: Outcome::Stale.into() },
+                    );
+                }
+            }
+            ShardRequest::Delete { reply_to, channel } => channels.on_delete_request(ctx, slots, reply_to, &channel),
+        }
+    }
+
+    /// Nothing stands still for far credit, but what was put aside for want of it can leave now.
+    fn on_credit(&mut self, from: ShardAddr, class: WorkClass) {
+        match class {
+            WorkClass::Push => self.channels.on_push_credit(&mut self.ctx, from),
+            WorkClass::Deliver => self.cluster_pusher.on_credit(&mut self.ctx, from),
+            _ => {}
+        }
+    }
+
+    fn on_response(&mut self, response: ShardResponse) {
+        let Self { ctx, conns, users, channels, slots, outbox, .. } = self;
+        match response {
+            ShardResponse::Connected { conn, verdict } => conns.on_connect_verdict(ctx, conn, verdict),
+            ShardResponse::SendBan { conn, banned } => conns.on_send_ban(ctx, conn, banned),
+            ShardResponse::Forwarded { window, attempt, position, outcome } => {
+                ctx.on_forward_outcome(window, attempt, position, outcome)
+            }
+            ShardResponse::SendAck { conn, ack_id, message_id, seq, reason } => match conn.id.call() {
+                Some(call) => {
+                    ctx.record_send_ack(ack_id, (message_id, seq), reason, None);
+                    let ack = Ack { ack_id, message_id, seq, reason };
+                    self.with_calls(|calls, env| calls.on_send_ack(env, call, ack));
+                }
+                None => conns.on_send_ack(ctx, conn.id, ack_id, message_id, seq, reason),
+            },
+            ShardResponse::PushAccepted { channel, number, offline } => {
+                channels.on_push_accepted(ctx, channel, number, offline)
+            }
+            ShardResponse::PushAck(push_ack) if push_ack.id.reply_to.shard == ctx.me() => {
+                channels.on_push_ack(ctx, *push_ack)
+            }
+            ShardResponse::PushAck(push_ack) => {
+                ctx.respond(push_ack.id.reply_to.shard, ShardResponse::PushAck(push_ack))
+            }
+            ShardResponse::Intercepted { channel, message_id, payload } => {
+                channels.on_intercepted(ctx, channel, message_id, *payload)
+            }
+            ShardResponse::Token { auth, level } => users.on_token_checked(ctx, auth, level),
+            ShardResponse::Membership { channel, uid, recorded } => {
+                channels.on_membership(ctx, slots, channel, &uid, recorded)
+            }
+            ShardResponse::Memberships { part_id, recorded } => outbox.on_response(ctx, slots, part_id, recorded),
+            ShardResponse::ContactCheck { channel, sender, metadata } => {
+                channels.on_contact_checked(ctx, channel, &sender, metadata)
+            }
+            ShardResponse::Read { reader: Reader::Call { call, part }, response } => {
+                self.with_calls(|calls, env| calls.on_read(env, call, part, response))
+            }
+            ShardResponse::Read { reader: Reader::Lagging { conn }, response } => {
+                conns.on_catch_up_page(ctx, conn, *response)
+            }
+            ShardResponse::Read { reader: Reader::Feed { feed, read_id }, response } => {
+                self.feeds.on_read(ctx, feed, read_id, *response)
+            }
+            ShardResponse::Heads { from, ends } => channels.on_heads_response(ctx, slots, from, ends),
+            ShardResponse::Dirty { from, slot, channels: page, more } => {
+                channels.on_remote_dirty(ctx, slots, from, slot, page, more)
+            }
+            ShardResponse::Invalidated { call, from } => self.on_invalidated(call, from),
+            ShardResponse::Lease { from, sent_at } => ctx.on_lease_granted(from, Instant(sent_at)),
+            ShardResponse::Online { call, devices } => {
+                self.with_calls(|calls, env| calls.on_online(env, call, devices))
+            }
+            ShardResponse::Event { call, result } => self.with_calls(|calls, env| calls.on_event(env, call, *result)),
+            ShardResponse::Call { call, response } => {
+                ctx.push_output(Output::ApiResponse { call, response: *response })
+            }
+            ShardResponse::Proposed { call, outcome } => {
+                self.with_calls(|calls, env| calls.on_applied(env, call, &outcome))
+            }
+            ShardResponse::Deleted { call, result } => {
+                self.with_calls(|calls, env| calls.on_deleted(env, call, result))
+            }
+        }
+    }
+}
+
+/// A channel wants a user's membership row: the slot of the user records it (semantics 6.2.8).
+fn ensure_membership(ctx: &mut Ctx, slots: &mut Slots, reply_to: Address<ChannelRef>, uid: Text, channel: ChannelKey) {
+    let slot = slot_of(&uid, ctx.config.slots);
+    let now_ms = ctx.now.wall.0;
+    let base_id = channel::base_id(&channel.id);
+    let command = if base_id.len() == channel.id.len() {
+        Command::UpsertMembership { uid: uid.clone(), channel, version: 1, join_seq: 1, now_ms }
+    } else {
+        // Of its commands they have taken none; that they have a conversation does not follow.
+        let channel = ChannelKey { id: Text::from(base_id), kind: channel.kind };
+        let acked_seq = 0;
+        let acked_seq = ctx.mutate(Mutant::FirstCommandSkipped, acked_seq, 1);
+        Command::User(UserCommand::AckCommands {
+            uid: uid.clone(),
+            up_to: alloc::vec![(channel, acked_seq)],
+            clear_unacked: false,
+        })
+    };
+    if !slots.propose(ctx, slot, command, SlotWaiter::Membership { reply_to, uid: uid.clone() }) {
+        ctx.respond(reply_to.shard, ShardResponse::Membership { channel: reply_to.id, uid, recorded: false });
+    }
+}

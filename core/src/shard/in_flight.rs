@@ -1,0 +1,45 @@
+//! What is under way in a shard. Each of these is, or is part of, a sum that decides what else is taken: one that does not come back to
+//! nothing makes the shard refuse more and more.
+
+use super::ShardView;
+use alloc::vec::Vec;
+
+/// Amounts by name.
+pub type InFlightCounts = Vec<(&'static str, usize)>;
+
+impl ShardView<'_> {
+    /// What is under way or waits, as far as there is any. A shard that nobody wants anything of comes to rest: then there is none.
+    /// Looks at everything: not for every turn.
+    #[must_use]
+    pub fn in_flight(&self) -> InFlightCounts {
+        let shard = self.shard;
+        let mut counts = InFlightCounts::new();
+        counts.extend(shard.ctx.in_flight());
+        counts.extend(shard.ctx.forwards_in_flight());
+        counts.extend(shard.ctx.outbound_requests.in_flight());
+        counts.extend(shard.ctx.inbound_requests.in_flight());
+        counts.extend(shard.conns.in_flight());
+        counts.extend(shard.users.in_flight());
+        counts.extend(shard.channels.in_flight_counts());
+        counts.extend(shard.cluster_pusher.in_flight());
+        counts.extend(shard.slots.in_flight());
+        counts.extend(shard.feeds.in_flight());
+        counts.extend([
+            ("questions to checkers", shard.interceptors.in_flight()),
+            ("deliveries in push queues", shard.pusher.len()),
+            ("pushes that a slot has not accepted", shard.channels.pending_push_count()),
+            ("bytes of pushes without a channel that have not left", shard.ctx.hook_sources.unsent_push_bytes),
+            ("slots that are given away", shard.transfers.in_flight()),
+            ("reads of the cluster's state", shard.cluster.as_ref().map_or(0, |cluster| cluster.in_flight())),
+            ("calls", shard.calls.len()),
+            ("changes of lists that owe rows", shard.outbox.len()),
+            ("room for them that is taken", shard.outbox.active_count()),
+            ("lists that go", shard.list_sweeper.len()),
+            ("questions about people's lists", shard.contact_checks.len()),
+            ("machines that wait for a lease", shard.ctx.lease_waiter_count()),
+            ("changes that others have to forget", shard.grants.in_flight()),
+        ]);
+        counts.retain(|(_, count)| *count > 0);
+        counts
+    }
+}

@@ -1,0 +1,96 @@
+//! Calls go to the leader of their slot. There they pass one gate with all other questions: only who leads answers, and what reads the
+//! slot is confirmed first (cluster-and-raft 4.24).
+
+use super::Shard;
+use crate::api::{ApiRequest, ApiResponse};
+use crate::error::Refusal;
+use crate::ids::{CallId, ShardAddr};
+use crate::mutants::Mutant;
+use crate::output::Output;
+use crate::shard_msg::{LeaderRequest, RejectReason, ShardRequest};
+use crate::slot::SlotWaiter;
+use crate::tables::Outcome;
+use alloc::boxed::Box;
+
+impl Shard {
+    pub(super) fn on_call(&mut self, call: CallId, request: ApiRequest) {
+        let ctx = &mut self.ctx;
+        if !self.ready || self.shutdown_deadline.is_some() {
+            return ctx.push_output(Output::ApiResponse { call, response: ApiResponse::Refused(Refusal::Busy) });
+        }
+        let reply_to = ctx.local_address(call);
+        // The edge of a node that is alone has handed it to its home.
+        let slot = if ctx.config.is_standalone() { None } else { request.serving_slot(ctx.config.slots) };
+        match slot {
+            Some(slot) => {
+                ctx.send_to_leader(ctx.slot_leader(slot), ShardRequest::Call { reply_to, request: Box::new(request) })
+            }
+            None => self.with_calls(|calls, env| calls.start(env, reply_to, request)),
+        }
+    }
+
+    pub(super) fn on_leader_request(&mut self, from: ShardAddr, leader_request: Box<LeaderRequest>) {
+        let (slot, reads_slot) = (leader_request.slot, leader_request.request.reads_slot());
+        let reads_slot = self.ctx.mutate(Mutant::UnconfirmedRead, reads_slot, false);
+        match self.ctx.accept_request(from, leader_request, reads_slot) {
+            Some(number) if reads_slot => self.slots.confirm(&mut self.ctx, slot, SlotWaiter::LeaderRequest(number)),
+            Some(number) => self.try_start_request(number),
+            None => {}
+        }
+    }
+
+    pub(super) fn on_request_confirmed(&mut self, number: u64, outcome: &Outcome) {
+        if *outcome == Outcome::Done {
+            self.ctx.inbound_requests.mark_confirmed(number);
+            self.ctx.inbound_requests.recheck.insert(number);
+        } else if let Some(leader_request) = self.ctx.inbound_requests.get_waiting(number) {
+            let reason = self.reject_reason(leader_request).unwrap_or(RejectReason::Busy);
+            self.ctx.finish_request(number, Err(reason));
+        }
+    }
+
+    /// Begins the questions that have waited, as far as their wait is over.
+    pub(super) fn start_waiting_requests(&mut self) {
+        let mut from = 0;
+        while let Some(number) = self.ctx.inbound_requests.recheck.range(from..).next().copied() {
+            self.ctx.inbound_requests.recheck.remove(&number);
+            self.try_start_request(number);
+            self.drain_slots();
+            from = number + 1;
+        }
+    }
+
+    fn try_start_request(&mut self, number: u64) {
+        let Some(leader_request) = self.ctx.inbound_requests.get_startable(number) else { return };
+        if let Some(reason) = self.reject_reason(leader_request) {
+            self.ctx.finish_request(number, Err(reason));
+        } else if self.must_wait(leader_request) || self.transfers.should_defer(leader_request) {
+            self.ctx.inbound_requests.recheck.insert(number);
+        } else if let Some(leader_request) = self.ctx.inbound_requests.start(number)
+            && !self.handle_transfer_request(number, &leader_request)
+        {
+            self.on_request(leader_request.request);
+        }
+    }
+
+    fn reject_reason(&self, leader_request: &LeaderRequest) -> Option<RejectReason> {
+        if self.slots.leader_epoch(leader_request.slot) != Some(leader_request.epoch) {
+            let route = self.ctx.routes.get(leader_request.slot);
+            let moved = route.epoch > leader_request.epoch && route.leader != ShardAddr::NONE;
+            return Some(if moved { RejectReason::Moved(route) } else { RejectReason::NoLeader });
+        }
+        if self.shutdown_deadline.is_some() && leader_request.request.is_call() {
+            return Some(RejectReason::NoLeader);
+        }
+        (leader_request.deadline <= self.ctx.now.mono).then_some(RejectReason::Busy)
+    }
+
+    /// The slot is led here, and something else that the question needs is not there yet.
+    fn must_wait(&self, leader_request: &LeaderRequest) -> bool {
+        match &leader_request.request {
+            ShardRequest::Call { .. } => !self.ready,
+            ShardRequest::Online { .. } => !self.users.is_synced(leader_request.slot),
+            _ => false,
+        }
+    }
+}

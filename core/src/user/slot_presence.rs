@@ -1,0 +1,290 @@
+//! The registry of a slot lives as long as its leader's office, and is rebuilt by a roll call (semantics 3.8). A node alone needs neither.
+//!
+//! An owner whose link to the leader ends cannot tell whether the leader died or goes on without it. So no leader goes on without an owner
+//! before the slot's [`Roll`] says so, and whoever is called next knows from it which connections may have missed something.
+
+use super::Users;
+use super::presence::PresenceEntry;
+use super::register::Kick;
+use crate::ctx::{Ctx, RunKey, Timer};
+use crate::ids::{ConnId, ConnRef, Epoch, ShardAddr, SlotId};
+use crate::limits;
+use crate::map::{BTreeMap, BTreeSet};
+use crate::mutants::Mutant;
+use crate::shard_msg::{Notification, PresenceResync, ResyncEntry};
+use crate::slot::{SlotWaiter, Slots};
+use crate::store::presence::{LoginSeq, PresenceWatermarks};
+use crate::tables::{Command, Outcome};
+use crate::time::Instant;
+use alloc::vec::Vec;
+use wukong_proto::Text;
+
+/// A roll call that is not answered yet.
+#[derive(Clone, Debug, Default)]
+struct PendingResync {
+    conns: BTreeMap<ConnId, ResyncEntry>,
+    /// Its last page has come.
+    complete: bool,
+}
+
+/// Of one slot that is led here.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SlotPresence {
+    /// Of the next login.
+    next_login_seq: LoginSeq,
+    /// The first roll waits for owners until then.
+    resync_deadline: Option<Instant>,
+    resyncs: BTreeMap<ShardAddr, PendingResync>,
+    /// Owners that the next roll keeps.
+    live_owners: BTreeSet<ShardAddr>,
+    /// As recorded; none until the registry is rebuilt.
+    watermarks: Option<PresenceWatermarks>,
+    /// A roll is to be proposed then.
+    propose_at: Option<Instant>,
+    proposing: bool,
+    /// Kicks that came before the registry was rebuilt; each is of a call in `calls`.
+    deferred_kicks: Vec<(Text, Kick)>,
+    /// Calls that wait until the kicks of a user cannot be lost.
+    waiting_calls: Vec<(Text, u64)>,
+}
+
+impl SlotPresence {
+    const fn is_synced(&self) -> bool {
+        self.watermarks.is_some() && self.propose_at.is_none() && !self.proposing
+    }
+
+    pub fn in_flight(&self) -> usize {
+        usize::from(!self.is_synced()) + self.resyncs.len() + self.deferred_kicks.len() + self.waiting_calls.len()
+    }
+
+    /// Proposes a roll if it is time. Returns when to come again.
+    fn propose_watermarks_if_due(&mut self, ctx: &mut Ctx, slots: &mut Slots, slot: SlotId) -> Instant {
+        let now = ctx.now.mono;
+        if let Some(deadline) = self.resync_deadline {
+            let complete: BTreeSet<_> =
+                self.resyncs.iter().filter(|(_, resync)| resync.complete).map(|(owner, _)| *owner).collect();
+            if now < deadline && !ctx.all_shards().iter().all(|shard| complete.contains(shard)) {
+                return deadline;
+            }
+            ctx.counters.presence_resyncs_timed_out += u64::from(now >= deadline);
+            (self.live_owners, self.resync_deadline, self.propose_at) = (complete, None, Some(now));
+        }
+        if self.proposing || !slots.leads(slot) {
+            return Instant::NEVER;
+        }
+        if self.propose_at.is_some_and(|due| due <= now) {
+            let command = Command::UpdatePresenceWatermarks {
+                owners: self.live_owners.iter().copied().collect(),
+                next: self.next_login_seq,
+            };
+            self.proposing = slots.propose(
+                ctx,
+                slot,
+                command,
+                SlotWaiter::PresenceWatermarks { slot, epoch: self.next_login_seq.epoch },
+            );
+            self.propose_at = (!self.proposing).then_some(now + limits::PRESENCE_WATERMARKS_BACKOFF);
+        }
+        self.propose_at.unwrap_or(Instant::NEVER)
+    }
+}
+
+impl Users {
+    /// Whether pushes may go by the registry of this slot: every connection that it lacks is going to be closed.
+    #[must_use]
+    pub fn is_synced(&self, slot: SlotId) -> bool {
+        self.standalone || self.presence_by_slot.get(&slot).is_some_and(SlotPresence::is_synced)
+    }
+
+    /// Whether the slot has been warm since it is led here: its registry says who is online.
+    #[must_use]
+    pub fn is_rebuilt(&self, slot: SlotId) -> bool {
+        self.standalone || self.presence_by_slot.get(&slot).is_some_and(|presence| presence.watermarks.is_some())
+    }
+
+    /// Whether this owner may log in users of the slot.
+    pub(super) fn is_owner_synced(&self, slot: SlotId, owner: ShardAddr) -> bool {
+        self.presence_by_slot
+            .get(&slot)
+            .is_some_and(|presence| presence.watermarks.is_some() && presence.live_owners.contains(&owner))
+    }
+
+    pub(super) fn next_login_seq(&mut self, slot: SlotId) -> LoginSeq {
+        let Some(presence) = self.presence_by_slot.get_mut(&slot) else { return LoginSeq::default() };
+        let login_seq = presence.next_login_seq;
+        presence.next_login_seq.count += 1;
+        login_seq
+    }
+
+    /// The slot has begun to be led here. Owners call as soon as they hear of it.
+    pub fn on_leadership_won(&mut self, ctx: &mut Ctx, slots: &Slots, slot: SlotId) {
+        if let Some(epoch) = slots.leader_epoch(slot).filter(|_| !self.standalone && slot.0 < ctx.config.slots) {
+            let resync_deadline = Some(ctx.now.mono + limits::PRESENCE_RESYNC_TIMEOUT);
+            self.presence_by_slot.insert(
+                slot,
+                SlotPresence {
+                    next_login_seq: LoginSeq { epoch, count: 0 },
+                    resync_deadline,
+                    ..SlotPresence::default()
+                },
+            );
+            ctx.run_queue.push_back(RunKey::SlotPresence);
+        }
+    }
+
+    /// The registry goes with the office. Nobody is told: the connections live on, and their owners call the next leader.
+    pub fn on_leadership_lost(&mut self, ctx: &Ctx, slots: &mut Slots, slot: SlotId) {
+        let Some(presence) = self.presence_by_slot.remove(&slot) else { return };
+        slots
+            .outcomes
+            .extend(presence.waiting_calls.into_iter().map(|(_, call)| (SlotWaiter::Call(call), Outcome::Unknown)));
+        self.abandon_logins_if(|event| ctx.leader_for_key(&event.uid).slot == slot);
+        let slot_users =
+            self.slab.iter().filter(|(_, user)| !user.conns.is_empty() && ctx.leader_for_key(&user.uid).slot == slot);
+        for index in slot_users.map(|(index, _)| index).collect::<Vec<_>>() {
+            self.slab[index].conns.clear();
+            self.online_count -= 1;
+            self.remove_if_unused(index as u32);
+        }
+    }
+
+    /// A process takes its entries along. Slots of which it had any are cold until their roll says so.
+    pub fn on_link_down(&mut self, ctx: &mut Ctx, process: ShardAddr) {
+        let now = ctx.now.mono;
+        self.abandon_logins_if(|event| event.conn.shard.is_same_process(process));
+        for presence in self.presence_by_slot.values_mut() {
+            let has_pending_resync =
+                |owner: &ShardAddr| owner.is_same_process(process) && presence.resyncs.contains_key(owner);
+            if presence.live_owners.iter().any(has_pending_resync) {
+                presence.propose_at = Some(now);
+            }
+            presence.live_owners.retain(|owner| !owner.is_same_process(process));
+            presence.resyncs.retain(|owner, _| !owner.is_same_process(process));
+        }
+        let all_conns = self.slab.iter().flat_map(|(index, user)| user.conns.iter().map(move |p| (index, p.conn)));
+        for (index, conn) in all_conns.filter(|(_, conn)| conn.shard.is_same_process(process)).collect::<Vec<_>>() {
+            if let Some(presence) = self.presence_by_slot.get_mut(&ctx.leader_for_key(&self.slab[index].uid).slot) {
+                presence.propose_at = Some(now);
+            }
+            self.unregister(ctx, index as u32, conn);
+            self.remove_if_unused(index as u32);
+        }
+        ctx.run_queue.push_back(RunKey::SlotPresence);
+    }
+
+    /// A page of the connections that an owner has. Whoever calls an office that is over has been told so since.
+    pub fn on_presence_resync(&mut self, ctx: &mut Ctx, owner: ShardAddr, page: PresenceResync) {
+        let PresenceResync { slot, epoch, conns, last } = page;
+        let Some(presence) =
+            self.presence_by_slot.get_mut(&slot).filter(|presence| presence.next_login_seq.epoch == epoch)
+        else {
+            return;
+        };
+        let resync = presence.resyncs.entry(owner).or_default();
+        let capacity = limits::CONNS_MAX - resync.conns.len();
+        resync.conns.extend(conns.into_iter().take(capacity).map(|entry| (entry.conn, entry)));
+        resync.complete = last;
+        if last && presence.is_synced() {
+            self.complete_resyncs(ctx, slot);
+        } else if last {
+            ctx.run_queue.push_back(RunKey::SlotPresence);
+        }
+    }
+
+    /// A connection ended whose roll call may not be answered yet.
+    pub(super) fn remove_from_resync(&mut self, slot: SlotId, conn: ConnRef) {
+        if let Some(resync) =
+            self.presence_by_slot.get_mut(&slot).and_then(|presence| presence.resyncs.get_mut(&conn.shard))
+        {
+            resync.conns.remove(&conn.id);
+        }
+    }
+
+    /// Proposes the rolls that are due, and answers calls whose kicks have arrived.
+    pub fn run_slot_presence(&mut self, ctx: &mut Ctx, slots: &mut Slots) {
+        let mut next = Instant::NEVER;
+        let has_unacked_kick =
+            |uid: &Text| self.by_uid.get(uid).is_some_and(|i| self.slab[*i as usize].conns.iter().any(|p| p.kicked));
+        for (slot, presence) in &mut self.presence_by_slot {
+            next = next.min(presence.propose_watermarks_if_due(ctx, slots, *slot));
+            if presence.is_synced() {
+                let done = presence.waiting_calls.extract_if(.., |(uid, _)| !has_unacked_kick(uid));
+                slots.outcomes.extend(done.map(|(_, call)| (SlotWaiter::Call(call), Outcome::Done)));
+            }
+        }
+        ctx.arm(Timer::SlotPresence, &mut self.timer_at, next);
+    }
+
+    /// A roll that was proposed in this epoch has its outcome. True: the slot has become warm.
+    pub fn on_watermarks_outcome(&mut self, ctx: &mut Ctx, slot: SlotId, epoch: Epoch, outcome: Outcome) -> bool {
+        let Some(presence) =
+            self.presence_by_slot.get_mut(&slot).filter(|presence| presence.next_login_seq.epoch == epoch)
+        else {
+            return false;
+        };
+        presence.proposing = false;
+        ctx.run_queue.push_back(RunKey::SlotPresence);
+        let (Outcome::PresenceWatermarks(watermarks), None) = (outcome, presence.propose_at) else {
+            presence.propose_at.get_or_insert(ctx.now.mono + limits::PRESENCE_WATERMARKS_BACKOFF);
+            return false;
+        };
+        ctx.counters.registries_rebuilt += u64::from(presence.watermarks.replace(*watermarks).is_none());
+        let deferred_kicks = core::mem::take(&mut presence.deferred_kicks);
+        self.complete_resyncs(ctx, slot);
+        for (uid, kick) in deferred_kicks {
+            self.kick(ctx, &uid, &kick);
+        }
+        true
+    }
+
+    /// Registers the connections that have missed nothing, in the order of their logins, and names the others to their owners.
+    fn complete_resyncs(&mut self, ctx: &mut Ctx, slot: SlotId) {
+        let Some(SlotPresence { next_login_seq, resyncs, live_owners, watermarks: Some(watermarks), .. }) =
+            self.presence_by_slot.get_mut(&slot)
+        else {
+            return;
+        };
+        let mut entries = Vec::new();
+        for (owner, resync) in core::mem::take(resyncs) {
+            if !resync.complete {
+                resyncs.insert(owner, resync);
+                continue;
+            }
+            let watermark = watermarks.watermark(owner);
+            let watermark = ctx.mutate(Mutant::PresenceWatermarksIgnored, watermark, LoginSeq::default());
+            let missed =
+                resync.conns.values().filter(|entry| entry.login_seq < watermark).map(|entry| entry.conn).collect();
+            entries.extend(
+                resync.conns.into_values().filter(|entry| entry.login_seq >= watermark).map(|entry| (owner, entry)),
+            );
+            live_owners.insert(owner);
+            ctx.notify(owner, Notification::Registered { slot, epoch: next_login_seq.epoch, missed });
+        }
+        entries.sort_by_key(|(_, entry)| entry.login_seq);
+        if ctx.mutant(Mutant::OlderLoginWins) {
+            entries.reverse();
+        }
+        ctx.counters.connections_reregistered += entries.len() as u64;
+        for (shard, ResyncEntry { conn, uid, device_id, device_flag, level, .. }) in entries {
+            let (index, conn) = (self.get_or_insert(&uid), ConnRef { shard, id: conn });
+            self.add_conn(ctx, index, PresenceEntry { conn, device_flag, device_id, level, kicked: false });
+        }
+    }
+
+    /// Kicks for a call, which then gets an outcome as for a command: `Done` when no roll call can bring these connections back, because
+    /// their owners have answered or the roll goes without them.
+    pub fn kick_for_call(&mut self, ctx: &mut Ctx, slots: &mut Slots, call: u64, uid: Text, kick: Kick) {
+        self.cancel_token_checks(ctx, &uid, kick.flags.as_deref().unwrap_or_default());
+        self.kick(ctx, &uid, &kick);
+        let Some(presence) = self.presence_by_slot.get_mut(&ctx.leader_for_key(&uid).slot) else {
+            return slots
+                .outcomes
+                .push_back((SlotWaiter::Call(call), if self.standalone { Outcome::Done } else { Outcome::Unknown }));
+        };
+        if presence.watermarks.is_none() {
+            presence.deferred_kicks.push((uid.clone(), kick));
+        }
+        presence.waiting_calls.push((uid, call));
+        ctx.run_queue.push_back(RunKey::SlotPresence);
+    }
+}

@@ -1,0 +1,194 @@
+//! Founding, raced: cards are lost, doubled and late, processes crash around their writes, disks are wiped, and there are nodes too many.
+
+use wukong_base::ids::{NodeId, StoreId};
+use wukong_base::limits;
+use wukong_base::rng::RngStream;
+use wukong_base::time::Instant;
+use wukong_store::bootstrap::{
+    Bootstrap, BootstrapPlan, BootstrapState, ClusterIdentity, ClusterJoinError, Member, NodeInfo, SharedSettings,
+};
+
+const SEEDS: u64 = 300;
+
+fn list(nodes: &[u16]) -> BootstrapPlan {
+    BootstrapPlan::List(nodes.iter().copied().map(NodeId).collect())
+}
+
+fn node_info(node: u16, store: u128, plan: BootstrapPlan) -> NodeInfo {
+    let member = Member { node: NodeId(node), store: StoreId(store), addr: String::new() };
+    NodeInfo::new(member, plan, SharedSettings::from([("key".to_owned(), "a".to_owned())]), BootstrapState::Free)
+}
+
+fn boot(disk: &NodeInfo) -> Bootstrap {
+    Bootstrap::new(disk.clone(), disk.member.store.0).expect("its plan has not changed")
+}
+
+struct World {
+    /// What a process begins with, and the process.
+    nodes: Vec<(NodeInfo, Bootstrap)>,
+    /// Every card that was ever shown may arrive anywhere, at any time.
+    sent: Vec<NodeInfo>,
+    identities: Vec<ClusterIdentity>,
+    now: Instant,
+    rng: RngStream,
+    boot: fn(&NodeInfo) -> Bootstrap,
+}
+
+impl World {
+    fn new(seed: u64, ids: &[u16], boot: fn(&NodeInfo) -> Bootstrap) -> Self {
+        let plan = |id| match (seed % 2, id) {
+            (0, 1..=3) => list(&[1, 2, 3]),
+            (_, 1) => BootstrapPlan::Count(3),
+            _ => BootstrapPlan::Join,
+        };
+        let disks = ids.iter().zip(1..).map(|(id, store)| node_info(*id, store, plan(*id)));
+        let nodes = disks.map(|disk| (disk.clone(), boot(&disk))).collect();
+        let rng = RngStream::fork(&[7; 32], &seed.to_string());
+        Self { nodes, sent: Vec::new(), identities: Vec::new(), now: Instant(0), rng, boot }
+    }
+
+    fn below(&mut self, bound: usize) -> usize {
+        self.rng.below(bound as u64) as usize
+    }
+
+    fn restart(&mut self, at: usize) {
+        self.nodes[at].1 = (self.boot)(&self.nodes[at].0);
+    }
+
+    fn deliver(&mut self, to: usize, info: &NodeInfo, crash_before_write: bool) -> Result<(), ClusterJoinError> {
+        let (disk, process) = &mut self.nodes[to];
+        match process.on_node_info(self.now, info)? {
+            Some(_) if crash_before_write => self.restart(to),
+            Some(state) => {
+                disk.state = state.clone();
+                let new = process.identity().filter(|identity| !self.identities.contains(identity));
+                self.identities.extend(new.cloned());
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Gives how often a node was refused; it is started again, as a service manager would.
+    fn run_with_faults(&mut self, steps: usize, wipes: bool) -> usize {
+        let mut refused = 0;
+        for _ in 0..steps {
+            let (from, to) = (self.below(self.nodes.len()), self.below(self.nodes.len()));
+            self.sent.push(self.nodes[from].1.info().clone());
+            match self.below(100) {
+                0..3 => self.restart(to),
+                3 if wipes => {
+                    self.nodes[to].0.member.store = StoreId(self.rng.u64().into());
+                    self.nodes[to].0.state = BootstrapState::Free;
+                    self.restart(to);
+                }
+                3..8 => self.now = self.now + limits::BOOTSTRAP_NODE_TIMEOUT / 3,
+                sample => {
+                    let index = if sample < 30 { self.below(self.sent.len()) } else { self.sent.len() - 1 };
+                    let info = self.sent[index].clone();
+                    if self.deliver(to, &info, sample % 8 == 0).is_err() {
+                        refused += 1;
+                        self.restart(to);
+                    }
+                }
+            }
+        }
+        refused
+    }
+
+    fn run_fault_free(&mut self) {
+        for (from, to) in (0..4 * 9).map(|n| (n / 3 % 3, n % 3)) {
+            let info = self.nodes[from].1.info().clone();
+            assert_eq!(self.deliver(to, &info, false), Ok(()));
+        }
+    }
+
+    fn has_bootstrapped_twice(&self) -> bool {
+        let stores: Vec<StoreId> = self.identities.iter().flat_map(|c| &c.members).map(|m| m.store).collect();
+        (0..stores.len()).any(|n| stores[..n].contains(&stores[n]))
+    }
+}
+
+fn faulty_runs(boot: fn(&NodeInfo) -> Bootstrap) -> impl Iterator<Item = World> {
+    (0..SEEDS).map(move |seed| {
+        let node_sets: [&[u16]; 3] = [&[1, 2, 3], &[1, 1, 2, 3], &[1, 2, 2, 3, 4]];
+        let mut world = World::new(seed, node_sets[seed as usize % 3], boot);
+        world.run_with_faults(500, true);
+        world
+    })
+}
+
+#[test]
+fn three_nodes_bootstrap_one_cluster_despite_loss_and_crashes() {
+    for seed in 0..SEEDS {
+        let mut world = World::new(seed, &[1, 2, 3], boot);
+        assert_eq!(world.run_with_faults(seed as usize / 2, false), 0, "seed {seed}");
+        world.run_fault_free();
+        assert_eq!(world.identities.len(), 1, "seed {seed}");
+        assert!(world.nodes.iter().all(|(disk, _)| boot(disk).identity() == world.identities.first()), "seed {seed}");
+    }
+}
+
+#[test]
+fn no_store_belongs_to_two_cluster_identities() {
+    let mut bootstrapped = 0;
+    for (seed, world) in faulty_runs(boot).enumerate() {
+        assert!(!world.has_bootstrapped_twice(), "seed {seed}: {:?}", world.identities);
+        bootstrapped += u64::from(!world.identities.is_empty());
+    }
+    assert!(bootstrapped > SEEDS / 4, "only {bootstrapped} worlds came as far as a charter");
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn double_bootstrap_mutant_is_detected() {
+    let boot_mutant = |disk: &NodeInfo| {
+        let mut bootstrap = boot(disk);
+        bootstrap.mutant = Some(wukong_base::mutants::Mutant::BootstrapWithoutJoinPromise);
+        bootstrap
+    };
+    assert!(faulty_runs(boot_mutant).any(|world| world.has_bootstrapped_twice()));
+}
+
+#[test]
+fn incompatible_node_gets_specific_join_error() {
+    let join_error = |own: NodeInfo, other: &NodeInfo| boot(&own).on_node_info(Instant(0), other).err();
+    let mut bootstrap_node = boot(&node_info(1, 1, list(&[1, 2, 3])));
+    assert_eq!(bootstrap_node.on_node_info(Instant(0), &node_info(2, 2, BootstrapPlan::Join)), Ok(None));
+    assert!(matches!(
+        join_error(node_info(2, 9, BootstrapPlan::Join), bootstrap_node.info()),
+        Some(ClusterJoinError::DuplicateNodeId(_))
+    ));
+    assert_eq!(
+        join_error(node_info(4, 9, BootstrapPlan::Join), bootstrap_node.info()),
+        Some(ClusterJoinError::ClusterFull(3))
+    );
+    assert_eq!(
+        join_error(node_info(3, 9, list(&[1, 3])), bootstrap_node.info()),
+        Some(ClusterJoinError::PlanMismatch(NodeId(1)))
+    );
+    let mut mismatched = node_info(3, 9, BootstrapPlan::Join);
+    mismatched.settings.insert("key".to_owned(), "b".to_owned());
+    assert!(matches!(join_error(mismatched, bootstrap_node.info()), Some(ClusterJoinError::SettingMismatch { .. })));
+    bootstrap_node.tick(Instant(0) + limits::BOOTSTRAP_NODE_TIMEOUT);
+    assert_eq!(
+        join_error(node_info(2, 9, BootstrapPlan::Join), bootstrap_node.info()),
+        None,
+        "the first node 2 has gone"
+    );
+
+    let promised = NodeInfo { state: BootstrapState::Promised(StoreId(1)), ..node_info(2, 2, BootstrapPlan::Join) };
+    assert_eq!(
+        join_error(node_info(1, 9, BootstrapPlan::Count(3)), &promised),
+        Some(ClusterJoinError::PromisedElsewhere(NodeId(2)))
+    );
+    let mut world = World::new(0, &[1, 2, 3], boot);
+    world.run_fault_free();
+    let member = &world.nodes[1].0;
+    assert!(matches!(
+        join_error(node_info(1, 9, BootstrapPlan::Count(3)), member),
+        Some(ClusterJoinError::StoreMismatch(_))
+    ));
+    let grown = NodeInfo { plan: list(&[1, 2, 3, 4]), ..member.clone() };
+    assert_eq!(Bootstrap::new(grown, 0).err(), Some(ClusterJoinError::MembersMismatch(vec![1, 2, 3])));
+}

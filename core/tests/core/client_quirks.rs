@@ -1,0 +1,97 @@
+//! What published clients do although no document says so, and what becomes of it.
+
+use crate::support::*;
+use bytes::{Bytes, BytesMut};
+use wukong_core::limits;
+use wukong_core::{CloseReason, ShardConfig};
+use wukong_proto::{Event, Frame, ReasonCode, Send, Text, encode};
+
+const REFUSED: Option<&CloseReason> = Some(&CloseReason::ConnectRefused);
+
+fn encode_frame(frame: Frame) -> BytesMut {
+    let mut out = BytesMut::new();
+    encode(&frame, 5, &mut out).unwrap();
+    out
+}
+
+/// As it looks when the client does not know the version yet, nor the keys.
+fn send_before_connack(msg_no: &str, payload: &str) -> BytesMut {
+    encode_frame(Frame::Send(Send {
+        before_connack: true,
+        client_seq: 1,
+        client_msg_no: msg_no.into(),
+        channel_id: "bob".into(),
+        channel_type: 1,
+        msg_key: Text::from("0123456789abcdef".repeat(2)),
+        payload: Bytes::copy_from_slice(payload.as_bytes()),
+        ..Send::default()
+    }))
+}
+
+#[test]
+fn send_before_connack_is_dropped_and_resend_is_stored() {
+    let mut n = Node::new(config(1));
+    // With the login, and while the answer is on its way.
+    n.open(0, 1);
+    n.send_bytes(1, &[&connect_frame("ann", "d", "")[..], &send_before_connack("n1", "hi")].concat());
+    assert!(matches!(n.take_frames(1).as_slice(), [Frame::ConnAck(ack)] if ack.reason == ReasonCode::SUCCESS));
+    for payload in ["", "hi", &"A".repeat(40_000)] {
+        n.send_bytes(1, &send_before_connack("n1", payload));
+        assert_eq!((n.take_frames(1).len(), n.closed.get(&1)), (0, None), "{} bytes", payload.len());
+    }
+    n.send(1, "bob", "n1", "hi");
+    assert_eq!(n.take_acks(1).len(), 1);
+    assert_eq!(n.history("ann", "bob"), [(1, "hi".to_owned())]);
+}
+
+#[test]
+fn event_frame_from_client_is_ignored() {
+    let mut n = Node::new(config(1));
+    n.log_in(0, 1, "ann");
+    let event = Event { kind: "message.update".into(), data: Bytes::from_static(b"{}"), ..Event::default() };
+    n.send_bytes(1, &encode_frame(Frame::Event(event)));
+    n.send(1, "bob", "n1", "hi");
+    assert_eq!((n.take_acks(1).len(), n.closed.get(&1)), (1, None));
+}
+
+#[test]
+fn refused_client_gets_connack_immediately_and_is_closed_later() {
+    let mut n = Node::new(ShardConfig { token_auth: true, ..config(1) });
+    n.open(0, 1);
+    n.send_bytes(1, &connect_frame("ann", "d", "wrong"));
+    assert!(matches!(n.take_frames(1).as_slice(), [Frame::ConnAck(ack)] if ack.reason == ReasonCode::AUTH_FAIL));
+    // Nothing that it says is listened to.
+    n.send_bytes(1, &connect_frame("ann", "d", "wrong"));
+    n.send_bytes(1, &[0x70, 0xFF, 0x00]);
+    n.advance(4 * SECOND);
+    assert_eq!((n.take_frames(1).len(), n.closed.get(&1)), (0, None));
+    n.advance(SECOND);
+    assert_eq!((n.take_frames(1).len(), n.closed.get(&1)), (0, REFUSED));
+}
+
+#[test]
+fn refused_connections_are_bounded_and_evicted_first() {
+    let mut n = Node::new(config(1));
+    let first = 10;
+    let last = first + limits::REFUSED_CONNS_MAX as u64;
+    n.open(0, 1);
+    for conn in first..=last {
+        n.open(0, conn);
+        n.send_bytes(conn, &connect_frame("a@b", "d", ""));
+        assert_eq!(n.take_frames(conn).len(), 1);
+    }
+    assert_eq!(
+        n.closed.iter().map(|(conn, reason)| (*conn, reason)).collect::<Vec<_>>(),
+        [(first, &CloseReason::ConnectRefused)]
+    );
+    let oldest_unauthenticated = |n: &Node| n.shards[0].as_ref().unwrap().oldest_unauthenticated().map(|conn| conn.0);
+    assert_eq!(oldest_unauthenticated(&n), Some(first + 1), "before somebody who may still log in");
+    // One that leaves by itself is forgotten.
+    n.close(first + 1);
+    assert_eq!(oldest_unauthenticated(&n), Some(first + 2));
+    n.advance(4_900_000_000);
+    n.send_bytes(1, &connect_frame("ann", "d", ""));
+    n.advance(SECOND);
+    assert_eq!(n.closed.len(), limits::REFUSED_CONNS_MAX + 1, "{:?}", n.closed);
+    assert_eq!(oldest_unauthenticated(&n), None);
+}

@@ -1,0 +1,80 @@
+//! A clock that was wrong and is set right: what came last stays the newest, whichever shard it went through.
+
+use crate::support::{Node, SECOND, START_WALL_MS, config};
+use wukong_core::ShardConfig;
+use wukong_core::api::{ApiRequest, ApiResponse, ConversationSync, SendRequest};
+use wukong_proto::ReasonCode;
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// Writes to bob as `from`, by way of the shard of their channel.
+fn send_to_bob(n: &mut Node, from: &str) {
+    let send = SendRequest {
+        from_uid: from.into(),
+        channel_id: "bob".into(),
+        channel_type: 1,
+        payload: from.as_bytes().to_vec().into(),
+        wait: true,
+        ..SendRequest::default()
+    };
+    let ApiResponse::Sent(sent) = n.call(ApiRequest::Send(send.into())) else { panic!("not sent") };
+    assert_eq!(sent.reason, ReasonCode::SUCCESS);
+    n.advance(SECOND / 10);
+}
+
+fn conversation_ids(n: &mut Node, query: ConversationSync) -> Vec<String> {
+    let query = ConversationSync { uid: "bob".into(), msg_count: 1, ..query };
+    match n.call(ApiRequest::ConversationSync(query)) {
+        ApiResponse::Conversations(list) => list.iter().map(|c| c.channel_id.to_string()).collect(),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The same process goes on, or another one starts.
+fn set_clock(mut n: Node, wall_ms: u64, restart: bool) -> Node {
+    n.now.wall.0 = wall_ms;
+    if restart { n.crash_and_restart() } else { n }
+}
+
+#[test]
+fn newest_conversation_stays_first_after_clock_is_set_back() {
+    for (shards, restart) in [(1, false), (1, true), (4, false), (4, true)] {
+        // An answer that holds all, and one that has to choose.
+        for conversations_max in [100, 3] {
+            let mut n = Node::new(ShardConfig { conversations_max, ..config(shards) });
+            let mut senders = Vec::new();
+            let send_and_check = |n: &mut Node, senders: &mut Vec<String>, prefix: &str| {
+                for i in 0..6 {
+                    senders.insert(0, format!("{prefix}{i}"));
+                    send_to_bob(n, &senders[0]);
+                    let expected = &senders[..senders.len().min(conversations_max as usize)];
+                    assert_eq!(
+                        conversation_ids(n, ConversationSync::default()),
+                        expected,
+                        "{shards} shards, restart: {restart}"
+                    );
+                }
+            };
+            send_and_check(&mut n, &mut senders, "right");
+            n = set_clock(n, START_WALL_MS + HOUR_MS, restart);
+            send_and_check(&mut n, &mut senders, "ahead");
+            n = set_clock(n, START_WALL_MS + 60_000, restart);
+            send_and_check(&mut n, &mut senders, "again");
+            // A client that holds all of that is told what is new, by its version and by its seqs.
+            let last_seqs: Vec<_> = senders.iter().map(|p| (p.as_str().into(), 1, 1)).collect();
+            let version = ((START_WALL_MS + HOUR_MS) * 1_000_000) as i64;
+            assert_eq!(
+                conversation_ids(
+                    &mut n,
+                    ConversationSync { version, last_seqs: last_seqs.clone(), ..Default::default() }
+                ),
+                [""; 0]
+            );
+            for sender in ["ahead2", "right3"] {
+                send_to_bob(&mut n, sender);
+            }
+            let incremental_query = ConversationSync { version, last_seqs, ..Default::default() };
+            assert_eq!(conversation_ids(&mut n, incremental_query), ["right3", "ahead2"]);
+        }
+    }
+}

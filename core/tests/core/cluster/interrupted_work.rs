@@ -1,0 +1,182 @@
+//! What a slot has begun comes to its end under the same leader, although a step of it was late or refused.
+
+use super::failover::{MS, set_token_call};
+use super::leases::{call_all, slot_leader, sum_counter, three_node_cluster};
+use super::{Cluster, Family, TICK, keys};
+use crate::support::SECOND;
+use wukong_core::Input;
+use wukong_core::api::{ApiRequest, ListChange};
+use wukong_core::ids::{CallId, ChannelKey, NodeId, SlotId, slot_of};
+use wukong_core::limits;
+use wukong_core::store::lists::ListKind;
+
+/// A follower is behind the log, and the leader waits for its disk to make a snapshot. Gives the cluster, leader and follower.
+fn cluster_with_pending_snapshot() -> (Cluster, usize, usize) {
+    let mut c = Cluster::with_config(3, 1, |config| (config.slot_log_suffix, config.slot_log_max) = (2, 2));
+    let leader = c.wait_for_leader();
+    let follower = (leader + 1) % 3;
+    c.crash(follower);
+    write_entries(&mut c, leader, 20);
+    c.node(leader).hold_loads = true;
+    c.start(follower);
+    c.advance(2 * SECOND);
+    (c, leader, follower)
+}
+
+#[test]
+fn late_requests_for_abandoned_snapshot_start_only_one_new_snapshot() {
+    let (mut c, leader, follower) = cluster_with_pending_snapshot();
+    assert_eq!(snapshot_counts(&c), (1, 0));
+    c.delayed.insert((follower, leader));
+    c.advance(7 * SECOND);
+    c.delayed.clear();
+    c.run_until_idle();
+    c.node(leader).hold_loads = false;
+    c.advance(3 * SECOND);
+    assert_eq!(snapshot_counts(&c), (2, 1));
+}
+
+pub fn write_entries(c: &mut Cluster, leader: usize, entries: u64) {
+    for n in 0..entries {
+        c.node(leader).feed_and_run(0, set_token_call(&format!("u{n}")));
+        c.advance(TICK);
+    }
+}
+
+/// Begun and restored.
+fn snapshot_counts(c: &Cluster) -> (u64, u64) {
+    (sum_counter(c, |counters| counters.snapshots_started), sum_counter(c, |counters| counters.snapshots_restored))
+}
+
+/// The leader writes so many entries while a follower puts the rows of a snapshot in place. Gives the two with their cluster.
+fn cluster_after_slow_restore(entries: u64) -> (Cluster, usize, usize) {
+    let (mut c, leader, follower) = cluster_with_pending_snapshot();
+    (c.node(leader).hold_loads, c.node(follower).hold_loads) = (false, true);
+    c.advance(7 * SECOND);
+    write_entries(&mut c, leader, entries);
+    assert_eq!(snapshot_counts(&c), (1, 0));
+    c.node(follower).hold_loads = false;
+    c.advance(8 * SECOND);
+    (c, leader, follower)
+}
+
+#[test]
+fn leader_retains_bounded_log_for_follower_restoring_snapshot() {
+    let retained_entries = 2 * limits::SNAPSHOT_CATCH_UP_FACTOR;
+    assert_eq!(snapshot_counts(&cluster_after_slow_restore(retained_entries * 2).0), (2, 2));
+    let (mut c, leader, follower) = cluster_after_slow_restore(retained_entries / 2);
+    assert_eq!(snapshot_counts(&c), (1, 1));
+
+    // It has caught up: no more is kept for it than for anybody.
+    write_entries(&mut c, leader, 5);
+    c.crash(follower);
+    write_entries(&mut c, leader, retained_entries / 2);
+    c.start(follower);
+    c.advance(8 * SECOND);
+    assert_eq!(snapshot_counts(&c).0, 2);
+}
+
+#[test]
+fn follower_gets_channels_quiesced_during_snapshot_restore() {
+    let (mut c, leader, follower) = cluster_with_pending_snapshot();
+    (c.node(leader).hold_loads, c.node(follower).hold_loads) = (false, true);
+    c.advance(7 * SECOND);
+    c.log_in(leader, 1, "alice");
+    assert_eq!(c.send_acked(leader, 1, "bob", "missed").1, 1);
+    c.advance(40 * SECOND);
+    c.node(follower).hold_loads = false;
+    c.advance(SECOND);
+    assert_eq!((snapshot_counts(&c).1, c.log_rows(follower).len()), (1, 1));
+}
+
+pub fn has_rows(c: &mut Cluster, table: u8) -> bool {
+    c.node(0).disk.0.keys().any(|(family, key)| *family == Family::Meta && key.get(2) == Some(&table))
+}
+
+#[test]
+fn outbox_entry_completed_during_failed_transfer_is_removed() {
+    let mut c = three_node_cluster(1, 1, None);
+    let call = |c: &mut Cluster, n, request| c.node(0).feed_and_run(0, Input::Call { call: CallId(n), request });
+    let (channel, change) = (ChannelKey { id: "team".into(), kind: 2 }, ListChange::Add(vec!["ann".into()]));
+    (c.node(1).hold_writes, c.node(2).hold_writes) = (true, true);
+    call(&mut c, 1, ApiRequest::ChangeList { channel, list: ListKind::Members, change });
+    // One commit after the other, until only Ann's row waits for its own.
+    for _ in 0..10 {
+        c.advance(TICK);
+        if !has_rows(&mut c, keys::table::OUTBOX) {
+            (1..3).for_each(|n| c.node(n).release_writes());
+            (c.node(1).hold_writes, c.node(2).hold_writes) = (true, true);
+        }
+    }
+    call(&mut c, 2, ApiRequest::TransferSlot { slot: SlotId(0), to: NodeId(3) });
+    c.advance(1_600 * MS);
+    assert_eq!((has_rows(&mut c, keys::table::OUTBOX), &c.node(0).responses[..]), (true, &[][..]));
+    c.node(1).release_writes();
+    c.advance(15 * SECOND);
+    assert_eq!((slot_leader(&c, SlotId(0)), has_rows(&mut c, keys::table::OUTBOX)), (Some(0), false));
+}
+
+#[test]
+fn response_from_earlier_epoch_does_not_complete_queued_outbox_entry() {
+    let mut c = Cluster::with_config(3, 1, |config| (config.slots, config.page_sizes.outbox_in_flight) = (4, 1));
+    c.advance(7 * SECOND);
+    let key_in_slot = |slot| (0..).map(|n| format!("k{n}")).find(|key| slot_of(key, 4) == SlotId(slot)).unwrap();
+    let call = |c: &mut Cluster, node_index: usize, request| {
+        c.node(node_index).feed_and_run(0, Input::Call { call: CallId(1), request });
+        c.advance(1_500 * MS);
+    };
+    // The member's slot stops at every node, so questions to it wait until their time is over. Node 0 leads the slots 0 and 3.
+    let row = keys::record(SlotId(1), &ChannelKey { id: key_in_slot(1).into(), kind: 1 });
+    (0..3).for_each(|n| drop(c.node(n).disk.0.insert((Family::Meta, row.to_vec()), b"damaged".to_vec())));
+    for _ in 0..2 {
+        c.node(0).feed_and_run(0, set_token_call(&key_in_slot(1)));
+        c.advance(12 * SECOND);
+    }
+    assert_eq!(slot_leader(&c, SlotId(1)), None);
+    for slot in [0, 3] {
+        let channel = ChannelKey { id: key_in_slot(slot).into(), kind: 2 };
+        let change = ListChange::Add(vec![key_in_slot(1).into()]);
+        call(&mut c, 0, ApiRequest::ChangeList { channel, list: ListKind::Members, change });
+    }
+    for (from, to) in [(0, 2), (2, 0)] {
+        call(&mut c, from, ApiRequest::TransferSlot { slot: SlotId(0), to: NodeId(to as u16 + 1) });
+        assert_eq!(slot_leader(&c, SlotId(0)), Some(to));
+    }
+    c.advance(9_500 * MS);
+    assert_eq!(sum_counter(&c, |counters| counters.outbox_completed), 0);
+}
+
+#[test]
+fn obsolete_list_sweep_resumes_after_failed_transfer() {
+    for page_delay in (1..10).map(|n| n * 400 * MS) {
+        assert_eq!(sweep_during_transfer(page_delay), (Some(0), false), "page after {page_delay} ns");
+    }
+}
+
+/// Who leads in the end, and whether the list is still there.
+fn sweep_during_transfer(page_delay: u64) -> (Option<usize>, bool) {
+    let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.sweep = 1);
+    c.advance(2 * SECOND);
+    let channel = ChannelKey { id: "team".into(), kind: 2 };
+    let change = |change| ApiRequest::ChangeList { channel: channel.clone(), list: ListKind::Allowed, change };
+    call_all(&mut c, 0, vec![change(ListChange::Add((0..30).map(|n| format!("u{n}").into()).collect()))]);
+    let call = |c: &mut Cluster, n, request| c.node(0).feed_and_run(0, Input::Call { call: CallId(n), request });
+    c.delayed.insert((0, 2));
+    c.node(1).hold_writes = true;
+    call(&mut c, 1, change(ListChange::Set(Vec::new())));
+    // One commit after the other, until the old list has begun to go. Its next page is read while the transfer begins.
+    while !has_rows(&mut c, keys::table::OBSOLETE_LIST) {
+        c.advance(TICK);
+        c.node(1).release_writes();
+        c.node(1).hold_writes = true;
+        c.run_until_idle();
+    }
+    c.node(0).hold_loads = true;
+    c.node(1).release_writes();
+    c.advance(TICK);
+    call(&mut c, 2, ApiRequest::TransferSlot { slot: SlotId(0), to: NodeId(3) });
+    c.advance(page_delay);
+    c.node(0).hold_loads = false;
+    c.advance(5 * SECOND);
+    (slot_leader(&c, SlotId(0)), has_rows(&mut c, keys::table::OBSOLETE_LIST))
+}

@@ -1,0 +1,349 @@
+//! Callers and peers say what is well-formed and makes no sense. No shard panics, and the service goes on.
+
+use super::leases::wait_until;
+use super::{Cluster, TICK, replica};
+use crate::support::SECOND;
+use std::sync::Arc;
+use std::time::Duration;
+use wukong_core::api::hooks::HookRequest;
+use wukong_core::api::{ApiRequest, ApiResponse, ChannelLocator, EventRequest, EventSync};
+use wukong_core::error::Refusal;
+use wukong_core::ids::channel::compose;
+use wukong_core::ids::{
+    Address, CallId, ChannelKey, ConnId, Epoch, Incarnation, PeerProcess, ShardAddr, ShardId, SlotId,
+};
+use wukong_core::link::shard_msg::{ShardLinks, decode};
+use wukong_core::link::{Output, WIRE_VERSION};
+use wukong_core::shard_msg::{
+    ChannelRef, ContactCheckRequest, Delivery, EventJob, Forward, LeaderRequest, LeaderResponse, Notification,
+    PresenceResync, PushAck, PushId, PushOutcome, ReadJob, ReadKind, Reader, RequestId, SendEvent, ShardMsg,
+    ShardRequest, ShardResponse, SlotPush, SlotRecipients, Work, WorkClass,
+};
+use wukong_core::store::Record;
+use wukong_core::store::lists::ListKind;
+use wukong_core::tables::Command;
+use wukong_core::tables::user::UserCommand;
+use wukong_core::time::Instant;
+use wukong_core::{Input, limits};
+use wukong_proto::{ReasonCode, Text};
+
+const UNKNOWN_SLOT: SlotId = SlotId(u16::MAX);
+const UNKNOWN_CHANNEL: ChannelRef = ChannelRef { index: 1 << 30, activation: 7 };
+
+/// More than a key can hold.
+fn oversized_text() -> Text {
+    "x".repeat(70_000).as_str().into()
+}
+
+fn person_channel() -> ChannelKey {
+    ChannelKey { id: compose("alice", "bob"), kind: 1 }
+}
+
+fn addr(n: usize) -> ShardAddr {
+    ShardAddr::new(replica(n).node, Incarnation(1), ShardId(0))
+}
+
+/// Alice has written to bob at the leader.
+fn cluster_with_chat() -> (Cluster, usize) {
+    let mut c = Cluster::new(3, 1);
+    let leader = c.wait_for_leader();
+    c.log_in(leader, 1, "alice");
+    assert_eq!(c.send_acked(leader, 1, "bob", "first").0, ReasonCode::SUCCESS);
+    (c, leader)
+}
+
+#[test]
+fn oversized_ids_in_api_requests_are_rejected() {
+    let (mut c, leader) = cluster_with_chat();
+    let locate = |login_uid: Text, channel_id: Text| ChannelLocator { login_uid, channel_id, channel_type: 1 };
+    let find =
+        |locator, msg_no| ApiRequest::FindMessages { locator, seqs: vec![], ids: vec![], client_msg_nos: vec![msg_no] };
+    let (channel_id, client_msg_no) = ("bob".into(), "first".into());
+    let events =
+        EventSync { from_uid: oversized_text(), channel_id, channel_type: 1, client_msg_no, ..EventSync::default() };
+    let (after, group) = (Some(ChannelKey { id: oversized_text(), kind: 2 }), ChannelKey { id: "g".into(), kind: 2 });
+    let requests = [
+        find(locate("alice".into(), "bob".into()), oversized_text()),
+        find(locate(oversized_text(), "bob".into()), "first".into()),
+        ApiRequest::LastMessage { locator: locate(oversized_text(), "bob".into()) },
+        ApiRequest::LastMessage { locator: locate("alice".into(), compose("alice", &oversized_text())) },
+        ApiRequest::EventSync(Box::new(events)),
+        ApiRequest::ReadList { channel: group, list: ListKind::Members, after: oversized_text(), limit: 1 },
+        ApiRequest::UserChannels { uid: "alice".into(), after: after.clone(), limit: 1 },
+        ApiRequest::Hooks(HookRequest::Channels { slot: SlotId(0), after }),
+    ];
+    let (follower, link_count) = ((leader + 1) % 3, c.link_count);
+    wait_until(&mut c, |c| c.node(follower).shards.iter().flatten().all(|shard| shard.view().is_ready()).then_some(()));
+    for (n, request) in requests.into_iter().enumerate() {
+        c.node(follower).feed_and_run(0, Input::Call { call: CallId(1), request });
+        c.advance(SECOND / 4);
+        let response = c.node(follower).responses.pop();
+        assert!(matches!(response, Some(ApiResponse::Refused(Refusal::Invalid(_)))), "request {n}: {response:?}");
+    }
+    assert_eq!(c.link_count, link_count);
+}
+
+/// The test speaks to the leader in the place of a node that died.
+struct FakePeer {
+    cluster: Cluster,
+    leader: usize,
+    node_index: usize,
+    links: ShardLinks,
+    epoch: Epoch,
+}
+
+impl FakePeer {
+    fn new() -> Self {
+        let (mut cluster, leader) = cluster_with_chat();
+        let node_index = (leader + 1) % 3;
+        cluster.crash(node_index);
+        let epoch = cluster.node(leader).shards[0].as_ref().unwrap().view().routes().get(SlotId(0)).epoch;
+        Self {
+            cluster,
+            leader,
+            node_index,
+            links: ShardLinks::new(addr(node_index), 1, limits::SHARD_LINK_FRAGMENT_BYTES),
+            epoch,
+        }
+    }
+
+    fn relink(&mut self) {
+        self.cluster.link_down(self.leader, self.node_index);
+        self.cluster.link_count += 1;
+        let (link, incarnation) = (self.cluster.link_count, Incarnation(1));
+        let [leader, peer] = [self.leader, self.node_index].map(replica).map(|r| PeerProcess {
+            node: r.node,
+            store: r.store,
+            incarnation,
+            shards: 1,
+            wire_version: WIRE_VERSION,
+            link,
+        });
+        self.links.on_link_up(leader);
+        self.cluster.feed_all_shards(self.leader, &Input::PeerUp { peer });
+    }
+
+    fn send_msg(&mut self, msg: ShardMsg) {
+        let mut out = Vec::new();
+        self.links.send(addr(self.leader), msg);
+        self.links.flush(Instant(self.cluster.time), &mut out);
+        for output in out {
+            let Output::Frame { frame, .. } = output else { panic!("a reset") };
+            let input = Input::PeerFrame { node: replica(self.node_index).node, incarnation: Incarnation(1), frame };
+            self.cluster.node(self.leader).feed_and_run(0, input);
+        }
+    }
+
+    /// Each is said on a link of its own, which it ends or not.
+    fn assert_each_handled(mut self, msgs: Vec<ShardMsg>, resets_link: bool) {
+        for (n, msg) in msgs.into_iter().enumerate() {
+            self.relink();
+            self.send_msg(msg);
+            assert_eq!(!self.cluster.node(self.leader).link_resets.is_empty(), resets_link, "mail {n}");
+            self.cluster.advance(10 * TICK);
+        }
+        self.cluster.log_in(self.leader, 2, "carol");
+        assert_eq!(self.cluster.send_acked(self.leader, 2, "bob", "last").0, ReasonCode::SUCCESS);
+    }
+
+    fn reply_address<T>(&self, id: T) -> Address<T> {
+        Address { shard: addr(self.node_index), id }
+    }
+
+    fn leader_request_for_slot(&self, slot: SlotId, request: ShardRequest) -> ShardMsg {
+        let id = RequestId { number: u64::MAX, attempt: u32::MAX };
+        ShardMsg::LeaderRequest(Box::new(LeaderRequest {
+            id,
+            slot,
+            epoch: self.epoch,
+            deadline: Instant::NEVER,
+            request,
+        }))
+    }
+
+    fn leader_request(&self, request: ShardRequest) -> ShardMsg {
+        self.leader_request_for_slot(SlotId(0), request)
+    }
+
+    fn read_request(&self, kind: ReadKind) -> ShardMsg {
+        let reply_to = self.reply_address(Reader::Call { call: 1, part: u32::MAX });
+        self.leader_request(ShardRequest::Read(Box::new(ReadJob {
+            reply_to,
+            channel: person_channel(),
+            kind,
+            events: true,
+            viewer: "bob".into(),
+        })))
+    }
+
+    fn ack_commands_request(&self, slot: SlotId, count: usize) -> ShardMsg {
+        let command = UserCommand::AckCommands {
+            uid: "bob".into(),
+            up_to: vec![(person_channel(), 1); count],
+            clear_unacked: false,
+        };
+        self.leader_request(ShardRequest::Propose {
+            reply_to: self.reply_address(1),
+            slot,
+            command: Box::new(Command::User(command)),
+        })
+    }
+
+    fn channel_send(&self, change: impl FnOnce(&mut SendEvent)) -> ShardMsg {
+        let mut event = SendEvent {
+            conn: self.reply_address(ConnId(u64::MAX)),
+            message_id: i64::MIN,
+            deadline: Instant::NEVER,
+            from_uid: "alice".into(),
+            channel_id: "bob".into(),
+            channel_type: 1,
+            channel: Some(person_channel()),
+            flags: Default::default(),
+            setting: Default::default(),
+            client_seq: u32::MAX,
+            client_msg_no: Text::EMPTY,
+            stream_no: Text::EMPTY,
+            expire: u32::MAX,
+            topic: Text::EMPTY,
+            payload: "hi".into(),
+            system: false,
+            extras: None,
+            device: None,
+            forward: Some(Forward {
+                window: 0,
+                attempt: u32::MAX,
+                position: u64::MAX,
+                epoch: self.epoch,
+                message_id: -1,
+            }),
+        };
+        change(&mut event);
+        ShardMsg::Work(Work::ChannelSend(Box::new(event)))
+    }
+}
+
+#[test]
+fn invalid_shard_msg_resets_link() {
+    let peer = FakePeer::new();
+    let channel = ChannelKey { id: oversized_text(), kind: 2 };
+    let event =
+        EventRequest { client_msg_no: oversized_text(), event_type: "stream.close".into(), ..EventRequest::default() };
+    let event = EventJob {
+        reply_to: peer.reply_address(1),
+        channel: person_channel(),
+        event,
+        audience_session: Default::default(),
+    };
+    let contact_check = ContactCheckRequest {
+        reply_to: peer.reply_address(UNKNOWN_CHANNEL),
+        recipient: oversized_text(),
+        sender: "alice".into(),
+        cache_version: 0,
+    };
+    let msgs = vec![
+        peer.channel_send(|event| event.topic = oversized_text()),
+        peer.channel_send(|event| event.channel = Some(channel.clone())),
+        peer.channel_send(|event| event.payload = vec![0; limits::LINK_ITEM_MAX].into()),
+        peer.channel_send(|event| event.conn.shard = ShardAddr::for_request(1)),
+        peer.read_request(ReadKind::Window { start: 0, end: 0, limit: 0, pull_up: true, bytes: 0 }),
+        peer.read_request(ReadKind::Log { generation: 0, from: 9, to: 0 }),
+        peer.read_request(ReadKind::Find { seqs: vec![], ids: vec![], client_msg_nos: vec![oversized_text()] }),
+        peer.ack_commands_request(SlotId(0), limits::READ_SET_MAX + 1),
+        peer.leader_request(ShardRequest::SendBan { reply_to: peer.reply_address(ConnId(1)), uid: oversized_text() }),
+        peer.leader_request(ShardRequest::Membership {
+            reply_to: peer.reply_address(UNKNOWN_CHANNEL),
+            uid: oversized_text(),
+            channel: person_channel(),
+        }),
+        peer.leader_request(ShardRequest::Delete { reply_to: peer.reply_address(1), channel }),
+        peer.leader_request(ShardRequest::Event(Box::new(event))),
+        peer.leader_request(ShardRequest::ContactCheck(Box::new(contact_check))),
+        ShardMsg::Request(ShardRequest::Delete { reply_to: peer.reply_address(1), channel: person_channel() }),
+        ShardMsg::Response(ShardResponse::Call { call: CallId(1), response: Box::new(ApiResponse::Done) }),
+        ShardMsg::Response(ShardResponse::Token { auth: 0, level: Ok(1) }),
+        ShardMsg::Credit { class: WorkClass::Deliver, count: u32::MAX },
+    ];
+    peer.assert_each_handled(msgs, true);
+}
+
+#[test]
+fn unknown_ids_and_extreme_values_in_shard_msgs_are_harmless() {
+    let peer = FakePeer::new();
+    let (epoch, max, uid) = (peer.epoch, u64::MAX, || Text::from("alice"));
+    let conn = Address { shard: addr(peer.leader).with_shard(ShardId(15)), id: ConnId(1) };
+    let record = Record { seq: max, timestamp_ms: max, expire: u32::MAX, topic: oversized_text(), ..Record::default() };
+    let delivery = Arc::new(Delivery::message(ChannelKey { id: oversized_text(), kind: 1 }, record, Some(conn)));
+    let id = PushId { reply_to: peer.reply_address(UNKNOWN_CHANNEL), number: max, attempt: max };
+    let push = |slot, count| {
+        let recipients =
+            vec![SlotRecipients { slot, epoch, redelivered: true, uids: Arc::from([uid(), oversized_text()]) }];
+        let deliveries = vec![delivery.clone(); count].into();
+        ShardMsg::Work(Work::SlotPush(Box::new(SlotPush {
+            id,
+            source: (UNKNOWN_SLOT, Epoch(max)),
+            recipients,
+            deliveries,
+        })))
+    };
+    let id = PushId { reply_to: Address { shard: conn.shard, id: UNKNOWN_CHANNEL }, ..id };
+    let push_ack = PushAck { id, slots: vec![UNKNOWN_SLOT], outcome: PushOutcome::Accepted, offline: vec![] };
+    let mut msgs = vec![
+        push(UNKNOWN_SLOT, 1),
+        push(SlotId(0), 0),
+        push(SlotId(0), 2),
+        ShardMsg::Work(Work::Deliver { conn, delivery: delivery.clone(), slot: UNKNOWN_SLOT, epoch }),
+        ShardMsg::Response(ShardResponse::PushAck(Box::new(push_ack))),
+        ShardMsg::Response(ShardResponse::Lease { from: conn.shard, sent_at: max }),
+        ShardMsg::Request(ShardRequest::Heads {
+            reply_to: addr(peer.node_index),
+            channels: vec![(max, person_channel()); 5_000],
+        }),
+        peer.channel_send(|_| {}),
+        peer.channel_send(|event| event.from_uid = "nobody of the two".into()),
+        peer.channel_send(|event| event.channel = Some(ChannelKey { id: "no pair".into(), kind: 1 })),
+        peer.channel_send(|event| event.channel = Some(ChannelKey::default())),
+        peer.read_request(ReadKind::Window { start: max, end: max, limit: max, pull_up: false, bytes: u32::MAX }),
+        peer.read_request(ReadKind::Newest { from: 0, count: max, read_to: max, bytes: 0 }),
+        peer.read_request(ReadKind::Log { generation: 0, from: 0, to: max }),
+        peer.ack_commands_request(UNKNOWN_SLOT, 1),
+        peer.leader_request_for_slot(
+            UNKNOWN_SLOT,
+            ShardRequest::Online { reply_to: peer.reply_address(1), uids: vec![oversized_text()] },
+        ),
+    ];
+    let notifications = [
+        Notification::LeaderAnnounced { slots: vec![(UNKNOWN_SLOT, Epoch(max))] },
+        Notification::LeaderResigned { slot: UNKNOWN_SLOT },
+        Notification::PresenceResync(PresenceResync { slot: UNKNOWN_SLOT, epoch, conns: vec![], last: true }),
+        Notification::Registered { slot: UNKNOWN_SLOT, epoch, missed: vec![ConnId(max)] },
+        Notification::DeliveryBarrierAck { push_seq: max, epochs: vec![Epoch(0); 70_000] },
+        Notification::UsageReport { conn, uid: uid(), messages: u32::MAX, bytes: u32::MAX },
+        Notification::FanOut { conn, uid: uid(), count: u32::MAX },
+        Notification::Throttle { conn, until: Instant::NEVER },
+        Notification::CloseConn { conn, disconnect: Some(oversized_text()), after: Duration::MAX },
+        Notification::TransferReadiness { links: Some(u16::MAX) },
+    ];
+    msgs.extend(notifications.map(ShardMsg::Notification));
+    peer.assert_each_handled(msgs, false);
+}
+
+#[test]
+fn mismatched_leader_response_is_not_delivered_to_caller() {
+    let mut peer = FakePeer::new();
+    peer.relink();
+    peer.send_msg(ShardMsg::Notification(Notification::LeaderAnnounced {
+        slots: vec![(SlotId(0), Epoch(peer.epoch.0 + 1))],
+    }));
+    let node = peer.cluster.node(peer.leader);
+    node.feed_and_run(0, Input::Call { call: CallId(1), request: ApiRequest::SystemUids });
+    let is_shard_msg = |frame: &[u8]| frame[1] == wukong_core::ids::LinkClass::ShardMsg as u8;
+    let frames =
+        node.peer_frames.iter().filter(|(to, frame)| *to == replica(peer.node_index).node && is_shard_msg(frame));
+    let request_id = frames
+        .filter_map(|(_, frame)| peer.links.receive(Instant(0), replica(peer.leader).node, frame))
+        .flat_map(|arrived| decode(&arrived.batch, arrived.clocks).unwrap())
+        .find_map(|msg| if let ShardMsg::LeaderRequest(request) = msg { Some(request.id) } else { None });
+    let result = Ok(ShardResponse::Call { call: CallId(2), response: Box::new(ApiResponse::Done) });
+    peer.send_msg(ShardMsg::LeaderResponse(Box::new(LeaderResponse { id: request_id.unwrap(), result })));
+    assert_eq!(peer.cluster.node(peer.leader).responses, [ApiResponse::Refused(Refusal::Timeout)]);
+}

@@ -1,0 +1,139 @@
+//! A follower that was away, is slow or is short of space brings down neither itself nor its leaders, and gets everything later.
+
+use super::failover::{MS, OK};
+use super::leases::{call_all, sum_counter, three_node_cluster, wait_until};
+use super::{Cluster, TICK};
+use crate::support::SECOND;
+use wukong_core::api::{ApiRequest, SendRequest};
+use wukong_core::ids::channel::compose;
+use wukong_core::ids::{CallId, SlotId, slot_of};
+use wukong_core::store::Family;
+use wukong_core::{Input, limits};
+
+#[test]
+fn returning_node_catches_up_one_page_of_channels_at_a_time() {
+    let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.peer_up = 4);
+    c.advance(2 * SECOND);
+    c.log_in(0, 1, "alice");
+    c.partition(0, 2);
+    (0..10).for_each(|i| assert_eq!(c.send_acked(0, 1, &format!("u{i}"), "missed").0, OK));
+    c.advance(15 * SECOND);
+    c.heal();
+    c.run_until_idle();
+    for stored in [4, 8, 10] {
+        assert_eq!(c.log_rows(2).len(), stored);
+        c.advance(20 * MS);
+    }
+}
+
+#[test]
+fn concurrent_log_reads_for_returning_node_are_limited() {
+    let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.log_reads = 2);
+    c.advance(2 * SECOND);
+    c.log_in(0, 1, "alice");
+    c.partition(0, 2);
+    // More than a leader keeps in memory.
+    (0..14).for_each(|i| send_sized(&mut c, &format!("u{}", i / 2), i, limits::CHANNEL_TAIL_BYTES));
+    c.node(0).hold_loads = true;
+    c.heal();
+    c.advance(100 * MS);
+    let reads = c.node(0).shards[0].as_ref().unwrap().view().in_flight();
+    let reads: Vec<usize> = reads.iter().filter(|(name, _)| name.ends_with("for followers")).map(|(_, n)| *n).collect();
+    assert_eq!(reads, [2, 5]);
+    c.node(0).hold_loads = false;
+    c.advance(TICK);
+    assert_eq!(c.log_rows(2).len(), 14);
+}
+
+fn send_request(to: &str, bytes: usize) -> ApiRequest {
+    let (from_uid, channel_id, payload) = ("alice".into(), to.into(), vec![b'x'; bytes].into());
+    ApiRequest::Send(Box::new(SendRequest {
+        from_uid,
+        channel_id,
+        channel_type: 1,
+        payload,
+        wait: true,
+        ..Default::default()
+    }))
+}
+
+fn send_sized(c: &mut Cluster, to: &str, msg_no: usize, bytes: usize) {
+    c.node(0).send(1, to, &msg_no.to_string(), &"x".repeat(bytes));
+    assert_eq!(wait_until(c, |c| c.node(0).take_acks(1).pop()).0, OK);
+}
+
+#[test]
+fn follower_with_stalled_disk_defers_entries_over_write_queue_limit() {
+    // A shard's part of what may wait is 16 MiB.
+    let mut c = three_node_cluster(1, 16, None);
+    c.log_in(0, 1, "alice");
+    (0..40).for_each(|i| send_sized(&mut c, &format!("u{i}"), 0, 1));
+    c.node(2).hold_writes = true;
+    (0..40).for_each(|i| send_sized(&mut c, &format!("u{i}"), 1, 500_000));
+    let written = c.node(2).shards[0].as_ref().unwrap().view().counters().persisted_bytes;
+    assert!(written < 17 << 20 && sum_counter(&c, |counters| counters.entries_deferred) > 0, "{written} bytes");
+    c.node(2).release_writes();
+    wait_until(&mut c, |c| {
+        (c.node(2).disk.0.keys().filter(|(family, _)| *family == Family::Log).count() == 80).then_some(())
+    });
+}
+
+#[test]
+fn follower_low_on_disk_space_defers_entries_until_space_is_free() {
+    // A shard's part is 2 MiB.
+    let mut c = three_node_cluster(1, 16, None);
+    c.log_in(0, 1, "alice");
+    c.feed_all_shards(2, &Input::DiskSpace { low: true });
+    (0..8).for_each(|i| send_sized(&mut c, "bob", i, 500_000));
+    c.advance(SECOND);
+    assert_eq!(c.log_rows(2).len(), 5);
+    c.feed_all_shards(2, &Input::DiskSpace { low: false });
+    wait_until(&mut c, |c| (c.log_rows(2).len() == 8).then_some(()));
+}
+
+#[test]
+fn uncommitted_leader_writes_do_not_block_followers_on_same_shard() {
+    // Slots 0 and 16 lie in one shard, and are led by the nodes 0 and 1.
+    let mut c = three_node_cluster(17, 16, None);
+    let uids_in_slot =
+        |slot| (0..).map(|n| format!("u{n}")).filter(move |to| slot_of(compose("alice", to), 17) == SlotId(slot));
+    let send = |c: &mut Cluster, node_index: usize, to: &str, bytes: usize| {
+        c.node(node_index).feed_and_run(0, Input::Call { call: CallId(1), request: send_request(to, bytes) });
+        c.advance(TICK);
+    };
+    let (own, other): (Vec<String>, _) = (uids_in_slot(0).take(8).collect(), uids_in_slot(16).next().unwrap());
+    own.iter().chain([&other]).for_each(|to| send(&mut c, 0, to, 1));
+    (c.node(1).hold_writes, c.node(2).hold_writes) = (true, true);
+    own.iter().cycle().take(56).for_each(|to| send(&mut c, 0, to, 500_000));
+    assert!(sum_counter(&c, |counters| counters.disk_refusals) > 0, "node 0 has more than may wait");
+    send(&mut c, 1, &other, 1);
+    assert_eq!((c.log_rows(0).len(), sum_counter(&c, |counters| counters.entries_deferred)), (9 + 8 + 1, 0));
+}
+
+#[test]
+fn unresponsive_follower_is_sent_little_data() {
+    let mut c = three_node_cluster(1, 1, None);
+    c.log_in(0, 1, "alice");
+    send_sized(&mut c, "bob", 0, 1);
+    c.freeze(2);
+    (1..100).for_each(|i| send_sized(&mut c, "bob", i, 2_000));
+    c.advance(2 * SECOND);
+    let before = c.bytes_sent;
+    c.advance(3 * SECOND);
+    assert!(c.bytes_sent - before < 20_000, "{} bytes", c.bytes_sent - before);
+}
+
+/// `FAILOVER_CHANNELS=25000 cargo test --release -p wukong-core --test core missed_many`: from 21,000 on, their calls once broke each new link.
+#[test]
+#[allow(clippy::disallowed_methods)]
+fn node_that_missed_many_channels_catches_up_without_link_reset() {
+    let channels: usize = std::env::var("FAILOVER_CHANNELS").map_or(600, |n| n.parse().expect("a number"));
+    let mut c = three_node_cluster(1, 1, None);
+    c.partition(0, 2);
+    let messages: Vec<_> = (0..channels).map(|i| send_request(&format!("u{i}"), 1)).collect();
+    messages.chunks(200).for_each(|chunk| drop(call_all(&mut c, 0, chunk.to_vec())));
+    c.heal();
+    let link_count = c.link_count;
+    c.advance(5 * SECOND);
+    assert_eq!((c.log_rows(2).len(), c.link_count), (channels, link_count));
+}

@@ -1,0 +1,318 @@
+//! A change that was answered governs what is sent afterwards, also at a node that could not be told (semantics 4.6.9).
+
+use super::{Cluster, TICK, replica};
+use crate::support::{SECOND, group_send, transient_send};
+use bytes::Bytes;
+use wukong_core::Input;
+use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
+use wukong_core::counters::Counters;
+use wukong_core::ids::channel::compose;
+use wukong_core::ids::{CallId, ChannelKey, Incarnation, SlotId, slot_of};
+use wukong_core::mutants::Mutant;
+use wukong_core::store::lists::ListKind;
+use wukong_proto::ReasonCode;
+
+/// Three nodes that have elected their leaders long ago.
+pub fn three_node_cluster(slots: u16, shards: u8, mutant: Option<Mutant>) -> Cluster {
+    assert!(cfg!(feature = "mutants") || mutant.is_none());
+    let mut c = Cluster::with_config(3, shards, |config| {
+        config.slots = slots;
+        #[cfg(feature = "mutants")]
+        {
+            config.mutant = mutant;
+        }
+    });
+    c.advance(7 * SECOND);
+    c
+}
+
+pub fn slot_leader(c: &Cluster, slot: SlotId) -> Option<usize> {
+    let shards = |n: usize| c.nodes[n].iter().flat_map(|node| node.shards.iter().flatten());
+    (0..c.nodes.len()).find(|n| shards(*n).any(|shard| shard.view().leads_slot(slot) == Some(true)))
+}
+
+/// Over all shards that run.
+pub fn sum_counter(c: &Cluster, select: fn(&Counters) -> u64) -> u64 {
+    c.nodes.iter().flatten().flat_map(|node| node.shards.iter().flatten()).map(|s| select(s.view().counters())).sum()
+}
+
+/// Time passes until there is something.
+pub fn wait_until<T>(c: &mut Cluster, mut poll: impl FnMut(&mut Cluster) -> Option<T>) -> T {
+    for _ in 0..12 * SECOND / TICK {
+        c.run_until_idle();
+        if let Some(value) = poll(c) {
+            return value;
+        }
+        c.advance(TICK);
+    }
+    panic!("nothing within twelve seconds");
+}
+
+/// All at once; the answers in any order.
+pub fn call_all(c: &mut Cluster, node_index: usize, requests: Vec<ApiRequest>) -> Vec<ApiResponse> {
+    let request_count = requests.len();
+    for (number, request) in (1..).zip(requests) {
+        c.node(node_index).feed(0, Input::Call { call: CallId(number), request });
+    }
+    wait_until(c, |c| {
+        (c.node(node_index).responses.len() == request_count).then(|| std::mem::take(&mut c.node(node_index).responses))
+    })
+}
+
+fn apply_change(c: &mut Cluster, node_index: usize, request: ApiRequest) {
+    assert_eq!(call_all(c, node_index, vec![request]), [ApiResponse::Done]);
+}
+
+/// Alice writes to Bob on connection 1 of `holder`, which leads her slot and that of their channel; `source` leads Bob's.
+struct ChatFixture {
+    cluster: Cluster,
+    lease_holder: usize,
+    lease_grantor: usize,
+    alice: String,
+    bob: String,
+}
+
+impl ChatFixture {
+    /// With one slot both nodes are the same. Everything is known and leased at the holder.
+    fn new(slots: u16, shards: u8, mutant: Option<Mutant>) -> Self {
+        let mut cluster = three_node_cluster(slots, shards, mutant);
+        let leader_of = |key: &str| slot_leader(&cluster, slot_of(key, slots)).expect("a leader");
+        let lease_grantor = slot_leader(&cluster, SlotId(0)).expect("a leader");
+        let candidates = |prefix: &'static str| (0..1_000).map(move |i| format!("{prefix}{i}"));
+        let bob = candidates("bob").find(|bob| leader_of(bob) == lease_grantor).expect("a user of that node");
+        let is_suitable = |alice: &String| {
+            (slots == 1 || leader_of(alice) != lease_grantor) && leader_of(alice) == leader_of(&compose(alice, &bob))
+        };
+        let alice = candidates("alice").find(is_suitable).expect("two nodes that lead slots");
+        let lease_holder = leader_of(&alice);
+        cluster.node(lease_holder).connect(0, 1, &alice, "dev");
+        wait_until(&mut cluster, |c| c.node(lease_holder).take_frames(1).pop());
+        assert_eq!(cluster.send_acked(lease_holder, 1, &bob, "first").0, ReasonCode::SUCCESS);
+        Self { cluster, lease_holder, lease_grantor, alice, bob }
+    }
+
+    /// A message that is not stored, so nothing but the verdict stands between it and its answer.
+    fn send_transient(&mut self) {
+        self.cluster.node(self.lease_holder).send_bytes(1, &transient_send(&self.bob, "again"));
+    }
+
+    fn wait_for_ack(&mut self) -> ReasonCode {
+        wait_until(&mut self.cluster, |c| c.node(self.lease_holder).take_acks(1).pop()).0
+    }
+
+    fn send_and_wait(&mut self) -> ReasonCode {
+        self.send_transient();
+        self.wait_for_ack()
+    }
+
+    fn block_alice(&mut self, node_index: usize) {
+        let channel = ChannelKey { id: self.bob.as_str().into(), kind: 1 };
+        let alice = ListChange::Add(vec![self.alice.as_str().into()]);
+        apply_change(
+            &mut self.cluster,
+            node_index,
+            ApiRequest::ChangeList { channel, list: ListKind::Denied, change: alice },
+        );
+    }
+
+    fn set_system_uid(&mut self, add: bool) {
+        let uids = vec![self.alice.as_str().into()];
+        apply_change(&mut self.cluster, self.lease_grantor, ApiRequest::ChangeSystemUids { uids, add });
+    }
+
+    /// Nothing passes between the two, and neither is told. Each keeps its majority.
+    fn stall_link(&mut self) {
+        self.cluster
+            .partitions
+            .insert((self.lease_holder.min(self.lease_grantor), self.lease_holder.max(self.lease_grantor)));
+    }
+
+    /// Alice writes during the stall, and then the link is made anew.
+    fn send_during_stall(&mut self) -> ReasonCode {
+        self.send_transient();
+        self.cluster.run_until_idle();
+        self.cluster.partition(self.lease_holder, self.lease_grantor);
+        self.cluster.heal();
+        self.wait_for_ack()
+    }
+}
+
+fn take_peer_frames(c: &mut Cluster, from: usize, to: usize) -> Vec<Bytes> {
+    let frames = &mut c.node(from).peer_frames;
+    let matching =
+        frames.iter().filter(|(node, _)| *node == replica(to).node).map(|(_, frame)| frame.clone()).collect();
+    frames.retain(|(node, _)| *node != replica(to).node);
+    matching
+}
+
+fn deliver_peer_frames(c: &mut Cluster, from: usize, to: usize, frames: Vec<Bytes>) {
+    let (node, incarnation) = (replica(from).node, Incarnation(c.incarnations[from]));
+    for frame in frames {
+        let shard = wukong_proto::peer::frame_shard(&frame).expect("a header");
+        c.node(to).feed_and_run(usize::from(shard), Input::PeerFrame { node, incarnation, frame });
+    }
+}
+
+fn ack_after_block_during_stall(mutant: Option<Mutant>) -> ReasonCode {
+    let mut chat = ChatFixture::new(8, 2, mutant);
+    chat.stall_link();
+    chat.block_alice(chat.lease_grantor);
+    chat.send_during_stall()
+}
+
+fn ack_after_block_with_late_lease(mutant: Option<Mutant>) -> ReasonCode {
+    let mut chat = ChatFixture::new(8, 2, mutant);
+    let (lease_holder, lease_grantor) = (chat.lease_holder, chat.lease_grantor);
+    chat.cluster.advance(SECOND / 2);
+    chat.send_transient();
+    let requests = take_peer_frames(&mut chat.cluster, lease_holder, lease_grantor);
+    deliver_peer_frames(&mut chat.cluster, lease_holder, lease_grantor, requests);
+    let responses = take_peer_frames(&mut chat.cluster, lease_grantor, lease_holder);
+    chat.stall_link();
+    assert_eq!(chat.wait_for_ack(), ReasonCode::SUCCESS);
+    chat.block_alice(lease_grantor);
+    deliver_peer_frames(&mut chat.cluster, lease_grantor, lease_holder, responses);
+    chat.send_during_stall()
+}
+
+/// The leader of everything stands still, is replaced, and finds a message in its socket before it looks at its timers.
+fn ack_after_block_by_new_leader(mutant: Option<Mutant>) -> Option<ReasonCode> {
+    let mut chat = ChatFixture::new(1, 1, mutant);
+    let old_leader = chat.lease_holder;
+    let mut paused = chat.cluster.nodes[old_leader].take().expect("it runs");
+    (0..3).filter(|n| *n != old_leader).for_each(|n| chat.cluster.partition(old_leader, n));
+    let new_leader = wait_until(&mut chat.cluster, |c| slot_leader(c, SlotId(0)));
+    chat.block_alice(new_leader);
+    paused.now.mono.0 = chat.cluster.time;
+    chat.cluster.nodes[old_leader] = Some(paused);
+    chat.send_transient();
+    chat.cluster.advance(SECOND);
+    chat.cluster.node(old_leader).take_acks(1).pop().map(|ack| ack.0)
+}
+
+#[test]
+fn changes_do_not_wait_for_lease_expiry_while_all_nodes_respond() {
+    let mut chat = ChatFixture::new(8, 2, None);
+    let renewals = sum_counter(&chat.cluster, |n| n.lease_renewals);
+    chat.cluster.advance(3 * SECOND);
+    assert_eq!(sum_counter(&chat.cluster, |n| n.lease_renewals), renewals, "a lease that nobody uses is not renewed");
+    let started = chat.cluster.time;
+    assert_eq!(chat.send_and_wait(), ReasonCode::SUCCESS, "a cold lease refuses nothing");
+    assert!(sum_counter(&chat.cluster, |n| n.lease_renewals) > renewals);
+    chat.block_alice(chat.lease_holder);
+    assert_eq!(chat.send_and_wait(), ReasonCode::IN_BLACKLIST);
+    chat.set_system_uid(true);
+    assert_eq!(chat.send_and_wait(), ReasonCode::SUCCESS);
+    assert_eq!(chat.cluster.time, started);
+}
+
+#[test]
+fn change_waits_for_lease_expiry_of_unreachable_node() {
+    assert_eq!(ack_after_block_during_stall(None), ReasonCode::IN_BLACKLIST);
+}
+
+#[test]
+fn late_lease_response_grants_no_lease() {
+    assert_eq!(ack_after_block_with_late_lease(None), ReasonCode::IN_BLACKLIST);
+}
+
+#[test]
+fn replaced_leader_does_not_authorize_from_stale_cache() {
+    assert_ne!(ack_after_block_by_new_leader(None), Some(ReasonCode::SUCCESS));
+}
+
+#[test]
+fn system_uid_change_during_link_stall_takes_effect() {
+    let mut chat = ChatFixture::new(8, 2, None);
+    chat.block_alice(chat.lease_grantor);
+    assert_eq!(chat.send_and_wait(), ReasonCode::IN_BLACKLIST);
+    for (add, expected) in [(true, ReasonCode::SUCCESS), (false, ReasonCode::IN_BLACKLIST)] {
+        chat.stall_link();
+        chat.set_system_uid(add);
+        assert_eq!(chat.send_during_stall(), expected);
+    }
+}
+
+/// A group of the holder. Carol is its member, and writes on connection 2 there.
+struct GroupFixture {
+    chat: ChatFixture,
+    id: String,
+}
+
+impl GroupFixture {
+    fn new() -> Self {
+        let chat = ChatFixture::new(8, 2, None);
+        let key_on_holder = |prefix: &str| {
+            let mut names = (0..1_000).map(|i| format!("{prefix}{i}"));
+            names
+                .find(|key| slot_leader(&chat.cluster, slot_of(key, 8)) == Some(chat.lease_holder))
+                .expect("a key of that node")
+        };
+        let (id, carol) = (key_on_holder("group"), key_on_holder("carol"));
+        let mut group = Self { chat, id };
+        group.add_member(&carol);
+        group.chat.cluster.log_in(group.chat.lease_holder, 2, &carol);
+        assert_eq!(group.send_and_collect_acks(2, "before"), [(ReasonCode::SUCCESS, 1)]);
+        group
+    }
+
+    fn add_member(&mut self, uid: &str) {
+        let (channel, uids) = (ChannelKey { id: self.id.as_str().into(), kind: 2 }, vec![uid.into()]);
+        let request = ApiRequest::ChangeList { channel, list: ListKind::Members, change: ListChange::Add(uids) };
+        apply_change(&mut self.chat.cluster, self.chat.lease_holder, request);
+    }
+
+    /// The reasons and seqs that the connection gets within a tenth of a second.
+    fn send_and_collect_acks(&mut self, conn: u64, msg_no: &str) -> Vec<(ReasonCode, u64)> {
+        let (c, lease_holder) = (&mut self.chat.cluster, self.chat.lease_holder);
+        c.node(lease_holder).send_bytes(conn, &group_send(&self.id, msg_no));
+        c.advance(SECOND / 10);
+        c.node(lease_holder).take_acks(conn).into_iter().map(|(reason, seq, _)| (reason, seq)).collect()
+    }
+
+    /// Alice sends twice when the lease of the system accounts is out.
+    fn queue_sends_on_expired_lease(&mut self) {
+        self.chat.stall_link();
+        self.chat.cluster.advance(SECOND);
+        assert_eq!([self.send_and_collect_acks(1, "first"), self.send_and_collect_acks(1, "second")], [[], []]);
+    }
+}
+
+#[test]
+fn sender_waiting_for_system_uids_does_not_block_group() {
+    let mut group = GroupFixture::new();
+    group.chat.set_system_uid(true);
+    group.queue_sends_on_expired_lease();
+    assert_eq!(group.send_and_collect_acks(2, "beside"), [(ReasonCode::SUCCESS, 2)]);
+    group.chat.cluster.partition(group.chat.lease_holder, group.chat.lease_grantor);
+    group.chat.cluster.heal();
+    group.chat.cluster.advance(3 * SECOND);
+    assert_eq!(group.send_and_collect_acks(1, "third"), [3, 4, 5].map(|seq| (ReasonCode::SUCCESS, seq)));
+}
+
+#[test]
+fn sender_stops_waiting_for_system_uids_after_joining_group() {
+    let mut group = GroupFixture::new();
+    group.queue_sends_on_expired_lease();
+    group.add_member(&group.chat.alice.clone());
+    group.chat.cluster.advance(SECOND / 2);
+    assert_eq!(group.send_and_collect_acks(1, "third"), [2, 3, 4].map(|seq| (ReasonCode::SUCCESS, seq)));
+}
+
+#[test]
+fn send_resumes_when_recipient_slot_elects_new_leader() {
+    let mut chat = ChatFixture::new(8, 2, None);
+    chat.cluster.crash(chat.lease_grantor);
+    chat.send_transient();
+    wait_until(&mut chat.cluster, |c| slot_leader(c, slot_of(&chat.bob, 8)));
+    let elected_at = chat.cluster.time;
+    assert_eq!((chat.wait_for_ack(), chat.cluster.time), (ReasonCode::SUCCESS, elected_at));
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn lease_mutants_let_blocked_sender_through() {
+    assert_eq!(ack_after_block_during_stall(Some(Mutant::ChangeAckedBeforeLeaseExpiry)), ReasonCode::SUCCESS);
+    assert_eq!(ack_after_block_with_late_lease(Some(Mutant::NodeLeaseStartsAtResponse)), ReasonCode::SUCCESS);
+    assert_eq!(ack_after_block_by_new_leader(Some(Mutant::NewLeaderSkipsLeaseWait)), Some(ReasonCode::SUCCESS));
+}

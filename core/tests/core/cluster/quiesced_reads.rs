@@ -1,0 +1,174 @@
+//! Reading settled channels costs nothing but reads, and never tells less than was acknowledged (cluster-and-raft 4.19).
+//!
+//! `QUIET_CHANNELS=10000 cargo test -p wukong-core --test core settled_channels -- --nocapture` prints the figures for so many.
+
+use super::leases::{call_all, slot_leader, sum_counter, three_node_cluster, wait_until};
+use super::{Cluster, TICK};
+use crate::support::SECOND;
+use std::ops::Range;
+use wukong_core::api::{ApiRequest, ApiResponse, MessageSync, SendRequest};
+use wukong_core::ids::SlotId;
+use wukong_core::mutants::Mutant;
+use wukong_proto::ReasonCode;
+
+const CONCURRENT_CALLS: usize = 1_000;
+const SLOTS: u16 = 64;
+
+fn call_per_channel(
+    c: &mut Cluster,
+    node_index: usize,
+    channels: Range<usize>,
+    request: fn(&str) -> ApiRequest,
+) -> Vec<ApiResponse> {
+    let requests: Vec<_> = channels.map(|i| request(&format!("u{i}"))).collect();
+    requests.chunks(CONCURRENT_CALLS).flat_map(|chunk| call_all(c, node_index, chunk.to_vec())).collect()
+}
+
+/// One message in each of these channels.
+fn send_to_channels(c: &mut Cluster, node_index: usize, channels: Range<usize>) {
+    let send = |to: &str| {
+        let (from_uid, channel_id, payload) = ("alice".into(), to.into(), "hello".into());
+        let send = SendRequest { from_uid, channel_id, channel_type: 1, payload, wait: true, ..SendRequest::default() };
+        ApiRequest::Send(Box::new(send))
+    };
+    for response in call_per_channel(c, node_index, channels, send) {
+        assert!(matches!(&response, ApiResponse::Sent(sent) if sent.reason == ReasonCode::SUCCESS), "{response:?}");
+    }
+}
+
+fn sync_request(peer: &str) -> ApiRequest {
+    let (login_uid, channel_id) = ("alice".into(), peer.into());
+    ApiRequest::MessageSync(MessageSync { login_uid, channel_id, channel_type: 1, ..MessageSync::default() })
+}
+
+/// How many messages they have together.
+fn read_message_count(c: &mut Cluster, node_index: usize, channels: Range<usize>) -> usize {
+    let messages = |response| match response {
+        ApiResponse::Messages(page) => page.messages.len(),
+        other => panic!("{other:?}"),
+    };
+    call_per_channel(c, node_index, channels, sync_request).into_iter().map(messages).sum()
+}
+
+/// Reads all channels and ten that do not exist. Returns the mails that asked for head rows.
+#[allow(clippy::disallowed_macros)]
+fn assert_quiesced_reads(c: &mut Cluster, node_index: usize, channels: usize, phase: &str) -> u64 {
+    let metrics = |c: &Cluster| {
+        let woken = sum_counter(c, |n| n.channels_activated + n.channels_quiesced);
+        [sum_counter(c, |n| n.slot_entries), sum_counter(c, |n| n.persists), woken, sum_counter(c, |n| n.head_requests)]
+    };
+    let before = metrics(c);
+    assert_eq!(read_message_count(c, node_index, 0..channels + 10), channels);
+    // One that was in memory, and was woken, settles again meanwhile.
+    c.advance(11 * SECOND);
+    let after = metrics(c);
+    let [elections, writes, woken, head_requests] = std::array::from_fn(|i| after[i] - before[i]);
+    println!(
+        "{channels} channels {phase}: {elections} elections, {writes} writes, {woken} woken, {head_requests} mails for heads"
+    );
+    assert_eq!((elections, writes, woken), (0, 0, 0), "{phase}");
+    head_requests
+}
+
+#[test]
+#[allow(clippy::disallowed_macros, clippy::disallowed_methods)]
+fn reading_quiesced_channels_causes_no_elections_writes_or_wakeups() {
+    let channels = std::env::var("QUIET_CHANNELS").map_or(200, |n| n.parse().expect("QUIET_CHANNELS is a number"));
+    let mut c = three_node_cluster(SLOTS, 1, None);
+    let victim = slot_leader(&c, SlotId(0)).expect("a leader");
+    let reader = (victim + 1) % 3;
+    send_to_channels(&mut c, reader, 0..channels);
+    c.advance(12 * SECOND);
+    assert_eq!(assert_quiesced_reads(&mut c, reader, channels, "in memory"), 0);
+    c.advance(50 * SECOND);
+    assert_eq!(c.nodes.iter().flatten().map(|node| node.channel_count()).sum::<usize>(), 0);
+    assert_eq!(assert_quiesced_reads(&mut c, reader, channels, "on disk"), 0);
+    let before = c.bytes_sent;
+    c.advance(10 * SECOND);
+    println!("idle, 3 nodes, {SLOTS} slots: {} bytes a second in all", (c.bytes_sent - before) / 10);
+    c.crash(victim);
+    wait_until(&mut c, |c| (0..SLOTS).all(|slot| slot_leader(c, SlotId(slot)).is_some()).then_some(()));
+    c.advance(SECOND);
+    let head_requests = assert_quiesced_reads(&mut c, reader, channels, "after a leader died");
+    assert!(
+        (1..=2 * channels.div_ceil(CONCURRENT_CALLS)).contains(&(head_requests as usize)),
+        "one for each node and turn"
+    );
+}
+
+/// All nodes end; `winner` and one other start again, and only the winner's time passes until it leads.
+fn restart_led_by(c: &mut Cluster, winner: usize, other: usize) {
+    [(0, 1), (0, 2), (1, 2)].into_iter().for_each(|pair| _ = c.partitions.insert(pair));
+    for n in 0..3 {
+        if c.nodes[n].is_some() {
+            c.crash(n);
+        }
+    }
+    c.start(winner);
+    c.start(other);
+    c.advance(3 * SECOND);
+    c.heal();
+    for _ in 0..3 * SECOND / TICK {
+        c.node(winner).advance(TICK);
+        c.run_until_idle();
+        // No longer: it would take up what is dirty at the other one, and have nothing left to be wrong about.
+        if slot_leader(c, SlotId(0)) == Some(winner) {
+            break;
+        }
+    }
+    assert_eq!(slot_leader(c, SlotId(0)), Some(winner));
+}
+
+/// A channel that has settled with one message everywhere, and its leader.
+fn cluster_with_quiesced_channel(mutant: Option<Mutant>) -> (Cluster, usize) {
+    let mut c = three_node_cluster(1, 1, mutant);
+    let first_leader = c.wait_for_leader();
+    send_to_channels(&mut c, first_leader, 0..1);
+    c.advance(12 * SECOND);
+    (c, first_leader)
+}
+
+fn read_at_lagging_new_leader(mutant: Option<Mutant>) -> usize {
+    let (mut c, first_leader) = cluster_with_quiesced_channel(mutant);
+    let offline = (first_leader + 1) % 3;
+    c.crash(offline);
+    send_to_channels(&mut c, first_leader, 0..1);
+    c.advance(25 * SECOND);
+    restart_led_by(&mut c, offline, first_leader);
+    assert_eq!(c.log_rows(offline).len(), 1);
+    read_message_count(&mut c, offline, 0..1)
+}
+
+fn read_after_leader_lost_write(mutant: Option<Mutant>) -> usize {
+    let (mut c, first_leader) = cluster_with_quiesced_channel(mutant);
+    c.node(first_leader).hold_writes = true;
+    send_to_channels(&mut c, first_leader, 0..1);
+    restart_led_by(&mut c, first_leader, (first_leader + 1) % 3);
+    assert_eq!(c.log_rows(first_leader).len(), 1);
+    read_message_count(&mut c, first_leader, 0..1)
+}
+
+#[test]
+fn quiesced_read_does_not_trust_minority_rows() {
+    assert_eq!(read_at_lagging_new_leader(None), 2);
+}
+
+#[test]
+fn restarted_leader_does_not_trust_its_local_rows() {
+    assert_eq!(read_after_leader_lost_write(None), 2);
+}
+
+#[test]
+fn leader_without_quorum_rejects_reads_even_of_missing_channels() {
+    let (mut c, first_leader) = cluster_with_quiesced_channel(None);
+    c.freeze(first_leader);
+    let responses = call_per_channel(&mut c, first_leader, 0..2, sync_request);
+    assert!(responses.iter().all(|response| matches!(response, ApiResponse::Refused(_))), "{responses:?}");
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn quiesced_read_mutants_miss_acked_message() {
+    assert_eq!(read_at_lagging_new_leader(Some(Mutant::QuiescedReadWithoutQuorum)), 1);
+    assert_eq!(read_after_leader_lost_write(Some(Mutant::StaleLocalReadAfterRestart)), 1);
+}

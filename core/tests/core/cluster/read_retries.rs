@@ -1,0 +1,161 @@
+//! A slot's reads that are answered or repeated after its log, its rows or its leader have changed.
+
+use super::failover::set_token_call;
+use super::interrupted_work::{has_rows, write_entries};
+use super::leases::{call_all, slot_leader};
+use super::{Cluster, Family, TICK, keys};
+use crate::support::SECOND;
+use wukong_core::Input;
+use wukong_core::api::{ApiRequest, ListChange};
+use wukong_core::ids::{CallId, ChannelKey, NodeId, SlotId};
+use wukong_core::store::lists::ListKind;
+use wukong_core::store::{Load, Query};
+
+const SLOT: SlotId = SlotId(0);
+
+fn has_user_row(c: &mut Cluster, n: usize, uid: &str) -> bool {
+    let contains_uid = |key: &[u8]| key.windows(uid.len()).any(|part| part == uid.as_bytes());
+    c.node(n).disk.0.keys().any(|(family, key)| *family == Family::Meta && contains_uid(key))
+}
+
+/// Where a read of a page of that table begins.
+fn page_start_key(load: &Load, table: u8) -> Option<&[u8]> {
+    match load.queries.first() {
+        Some(Query::Range { from, to, .. }) if *to == keys::table_end(SLOT, table) => Some(from),
+        _ => None,
+    }
+}
+
+/// A second passes, in which all reads are answered but those that `wait`.
+fn run_one_second(c: &mut Cluster, should_hold: &impl Fn(&Load) -> bool) {
+    (0..3).for_each(|n| c.node(n).hold_loads = true);
+    for _ in 0..SECOND / TICK {
+        c.advance(TICK);
+        while let Some((n, index)) =
+            (0..3).find_map(|n| Some((n, c.node(n).loads.iter().position(|l| !should_hold(&l.2))?)))
+        {
+            c.node(n).complete_load_at(index);
+            c.run_until_idle();
+        }
+    }
+}
+
+fn transfer(c: &mut Cluster, from: usize, to: usize, should_hold: &impl Fn(&Load) -> bool) {
+    let request = ApiRequest::TransferSlot { slot: SLOT, to: NodeId(to as u16 + 1) };
+    c.node(from).feed(0, Input::Call { call: CallId(1), request });
+    run_one_second(c, should_hold);
+    assert_eq!(slot_leader(c, SLOT), Some(to));
+}
+
+#[test]
+fn log_truncated_during_read_retry_is_not_reported_as_corrupt() {
+    // Whichever read of the start fails, but for the first, without which a shard halts.
+    for completed_loads in 1..12 {
+        let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.slot_log = 2);
+        let old_leader = c.wait_for_leader();
+        c.freeze(old_leader);
+        write_entries(&mut c, old_leader, 6);
+        c.crash(old_leader);
+        let new_leader = c.wait_for_leader();
+        c.node(new_leader).feed_and_run(0, set_token_call("later"));
+        c.advance(SECOND);
+        c.start_with(old_leader, |node| node.hold_loads = true);
+        for _ in 0..completed_loads {
+            c.node(old_leader).complete_next_load();
+            c.run_until_idle();
+        }
+        c.node(old_leader).fail_loads();
+        c.node(old_leader).hold_loads = false;
+        c.heal();
+        c.advance(5 * SECOND);
+        assert!(has_user_row(&mut c, old_leader, "later"), "after {completed_loads} reads");
+    }
+}
+
+#[test]
+fn corrupt_row_replaced_by_snapshot_does_not_stop_slot() {
+    let mut c = Cluster::with_config(3, 1, |config| (config.slot_log_suffix, config.slot_log_max) = (2, 2));
+    let leader = c.wait_for_leader();
+    let follower = (leader + 1) % 3;
+    let row = keys::record(SLOT, &ChannelKey { id: "first".into(), kind: 1 });
+    c.node(follower).hold_loads = true;
+    c.node(leader).feed_and_run(0, set_token_call("first"));
+    c.advance(TICK);
+    c.node(follower).unreadable_prefix = Some((Family::Meta, row.to_vec()));
+    (0..3).filter(|n| *n != follower).for_each(|n| c.partition(n, follower));
+    write_entries(&mut c, leader, 20);
+    c.heal();
+    c.advance(3 * SECOND);
+    c.node(follower).complete_next_load();
+    c.node(follower).unreadable_prefix = None;
+    c.node(follower).hold_loads = false;
+    c.advance(3 * SECOND);
+    c.node(leader).feed_and_run(0, set_token_call("later"));
+    c.advance(3 * SECOND);
+    assert!(has_user_row(&mut c, follower, "later"));
+}
+
+#[test]
+fn dirty_channel_page_is_retried_despite_reads_of_earlier_epoch() {
+    let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.dirty = 1);
+    c.advance(2 * SECOND);
+    for id in ["a", "b"] {
+        let row = keys::dirty(SLOT, &ChannelKey { id: id.into(), kind: 2 });
+        c.node(1).disk.0.insert((Family::Raft, row.to_vec()), Vec::new());
+    }
+    let should_hold = |load: &Load| page_start_key(load, keys::table::DIRTY).is_some();
+    for (from, to) in [(0, 1), (1, 0), (0, 1)] {
+        transfer(&mut c, from, to, &should_hold);
+    }
+    // The first office goes on to its second page; the first page of this one fails.
+    let current_load = c.node(1).loads.pop_back().expect("reads wait");
+    while c
+        .node(1)
+        .loads
+        .iter()
+        .all(|l| page_start_key(&l.2, keys::table::DIRTY) == page_start_key(&current_load.2, keys::table::DIRTY))
+    {
+        assert!(c.node(1).complete_next_load());
+        c.run_until_idle();
+    }
+    let start = page_start_key(&current_load.2, keys::table::DIRTY).map(<[u8]>::to_vec);
+    c.node(1).loads = [current_load].into();
+    c.node(1).fail_loads();
+    run_one_second(&mut c, &should_hold);
+    assert!(c.node(1).loads.iter().any(|l| page_start_key(&l.2, keys::table::DIRTY) == start.as_deref()));
+}
+
+#[test]
+fn page_requested_in_earlier_epoch_does_not_make_sweep_skip_lists() {
+    let mut c = Cluster::with_config(3, 1, |config| config.page_sizes.sweep = 1);
+    c.advance(2 * SECOND);
+    let channel = |n| ChannelKey { id: format!("team{n}").into(), kind: 2 };
+    let change = |n, change| ApiRequest::ChangeList { channel: channel(n), list: ListKind::Allowed, change };
+    call_all(&mut c, 0, (0..5).map(|n| change(n, ListChange::Add(vec!["u".into()]))).collect());
+    // Five lists die, and neither they nor their rows can be read for now.
+    let is_list_page = |load: &Load| page_start_key(load, keys::table::OBSOLETE_LIST).is_some();
+    let should_hold =
+        |load: &Load| is_list_page(load) || matches!(load.queries[..], [Query::Range { .. }, Query::Get { .. }]);
+    run_one_second(&mut c, &should_hold);
+    for n in 0..5 {
+        c.node(0).feed(0, Input::Call { call: CallId(n), request: change(n, ListChange::Set(Vec::new())) });
+    }
+    run_one_second(&mut c, &should_hold);
+    let complete_newest_page = |c: &mut Cluster| {
+        let index = c.node(1).loads.iter().rposition(|l| is_list_page(&l.2)).expect("a page is asked for");
+        c.node(1).complete_load_at(index);
+    };
+    transfer(&mut c, 0, 1, &should_hold);
+    complete_newest_page(&mut c);
+    run_one_second(&mut c, &should_hold);
+    transfer(&mut c, 1, 0, &should_hold);
+    // The second page comes when nobody takes it, and the third is asked for.
+    complete_newest_page(&mut c);
+    run_one_second(&mut c, &should_hold);
+    transfer(&mut c, 0, 1, &should_hold);
+    // The first page of this office, then the third of that one.
+    complete_newest_page(&mut c);
+    (0..3).for_each(|n| c.node(n).hold_loads = false);
+    c.advance(10 * SECOND);
+    assert!(!has_rows(&mut c, keys::table::OBSOLETE_LIST));
+}

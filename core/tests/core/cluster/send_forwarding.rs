@@ -1,0 +1,266 @@
+//! SENDs at a node that does not lead: one forward, and repeats in their order when the leader is gone.
+
+use super::leases::{sum_counter, three_node_cluster};
+use super::{Cluster, Family, Record, TICK, set_mutant};
+use crate::support::{SECOND, send_frame};
+use wukong_core::Input;
+use wukong_core::api::ApiRequest;
+use wukong_core::config::UserLimits;
+use wukong_core::ids::CallId;
+use wukong_core::limits::CHANNEL_QUEUE_MAX;
+use wukong_core::mutants::Mutant;
+use wukong_proto::{Flags, Frame, ReasonCode};
+
+const ALICE: u64 = 1;
+const OK: ReasonCode = ReasonCode::SUCCESS;
+
+/// The leader, whose clock is ahead, and the node at which alice has written "first" to bob.
+fn cluster_with_chat(mutant: Option<Mutant>) -> (Cluster, usize, usize) {
+    let mut c = Cluster::with_config(3, 1, |config| set_mutant(config, mutant));
+    let leader = c.wait_for_leader();
+    let owner = (leader + 1) % 3;
+    c.node(leader).now.wall.0 += 60_000;
+    c.node(owner).connect(0, ALICE, "alice", "dev");
+    c.advance(SECOND);
+    assert_eq!(c.send_acked(owner, ALICE, "bob", "first").0, OK);
+    (c, leader, owner)
+}
+
+/// Numbers and payloads, all at once.
+fn send_messages(c: &mut Cluster, owner: usize, messages: &[(&str, &str)]) {
+    let frames: Vec<u8> = messages.iter().flat_map(|(msg_no, text)| send_frame("bob", msg_no, text).to_vec()).collect();
+    c.node(owner).send_bytes(ALICE, &frames);
+    c.advance(SECOND / 20);
+}
+
+/// Alice gets nothing else: no echo either.
+fn take_acks(c: &mut Cluster, owner: usize) -> Vec<(ReasonCode, u64)> {
+    let ack = |frame| match frame {
+        Frame::SendAck(ack) => (ack.reason, ack.message_seq),
+        other => panic!("{other:?}"),
+    };
+    c.node(owner).take_frames(ALICE).into_iter().map(ack).collect()
+}
+
+fn stored_payloads(c: &Cluster, n: usize) -> Vec<String> {
+    c.log_rows(n).into_iter().map(|(_, _, payload)| payload).collect()
+}
+
+/// Attempts that went to another node, and those that were repeats.
+fn send_attempts(c: &mut Cluster, n: usize) -> (u64, u64) {
+    let view = c.node(n).shards[0].as_ref().unwrap().view();
+    (view.counters().sends_forwarded, view.counters().sends_retried)
+}
+
+#[test]
+fn send_is_forwarded_once_unless_pipelined_after_refused_send() {
+    check_sends_after_refusal(None);
+}
+
+fn check_sends_after_refusal(mutant: Option<Mutant>) {
+    let (mut c, _, owner) = cluster_with_chat(mutant);
+    send_messages(&mut c, owner, &[("a", "a"), ("", "b")]);
+    assert_eq!((take_acks(&mut c, owner), send_attempts(&mut c, owner)), (vec![(OK, 2), (OK, 3)], (3, 0)));
+    send_messages(&mut c, owner, &[("a", "another text"), ("", "c"), ("d", "d")]);
+    assert_eq!(take_acks(&mut c, owner)[1..], [(OK, 4), (OK, 5)]);
+    assert_eq!(send_attempts(&mut c, owner), (8, 2));
+    assert_eq!(stored_payloads(&c, owner), ["first", "a", "b", "c", "d"]);
+}
+
+#[test]
+fn unacked_sends_are_stored_once_and_in_order_after_leader_crash() {
+    let (mut c, leader, owner) = cluster_with_chat(None);
+    // One reaches the followers' logs, two wait behind it at the leader, and one comes when nobody leads.
+    (0..3).for_each(|n| c.node(n).hold_writes = true);
+    send_messages(&mut c, owner, &[("a", "a")]);
+    send_messages(&mut c, owner, &[("", "in doubt"), ("b", "b")]);
+    c.crash(leader);
+    send_messages(&mut c, owner, &[("", "c")]);
+    (0..3).filter(|n| *n != leader).for_each(|n| c.node(n).release_writes());
+    assert_eq!(stored_payloads(&c, owner)[..2], ["first", "a"]);
+    c.advance(8 * SECOND);
+    assert_eq!(take_acks(&mut c, owner), [(ReasonCode::SYSTEM_ERROR, 0), (OK, 2), (OK, 3), (OK, 4)]);
+    assert_eq!(stored_payloads(&c, owner), ["first", "a", "b", "c"]);
+    let rows = c.node(owner).disk.0.iter().filter(|((family, _), _)| *family == Family::Log);
+    assert!(rows.map(|(_, row)| Record::decode(0, &row.clone().into()).unwrap().timestamp_ms).is_sorted());
+}
+
+#[test]
+fn send_of_closed_connection_does_not_overtake_timed_out_send() {
+    // The others come back before "a" is overdue, or between then and the deadline of "b".
+    for (outage, expected) in [(2 * SECOND, &["first", "a", "b"][..]), (6 * SECOND + SECOND / 5, &["first"])] {
+        let (mut c, _, owner) = cluster_with_chat(None);
+        let others = [(owner + 1) % 3, (owner + 2) % 3];
+        others.iter().for_each(|n| c.crash(*n));
+        send_messages(&mut c, owner, &[("a", "a")]);
+        c.advance(4 * SECOND);
+        send_messages(&mut c, owner, &[("b", "b")]);
+        c.node(owner).close(ALICE);
+        c.advance(outage);
+        others.iter().for_each(|n| c.start(*n));
+        c.advance(6 * SECOND);
+        assert_eq!(stored_payloads(&c, owner), expected);
+        c.log_in(owner, 2, "alice");
+        assert_eq!(["a", "b"].map(|msg_no| c.send_acked(owner, 2, "bob", msg_no).1), [2, 3]);
+    }
+}
+
+#[test]
+fn sends_to_stalled_leader_are_retried_at_new_leader() {
+    let (mut c, leader, owner) = cluster_with_chat(None);
+    c.freeze(leader);
+    send_messages(&mut c, owner, &[("a", "a"), ("b", "b")]);
+    c.advance(8 * SECOND);
+    assert_eq!(take_acks(&mut c, owner), [(OK, 2), (OK, 3)]);
+}
+
+#[test]
+fn leader_low_on_disk_space_rejects_burst_without_retries() {
+    let (mut c, leader, owner) = cluster_with_chat(None);
+    c.feed_all_shards(leader, &wukong_core::Input::DiskSpace { low: true });
+    send_messages(&mut c, owner, &[("", "text"); 40]);
+    assert_eq!(take_acks(&mut c, owner), [(ReasonCode::SYSTEM_ERROR, 0); 40]);
+    assert_eq!(send_attempts(&mut c, owner), (41, 0));
+}
+
+#[test]
+fn sends_after_rate_limited_send_are_rejected_without_retry() {
+    check_burst_at_full_channel(None);
+}
+
+fn check_burst_at_full_channel(mutant: Option<Mutant>) {
+    const CREDIT: usize = wukong_core::limits::CONNS_PER_UID;
+    let mut c = Cluster::with_config(3, 1, |config| {
+        config.shard_msg_credit = CREDIT;
+        config.user_limits.messages = 0;
+        set_mutant(config, mutant);
+    });
+    let leader = c.wait_for_leader();
+    let owner = (leader + 1) % 3;
+    c.log_in(owner, ALICE, "alice");
+    for conn in 2..8 {
+        c.node(leader).connect(0, conn, "bob", &format!("dev{conn}"));
+    }
+    c.advance(SECOND);
+    assert_eq!(c.send_acked(owner, ALICE, "bob", "first").0, OK);
+    // Bob fills the channel while no disk answers.
+    (0..3).for_each(|n| c.node(n).hold_writes = true);
+    let flood = send_frame("alice", "", "x").repeat(CHANNEL_QUEUE_MAX / 2);
+    for conn in 2..8 {
+        c.node(leader).send_bytes(conn, &flood);
+        c.advance(SECOND / 100);
+    }
+    c.delayed.insert((leader, owner));
+    send_messages(&mut c, owner, &[("", "refused")]);
+    // It has room again when the next ones come. The last of these wait for credit.
+    (0..3).for_each(|n| c.node(n).release_writes());
+    c.advance(SECOND / 20);
+    send_messages(&mut c, owner, &[("", "behind"); 2 * CREDIT]);
+    let before = send_attempts(&mut c, owner);
+    assert!((3..2 * CREDIT as u64).contains(&before.0), "{before:?}");
+    // The message of a call is of the same series, and is not refused with the others.
+    let (from_uid, subscribers) = ("alice".into(), vec!["bob".into()]);
+    let request = ApiRequest::SendBatch { from_uid, subscribers, flags: Flags::default(), payload: "call".into() };
+    c.node(owner).feed(0, Input::Call { call: CallId(1), request });
+    c.advance(SECOND / 20);
+    c.delayed.clear();
+    c.advance(SECOND);
+    let reasons = c.node(owner).take_frames(ALICE).into_iter().filter_map(|frame| match frame {
+        Frame::SendAck(ack) => Some(ack.reason),
+        _ => None,
+    });
+    assert_eq!(reasons.collect::<Vec<_>>(), [ReasonCode::RATE_LIMIT; 2 * CREDIT + 1]);
+    assert_eq!(send_attempts(&mut c, owner), (before.0 + 1, 0));
+    assert_eq!(stored_payloads(&c, leader).last().unwrap(), "call");
+    assert_eq!(c.send_acked(owner, ALICE, "bob", "later").0, OK);
+    assert!(stored_payloads(&c, leader).iter().all(|text| text != "refused" && text != "behind"));
+}
+
+#[cfg(feature = "mutants")]
+#[test]
+fn tests_detect_mutants() {
+    use super::assert_detects_mutants;
+    assert_detects_mutants(check_burst_at_full_channel, &[Mutant::RetryLoopAfterRateLimit]);
+    assert_detects_mutants(check_sends_after_refusal, &[Mutant::SendAcceptedAfterGap]);
+}
+
+#[test]
+fn timestamps_recover_after_clock_was_far_ahead() {
+    const YEAR_MS: u64 = 365 * 24 * 3_600_000;
+    let (mut c, leader, owner) = cluster_with_chat(None);
+    c.node(leader).now.wall.0 += YEAR_MS;
+    send_messages(&mut c, owner, &[("a", "from the future")]);
+    c.node(leader).now.wall.0 -= YEAR_MS;
+    send_messages(&mut c, owner, &[("b", "a minute ahead")]);
+    c.crash(leader);
+    send_messages(&mut c, owner, &[("c", "by the right clock")]);
+    c.advance(5 * SECOND);
+    let rows = c.node(owner).disk.0.iter().filter(|((family, _), _)| *family == Family::Log);
+    let times: Vec<u64> = rows.map(|(_, row)| Record::decode(0, &row.clone().into()).unwrap().timestamp_ms).collect();
+    assert!(times[1] >= times[0] + YEAR_MS && times[2] < times[0] + 1_000 && times[3] == times[2], "{times:?}");
+}
+
+#[test]
+fn connection_over_rate_limit_pauses_before_remote_authority_responds() {
+    let user_limits = UserLimits { messages: 5, bytes: 0, new_chats: 0, burst: 1 };
+    let mut c = Cluster::with_config(3, 1, |config| config.user_limits = user_limits);
+    let leader = c.wait_for_leader();
+    let owner = (leader + 1) % 3;
+    c.node(owner).connect(0, ALICE, "alice", "dev");
+    c.advance(SECOND);
+    assert_eq!(c.send_acked(owner, ALICE, "bob", "first").0, OK);
+    c.delayed.insert((leader, owner));
+    // Her own node refuses these, so no window of unanswered SENDs holds her back.
+    let too_long = "n".repeat(wukong_core::limits::CLIENT_MSG_NO_MAX + 1);
+    send_messages(&mut c, owner, &[(too_long.as_str(), "x"); 2_000]);
+    let ack_count = take_acks(&mut c, owner).len();
+    assert!((5..=wukong_core::limits::PENDING_ACKS_MAX).contains(&ack_count), "{ack_count}");
+}
+
+/// The payloads that have the seq and the id with which a resend of "x" is acknowledged. Its first leader had stored it alone, found it in
+/// its log in a later epoch, and lost it to another message after all.
+fn payloads_acked_after_truncation(mutant: Option<Mutant>) -> Vec<String> {
+    let mut c = three_node_cluster(1, 1, mutant);
+    let isolate = |c: &mut Cluster| (1..3).for_each(|n| c.partition(0, n));
+    let send_x = |c: &mut Cluster| {
+        c.node(0).feed(0, Input::Call { call: CallId(1), request: super::calls::send_request("x", "x") })
+    };
+    c.log_in(0, 1, "alice");
+    assert_eq!(c.send_acked(0, 1, "bob", "before").1, 1);
+    (1..3).for_each(|n| c.freeze(n));
+    send_x(&mut c);
+    c.run_until_idle();
+    c.nodes.iter_mut().zip(&mut c.disks).for_each(|(node, disk)| *disk = node.take().expect("it runs").disk);
+    c.partitions.clear();
+    (0..3).for_each(|n| c.start(n));
+    send_x(&mut c);
+    while sum_counter(&c, |counters| counters.dedup_hits) == 0 {
+        if !(0..3).any(|n| c.forward_frames(n)) {
+            // It is refused until the node is ready.
+            if c.node(0).responses.pop().is_some() {
+                send_x(&mut c);
+            }
+            c.time += TICK;
+            c.nodes.iter_mut().flatten().for_each(|node| node.advance(TICK));
+        }
+        assert!(c.time < 20 * SECOND, "the resend finds nothing");
+    }
+    c.node(0).peer_frames.clear();
+    isolate(&mut c);
+    c.advance(15 * SECOND);
+    c.log_in(1, 2, "alice");
+    assert_eq!(c.send_acked(1, 2, "bob", "y").1, 2);
+    c.heal();
+    c.advance(15 * SECOND);
+    c.log_in(0, 3, "alice");
+    let (_, seq, id) = c.send_acked(0, 3, "bob", "x");
+    c.log_rows(0).into_iter().filter(|row| (row.0, row.1) == (seq, id)).map(|row| row.2).collect()
+}
+
+#[test]
+fn resend_is_not_acked_with_truncated_entry() {
+    assert_eq!(payloads_acked_after_truncation(None), ["x"]);
+    if cfg!(feature = "mutants") {
+        assert_eq!(payloads_acked_after_truncation(Some(Mutant::UncommittedDedupKeyCached)), [""; 0]);
+    }
+}

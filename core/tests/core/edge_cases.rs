@@ -1,0 +1,527 @@
+//! At the edges: pipelines as long as they may be, numbers at their ends, rows that cannot be read.
+
+use crate::support::{Disk, Node, SECOND, START_WALL_MS, config, send_frame};
+use bytes::BytesMut;
+use wukong_core::api::{ApiRequest, ApiResponse, ConversationSync, MessageSync};
+use wukong_core::ids::{ChannelKey, ConnId, NodeId, ShardId, slot_of};
+use wukong_core::store::{Family, keys};
+use wukong_core::{Input, ShardConfig};
+use wukong_proto::ReasonCode;
+
+fn count_successes(acks: &[(ReasonCode, u64, i64)]) -> usize {
+    acks.iter().filter(|a| a.0 == ReasonCode::SUCCESS).count()
+}
+
+fn burst(to: &str, count: usize) -> BytesMut {
+    let mut frames = BytesMut::new();
+    for i in 0..count {
+        frames.extend_from_slice(&send_frame(to, &format!("n{i}"), "x"));
+    }
+    frames
+}
+
+// ---- turns
+
+#[test]
+fn sends_admitted_during_drain_are_appended_without_new_input() {
+    let mut n = Node::new(config(1));
+    n.log_in(0, 1, "alice");
+    n.send(1, "bob", "first", "x");
+    n.take_frames(1);
+    n.send_bytes(1, &burst("bob", 100));
+    assert_eq!(count_successes(&n.take_acks(1)), 100);
+}
+
+#[test]
+fn client_can_pipeline_as_many_sends_as_owner_admits() {
+    let mut n = Node::new(config(1));
+    n.log_in(0, 1, "alice");
+    n.send(1, "bob", "first", "x");
+    n.take_frames(1);
+    n.send_bytes(1, &burst("bob", 1_010));
+    n.advance(1);
+    assert_eq!(count_successes(&n.take_acks(1)), 1_010);
+}
+
+// ---- credit
+
+#[test]
+fn sends_queued_at_authority_do_not_deadlock_on_credit() {
+    let mut n = Node::new(ShardConfig { shard_msg_credit: 64, ..config(1) });
+    n.log_in(0, 1, "alice");
+    n.send_bytes(1, &burst("bob", 70));
+    n.advance(1);
+    assert_eq!(count_successes(&n.take_acks(1)), 70);
+}
+
+#[test]
+fn nine_pipelining_clients_do_not_stall_shard() {
+    let mut n = Node::new(config(1));
+    for c in 1..=9 {
+        n.log_in(0, c, &format!("u{c}"));
+    }
+    // The shell drains ready sockets, then the outputs.
+    let bytes = burst("bob", 1_000).freeze();
+    for c in 1..=9 {
+        let conn = ConnId(c);
+        let bytes = bytes.clone();
+        n.feed(0, Input::ConnReceived { conn, bytes });
+    }
+    n.run_until_idle();
+    n.advance(1);
+    n.advance(1);
+    let acked: usize = (1..=9).map(|c| count_successes(&n.take_acks(c))).sum();
+    assert_eq!(acked, 9_000);
+}
+
+#[test]
+fn pushes_do_not_hold_credit_needed_by_their_deliveries() {
+    let mut n = Node::new(ShardConfig { shard_msg_credit: 64, ..config(1) });
+    let users = 80;
+    for c in 0..users {
+        n.log_in(0, c, &format!("u{c}"));
+        n.send(c, "bob", "first", "x");
+        n.take_frames(c);
+    }
+    n.log_in(0, 1_000, "bob");
+    n.hold_writes = true;
+    for c in 0..users {
+        let bytes = send_frame("bob", "second", "x").freeze();
+        let conn = ConnId(c);
+        n.feed(0, Input::ConnReceived { conn, bytes });
+    }
+    n.run_until_idle();
+    assert_eq!(n.held_writes.len(), 1, "all channels commit with one write");
+    n.release_writes();
+    n.advance(1);
+    assert_eq!(n.take_recvs(1_000).len(), users as usize);
+}
+
+#[test]
+fn shards_pushing_to_each_other_do_not_deadlock() {
+    let mut n = Node::new(ShardConfig { shard_msg_credit: 64, ..config(2) });
+    // Receivers whose authority is the other shard than the channel's, and whose socket is the channel's shard.
+    let mut pairs = Vec::new();
+    for i in 0.. {
+        let (a, b) = (format!("s{i}"), format!("r{i}"));
+        let channel = wukong_core::ids::channel::compose(&a, &b);
+        let (channel_shard, sender_shard, recipient_shard) =
+            (n.shard_for_key(&channel), n.shard_for_key(&a), n.shard_for_key(&b));
+        if recipient_shard != channel_shard
+            && sender_shard == channel_shard
+            && pairs.iter().filter(|(_, _, shard)| *shard == channel_shard).count() < 100
+        {
+            pairs.push((a, b, channel_shard));
+        }
+        if pairs.len() == 200 {
+            break;
+        }
+    }
+    for (i, (a, b, shard)) in pairs.iter().enumerate() {
+        let i = i as u64;
+        n.log_in(*shard, 2 * i, a);
+        n.log_in(*shard, 2 * i + 1, b);
+        n.send(2 * i, b, "first", "x");
+        n.take_frames(2 * i);
+        n.take_frames(2 * i + 1);
+    }
+    n.hold_writes = true;
+    for (i, (_, b, _)) in pairs.iter().enumerate() {
+        n.send(2 * i as u64, b, "second", "x");
+    }
+    n.release_writes();
+    n.advance(1);
+    let received: usize = (0..pairs.len()).map(|i| n.take_recvs(2 * i as u64 + 1).len()).sum();
+    assert_eq!(received, pairs.len());
+}
+
+// ---- outside bytes
+
+#[test]
+fn message_sync_rejects_oversized_login_uid() {
+    let mut n = Node::new(config(1));
+    let query = MessageSync {
+        login_uid: "x".repeat(70_000).as_str().into(),
+        channel_id: "bob".into(),
+        channel_type: 1,
+        ..MessageSync::default()
+    };
+    assert!(matches!(n.call(ApiRequest::MessageSync(query)), ApiResponse::Refused(_)));
+}
+
+#[test]
+fn conversation_sync_rejects_oversized_uid() {
+    let mut n = Node::new(config(1));
+    let query =
+        ConversationSync { uid: "x".repeat(70_000).as_str().into(), msg_count: 1, ..ConversationSync::default() };
+    assert!(matches!(n.call(ApiRequest::ConversationSync(query)), ApiResponse::Refused(_)));
+}
+
+#[test]
+fn conversation_sync_handles_u64_max_seq() {
+    let mut n = Node::new(config(1));
+    n.log_in(0, 1, "alice");
+    n.send(1, "bob", "n1", "x");
+    let query = ConversationSync {
+        uid: "bob".into(),
+        msg_count: i64::MAX,
+        last_seqs: vec![("alice".into(), 1, u64::MAX)],
+        ..ConversationSync::default()
+    };
+    assert_eq!(n.call(ApiRequest::ConversationSync(query)), ApiResponse::Conversations(Vec::new()));
+}
+
+#[test]
+fn message_sync_at_u64_max_returns_empty_page() {
+    let mut n = Node::new(config(1));
+    n.log_in(0, 1, "alice");
+    n.send(1, "bob", "n1", "x");
+    for pull_up in [false, true] {
+        let query = MessageSync {
+            login_uid: "bob".into(),
+            channel_id: "alice".into(),
+            channel_type: 1,
+            start: u64::MAX,
+            end: u64::MAX,
+            limit: 10_000,
+            pull_up,
+        };
+        let ApiResponse::Messages(page) = n.call(ApiRequest::MessageSync(query)) else { panic!("refused") };
+        assert!(page.messages.is_empty() && !page.more);
+    }
+}
+
+// ---- slow starts
+
+#[test]
+fn request_to_late_starting_shard_is_retried_soon() {
+    let mut n = Node::unstarted(Disk::default(), 1, config(2), START_WALL_MS);
+    // Sender and channel on shard 0, the peer on shard 1.
+    let alice = n.uid_on_shard(0, "alice");
+    let bob = (0..)
+        .map(|i| format!("bob{i}"))
+        .find(|b| n.shard_for_key(b) == 1 && n.shard_for_key(&wukong_core::ids::channel::compose(&alice, b)) == 0)
+        .unwrap();
+    n.boot(0);
+    n.hold_writes = true;
+    n.boot(1);
+    // Shard 1 exists and drops what it cannot do yet; shard 0 already serves.
+    n.hold_writes = false;
+    let held = core::mem::take(&mut n.held_writes);
+    n.log_in(0, 1, &alice);
+    n.send(1, &bob, "n1", "x");
+    assert!(n.take_frames(1).is_empty(), "the directory is not ready");
+    n.held_writes = held;
+    n.release_writes();
+    assert!(n.is_ready());
+    n.advance(3 * SECOND);
+    assert_eq!(count_successes(&n.take_acks(1)), 1);
+}
+
+#[test]
+fn unreadable_table_row_at_boot_stops_slot_but_not_shard() {
+    let mut n = Node::new(config(1));
+    // An entry that is durable and not applied.
+    n.hold_writes = true;
+    let token = ApiRequest::SetToken { uid: "alice".into(), token: "t".into(), device_flag: 0, device_level: 0 };
+    n.call_on_shard(0, token);
+    n.sync_next_write();
+    assert_eq!(n.responses.len(), 1);
+    let slot = slot_of("alice", 64);
+    let mut restarted = Node::unstarted(n.disk.clone(), 2, n.config.clone(), START_WALL_MS);
+    restarted.unreadable_prefix = Some((Family::Meta, keys::device(slot, "alice", 0).to_vec()));
+    restarted.boot_all();
+    assert!(restarted.is_ready(), "the other slots serve");
+}
+
+#[test]
+fn slot_entries_are_not_skipped_after_read_error_at_boot() {
+    let mut n = Node::new(config(1));
+    let slot = slot_of("alice", 64);
+    // More entries than one page of the boot's reader, none of them applied on disk.
+    n.hold_writes = true;
+    for i in 0..1_100 {
+        let token = ApiRequest::SetToken {
+            uid: "alice".into(),
+            token: format!("t{i}").as_str().into(),
+            device_flag: 0,
+            device_level: 0,
+        };
+        n.call_on_shard(0, token);
+    }
+    for (_, _, batch) in core::mem::take(&mut n.held_writes) {
+        n.disk.write(&batch);
+    }
+    // What was applied is lost with the crash; the log is not.
+    n.disk.0.remove(&(Family::Meta, keys::singleton(slot, keys::table::APPLIED).to_vec()));
+    n.disk.0.remove(&(Family::Meta, keys::device(slot, "alice", 0).to_vec()));
+    let mut restarted =
+        Node::unstarted(n.disk.clone(), 2, ShardConfig { token_auth: true, ..config(1) }, START_WALL_MS);
+    restarted.unreadable_prefix = Some((Family::Meta, keys::device(slot, "alice", 0).to_vec()));
+    restarted.boot_all();
+    restarted.unreadable_prefix = None;
+    // The slot must not serve as if the log were empty.
+    let token = ApiRequest::SetToken { uid: "alice".into(), token: "later".into(), device_flag: 1, device_level: 0 };
+    restarted.call_on_shard(0, token);
+    let device = restarted.disk.0.get(&(Family::Meta, keys::device(slot, "alice", 0).to_vec()));
+    let applied = restarted.disk.0.get(&(Family::Meta, keys::singleton(slot, keys::table::APPLIED).to_vec()));
+    assert!(applied.is_none() || device.is_some(), "applied moved past entries that were never applied");
+}
+
+#[test]
+fn channel_of_stopped_slot_rejects_sends_and_is_evicted() {
+    let mut n = Node::new(ShardConfig { overlay_rows_max: 0, ..config(1) });
+    n.log_in(0, 1, "alice");
+    let key = ChannelKey { id: wukong_core::ids::channel::compose("alice", "bob"), kind: 1 };
+    let slot = slot_of(&key.id, 64);
+    n.hold_loads = true;
+    n.send(1, "bob", "n1", "x");
+    n.complete_next_load();
+    n.unreadable_prefix = Some((Family::Meta, keys::assignment(slot, &key).to_vec()));
+    n.hold_loads = false;
+    n.run_until_idle();
+    assert_eq!(n.take_acks(1).len(), 1, "a definite refusal, at once");
+    n.unreadable_prefix = None;
+    n.idle_for_secs(100);
+    assert_eq!(n.channel_count(), 0, "a channel that cannot serve is forgotten");
+}
+
+#[test]
+fn non_voter_replica_does_not_write_forever() {
+    let mut n = Node::new(config(1));
+    n.log_in(0, 1, "alice");
+    n.send(1, "bob", "n1", "x");
+    let other_config = ShardConfig { node: NodeId(9), ..config(1) };
+    let mut restarted = Node::unstarted(n.disk.clone(), 2, other_config, START_WALL_MS);
+    restarted.hold_writes = true;
+    restarted.boot_all();
+    for _ in 0..300 {
+        if restarted.held_writes.is_empty() {
+            return;
+        }
+        restarted.sync_next_write();
+    }
+    panic!("{} writes and no end", restarted.persists);
+}
+
+// ---- dedup
+
+#[test]
+fn concurrent_resend_on_second_connection_is_deduplicated() {
+    let mut n = Node::new(ShardConfig { dedup_bytes_max: 0, overlay_rows_max: 0, ..config(3) });
+    n.connect(0, 1, "alice", "d1");
+    n.connect(1, 2, "alice", "d2");
+    n.log_in(2, 3, "bob");
+    n.send(1, "bob", "first", "x");
+    for c in [1, 2, 3] {
+        n.take_frames(c);
+    }
+    n.hold_writes = true;
+    n.send(1, "bob", "n", "same");
+    n.send(2, "bob", "n", "same");
+    n.send(2, "bob", "n", "other");
+    let conflict = n.take_acks(2);
+    assert_eq!(conflict[0].0, ReasonCode::NOT_ALLOW_SEND);
+    n.idle_for_secs(11);
+    assert_eq!(n.take_acks(1)[0].0, ReasonCode::SYSTEM_ERROR);
+    assert_eq!(n.take_acks(2)[0].0, ReasonCode::SYSTEM_ERROR);
+    n.send(1, "bob", "n", "same");
+    n.release_writes();
+    let late_acks = n.take_acks(1);
+    assert_eq!(count_successes(&late_acks), 1);
+    assert!(n.take_acks(2).is_empty(), "one ack for each SEND");
+    n.send(2, "bob", "n", "same");
+    assert_eq!(n.take_acks(2), late_acks, "the stored id and seq");
+    assert_eq!(n.take_recvs(3).len(), 1);
+    assert_eq!(n.history("bob", "alice").len(), 2);
+}
+
+// ---- names
+
+#[test]
+fn transient_message_from_uid_with_cmd_suffix_is_not_delivered() {
+    let mut n = Node::new(config(1));
+    // A uid that makes a person channel's id look like another pair's command channel.
+    let uid = (0..)
+        .map(|i| format!("x{i}"))
+        .find(|uid| wukong_core::ids::channel::compose(&format!("{uid}____cmd"), "bob").ends_with("____cmd"))
+        .unwrap();
+    n.log_in(0, 1, &uid);
+    n.connect(0, 2, &format!("{uid}____cmd"), "dev");
+    n.take_frames(2);
+    if n.closed.contains_key(&2) {
+        return; // Refused at CONNECT: as good.
+    }
+    n.send_bytes(2, &crate::support::transient_send("bob", "n1"));
+    assert_eq!(count_successes(&n.take_acks(2)), 0);
+    assert!(n.take_recvs(1).is_empty(), "a third party receives nothing");
+}
+
+// ---- stop
+
+#[test]
+fn graceful_shutdown_sends_pending_acks_on_all_shards() {
+    let mut n = Node::new(config(3));
+    for c in 1..=3 {
+        n.log_in((c - 1) as usize, c, &format!("u{c}"));
+        n.send(c, "bob", "first", "x");
+        n.take_frames(c);
+    }
+    n.hold_writes = true;
+    (1..=3).for_each(|c| n.send(c, "bob", "second", "x"));
+    for s in 0..3 {
+        n.feed_and_run(s, Input::Shutdown);
+    }
+    assert!(n.closed.is_empty(), "all of them are owed an ack");
+    n.release_writes();
+    for c in 1..=3 {
+        assert_eq!(count_successes(&n.take_acks(c)), 1, "conn {c}");
+        assert!(n.closed.contains_key(&c));
+    }
+    // Channels that still handed on what was just said are looked at again.
+    n.advance(wukong_core::limits::SHUTDOWN_FLUSH_INTERVAL.as_nanos() as u64);
+    assert!(n.shards.iter().flatten().all(|s| s.view().is_stopped()));
+}
+
+// ---- one bad row
+
+#[test]
+fn unreadable_head_row_affects_only_its_channel() {
+    let mut n = Node::new(config(1));
+    n.log_in(0, 1, "alice");
+    let key = ChannelKey { id: wukong_core::ids::channel::compose("alice", "bob"), kind: 1 };
+    n.unreadable_prefix = Some((Family::Raft, keys::head(slot_of(&key.id, 64), &key).to_vec()));
+    let mut both = send_frame("bob", "n1", "x");
+    both.extend_from_slice(&send_frame("carol", "n2", "x"));
+    n.send_bytes(1, &both);
+    assert_eq!(count_successes(&n.take_acks(1)), 1, "carol's channel is healthy");
+}
+
+#[test]
+fn unreadable_hard_state_at_boot_affects_only_its_slot() {
+    let mut n = Node::unstarted(Disk::default(), 1, config(1), START_WALL_MS);
+    let slot = slot_of("alice", 64);
+    n.unreadable_prefix = Some((Family::Raft, keys::singleton(slot, keys::table::HARD_STATE).to_vec()));
+    n.boot_all();
+    assert!(n.is_ready() && !n.shards[0].as_ref().unwrap().view().is_halted());
+}
+
+/// The row that says how far message ids were given lies in a block with rows of slots.
+#[test]
+fn shard_with_unreadable_id_block_serves_without_reusing_ids() {
+    let mut n = Node::new(config(1));
+    n.log_in(0, 1, "alice");
+    n.send_bytes(1, &send_frame("bob", "n1", "x"));
+    let before = n.take_acks(1)[0].2;
+    // The clock was set back an hour meanwhile.
+    let mut restarted = Node::unstarted(n.disk.clone(), 2, n.config.clone(), START_WALL_MS - 3_600_000);
+    restarted.unreadable_prefix = Some((Family::Raft, keys::id_block(ShardId(0)).to_vec()));
+    restarted.boot_all();
+    restarted.unreadable_prefix = None;
+    restarted.log_in(0, 1, "alice");
+    restarted.send_bytes(1, &send_frame("bob", "n2", "x"));
+    let acks = restarted.take_acks(1);
+    assert_eq!(count_successes(&acks), 1);
+    assert!(acks[0].2 > before, "{} after {before}", acks[0].2);
+}
+
+// ---- reads
+
+#[test]
+fn pagination_continues_past_pages_of_expired_messages() {
+    let mut n = Node::new(config(1));
+    n.log_in(0, 1, "alice");
+    for i in 1..=6 {
+        // All but the last expire after a second.
+        let expire = u32::from(i < 6);
+        n.send_bytes(1, &crate::support::expiring_send("bob", &format!("n{i}"), expire));
+    }
+    n.idle_for_secs(5);
+    let (mut next_seq, mut seqs) = (1, Vec::new());
+    loop {
+        let query = MessageSync {
+            login_uid: "bob".into(),
+            channel_id: "alice".into(),
+            channel_type: 1,
+            start: next_seq,
+            limit: 2,
+            pull_up: true,
+            ..MessageSync::default()
+        };
+        let ApiResponse::Messages(page) = n.call(ApiRequest::MessageSync(query)) else { panic!("refused") };
+        seqs.extend(page.messages.iter().map(|m| m.seq));
+        if !page.more {
+            break;
+        }
+        let last = page.messages.last().expect("more, and no way to ask for it");
+        next_seq = last.seq + 1;
+    }
+    assert_eq!(seqs, [6]);
+}
+
+#[test]
+fn message_sync_pages_respect_bounds_in_both_directions() {
+    let mut n = Node::new(config(1));
+    n.log_in(0, 1, "alice");
+    n.send_bytes(1, &burst("bob", 10));
+    n.advance(1);
+    let mut page = |start, end, limit, pull_up| {
+        let query = MessageSync {
+            login_uid: "bob".into(),
+            channel_id: "alice".into(),
+            channel_type: 1,
+            start,
+            end,
+            limit,
+            pull_up,
+        };
+        let ApiResponse::Messages(page) = n.call(ApiRequest::MessageSync(query)) else { panic!("refused") };
+        let seqs: Vec<u64> = page.messages.iter().map(|m| m.seq).collect();
+        (seqs, page.more)
+    };
+    assert_eq!(page(0, 0, 3, false), (vec![8, 9, 10], true));
+    assert_eq!(page(7, 0, 3, false), (vec![5, 6, 7], true));
+    assert_eq!(page(3, 0, 3, false), (vec![1, 2, 3], false));
+    assert_eq!(page(4, 0, 3, true), (vec![4, 5, 6], true));
+    assert_eq!(page(4, 7, 3, true), (vec![4, 5, 6], false));
+    assert_eq!(page(9, 6, 3, false), (vec![7, 8, 9], false));
+    assert_eq!(page(9, 3, 3, false), (vec![7, 8, 9], true));
+    assert_eq!(page(10, 0, 3, true), (vec![10], false));
+    assert!(!page(0, 0, 30, false).1);
+}
+
+// ---- slots
+
+#[test]
+fn long_slot_log_is_truncated_and_recovered_after_crash() {
+    let mut n = Node::new(config(1));
+    let set_token = |i: u32, device_flag| ApiRequest::SetToken {
+        uid: "alice".into(),
+        token: format!("t{i}").as_str().into(),
+        device_flag,
+        device_level: 0,
+    };
+    for round in 0..7_u32 {
+        for i in 0..4_000 {
+            let call = wukong_core::ids::CallId(1);
+            let request = set_token(round * 4_000 + i, 0);
+            n.feed(0, Input::Call { call, request });
+        }
+        n.run_until_idle();
+        n.responses.clear();
+    }
+    let slot = slot_of("alice", 64);
+    let entries = |n: &Node| {
+        let (from, to) = (
+            (Family::Raft, keys::slot_entry(slot, 0).to_vec()),
+            (Family::Raft, keys::table_end(slot, keys::table::ENTRY).to_vec()),
+        );
+        n.disk.0.range(from..to).count()
+    };
+    assert!((10_000..24_001).contains(&entries(&n)), "{} entries", entries(&n));
+    let mut n = n.crash_and_restart();
+    assert!(n.is_ready());
+    assert_eq!(n.call(set_token(0, 1)), ApiResponse::Done);
+    let mut n = n.crash_and_restart();
+    assert_eq!(n.call(set_token(1, 1)), ApiResponse::Done);
+}

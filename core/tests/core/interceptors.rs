@@ -1,0 +1,95 @@
+//! What one sender or device can do to those who are asked: nothing that others would notice.
+
+use crate::support::{Node, SECOND, config};
+use std::time::Duration;
+use wukong_core::api::hooks::HookResult;
+use wukong_core::api::{ApiRequest, ApiResponse};
+use wukong_core::config::{ChannelTypes, HookConfig, Interceptor};
+use wukong_core::ids::Receiver;
+use wukong_core::{CloseReason, Input, ShardConfig, limits};
+use wukong_proto::{Frame, ReasonCode};
+
+fn intercepted_node() -> Node {
+    intercepted_node_with_shards(1)
+}
+
+fn intercepted_node_with_shards(shards: u8) -> Node {
+    let (timeout, fail_open) = (Duration::from_secs(1), ChannelTypes::Only(Vec::new()));
+    let interceptors =
+        vec![Interceptor { receiver: Receiver::BEFORE_SEND, timeout, channel_types: ChannelTypes::ALL, fail_open }];
+    let mut n =
+        Node::new(ShardConfig { hooks: HookConfig { interceptors, ..HookConfig::default() }, ..config(shards) });
+    n.log_in(0, 1, "ann");
+    n.log_in(0, 2, "bob");
+    n
+}
+
+fn complete_newest_hook_call(n: &mut Node, result: HookResult) {
+    let (shard, id, _) = n.hook_calls.pop_back().expect("a call");
+    n.feed_and_run(shard, Input::HookCompleted { id, result });
+}
+
+fn count_successful_acks(n: &mut Node, conn: u64) -> usize {
+    n.take_frames(conn)
+        .iter()
+        .filter(|frame| matches!(frame, Frame::SendAck(ack) if ack.reason == ReasonCode::SUCCESS))
+        .count()
+}
+
+#[test]
+fn burst_saturates_neither_interceptor_nor_channel() {
+    let mut n = intercepted_node();
+    n.connect(0, 3, "ann", "other");
+    (0..1_000).for_each(|i| n.send(1 + 2 * (i % 2), "bob", &format!("{i}"), "x"));
+    assert_eq!(n.hook_calls.len(), limits::INTERCEPT_CONCURRENCY);
+    n.send(2, "ann", "b", "x");
+    complete_newest_hook_call(&mut n, HookResult::Allowed(None));
+    assert_eq!(count_successful_acks(&mut n, 2), 1);
+    while !n.hook_calls.is_empty() {
+        complete_newest_hook_call(&mut n, HookResult::Allowed(None));
+    }
+    assert_eq!(count_successful_acks(&mut n, 1) + count_successful_acks(&mut n, 3), limits::INTERCEPT_PER_CHANNEL_MAX);
+}
+
+#[test]
+fn interceptor_calls_of_one_sender_are_limited_across_shards() {
+    let mut n = intercepted_node_with_shards(8);
+    (0..1_000).for_each(|i| n.send(1, &format!("peer{i}"), &format!("{i}"), "x"));
+    assert!((200..=256).contains(&n.hook_calls.len()), "{} calls", n.hook_calls.len());
+}
+
+#[test]
+fn one_sender_does_not_open_circuit_breaker_for_others() {
+    let mut n = intercepted_node();
+    n.log_in(0, 3, "cat");
+    (0..10).for_each(|i| n.send(1, "bob", &format!("{i}"), "x"));
+    n.advance(SECOND);
+    n.send(1, "bob", "a", "x");
+    assert_eq!(n.hook_calls.len(), 10);
+    n.send(2, "ann", "b", "x");
+    assert_eq!(n.hook_calls.len(), 11);
+    n.advance(SECOND);
+    n.send(3, "ann", "c", "x");
+    assert_eq!(n.hook_calls.len(), 11, "two senders open it for all");
+}
+
+#[test]
+fn sign_out_during_token_check_rejects_login() {
+    let hooks = HookConfig { token_check: Some(Duration::from_secs(3)), ..HookConfig::default() };
+    let mut n = Node::new(ShardConfig { hooks, ..config(1) });
+    n.connect(0, 1, "ann", "phone");
+    assert_eq!(n.call(ApiRequest::QuitDevices { uid: "ann".into(), flags: vec![0, 1, 2] }), ApiResponse::Done);
+    complete_newest_hook_call(&mut n, HookResult::LoggedIn { level: 1 });
+    assert_eq!((n.take_frames(1), n.closed.get(&1)), (Vec::new(), Some(&CloseReason::ConnectUnavailable)));
+}
+
+#[test]
+fn oversized_payload_from_interceptor_is_rejected_despite_fail_open() {
+    let mut n = intercepted_node();
+    let mut hooks = n.config.hooks.clone();
+    hooks.interceptors[0].fail_open = ChannelTypes::ALL;
+    n.feed_and_run(0, Input::Hooks(hooks.into()));
+    n.send(1, "bob", "1", "x");
+    complete_newest_hook_call(&mut n, HookResult::Allowed(Some(vec![0; limits::PAYLOAD_MAX + 1].into())));
+    assert!(matches!(&n.take_frames(1)[..], [Frame::SendAck(ack)] if ack.reason == ReasonCode::SYSTEM_ERROR));
+}

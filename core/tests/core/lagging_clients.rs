@@ -1,0 +1,206 @@
+//! A client that reads more slowly than messages come misses nothing, as long as it is not too much; and costs others nothing.
+
+use crate::support::*;
+use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
+use wukong_core::ids::ChannelKey;
+use wukong_core::store::lists::ListKind;
+use wukong_core::{CloseReason, ShardConfig, limits};
+use wukong_proto::Frame;
+
+const ALICE: u64 = 1;
+const BOB: u64 = 2;
+const MISSED_MAX: usize = 60;
+
+fn counter(n: &Node, name: &str) -> u64 {
+    let counters = n.shards.iter().flatten().flat_map(|s| s.view().counters().iter());
+    counters.filter(|(counter_name, _)| *counter_name == name).map(|(_, value)| value).sum()
+}
+
+fn lagging_count(n: &Node) -> usize {
+    n.shards.iter().flatten().map(|s| s.view().lagging()).sum()
+}
+
+/// Alice and bob are connected; a connection lags from some ten messages on.
+fn node_with_users(shards: u8) -> Node {
+    let limits =
+        ShardConfig { outbound_lagging: 2_000, outbound_max: 20_000, missed_max: MISSED_MAX, ..config(shards) };
+    let mut n = Node::new(limits);
+    n.log_in(0, ALICE, "alice");
+    n.log_in(usize::from(shards) - 1, BOB, "bob");
+    n
+}
+
+fn send_messages(n: &mut Node, to: &str, numbers: std::ops::RangeInclusive<u64>) {
+    for i in numbers {
+        n.send(ALICE, to, &format!("{to} {i}"), "something to read");
+        n.drain_socket(ALICE);
+    }
+}
+
+/// Bob gets messages and reads none until they lag; returns how many were written to them.
+fn make_bob_lag(n: &mut Node) -> u64 {
+    n.drain_socket(BOB);
+    let first = n.history("alice", "bob").last().map_or(0, |m| m.0);
+    for i in first + 1.. {
+        send_messages(n, "bob", i..=i);
+        if lagging_count(n) == 1 {
+            let received = n.take_recvs(BOB);
+            assert_eq!(received, (first + 1..=i).map(|seq| (seq, false)).collect::<Vec<_>>());
+            return i;
+        }
+    }
+    unreachable!()
+}
+
+#[test]
+fn missed_messages_are_delivered_when_buffer_drains() {
+    for shards in [1, 4] {
+        let mut n = node_with_users(shards);
+        let last = make_bob_lag(&mut n);
+        send_messages(&mut n, "bob", last + 1..=last + 100);
+        assert_eq!(n.take_recvs(BOB), [], "nothing more is written to who does not read");
+        assert_eq!(counter(&n, "recvs_missed"), 100);
+        let mut received = Vec::new();
+        while received.len() < 100 {
+            n.drain_socket(BOB);
+            let more = n.take_recvs(BOB);
+            assert!(!more.is_empty(), "after {} of them nothing came", received.len());
+            received.extend(more);
+        }
+        assert_eq!(received, (last + 1..=last + 100).map(|seq| (seq, false)).collect::<Vec<_>>());
+        n.drain_socket(BOB);
+        assert_eq!((lagging_count(&n), counter(&n, "connections_caught_up") > 0), (0, true));
+        send_messages(&mut n, "bob", last + 101..=last + 101);
+        assert_eq!(n.take_recvs(BOB), [(last + 101, false)]);
+    }
+}
+
+#[test]
+fn push_during_catch_up_is_delivered_in_order() {
+    let mut n = node_with_users(1);
+    n.log_in(0, 3, "carol");
+    n.send(3, "bob", "hello", "hello");
+    assert_eq!(n.take_recvs(BOB), [(1, false)]);
+    let last = make_bob_lag(&mut n);
+    send_messages(&mut n, "bob", last + 1..=last + 2);
+    n.hold_loads = true;
+    n.drain_socket(BOB);
+    send_messages(&mut n, "bob", last + 3..=last + 3);
+    assert_eq!(n.take_recvs(BOB), [], "two are being read, and the third is behind them");
+    // Nothing of another channel was missed.
+    n.send(3, "bob", "bye", "bye");
+    assert_eq!(n.take_recvs(BOB), [(2, false)]);
+    n.hold_loads = false;
+    n.run_until_idle();
+    assert_eq!(n.take_recvs(BOB), [(last + 1, false), (last + 2, false), (last + 3, false)]);
+}
+
+#[test]
+fn unacked_recvs_are_retried_only_while_client_reads() {
+    let mut n = node_with_users(1);
+    let last = make_bob_lag(&mut n);
+    send_messages(&mut n, "bob", last + 1..=last + 1);
+    n.idle_for_secs(100);
+    assert_eq!(n.take_recvs(BOB), [], "nothing is repeated for who does not read");
+    n.drain_socket(BOB);
+    assert_eq!(n.take_recvs(BOB), [(last + 1, false)]);
+    n.idle_for_secs(50);
+    n.drain_socket(BOB);
+    assert_eq!(
+        n.take_recvs(BOB),
+        (1..last).map(|seq| (seq, true)).collect::<Vec<_>>(),
+        "what they had before, until they lag"
+    );
+    n.idle_for_secs(1);
+    assert_eq!(n.take_recvs(BOB), [(last, true)], "they lagged for less than 10 s, so what was due has only waited");
+    n.idle_for_secs(15);
+    assert_eq!(n.take_recvs(BOB), [(last + 1, true)], "a minute after it was written");
+}
+
+#[test]
+fn lagging_client_gets_responses_but_no_transient_messages() {
+    let mut n = node_with_users(1);
+    make_bob_lag(&mut n);
+    let transient = transient_send("bob", "now or never");
+    n.send_bytes(ALICE, &transient);
+    n.send_bytes(BOB, &[0x70]);
+    n.send(BOB, "alice", "mine", "mine");
+    assert!(matches!(n.take_frames(BOB)[..], [Frame::Pong, Frame::SendAck(_)]));
+    n.drain_socket(BOB);
+    assert_eq!((n.take_recvs(BOB), counter(&n, "recvs_dropped")), (vec![], 1));
+    n.send_bytes(ALICE, &transient);
+    assert_eq!(n.take_recvs(BOB), [(0, false)]);
+}
+
+fn is_closed_for_lagging(n: &mut Node) -> bool {
+    let frames = n.take_frames(BOB);
+    n.advance(SECOND);
+    frames.is_empty() && n.closed.get(&BOB) == Some(&CloseReason::Lagging)
+}
+
+#[test]
+fn client_missing_too_many_messages_is_closed() {
+    let mut n = node_with_users(2);
+    let last = make_bob_lag(&mut n);
+    let missed_max = MISSED_MAX as u64;
+    send_messages(&mut n, "bob", last + 1..=last + missed_max + 20);
+    assert_eq!(n.take_frames(BOB), []);
+    assert!(!n.closed.contains_key(&BOB), "perhaps they only read slowly");
+    n.advance(limits::LAGGING_TIMEOUT.as_nanos() as u64);
+    send_messages(&mut n, "bob", last + missed_max + 21..=last + missed_max + 21);
+    assert!(is_closed_for_lagging(&mut n));
+    assert_eq!((counter(&n, "lagging_too_many_messages"), lagging_count(&n)), (1, 0));
+    // They come back, and are as any other.
+    n.log_in(1, 4, "bob");
+    send_messages(&mut n, "bob", 1_000..=1_000);
+    assert_eq!(n.take_recvs(4), [(last + missed_max + 22, false)]);
+}
+
+#[test]
+fn client_missing_too_many_channels_is_closed() {
+    let mut n = node_with_users(1);
+    for i in 0..=MISSED_MAX {
+        let channel = ChannelKey { id: format!("g{i}").as_str().into(), kind: 2 };
+        let change = ListChange::Add(vec!["alice".into(), "bob".into()]);
+        assert_eq!(n.call(ApiRequest::ChangeList { channel, list: ListKind::Members, change }), ApiResponse::Done);
+    }
+    make_bob_lag(&mut n);
+    n.advance(limits::LAGGING_TIMEOUT.as_nanos() as u64);
+    for i in 0..=MISSED_MAX {
+        assert!(n.take_frames(BOB).is_empty(), "before channel {i}");
+        n.send_bytes(ALICE, &group_send(&format!("g{i}"), &format!("hello {i}")));
+        n.drain_socket(ALICE);
+    }
+    assert!(is_closed_for_lagging(&mut n));
+    assert_eq!(counter(&n, "lagging_too_many_channels"), 1);
+}
+
+#[test]
+fn client_is_closed_when_catch_up_reads_keep_failing() {
+    let mut n = node_with_users(1);
+    let last = make_bob_lag(&mut n);
+    send_messages(&mut n, "bob", last + 1..=last + 1);
+    n.hold_loads = true;
+    n.drain_socket(BOB);
+    for _ in 0..limits::CATCH_UP_ATTEMPTS_MAX {
+        assert!(!n.closed.contains_key(&BOB), "it is tried again for a while");
+        n.fail_loads();
+        n.advance(limits::READ_RETRY_INTERVAL.as_nanos() as u64);
+    }
+    assert!(is_closed_for_lagging(&mut n));
+    assert_eq!(counter(&n, "lagging_unreadable"), 1);
+}
+
+#[test]
+fn lagging_client_is_closed_at_output_buffer_limit() {
+    let mut n = node_with_users(1);
+    make_bob_lag(&mut n);
+    for i in 0.. {
+        if n.closed.contains_key(&BOB) {
+            break;
+        }
+        n.send(BOB, "alice", &format!("mine {i}"), "mine");
+        n.drain_socket(ALICE);
+    }
+    assert_eq!((n.closed[&BOB], lagging_count(&n)), (CloseReason::SlowReader, 0));
+}

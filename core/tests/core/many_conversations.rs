@@ -1,0 +1,262 @@
+//! Users with more conversations than one answer holds, and with more rows than are read at once.
+
+use crate::support::{Node, SECOND, START_WALL_MS, config};
+use std::collections::BTreeSet;
+use wukong_core::api::{ApiRequest, ApiResponse, Conversation, ConversationSync, CursorMove, ListChange, SendRequest};
+use wukong_core::error::Refusal;
+use wukong_core::ids::{CallId, ChannelKey};
+use wukong_core::page_sizes::PageSizes;
+use wukong_core::store::lists::ListKind;
+use wukong_core::{Input, ShardConfig, limits};
+use wukong_proto::{Flags, ReasonCode};
+
+const GROUP: u8 = 2;
+
+/// The later a group is named, the earlier its row stands among those of a user.
+fn group_id(i: usize) -> String {
+    format!("g{:02}", 99 - i)
+}
+
+fn small_page_config(shards: u8, conversations_max: u32, rows: u32) -> ShardConfig {
+    ShardConfig { conversations_max, page_sizes: PageSizes { rows, ..PageSizes::default() }, ..config(shards) }
+}
+
+fn add_bob_to_group(n: &mut Node, group: &str) {
+    let (channel, change) = (ChannelKey { id: group.into(), kind: GROUP }, ListChange::Add(vec!["bob".into()]));
+    assert_eq!(n.call(ApiRequest::ChangeList { channel, list: ListKind::Members, change }), ApiResponse::Done);
+}
+
+fn send(n: &mut Node, group: &str, template: SendRequest) {
+    let request =
+        SendRequest { channel_id: group.into(), channel_type: GROUP, payload: "x".into(), wait: true, ..template };
+    let ApiResponse::Sent(sent) = n.call(ApiRequest::Send(request.into())) else { panic!("not sent") };
+    assert_eq!(sent.reason, ReasonCode::SUCCESS);
+    // Ids follow the clock.
+    n.advance(SECOND / 100);
+}
+
+/// Bob in `count` groups with a message each, the first one written to first.
+fn node_with_groups(config: ShardConfig, count: usize) -> Node {
+    let mut n = Node::new(config);
+    (0..count).for_each(|i| add_bob_to_group(&mut n, &group_id(i)));
+    (0..count).for_each(|i| send(&mut n, &group_id(i), SendRequest::default()));
+    n
+}
+
+fn sync_conversations(n: &mut Node, query: ConversationSync) -> Vec<Conversation> {
+    match n.call(ApiRequest::ConversationSync(ConversationSync { uid: "bob".into(), ..query })) {
+        ApiResponse::Conversations(list) => list,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn default_query() -> ConversationSync {
+    ConversationSync { msg_count: 2, ..ConversationSync::default() }
+}
+
+fn channel_ids(list: &[Conversation]) -> Vec<String> {
+    list.iter().map(|c| c.channel_id.to_string()).collect()
+}
+
+fn conversation_channels(n: &mut Node) -> Vec<String> {
+    match n.call(ApiRequest::ConversationChannels { uid: "bob".into() }) {
+        ApiResponse::Channels(list) => list.iter().map(|c| c.id.to_string()).collect(),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn sync_commands(n: &mut Node, limit: u32) -> Vec<(String, u64)> {
+    match n.call(ApiRequest::CommandSync { uid: "bob".into(), limit }) {
+        ApiResponse::Commands(list, _) => list.into_iter().map(|(c, r)| (c.id.to_string(), r.seq)).collect(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn sync_returns_newest_conversations_up_to_limit() {
+    for (shards, page_rows) in [(1, 2), (2, 3), (2, 5), (1, 100)] {
+        let mut n = node_with_groups(small_page_config(shards, 4, page_rows), 11);
+        let expected: Vec<String> = (7..11).rev().map(group_id).collect();
+        assert_eq!(
+            channel_ids(&sync_conversations(&mut n, default_query())),
+            expected,
+            "{shards} shards, pages of {page_rows}"
+        );
+        assert_eq!(BTreeSet::from_iter(conversation_channels(&mut n)), BTreeSet::from_iter(expected));
+        // An old one that is written to comes back.
+        send(&mut n, &group_id(0), SendRequest::default());
+        assert_eq!(channel_ids(&sync_conversations(&mut n, default_query()))[..2], [group_id(0), group_id(10)]);
+    }
+}
+
+#[test]
+fn pagination_covers_all_conversations() {
+    for (shards, page_rows) in [(1, 2), (2, 3), (1, 100)] {
+        let mut n = node_with_groups(small_page_config(shards, 4, page_rows), 11);
+        let mut all = Vec::new();
+        for page in 1..=4 {
+            all.extend(channel_ids(&sync_conversations(
+                &mut n,
+                ConversationSync { page, page_size: 3, ..default_query() },
+            )));
+        }
+        assert_eq!(all, (0..11).rev().map(group_id).collect::<Vec<_>>());
+        for page in [5, 6, 50_000, i64::MAX] {
+            assert_eq!(sync_conversations(&mut n, ConversationSync { page, page_size: 3, ..default_query() }), []);
+        }
+    }
+}
+
+#[test]
+fn filtered_conversations_do_not_count_toward_limit() {
+    let mut n = node_with_groups(small_page_config(2, 4, 3), 11);
+    // The newest but one is deleted; the last messages of the one before have a short life, of another one only the last.
+    let delete = ApiRequest::MoveCursor {
+        uid: "bob".into(),
+        channel_id: group_id(9).as_str().into(),
+        channel_type: GROUP,
+        to: CursorMove::Delete,
+    };
+    assert_eq!(n.call(delete), ApiResponse::Done);
+    let expiring = SendRequest { expire: 1, ..SendRequest::default() };
+    send(&mut n, &group_id(8), expiring.clone());
+    send(&mut n, &group_id(8), expiring.clone());
+    send(&mut n, &group_id(2), expiring);
+    n.advance(3 * SECOND);
+    let expected = [10, 7, 6, 5].map(group_id);
+    assert_eq!(channel_ids(&sync_conversations(&mut n, default_query())), expected);
+    // With more messages asked for, the older ones of that channel count, and stand where they belong.
+    let more = ConversationSync { msg_count: 3, ..default_query() };
+    assert_eq!(channel_ids(&sync_conversations(&mut n, more)), [10, 8, 7, 6].map(group_id));
+    // What the client holds is not told again, and gives way.
+    let last_seqs = vec![(group_id(10).as_str().into(), GROUP, 1), (group_id(7).as_str().into(), GROUP, 1)];
+    assert_eq!(
+        channel_ids(&sync_conversations(&mut n, ConversationSync { last_seqs, ..default_query() })),
+        [6, 5, 4, 3].map(group_id)
+    );
+    let unread = ConversationSync { only_unread: true, ..default_query() };
+    assert_eq!(channel_ids(&sync_conversations(&mut n, unread.clone())), expected);
+    let mark_read = ApiRequest::MoveCursor {
+        uid: "bob".into(),
+        channel_id: group_id(7).as_str().into(),
+        channel_type: GROUP,
+        to: CursorMove::Clear,
+    };
+    assert_eq!(n.call(mark_read), ApiResponse::Done);
+    assert_eq!(channel_ids(&sync_conversations(&mut n, unread)), [10, 6, 5, 4].map(group_id));
+}
+
+#[test]
+fn message_ids_order_conversations_when_clock_jumps_back() {
+    let mut n = node_with_groups(small_page_config(1, 2, 2), 4);
+    n.now.wall.0 = START_WALL_MS - 3_600_000;
+    send(&mut n, &group_id(1), SendRequest::default());
+    assert_eq!(channel_ids(&sync_conversations(&mut n, default_query())), [1, 3].map(group_id));
+}
+
+#[test]
+fn first_message_after_idle_period_sorts_as_newest() {
+    // Each shard has ids left from before the pause.
+    let mut n = node_with_groups(small_page_config(4, 4, 3), 11);
+    for i in [0, 5, 3, 8, 1] {
+        n.advance(60 * SECOND);
+        send(&mut n, &group_id(i), SendRequest::default());
+        assert_eq!(channel_ids(&sync_conversations(&mut n, default_query()))[0], group_id(i));
+    }
+}
+
+#[test]
+fn conversation_sync_activates_no_channels() {
+    let n = node_with_groups(small_page_config(1, 3, 4), 40);
+    let mut n = n.crash_and_restart();
+    n.idle_for_secs(80);
+    let activations = |n: &Node| n.shards[0].as_ref().unwrap().view().counters().channels_activated;
+    let (before, loads) = (activations(&n), n.shards[0].as_ref().unwrap().view().counters().loads);
+    assert_eq!(channel_ids(&sync_conversations(&mut n, default_query())), [39, 38, 37].map(group_id));
+    assert_eq!(activations(&n), before, "settled channels are read from disk");
+    // Channels of one page are looked at together, whatever their number.
+    let loads = n.shards[0].as_ref().unwrap().view().counters().loads - loads;
+    assert!(loads <= 3 * 10 + 3, "{loads} loads for ten pages");
+}
+
+#[test]
+fn unreadable_channel_fails_conversation_sync() {
+    let mut n = node_with_groups(small_page_config(1, 3, 2), 6).crash_and_restart();
+    n.idle_for_secs(80);
+    let old = ChannelKey { id: group_id(0).as_str().into(), kind: GROUP };
+    let slot = wukong_core::ids::slot_of(&old.id, n.config.slots);
+    n.unreadable_prefix = Some((wukong_core::store::Family::Raft, wukong_core::store::keys::head(slot, &old).to_vec()));
+    let response = n.call(ApiRequest::ConversationSync(ConversationSync { uid: "bob".into(), ..default_query() }));
+    assert!(matches!(response, ApiResponse::Refused(_)), "{response:?}");
+}
+
+#[test]
+fn command_sync_returns_oldest_first_across_channels() {
+    for (shards, page_rows) in [(1, 2), (2, 3), (2, 100)] {
+        let mut n = Node::new(small_page_config(shards, 4, page_rows));
+        (0..11).for_each(|i| add_bob_to_group(&mut n, &group_id(i)));
+        let command = SendRequest { flags: Flags::SYNC_ONCE, ..SendRequest::default() };
+        // One channel is busy, and the others wait only for what is older than theirs.
+        for i in [0, 10, 0, 0, 5, 0, 1, 0] {
+            send(&mut n, &group_id(i), command.clone());
+        }
+        let all = [(0, 1), (10, 1), (0, 2), (0, 3), (5, 1), (0, 4), (1, 1), (0, 5)];
+        let expected_commands = |items: &[(usize, u64)]| {
+            items.iter().map(|(i, s)| (format!("{}____cmd", group_id(*i)), *s)).collect::<Vec<_>>()
+        };
+        assert_eq!(sync_commands(&mut n, 0), expected_commands(&all), "{shards} shards, pages of {page_rows}");
+        for chunk in all.chunks(3) {
+            assert_eq!(sync_commands(&mut n, 3), expected_commands(chunk), "until they are acknowledged");
+            assert_eq!(sync_commands(&mut n, 3), expected_commands(chunk));
+            assert_eq!(n.call(ApiRequest::CommandAck { uid: "bob".into() }), ApiResponse::Done);
+        }
+        assert_eq!(sync_commands(&mut n, 0), []);
+    }
+}
+
+fn command_seqs(n: &mut Node, limit: u32) -> Vec<u64> {
+    sync_commands(n, limit).into_iter().map(|(_, seq)| seq).collect()
+}
+
+/// Three commands wait for Bob. A sync for the first of them overtakes this call.
+fn node_with_overtaken_call(request: ApiRequest) -> Node {
+    let mut n = Node::new(config(1));
+    add_bob_to_group(&mut n, "team");
+    (0..3).for_each(|_| send(&mut n, "team", SendRequest { flags: Flags::SYNC_ONCE, ..SendRequest::default() }));
+    n.hold_loads = true;
+    n.feed_and_run(0, Input::Call { call: CallId(7), request });
+    let delayed_loads = std::mem::take(&mut n.loads);
+    n.hold_loads = false;
+    assert_eq!(command_seqs(&mut n, 1), [1]);
+
+    // Past the deadlines of the earlier calls, when what is not needed any more is forgotten.
+    n.advance(limits::CALL_TIMEOUT.as_nanos() as u64 - SECOND / 200);
+    n.loads = delayed_loads;
+    n.run_until_idle();
+    n
+}
+
+#[test]
+fn overtaken_command_sync_responds_but_records_nothing() {
+    let mut n = node_with_overtaken_call(ApiRequest::CommandSync { uid: "bob".into(), limit: 0 });
+    assert!(matches!(n.responses.pop(), Some(ApiResponse::Commands(all, _)) if all.len() == 3));
+    assert_eq!(n.call(ApiRequest::CommandAck { uid: "bob".into() }), ApiResponse::Done);
+    assert_eq!(command_seqs(&mut n, 0), [2, 3]);
+}
+
+#[test]
+fn command_ack_does_not_apply_to_later_sync() {
+    let mut n = node_with_overtaken_call(ApiRequest::CommandAck { uid: "bob".into() });
+    assert_eq!(n.responses.pop(), Some(ApiResponse::Refused(Refusal::Busy)));
+    assert_eq!(command_seqs(&mut n, 0), [1, 2, 3]);
+}
+
+#[test]
+fn system_uids_are_read_across_all_pages() {
+    let mut n = Node::new(small_page_config(2, 4, 3));
+    let uids: Vec<wukong_proto::Text> = (0..10).map(|i| format!("helper{i}").as_str().into()).collect();
+    assert_eq!(n.call(ApiRequest::ChangeSystemUids { uids: uids.clone(), add: true }), ApiResponse::Done);
+    assert_eq!(n.call(ApiRequest::SystemUids), ApiResponse::Uids(uids.clone()));
+    let mut n = n.crash_and_restart();
+    assert_eq!(n.call(ApiRequest::SystemUids), ApiResponse::Uids(uids));
+}

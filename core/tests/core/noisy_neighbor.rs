@@ -1,0 +1,307 @@
+//! What one user costs is bounded, and so is what waits for those who read nothing: others go on, and nobody is refused anything.
+
+use crate::support::*;
+use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
+use wukong_core::config::{AddressLimits, ShardLimits, UserLimits};
+use wukong_core::ids::{ChannelKey, ConnId};
+use wukong_core::store::lists::ListKind;
+use wukong_core::{CloseReason, ShardConfig, limits};
+use wukong_proto::{Frame, ReasonCode};
+
+const ALICE: u64 = 1;
+const BOB: u64 = 2;
+const ALICE_SECOND_CONN: u64 = 3;
+
+const UNLIMITED: UserLimits = UserLimits { messages: 0, bytes: 0, new_chats: 0, burst: 1 };
+
+fn counter(n: &Node, name: &str) -> u64 {
+    let counters = n.shards.iter().flatten().flat_map(|s| s.view().counters().iter());
+    counters.filter(|(counter_name, _)| *counter_name == name).map(|(_, value)| value).sum()
+}
+
+fn node_with_user_limits(shards: u8, user_limits: UserLimits) -> Node {
+    let mut n = Node::new(ShardConfig { user_limits, ..config(shards) });
+    n.log_in(0, ALICE, "alice");
+    n.log_in(usize::from(shards) - 1, BOB, "bob");
+    n
+}
+
+/// All at once.
+fn send_many(n: &mut Node, conn: u64, to: &dyn Fn(u64) -> String, numbers: std::ops::Range<u64>, payload: &str) {
+    let frames: Vec<u8> = numbers.flat_map(|i| send_frame(&to(i), &format!("{conn} {i}"), payload).to_vec()).collect();
+    n.send_bytes(conn, &frames);
+}
+
+/// Answers since the last look: all of them yes.
+fn count_acks(n: &mut Node, conn: u64) -> usize {
+    let is_ack = |f: Frame| match f {
+        Frame::SendAck(ack) => {
+            assert_eq!(ack.reason, ReasonCode::SUCCESS);
+            true
+        }
+        _ => false,
+    };
+    n.take_frames(conn).into_iter().filter_map(|f| is_ack(f).then_some(())).count()
+}
+
+fn wants_bytes(n: &Node, shard: usize, conn: u64) -> bool {
+    n.shards[shard].as_ref().unwrap().wants_bytes(ConnId(conn))
+}
+
+/// What is answered in each of the next seconds.
+fn acks_per_second(n: &mut Node, conn: u64, count: usize) -> Vec<usize> {
+    let run_one_second = |n: &mut Node| {
+        (0..10)
+            .map(|_| {
+                n.advance(SECOND / 10);
+                count_acks(n, conn)
+            })
+            .sum()
+    };
+    (0..count).map(|_| run_one_second(n)).collect()
+}
+
+#[test]
+fn sends_beyond_burst_are_throttled_to_rate_limit() {
+    for shards in [1, 4] {
+        let mut n = node_with_user_limits(shards, UserLimits { messages: 20, ..UNLIMITED });
+        n.advance(SECOND);
+        send_many(&mut n, ALICE, &|_| "bob".into(), 0..300, "hello");
+        // All that was read at once may pass before her user's authority objects.
+        let immediate_acks = count_acks(&mut n, ALICE);
+        assert!(immediate_acks >= 20, "{immediate_acks}");
+        assert!(!wants_bytes(&n, 0, ALICE), "its bytes stay in the socket");
+        // Nobody else waits.
+        n.send(BOB, "alice", "mine", "hello");
+        assert_eq!(count_acks(&mut n, BOB), 1);
+        let later_acks = acks_per_second(&mut n, ALICE, 20);
+        assert_eq!(immediate_acks + later_acks.iter().sum::<usize>(), 300, "{later_acks:?}");
+        // Who goes on writes as many as are allowed.
+        let mut numbers = (1_000..).step_by(10);
+        let mut acks_in_30s = 0;
+        for _ in 0..300 {
+            if wants_bytes(&n, 0, ALICE) {
+                let from = numbers.next().unwrap();
+                send_many(&mut n, ALICE, &|_| "bob".into(), from..from + 10, "hello");
+            }
+            n.advance(SECOND / 10);
+            acks_in_30s += count_acks(&mut n, ALICE);
+        }
+        assert!((550..=680).contains(&acks_in_30s), "{acks_in_30s} at 20 a second");
+        assert_eq!(counter(&n, "sendacks_refused"), 0);
+        assert!(counter(&n, "connections_paused") > 0);
+    }
+}
+
+#[test]
+fn undecryptable_sends_count_toward_rate_limit() {
+    let mut n = node_with_user_limits(1, UserLimits { messages: 10, ..UNLIMITED });
+    n.advance(SECOND);
+    let frames: Vec<u8> = (0..100).flat_map(|i| undecryptable_send("bob", &i.to_string()).to_vec()).collect();
+    n.send_bytes(ALICE, &frames);
+    assert_eq!(n.take_acks(ALICE)[0].0, ReasonCode::PAYLOAD_DECODE_ERROR);
+    assert!(!wants_bytes(&n, 0, ALICE));
+    n.send_bytes(ALICE, &frames);
+    n.advance(SECOND);
+    assert_eq!(n.take_acks(ALICE).len(), 1, "one passes between two pauses");
+}
+
+#[test]
+fn payload_bytes_count_toward_rate_limit() {
+    let mut n = node_with_user_limits(1, UserLimits { bytes: 1_000, ..UNLIMITED });
+    n.advance(SECOND);
+    send_many(&mut n, ALICE, &|_| "bob".into(), 0..3, &"x".repeat(900));
+    let immediate_acks = count_acks(&mut n, ALICE);
+    n.send(ALICE, "bob", "one more", "x");
+    assert!(immediate_acks == 3 && count_acks(&mut n, ALICE) == 0);
+    assert_eq!(acks_per_second(&mut n, ALICE, 3), [1, 0, 0], "no pause is longer than a second");
+}
+
+#[test]
+fn large_fan_out_counts_extra_toward_rate_limit() {
+    let mut n = node_with_user_limits(2, UserLimits { messages: 20, ..UNLIMITED });
+    let uids: Vec<_> = (0..80).map(|i| format!("reader {i}")).collect();
+    for (i, uid) in uids.iter().enumerate() {
+        n.log_in(i % 2, 10 + i as u64, uid);
+    }
+    let members = ["alice"].into_iter().chain(uids.iter().map(String::as_str)).map(Into::into).collect();
+    let channel = ChannelKey { id: "g".into(), kind: 2 };
+    let change = ListChange::Add(members);
+    assert_eq!(n.call(ApiRequest::ChangeList { channel, list: ListKind::Members, change }), ApiResponse::Done);
+    let mut sent = 0;
+    for i in 0..200 {
+        if wants_bytes(&n, 0, ALICE) {
+            n.send_bytes(ALICE, &group_send("g", &format!("all {i}")));
+            sent += 1;
+        }
+        n.advance(SECOND / 10);
+        (0..80).for_each(|i| n.drain_socket(10 + i));
+    }
+    // 80 readers count as 4 or 5 messages.
+    assert!((60..=130).contains(&sent), "{sent} in 20 s");
+}
+
+#[test]
+fn ping_flood_is_rate_limited() {
+    let mut n = node_with_user_limits(1, UNLIMITED);
+    n.advance(SECOND);
+    n.send_bytes(ALICE, &[0x70; 1_000]);
+    let pongs = |n: &mut Node| n.take_frames(ALICE).len();
+    assert_eq!(pongs(&mut n), limits::PINGS_PER_SECOND as usize + 1);
+    assert!(!wants_bytes(&n, 0, ALICE));
+    (0..200).for_each(|_| n.advance(SECOND / 10));
+    assert_eq!((pongs(&mut n), wants_bytes(&n, 0, ALICE)), (1_000 - limits::PINGS_PER_SECOND as usize - 1, true));
+}
+
+#[test]
+fn new_chat_limit_does_not_apply_to_existing_chats() {
+    let mut n = node_with_user_limits(2, UserLimits { new_chats: 2, ..UNLIMITED });
+    n.advance(SECOND);
+    send_many(&mut n, ALICE, &|i| format!("peer {i}"), 0..4, "hello");
+    assert_eq!(count_acks(&mut n, ALICE), 4);
+    n.send(ALICE, "peer 0", "again", "hello");
+    assert_eq!(count_acks(&mut n, ALICE), 0, "it is behind the chats that were opened");
+    assert_eq!(acks_per_second(&mut n, ALICE, 2).iter().sum::<usize>(), 1);
+    n.advance(5 * SECOND);
+    send_many(&mut n, ALICE, &|i| format!("peer {}", i % 4), 10..200, "hello");
+    assert_eq!((count_acks(&mut n, ALICE), wants_bytes(&n, 0, ALICE)), (190, true));
+}
+
+#[test]
+fn rate_limit_is_shared_by_connections_and_survives_reconnect() {
+    let mut n = node_with_user_limits(1, UserLimits { messages: 10, ..UNLIMITED });
+    n.connect(0, ALICE_SECOND_CONN, "alice", "another device");
+    n.take_frames(ALICE_SECOND_CONN);
+    n.advance(SECOND);
+    send_many(&mut n, ALICE, &|_| "bob".into(), 0..40, "hello");
+    assert_eq!(count_acks(&mut n, ALICE), 40);
+    send_many(&mut n, ALICE_SECOND_CONN, &|_| "bob".into(), 0..2, "hello");
+    assert_eq!(count_acks(&mut n, ALICE_SECOND_CONN), 2, "it learns with what it sends");
+    assert!(!wants_bytes(&n, 0, ALICE_SECOND_CONN));
+    n.close(ALICE);
+    n.close(ALICE_SECOND_CONN);
+    assert_eq!(n.shards[0].as_ref().unwrap().view().users_online(), 1);
+    n.connect(0, 9, "alice", "dev");
+    n.take_frames(9);
+    n.send(9, "bob", "first", "hello");
+    assert_eq!((count_acks(&mut n, 9), wants_bytes(&n, 0, 9)), (1, false), "what was used before is not forgotten");
+    // In time it is.
+    n.close(9);
+    n.advance(10 * SECOND);
+    n.connect(0, 10, "alice", "dev");
+    n.take_frames(10);
+    send_many(&mut n, 10, &|_| "bob".into(), 100..109, "hello");
+    assert_eq!((count_acks(&mut n, 10), wants_bytes(&n, 0, 10)), (9, true));
+}
+
+#[test]
+fn throttled_connection_gets_one_send_per_second_and_pongs() {
+    let mut n = node_with_user_limits(1, UserLimits { messages: 1, ..UNLIMITED });
+    send_many(&mut n, ALICE, &|_| "bob".into(), 0..90, "hello");
+    assert_eq!(count_acks(&mut n, ALICE), 90, "this pause is a minute and a half");
+    n.send(ALICE, "bob", "a", "hello");
+    n.send_bytes(ALICE, &[0x70]);
+    n.send(ALICE, "bob", "b", "hello");
+    n.advance(SECOND);
+    assert!(matches!(n.take_frames(ALICE)[..], [Frame::SendAck(_)]));
+    n.advance(SECOND);
+    assert!(matches!(n.take_frames(ALICE)[..], [Frame::Pong, Frame::SendAck(_)]));
+    // Who is not listened to is not idle.
+    send_many(&mut n, ALICE, &|_| "bob".into(), 100..400, "hello");
+    for _ in 0..200 {
+        n.advance(SECOND);
+        n.send_bytes(BOB, &[0x70]);
+    }
+    assert!(!n.closed.contains_key(&ALICE));
+    assert_eq!(counter(&n, "sendacks_refused"), 0);
+}
+
+#[test]
+fn system_uids_are_not_rate_limited() {
+    let mut n = node_with_user_limits(1, UserLimits { messages: 1, new_chats: 1, ..UNLIMITED });
+    let uids = vec!["alice".into()];
+    let change = wukong_core::api::ApiRequest::ChangeSystemUids { add: true, uids };
+    assert_eq!(n.call(change), wukong_core::api::ApiResponse::Done);
+    send_many(&mut n, ALICE, &|i| format!("peer {}", i % 20), 0..300, "hello");
+    assert_eq!((count_acks(&mut n, ALICE), wants_bytes(&n, 0, ALICE)), (300, true));
+}
+
+#[test]
+fn largest_output_buffer_is_closed_when_total_exceeds_limit() {
+    let output_buffer_max = 40_000;
+    let mut n = Node::new(ShardConfig { output_buffer_max, user_limits: UNLIMITED, ..config(1) });
+    n.log_in(0, ALICE, "alice");
+    for i in 0..10 {
+        n.log_in(0, 10 + i, &format!("reader {i}"));
+    }
+    let buffered_bytes = |n: &Node| n.shards[0].as_ref().unwrap().view().output_buffer_bytes();
+    // The last one is written to twice as often.
+    for i in 0..2_000 {
+        let to = format!("reader {}", (i % 11).min(9));
+        n.send(ALICE, &to, &format!("{i}"), "something to read");
+        n.drain_socket(ALICE);
+        assert!(buffered_bytes(&n) <= output_buffer_max, "after {i}");
+        if !n.closed.is_empty() {
+            break;
+        }
+    }
+    assert_eq!(n.closed.into_iter().collect::<Vec<_>>(), [(19, CloseReason::OutputBufferFull)]);
+}
+
+#[test]
+fn reading_client_is_not_closed_by_total_output_buffer_limit() {
+    let mut n = Node::new(ShardConfig { output_buffer_max: 10_000, user_limits: UNLIMITED, ..config(1) });
+    n.log_in(0, ALICE, "alice");
+    n.log_in(0, BOB, "bob");
+    for i in 0..20 {
+        n.log_in(0, 10 + i, &format!("reader {i}"));
+        n.drain_socket(10 + i);
+    }
+    for i in 0..2_000 {
+        let to = if i % 2 == 0 { "bob".into() } else { format!("reader {}", i % 20) };
+        n.send(ALICE, &to, &format!("{i}"), "something to read");
+        n.drain_socket(ALICE);
+        n.drain_socket(BOB);
+        n.take_frames(BOB);
+    }
+    assert!(n.closed.len() >= 5 && n.closed.keys().all(|c| *c >= 10), "{:?}", n.closed);
+    assert!(n.closed.values().all(|r| *r == CloseReason::OutputBufferFull));
+    assert_eq!(counter(&n, "connections_over_output_buffer"), n.closed.len() as u64);
+    // When all have read, nothing waits.
+    for c in (10..30).filter(|c| !n.closed.contains_key(c)).collect::<Vec<_>>() {
+        n.drain_socket(c);
+    }
+    assert_eq!(n.shards[0].as_ref().unwrap().view().output_buffer_bytes(), 0);
+}
+
+fn set_limits(n: &mut Node, user: UserLimits, output_buffer_max: usize) {
+    let limits = ShardLimits { address: AddressLimits::default(), user, output_buffer_max };
+    (0..n.shards.len()).for_each(|shard| n.feed_and_run(shard, wukong_core::Input::Limits(limits)));
+}
+
+#[test]
+fn changed_rate_limit_applies_immediately_and_resets_usage() {
+    for shards in [1, 4] {
+        let mut n = node_with_user_limits(shards, UNLIMITED);
+        let low = UserLimits { bytes: 1, ..UNLIMITED };
+        set_limits(&mut n, low, 1 << 20);
+        n.send(ALICE, "bob", "dear", &"x".repeat(900));
+        assert_eq!((count_acks(&mut n, ALICE), wants_bytes(&n, 0, ALICE)), (1, false));
+        send_many(&mut n, ALICE, &|_| "bob".into(), 0..50, "hello");
+        set_limits(&mut n, low, 1 << 20);
+        assert_eq!(acks_per_second(&mut n, ALICE, 2), [1, 1], "the same rate forgives nothing");
+        set_limits(&mut n, UserLimits { bytes: 1_000, ..UNLIMITED }, 1 << 20);
+        assert_eq!(acks_per_second(&mut n, ALICE, 2), [48, 0]);
+        assert!(wants_bytes(&n, 0, ALICE));
+    }
+}
+
+#[test]
+fn lowering_output_buffer_limit_closes_largest_immediately() {
+    let mut n = node_with_user_limits(1, UNLIMITED);
+    // Less than a step of the first limit.
+    n.send(ALICE, "bob", "1", &"x".repeat(900));
+    n.drain_socket(ALICE);
+    set_limits(&mut n, UNLIMITED, 500);
+    assert_eq!(n.closed.into_iter().collect::<Vec<_>>(), [(BOB, CloseReason::OutputBufferFull)]);
+}

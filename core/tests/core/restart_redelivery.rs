@@ -1,0 +1,191 @@
+//! After a restart nobody who reads is closed, and what a process handed on before it stopped is not handed on again.
+
+use crate::support::*;
+use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
+use wukong_core::ids::ChannelKey;
+use wukong_core::store::keys;
+use wukong_core::store::lists::ListKind;
+use wukong_core::store::{Family, Query};
+use wukong_core::{CloseReason, Input, ShardConfig, limits};
+
+const ALICE: u64 = 1;
+const BOB: u64 = 2;
+const CAROL: u64 = 3;
+
+/// A client may lag from twenty messages on, and is closed when forty wait.
+fn small_buffer_config(shards: u8) -> ShardConfig {
+    ShardConfig { outbound_lagging: 20_000, outbound_max: 40_000, ..config(shards) }
+}
+
+/// Alice and bob are connected, at both ends of the node.
+fn node_with_users(shards: u8) -> Node {
+    let mut n = Node::new(small_buffer_config(shards));
+    n.log_in(0, ALICE, "alice");
+    n.log_in(usize::from(shards) - 1, BOB, "bob");
+    n
+}
+
+/// Alice says so many things; whoever is there reads them at once.
+fn send_messages(n: &mut Node, to: &str, count: u64, readers: &[u64]) {
+    let payload = "much to read ".repeat(50);
+    for i in 0..count {
+        n.send(ALICE, to, &format!("{to} {i}"), &payload);
+        readers.iter().for_each(|r| n.drain_socket(*r));
+    }
+}
+
+fn dirty_rows(n: &Node) -> usize {
+    let is_dirty_key = |key: &[u8]| key.get(2) == Some(&keys::table::DIRTY);
+    n.disk.0.keys().filter(|(family, key)| *family == Family::Raft && is_dirty_key(key)).count()
+}
+
+fn shut_down(n: &mut Node) {
+    for shard in 0..n.shards.len() {
+        n.feed(shard, Input::Shutdown);
+    }
+    n.run_until_idle();
+}
+
+fn is_stopped(n: &Node) -> bool {
+    n.shards.iter().flatten().all(|s| s.view().is_stopped())
+}
+
+/// The process ended; the next one begins, and reads no log before it is told to.
+fn restart_holding_log_reads(n: Node) -> Node {
+    let mut n = Node::unstarted(n.disk, n.incarnation + 1, n.config, n.now.wall.0);
+    n.hold_loads = true;
+    n.boot_all();
+    complete_non_log_loads(&mut n);
+    assert!(n.is_ready());
+    n
+}
+
+/// Answers what asks for other things than entries.
+fn complete_non_log_loads(n: &mut Node) {
+    let is_log_query = |query: &Query| matches!(query, Query::Range { family: Family::Log, .. });
+    while let Some(index) = n.loads.iter().position(|(_, _, load)| !load.queries.iter().any(is_log_query)) {
+        n.complete_load_at(index);
+        n.run_until_idle();
+    }
+}
+
+/// Everything that a client gets who reads whenever something came.
+fn read_all(n: &mut Node, conn: u64) -> Vec<(u64, bool)> {
+    let mut received = Vec::new();
+    loop {
+        n.drain_socket(conn);
+        let more = n.take_recvs(conn);
+        if more.is_empty() {
+            return received;
+        }
+        received.extend(more);
+    }
+}
+
+#[test]
+fn client_reconnecting_during_redelivery_receives_all_messages() {
+    for shards in [1, 4] {
+        let mut n = node_with_users(shards);
+        send_messages(&mut n, "bob", 250, &[ALICE, BOB]);
+        let mut n = restart_holding_log_reads(n);
+        n.open(0, BOB);
+        n.send_bytes(BOB, &connect_frame("bob", "dev", ""));
+        complete_non_log_loads(&mut n);
+        assert_eq!(n.take_frames(BOB).len(), 1, "CONNACK");
+        n.hold_loads = false;
+        n.run_until_idle();
+        let received = read_all(&mut n, BOB);
+        assert_eq!(n.closed.get(&BOB), None);
+        let seqs: Vec<u64> = received.iter().map(|(seq, _)| *seq).collect();
+        assert_eq!(seqs, (1..=250).collect::<Vec<_>>(), "with {shards} shards");
+        assert!(received.iter().all(|(_, dup)| *dup), "they may have them already");
+    }
+}
+
+#[test]
+fn burst_does_not_close_reading_client() {
+    for shards in [1, 4] {
+        let mut n = node_with_users(shards);
+        send_messages(&mut n, "bob", 1, &[ALICE, BOB]);
+        n.take_recvs(BOB);
+        // Their deliveries are all made before bob's socket can take one.
+        let burst: Vec<u8> =
+            (0..200).flat_map(|i| send_frame_with_seq(i, "bob", &format!("burst {i}"), &"x".repeat(1_000))).collect();
+        n.send_bytes(ALICE, &burst);
+        assert_eq!(read_all(&mut n, BOB), (2..=201).map(|seq| (seq, false)).collect::<Vec<_>>());
+        assert_eq!(n.closed.get(&BOB), None);
+    }
+}
+
+#[test]
+fn graceful_shutdown_leaves_nothing_to_redeliver() {
+    for shards in [1, 4] {
+        let mut n = node_with_users(shards);
+        n.log_in(0, CAROL, "carol");
+        let channel = ChannelKey { id: "g".into(), kind: 2 };
+        let change = ListChange::Add(vec!["alice".into(), "bob".into(), "carol".into()]);
+        assert_eq!(n.call(ApiRequest::ChangeList { channel, list: ListKind::Members, change }), ApiResponse::Done);
+        n.send_bytes(ALICE, &group_send("g", "hello"));
+        send_messages(&mut n, "bob", 30, &[ALICE, BOB]);
+        send_messages(&mut n, "carol", 3, &[ALICE, CAROL]);
+        assert!(dirty_rows(&n) >= 3);
+        shut_down(&mut n);
+        assert!(is_stopped(&n));
+        assert_eq!(dirty_rows(&n), 0, "every channel has come to rest");
+
+        let mut n = restart_holding_log_reads(n);
+        n.hold_loads = false;
+        n.log_in(0, BOB, "bob");
+        n.log_in(0, CAROL, "carol");
+        n.advance(SECOND);
+        assert_eq!((n.take_recvs(BOB), n.take_recvs(CAROL)), (vec![], vec![]));
+        assert_eq!(n.channel_count(), 0, "nothing had to be looked at");
+        n.log_in(0, ALICE, "alice");
+        send_messages(&mut n, "bob", 1, &[ALICE, BOB]);
+        assert_eq!(n.take_recvs(BOB), [], "sent again: it is in the log");
+        n.send(ALICE, "bob", "new", "new");
+        assert_eq!(n.take_recvs(BOB), [(31, false)]);
+    }
+}
+
+#[test]
+fn shutdown_waits_for_in_flight_pushes_until_grace_period_ends() {
+    // Pushes to another shard are not accepted as long as mail is held.
+    let mut n = Node::new(small_buffer_config(2));
+    let (from, to) = (n.uid_on_shard(0, "a"), n.uid_on_shard(1, "b"));
+    n.log_in(0, ALICE, &from);
+    n.log_in(1, BOB, &to);
+    n.send(ALICE, &to, "first", "first");
+    n.hold_shard_msgs = true;
+    n.send(ALICE, &to, "second", "second");
+    let channel_shard = n.shard_for_key(&wukong_core::ids::channel::compose(&from, &to));
+    while n.deliver_shard_msg(1 - channel_shard, channel_shard) {}
+    if channel_shard == 1 {
+        while n.deliver_shard_msg(0, 1) {}
+    }
+    shut_down(&mut n);
+    n.advance(SECOND);
+    assert!(!is_stopped(&n));
+    n.advance(limits::SHUTDOWN_GRACE.as_nanos() as u64);
+    n.hold_shard_msgs = false;
+    n.run_until_idle();
+    assert!(is_stopped(&n), "after the grace the rest is left as after a crash");
+    assert_eq!(n.closed[&BOB], CloseReason::Stopping);
+}
+
+#[test]
+fn shutdown_waits_for_pending_writes() {
+    let mut n = node_with_users(1);
+    let count = 40;
+    for i in 0..count {
+        n.send(ALICE, &format!("u{i}"), "hello", "hello");
+        n.drain_socket(ALICE);
+    }
+    n.hold_writes = true;
+    shut_down(&mut n);
+    // One batch is on its way, and nothing is promised before it is on disk.
+    assert_eq!((n.held_writes.len(), is_stopped(&n)), (1, false));
+    n.release_writes();
+    assert!(is_stopped(&n));
+    assert_eq!(dirty_rows(&n), 0);
+}

@@ -1,0 +1,91 @@
+//! Arbitrary bytes as a row of choices. At their end every choice is the first one, so that each input says something.
+
+use bytes::Bytes;
+use wukong_proto::Text;
+
+/// Numbers at which arithmetic and windows change.
+const EDGE_VALUES: [u64; 16] = [
+    0,
+    1,
+    2,
+    3,
+    4,
+    7,
+    100,
+    255,
+    256,
+    1_000,
+    10_000,
+    u32::MAX as u64,
+    i64::MAX as u64,
+    i64::MAX as u64 + 1,
+    u64::MAX - 1,
+    u64::MAX,
+];
+/// People, devices and groups. Few, so that they meet.
+const NAMES: [&str; 8] = ["a", "b", "g", "a@b", "", "____system", "g____cmd", "____manager"];
+
+pub struct FuzzInput<'a>(pub &'a [u8]);
+
+impl<'a> FuzzInput<'a> {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn u8(&mut self) -> u8 {
+        self.bytes(1).first().copied().unwrap_or(0)
+    }
+
+    pub fn u16(&mut self) -> u16 {
+        u16::from(self.u8()) << 8 | u16::from(self.u8())
+    }
+
+    pub fn flag(&mut self) -> bool {
+        self.u8() & 1 != 0
+    }
+
+    /// Below `n`.
+    pub fn below(&mut self, n: u8) -> u8 {
+        self.u8() % n
+    }
+
+    /// So many bytes, or what is left.
+    pub fn bytes(&mut self, n: usize) -> &'a [u8] {
+        let (head, rest) = self.0.split_at(n.min(self.0.len()));
+        self.0 = rest;
+        head
+    }
+
+    /// Up to 255 bytes, with their count before them.
+    pub fn short_bytes(&mut self) -> &'a [u8] {
+        let n = usize::from(self.u8());
+        self.bytes(n)
+    }
+
+    /// A small number, or one at an edge.
+    pub fn number(&mut self) -> u64 {
+        match self.u8() {
+            n @ 0..128 => u64::from(n),
+            n => EDGE_VALUES[usize::from(n & 15)],
+        }
+    }
+
+    /// A name of few, or a longer one.
+    pub fn name(&mut self) -> Text {
+        match self.u8() {
+            n @ 0..224 => Text::from(NAMES[usize::from(n & 7)]),
+            n @ 224..240 => Text::from(["u", &n.to_string()].concat()),
+            n @ 240..250 => Text::from("x".repeat(usize::from(n - 239) * 60)),
+            _ => Text::try_from(Bytes::copy_from_slice(self.short_bytes())).unwrap_or_default(),
+        }
+    }
+
+    /// Mostly one or two, at times many.
+    pub fn vec_of<T>(&mut self, generate: impl Fn(&mut Self) -> T) -> Vec<T> {
+        let n = match self.u8() {
+            n @ 0..240 => n & 3,
+            n => n - 200,
+        };
+        (0..n).map(|_| generate(self)).collect()
+    }
+}

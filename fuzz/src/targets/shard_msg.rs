@@ -1,0 +1,55 @@
+//! Mail between nodes: arbitrary bytes as a bundle, and as a frame of class Mail.
+//!
+//! What decodes is sent over a link in small parts, and has to arrive as it left.
+
+use bytes::Bytes;
+use wukong_core::ids::{Incarnation, NodeId, PeerProcess, ShardAddr, ShardId, StoreId};
+use wukong_core::link::shard_msg::{Clocks, ShardLinks, decode};
+use wukong_core::link::{Output, WIRE_VERSION};
+use wukong_core::time::Instant;
+
+const NOW: Instant = Instant(1_000);
+
+fn addr(node: u16) -> ShardAddr {
+    ShardAddr::new(NodeId(node), Incarnation(1), ShardId(0))
+}
+
+fn links(local: u16, remote: u16) -> ShardLinks {
+    let mut links = ShardLinks::new(addr(local), 1, 50);
+    let (node, incarnation) = (NodeId(remote), Incarnation(1));
+    links.on_link_up(PeerProcess {
+        node,
+        store: StoreId(1),
+        incarnation,
+        shards: 1,
+        wire_version: WIRE_VERSION,
+        link: 1,
+    });
+    links
+}
+
+fn receive_frame(frame: Vec<u8>) {
+    let mut links = links(2, 1);
+    if let Some(received) = links.receive(NOW, NodeId(1), &Bytes::from(frame)) {
+        let _ = decode(&received.batch, received.clocks);
+    }
+    links.flush(NOW, &mut Vec::new());
+}
+
+/// Checks one input, and panics on a violation.
+pub fn run(input: &[u8]) {
+    receive_frame(input.to_vec());
+    let Ok(msgs) = decode(input, Clocks { writer: Instant(7), reader: NOW }) else { return };
+    let (mut sender, mut receiver, mut out, mut delivered) = (links(1, 2), links(2, 1), Vec::new(), Vec::new());
+    msgs.iter().for_each(|msg| sender.send(addr(2), msg.clone()));
+    sender.flush(NOW, &mut out);
+    for output in out {
+        let Output::Frame { frame, .. } = output else { panic!("a reset") };
+        // The beginning of a real frame, so that the addresses are right.
+        receive_frame([&frame[..input.len() % frame.len()], input].concat());
+        if let Some(received) = receiver.receive(NOW, NodeId(1), &frame) {
+            delivered.extend(decode(&received.batch, received.clocks).expect("written here"));
+        }
+    }
+    assert_eq!(format!("{delivered:?}"), format!("{msgs:?}"));
+}

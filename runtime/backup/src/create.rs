@@ -1,0 +1,144 @@
+//! `wukongim backup`: the rows of each slot, freed of all that names a node or a store.
+
+use crate::packs::Packer;
+use crate::replicas::{ChannelReplica, ChannelReplicas, SlotReplica};
+use crate::repository::{BackupWriter, Catalog, FORMAT, Manifest, Object, Repository};
+use crate::rows::{self, KeyRange, Row};
+use crate::source::{ServerClient, Source};
+use crate::workers::for_each_slot;
+use crate::{Result, limits, lower_thread_priority};
+use wukong_api::ids::{ChannelNo, Epoch, Receiver, SlotId};
+use wukong_api::store::Family;
+use wukong_api::store::keys::{self, NODE_SLOT, table};
+use wukong_api::store::rows::{Assignment, ChannelHead, Counter, EpochMarkerRow, RowFormat};
+use wukong_api::tables::registry::Table;
+
+const _: () = assert!(table::ASSIGNMENT < table::DELETIONS, "a channel is known when its deletions are read");
+
+/// Takes a backup, and says how many bytes it wrote. `full`: nothing that the repository holds is relied on.
+pub fn create_backup(server: &ServerClient<'_>, repository: &Repository, full: bool) -> Result<(Manifest, u64)> {
+    lower_thread_priority();
+    let source = Source::open(server)?;
+    let writer = BackupWriter::start(repository, full)?;
+    let slots = for_each_slot("backup", |slot| {
+        let catalog = build_catalog(&source, &writer, slot)?;
+        Ok((writer.put_catalog(slot, &catalog)?, catalog))
+    })?;
+    let (slots, catalogs): (Vec<_>, Vec<_>) = slots.into_iter().unzip();
+    let manifest = Manifest {
+        format: FORMAT,
+        name: repository.next_name(source.info.taken_ms)?,
+        version: source.info.version.clone(),
+        cluster: source.info.cluster.clone(),
+        taken_ms: source.info.taken_ms,
+        reserved_ms: read_reserved_ms(&source)?,
+        messages: catalogs.iter().map(|catalog| catalog.messages).sum(),
+        bytes: catalogs.iter().flat_map(Catalog::objects).chain(&slots).map(|object| object.bytes).sum(),
+        plugins: source.info.plugins.as_ref().map(|text| writer.put_value(text)).transpose()?,
+        slots,
+    };
+    writer.finish(&manifest, &catalogs).map(|bytes_written| (manifest, bytes_written))
+}
+
+fn read_reserved_ms(source: &Source<'_>) -> Result<u64> {
+    let mut end = 0;
+    for &node in &source.info.nodes {
+        let mut blocks = source.read([(node, KeyRange::table(Family::Raft, NODE_SLOT, table::ID_BLOCK))]);
+        while let Some(row) = blocks.next_row()? {
+            end = end.max(row.decode::<Counter>()?.value);
+        }
+    }
+    Ok(end)
+}
+
+fn build_catalog(source: &Source<'_>, writer: &BackupWriter<'_>, slot: SlotId) -> Result<Catalog> {
+    let (replica, mut candidates) =
+        (SlotReplica::select_best(source, slot)?, ChannelReplica::select_best(source, slot)?);
+    let (mut chunker, mut channels) =
+        (TableChunker { writer, rows: Vec::new(), objects: Vec::new() }, ChannelReplicas::new());
+    replica.scan_tables(source, |mut row| {
+        let known_table =
+            Table::for_key(row.family, &row.key).filter(|table| (table.reencode)(&row.key, &row.value).is_some());
+        let table_id = known_table.ok_or_else(|| row.corruption_error())?.byte;
+        if table_id == Some(table::ASSIGNMENT) {
+            let assignment: Assignment = row.decode()?;
+            // A log that no assignment names is deleted, and only waits to be removed.
+            channels.extend(candidates.remove_entry(&assignment.generation).filter(|_| !assignment.deleted));
+            let (voters, voters_out, learners) = Default::default();
+            row.value = Assignment { leader: None, voters, voters_out, learners, ..assignment }.to_bytes();
+        } else if table_id == Some(table::DELETIONS)
+            && let Some(channel) = channels.get_mut(&row.key_suffix()?)
+        {
+            channel.exclude_deleted(&row.decode()?);
+        }
+        if is_for_search(&row) { Ok(()) } else { chunker.add(row.family, &row.key, &row.value) }
+    })?;
+    chunker.add_channels(source, slot, &channels)?;
+    chunker.flush()?;
+    Ok(Catalog {
+        epoch: replica.end.epoch,
+        applied: replica.end.index,
+        messages: channels.values().map(ChannelReplica::message_count).sum(),
+        tables: chunker.objects,
+        packs: Packer { source, writer, slot, channels: &channels }.build_packs(writer.previous_packs(slot))?,
+    })
+}
+
+/// Indexes of search are built anew after a restore, and the node of such a debt may not exist then.
+fn is_for_search(row: &Row) -> bool {
+    let [_, _, table::HOOK_TASK | table::FEED_CURSOR, high, low, ..] = row.key[..] else { return false };
+    (Receiver::SEARCH..Receiver::FIRST_PLUGIN).contains(&Receiver(u16::from_be_bytes([high, low])))
+}
+
+/// Cuts rows into objects. Keys say where one ends, so a row that comes or goes changes its own object and no later one.
+struct TableChunker<'a> {
+    writer: &'a BackupWriter<'a>,
+    rows: Vec<u8>,
+    objects: Vec<Object>,
+}
+
+impl TableChunker<'_> {
+    /// All rows of channels but their messages, with the generation as their number.
+    fn add_channels(&mut self, source: &Source<'_>, slot: SlotId, channels: &ChannelReplicas) -> Result<()> {
+        let mut reader = source.read(
+            channels.values().flat_map(|channel| [channel.epoch_markers_range(slot), channel.senders_range(slot)]),
+        );
+        for (&generation, ChannelReplica { key, head, dirty, .. }) in channels {
+            let channel_no = ChannelNo(generation);
+            self.add(Family::Raft, &keys::head(slot, key), &ChannelHead { channel_no, ..head.clone() }.to_bytes())?;
+            if *dirty {
+                self.add(Family::Raft, &keys::dirty(slot, key), &[])?;
+            }
+            while let Some(row) = reader.next_row()? {
+                row.decode::<EpochMarkerRow>()?;
+                self.add(
+                    Family::EpochMarkers,
+                    &keys::epoch_marker(slot, channel_no, Epoch(row.key_suffix()?)),
+                    &row.value,
+                )?;
+            }
+            let (senders_prefix, _) = keys::index_range(slot, table::SENDER, channel_no);
+            while let Some(row) = reader.next_row()? {
+                row.decode::<Counter>()?;
+                let uid = row.key.get(senders_prefix.len()..).ok_or_else(|| row.corruption_error())?;
+                self.add(Family::Index, &[&senders_prefix[..], uid].concat(), &row.value)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<()> {
+        rows::encode_row(&mut self.rows, family, key, value);
+        let is_boundary =
+            crc32fast::hash(key) < u32::MAX / limits::OBJECT_ROWS_AVG || self.rows.len() >= limits::OBJECT_BYTES;
+        if is_boundary { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        if !self.rows.is_empty() {
+            self.objects.push(self.writer.put(&self.rows)?);
+            self.rows.clear();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,83 @@
+//! A repository in a folder.
+
+use crate::repository::FileStore;
+use crate::{Result, limits, random_name};
+use bytes::Bytes;
+use rustix::fs::{Advice, fadvise};
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read, Write};
+use std::path::{Path, PathBuf};
+use wukong_storage::file::sync_dir;
+
+/// It is made with the first file.
+pub struct LocalDir(pub PathBuf);
+
+impl LocalDir {
+    fn with_path<T>(&self, operation: &str, path: &str, work: impl FnOnce(&Path) -> io::Result<T>) -> Result<T> {
+        let path = self.0.join(path);
+        let result = std::path::absolute(&path).and_then(|path| work(&path));
+        result.map_err(|e| format!("cannot {operation} {}: {e}", path.display()))
+    }
+}
+
+fn not_found_as_none<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().unwrap_or(path)
+}
+
+impl FileStore for LocalDir {
+    fn get(&self, path: &str) -> Result<Option<Bytes>> {
+        self.with_path("read", path, |path| {
+            let Some(file) = not_found_as_none(File::open(path))? else { return Ok(None) };
+            let bytes_max = limits::FILE_BYTES_MAX as u64;
+            let mut content = Vec::with_capacity(file.metadata()?.len().min(bytes_max) as usize);
+            file.take(bytes_max).read_to_end(&mut content)?;
+            Ok(Some(content.into()))
+        })
+    }
+
+    fn put(&self, path: &str, content: Bytes) -> Result<()> {
+        // Two workers may write the same object at once.
+        let extension = format!("{}.tmp", random_name()?);
+        self.with_path("write", path, |path| {
+            let missing = Vec::from_iter(parent(path).ancestors().take_while(|dir| !dir.exists()));
+            fs::create_dir_all(parent(path))?;
+            let tmp_path = path.with_extension(extension);
+            let mut file = File::create(&tmp_path)?;
+            file.write_all(&content)?;
+            file.sync_all()?;
+            // A server on this machine has better use for the memory. It is only advice.
+            let _ = fadvise(&file, 0, None, Advice::DontNeed);
+            fs::rename(tmp_path, path)?;
+            missing.into_iter().chain([path]).try_for_each(|created| sync_dir(parent(created)))
+        })
+    }
+
+    fn delete(&self, path: &str) -> Result<()> {
+        self.with_path("remove", path, |path| {
+            not_found_as_none(fs::remove_file(path)).and_then(|_| sync_dir(parent(path)))
+        })
+    }
+
+    fn list(&self, dir: &str) -> Result<BTreeMap<String, u64>> {
+        self.with_path("list", dir, |path| {
+            let mut names = BTreeMap::new();
+            for entry in not_found_as_none(fs::read_dir(path))?.into_iter().flatten() {
+                let entry = entry?;
+                let name = entry.file_name().to_string_lossy().into_owned();
+                names.extend(not_found_as_none(entry.metadata())?.map(|metadata| (name, metadata.len())));
+                if names.len() > limits::DIR_ENTRIES_MAX {
+                    return Err(io::Error::other("it holds too many files. Begin another repository"));
+                }
+            }
+            Ok(names)
+        })
+    }
+}

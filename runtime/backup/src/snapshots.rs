@@ -1,0 +1,177 @@
+//! A node's part in a backup: views of its database as it was at one moment, each with a thread that reads ranges of it.
+
+use crate::rows::{self, END_OF_RANGE, KeyRange, ReadMode};
+use crate::{Result, limits, lower_thread_priority};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::sync::{Arc, Mutex};
+use std::thread::{self, JoinHandle};
+use tokio::sync::oneshot;
+use wukong_api::ids::NodeId;
+use wukong_api::store::Family;
+use wukong_net::rpc::{Base64Bytes, Rpc, RpcClass};
+use wukong_storage::{DbSnapshot, Storage};
+use wukong_util::sync::lock;
+
+const SNAPSHOT_CLOSED: &str =
+    "the view of this backup is closed: the node was restarted, or nothing was read for too long";
+
+/// The node RPC of backups.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum BackupRpc {
+    /// Response: the bytes that were read, as [`Base64Bytes`].
+    Backup(SnapshotRequest),
+}
+
+impl Rpc for BackupRpc {
+    fn class(&self) -> RpcClass {
+        if matches!(self, Self::Backup(SnapshotRequest::Read(_))) { RpcClass::Slow } else { RpcClass::General }
+    }
+}
+
+/// What a node is asked about the view of this name.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum SnapshotRequest {
+    /// The node writes nothing from now until `Release`.
+    Open(String),
+    /// Fails if the node has not waited for it.
+    ResumeWrites(String),
+    Read(ReadRequest),
+    Close(String),
+}
+
+/// The body of `POST /backup/read`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReadRequest {
+    pub snapshot: String,
+    pub node_id: NodeId,
+    pub ranges: Base64Bytes,
+}
+
+/// Ranges to read, and who waits for them. The first job of a view lets the node write again.
+type ReadJob = (Vec<KeyRange>, oneshot::Sender<Result<Vec<u8>>>);
+
+/// See the module.
+pub struct BackupSnapshots {
+    pub(crate) storage: Arc<Storage>,
+    /// The one that was used last is last.
+    active: Mutex<Vec<(String, SyncSender<ReadJob>)>>,
+    threads: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl BackupSnapshots {
+    pub fn new(storage: Arc<Storage>) -> Self {
+        Self { storage, active: Mutex::default(), threads: Mutex::default() }
+    }
+
+    /// Only the answer to a read has any bytes.
+    pub async fn handle(&self, request: SnapshotRequest) -> Result<Vec<u8>> {
+        match request {
+            SnapshotRequest::Open(snapshot) => self.open(snapshot)?.await.map_err(|_| SNAPSHOT_CLOSED)?,
+            SnapshotRequest::ResumeWrites(snapshot) => return self.read(&snapshot, Vec::new()).await,
+            SnapshotRequest::Read(ReadRequest { snapshot, ranges, .. }) => {
+                // Their count stands before them.
+                let is_within_limit =
+                    |bytes: &Vec<u8>| postcard::from_bytes::<usize>(bytes).is_ok_and(|n| n <= limits::RANGES_MAX);
+                let ranges =
+                    ranges.decode().filter(is_within_limit).and_then(|bytes| postcard::from_bytes(&bytes).ok());
+                return self.read(&snapshot, ranges.ok_or("ranges is not what `wukongim backup` sends")?).await;
+            }
+            SnapshotRequest::Close(snapshot) => lock(&self.active).retain(|(name, _)| *name != snapshot),
+        }
+        Ok(Vec::new())
+    }
+
+    fn open(&self, snapshot: String) -> Result<oneshot::Receiver<()>> {
+        let (mut active, mut threads) = (lock(&self.active), lock(&self.threads));
+        threads.retain(|thread| !thread.is_finished());
+        if threads.len() >= 2 * limits::SNAPSHOTS_MAX {
+            return Err("too many backups begin at once".to_owned());
+        }
+        let ((jobs, jobs_rx), (opened_tx, opened_rx)) = (sync_channel(limits::QUEUED_READS_MAX), oneshot::channel());
+        let storage = self.storage.clone();
+        let thread =
+            thread::Builder::new().name("backup".to_owned()).spawn(move || serve(&storage, opened_tx, &jobs_rx));
+        threads.push(thread.map_err(|e| format!("cannot start a thread: {e}"))?);
+        if active.len() == limits::SNAPSHOTS_MAX {
+            active.remove(0);
+        }
+        active.push((snapshot, jobs));
+        Ok(opened_rx)
+    }
+
+    async fn read(&self, snapshot: &str, ranges: Vec<KeyRange>) -> Result<Vec<u8>> {
+        let (reply_to, response) = oneshot::channel();
+        {
+            let mut active = lock(&self.active);
+            let index = active.iter().position(|(name, _)| name == snapshot).ok_or(SNAPSHOT_CLOSED)?;
+            active[index].1.try_send((ranges, reply_to)).map_err(|e| match e {
+                TrySendError::Full(_) => "too many reads wait for this view",
+                TrySendError::Disconnected(_) => SNAPSHOT_CLOSED,
+            })?;
+            active[index..].rotate_left(1);
+        }
+        response.await.map_err(|_| SNAPSHOT_CLOSED)?
+    }
+}
+
+impl Drop for BackupSnapshots {
+    /// The storage is closed only when nobody holds it.
+    fn drop(&mut self) {
+        lock(&self.active).clear();
+        lock(&self.threads).drain(..).for_each(|thread| drop(thread.join()));
+    }
+}
+
+fn serve(storage: &Storage, opened_tx: oneshot::Sender<()>, jobs: &Receiver<ReadJob>) {
+    let (snapshot, write_guard) = storage.pause_writes_and_snapshot();
+    let Some((_, resume_reply)) =
+        opened_tx.send(()).ok().and_then(|()| jobs.recv_timeout(limits::WRITE_PAUSE_MAX).ok())
+    else {
+        return;
+    };
+    drop(write_guard);
+    // Who has gone asks again.
+    let _ = resume_reply.send(Ok(Vec::new()));
+    lower_thread_priority();
+    while let Ok((ranges, reply_to)) = jobs.recv_timeout(limits::SNAPSHOT_IDLE_TIMEOUT) {
+        if !reply_to.is_closed() {
+            let _ = reply_to.send(read_page(&snapshot, &ranges));
+        }
+    }
+}
+
+/// As much of the ranges as one answer takes.
+fn read_page(snapshot: &DbSnapshot<'_>, ranges: &[KeyRange]) -> Result<Vec<u8>> {
+    let (mut out, mut digested_bytes) = (Vec::new(), 0);
+    if let Some(first) = ranges.first().filter(|range| range.family == Family::Log as u8) {
+        snapshot.warm_cache(&first.from);
+    }
+    for KeyRange { family, from, to, mode } in ranges {
+        let family = *Family::ALL.get(usize::from(*family)).ok_or("there is no such family")?;
+        if let ReadMode::Digest = mode {
+            let (mut digest, bytes_max) = (Sha256::new(), digested_bytes + limits::DIGEST_BYTES_MAX);
+            snapshot.scan(family, (from, to), false, |_, value| {
+                rows::digest_value(&mut digest, value);
+                digested_bytes += value.len();
+                digested_bytes < bytes_max
+            })?;
+            rows::encode_row(&mut out, family, &[], &digest.finalize());
+        } else {
+            let last_only = matches!(mode, ReadMode::LastRow);
+            let reached_end = snapshot.scan(family, (from, to), last_only, |key, value| {
+                rows::encode_row(&mut out, family, key, value);
+                !last_only && out.len() < limits::PAGE_BYTES
+            })?;
+            if !reached_end && !last_only {
+                break;
+            }
+        }
+        out.push(END_OF_RANGE);
+        if out.len() + digested_bytes >= limits::PAGE_BYTES {
+            break;
+        }
+    }
+    Ok(out)
+}

@@ -1,0 +1,157 @@
+//! The hooks that the shards call: Send, PersistAfter and Receive (backend-integration 4.2 to 4.4).
+
+use super::conn::{CallError, CloseReason, PluginConn};
+use super::proto::{Conn, Message, MessageBatch, RecvPacket, SendPacket, is_visible_to_plugins};
+use super::records::PluginRecords;
+use super::{Plugins, frame, limits};
+use crate::{CallFuture, HookCaller};
+use bytes::Bytes;
+use prost::Message as _;
+use std::sync::Arc;
+use std::time::Instant;
+use wukong_api::api::hooks::{HookCall, HookItem, HookPayload, HookResult, SendCheck};
+use wukong_api::ids::{Feed, FeedKind, channel_type};
+use wukong_net::shards::connection_id;
+use wukong_proto::ReasonCode;
+use wukong_util::sync::lock;
+
+/// Kinds of messages without an answer.
+const PERSIST_AFTER: u32 = 2;
+const RECEIVE: u32 = 3;
+
+/// Gives the same answer to every call.
+pub struct FixedResultCaller(pub HookResult);
+
+impl HookCaller for FixedResultCaller {
+    fn call(self: Arc<Self>, _: HookCall) -> CallFuture {
+        Box::pin(std::future::ready(self.0.clone()))
+    }
+}
+
+/// Calls the plugin with this number, on whichever connection it has.
+pub struct PluginCaller {
+    pub plugins: Arc<Plugins>,
+    pub plugin_no: String,
+}
+
+impl HookCaller for PluginCaller {
+    fn call(self: Arc<Self>, call: HookCall) -> CallFuture {
+        Box::pin(async move {
+            let result = match call.payload {
+                HookPayload::CheckSend(message) => self.check_send(*message).await,
+                HookPayload::Notify { feed, items } => self.notify(feed, &items).await,
+                HookPayload::CheckToken(_) => Ok(HookResult::Failed("plugins do not check tokens".into())),
+            };
+            result.unwrap_or_else(|e| HookResult::Failed(e.to_string().into()))
+        })
+    }
+}
+
+fn not_connected() -> HookResult {
+    HookResult::Unavailable(CallError::NotConnected.to_string().into())
+}
+
+impl PluginCaller {
+    async fn check_send(&self, message: SendCheck) -> Result<HookResult, CallError> {
+        self.plugins.wait_until(|state| !state.pending_startup.contains(&self.plugin_no)).await;
+        let options = &self.plugins.options;
+        let fallback =
+            || if options.fail_closed.contains(&self.plugin_no) { not_connected() } else { HookResult::Allowed(None) };
+        let Some(conn) = self.plugins.serving_conn(&self.plugin_no) else { return Ok(fallback()) };
+        let timeout = options.timeout.min(limits::SEND_TIMEOUT_MAX);
+        let response = conn.request("/plugin/send", &send_packet(&message).encode_to_vec(), timeout).await;
+        match &response {
+            Ok(_) | Err(CallError::Failed(_)) => *lock(&conn.last_send_response_at) = Some(Instant::now()),
+            // One that answers about other messages is only slow. It stays, or users could get past it by keeping it busy.
+            Err(CallError::Timeout)
+                if lock(&conn.last_send_response_at).is_some_and(|at| at.elapsed() < timeout / 2) => {}
+            Err(error) => {
+                if matches!(error, CallError::Timeout) {
+                    conn.close(CloseReason::Fault(format!(
+                        "it hangs: Send gave no answer within {timeout:?} (plugin.timeout)"
+                    )));
+                }
+                if !conn.claim_first_failure() {
+                    return Ok(fallback());
+                }
+            }
+        }
+        Ok(to_hook_result(SendPacket::decode(response?)?, &message.payload))
+    }
+
+    async fn notify(&self, feed: Feed, items: &[HookItem]) -> Result<HookResult, CallError> {
+        let records = self.plugins.records();
+        let Some(plugin) = records.installed.get(&self.plugin_no).filter(|plugin| plugin.receiver == feed.to) else {
+            // It was uninstalled.
+            return Ok(HookResult::Accepted);
+        };
+        let Some(conn) = self.plugins.serving_conn(&self.plugin_no) else { return Ok(not_connected()) };
+        match feed.kind {
+            FeedKind::Stored => call_persist_after(&conn, items, plugin.info.persist_after_sync).await?,
+            _ => call_receive(&conn, items, &records).await?,
+        }
+        Ok(HookResult::Accepted)
+    }
+}
+
+fn send_packet(message: &SendCheck) -> SendPacket {
+    // Also for a back end's message: plugins take it for granted.
+    let mut conn = Conn { uid: message.from_uid.to_string(), ..Conn::default() };
+    if let Some(device) = &message.device {
+        conn.conn_id = connection_id(device.conn) as i64;
+        (conn.device_id, conn.device_flag, conn.device_level) =
+            (device.id.to_string(), device.flag.into(), device.level.into());
+    }
+    SendPacket {
+        from_uid: message.from_uid.to_string(),
+        channel_id: message.channel_id.to_string(),
+        channel_type: message.channel_type.into(),
+        payload: message.payload.clone(),
+        reason: ReasonCode::SUCCESS.0.into(),
+        conn: Some(conn),
+    }
+}
+
+fn to_hook_result(response: SendPacket, original_payload: &Bytes) -> HookResult {
+    match u8::try_from(response.reason) {
+        Ok(0 | 1) => HookResult::Allowed(
+            Some(response.payload).filter(|payload| !payload.is_empty() && payload != original_payload),
+        ),
+        Ok(reason) => HookResult::Denied(ReasonCode(reason)),
+        Err(_) => HookResult::Denied(ReasonCode::SYSTEM_ERROR),
+    }
+}
+
+async fn call_persist_after(conn: &PluginConn, items: &[HookItem], expects_response: bool) -> Result<(), CallError> {
+    let to_message = |item: &HookItem| match item {
+        HookItem::Stored { channel, record } => Message::from_record(&channel.id, channel.kind, record),
+        _ => None,
+    };
+    let batch = MessageBatch { messages: items.iter().filter_map(to_message).collect() };
+    if batch.messages.is_empty() {
+        Ok(())
+    } else if expects_response {
+        conn.request("/plugin/persist_after", &batch.encode_to_vec(), limits::CALL_TIMEOUT).await.map(drop)
+    } else {
+        conn.write(frame::message(PERSIST_AFTER, &batch.encode_to_vec())).await
+    }
+}
+
+async fn call_receive(conn: &PluginConn, items: &[HookItem], records: &PluginRecords) -> Result<(), CallError> {
+    for item in items {
+        let HookItem::Offline { channel, record, to: recipients } = item else { continue };
+        for bot in
+            recipients.iter().filter(|bot| is_visible_to_plugins(record) && records.is_bound(&conn.plugin_no, &bot.uid))
+        {
+            let packet = RecvPacket {
+                from_uid: record.from_uid.to_string(),
+                to_uid: bot.uid.to_string(),
+                channel_id: if channel.kind == channel_type::PERSON { &bot.uid } else { &channel.id }.to_string(),
+                channel_type: channel.kind.into(),
+                payload: record.payload.clone(),
+            };
+            conn.write(frame::message(RECEIVE, &packet.encode_to_vec())).await?;
+        }
+    }
+    Ok(())
+}

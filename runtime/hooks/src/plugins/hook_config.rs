@@ -1,0 +1,86 @@
+//! What the shards are to tell and ask for the plugins that there are: Send is a checker, PersistAfter and Receive are feeds.
+
+use super::caller::{FixedResultCaller, PluginCaller};
+use super::records::MISSING_PLUGIN_RECEIVER;
+use super::{Plugins, State, limits};
+use crate::ConfigSource;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use wukong_api::api::hooks::HookResult;
+use wukong_api::config::{ChannelTypes, FeedConfig, HookConfig, Interceptor};
+use wukong_api::ids::{FeedKind, Receiver};
+use wukong_api::limits::INTERCEPT_TIMEOUT;
+use wukong_proto::Text;
+
+const NO_CHANNEL_TYPES: ChannelTypes = ChannelTypes::Only(Vec::new());
+
+/// Tells the hub.
+pub(super) fn publish(plugins: &Arc<Plugins>, state: &State) {
+    let (hub, options, records) = (&plugins.context.hub, &plugins.options, &state.records);
+    let mut config = HookConfig::default();
+    if let Some(plugin_no) = options.fail_closed.iter().find(|plugin_no| !records.installed.contains_key(*plugin_no)) {
+        let missing = HookResult::Unavailable(format!("{plugin_no} is not installed").into());
+        hub.register(MISSING_PLUGIN_RECEIVER, "plugin.failClosed", Arc::new(FixedResultCaller(missing)));
+        config.interceptors.push(interceptor(MISSING_PLUGIN_RECEIVER, false));
+    }
+    let mut installed: Vec<_> = records.installed.iter().collect();
+    installed.sort_by_key(|(plugin_no, plugin)| (Reverse(plugin.info.priority), *plugin_no));
+    for (plugin_no, plugin) in installed {
+        let receiver = plugin.receiver;
+        hub.register(
+            receiver,
+            plugin_no,
+            Arc::new(PluginCaller { plugins: plugins.clone(), plugin_no: plugin_no.clone() }),
+        );
+        let intercepts = state.serving_conn(plugin_no).is_some()
+            || state.pending_startup.contains(plugin_no)
+            || options.fail_closed.contains(plugin_no);
+        if intercepts && plugin.info.has_method("Send") {
+            config.interceptors.push(interceptor(receiver, options.fail_open.contains(plugin_no)));
+        }
+        if !state.last_seen.contains_key(plugin_no) {
+            continue;
+        }
+        if plugin.info.has_method("PersistAfter") {
+            config.feeds.push(feed_config(receiver, FeedKind::Stored));
+        }
+        if let Some(bots) = records.bindings.get(plugin_no).filter(|_| plugin.info.has_method("Receive")) {
+            config.feeds.push(receive_feed_config(receiver, bots.keys().map(|uid| Text::from(uid.as_str())).collect()));
+        }
+    }
+    // A feed that just vanished would leave its debts on disk for good.
+    // In a cluster a plugin that is installed again has the same receiver.
+    let is_reinstalled = |receiver: &Receiver| records.installed.values().any(|plugin| plugin.receiver == *receiver);
+    for receiver in state
+        .uninstalled
+        .iter()
+        .map(|(receiver, _)| *receiver)
+        .filter(|receiver| !is_reinstalled(receiver))
+        .collect::<BTreeSet<_>>()
+    {
+        let feeds = [feed_config(receiver, FeedKind::Stored), receive_feed_config(receiver, Vec::new())];
+        config.feeds.extend(feeds.map(|feed| FeedConfig { channel_types: NO_CHANNEL_TYPES, ..feed }));
+    }
+    hub.configure(ConfigSource::Plugins, config);
+}
+
+/// `plugin.timeout` is kept by [`Calls`], which has to see it pass to know that a plugin hangs.
+fn interceptor(receiver: Receiver, fail_open: bool) -> Interceptor {
+    let fail_open = if fail_open { ChannelTypes::ALL } else { NO_CHANNEL_TYPES };
+    Interceptor { receiver, timeout: INTERCEPT_TIMEOUT, channel_types: ChannelTypes::ALL, fail_open }
+}
+
+fn feed_config(receiver: Receiver, kind: FeedKind) -> FeedConfig {
+    FeedConfig { max_backoff: limits::FEED_BACKOFF_MAX, ..FeedConfig::new(receiver, kind) }
+}
+
+fn receive_feed_config(receiver: Receiver, bots: Vec<Text>) -> FeedConfig {
+    let max_retry_age = limits::RECEIVE_RETRY_AGE_MAX;
+    FeedConfig {
+        bots: Some(bots),
+        commands: Some(Vec::new()),
+        max_retry_age,
+        ..feed_config(receiver, FeedKind::Offline)
+    }
+}

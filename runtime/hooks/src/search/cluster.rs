@@ -1,0 +1,145 @@
+//! Search in a cluster. Every node has a whole index, and each index is a receiver of its own, whom the leaders of all slots tell. So a
+//! query needs no other index, and what a node has missed is owed to it like anything else.
+
+use super::maintenance::Backlog;
+use super::terms::Document;
+use super::{Error, Search, limits};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use tokio::time::{Instant, sleep, sleep_until};
+use wukong_api::ids::{NodeId, PeerProcess, Receiver};
+use wukong_api::limits::BOOTSTRAP_NODES_MAX;
+use wukong_net::cluster::Cluster;
+use wukong_net::rpc::{Base64Bytes, Rpc, RpcClass};
+use wukong_util::sync::lock;
+
+const _: () = assert!(Receiver::SEARCH.0 as usize + BOOTSTRAP_NODES_MAX <= Receiver::FIRST_PLUGIN.0 as usize);
+
+/// Node RPCs between the search indexes of a cluster.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum SearchRpc {
+    /// Messages to add to the node's index.
+    Index(Base64Bytes),
+    /// Response: the number of messages that the node has yet to deliver to this index.
+    IndexBacklog(Receiver),
+}
+
+impl Rpc for SearchRpc {
+    fn class(&self) -> RpcClass {
+        if matches!(self, Self::Index(_)) { RpcClass::Index } else { RpcClass::General }
+    }
+}
+
+/// The index of a node.
+struct Member {
+    node: NodeId,
+    /// When it may be sent more. Held while something is under way.
+    next_send_at: tokio::sync::Mutex<Instant>,
+}
+
+/// See the module.
+pub(super) struct ClusterIndexes {
+    cluster: Arc<Cluster>,
+    members: BTreeMap<Receiver, Member>,
+    /// The links over which this node's index has caught up.
+    caught_up_links: Mutex<Vec<PeerProcess>>,
+}
+
+fn receiver_for_rank(rank: usize) -> Receiver {
+    Receiver(Receiver::SEARCH.0 + rank as u16)
+}
+
+impl ClusterIndexes {
+    pub fn new(cluster: Arc<Cluster>) -> Self {
+        let member = |(rank, node)| (receiver_for_rank(rank), Member { node, next_send_at: Instant::now().into() });
+        let members = cluster.nodes().into_iter().enumerate().map(member).collect();
+        Self { cluster, members, caught_up_links: Mutex::default() }
+    }
+
+    pub fn local_receiver(&self) -> Receiver {
+        receiver_for_rank(self.cluster.rank())
+    }
+
+    /// All indexes, with what operators call them.
+    pub fn receivers(&self) -> Vec<(Receiver, String)> {
+        self.members.iter().map(|(to, member)| (*to, format!("search@{}", member.node))).collect()
+    }
+
+    pub fn check_link(&self, to: Receiver) -> Result<(), Error> {
+        let node = self.members.get(&to).ok_or(Error::UnexpectedResponse)?.node;
+        self.cluster.link(node).map(drop).ok_or_else(|| Error::RemoteNode(format!("there is no link to node {node}")))
+    }
+
+    /// Returns when the index of another node has them on disk.
+    pub async fn send(&self, to: Receiver, documents: Vec<Document>) -> Result<(), Error> {
+        let Member { node, next_send_at } = self.members.get(&to).ok_or(Error::UnexpectedResponse)?;
+        let mut next_send_at = next_send_at.lock().await;
+        sleep_until(*next_send_at).await;
+        self.check_link(to)?;
+        *next_send_at = Instant::now() + limits::SEND_INTERVAL_MIN;
+        let bytes = postcard::to_allocvec(&documents).map_err(|e| Error::RemoteNode(e.to_string()))?;
+        self.cluster
+            .call(*node, &SearchRpc::Index(Base64Bytes::encode(&bytes)))
+            .await
+            .map_err(|error| Error::RemoteNode(error.msg))
+    }
+
+    pub fn is_lagging(&self) -> bool {
+        let (links, caught_up_links) = (self.cluster.links(), lock(&self.caught_up_links));
+        links.is_empty() || links.iter().any(|link| !caught_up_links.contains(link))
+    }
+
+    /// What all nodes owe this one's index.
+    pub async fn total_backlog(&self, search: &Search) -> Result<Backlog, Error> {
+        let routes_before = self.cluster.routes().await;
+        let (mut backlog, mut queried_nodes) =
+            (search.local_backlog(self.local_receiver()).await?, vec![self.cluster.node()]);
+        for (node, response) in
+            self.cluster.call_linked_nodes::<Backlog>(SearchRpc::IndexBacklog(self.local_receiver())).await
+        {
+            backlog.add(response.unwrap_or_else(|error| Backlog { waiting: 0, more: true, error: error.msg }));
+            queried_nodes.push(node);
+        }
+        // The debts of a slot that moved meanwhile, or has no leader, were counted by nobody.
+        let routes_after = self.cluster.routes().await;
+        backlog.more |= routes_before != routes_after
+            || routes_after.is_none_or(|routes| routes.iter().any(|r| !queried_nodes.contains(&r.leader.node())));
+        Ok(backlog)
+    }
+}
+
+impl Search {
+    /// Adds what another node has sent.
+    ///
+    /// # Errors
+    /// It is not understood, or the index cannot be written.
+    pub async fn add_remote_documents(&self, packed: Base64Bytes) -> Result<(), Error> {
+        self.check_space()?;
+        self.run_on(&self.writer, move |index| {
+            let documents = packed.decode().and_then(|bytes| postcard::from_bytes(&bytes).ok());
+            index.add(documents.ok_or_else(|| Error::RemoteNode(Base64Bytes::DECODE_ERROR.to_owned()))?)
+        })
+        .await
+    }
+
+    /// Notices when the index has got what it missed for want of a link. In a cluster it runs as long as the node does.
+    pub(super) async fn watch_links(self: Arc<Self>) {
+        let Some(indexes) = &self.cluster_indexes else { return };
+        let mut idle_polls = 0;
+        loop {
+            sleep(if indexes.is_lagging() { limits::POLL_INTERVAL } else { limits::LINK_POLL_INTERVAL }).await;
+            let links = indexes.cluster.links();
+            if !indexes.cluster.unlinked_nodes().is_empty() && indexes.cluster.count_leaderless_slots().await != Some(0)
+            {
+                // A node that this one does not reach may still lead.
+                lock(&indexes.caught_up_links).clear();
+                idle_polls = 0;
+            } else if indexes.is_lagging()
+                && indexes.total_backlog(&self).await.is_ok_and(|backlog| backlog.has_caught_up(&mut idle_polls))
+            {
+                (*lock(&indexes.caught_up_links), idle_polls) = (links, 0);
+            }
+        }
+    }
+}

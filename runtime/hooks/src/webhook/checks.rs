@@ -1,0 +1,96 @@
+//! What receivers are asked, and what their answers mean (docs/hooks.md).
+
+use super::endpoint::CallFailure;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::sync::Once;
+use wukong_api::api::hooks::{HookResult, SendCheck, TokenCheck};
+use wukong_api::limits::PAYLOAD_MAX;
+use wukong_net::shards::connection_id;
+use wukong_proto::ReasonCode;
+
+/// `allow` is needed: back ends answer events that they do not know with success, and that must let nobody in.
+#[derive(Deserialize)]
+struct CheckResponse {
+    allow: bool,
+    reason: Option<Value>,
+    payload: Option<Value>,
+    device_level: Option<Value>,
+}
+
+fn parse_check_response(body: Bytes) -> Result<CheckResponse, CallFailure> {
+    let error = r#"the answer is not like {"allow":true} or {"allow":false}"#;
+    serde_json::from_slice(&body).map_err(|_| CallFailure { response_body: body, ..CallFailure::new(error) })
+}
+
+pub fn send_check_request(send: &SendCheck) -> Value {
+    let device = send.device.as_ref().map(|d| {
+        json!({"conn_id": connection_id(d.conn), "device_id": d.id.as_str(), "device_flag": d.flag, "device_level": d.level})
+    });
+    json!({
+        "header": {
+            "no_persist": u8::from(send.flags.no_persist()),
+            "red_dot": u8::from(send.flags.red_dot()),
+            "sync_once": u8::from(send.flags.sync_once()),
+        },
+        "setting": send.setting.0,
+        "message_id": send.message_id,
+        "message_idstr": send.message_id.to_string(),
+        "client_msg_no": send.client_msg_no.as_str(),
+        "from_uid": send.from_uid.as_str(),
+        "channel_id": send.channel_id.as_str(),
+        "channel_type": send.channel_type,
+        "topic": send.topic.as_str(),
+        "payload": STANDARD.encode(&send.payload),
+        "device": device,
+    })
+}
+
+/// The body of a 4xx, if it says no: many back ends refuse with 401 or 403. A yes needs a status of success.
+pub fn denial_from_client_error(failure: CallFailure) -> Result<Bytes, CallFailure> {
+    let is_denial = failure.status.is_some_and(|status| status.is_client_error())
+        && parse_check_response(failure.response_body.clone()).is_ok_and(|response| !response.allow);
+    if is_denial { Ok(failure.response_body) } else { Err(failure) }
+}
+
+pub fn send_check_result(body: Bytes) -> Result<HookResult, CallFailure> {
+    let response = parse_check_response(body)?;
+    if !response.allow {
+        // A no stays a no whatever its reason is: as a failure it might let the message pass.
+        let reason = response.reason.and_then(|r| u8::try_from(r.as_u64()?).ok());
+        return Ok(HookResult::Denied(reason.map_or(ReasonCode::NOT_ALLOW_SEND, ReasonCode)));
+    }
+    let Some(payload) = response.payload.filter(|payload| payload != "") else { return Ok(HookResult::Allowed(None)) };
+    match payload.as_str().and_then(|text| STANDARD.decode(text).ok()) {
+        Some(payload) if payload.len() <= PAYLOAD_MAX => Ok(HookResult::Allowed(Some(payload.into()))),
+        // The back end does not want the original, which a failure might let pass.
+        _ => {
+            static WARN_ONCE: Once = Once::new();
+            WARN_ONCE.call_once(|| {
+                tracing::warn!("beforeSend gave a payload that is not base64 of at most {PAYLOAD_MAX} bytes: such messages are refused");
+            });
+            Ok(HookResult::Denied(ReasonCode::SYSTEM_ERROR))
+        }
+    }
+}
+
+pub fn token_check_request(login: &TokenCheck) -> Value {
+    json!({
+        "uid": login.uid.as_str(),
+        "token": login.token.as_str(),
+        "device_id": login.device_id.as_str(),
+        "device_flag": login.device_flag,
+    })
+}
+
+pub fn token_check_result(body: Bytes) -> Result<HookResult, CallFailure> {
+    let response = parse_check_response(body)?;
+    match (response.allow, response.device_level.map_or(Some(0), |level| level.as_u64())) {
+        (false, _) => Ok(HookResult::Denied(ReasonCode::AUTH_FAIL)),
+        (true, Some(level @ 0..=1)) => Ok(HookResult::LoggedIn { level: level as u8 }),
+        (true, _) => Err(CallFailure::new("the answer's device_level is neither 0 (slave) nor 1 (master)")),
+    }
+}

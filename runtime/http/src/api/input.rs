@@ -1,0 +1,424 @@
+//! Input as the reference takes it (http-api 2.2). JSON: member names in any case, `null` as the zero value, integers
+//! that fit their width, nothing else. Query parameters: the first value counts, what is no number is 0.
+
+use super::json::Json;
+use super::response::HttpError;
+use axum::extract::Query;
+use axum::http::Uri;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::de::{Deserialize, Deserializer, SeqAccess, Visitor};
+use std::borrow::Cow;
+use std::fmt;
+use wukong_proto::Text;
+
+/// Members of one object; no route knows more than a score.
+const FIELDS_MAX: usize = 1_000;
+/// What a body that is compressed with gzip begins with.
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+/// Parameters of a query that are looked at.
+const PARAMS_MAX: usize = 100;
+
+/// The members of a request body, as they stand in it.
+#[derive(Clone, Debug, Default)]
+pub struct Fields<'a>(Vec<(Cow<'a, str>, Json<'a>)>);
+
+fn type_error(name: &str, expected: &str) -> HttpError {
+    HttpError::new(format!("{name} must be {expected}"))
+}
+
+fn parse_json(body: &[u8]) -> Result<Json<'_>, HttpError> {
+    if body.is_empty() {
+        return Err(HttpError::new("the body is empty; JSON is expected"));
+    }
+    if body.starts_with(&GZIP_MAGIC) {
+        return Err(HttpError::new("the body is compressed, which is not understood here: send it as it is"));
+    }
+    Json::parse(body).map_err(|e| HttpError::new(format!("the body is not valid JSON: {e}")))
+}
+
+/// A body that is an array of texts, at most so many.
+///
+/// # Errors
+/// It is something else, or longer.
+pub fn parse_text_list(body: &[u8], limit: usize) -> Result<Vec<Text>, HttpError> {
+    match parse_json(body)? {
+        list if list.is_null() => Ok(Vec::new()),
+        list if list.is_array() => parse_texts("the body", list, limit),
+        _ => Err(type_error("the body", "a JSON array of strings")),
+    }
+}
+
+fn parse_texts(name: &str, list: Json<'_>, limit: usize) -> Result<Vec<Text>, HttpError> {
+    parse_array(name, list, limit, "an array of strings", |value| match value.string() {
+        None => value.is_null().then(Text::default),
+        Some(text) => Some(Text::from(&*text)),
+    })
+}
+
+/// The elements of an array, each read as it should be. What is beyond the limit is counted only.
+fn parse_array<'a, T>(
+    name: &str,
+    list: Json<'a>,
+    limit: usize,
+    expected: &str,
+    parse_element: impl Fn(Json<'a>) -> Option<T>,
+) -> Result<Vec<T>, HttpError> {
+    let (mut elements, mut count, mut all_valid) = (Vec::new(), 0, true);
+    list.for_each_element(|value| {
+        count += 1;
+        if count <= limit && all_valid {
+            let value = parse_element(value);
+            all_valid = value.is_some();
+            elements.extend(value);
+        }
+    });
+    match count {
+        n if n > limit => Err(HttpError::new(format!(
+            "{name} has {n} elements; at most {limit} are taken in one request, ask again for the rest"
+        ))),
+        _ if all_valid => Ok(elements),
+        _ => Err(type_error(name, expected)),
+    }
+}
+
+/// An element of an array of objects. Its members are read when they are wanted, so that those of all elements are never there at once.
+#[derive(Clone, Copy, Debug)]
+pub struct LazyObject<'a>(Json<'a>);
+
+impl<'a> LazyObject<'a> {
+    /// # Errors
+    /// It has too many members.
+    pub fn fields(self) -> Result<Fields<'a>, HttpError> {
+        Fields::from_json("an element", self.0)
+    }
+}
+
+impl<'a> Fields<'a> {
+    /// # Errors
+    /// The body is empty, not JSON, or not an object.
+    pub fn parse(body: &'a [u8]) -> Result<Self, HttpError> {
+        Self::from_json("the body", parse_json(body)?)
+    }
+
+    fn from_json(name: &str, value: Json<'a>) -> Result<Self, HttpError> {
+        if !value.is_object() && !value.is_null() {
+            return Err(type_error(name, "a JSON object"));
+        }
+        let (mut fields, mut count) = (Vec::new(), 0);
+        value.for_each_field(|name, value| {
+            count += 1;
+            if count <= FIELDS_MAX {
+                fields.push((name, value));
+            }
+        });
+        match count {
+            ..=FIELDS_MAX => Ok(Self(fields)),
+            n => Err(HttpError::new(format!("{name} has {n} members; at most {FIELDS_MAX} are taken"))),
+        }
+    }
+
+    /// The names of all members.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|(name, _)| &**name)
+    }
+
+    /// Whether the member is there and not null.
+    pub fn has(&self, name: &str) -> bool {
+        self.get(name).is_some()
+    }
+
+    /// A member that is an object itself; an empty one if it is not there.
+    pub fn object(&self, name: &str) -> Result<Self, HttpError> {
+        self.get(name).map_or_else(|| Ok(Self::default()), |value| Self::from_json(name, value))
+    }
+
+    fn array<T>(
+        &self,
+        name: &str,
+        limit: usize,
+        expected: &str,
+        parse_element: impl Fn(Json<'a>) -> Option<T>,
+    ) -> Result<Vec<T>, HttpError> {
+        match self.get(name) {
+            None => Ok(Vec::new()),
+            Some(list) if list.is_array() => parse_array(name, list, limit, expected, parse_element),
+            Some(_) => Err(type_error(name, "an array")),
+        }
+    }
+
+    /// An array of objects, at most so many.
+    pub fn objects(&self, name: &str, limit: usize) -> Result<Vec<LazyObject<'a>>, HttpError> {
+        let parse_element = |value: Json<'a>| (value.is_object() || value.is_null()).then_some(LazyObject(value));
+        self.array(name, limit, "a JSON object", parse_element)
+    }
+
+    /// An array of texts, at most so many.
+    pub fn texts(&self, name: &str, limit: usize) -> Result<Vec<Text>, HttpError> {
+        match self.get(name) {
+            Some(list) if list.is_array() => parse_texts(name, list, limit),
+            _ => self.array(name, limit, "", |_| None),
+        }
+    }
+
+    /// An array of integers, at most so many.
+    pub fn i64s(&self, name: &str, limit: usize) -> Result<Vec<i64>, HttpError> {
+        self.array(name, limit, "an array of integers", |value| value.number()?.as_i64())
+    }
+
+    /// An integer as a truth value: only 1 is true.
+    pub fn flag(&self, name: &str) -> Result<bool, HttpError> {
+        Ok(self.i64(name)? == 1)
+    }
+
+    /// The same, which may also be `true` or `false`.
+    pub fn boolean(&self, name: &str) -> Result<bool, HttpError> {
+        self.get(name).and_then(Json::boolean).map_or_else(|| self.flag(name), Ok)
+    }
+
+    /// A member that is there and not null; an exact name goes before one in another case, and the last of the same name counts.
+    fn get(&self, name: &str) -> Option<Json<'a>> {
+        let candidates = self.0.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name));
+        let (_, value) = candidates.max_by(|(a, _), (b, _)| (a == name).cmp(&(b == name)).then_with(|| b.cmp(a)))?;
+        (!value.is_null()).then_some(*value)
+    }
+
+    fn string(&self, name: &str) -> Result<Cow<'a, str>, HttpError> {
+        match self.get(name) {
+            None => Ok(Cow::Borrowed("")),
+            Some(value) => value.string().ok_or_else(|| type_error(name, "a string")),
+        }
+    }
+
+    pub fn text(&self, name: &str) -> Result<String, HttpError> {
+        self.string(name).map(Cow::into_owned)
+    }
+
+    /// The JSON text of a member, whatever it is, without blanks between its parts; empty if it is not there.
+    pub fn json(&self, name: &str) -> String {
+        self.get(name).map(Json::compact).unwrap_or_default()
+    }
+
+    /// A text that is not blank.
+    pub fn required(&self, name: &str) -> Result<String, HttpError> {
+        let text = self.string(name)?;
+        if text.trim().is_empty() { Err(HttpError::new(format!("{name} is required"))) } else { Ok(text.into_owned()) }
+    }
+
+    pub fn i64(&self, name: &str) -> Result<i64, HttpError> {
+        match self.get(name) {
+            None => Ok(0),
+            Some(value) => value.number().and_then(|n| n.as_i64()).ok_or_else(|| type_error(name, "an integer")),
+        }
+    }
+
+    pub fn u64(&self, name: &str) -> Result<u64, HttpError> {
+        match self.get(name) {
+            None => Ok(0),
+            Some(value) => {
+                value.number().and_then(|n| n.as_u64()).ok_or_else(|| type_error(name, "an integer of 0 or more"))
+            }
+        }
+    }
+
+    pub fn u32(&self, name: &str) -> Result<u32, HttpError> {
+        u32::try_from(self.u64(name)?).map_err(|_| type_error(name, "an integer from 0 to 4294967295"))
+    }
+
+    pub fn u8(&self, name: &str) -> Result<u8, HttpError> {
+        u8::try_from(self.u64(name)?).map_err(|_| type_error(name, "an integer from 0 to 255"))
+    }
+
+    /// Numbers from 0 to 255, as an array or as base64 of the bytes.
+    pub fn bytes(&self, name: &str) -> Result<Vec<u8>, HttpError> {
+        const EXPECTED: &str = "base64 with padding, or an array of integers from 0 to 255";
+        match self.get(name) {
+            None => Ok(Vec::new()),
+            Some(list) if list.is_array() => {
+                parse_array(name, list, usize::MAX, EXPECTED, |value| u8::try_from(value.number()?.as_u64()?).ok())
+            }
+            Some(text) => {
+                let decode = |text: Cow<'_, str>| STANDARD.decode(&*text).ok();
+                text.string().and_then(decode).ok_or_else(|| type_error(name, EXPECTED))
+            }
+        }
+    }
+}
+
+/// The query of a request.
+#[derive(Clone, Debug, Default)]
+pub struct Params(Vec<(String, String)>);
+
+impl<'de> Deserialize<'de> for Params {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct PairsVisitor;
+        impl<'de> Visitor<'de> for PairsVisitor {
+            type Value = Params;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("names with values")
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Params, A::Error> {
+                let mut pairs = Vec::new();
+                while pairs.len() < PARAMS_MAX
+                    && let Some(pair) = seq.next_element()?
+                {
+                    pairs.push(pair);
+                }
+                Ok(Params(pairs))
+            }
+        }
+        deserializer.deserialize_seq(PairsVisitor)
+    }
+}
+
+impl Params {
+    #[must_use]
+    pub fn from_uri(uri: &Uri) -> Self {
+        Query::try_from_uri(uri).map(|Query(params)| params).unwrap_or_default()
+    }
+
+    /// Names and values, in their order.
+    #[must_use]
+    pub fn into_pairs(self) -> Vec<(String, String)> {
+        self.0
+    }
+
+    /// The first value.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
+    }
+
+    #[must_use]
+    pub fn text(&self, name: &str) -> &str {
+        self.get(name).unwrap_or_default()
+    }
+
+    /// The first value, if it is not blank.
+    ///
+    /// # Errors
+    /// It is, or absent.
+    pub fn required(&self, name: &str) -> Result<&str, HttpError> {
+        let text = self.text(name);
+        if text.trim().is_empty() { Err(HttpError::new(format!("{name} is required"))) } else { Ok(text) }
+    }
+
+    /// A number of the type wanted; 0 for what is none.
+    #[must_use]
+    pub fn number<T: std::str::FromStr + Default>(&self, name: &str) -> T {
+        self.text(name).parse().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse_fields(text: &str) -> Fields<'_> {
+        Fields::parse(text.as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn field_names_ignore_case_and_prefer_exact_match() {
+        let fields = parse_fields(r#"{"UID":"other","uid":"exact","LIMIT":3}"#);
+        assert_eq!(fields.text("uid").unwrap(), "exact");
+        assert_eq!(fields.i64("limit").unwrap(), 3);
+        assert_eq!(parse_fields(r#"{"Uid":"u"}"#).text("uid").unwrap(), "u");
+        assert_eq!(parse_fields(r#"{"uid":null,"UID":"x"}"#).text("uid").unwrap(), "");
+        assert_eq!(parse_fields(r#"{"uid":"a","uid":"b","Uid":"c"}"#).text("uid").unwrap(), "b", "the last counts");
+        assert_eq!(parse_fields(r#"{"Uid":"a","UID":"b","UID":"c"}"#).text("uid").unwrap(), "c", "the first in order");
+        assert_eq!(parse_fields(r#"{"\u0075id":"\u0061\n"}"#).text("uid").unwrap(), "a\n");
+    }
+
+    #[test]
+    fn null_and_missing_fields_are_zero_values() {
+        for text in [r#"{"a":null}"#, "{}", "null", r#"{"unknown":[{}]}"#] {
+            let fields = parse_fields(text);
+            assert_eq!(
+                (fields.text("a").unwrap(), fields.i64("a").unwrap(), fields.u64("a").unwrap()),
+                (String::new(), 0, 0)
+            );
+            assert_eq!((fields.u8("a").unwrap(), fields.bytes("a").unwrap()), (0, vec![]));
+            assert!(fields.required("a").is_err());
+        }
+        assert!(parse_fields(r#"{"a":" \t"}"#).required("a").is_err());
+    }
+
+    #[test]
+    fn field_types_are_not_coerced() {
+        for value in ["300", "-1", "1.5", "1.0", "1e3", "\"1\"", "true", "[]", "{}", "99999999999999999999"] {
+            assert!(parse_fields(&format!(r#"{{"a":{value}}}"#)).u8("a").is_err(), "{value}");
+        }
+        for value in ["1", "true", "[]"] {
+            assert!(parse_fields(&format!(r#"{{"a":{value}}}"#)).text("a").is_err(), "{value}");
+        }
+        assert_eq!(parse_fields(r#"{"a":-9223372036854775808}"#).i64("a").unwrap(), i64::MIN);
+        assert_eq!(parse_fields(r#"{"a":18446744073709551615}"#).u64("a").unwrap(), u64::MAX);
+        assert!(parse_fields(r#"{"a":9223372036854775808}"#).i64("a").is_err());
+        assert_eq!(parse_fields(r#"{"a":[1,255]}"#).bytes("a").unwrap(), [1, 255]);
+        assert_eq!(parse_fields(r#"{"a":"Af8="}"#).bytes("a").unwrap(), [1, 255]);
+        assert!(parse_fields(r#"{"a":[256]}"#).bytes("a").is_err());
+    }
+
+    #[test]
+    fn array_length_is_limited() {
+        let fields = parse_fields(r#"{"a":["x",null,"y"],"n":[1,-2],"o":[{"k":1},null],"h":{"K":1},"t":true}"#);
+        assert_eq!(fields.texts("a", 3).unwrap(), ["x", "", "y"].map(Text::from));
+        let message = fields.texts("a", 2).unwrap_err().msg;
+        assert!(message.contains("3 elements") && message.contains("at most 2"), "{message}");
+        assert_eq!(fields.i64s("n", 9).unwrap(), [1, -2]);
+        assert_eq!(fields.objects("o", 2).unwrap()[0].fields().unwrap().u8("k").unwrap(), 1);
+        assert!(fields.object("h").unwrap().flag("k").unwrap() && !fields.object("none").unwrap().flag("k").unwrap());
+        assert!(fields.boolean("t").unwrap() && fields.flag("t").is_err() && fields.has("t") && !fields.has("u"));
+        for name in ["h", "t"] {
+            assert!(
+                fields.texts(name, 9).is_err() && fields.i64s(name, 9).is_err() && fields.objects(name, 9).is_err(),
+                "{name}"
+            );
+        }
+        assert!(fields.texts("n", 9).is_err() && fields.i64s("a", 9).is_err() && fields.objects("a", 9).is_err());
+        assert!(fields.object("a").is_err());
+        assert_eq!(parse_text_list(b"[\"x\"]", 1).unwrap(), [Text::from("x")]);
+        assert!(parse_text_list(b"null", 1).unwrap().is_empty());
+        assert!(
+            parse_text_list(b"{}", 1).is_err()
+                && parse_text_list(b"[1]", 1).is_err()
+                && parse_text_list(b"", 1).is_err()
+        );
+    }
+
+    #[test]
+    fn object_field_count_is_limited() {
+        let make_object = |n: usize| format!("{{{}}}", vec!["\"\":0"; n].join(","));
+        assert!(Fields::parse(make_object(FIELDS_MAX).as_bytes()).is_ok());
+        let message = Fields::parse(make_object(FIELDS_MAX + 1).as_bytes()).unwrap_err().msg;
+        assert!(message.contains("1001 members"), "{message}");
+        let nested = format!(r#"{{"a":{0},"b":[{0}]}}"#, make_object(FIELDS_MAX + 1));
+        let fields = parse_fields(&nested);
+        assert!(fields.object("a").is_err() && fields.objects("b", 1).unwrap()[0].fields().is_err());
+    }
+
+    #[test]
+    fn query_parsing_is_lenient() {
+        let parse_query = |text: &str| Params::from_uri(&text.parse().unwrap());
+        let params = parse_query("/x?uid=a%40b+c&n=7&n=8&bad=1x&empty=&neg=-1");
+        assert_eq!((params.text("uid"), params.number::<u8>("n"), params.number::<u8>("bad")), ("a@b c", 7, 0));
+        assert_eq!((params.get("empty"), params.get("none"), params.number::<u8>("neg")), (Some(""), None, 0));
+        assert!(
+            params.required("empty").is_err() && params.required("none").is_err() && params.required("uid").is_ok()
+        );
+        assert_eq!(parse_query("/x").get("uid"), None);
+        assert_eq!(parse_query("/x?a=1&b=%ff").text("a"), "1");
+        let long_query = format!("/x?a=1&{}b=2", "&c".repeat(PARAMS_MAX));
+        assert_eq!((parse_query(&long_query).text("a"), parse_query(&long_query).get("b")), ("1", None));
+    }
+
+    #[test]
+    fn non_object_body_is_rejected() {
+        for text in ["", " ", "[]", "1", "{", "{\"a\":}", "\u{FEFF}{}"] {
+            assert!(Fields::parse(text.as_bytes()).is_err(), "{text:?}");
+        }
+    }
+}

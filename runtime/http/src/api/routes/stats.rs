@@ -1,0 +1,164 @@
+//! The one place where a node's figures are gathered, and the routes that show them (docs/monitoring.md).
+
+use super::super::middleware;
+use super::rpc::ApiRpc;
+use super::{Api, HandlerResult, HttpError, Params, RouteTable, cluster, hooks, response};
+use crate::metrics::{self, NodeMetrics};
+use crate::monitor::{
+    Health, HealthCode, HealthProblem, Monitor, Sample, StatsReport, TimeRange, limits, summarize, summarize_refusals,
+    unix_time,
+};
+use axum::extract::State;
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+use wukong_api::histograms::Histograms;
+use wukong_net::inbox::ShardMetrics;
+
+/// A shard that does not tell its figures within this is left out.
+pub(super) const SHARD_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(super) fn routes(table: RouteTable) -> RouteTable {
+    table.any("/metrics", metrics_page).get("/figures", current_stats).get("/figures/history", history)
+}
+
+/// Those of the shards that answer, and whether all did.
+pub(super) async fn collect_shard_metrics(api: &Api) -> (Vec<(usize, ShardMetrics)>, bool) {
+    let (mut shards, mut complete) = (Vec::new(), true);
+    for (shard, receiver) in api.core.request_metrics().into_iter().enumerate() {
+        match timeout(SHARD_QUERY_TIMEOUT, receiver).await {
+            Ok(Ok(shard_metrics)) => shards.push((shard, shard_metrics)),
+            _ => complete = false,
+        }
+    }
+    (shards, complete)
+}
+
+/// Asks every part of this node.
+pub(super) async fn collect_metrics(api: &Api) -> NodeMetrics {
+    let (shards, complete) = collect_shard_metrics(api).await;
+    let mut metrics = metrics::shard_metrics(&shards);
+    metrics.extend(timeout(SHARD_QUERY_TIMEOUT, hooks::metrics(api)).await.unwrap_or_default());
+    metrics.extend(cluster::metrics(api).await);
+    metrics.extend(metrics::process_metrics());
+    metrics.extend(middleware::metrics(api));
+    metrics.extend((api.extra_metrics)());
+    metrics.extend(api.monitor.iter().flat_map(|monitor| monitor.metrics()));
+    let mut histograms = Histograms::default();
+    shards.iter().for_each(|(_, shard_metrics)| histograms.add(&shard_metrics.state_machine.histograms));
+    NodeMetrics { metrics, histograms: complete.then_some(histograms) }
+}
+
+/// Keeps the history and follows messages, for as long as its runtime lives.
+pub async fn run_monitor(api: Arc<Api>) {
+    if let Some(monitor) = &api.monitor {
+        tokio::spawn(monitor.clone().run_tracer());
+        monitor.clone().record_history(|| collect_metrics(&api)).await;
+    }
+}
+
+/// ANY /metrics
+async fn metrics_page(State(api): State<Arc<Api>>) -> Response {
+    let mut node_metrics = collect_metrics(&api).await;
+    if let Some(histograms) = &node_metrics.histograms {
+        let upstream_aliases = metrics::upstream_metrics(&node_metrics);
+        node_metrics.metrics.extend(metrics::histogram_metrics(histograms).into_iter().chain(upstream_aliases));
+    }
+    node_metrics.metrics.extend(metrics::open_fds_metric());
+    response::text(StatusCode::OK, metrics::render_prometheus(&node_metrics.metrics)).into_response()
+}
+
+pub(super) fn monitor(api: &Api) -> Result<&Arc<Monitor>, HttpError> {
+    api.monitor.as_ref().ok_or_else(|| HttpError::new("this node is not monitored"))
+}
+
+/// A parameter that counts something, if it is given.
+pub(super) fn positive_param(params: &Params, name: &str) -> Result<Option<u64>, HttpError> {
+    let invalid = || HttpError::new(format!("{name} must be a whole number above 0"));
+    let value = params.get(name).filter(|text| !text.is_empty());
+    value.map(|text| text.parse().ok().filter(|number| *number > 0).ok_or_else(invalid)).transpose()
+}
+
+/// What the node `only` answers, or with 0 each node of the cluster. `here` is the answer of this one.
+pub(super) async fn query_nodes<T: DeserializeOwned + Send + 'static>(
+    api: &Api,
+    node_id: u64,
+    request: ApiRpc,
+    local_query: impl Future<Output = Result<T, HttpError>>,
+) -> Result<BTreeMap<u64, Result<T, HttpError>>, HttpError> {
+    if let Some((cluster, node)) = cluster::remote_node(api, node_id)? {
+        return Ok([(node_id, cluster.call(node, &request).await.map_err(HttpError::from))].into());
+    }
+    let Some(cluster) = api.cluster.as_ref().filter(|_| node_id == 0) else {
+        return Ok([(api.node_id, local_query.await)].into());
+    };
+    let (local, remote) = tokio::join!(local_query, cluster.call_linked_nodes(request));
+    let mut responses: BTreeMap<_, _> =
+        remote.into_iter().map(|(node, response)| (node, response.map_err(HttpError::from))).collect();
+    responses.insert(cluster.node(), local);
+    let mut take_response =
+        |node| responses.remove(&node).unwrap_or_else(|| Err(HttpError::new("there is no link to it")));
+    Ok(cluster.nodes().into_iter().map(|node| (node.0.into(), take_response(node))).collect())
+}
+
+/// This node's part of `/figures`.
+pub(super) async fn local_report(api: &Api) -> Result<StatsReport, HttpError> {
+    let (monitor, not_ready_reason) = (monitor(api)?, cluster::check_readiness(api).await.err());
+    Ok(monitor.report(&collect_metrics(api).await, not_ready_reason.as_deref()))
+}
+
+/// GET /figures
+async fn current_stats(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
+    let responses =
+        query_nodes(&api, Params::from_uri(&uri).number("node_id"), ApiRpc::Stats, local_report(&api)).await?;
+    let problems = responses.iter().flat_map(|(node, response)| match response {
+        Ok(report) => report.problems.clone(),
+        Err(_) => vec![HealthProblem::new(HealthCode::NodeUnreachable, *node, 0)],
+    });
+    let recent: Vec<&Sample> = responses.values().flatten().flat_map(|report| &report.recent).collect();
+    let nodes = responses.iter().filter_map(|(node, response)| {
+        Some(json!({"node_id": node, "figures": summarize(response.as_ref().ok()?.recent.as_ref().as_slice())}))
+    });
+    Ok(response::raw(&json!({
+        "at_ms": unix_time().as_millis() as u64,
+        "window_seconds": recent.iter().map(|sample| sample.duration_ms.div_ceil(1_000)).max().unwrap_or(0),
+        "health": Health::new(responses.len(), problems.collect()),
+        "figures": summarize(&recent),
+        "refusals": summarize_refusals(recent),
+        "refusals_since_start": summarize_refusals(responses.values().flatten().flat_map(|report| &report.since_start)),
+        "nodes": nodes.collect::<Value>(),
+    })))
+}
+
+/// This node's part of `/figures/history`.
+pub(super) async fn local_history(api: &Api, range: TimeRange) -> Result<Vec<Option<Sample>>, HttpError> {
+    monitor(api)?.read_history(range).await.map_err(HttpError::new)
+}
+
+/// GET /figures/history
+async fn history(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
+    let params = Params::from_uri(&uri);
+    let seconds = positive_param(&params, "seconds")?.unwrap_or(limits::RANGE_SECONDS_DEFAULT);
+    let range = monitor(&api)?
+        .history_range(seconds, positive_param(&params, "points")?.unwrap_or(limits::RANGE_STEPS_DEFAULT));
+    let responses =
+        query_nodes(&api, params.number("node_id"), ApiRpc::History(range), local_history(&api, range)).await?;
+    let mut series = BTreeMap::<&str, Vec<Value>>::new();
+    for step in 0..range.steps as usize {
+        let node_samples: Vec<&Sample> =
+            responses.values().flatten().filter_map(|samples| samples.get(step)?.as_ref()).collect();
+        summarize(&node_samples).into_iter().for_each(|(name, value)| series.entry(name).or_default().push(value));
+    }
+    Ok(response::raw(&json!({
+        "step_seconds": range.step,
+        "at": (0..range.steps).map(|step| range.from + step * range.step).collect::<Value>(),
+        "series": series,
+        "refusals": summarize_refusals(responses.values().flatten().flatten().flatten()),
+        "unreachable": responses.iter().filter(|(_, response)| response.is_err()).map(|(node, _)| *node).collect::<Value>(),
+    })))
+}

@@ -1,0 +1,70 @@
+//! What all nodes lately did with a message or for a person (docs/monitoring.md).
+
+use super::rpc::ApiRpc;
+use super::stats::{monitor, positive_param, query_nodes};
+use super::{Api, Fields, HandlerResult, HttpError, Params, RouteTable, response};
+use crate::monitor::limits::{TIMELINE_STEPS_DEFAULT, TIMELINE_STEPS_MAX};
+use crate::monitor::{TimelineQuery, TimelineResult, trace_id};
+use axum::extract::State;
+use axum::http::Uri;
+use bytes::Bytes;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use wukong_api::limits::TIMELINE_TEXT_MAX;
+
+pub(super) fn routes(table: RouteTable) -> RouteTable {
+    table.get("/trail", timeline).post("/trace", trace)
+}
+
+/// This node's part.
+pub(super) async fn find_local(api: &Api, query: TimelineQuery) -> Result<TimelineResult, HttpError> {
+    monitor(api)?.query_timeline(query).await.map_err(HttpError::new)
+}
+
+/// The steps of all nodes, and the members of an answer that say what it may lack.
+async fn find_in_cluster(api: &Api, query: TimelineQuery) -> Result<(TimelineResult, Value), HttpError> {
+    if query.client_msg_no.len().max(query.uid.len()) > TIMELINE_TEXT_MAX {
+        return Err(HttpError::new(format!("no client_msg_no or uid has more than {TIMELINE_TEXT_MAX} bytes")));
+    }
+    let limit = query.limit;
+    let responses = query_nodes(api, 0, ApiRpc::Timeline(query.clone()), find_local(api, query)).await?;
+    let node_json = |(id, response): (&u64, &Result<TimelineResult, HttpError>)| match response {
+        Ok(result) => json!({"node_id": id, "since_ms": result.complete_since_ms, "error": ""}),
+        Err(error) => json!({"node_id": id, "since_ms": null, "error": error.msg}),
+    };
+    let (nodes, complete) = (responses.iter().map(node_json).collect::<Value>(), responses.values().all(Result::is_ok));
+    let mut merged = TimelineResult::default();
+    responses.into_values().flatten().for_each(|result| merged.merge(result, limit));
+    let summary = json!({"more": merged.omitted > 0, "complete_since_ms": complete.then_some(merged.complete_since_ms), "nodes": nodes});
+    Ok((merged, summary))
+}
+
+/// GET /trail
+async fn timeline(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
+    let params = Params::from_uri(&uri);
+    let query = TimelineQuery {
+        message_id: positive_param(&params, "message_id")?.map(u64::cast_signed),
+        client_msg_no: params.text("client_msg_no").to_owned(),
+        uid: params.text("uid").to_owned(),
+        limit: positive_param(&params, "limit")?
+            .map_or(TIMELINE_STEPS_DEFAULT, |limit| limit.min(TIMELINE_STEPS_MAX as u64) as usize),
+    };
+    if !query.has_message() && query.uid.is_empty() {
+        return Err(HttpError::new("give a message_id, a client_msg_no or a uid"));
+    }
+    let (result, mut summary) = find_in_cluster(&api, query).await?;
+    summary["steps"] = json!(result.rows);
+    Ok(response::raw(&summary))
+}
+
+/// POST /trace
+async fn trace(State(api): State<Arc<Api>>, body: Bytes) -> HandlerResult {
+    let client_msg_no = Fields::parse(&body)?.required("client_msg_no")?;
+    let id = trace_id(&client_msg_no);
+    let (result, mut summary) =
+        find_in_cluster(&api, TimelineQuery { client_msg_no, limit: TIMELINE_STEPS_MAX, ..TimelineQuery::default() })
+            .await?;
+    (summary["trace_id"], summary["spans"]) = (id.to_string().into(), result.rows.len().into());
+    monitor(&api)?.tracer.emit(result.rows).await.map_err(HttpError::new)?;
+    Ok(response::raw(&summary))
+}

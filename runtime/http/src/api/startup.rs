@@ -1,0 +1,38 @@
+//! The HTTP API of a node that is still bootstrapping or joining its cluster.
+
+use super::{response, routes};
+use axum::Router;
+use axum::http::{HeaderValue, StatusCode, Uri, header};
+use serde_json::json;
+use std::io;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// The API of a node that has no shards yet, until this is dropped: the process lives, and all else is refused with the first line of `why`.
+///
+/// # Errors
+/// The listener cannot be used.
+pub async fn serve_during_startup(
+    listener: std::net::TcpListener,
+    tls: Option<Arc<wukong_net::tls::Credentials>>,
+    connections_max: usize,
+    reason: watch::Receiver<String>,
+) -> io::Result<()> {
+    listener.set_nonblocking(true)?;
+    let handler = move |uri: Uri| {
+        let reason = reason.borrow().lines().next().unwrap_or_default().to_owned();
+        let mut response = match uri.path() {
+            "/healthz" => response::raw(&json!({"status": "ok"})),
+            "/health" => routes::unhealthy_response(&reason),
+            "/readyz" => routes::not_ready_response(&reason),
+            _ => response::json(StatusCode::SERVICE_UNAVAILABLE, &json!({"msg": reason, "status": 503})),
+        };
+        // The next request may be for the real API.
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        std::future::ready(response)
+    };
+    let (_shutdown_tx, shutdown) = watch::channel(false);
+    let listener = tokio::net::TcpListener::from_std(listener)?;
+    super::serve(listener, tls, Router::new().fallback(handler), connections_max, super::HEAD_TIMEOUT, shutdown).await;
+    Ok(())
+}

@@ -1,0 +1,79 @@
+//! Requests that web pages can make a browser send.
+
+use super::*;
+use crate::api::BenchSettings;
+use crate::api::routes::route_table;
+use wukong_util::access::CrossOriginPolicy;
+
+fn settings_with_bench() -> Settings {
+    Settings { bench: Some(BenchSettings { token: None }), ..Settings::default() }
+}
+
+fn all_endpoints() -> Vec<(Method, &'static str)> {
+    let api = Api::new(server(ApiResponse::Done).shards, None, 1, Addresses::default(), Box::new(Vec::new));
+    route_table(&api.with_settings(settings_with_bench())).endpoints().to_vec()
+}
+
+/// The answer of a site without a manager token, and without the headers that let a page read it.
+fn status_and_cors(server: &TestServer, request: Request<Body>) -> (StatusCode, bool) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let response = runtime.block_on(server.router.clone().oneshot(request)).unwrap();
+    (response.status(), response.headers().contains_key("access-control-allow-origin"))
+}
+
+#[test]
+fn cross_origin_requests_are_rejected_except_on_public_paths() {
+    let server = server_with_settings(fake_shards(ApiResponse::Done), None, settings_with_bench());
+    let public_paths = ["/route", "/health", "/healthz", "/readyz", "/docs", "/openapi.json"];
+    for (method, path) in all_endpoints() {
+        for (name, value) in
+            [("origin", "https://evil.example"), ("host", "evil.example"), ("sec-fetch-site", "cross-site")]
+        {
+            for method in [method.clone(), Method::OPTIONS] {
+                let request =
+                    Request::builder().method(&method).uri(path).header(name, value).body(Body::empty()).unwrap();
+                let (code, has_cors) = status_and_cors(&server, request);
+                let refused = (code, has_cors) == (StatusCode::FORBIDDEN, false);
+                assert_eq!(refused, !public_paths.contains(&path), "{method} {path} {name}: {code}");
+            }
+        }
+    }
+    assert!(server.shards.requests.lock().unwrap().is_empty(), "the core was asked nothing");
+}
+
+/// A page can make older browsers send a GET that does not say whose it is.
+#[test]
+fn get_requests_never_change_state() {
+    let server = server_with_settings(fake_shards(ApiResponse::Done), None, settings_with_bench());
+    let query = "uid=u&token=t&channel_id=g&channel_type=2&client_msg_no=m&login_uid=u&conn_id=1&uids=u&plugin_no=p";
+    let mut request_count = 0;
+    for (_, path) in all_endpoints() {
+        server.get(&format!("{path}?{query}"));
+        for request in server.shards.requests.lock().unwrap().drain(..) {
+            assert!(!request.is_write() && !matches!(request, ApiRequest::CloseConn { .. }), "{path}");
+            request_count += 1;
+        }
+    }
+    assert!(request_count > 3, "{request_count}");
+}
+
+#[test]
+fn allowed_origins_and_hosts_are_served() {
+    let policy = CrossOriginPolicy {
+        origins: wukong_util::access::Origins(vec!["https://admin.example.com".parse().unwrap()]),
+        hosts: vec!["im.example.com".parse().unwrap()],
+    };
+    let api = Api::new(Arc::new(fake_shards(ApiResponse::Done)), None, 1, Addresses::default(), Box::new(Vec::new));
+    let router = router(Arc::new(api.with_cross_origin_policy(policy)));
+    let server = TestServer { router, ..server(ApiResponse::Done) };
+    let request = |host: &str, origin: &str| {
+        Request::get("/varz").header("host", host).header("origin", origin).body(Body::empty()).unwrap()
+    };
+    let cases = [
+        ("im.example.com", "https://admin.example.com"),
+        ("im.example.com", "http://im.example.com:8080"),
+        ("x", "https://evil.example"),
+    ];
+    let codes = cases.map(|(host, origin)| status_and_cors(&server, request(host, origin)).0.as_u16());
+    assert_eq!(codes, [200, 200, 403]);
+}

@@ -1,0 +1,78 @@
+//! What is judged before anybody's account: which page asks, from where, and how often it has guessed.
+
+use super::limits::{FAILED_LOGIN_ADDRS_MAX, FAILED_LOGIN_WINDOW, FAILED_LOGINS_MAX};
+use axum::http::HeaderMap;
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::time::Instant;
+use wukong_util::access::{Host, INVALID_HEADER, Origin, PROXY_HEADERS};
+
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or(INVALID_HEADER))
+}
+
+/// Whether a browser says that a page other than the console asks. Another port of the same machine is another page.
+pub fn is_cross_origin(headers: &HeaderMap) -> bool {
+    // This one is right also behind a proxy that changes `Host`, but browsers send it only over TLS and to their own machine.
+    if let Some(site) = header_text(headers, "sec-fetch-site") {
+        return !matches!(site, "same-origin" | "none");
+    }
+    let Some(origin) = header_text(headers, "origin") else { return false };
+    let host = header_text(headers, "host").unwrap_or_default();
+    let own_origins = ["http", "https"].map(|scheme| Origin::parse(&format!("{scheme}://{host}")));
+    Origin::parse(origin).is_none_or(|origin| !own_origins.contains(&Some(origin)))
+}
+
+/// Whether the caller sits at this machine, and calls it by a name that no stranger can point at it.
+pub fn is_local(peer: IpAddr, headers: &HeaderMap) -> bool {
+    peer.is_loopback()
+        && header_text(headers, "host").and_then(Host::parse_with_port).is_some_and(|(host, _)| host.is_loopback())
+        && !PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
+}
+
+/// Wrong passwords of the current window, by address.
+#[derive(Default)]
+pub struct LoginLimiter {
+    window_start: Option<Instant>,
+    failures: HashMap<IpAddr, u32>,
+}
+
+impl LoginLimiter {
+    pub fn allows_attempt(&mut self, peer: IpAddr) -> bool {
+        if self.window_start.is_some_and(|window_start| window_start.elapsed() >= FAILED_LOGIN_WINDOW) {
+            *self = Self::default();
+        }
+        // Strangers do not lock out whoever sits at the machine.
+        let has_capacity =
+            peer == Ipv4Addr::LOCALHOST || peer == Ipv6Addr::LOCALHOST || self.failures.len() < FAILED_LOGIN_ADDRS_MAX;
+        self.failures.get(&rate_limit_key(peer)).map_or(has_capacity, |count| *count < FAILED_LOGINS_MAX)
+    }
+
+    /// Counts one, and says whether it is the first of this address.
+    pub fn record_failure(&mut self, peer: IpAddr) -> bool {
+        self.window_start.get_or_insert_with(Instant::now);
+        *self.failures.entry(rate_limit_key(peer)).and_modify(|count| *count += 1).or_insert(1) == 1
+    }
+}
+
+/// Whoever has one address of IPv6 has its /64.
+fn rate_limit_key(peer: IpAddr) -> IpAddr {
+    match peer {
+        IpAddr::V4(_) => peer,
+        IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_login_limiter_does_not_lock_out_localhost() {
+        let (mut limiter, remote_addr) =
+            (LoginLimiter::default(), |n| Ipv4Addr::from_bits(0x0a00_0000 + n as u32).into());
+        (0..FAILED_LOGIN_ADDRS_MAX).for_each(|n| _ = limiter.record_failure(remote_addr(n)));
+        assert!(!limiter.allows_attempt(remote_addr(FAILED_LOGIN_ADDRS_MAX)));
+        assert!(limiter.allows_attempt(Ipv4Addr::LOCALHOST.into()));
+    }
+}

@@ -1,0 +1,37 @@
+//! What is stored about one person, as the API shows it.
+
+use super::{ReadResult, decode, get_row, scan_rows};
+use serde_json::{Value, json};
+use wukong_api::ids::{ChannelKey, SlotId};
+use wukong_api::store::lists::{ChannelRecord, ListEntryRow, ListKind};
+use wukong_api::store::rows::{Device, Membership};
+use wukong_api::store::{Family, Snapshot, keys};
+
+/// No part of a token leaves this function.
+pub fn read_devices(store: &dyn Snapshot, slot: SlotId, uid: &str) -> ReadResult<Value> {
+    let device_rows = scan_rows(store, Family::Meta, keys::devices_range(slot, uid), 1 << u8::BITS)?;
+    let entries = device_rows.iter().map(|(key, value)| {
+        let device: Device = decode(value)?;
+        Ok(json!({"device_flag": key.last(), "device_level": device.level, "has_token": !device.token.is_empty()}))
+    });
+    entries.collect()
+}
+
+/// Null for somebody who was never in the channel.
+pub fn read_position(store: &dyn Snapshot, slot: SlotId, uid: &str, channel: &ChannelKey) -> ReadResult<Value> {
+    let membership = get_row::<Membership>(store, Family::Meta, &keys::membership(slot, uid, channel))?;
+    Ok(membership.map_or(Value::Null, |m| json!({"live": m.live, "read_seq": m.read_seq, "deleted_to": m.deleted_to})))
+}
+
+pub fn read_list_entries(store: &dyn Snapshot, slot: SlotId, uid: &str, channel: &ChannelKey) -> ReadResult<Value> {
+    let record = get_row::<ChannelRecord>(store, Family::Meta, &keys::record(slot, channel))?.unwrap_or_default();
+    let get_entry = |list| {
+        let key = keys::list_entry(slot, channel, list, record.list(list).generation, uid);
+        get_row::<ListEntryRow>(store, Family::Meta, &key)
+    };
+    let since_ms = get_entry(ListKind::Members)?.map(|member| member.since_ms);
+    Ok(json!({
+        "subscriber": since_ms.is_some(), "subscribed_at_ms": since_ms,
+        "blacklisted": get_entry(ListKind::Denied)?.is_some(), "whitelisted": get_entry(ListKind::Allowed)?.is_some(),
+    }))
+}

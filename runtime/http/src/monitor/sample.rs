@@ -1,0 +1,217 @@
+//! A stretch of time at one node. It holds counts and histograms, from which rates and percentiles are made last: an average of
+//! percentiles over times or nodes would be a figure that nobody measured.
+
+use crate::metrics::reason_name;
+use crate::metrics::{NodeMetrics, ProcessStats};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use wukong_api::histograms::{BOUNDS_US, Histogram};
+
+/// See the module. It is stored: raise `FORMAT` in `history.rs` with any change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sample {
+    /// How long it lasted.
+    pub duration_ms: u64,
+    sends: u64,
+    stored: u64,
+    recvs: u64,
+    refused: u64,
+    cpu_ms: Option<u64>,
+    /// Refusals by reason code.
+    pub(super) refusal_reasons: BTreeMap<u8, u64>,
+    pub(super) sendack: Histogram,
+    recv: Histogram,
+    gauges: Gauges,
+}
+
+/// As they stood at its end.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Gauges {
+    connections: Option<u64>,
+    users_online: Option<u64>,
+    hooks_waiting: Option<u64>,
+    disk_used: Option<u64>,
+    disk_free: Option<u64>,
+    memory: Option<u64>,
+}
+
+impl Sample {
+    /// What is counted before there are shards.
+    pub(super) fn at_start() -> Self {
+        Self { cpu_ms: ProcessStats::read().cpu_time.map(|cpu_time| cpu_time.as_millis() as u64), ..Self::default() }
+    }
+
+    /// From the start of the node until now, `ms` later. `None`: not all shards answered.
+    pub(super) fn from_metrics(node_metrics: &NodeMetrics, uptime_ms: u64) -> Option<Self> {
+        let histograms = node_metrics.histograms.clone()?;
+        Some(Self {
+            duration_ms: uptime_ms,
+            sends: node_metrics.sum_u64("wukongim_sends_total")?,
+            stored: node_metrics.sum_u64("wukongim_appended_entries_total")?,
+            recvs: node_metrics.sum_u64("wukongim_recvs_total")?,
+            refused: histograms.sends_refused.values().sum(),
+            cpu_ms: node_metrics.sum("process_cpu_seconds_total").map(|seconds| (seconds * 1e3).round() as u64),
+            refusal_reasons: histograms.sends_refused,
+            sendack: histograms.sendack,
+            recv: histograms.recv,
+            gauges: Gauges {
+                connections: node_metrics.sum_u64("wukongim_connections"),
+                users_online: node_metrics.sum_u64("wukongim_users_online"),
+                hooks_waiting: node_metrics.sum_u64("wukongim_feed_waiting"),
+                disk_used: node_metrics.sum_u64("wukongim_data_bytes"),
+                disk_free: node_metrics.sum_u64("wukongim_storage_free_bytes"),
+                memory: node_metrics.sum_u64("process_resident_memory_bytes"),
+            },
+        })
+    }
+
+    /// The part of it that lies behind `earlier`, which began with it.
+    pub(super) fn since(&self, earlier: &Self) -> Self {
+        let earlier_count = |code| earlier.refusal_reasons.get(code).copied().unwrap_or(0);
+        let reasons =
+            self.refusal_reasons.iter().map(|(code, count)| (*code, count.saturating_sub(earlier_count(code))));
+        Self {
+            duration_ms: self.duration_ms.saturating_sub(earlier.duration_ms),
+            sends: self.sends.saturating_sub(earlier.sends),
+            stored: self.stored.saturating_sub(earlier.stored),
+            recvs: self.recvs.saturating_sub(earlier.recvs),
+            refused: self.refused.saturating_sub(earlier.refused),
+            cpu_ms: self.cpu_ms.zip(earlier.cpu_ms).map(|(now, before)| now.saturating_sub(before)),
+            refusal_reasons: reasons.filter(|(_, count)| *count > 0).collect(),
+            sendack: self.sendack.since(&earlier.sendack),
+            recv: self.recv.since(&earlier.recv),
+            gauges: self.gauges,
+        }
+    }
+
+    /// It goes on with a later one.
+    pub(super) fn extend(&mut self, later: &Self) {
+        self.duration_ms += later.duration_ms;
+        self.sends += later.sends;
+        self.stored += later.stored;
+        self.recvs += later.recvs;
+        self.refused += later.refused;
+        self.cpu_ms = self.cpu_ms.zip(later.cpu_ms).map(|(first, second)| first + second);
+        later.refusal_reasons.iter().for_each(|(code, count)| *self.refusal_reasons.entry(*code).or_default() += count);
+        self.sendack.add(&later.sendack);
+        self.recv.add(&later.recv);
+        self.gauges = later.gauges;
+    }
+}
+
+/// In milliseconds, interpolated within its bucket as Prometheus does. `None`: nothing was counted.
+pub(super) fn quantile(histogram: &Histogram, fraction: f64) -> Option<f64> {
+    let mut rank = fraction * histogram.buckets.iter().sum::<u64>() as f64;
+    let mut lower = 0.0;
+    for (index, count) in histogram.buckets.iter().map(|count| *count as f64).enumerate() {
+        let upper = BOUNDS_US.get(index).map_or(lower, |us| *us as f64 / 1e3);
+        if count > 0.0 && rank <= count {
+            return Some(lower + (upper - lower) * rank / count);
+        }
+        (rank, lower) = (rank - count, upper);
+    }
+    None
+}
+
+/// The figures of some nodes together, from one point of each. What was not measured is null.
+#[must_use]
+pub fn summarize(node_samples: &[&Sample]) -> BTreeMap<&'static str, Value> {
+    let rounded = |value: Option<f64>| json!(value.map(|value| (value * 1e3).round() / 1e3));
+    let rate = |count: fn(&Sample) -> Option<u64>| -> Option<f64> {
+        node_samples
+            .iter()
+            .map(|sample| {
+                Some(count(sample).filter(|_| sample.duration_ms > 0)? as f64 * 1e3 / sample.duration_ms as f64)
+            })
+            .sum()
+    };
+    let sum =
+        |gauge: fn(&Gauges) -> Option<u64>| json!(node_samples.iter().map(|p| gauge(&p.gauges)).sum::<Option<u64>>());
+    let mut total = Sample::default();
+    node_samples.iter().for_each(|sample| total.extend(sample));
+    let fields = [
+        ("sends_per_second", rounded(rate(|sample| Some(sample.sends)))),
+        ("stored_per_second", rounded(rate(|sample| Some(sample.stored)))),
+        ("recvs_per_second", rounded(rate(|sample| Some(sample.recvs)))),
+        ("refused_per_second", rounded(rate(|sample| Some(sample.refused)))),
+        ("cpu_percent", rounded(rate(|sample| sample.cpu_ms).map(|ms| ms / 10.0))),
+        ("sendack_p50_ms", rounded(quantile(&total.sendack, 0.5))),
+        ("sendack_p99_ms", rounded(quantile(&total.sendack, 0.99))),
+        ("recv_p50_ms", rounded(quantile(&total.recv, 0.5))),
+        ("recv_p99_ms", rounded(quantile(&total.recv, 0.99))),
+        ("connections", sum(|gauges| gauges.connections)),
+        ("users_online", sum(|gauges| gauges.users_online)),
+        ("hooks_waiting", sum(|gauges| gauges.hooks_waiting)),
+        ("memory_bytes", sum(|gauges| gauges.memory)),
+        ("disk_used_bytes", sum(|gauges| gauges.disk_used)),
+        ("disk_free_bytes", json!(node_samples.iter().filter_map(|sample| sample.gauges.disk_free).min())),
+        ("nodes", json!(node_samples.len())),
+    ];
+    fields.into_iter().map(|(name, value)| (name, if node_samples.is_empty() { Value::Null } else { value })).collect()
+}
+
+/// Reason codes with their counts, the most frequent first.
+pub(super) fn sort_by_frequency(reasons: BTreeMap<u8, u64>) -> Vec<(u8, u64)> {
+    let mut reasons = Vec::from_iter(reasons);
+    reasons.sort_by_key(|(_, count)| Reverse(*count));
+    reasons
+}
+
+/// The refusals of all these points, as routes show them.
+pub fn summarize_refusals<'a>(samples: impl IntoIterator<Item = &'a Sample>) -> Value {
+    let mut total = Sample::default();
+    samples.into_iter().for_each(|sample| total.extend(sample));
+    let row = |(code, count)| json!({"code": code, "reason": reason_name(code), "count": count});
+    sort_by_frequency(total.refusal_reasons).into_iter().map(row).collect()
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// So many SENDs, which all took the same time.
+    pub fn sample(duration_ms: u64, sends: u64, us: u32) -> Sample {
+        let mut sample = Sample { duration_ms, sends, ..Sample::default() };
+        (0..sends).for_each(|_| sample.sendack.record(us));
+        sample
+    }
+
+    /// More of everything than a node can count in an interval.
+    pub fn huge_sample() -> Sample {
+        let (n, bytes) = (u64::from(u32::MAX), Some(1 << 48));
+        let histogram = Histogram { buckets: [n; BOUNDS_US.len() + 1], sum_us: u64::MAX };
+        let gauges = Gauges {
+            connections: Some(n),
+            users_online: Some(n),
+            hooks_waiting: Some(n),
+            disk_used: bytes,
+            disk_free: bytes,
+            memory: bytes,
+        };
+        let refusal_reasons = (0..=u8::MAX).map(|code| (code, n)).collect();
+        Sample {
+            duration_ms: n,
+            sends: n,
+            stored: n,
+            recvs: n,
+            refused: n,
+            cpu_ms: Some(n),
+            refusal_reasons,
+            sendack: histogram.clone(),
+            recv: histogram,
+            gauges,
+        }
+    }
+
+    #[test]
+    fn summary_adds_rates_and_merges_histograms_across_nodes() {
+        let summary = summarize(&[&sample(10_000, 980, 900), &sample(2_000, 20, 400_000)]);
+        assert_eq!(summary["sends_per_second"], 108.0);
+        assert_eq!((&summary["sendack_p50_ms"], &summary["sendack_p99_ms"]), (&json!(0.755), &json!(375.0)));
+        assert!(summary["recv_p50_ms"].is_null() && summary["connections"].is_null());
+        assert!(summarize(&[]).values().all(Value::is_null));
+        assert_eq!(quantile(&sample(1, 1, u32::MAX).sendack, 0.5), Some(10_000.0));
+    }
+}

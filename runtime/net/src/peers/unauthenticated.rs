@@ -1,0 +1,294 @@
+//! Connections at the peers' port that have not proved yet that they know the cluster's secret.
+//!
+//! Anybody who reaches the port may open one, so they are bounded in number, together and by address, in bytes and in time.
+//! Nobody is refused for that: the one that has waited longest goes. A node proves itself within a few round trips, and from
+//! then on its connection neither counts here nor is closed for others.
+
+use super::stats::{PeerCounters, add};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+use tokio::time::Instant;
+use wukong_util::sync::lock;
+
+/// The default time that an accepted connection has to prove that it knows the cluster secret.
+pub const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes that may arrive before the proof. A node sends less than 1 KiB.
+const PRE_AUTH_BYTES_MAX: usize = 16 * 1024;
+/// One address may hold this part of the places.
+const PER_ADDRESS_DIVISOR: usize = 4;
+/// An address is named in the log once in this time.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// Addresses named in the log in that time.
+const LOGGED_ADDRESSES_MAX: usize = 64;
+
+/// Who waits.
+#[derive(Debug)]
+pub(super) struct UnauthenticatedConns {
+    capacity: usize,
+    timeout: Duration,
+    stats: Arc<PeerCounters>,
+    state: Mutex<TrackerState>,
+}
+
+#[derive(Debug, Default)]
+struct TrackerState {
+    last_id: u64,
+    /// In the order of their arrival.
+    waiting: BTreeMap<u64, Arc<InboundConn>>,
+    logged_at: BTreeMap<IpAddr, Instant>,
+}
+
+/// One connection, from when it was accepted to its end.
+#[derive(Debug)]
+pub(super) struct InboundConn {
+    tracker: Arc<UnauthenticatedConns>,
+    id: u64,
+    /// Who is judged as one: an IPv4 address, or a /64 of IPv6.
+    source: IpAddr,
+    deadline: Instant,
+    state: Mutex<ConnState>,
+}
+
+#[derive(Debug, Default)]
+struct ConnState {
+    phase: AuthPhase,
+    /// Of the task that serves it.
+    waker: Option<Waker>,
+}
+
+#[derive(Debug)]
+enum AuthPhase {
+    Unauthenticated { received_bytes: usize },
+    Authenticated,
+    Closed,
+}
+
+impl Default for AuthPhase {
+    fn default() -> Self {
+        Self::Unauthenticated { received_bytes: 0 }
+    }
+}
+
+/// When it is dropped all who wait are closed, since nobody watches their time any more.
+pub(super) struct CloseAllOnDrop<'a>(pub &'a UnauthenticatedConns);
+
+impl Drop for CloseAllOnDrop<'_> {
+    fn drop(&mut self) {
+        let waiting = std::mem::take(&mut lock(&self.0.state).waiting);
+        waiting.values().for_each(|conn| conn.close());
+    }
+}
+
+impl UnauthenticatedConns {
+    /// Admits at most `places` unauthenticated connections at a time, each for at most `timeout`.
+    pub fn new(capacity: usize, timeout: Duration, stats: Arc<PeerCounters>) -> Arc<Self> {
+        Arc::new(Self { capacity: capacity.max(1), timeout, stats, state: Mutex::default() })
+    }
+
+    /// Takes a new connection in. Ends the one that has waited longest if there is no place left, or no part of the address's own.
+    pub fn admit(self: &Arc<Self>, ip: IpAddr, now: Instant) -> Arc<InboundConn> {
+        let source = source_network(ip);
+        let mut state = lock(&self.state);
+        let per_address_max = self.capacity.div_ceil(PER_ADDRESS_DIVISOR);
+        let same_source = state.waiting.values().filter(|conn| conn.source == source);
+        let (count, oldest) = same_source.fold((0, None), |(n, oldest), conn| (n + 1, oldest.or(Some(conn.id))));
+        let evicted = match oldest {
+            Some(oldest) if count >= per_address_max => state.waiting.remove(&oldest),
+            _ if state.waiting.len() >= self.capacity => state.waiting.pop_first().map(|(_, conn)| conn),
+            _ => None,
+        };
+        state.last_id += 1;
+        let conn = Arc::new(InboundConn {
+            tracker: self.clone(),
+            id: state.last_id,
+            source,
+            deadline: now + self.timeout,
+            state: Mutex::default(),
+        });
+        state.waiting.insert(conn.id, conn.clone());
+        drop(state);
+        if let Some(evicted) = evicted {
+            evicted.evict("others wanted its place");
+        }
+        conn
+    }
+
+    /// Ends those that have had their time. To be called every second or so.
+    pub fn expire(&self, now: Instant) {
+        loop {
+            let mut state = lock(&self.state);
+            let Some(expired) = state.waiting.first_entry().filter(|first| first.get().deadline <= now) else { return };
+            let expired = expired.remove();
+            drop(state);
+            expired.evict("it did not prove in time that it knows the cluster's secret");
+        }
+    }
+
+    /// Whether the log may name this address again.
+    fn should_log(&self, source: IpAddr, now: Instant) -> bool {
+        let mut state = lock(&self.state);
+        state.logged_at.retain(|_, logged_at| now.duration_since(*logged_at) < LOG_INTERVAL);
+        let allowed = state.logged_at.len() < LOGGED_ADDRESSES_MAX && !state.logged_at.contains_key(&source);
+        if allowed {
+            state.logged_at.insert(source, now);
+        }
+        allowed
+    }
+}
+
+impl InboundConn {
+    /// Its node has proved that it knows the secret.
+    pub fn mark_authenticated(&self) {
+        lock(&self.tracker.state).waiting.remove(&self.id);
+        let mut state = lock(&self.state);
+        if matches!(state.phase, AuthPhase::Unauthenticated { .. }) {
+            state.phase = AuthPhase::Authenticated;
+        }
+    }
+
+    /// The connection is of no more use.
+    pub fn close(&self) {
+        lock(&self.tracker.state).waiting.remove(&self.id);
+        let mut state = lock(&self.state);
+        state.phase = AuthPhase::Closed;
+        let waker = state.waker.take();
+        drop(state);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
+    fn evict(&self, reason: &str) {
+        add(&self.tracker.stats.peer_unauthenticated_closed, 1);
+        self.log_failure(reason);
+        self.close();
+    }
+
+    /// Says in the log why there is no link, unless it named the address a short time ago.
+    pub fn log_failure(&self, reason: &str) {
+        if self.tracker.should_log(self.source, Instant::now()) {
+            tracing::warn!("a connection from {} to the peers' port is no link: {reason}", self.source);
+        }
+    }
+
+    /// Whether the connection is to be closed. Wakes the task when it is.
+    pub fn poll_closed(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut state = lock(&self.state);
+        if matches!(state.phase, AuthPhase::Closed) {
+            return Poll::Ready(());
+        }
+        if !state.waker.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
+            state.waker = Some(cx.waker().clone());
+        }
+        Poll::Pending
+    }
+
+    /// Counts what has arrived. False: it is more than a stranger may send, and the connection ends.
+    pub fn on_bytes_received(&self, bytes: usize) -> bool {
+        let mut state = lock(&self.state);
+        let AuthPhase::Unauthenticated { received_bytes } = &mut state.phase else { return true };
+        *received_bytes += bytes;
+        let within_limit = *received_bytes <= PRE_AUTH_BYTES_MAX;
+        drop(state);
+        if !within_limit {
+            self.evict("it sent more than a greeting");
+        }
+        within_limit
+    }
+}
+
+/// A host on IPv6 has a whole /64 to itself.
+fn source_network(ip: IpAddr) -> IpAddr {
+    match ip.to_canonical() {
+        IpAddr::V6(ip) => IpAddr::V6((ip.to_bits() >> 64 << 64).into()),
+        v4 => v4,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_closed(conn: &InboundConn) -> bool {
+        conn.poll_closed(&Context::from_waker(Waker::noop())).is_ready()
+    }
+
+    fn new_tracker(capacity: usize) -> Arc<UnauthenticatedConns> {
+        UnauthenticatedConns::new(capacity, AUTH_TIMEOUT, Arc::default())
+    }
+
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
+    #[test]
+    fn address_over_its_limit_evicts_its_own_oldest_connection() {
+        let (tracker, now) = (new_tracker(8), Instant::now());
+        let other = tracker.admit(ip("10.0.0.9"), now);
+        let same_source: Vec<_> = (0..5).map(|_| tracker.admit(ip("10.0.0.1"), now)).collect();
+        assert_eq!(
+            same_source.iter().map(|conn| is_closed(conn)).collect::<Vec<_>>(),
+            [true, true, true, false, false]
+        );
+        assert!(!is_closed(&other));
+        // Written otherwise it is the same address; one /64 is one host.
+        tracker.admit(ip("::ffff:10.0.0.1"), now);
+        assert!(is_closed(&same_source[3]));
+        let ipv6 = tracker.admit(ip("2001:db8::1"), now);
+        tracker.admit(ip("2001:db8::2"), now);
+        assert!(!is_closed(&ipv6));
+        tracker.admit(ip("2001:db8::ffff:0:0:3"), now);
+        assert!(is_closed(&ipv6));
+    }
+
+    #[test]
+    fn oldest_unauthenticated_connection_is_evicted_at_capacity() {
+        let (tracker, now) = (new_tracker(8), Instant::now());
+        let host = |n: u8| IpAddr::from([10, 0, 0, n]);
+        let node = tracker.admit(host(0), now);
+        node.mark_authenticated();
+        let conns: Vec<_> = (1..=10).map(|n| tracker.admit(host(n), now)).collect();
+        assert_eq!(conns.iter().filter(|conn| is_closed(conn)).count(), 2);
+        assert!(is_closed(&conns[0]) && is_closed(&conns[1]) && !is_closed(&node));
+        assert_eq!(tracker.stats.snapshot().peer_unauthenticated_closed, 2);
+        // Who leaves makes room.
+        conns[5].close();
+        tracker.admit(host(11), now);
+        assert!(!is_closed(&conns[2]));
+        assert_eq!(lock(&tracker.state).waiting.len(), 8);
+    }
+
+    #[test]
+    fn time_and_bytes_are_limited_until_authentication() {
+        let (tracker, now) = (new_tracker(8), Instant::now());
+        let [node, idle, sender] = [1, 2, 3].map(|n| tracker.admit([10, 0, 0, n].into(), now));
+        assert!(node.on_bytes_received(PRE_AUTH_BYTES_MAX) && sender.on_bytes_received(PRE_AUTH_BYTES_MAX));
+        node.mark_authenticated();
+        assert!(node.on_bytes_received(1) && !sender.on_bytes_received(1));
+        assert!(is_closed(&sender) && !is_closed(&idle));
+        let now = now + AUTH_TIMEOUT / 2;
+        let late = tracker.admit([10, 0, 0, 4].into(), now);
+        tracker.expire(now);
+        assert!(!is_closed(&idle));
+        let now = now + AUTH_TIMEOUT / 2;
+        tracker.expire(now);
+        assert!(is_closed(&idle) && !is_closed(&late) && !is_closed(&node));
+        assert_eq!(lock(&tracker.state).waiting.len(), 1);
+        // An end is not undone by a proof that comes too late.
+        idle.mark_authenticated();
+        assert!(is_closed(&idle));
+    }
+
+    #[test]
+    fn logging_is_rate_limited_per_address_and_in_total() {
+        let (tracker, now) = (new_tracker(8), Instant::now());
+        let host = |n: u8| IpAddr::from([10, 0, 0, n]);
+        assert!(tracker.should_log(host(0), now) && !tracker.should_log(host(0), now));
+        assert_eq!((0..=255).filter(|n| tracker.should_log(host(*n), now)).count(), LOGGED_ADDRESSES_MAX - 1);
+        let now = now + LOG_INTERVAL;
+        assert!(tracker.should_log(host(0), now) && tracker.should_log(host(255), now));
+    }
+}

@@ -1,0 +1,126 @@
+//! What arrived on a socket: the header of a proxy, bytes for the machine, an upgrade request, WebSocket frames.
+
+use super::conn::Layer;
+use super::proxy_header::ParseProgress;
+use super::refusals::RefusalCause;
+use super::ws::{Event, Handshake, HandshakeProgress};
+use super::{Reactor, StateMachine, Store};
+use bytes::Bytes;
+use std::net::SocketAddr;
+use wukong_api::{CloseCause, Input, Transport};
+
+impl<M: StateMachine, S: Store> Reactor<M, S> {
+    pub(super) fn on_bytes(&mut self, index: u32, bytes: &[u8], unauthenticated: bool) {
+        let conn = &mut self.conns[index as usize];
+        let id = conn.id;
+        match &mut conn.layer {
+            Layer::ProxyHeader(parser) => match parser.feed(bytes) {
+                ParseProgress::NeedMore => {}
+                ParseProgress::Done(client, rest) => {
+                    let transport = parser.transport;
+                    self.on_client_addr_known(index, transport, client);
+                    let rest = self.conns[index as usize].replay_initial_bytes(rest);
+                    if !rest.is_empty() {
+                        self.on_bytes(index, &rest, unauthenticated);
+                    }
+                }
+                ParseProgress::Invalid(reason) => {
+                    self.stats.proxy_headers_refused += 1;
+                    self.log_refusal(
+                        id,
+                        RefusalCause::InvalidHandshake,
+                        format!("the header of the PROXY protocol: {reason}"),
+                    );
+                    self.remove_conn(index, CloseCause::Transport);
+                }
+            },
+            Layer::Raw => self.handle(Input::ConnReceived { conn: id, bytes: Bytes::copy_from_slice(bytes) }),
+            Layer::WebSocket(_) => self.on_websocket_bytes(index, bytes, unauthenticated),
+            Layer::WsHandshake(handshake) => match handshake.feed(bytes) {
+                HandshakeProgress::NeedMore => {}
+                HandshakeProgress::Refused(refusal) => {
+                    self.stats.websocket_handshakes_refused += 1;
+                    conn.push_raw(refusal.response);
+                    self.log_refusal(id, RefusalCause::InvalidHandshake, refusal.reason.to_owned());
+                    self.close(index, None);
+                }
+                HandshakeProgress::Accepted(accepted) => {
+                    conn.push_raw(accepted.response);
+                    conn.layer = Layer::WebSocket(None);
+                    conn.peer = accepted.forwarded.client_addr(conn.peer, &self.proxies);
+                    let peer = conn.peer;
+                    self.keepalive.schedule(id, self.now.mono);
+                    self.mark_dirty(index);
+                    self.register_conn(index, Transport::WebSocket, peer);
+                    self.on_websocket_bytes(index, &accepted.rest, true);
+                }
+            },
+        }
+    }
+
+    /// It is known whose connection this is, and that of a TCP client can be opened.
+    fn on_client_addr_known(&mut self, index: u32, transport: Transport, client: Option<SocketAddr>) {
+        let conn = &mut self.conns[index as usize];
+        if let Some(client) = client.filter(|_| self.proxies.trusts(conn.peer.ip())) {
+            conn.peer = client;
+        }
+        let peer = conn.peer;
+        match transport {
+            Transport::WebSocket => conn.layer = Layer::WsHandshake(Box::new(Handshake::new(self.origins.clone()))),
+            Transport::Tcp => {
+                conn.layer = Layer::Raw;
+                if !conn.registered {
+                    self.register_conn(index, transport, peer);
+                }
+            }
+        }
+    }
+
+    /// The connection keeps the decoder only if it holds a part of a message; else the next connection uses it.
+    fn on_websocket_bytes(&mut self, index: u32, bytes: &[u8], unauthenticated: bool) {
+        let conn = &mut self.conns[index as usize];
+        let id = conn.id;
+        let Layer::WebSocket(conn_decoder) = &mut conn.layer else { return };
+        let mut decoder = conn_decoder.take().or_else(|| self.spare_decoder.take()).unwrap_or_default();
+        decoder.set_unauthenticated(unauthenticated);
+        let mut had_event = false;
+        for event in decoder.decode(bytes) {
+            had_event = true;
+            match event {
+                Event::Data(payload) => {
+                    // The payload shares the decoder's buffer, which the machine must not hold on to.
+                    let bytes = Bytes::copy_from_slice(&payload);
+                    self.handle(Input::ConnReceived { conn: id, bytes });
+                }
+                // No bytes for the machine, but a sign of life, which its idle timer wants to know of.
+                Event::Pong => self.handle(Input::ConnReceived { conn: id, bytes: Bytes::new() }),
+                Event::Ping(pong) => {
+                    self.conns[index as usize].push_pong(pong);
+                    self.mark_dirty(index);
+                    self.handle(Input::ConnReceived { conn: id, bytes: Bytes::new() });
+                }
+                Event::Close(close_frame) => {
+                    self.conns[index as usize].push_raw(close_frame);
+                    self.notify_closed(index, CloseCause::Peer);
+                    return self.close(index, None);
+                }
+                Event::Violation(code) => {
+                    self.stats.websocket_violations += 1;
+                    self.notify_closed(index, CloseCause::Transport);
+                    return self.close(index, Some(code));
+                }
+            }
+        }
+        if !had_event && !bytes.is_empty() {
+            // A part of a message: a sign of life, like a ping.
+            self.handle(Input::ConnReceived { conn: id, bytes: Bytes::new() });
+        }
+        if decoder.is_reusable() {
+            self.spare_decoder = Some(decoder);
+        } else if !decoder.is_idle()
+            && let Layer::WebSocket(conn_decoder) = &mut self.conns[index as usize].layer
+        {
+            *conn_decoder = Some(decoder);
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! An accepted connection, with or without TLS.
+
+use super::Credentials;
+#[cfg(not(madsim))]
+use super::session::TlsSession;
+use std::io::{self, IoSlice};
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+/// Reads and writes plaintext. What was written has left only after a flush.
+pub struct MaybeTlsStream(StreamKind);
+
+enum StreamKind {
+    Plain(TcpStream),
+    #[cfg(not(madsim))]
+    Tls(Box<TlsSession>),
+}
+
+// A plain connection is not a byte larger for TLS.
+const _: () = assert!(size_of::<MaybeTlsStream>() == size_of::<TcpStream>());
+
+macro_rules! by_kind {
+    ($kind:expr, $stream:pat => $plain:expr, $session:ident => $tls:expr) => {
+        match $kind {
+            StreamKind::Plain($stream) => $plain,
+            #[cfg(not(madsim))]
+            StreamKind::Tls($session) => $tls,
+        }
+    };
+}
+
+#[cfg_attr(madsim, allow(unused_variables, clippy::match_single_binding, clippy::infallible_destructuring_match))]
+impl MaybeTlsStream {
+    /// With credentials it speaks TLS. Handshakes take turns by the address of their `peer`.
+    #[must_use]
+    pub fn new(stream: TcpStream, peer: IpAddr, tls: Option<Arc<Credentials>>) -> Self {
+        Self(match tls {
+            #[cfg(not(madsim))]
+            Some(credentials) => StreamKind::Tls(Box::new(TlsSession::new(stream, peer, credentials))),
+            _ => StreamKind::Plain(stream),
+        })
+    }
+
+    /// Whether it speaks TLS.
+    #[inline]
+    #[must_use]
+    pub fn has_tls(&self) -> bool {
+        by_kind!(&self.0, _ => false, _session => true)
+    }
+
+    /// The connection below TLS, for what comes before the handshake or after the end.
+    #[inline]
+    pub fn tcp(&mut self) -> &mut TcpStream {
+        by_kind!(&mut self.0, stream => stream, session => &mut session.tcp)
+    }
+
+    /// The first bytes of `client` were read from [`Self::tcp`]. Gives them back if they are plaintext.
+    pub fn replay_initial_bytes(&mut self, client: IpAddr, initial_bytes: Vec<u8>) -> Vec<u8> {
+        by_kind!(&mut self.0, _ => initial_bytes, session => {
+            session.replay_initial_bytes(client, initial_bytes);
+            Vec::new()
+        })
+    }
+
+    /// Whether ciphertext waits for a flush.
+    #[inline]
+    #[must_use]
+    pub fn has_output(&self) -> bool {
+        by_kind!(&self.0, _ => false, session => session.has_output())
+    }
+}
+
+impl AsyncRead for MaybeTlsStream {
+    #[inline]
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        by_kind!(&mut self.0, stream => Pin::new(stream).poll_read(cx, buf), session => session.poll_read(cx, buf))
+    }
+}
+
+impl AsyncWrite for MaybeTlsStream {
+    #[inline]
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        by_kind!(&mut self.0, stream => Pin::new(stream).poll_write(cx, buf), session => session.poll_write(cx, &[IoSlice::new(buf)]))
+    }
+
+    #[inline]
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        by_kind!(&mut self.0, stream => Pin::new(stream).poll_write_vectored(cx, bufs), session => session.poll_write(cx, bufs))
+    }
+
+    #[inline]
+    fn is_write_vectored(&self) -> bool {
+        by_kind!(&self.0, stream => stream.is_write_vectored(), _session => true)
+    }
+
+    #[inline]
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        by_kind!(&mut self.0, stream => Pin::new(stream).poll_flush(cx), session => session.poll_flush(cx))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        by_kind!(&mut self.0, stream => Pin::new(stream).poll_shutdown(cx), session => session.poll_shutdown(cx))
+    }
+}

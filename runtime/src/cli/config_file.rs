@@ -1,0 +1,135 @@
+//! A configuration file: YAML, read into keys with their places.
+
+use marked_yaml::{LoadError, Node, parse_yaml_with_options, types::MarkedScalarNode};
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+/// Where a value stands.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Source {
+    File { path: PathBuf, line: usize },
+    EnvVar(String),
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File { path, line: 0 } => path.display().fmt(f),
+            Self::File { path, line } => write!(f, "{}:{line}", path.display()),
+            Self::EnvVar(name) => f.write_str(name),
+        }
+    }
+}
+
+/// A key as it stands in the file, its sections joined by dots.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    pub key: String,
+    /// Several for a YAML sequence.
+    pub values: Vec<String>,
+    pub shape: ValueShape,
+    pub source: Source,
+}
+
+/// What stands behind a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ValueShape {
+    Scalar,
+    List,
+    /// A list of something else than values, as no key of ours has it.
+    Nested,
+}
+
+/// The keys of a file, in its order; a key without a value is left out.
+///
+/// # Errors
+/// It is not YAML, or something else than keys with values.
+pub fn parse(path: &Path, text: &str) -> Result<Vec<Entry>, String> {
+    // Editors of Windows begin a file with a byte order mark.
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let options = marked_yaml::LoaderOptions::default().error_on_duplicate_keys(true);
+    let tree = match parse_yaml_with_options(0, text, options) {
+        Ok(tree) => tree,
+        // An empty file says nothing, which is no mistake.
+        Err(LoadError::TopLevelMustBeMapping(_)) if text.lines().all(is_blank_line) => return Ok(Vec::new()),
+        Err(e) => return Err(format!("{}: {e}", path.display())),
+    };
+    let mut entries = Vec::new();
+    flatten(path, "", &tree, &mut entries);
+    Ok(entries)
+}
+
+fn is_blank_line(line: &str) -> bool {
+    line.trim().is_empty() || line.trim_start().starts_with('#') || line == "---"
+}
+
+fn flatten(path: &Path, key: &str, node: &Node, entries: &mut Vec<Entry>) {
+    let line = node.span().start().map_or(0, marked_yaml::Marker::line);
+    let source = Source::File { path: path.to_path_buf(), line };
+    let add = |values: Vec<String>, shape| {
+        if shape == ValueShape::Nested || !values.is_empty() {
+            entries.push(Entry { key: key.to_owned(), values, shape, source });
+        }
+    };
+    match node {
+        Node::Mapping(mapping) => {
+            for (name, node) in mapping.iter() {
+                let key = if key.is_empty() { name.as_str().to_owned() } else { format!("{key}.{}", name.as_str()) };
+                flatten(path, &key, node, entries);
+            }
+        }
+        Node::Scalar(scalar) => add(scalar_value(scalar).into_iter().collect(), ValueShape::Scalar),
+        Node::Sequence(list) => match list.iter().map(Node::as_scalar).collect::<Option<Vec<_>>>() {
+            Some(values) => add(values.into_iter().filter_map(scalar_value).collect(), ValueShape::List),
+            None => add(Vec::new(), ValueShape::Nested),
+        },
+    }
+}
+
+/// Nothing, `~` and "" are no value (webhooks-and-config 4).
+fn scalar_value(scalar: &MarkedScalarNode) -> Option<String> {
+    let text = scalar.as_str();
+    let is_null = scalar.may_coerce() && matches!(text, "~" | "null" | "Null" | "NULL");
+    (!text.is_empty() && !is_null).then(|| text.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entries(text: &str) -> Result<Vec<String>, String> {
+        let parsed = parse(Path::new("wk.yaml"), text)?;
+        Ok(parsed.iter().map(|e| format!("{} {}={}", e.source, e.key, e.values.join("|"))).collect())
+    }
+
+    #[test]
+    fn entries_have_file_and_line() {
+        let text = "# mine\naddr: \"tcp://0.0.0.0:5100\"\ncluster:\n  nodeId: 7\n  initNodes:\n    - 1@a\n    - 2@b\n\
+                    external.ip: 10.0.0.1\nwssAddr: \"\"\nmode: ~\n";
+        let expected = [
+            "wk.yaml:2 addr=tcp://0.0.0.0:5100",
+            "wk.yaml:4 cluster.nodeId=7",
+            "wk.yaml:6 cluster.initNodes=1@a|2@b",
+            "wk.yaml:8 external.ip=10.0.0.1",
+        ];
+        assert_eq!(entries(text).unwrap(), expected);
+        assert_eq!(entries("# nothing\n").unwrap(), Vec::<String>::new());
+        assert_eq!(entries("").unwrap(), Vec::<String>::new());
+    }
+
+    #[test]
+    fn invalid_yaml_is_rejected_with_descriptive_error() {
+        for (text, expected) in [("addr: [a\nb: c\n", "wk.yaml"), ("a: 1\na: 2\n", "uplicate"), ("- a\n", "wk.yaml")] {
+            let error = entries(text).unwrap_err();
+            assert!(error.contains(expected), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn file_with_bom_and_crlf_is_parsed() {
+        let text = "\u{feff}mode: \"release\"\r\nexternal:\r\n  ip: im.example.com\r\n";
+        assert_eq!(entries(text).unwrap(), ["wk.yaml:1 mode=release", "wk.yaml:3 external.ip=im.example.com"]);
+        assert_eq!(entries("\u{feff}").unwrap(), Vec::<String>::new());
+        assert_eq!(entries("\u{feff}# nothing\r\n").unwrap(), Vec::<String>::new());
+    }
+}

@@ -1,0 +1,155 @@
+//! What `GET /route` tells clients: what the operator said, in a form that they can use, else the address they can reach most probably.
+
+use super::{ExternalAddrs, ListenAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use wukong_net::cluster::Addresses;
+use wukong_util::access::Host;
+
+pub(super) fn client_addresses(external: &ExternalAddrs, listen_addrs: ListenAddrs) -> Addresses {
+    let host = |bound: SocketAddr| match &external.ip {
+        Some(ip) => Host::from_address(ip).map_or_else(|| ip.clone(), |host| host.to_string()),
+        None if bound.ip().is_unspecified() => Host::Address(lan_address()).to_string(),
+        None => Host::Address(bound.ip()).to_string(),
+    };
+    let (tcp, ws) = (listen_addrs.tcp, listen_addrs.websocket);
+    let configured_tcp = |text: &String| host_and_port(text, tcp.port());
+    let derived_ws = || format!("ws://{}:{}", host(ws), ws.port());
+    let derived_wss = || listen_addrs.wss.map(|addr| format!("wss://{}:{}", host(addr), addr.port()));
+    Addresses {
+        tcp_addr: external.tcp_addr.as_ref().map_or_else(|| format!("{}:{}", host(tcp), tcp.port()), configured_tcp),
+        ws_addr: external.ws_addr.as_ref().map_or_else(derived_ws, |text| websocket_url("ws", text)),
+        wss_addr: external
+            .wss_addr
+            .as_ref()
+            .map(|text| websocket_url("wss", text))
+            .or_else(derived_wss)
+            .unwrap_or_default(),
+        intranet_tcp_addr: external.intranet_tcp_addr.as_ref().map(configured_tcp).unwrap_or_default(),
+    }
+}
+
+/// Where others of this network reach a socket most probably.
+pub(super) fn reachable_addr(bound: SocketAddr) -> SocketAddr {
+    if bound.ip().is_unspecified() { SocketAddr::new(lan_address(), bound.port()) } else { bound }
+}
+
+/// The same for the network by which this machine reaches the founder, which need not be that of its default route.
+pub(super) async fn reachable_addr_via(bootstrap_node: &str, bound: SocketAddr) -> SocketAddr {
+    let resolved = tokio::net::lookup_host(bootstrap_node).await.into_iter().flatten();
+    // A founder on this machine tells nothing about the way of the others.
+    let source = resolved.filter_map(source_ip_for).find(|ip| !ip.is_loopback() && bound.ip().is_unspecified());
+    source.map_or_else(|| reachable_addr(bound), |ip| SocketAddr::new(ip, bound.port()))
+}
+
+/// The SDKs split it at its last colon: no scheme, an address of IPv6 in brackets, and always a port.
+fn host_and_port(text: &str, port: u16) -> String {
+    let bare = bracket_ipv6(text.split_once("://").map_or(text, |(_, rest)| rest));
+    let has_port = Host::parse_with_port(&bare).is_some_and(|(_, port)| port.is_some());
+    if has_port { bare } else { format!("{}:{port}", bare.trim_end_matches(':')) }
+}
+
+/// Browsers open nothing else than `ws://` and `wss://`.
+fn websocket_url(scheme: &str, text: &str) -> String {
+    let (scheme, rest) = match text.split_once("://") {
+        Some((given_scheme, rest)) if given_scheme.eq_ignore_ascii_case("http") => ("ws", rest),
+        Some((given_scheme, rest)) if given_scheme.eq_ignore_ascii_case("https") => ("wss", rest),
+        Some((given_scheme, rest)) => (given_scheme, rest),
+        None => (scheme, text),
+    };
+    format!("{scheme}://{}", bracket_ipv6(rest))
+}
+
+/// An address of IPv6 that stands alone, with the brackets that keep it from the port.
+fn bracket_ipv6(text: &str) -> String {
+    text.parse::<Ipv6Addr>().map_or_else(|_| text.to_owned(), |ip| format!("[{ip}]"))
+}
+
+/// The address from which packets to the outside would leave.
+fn lan_address() -> IpAddr {
+    // A documentation address: any that is not local does.
+    source_ip_for((Ipv4Addr::new(192, 0, 2, 1), 9).into()).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+}
+
+/// The address from which packets would leave for there. Nothing is sent.
+fn source_ip_for(destination: SocketAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    socket.connect(destination).ok()?;
+    socket.local_addr().ok().map(|addr| addr.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn listen_addrs(tcp: &str, websocket: &str) -> ListenAddrs {
+        let parse = |text: &str| text.parse().unwrap();
+        ListenAddrs {
+            tcp: parse(tcp),
+            websocket: parse(websocket),
+            http: parse("127.0.0.1:5001"),
+            peers: None,
+            console: None,
+            demo: None,
+            wss: None,
+            tls_tcp: None,
+        }
+    }
+
+    #[test]
+    fn advertised_addresses_default_to_listen_addresses() {
+        let derived = client_addresses(&ExternalAddrs::default(), listen_addrs("127.0.0.1:5100", "[::1]:5200"));
+        assert_eq!(derived.tcp_addr, "127.0.0.1:5100");
+        assert_eq!((derived.ws_addr.as_str(), derived.wss_addr.as_str()), ("ws://[::1]:5200", ""));
+        let any = client_addresses(&ExternalAddrs::default(), listen_addrs("0.0.0.0:7", "0.0.0.0:8"));
+        assert!(!any.tcp_addr.starts_with("0.0.0.0") && any.tcp_addr.ends_with(":7"), "{}", any.tcp_addr);
+    }
+
+    #[test]
+    fn external_ip_applies_to_tcp_and_websocket() {
+        for (ip, host) in [
+            ("im.example.com", "im.example.com"),
+            ("203.0.113.9", "203.0.113.9"),
+            ("2001:db8::5", "[2001:db8::5]"),
+            ("[2001:db8::5]", "[2001:db8::5]"),
+            ("http://im.example.com:80/", "im.example.com"),
+        ] {
+            let external = ExternalAddrs { ip: Some(ip.to_owned()), ..ExternalAddrs::default() };
+            let advertised = client_addresses(&external, listen_addrs("0.0.0.0:5100", "0.0.0.0:5200"));
+            assert_eq!(advertised.tcp_addr, format!("{host}:5100"));
+            assert_eq!(advertised.ws_addr, format!("ws://{host}:5200"));
+        }
+    }
+
+    #[test]
+    fn configured_addresses_are_normalized_for_clients() {
+        let advertise = |tcp: &str, ws: &str, wss: &str| {
+            let some = |text: &str| Some(text.to_owned());
+            let external = ExternalAddrs {
+                ip: None,
+                tcp_addr: some(tcp),
+                ws_addr: some(ws),
+                wss_addr: some(wss),
+                intranet_tcp_addr: some(tcp),
+            };
+            let advertised = client_addresses(&external, listen_addrs("0.0.0.0:5100", "0.0.0.0:5200"));
+            assert_eq!(advertised.tcp_addr, advertised.intranet_tcp_addr);
+            [advertised.tcp_addr, advertised.ws_addr, advertised.wss_addr]
+        };
+        assert_eq!(
+            advertise("im.example:15100", "127.0.0.1:5200", "im.example/ws"),
+            ["im.example:15100", "ws://127.0.0.1:5200", "wss://im.example/ws"]
+        );
+        assert_eq!(
+            advertise("tcp://im.example", "http://im.example", "https://im.example:443"),
+            ["im.example:5100", "ws://im.example", "wss://im.example:443"]
+        );
+        assert_eq!(
+            advertise("2001:db8::5", "2001:db8::5", "wss://[2001:db8::5]:7/"),
+            ["[2001:db8::5]:5100", "ws://[2001:db8::5]", "wss://[2001:db8::5]:7/"]
+        );
+        assert_eq!(
+            advertise("[2001:db8::5]:7", "wss://im.example", "WSS://im.example"),
+            ["[2001:db8::5]:7", "wss://im.example", "WSS://im.example"]
+        );
+    }
+}

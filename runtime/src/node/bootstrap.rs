@@ -1,0 +1,327 @@
+//! Drives [`Bootstrap`] at every start of a node that has peers: until there is a charter, and once around to compare settings.
+
+use super::{NodeConfig, PeerOptions, StartError, advertise};
+use crate::logging::print_line;
+use hmac::{Hmac, Mac};
+use sha2::Sha256;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use wukong_api::bootstrap::{
+    Bootstrap, BootstrapPlan, BootstrapState, ClusterIdentity, ClusterJoinError, Member, NodeInfo, SharedSettings,
+};
+use wukong_api::store::cluster::ClusterState;
+use wukong_backup::restored_from;
+use wukong_http::api as http;
+use wukong_net::cluster::ClusterRpc;
+use wukong_net::peers::{IncomingRpcs, RpcTransport, RpcTransportError};
+use wukong_net::rpc;
+use wukong_net::tls::{HttpPort, Tls, explain};
+use wukong_storage::DataDir;
+use wukong_util::clock::Clock;
+use wukong_util::limits::SLOTS;
+
+/// Between two cards for one node.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// For its answer. A start is so much later when a member stands still.
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
+/// Connections to the HTTP API that are served meanwhile.
+const API_CONNECTIONS_MAX: usize = 32;
+/// The revision among the settings of a card.
+const REVISION_KEY: &str = "cluster.settingsRevision";
+/// Among them until the founding: the backup that the node begins with.
+const BACKUP_KEY: &str = "backup";
+
+/// What the rest of the start needs.
+pub(super) struct BootstrapResult {
+    /// What this node expects in the cluster's slot.
+    pub state: ClusterState,
+    pub info: NodeInfo,
+    pub rpc_transport: Arc<RpcTransport>,
+    pub incoming_rpcs: IncomingRpcs,
+}
+
+/// What was written alone is in no other replica, and what a member wrote alone would contradict the others.
+pub(super) fn check_directory(dir: &DataDir, has_peers: bool) -> Result<(), StartError> {
+    let path = dir.path().display();
+    let has_served = dir.has_database() && restored_from(dir.path()).map_err(StartError::Restore)?.is_none();
+    match dir.bootstrap_state() {
+        BootstrapState::Free if has_peers && has_served => Err(StartError::Cluster(format!(
+            "the data directory {path} has served alone and may hold messages, and a node cannot grow into a cluster yet. Give this node an \
+             empty data directory, or start it without --peer, --nodes and --join."
+        ))),
+        BootstrapState::Promised(_) | BootstrapState::Bootstrapped(_) if !has_peers => {
+            Err(StartError::Cluster(format!(
+                "the data directory {path} belongs to a cluster and cannot serve alone. Start it as before, with --peer, --nodes or --join; \
+             a node alone needs a data directory of its own."
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Tells whether two texts are equal, and nothing more to whoever lacks the secret.
+pub(super) fn fingerprint(secret: &str, text: &str) -> u64 {
+    // HMAC takes a key of any length.
+    let mac = Hmac::<Sha256>::new_from_slice(secret.as_bytes()).unwrap_or_else(|_| unreachable!());
+    let digest = mac.chain_update("setting ").chain_update(text).finalize().into_bytes();
+    digest.iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte))
+}
+
+/// With other values, who may log in or write, and what is found, would depend on the node that happens to lead.
+fn shared_settings(config: &NodeConfig, secret: &str) -> SharedSettings {
+    let mask = |token: &String| format!("one with the fingerprint {:016x}", fingerprint(secret, token));
+    let settings = [
+        ("tokenAuthOn", config.token_auth.to_string()),
+        ("whitelistOffOfPerson", (!config.person_whitelist).to_string()),
+        ("managerUID", config.manager_uid.clone()),
+        ("managerToken", config.manager_token.as_ref().map_or_else(|| "not set".to_owned(), mask)),
+        ("cluster.slotCount", SLOTS.to_string()),
+        ("search.on", config.search.to_string()),
+        ("plugin.failClosed", format!("{:?}", BTreeSet::from_iter(&config.plugins.fail_closed))),
+    ];
+    // Their addresses may differ: each node may have a back end beside it.
+    let receivers = ["beforeSend", "tokenCheck", "datasource"]
+        .map(|name| (name, if config.webhooks.has_receiver(name) { "set" } else { "not set" }.to_owned()));
+    settings.into_iter().chain(receivers).map(|(key, value)| (key.to_owned(), value)).collect()
+}
+
+/// Returns when this node is a member. It may be dropped at any time.
+///
+/// `strangers` are the places at the peers' port, as many as later: members that are done dial all streams of their links meanwhile.
+pub(super) async fn run(
+    config: &NodeConfig,
+    options: &PeerOptions,
+    dir: &mut DataDir,
+    [peer_port, api_port]: [&TcpListener; 2],
+    tls: &Tls,
+    unauthenticated_max: usize,
+    seed: [u8; 32],
+) -> Result<BootstrapResult, StartError> {
+    let listen_error = |e| StartError::Cluster(format!("cannot listen while the cluster is founded: {e}."));
+    let bound = peer_port.local_addr().map_err(listen_error)?;
+    let addr = match (&options.addr, options.join.first()) {
+        (Some(configured), _) => configured.clone(),
+        (None, Some(bootstrap_node)) => advertise::reachable_addr_via(bootstrap_node, bound).await.to_string(),
+        (None, None) => advertise::reachable_addr(bound).to_string(),
+    };
+    let member = Member { node: config.node_id, store: dir.identity().store, addr };
+    let settings = shared_settings(config, &options.secret);
+    let mut info = NodeInfo::new(member, options.plan.clone(), settings.clone(), dir.bootstrap_state().clone());
+    // So nodes are linked only within one revision, and whichever of them leads stores it.
+    info.settings.insert(REVISION_KEY.to_owned(), config.settings_revision.to_string());
+    if !matches!(dir.bootstrap_state(), BootstrapState::Bootstrapped(_)) {
+        let backup = restored_from(dir.path()).map_err(StartError::Restore)?;
+        info.settings
+            .insert(BACKUP_KEY.to_owned(), backup.map_or("no data".to_owned(), |name| format!("backup {name}")));
+    }
+    let bootstrap = Bootstrap::new(info, dir.identity().cluster.0)?;
+    let (rpc_transport, mut incoming_rpcs) = RpcTransport::new(options.secret.as_bytes(), &seed, tls.cluster.clone());
+    let (status, status_receiver) = watch::channel("the node is starting".to_owned());
+    let mut driver =
+        BootstrapDriver { bootstrap, options, dir, clock: Clock::start(), responses: BTreeMap::new(), status };
+    let (peer_port, api_port) =
+        (peer_port.try_clone().map_err(listen_error)?, api_port.try_clone().map_err(listen_error)?);
+    let cluster_identity = tokio::select! {
+        cluster_identity = driver.run(&rpc_transport, &mut incoming_rpcs) => cluster_identity?,
+        Err(e) = rpc_transport.clone().serve_rpc_only(peer_port, unauthenticated_max) => return Err(listen_error(e)),
+        Err(e) = http::serve_during_startup(api_port, tls.https_credentials(HttpPort::Api), API_CONNECTIONS_MAX, status_receiver) => return Err(listen_error(e)),
+    };
+    let mut info = driver.bootstrap.info().clone();
+    info.settings.remove(BACKUP_KEY);
+    dir.check_cluster(config.cluster)?;
+    Ok(BootstrapResult {
+        state: ClusterState::new(cluster_identity, config.settings_revision, settings),
+        info,
+        rpc_transport,
+        incoming_rpcs,
+    })
+}
+
+struct BootstrapDriver<'a> {
+    bootstrap: Bootstrap,
+    options: &'a PeerOptions,
+    dir: &'a mut DataDir,
+    clock: Clock,
+    /// The last answer from each address.
+    responses: BTreeMap<String, Result<NodeInfo, RpcTransportError>>,
+    /// For whom it waits, as the probes tell it.
+    status: watch::Sender<String>,
+}
+
+impl BootstrapDriver<'_> {
+    async fn run(
+        &mut self,
+        rpc_transport: &Arc<RpcTransport>,
+        incoming_rpcs: &mut IncomingRpcs,
+    ) -> Result<ClusterIdentity, StartError> {
+        let listed = self
+            .bootstrap
+            .identity()
+            .map_or_else(|| self.options.nodes.clone(), |c| self.options.remote_members(c, self.dir.identity().node));
+        let contacts: BTreeSet<String> =
+            listed.into_iter().map(|(_, addr)| addr).chain(self.options.join.clone()).collect();
+        let (mut idle, mut in_flight, mut ticker) =
+            (contacts.clone(), JoinSet::new(), tokio::time::interval(POLL_INTERVAL));
+        loop {
+            tokio::select! {
+                _ = ticker.tick() => {
+                    self.bootstrap.tick(self.clock.now().mono);
+                    for addr in std::mem::take(&mut idle) {
+                        let request = ClusterRpc::NodeInfo(Box::new(self.bootstrap.info().clone()));
+                        let rpc_transport = rpc_transport.clone();
+                        in_flight.spawn(async move { (rpc::call::<NodeInfo>(&request, &rpc_transport, &addr, RPC_TIMEOUT).await, addr) });
+                    }
+                }
+                Some(Ok((response, addr))) = in_flight.join_next() => {
+                    self.on_response(&addr, response)?;
+                    idle.insert(addr);
+                }
+                Some((request, reply_to)) = incoming_rpcs.recv() => {
+                    if let Some(ClusterRpc::NodeInfo(info)) = rpc::decode(&request) {
+                        self.on_node_info(&info)?;
+                        // Who has gone asks again.
+                        let _ = reply_to.send(rpc::encode_response(Ok(self.bootstrap.info())));
+                    }
+                }
+            }
+            match self.bootstrap.identity() {
+                _ if self.responses.len() < contacts.len() => {}
+                Some(cluster_identity) => {
+                    return self.check_cluster_id(cluster_identity).map(|()| cluster_identity.clone());
+                }
+                None => self.report_status(),
+            }
+        }
+    }
+
+    /// One node of another cluster may be the one that is wrong. Where all that answer agree, and are several, it is this one.
+    fn check_cluster_id(&self, local: &ClusterIdentity) -> Result<(), StartError> {
+        let bootstrapped = self.responses.values().flatten().filter_map(|info| match &info.state {
+            BootstrapState::Bootstrapped(cluster_identity) => Some((info.member.node.0, cluster_identity.cluster)),
+            _ => None,
+        });
+        let (nodes, clusters): (BTreeSet<u16>, BTreeSet<u128>) = bootstrapped.unzip();
+        match Vec::from_iter(clusters)[..] {
+            [remote_id] if remote_id != local.cluster && nodes.len() > 1 => Err(StartError::Cluster(format!(
+                "the data directory {} belongs to another cluster ({:032x}) than the nodes {:?} do ({remote_id:032x}). Start this node \
+                 with the directory that it has in theirs, or correct the addresses of the other nodes.",
+                self.dir.path().display(),
+                local.cluster,
+                Vec::from_iter(nodes)
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    fn on_node_info(&mut self, info: &NodeInfo) -> Result<(), StartError> {
+        if let Some(state) = self.bootstrap.on_node_info(self.clock.now().mono, info).map_err(to_start_error)? {
+            self.dir.set_bootstrap_state(state.clone())?;
+        }
+        Ok(())
+    }
+
+    fn on_response(&mut self, addr: &str, response: Result<NodeInfo, RpcTransportError>) -> Result<(), StartError> {
+        let first = self.options.nodes.iter().min().map(|(_, addr)| addr);
+        let is_bootstrap_node = !self.bootstrap.info().is_bootstrap_node()
+            && self.options.join.iter().chain(first).any(|candidate| candidate == addr);
+        let listed = self.options.nodes.iter().find(|(_, candidate)| candidate == addr);
+        match &response {
+            Ok(info) if info.member == self.bootstrap.info().member && listed.is_some() => {
+                let (local_id, listed) = (info.member.node, listed.map_or(0, |(id, _)| id.0));
+                return Err(StartError::Cluster(format!(
+                    "this is node {local_id}, but the list has its address {addr} under the id {listed}. Start it with --node-id {listed}, \
+                     or correct the list."
+                )));
+            }
+            Ok(info) => self.on_node_info(info)?,
+            // The founder's secret is the cluster's. Otherwise it is open which of the two is wrong.
+            Err(error @ RpcTransportError::SecretMismatch)
+                if is_bootstrap_node && self.bootstrap.identity().is_none() =>
+            {
+                return Err(StartError::Cluster(format!("cannot join the node at {addr}: {error}.")));
+            }
+            Err(_) => {}
+        }
+        self.responses.insert(addr.to_owned(), response);
+        Ok(())
+    }
+
+    /// Says for whom it waits, when that has changed.
+    fn report_status(&self) {
+        let mut infos = [self.bootstrap.info()].into_iter().chain(self.responses.values().flatten());
+        let bootstrap_node = infos.find(|info| info.is_bootstrap_node());
+        let waiting_for = match (bootstrap_node, &self.options.plan) {
+            (Some(bootstrap_node), _) => describe_missing(bootstrap_node),
+            (None, BootstrapPlan::List(nodes)) => format!("node {}, the founder", nodes[0]),
+            (None, _) => "the founder (--join has to name the node that has --nodes)".to_owned(),
+        };
+        let message = format!("the cluster is not founded yet: waiting for {waiting_for}");
+        // Who has reached the founder since is not missed.
+        let is_missing =
+            |addr: &str| !bootstrap_node.is_some_and(|info| info.discovered.iter().any(|m| m.addr == addr));
+        let errors = self.responses.iter().filter_map(|(addr, response)| {
+            let error = response
+                .as_ref()
+                .err()
+                .filter(|error| **error == RpcTransportError::SecretMismatch || is_missing(addr))?;
+            Some(format!("\n            {addr}: {error}{}", remedy(error)))
+        });
+        let message = errors.fold(message, |text, line| text + &line);
+        if *self.status.borrow() != message {
+            print_line(&format!("cluster     {message}"));
+            self.status.send_replace(message);
+        }
+    }
+}
+
+fn to_start_error(error: ClusterJoinError) -> StartError {
+    match error {
+        ClusterJoinError::SettingMismatch { node, key, local, remote } if key == BACKUP_KEY => {
+            StartError::Restore(format!(
+                "this node begins with {local}, and node {node} with {remote}. Restore the same backup into an empty data directory for \
+             every node of the new cluster."
+            ))
+        }
+        other => detect_old_revision(other).into(),
+    }
+}
+
+/// A revision that is behind is no setting to correct like the others.
+fn detect_old_revision(error: ClusterJoinError) -> ClusterJoinError {
+    let ClusterJoinError::SettingMismatch { key, local, remote, .. } = &error else { return error };
+    match (local.parse::<u64>(), remote.parse()) {
+        (Ok(local_revision), Ok(remote_revision)) if key == REVISION_KEY && local_revision < remote_revision => {
+            ClusterJoinError::OldRevision(remote_revision)
+        }
+        _ => error,
+    }
+}
+
+fn remedy(error: &RpcTransportError) -> &'static str {
+    match error {
+        RpcTransportError::SecretMismatch => "",
+        RpcTransportError::Failed(error) if error.starts_with(explain::PREFIX) => "",
+        RpcTransportError::Failed(_) => {
+            " (does that node run, and is this its port for other nodes, 11110 by default?)"
+        }
+    }
+}
+
+fn describe_missing(bootstrap_node: &NodeInfo) -> String {
+    let discovered: Vec<u16> = bootstrap_node.discovered.iter().map(|m| m.node.0).collect();
+    match (&bootstrap_node.plan, bootstrap_node.plan.size().unwrap_or(0).saturating_sub(discovered.len())) {
+        (_, 0) => format!("the nodes {discovered:?} to agree"),
+        (BootstrapPlan::List(nodes), _) => {
+            let absent = nodes.iter().filter(|node| !discovered.contains(&node.0));
+            absent.map(|node| format!("node {node}")).collect::<Vec<_>>().join(" and ")
+        }
+        (_, remaining) => format!(
+            "{remaining} more beside the nodes {discovered:?}, started with --join {}",
+            bootstrap_node.member.addr
+        ),
+    }
+}

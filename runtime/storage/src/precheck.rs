@@ -1,0 +1,134 @@
+//! Whether the data of a directory may be served: one judgement for `wukongim run` and `wukongim check-data`, so that neither finds
+//! what the other one does not. Nothing is written here.
+
+use crate::corruption::{self, RAISE_FD_LIMIT_HINT, classify_error_text};
+use crate::error::OpenError;
+use crate::options::StorageOptions;
+use crate::rocks::Rocks;
+use crate::synced_seq::{self, SyncedSeqFile};
+use crate::wal::{self, TornTail};
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use wukong_api::error::StoreFault;
+
+/// What is known before RocksDB looks at its files.
+#[derive(Debug)]
+pub struct PrecheckReport {
+    /// None: there is no floor file.
+    pub synced_seq: Option<u64>,
+    pub wal: wal::WalReport,
+}
+
+/// Judges all that RocksDB itself does not, or does wrongly.
+pub fn check_before_open(db: &Path, synced_seq_path: &Path) -> Result<PrecheckReport, OpenError> {
+    let synced_seq = SyncedSeqFile::peek(synced_seq_path)?;
+    let min_seq = synced_seq.unwrap_or(0);
+    let wal = wal::check(db, synced_seq_path, min_seq)?;
+    check_current_file(db, synced_seq_path, min_seq)?;
+    Ok(PrecheckReport { synced_seq, wal })
+}
+
+/// `CURRENT` names the manifest, which names all tables. Without it RocksDB would begin an empty database in this place, and remove
+/// the tables that it does not know.
+fn check_current_file(db: &Path, synced_seq_path: &Path, synced_seq: u64) -> Result<(), OpenError> {
+    let list = || -> io::Result<Vec<String>> {
+        fs::read_dir(db)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+    };
+    let names = match list() {
+        Ok(names) => names,
+        Err(e) if e.kind() == io::ErrorKind::NotFound => {
+            return synced_seq::check_no_data_loss(db, synced_seq_path, synced_seq, 0);
+        }
+        Err(e) => return Err(OpenError::io(format!("list {}", db.display()))(e)),
+    };
+    let path = db.join("CURRENT");
+    let reason = match fs::read_to_string(&path) {
+        Ok(text) if text.strip_suffix('\n').is_some_and(|name| names.iter().any(|n| n == name)) => return Ok(()),
+        Ok(_) => "it does not name a file that is there",
+        Err(e) if e.kind() == io::ErrorKind::NotFound => "it is missing",
+        Err(e) if e.kind() == io::ErrorKind::InvalidData => "it is not text",
+        Err(e) => return Err(OpenError::io(format!("read {}", path.display()))(e)),
+    };
+    let has_data_files =
+        names.iter().any(|name| [".sst", ".blob", ".log"].iter().any(|extension| name.ends_with(extension)));
+    if !has_data_files && reason == "it is missing" {
+        // A first start that was interrupted; or everything is gone.
+        return synced_seq::check_no_data_loss(db, synced_seq_path, synced_seq, 0);
+    }
+    let newest = names.iter().filter(|name| name.starts_with("MANIFEST-")).max();
+    Err(OpenError::Corrupt {
+        path: db.to_path_buf(),
+        reason: format!("{} cannot be used: {reason}", path.display()),
+        repair_hint: newest
+            .map(|name| format!("write the name of the newest manifest into it: echo {name} > {}", path.display())),
+        accept_loss_hint: None,
+    })
+}
+
+/// Opens the database to be read, as the next start finds it: without the record that this cuts off. For that a copy of a part of the
+/// log may have to lie below `scratch` for a moment.
+pub fn open_read_only(db: &Path, torn: Option<&TornTail>, scratch: &Path) -> Result<Rocks, OpenError> {
+    let open =
+        |wal_dir| Rocks::open_read_only(db, &StorageOptions::default(), wal_dir).map_err(|e| to_open_error(db, &e));
+    let Some(torn) = torn else { return open(None) };
+    let operation = || format!("copy the log to a folder in {}", scratch.display());
+    let tmp_dir = TempDir::new(scratch).map_err(OpenError::io(operation()))?;
+    torn.copy_valid_wal(&tmp_dir.0).map_err(OpenError::io(operation()))?;
+    // What it holds is in memory then.
+    open(Some(&tmp_dir.0))
+}
+
+/// A folder that goes with its owner.
+struct TempDir(PathBuf);
+
+impl TempDir {
+    fn new(parent: &Path) -> io::Result<Self> {
+        let mut random = [0; 8];
+        getrandom::fill(&mut random).map_err(|e| io::Error::other(e.to_string()))?;
+        let path = parent.join(format!("wukongim-check-{:016x}", u64::from_be_bytes(random)));
+        // Messages are private.
+        DirBuilder::new().mode(0o700).create(&path)?;
+        Ok(Self(path))
+    }
+}
+
+impl Drop for TempDir {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+/// RocksDB does not open.
+pub fn to_open_error(db: &Path, error: &rocksdb::Error) -> OpenError {
+    let text = error.to_string();
+    match classify_error_text(&text) {
+        StoreFault::Full => {
+            let error = io::Error::new(io::ErrorKind::StorageFull, text);
+            OpenError::io(format!("open the database in {}", db.display()))(error)
+        }
+        StoreFault::ResourceLimit => {
+            OpenError::Rocks { path: db.to_path_buf(), reason: text, remedy: RAISE_FD_LIMIT_HINT }
+        }
+        StoreFault::Io if !is_missing(&text) => OpenError::Rocks {
+            path: db.to_path_buf(),
+            reason: text,
+            remedy: "Look at the system log for errors of the disk, and whether this user may read and write all files there.",
+        },
+        StoreFault::Io | StoreFault::Corrupt => {
+            let repair_hint = corruption::error_file(&text).map(|file| {
+                format!(
+                    "put {file} back from any copy of the folder that holds it in the size it had: tables never change"
+                )
+            });
+            OpenError::Corrupt { path: db.to_path_buf(), reason: text, repair_hint, accept_loss_hint: None }
+        }
+    }
+}
+
+fn is_missing(error: &str) -> bool {
+    ["No such file", "NotFound", "Not found", "not found", "Invalid argument: Column famil"]
+        .iter()
+        .any(|text| error.contains(text))
+}

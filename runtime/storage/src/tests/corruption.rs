@@ -1,0 +1,316 @@
+//! Damaged files: acknowledged data is never dropped without a word, and what was never acknowledged keeps nobody from
+//! starting.
+
+use super::*;
+use crate::check_data;
+use std::thread;
+use std::time::Instant;
+
+const ROWS: usize = 200;
+
+fn row_key(n: usize) -> String {
+    format!("key{n:04}")
+}
+
+fn row_value(n: usize) -> Vec<u8> {
+    (0..700).map(|i| (n * 31 + i) as u8).collect()
+}
+
+/// A closed store with a WAL of several blocks, one batch for each row; gives the WAL that holds them.
+fn fill_store(path: &Path) -> PathBuf {
+    let mut world = World::start(path);
+    for n in 0..ROWS {
+        world.persist(0, put(&row_key(n), &row_value(n))).unwrap();
+    }
+    world.close().unwrap();
+    let wal = list_wal_files(path).pop().unwrap();
+    assert!(fs::metadata(&wal).unwrap().len() > 4 * 32 * 1024);
+    wal
+}
+
+fn list_wal_files(path: &Path) -> Vec<PathBuf> {
+    let files = fs::read_dir(path.join("db")).unwrap().map(|e| e.unwrap().path());
+    let mut wals: Vec<_> = files.filter(|p| p.extension().is_some_and(|e| e == "log")).collect();
+    wals.sort();
+    wals
+}
+
+/// Starts, and holds the start against what `check-data` said before: one never refuses what the other lets pass.
+fn check_and_open(path: &Path) -> Result<World, OpenError> {
+    if !path.join("IDENTITY").exists() {
+        return World::open(path, StorageOptions::default());
+    }
+    let checked = check_data(path, &mut |_| {}).map(|_| ()).map_err(|e| e.to_string());
+    let started = World::open(path, StorageOptions::default());
+    assert_eq!(checked, started.as_ref().map(|_| ()).map_err(ToString::to_string));
+    started
+}
+
+fn open_error(path: &Path) -> String {
+    check_and_open(path).err().expect("refused").to_string()
+}
+
+fn assert_all_rows_present(world: &mut World) {
+    for n in 0..ROWS {
+        assert_eq!(world.value(&row_key(n)).as_deref(), Some(&row_value(n)[..]), "row {n}");
+    }
+}
+
+fn assert_has_remedy(text: &str) {
+    for part in ["damaged", "In a cluster: keep the folder", "restore the last backup"] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+}
+
+/// Copies a folder of the tests: few files, one level of folders.
+fn copy_dir(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for entry in fs::read_dir(from).unwrap() {
+        let path = entry.unwrap().path();
+        let target = to.join(path.file_name().unwrap());
+        if path.is_dir() {
+            copy_dir(&path, &target);
+        } else {
+            fs::copy(&path, target).unwrap();
+        }
+    }
+}
+
+#[test]
+fn open_fails_if_wal_ends_below_synced_seq() {
+    let scratch = ScratchDir::new();
+    let wal = fill_store(&scratch);
+    let bytes = fs::read(&wal).unwrap();
+    // In the middle of a record, and between two.
+    for len in [bytes.len() - 100, bytes.len() / 2, 0] {
+        let case = ScratchDir::new();
+        copy_dir(&scratch, &case);
+        let truncated = case.join("db").join(wal.file_name().unwrap());
+        fs::write(&truncated, &bytes[..len]).unwrap();
+        for _ in 0..2 {
+            let text = open_error(&case);
+            assert_has_remedy(&text);
+            assert!(text.contains("200"), "names the floor: {text}");
+        }
+        if len == bytes.len() - 100 {
+            assert!(fs::read(&truncated).unwrap() == bytes[..len], "the evidence was changed");
+        }
+    }
+}
+
+#[test]
+fn deleting_synced_seq_file_accepts_data_loss() {
+    let scratch = ScratchDir::new();
+    let wal = fill_store(&scratch);
+    let bytes = fs::read(&wal).unwrap();
+    fs::write(&wal, &bytes[..0]).unwrap();
+    let text = open_error(&scratch);
+    let synced_seq_path = scratch.join("floor");
+    assert!(text.contains(&format!("delete {}", synced_seq_path.display())), "{text}");
+    fs::remove_file(&synced_seq_path).unwrap();
+    check_and_open(&scratch).unwrap().close().unwrap();
+}
+
+#[test]
+fn open_fails_if_wal_is_missing() {
+    let scratch = ScratchDir::new();
+    let wal = fill_store(&scratch);
+    fs::remove_file(wal).unwrap();
+    assert_has_remedy(&open_error(&scratch));
+}
+
+#[test]
+fn open_fails_if_database_is_missing() {
+    let scratch = ScratchDir::new();
+    fill_store(&scratch);
+    fs::remove_dir_all(scratch.join("db")).unwrap();
+    assert_has_remedy(&open_error(&scratch));
+}
+
+/// What a power cut may leave of a batch whose sync did not return: part of it, or its length without its content.
+#[test]
+fn torn_wal_tail_is_truncated() {
+    let scratch = ScratchDir::new();
+    let wal = fill_store(&scratch);
+    let bytes = fs::read(&wal).unwrap();
+    let record = &bytes[..760];
+    let mut zeros_inside = record.to_vec();
+    zeros_inside[300..].fill(0);
+    // Longer than a block: its first part is whole, the second one is not.
+    let long_fragment = first_fragment(32 * 1024 - bytes.len() % (32 * 1024) - 7);
+    let tails = [
+        vec![0x55; 3],
+        record[..300].to_vec(),
+        zeros_inside,
+        vec![0; 5_000],
+        vec![0; 100_000],
+        long_fragment.clone(),
+        [long_fragment, vec![7; 500]].concat(),
+    ];
+    for (n, tail) in tails.into_iter().enumerate() {
+        let case = ScratchDir::new();
+        copy_dir(&scratch, &case);
+        let torn = case.join("db").join(wal.file_name().unwrap());
+        fs::write(&torn, [&bytes[..], &tail].concat()).unwrap();
+        let mut world = check_and_open(&case).unwrap_or_else(|e| panic!("tail {n}: {e}"));
+        assert_all_rows_present(&mut world);
+        world.persist(0, put("more", b"v")).unwrap();
+        drop(world);
+        let mut world = check_and_open(&case).unwrap();
+        assert_all_rows_present(&mut world);
+        assert!(world.value("more").is_some());
+    }
+}
+
+/// A first part of a batch that fills the rest of a block, whole in itself.
+fn first_fragment(len: usize) -> Vec<u8> {
+    let mut crc_input = vec![2];
+    crc_input.extend_from_slice(&(ROWS as u64 + 1).to_le_bytes());
+    crc_input.resize(1 + len, 1);
+    let crc = crate::wal::crc32c(&crc_input).rotate_right(15).wrapping_add(0xa282_ead8);
+    [&crc.to_le_bytes()[..], &(len as u16).to_le_bytes(), &crc_input].concat()
+}
+
+#[test]
+fn mid_wal_corruption_fails_open_and_leaves_file_unchanged() {
+    let scratch = ScratchDir::new();
+    let wal = fill_store(&scratch);
+    let good = fs::read(&wal).unwrap();
+    let synced_seq_path = scratch.join("floor");
+    let old_synced_seq = {
+        let other = ScratchDir::new();
+        check_and_open(&other).unwrap().close().unwrap();
+        fs::read(other.join("floor")).unwrap()
+    };
+    type CorruptFn = fn(&mut Vec<u8>);
+    let cases: [(&str, CorruptFn); 5] = [
+        ("a flipped bit", |b| b[40_000] ^= 1),
+        ("a lost page", |b| b[40_960..45_056].fill(0)),
+        ("a lost block", |b| b[32_768..65_536].fill(0)),
+        ("a block in another's place", |b| b.copy_within(32_768..65_536, 65_536)),
+        // RocksDB alone takes these for a torn tail.
+        ("a flipped bit near the end", |b| {
+            let at = b.len() - 2_000;
+            b[at] ^= 1;
+        }),
+    ];
+    for (description, corrupt) in cases {
+        let mut bad = good.clone();
+        corrupt(&mut bad);
+        fs::write(&wal, &bad).unwrap();
+        // Also when the floor is old, as after a power cut: good records behind the damage tell.
+        for synced_seq_content in [fs::read(&synced_seq_path).unwrap(), old_synced_seq.clone()] {
+            fs::write(scratch.join("floor"), synced_seq_content).unwrap();
+            let text = open_error(&scratch);
+            assert_has_remedy(&text);
+            assert!(text.contains(wal.file_name().unwrap().to_str().unwrap()), "{description}: {text}");
+            assert!(fs::read(&wal).unwrap() == bad, "{description}: the evidence was changed");
+        }
+    }
+    fs::write(&wal, good).unwrap();
+    assert_all_rows_present(&mut check_and_open(&scratch).unwrap());
+}
+
+/// The whole promise in one test: after any single flipped bit of the WAL the store refuses, or has every row.
+#[test]
+fn flipped_wal_bit_is_always_detected() {
+    let scratch = ScratchDir::new();
+    let wal = fill_store(&scratch);
+    let good = fs::read(&wal).unwrap();
+    let mut rng = Rng(3);
+    // Headers are where it is hard: the first record's, and those behind each block boundary.
+    let headers = (0..7).chain((1..4).flat_map(|b| (0..7).map(move |i| b * 32_768 + i)));
+    let offsets: Vec<usize> = headers.chain((0..40).map(|_| rng.below(good.len() as u64) as usize)).collect();
+    for at in offsets {
+        let mut bad = good.clone();
+        bad[at] ^= 1 << rng.below(8);
+        fs::write(&wal, bad).unwrap();
+        match check_and_open(&scratch) {
+            Err(e) => assert_has_remedy(&e.to_string()),
+            Ok(_) => panic!("byte {at} was flipped, and nobody noticed"),
+        }
+    }
+}
+
+#[test]
+fn synced_seq_file_tolerates_one_corrupt_copy_but_not_two() {
+    let scratch = ScratchDir::new();
+    fill_store(&scratch);
+    let synced_seq_path = scratch.join("floor");
+    let good = fs::read(&synced_seq_path).unwrap();
+    for copy_offset in [0, 4096] {
+        let mut bad = good.clone();
+        bad[copy_offset + 6] ^= 1;
+        fs::write(&synced_seq_path, &bad).unwrap();
+        let seq = crate::synced_seq::SyncedSeqFile::open(&synced_seq_path).unwrap().seq();
+        assert!(seq == ROWS as u64 || seq == ROWS as u64 - 1, "{seq}");
+    }
+    for bad in [vec![], vec![0; 10], vec![0xff; 8192]] {
+        fs::write(&synced_seq_path, bad).unwrap();
+        let text = open_error(&scratch);
+        assert_has_remedy(&text);
+        assert!(text.contains("delete"), "{text}");
+    }
+}
+
+#[test]
+fn open_fails_if_current_or_manifest_is_corrupt() {
+    let scratch = ScratchDir::new();
+    fill_store(&scratch);
+    for file in fs::read_dir(scratch.join("db")).unwrap().map(|e| e.unwrap().path()) {
+        let name = file.file_name().unwrap().to_str().unwrap().to_owned();
+        if name != "CURRENT" && !name.starts_with("MANIFEST") {
+            continue;
+        }
+        let good = fs::read(&file).unwrap();
+        for bad in [vec![], b"nonsense\n".to_vec(), vec![0; good.len()]] {
+            fs::write(&file, bad).unwrap();
+            let text = open_error(&scratch);
+            assert!(text.contains("restore"), "{name}: {text}");
+        }
+        fs::write(&file, good).unwrap();
+    }
+    assert_all_rows_present(&mut check_and_open(&scratch).unwrap());
+}
+
+/// A compaction that meets damage must not keep everybody from writing, now or after the next start.
+#[test]
+fn corrupt_sst_file_does_not_stop_writes() {
+    let scratch = ScratchDir::new();
+    // Each start makes a table of what the log holds; the fourth one begins a compaction.
+    for round in 0..3 {
+        let mut world = World::start(&scratch);
+        for n in (round..ROWS).step_by(3) {
+            world.persist(0, put(&row_key(n), &row_value(n))).unwrap();
+        }
+        world.close().unwrap();
+    }
+    let sst_files = fs::read_dir(scratch.join("db")).unwrap().map(|e| e.unwrap().path());
+    let sst_file = sst_files.filter(|p| p.extension().is_some_and(|e| e == "sst")).min().unwrap();
+    let mut bytes = fs::read(&sst_file).unwrap();
+    bytes[100] ^= 1;
+    fs::write(&sst_file, bytes).unwrap();
+    for restart in 0..2 {
+        let mut world = World::start(&scratch);
+        for n in 0..8 {
+            world.persist(0, put(&format!("more{restart}{n}"), &row_value(n))).unwrap();
+        }
+        world.close().unwrap();
+    }
+    let mut world = World::start(&scratch);
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while world.storage().corruption_errors() == 0 {
+        assert!(Instant::now() < deadline, "no compaction met it");
+        thread::sleep(Duration::from_millis(10));
+    }
+    // It would be tried again after a second.
+    thread::sleep(Duration::from_millis(2_500));
+    assert_eq!(world.storage().corruption_errors(), 1, "it is tried again and again");
+    world.persist(0, put("after", b"v")).unwrap();
+    assert!(world.value("after").is_some());
+    let found = (0..ROWS).map(|n| world.load(0, get(&row_key(n))).unwrap().remove(0));
+    let (readable, lost): (Vec<_>, Vec<_>) = found.partition(|f| matches!(f, QueryResult::Point(Some(_))));
+    assert!(!lost.is_empty() && lost.iter().all(|f| *f == QueryResult::Unreadable(StoreFault::Corrupt)), "{lost:?}");
+    assert!(readable.len() > ROWS / 2, "{}", readable.len());
+    world.close().unwrap();
+}

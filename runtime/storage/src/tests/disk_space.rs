@@ -1,0 +1,102 @@
+//! Merging tables on a small file system: it needs as much again as what it merges, and leaves the reserve alone.
+
+use super::{Rng, ScratchDir, StorageOptions, World};
+use crate::self_check::free_space;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+use wukong_api::store::{Family, WriteBatch};
+
+const MIB: u64 = 1 << 20;
+const DISK_BYTES: u64 = 320 * MIB;
+const RESERVE_BYTES: u64 = 64 * MIB;
+/// Written twice: so many tables of so many mebibytes. Each time all are to be merged into one; for the second time there is no room.
+const SST_COUNT_AND_MIB: (u32, u32) = (6, 16);
+
+/// In memory, as small as it says. `None`: this process may not mount.
+struct Tmpfs<'a>(&'a Path);
+
+impl<'a> Tmpfs<'a> {
+    fn mount(path: &'a Path) -> Option<Self> {
+        let mut mount = Command::new("mount");
+        mount.args(["-t", "tmpfs", "-o", &format!("size={DISK_BYTES}"), "tmpfs"]).arg(path);
+        let result = mount.stdout(Stdio::null()).stderr(Stdio::null()).status();
+        result.is_ok_and(|status| status.success()).then_some(Self(path))
+    }
+
+    fn free(&self) -> u64 {
+        free_space(self.0).unwrap().available
+    }
+
+    /// The reserve is free until it is `done`. Merges have the lowest priority, so on a busy machine that takes long.
+    fn assert_reserve_free_until(&self, description: &str, is_done: impl Fn() -> bool) {
+        let deadline = Instant::now() + Duration::from_secs(300);
+        while !is_done() {
+            let free = self.free();
+            assert!(free >= RESERVE_BYTES, "{} MiB are left of the reserve while {description}", free / MIB);
+            assert!(Instant::now() < deadline, "waited in vain until {description}");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+}
+
+impl Drop for Tmpfs<'_> {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("-l").arg(self.0).status();
+    }
+}
+
+/// A mebibyte of messages that cannot be made smaller, anywhere in the log.
+fn random_messages(rng: &mut Rng) -> WriteBatch {
+    let mut batch = WriteBatch::new();
+    for _ in 0..1024 {
+        let value: Vec<u8> = (0..128).flat_map(|_| rng.next().to_be_bytes()).collect();
+        batch.put(Family::Log, &rng.next().to_be_bytes(), &value);
+    }
+    batch
+}
+
+/// Merges begin only when all is in tables. What is written beside one may take of the reserve: how that is told is tested in space.rs.
+fn fill(world: &mut World, disk: &Tmpfs<'_>, rng: &mut Rng) {
+    let set_compactions_disabled = |world: &World, disabled| {
+        let rocks = world.storage().rocks();
+        rocks.db().set_options_cf(rocks.cf_handle(Family::Log), &[("disable_auto_compactions", disabled)]).unwrap();
+    };
+    set_compactions_disabled(world, "true");
+    for _ in 0..SST_COUNT_AND_MIB.0 {
+        (0..SST_COUNT_AND_MIB.1).for_each(|_| world.persist(0, random_messages(rng)).unwrap());
+        let rocks = world.storage().rocks();
+        Family::ALL.into_iter().for_each(|family| rocks.db().flush_cf(rocks.cf_handle(family)).unwrap());
+        disk.assert_reserve_free_until("old files go", || {
+            disk.free() + rocks.gauges().live_bytes > DISK_BYTES - 16 * MIB
+        });
+    }
+    set_compactions_disabled(world, "false");
+}
+
+#[test]
+#[ignore = "needs root, to mount a tmpfs"]
+fn compaction_does_not_use_disk_reserve() {
+    let folder = ScratchDir::new();
+    let disk = Tmpfs::mount(&folder).expect("cannot mount a tmpfs: run this test as root");
+    let options = StorageOptions {
+        wal_bytes: 16 * MIB,
+        write_buffer_bytes: 32 << 20,
+        reserve_bytes: RESERVE_BYTES,
+        ..StorageOptions::default()
+    };
+    let mut world = World::open(&folder.join("data"), options).unwrap();
+    world.storage.as_mut().unwrap().watch_space(Box::new(|_| ())).unwrap();
+    let mut rng = Rng(1);
+    fill(&mut world, &disk, &mut rng);
+    let rocks = world.storage().rocks();
+    disk.assert_reserve_free_until("tables are merged", || {
+        rocks.db().live_files().unwrap().iter().any(|file| file.level > 0) && disk.free() > DISK_BYTES / 2
+    });
+    fill(&mut world, &disk, &mut rng);
+    // Merges that have no room are tried every second.
+    let deadline = Instant::now() + Duration::from_secs(3);
+    disk.assert_reserve_free_until("merges have no room", || Instant::now() > deadline);
+    world.persist(0, random_messages(&mut rng)).unwrap();
+    world.close().unwrap();
+}

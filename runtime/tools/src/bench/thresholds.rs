@@ -1,0 +1,192 @@
+//! The project's targets (docs/benchmarks.md): each is for one set of parameters, and only such a run is judged by it.
+
+use serde_json::json;
+
+use super::args::{Args, Workload};
+use super::phase::{Latency, PhaseStats};
+use super::report::{Report, Threshold::AtLeast, Threshold::AtMost};
+
+/// A rate of which this share arrives within the window was kept: the last messages due in it arrive after its end.
+const RATE_TOLERANCE: f64 = 0.98;
+
+fn p99_ms(latency: &Latency) -> f64 {
+    latency.value_at_quantile(0.99) as f64 / 1000.0
+}
+
+/// Workloads that keep a rate.
+pub fn check_steady(report: &mut Report, args: &Args, phase: &PhaseStats) {
+    let acked = phase.acked_in_window as f64 / phase.seconds;
+    let delivered = phase.delivered_in_window as f64 / phase.seconds;
+    match args.workload {
+        Workload::Pairs if args.nodes == 3 && (args.saturate || phase.rate >= 7_000.0) => {
+            report.add_target("pairs on three nodes", acked, AtLeast(7_000.0 * RATE_TOLERANCE), "messages/s");
+            report.add_target("pairs on three nodes, SENDACK P99", p99_ms(&phase.ack), AtMost(50.0), "ms");
+        }
+        _ if args.nodes > 1 => {}
+        Workload::Pairs => {
+            if args.saturate {
+                report.add_target("pairs saturation", phase.rate, AtLeast(40_000.0), "messages/s");
+            } else if (4_500.0..=5_500.0).contains(&phase.rate) {
+                let p50 = phase.ack.value_at_quantile(0.5) as f64 / 1000.0;
+                report.add_target("pairs at 5,000/s, SENDACK P50", p50, AtMost(2.0), "ms");
+                report.add_target("pairs at 5,000/s, SENDACK P99", p99_ms(&phase.ack), AtMost(10.0), "ms");
+            }
+            // At low rates a message pays for wake-ups and syncs that many share at high ones.
+            let busy = (args.saturate || phase.rate >= 4_500.0) && phase.acked_in_window > 0;
+            if let (Some(cpu), true) = (phase.server_cpu, busy) {
+                let cost = cpu * 1e6 / phase.acked_in_window as f64;
+                report.add_target("pairs cost", cost, AtMost(25.0), "processor seconds per million");
+            }
+        }
+        Workload::HotChannel if args.receivers() == 10 && (args.saturate || phase.rate >= 14_500.0) => {
+            report.add_target("hot-channel, 10 receivers", acked, AtLeast(15_000.0 * RATE_TOLERANCE), "sends/s");
+            report.add_target(
+                "hot-channel, 10 receivers",
+                delivered,
+                AtLeast(150_000.0 * RATE_TOLERANCE),
+                "deliveries/s",
+            );
+            report.add_target("hot-channel, 10 receivers, SENDACK P99", p99_ms(&phase.ack), AtMost(20.0), "ms");
+        }
+        Workload::ManyChannels if args.channels() >= 5_000 && (args.saturate || phase.rate >= 29_000.0) => {
+            report.add_target("many-channels, 5,000 groups", acked, AtLeast(30_000.0 * RATE_TOLERANCE), "sends/s");
+            report.add_target("many-channels, 5,000 groups, RECV P99", p99_ms(&phase.recv), AtMost(50.0), "ms");
+        }
+        Workload::FanOut if args.receivers() >= 10_000 => {
+            report.add_target("fan-out, last of 10,000 deliveries, P99", p99_ms(&phase.last_recv), AtMost(150.0), "ms");
+            if args.saturate || phase.rate * args.receivers() as f64 >= 99_000.0 {
+                report.add_target(
+                    "fan-out, 10,000 receivers",
+                    delivered,
+                    AtLeast(100_000.0 * RATE_TOLERANCE),
+                    "deliveries/s",
+                );
+            }
+        }
+        _ => {}
+    }
+}
+
+/// `connect-storm`.
+pub fn check_storm(report: &mut Report, rate: Option<f64>, logins_per_second: f64, failures: u64, count: usize) {
+    if rate.is_none_or(|rate| rate >= 3_000.0) {
+        report.add_target("connect-storm", logins_per_second, AtLeast(3_000.0), "logins/s");
+    }
+    if count >= 10_000 {
+        report.add_target("connect-storm, 10,000 logins", failures as f64, AtMost(0.0), "failures");
+    }
+}
+
+/// `offline-sync`.
+pub fn check_offline_sync(report: &mut Report, args: &Args, sync: &Latency, paged_seconds: f64) {
+    if args.channels() >= 500 {
+        report.add_target("offline-sync, 500 conversations, P99", p99_ms(sync), AtMost(50.0), "ms");
+    }
+    if args.messages() >= 10_000 {
+        report.add_target("offline-sync, 10,000 messages paged", paged_seconds, AtMost(1.0), "s");
+    }
+}
+
+/// `restart`.
+pub fn check_restart(report: &mut Report, messages: u64, slowest_seconds: f64) {
+    if messages >= 10_000_000 {
+        report.add_target("restart, 10,000,000 messages, ready", slowest_seconds, AtMost(5.0), "s");
+    }
+}
+
+/// `slow-readers`.
+pub fn check_slow_readers(report: &mut Report, growth_percent: f64) {
+    report.add_target("slow-readers, growth of the others' RECV P99", growth_percent, AtMost(20.0), "%");
+}
+
+/// What the store holds after the stop, and what was written until shortly before it.
+pub fn check_disk(report: &mut Report, messages: u64, bytes: u64, written: Option<u64>, payload: usize) {
+    let per_message = bytes as f64 / messages as f64;
+    report.add_row("disk", format!("{per_message:.0} bytes per message after the stop ({bytes} in all)"));
+    report.set("disk_bytes_per_message", json!(bytes / messages));
+    if let Some(written) = written {
+        let write_amplification = written as f64 / bytes.max(1) as f64;
+        let written_per_message = written / messages;
+        report.add_row(
+            "",
+            format!(
+                "{written_per_message} bytes written per message, {write_amplification:.2} per byte that is stored"
+            ),
+        );
+        report.set("written_bytes", json!(written));
+        report.set("written_bytes_per_stored", json!(write_amplification));
+    }
+    // Below it, what every store holds counts for more than the messages.
+    if messages < 100_000 {
+        return;
+    }
+    let bytes_max = 1.2 * payload as f64 + 160.0;
+    report.add_target("disk, bytes per message", per_message, AtMost(bytes_max.round()), "bytes");
+    if let Some(written) = written {
+        let write_amplification = written as f64 / bytes.max(1) as f64;
+        report.add_target("disk, written per byte stored", write_amplification, AtMost(3.0), "bytes");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{FromArgMatches, Parser};
+    use serde_json::Value;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct CommandLine {
+        #[command(flatten)]
+        args: Args,
+    }
+
+    /// Which targets a phase at `rate` is held against, and whether it met them.
+    fn checked_targets(flags: &str, rate: f64, ack_ms: u64) -> Vec<(String, bool)> {
+        let matches = <CommandLine as clap::CommandFactory>::command()
+            .get_matches_from(["bench"].into_iter().chain(flags.split(' ')));
+        let args = CommandLine::from_arg_matches(&matches).unwrap().args;
+        let mut phase = PhaseStats::new(rate, 1.0);
+        let receivers = if args.workload == Workload::HotChannel || args.workload == Workload::FanOut {
+            args.receivers()
+        } else {
+            1
+        };
+        phase.acked_in_window = rate as u64;
+        phase.delivered_in_window = rate as u64 * receivers as u64;
+        for latency in [&mut phase.ack, &mut phase.recv, &mut phase.last_recv] {
+            latency.saturating_record(ack_ms * 1000);
+        }
+        let mut report = Report::new("w");
+        check_steady(&mut report, &args, &phase);
+        let summarize = |target: &Value| (target["what"].as_str().unwrap().to_owned(), target["met"] == true);
+        report.json()["targets"].as_array().map(|list| list.iter().map(summarize).collect()).unwrap_or_default()
+    }
+
+    #[test]
+    fn target_applies_only_to_runs_with_its_parameters() {
+        assert_eq!(checked_targets("--workload pairs", 1000.0, 5), []);
+        let at_5k = checked_targets("--workload pairs --rate 5000", 5000.0, 5);
+        assert_eq!(at_5k.iter().map(|(_, met)| *met).collect::<Vec<_>>(), [false, true]);
+        assert_eq!(checked_targets("--workload hot-channel --rate 15000 --receivers 200", 15_000.0, 5), []);
+        let hot = checked_targets("--workload hot-channel --rate 15000", 15_000.0, 30);
+        assert_eq!(hot.iter().map(|(_, met)| *met).collect::<Vec<_>>(), [true, true, false]);
+        assert_eq!(checked_targets("--workload many-channels --channels 1000 --rate 30000", 30_000.0, 5), []);
+        let many = checked_targets("--workload many-channels --channels 5000 --rate 30000", 30_000.0, 5);
+        assert!(many.len() == 2 && many.iter().all(|(_, met)| *met), "{many:?}");
+        assert_eq!(checked_targets("--workload fan-out --receivers 10000 --rate 2", 2.0, 149).len(), 1);
+        let fan = checked_targets("--workload fan-out --receivers 10000 --rate 10", 10.0, 151);
+        assert_eq!(fan.iter().map(|(_, met)| *met).collect::<Vec<_>>(), [false, true]);
+    }
+
+    #[test]
+    fn disk_targets_do_not_apply_to_small_store() {
+        let disk = |messages: u64| {
+            let mut report = Report::new("pairs");
+            super::check_disk(&mut report, messages, messages * 400, Some(messages * 1300), 256);
+            report.json()["targets"].as_array().map(|t| t.iter().map(|t| t["met"] == true).collect::<Vec<_>>())
+        };
+        assert_eq!(disk(1000), None);
+        assert_eq!(disk(100_000), Some(vec![true, false]));
+    }
+}

@@ -1,0 +1,270 @@
+//! The conversation itself: what is typed goes out, what comes in is shown. The client connects again and repeats by itself.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::time::Duration;
+
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+use wukong_client::sys::random;
+use wukong_client::{
+    Channel, Client, ConnectError, Draft, EndReason, HistoryRange, Inbox, Login, Message, Notification, ReasonCode,
+    Receipt, SendError,
+};
+
+use super::Args;
+use super::history::{self, SeenSeqs, format_time, payload_text, sanitize};
+
+/// After the end of input, confirmations are waited for this long.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
+/// Messages that are asked for at once after a gap.
+const PAGE_SIZE: u32 = 100;
+
+/// What the person at the terminal did.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum InputLine {
+    Text(String),
+    End,
+}
+
+/// A conversation.
+pub struct ChatSession<'a, W> {
+    args: &'a Args,
+    channel: Channel,
+    out: W,
+    client: Client,
+    inbox: Inbox,
+    connected: bool,
+    /// What was typed and is not confirmed, by number: its `client_msg_no`, and its text.
+    pending: BTreeMap<u64, (String, String)>,
+    /// None: the API did not tell where the conversation stood at the start.
+    seen: Option<SeenSeqs>,
+    results: JoinSet<(u64, Result<Receipt, SendError>)>,
+    typed_count: u64,
+}
+
+impl<'a, W: Write> ChatSession<'a, W> {
+    /// Connects, and shows the last messages.
+    ///
+    /// # Errors
+    /// There is no server, or it says no; the text says what to do.
+    pub async fn connect(args: &'a Args, out: W) -> Result<ChatSession<'a, W>, String> {
+        let login = Login {
+            token: args.token.clone(),
+            device_id: format!("chat-{:016x}", u64::from_be_bytes(random())),
+            ..Login::new(&args.uid)
+        };
+        let (client, inbox) = Client::connect(&args.addr, login).await.map_err(|e| connect_error_message(args, &e))?;
+        let mut session = ChatSession {
+            args,
+            channel: if args.group { Channel::group(&args.to) } else { Channel::person(&args.to) },
+            out,
+            client,
+            inbox,
+            connected: true,
+            pending: BTreeMap::new(),
+            seen: None,
+            results: JoinSet::new(),
+            typed_count: 0,
+        };
+        session.print_intro().await;
+        Ok(session)
+    }
+
+    async fn print_intro(&mut self) {
+        let Args { uid, to, addr, .. } = self.args;
+        let encryption = if self.client.is_encrypted() { "encrypted" } else { "NOT encrypted" };
+        self.print_line(&format!(
+            "-- you are {uid}, talking to {to} through {addr} ({encryption}); /quit or Ctrl-D ends; times are UTC"
+        ));
+        let last = history::fetch_page(self.args, &self.channel, HistoryRange::Newest, self.args.history.max(1)).await;
+        if let Ok(page) = &last {
+            self.seen
+                .insert(SeenSeqs::default())
+                .advance_to(page.messages.last().map_or(0, |message| message.message_seq));
+        }
+        match last.map(|page| page.messages) {
+            _ if self.args.history == 0 => {}
+            Ok(messages) if messages.is_empty() => self.print_line("-- no messages yet"),
+            Ok(messages) => {
+                for message in messages {
+                    let from = if message.from == self.args.uid { "you" } else { &message.from };
+                    let (at, text) = (format_time(message.timestamp), payload_text(&message.payload));
+                    self.print_line(&format!("{at} {from} (seq {}): {text}", message.message_seq));
+                }
+                self.print_line("-- so far");
+            }
+            Err(error) => self.print_line(&format!("-- earlier messages cannot be shown: {}: {error}", self.args.http)),
+        }
+    }
+
+    fn print_line(&mut self, line: &str) {
+        // A reader that went away is noticed by the shell.
+        let _ = writeln!(self.out, "{line}");
+        let _ = self.out.flush();
+    }
+
+    /// Talks until the person leaves, then waits for what is not confirmed, and lingers.
+    ///
+    /// # Errors
+    /// Messages remain without confirmation, or the server does not want this user any more.
+    pub async fn run(&mut self, input: &mut UnboundedReceiver<InputLine>, linger: Duration) -> Result<(), String> {
+        let mut input_ended_at: Option<Instant> = None;
+        loop {
+            let timeout = if self.pending.is_empty() { linger } else { CONFIRM_TIMEOUT };
+            let deadline = input_ended_at.map(|since| since + timeout);
+            if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                return if self.pending.is_empty() { Ok(()) } else { Err(self.unconfirmed_error()) };
+            }
+            tokio::select! {
+                line = input.recv(), if input_ended_at.is_none() => match line {
+                    Some(InputLine::Text(text)) => self.on_text(text),
+                    Some(InputLine::End) | None => input_ended_at = Some(Instant::now()),
+                },
+                Some(Ok((no, result))) = self.results.join_next() => self.on_result(no, result),
+                notification = self.inbox.next() => self.on_notification(notification).await?,
+                () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {}
+            }
+        }
+    }
+
+    fn unconfirmed_error(&self) -> String {
+        let list: Vec<&str> = self.pending.values().map(|(_, text)| text.as_str()).collect();
+        format!(
+            "{} messages were not confirmed, so it is unknown whether they arrived: {}",
+            list.len(),
+            list.join(" / ")
+        )
+    }
+
+    fn on_text(&mut self, text: String) {
+        if !self.connected {
+            self.print_line("-- kept until the server is back");
+        }
+        self.typed_count += 1;
+        let (no, client, draft) = (self.typed_count, self.client.clone(), Draft::text(&self.channel, &text));
+        self.pending.insert(no, (draft.client_msg_no.clone(), text));
+        self.results.spawn(async move { (no, client.send(draft).await) });
+    }
+
+    fn on_result(&mut self, no: u64, result: Result<Receipt, SendError>) {
+        // The notice that follows tells why.
+        if matches!(result, Err(SendError::Ended(_))) {
+            return;
+        }
+        let Some((_, text)) = self.pending.remove(&no) else { return };
+        match result {
+            Ok(receipt) => {
+                self.mark_seen(receipt.message_seq);
+                self.print_line(&format!("you (seq {} ✓): {text}", receipt.message_seq));
+            }
+            Err(SendError::Refused(reason)) => self.print_line(&format!("-- refused ({reason}): {text}")),
+            Err(error) => self.print_line(&format!("-- {error}: {text}")),
+        }
+    }
+
+    async fn on_notification(&mut self, notification: Option<Notification>) -> Result<(), String> {
+        match notification {
+            Some(Notification::Message(message)) => self.on_message(&message),
+            Some(Notification::Streamed(stream)) => {
+                self.print_line(&sanitize(&format!("         {} (streamed): {}", stream.from, stream.text)));
+            }
+            Some(Notification::Disconnected(reason)) => {
+                self.connected = false;
+                self.print_line(&format!("-- the server is gone ({reason}); connecting again"));
+            }
+            Some(Notification::Connected) => {
+                self.connected = true;
+                let resend_note = match self.pending.len() {
+                    0 => String::new(),
+                    count => format!("; sending {count} unconfirmed messages again"),
+                };
+                self.print_line(&format!("-- connected again{resend_note}"));
+                self.catch_up().await;
+            }
+            Some(Notification::Missed) => self.catch_up().await,
+            Some(Notification::Ended(EndReason::Refused(error))) => {
+                return Err(connect_error_message(self.args, &error));
+            }
+            Some(Notification::Ended(ended)) => return Err(ended.to_string()),
+            None => return Err(EndReason::Stopped.to_string()),
+        }
+        Ok(())
+    }
+
+    /// Shows what was written and did not come: the server pushes only to those who are there.
+    async fn catch_up(&mut self) {
+        let unknown = "-- what was written meanwhile cannot be shown";
+        while let Some(from) = self.seen.as_ref().map(|seen| seen.watermark + 1) {
+            let page = match history::fetch_page(self.args, &self.channel, HistoryRange::From(from), PAGE_SIZE).await {
+                Ok(page) => page,
+                Err(error) => return self.print_line(&format!("{unknown}: {}: {error}", self.args.http)),
+            };
+            for message in &page.messages {
+                // One's own is shown with its confirmation.
+                if !self.pending.values().any(|(no, _)| *no == message.client_msg_no) {
+                    self.on_message(message);
+                }
+            }
+            match (&mut self.seen, page.messages.last()) {
+                (Some(seen), Some(last)) if page.more => seen.advance_to(last.message_seq),
+                _ => return,
+            }
+        }
+        self.print_line(&format!("{unknown} without the HTTP API (--http, --manager-token)"));
+    }
+
+    fn mark_seen(&mut self, seq: u64) -> bool {
+        self.seen.as_mut().is_none_or(|seen| seen.insert(seq))
+    }
+
+    fn on_message(&mut self, message: &Message) {
+        let from = if message.from.is_empty() { "system" } else { &message.from };
+        let is_current_channel = message.channel == self.channel;
+        let is_shown = match message.is_command {
+            // Their seqs are not the conversation's, and the client drops repeats by their id. Unstored ones say "typing" and the like.
+            true => message.message_seq > 0,
+            false => !is_current_channel || self.mark_seen(message.message_seq),
+        };
+        if !is_shown {
+            return;
+        }
+        let sender_label = match (is_current_channel, from == self.args.uid) {
+            (true, true) => "you, elsewhere".to_owned(),
+            (true, false) => from.to_owned(),
+            (false, _) => format!("{from}, in another chat ({})", message.channel.id),
+        };
+        let (at, text) = (format_time(message.timestamp), payload_text(&message.payload));
+        let seq_label = if message.is_command { "command".to_owned() } else { format!("seq {}", message.message_seq) };
+        self.print_line(&format!("{at} {sender_label} ({seq_label}): {text}"));
+    }
+}
+
+fn connect_error_message(args: &Args, error: &ConnectError) -> String {
+    let hint = match error {
+        ConnectError::Unreachable(_) => {
+            "\nIs a server running? In another terminal: wukongim run\nSomewhere else: --addr HOST:PORT".to_owned()
+        }
+        ConnectError::Refused(ReasonCode::AUTH_FAIL) => {
+            let advice = match args.token.is_empty() {
+                true => "The server asks for tokens: add --token SECRET.",
+                false => "The server does not take this token for this user. Its log may say why.",
+            };
+            format!(
+                "\n{advice}\nIf it has a token check (tokenCheck), only a token that your back end accepts will do. \
+                 Otherwise store one:\n  curl -d '{{\"uid\":\"{}\",\"token\":\"SECRET\",\"device_flag\":0}}' http://{}/user/token\n\
+                 A server with a manager token wants it there, too: curl -H 'token: MANAGER-TOKEN' ...",
+                args.uid, args.http
+            )
+        }
+        ConnectError::Protocol(_) => "\nIs this the TCP port of a WuKongIM server (5100 by default)?".to_owned(),
+        ConnectError::ClosedWithoutResponse | ConnectError::TimedOut => format!(
+            "\nIs it ready? It says why not: curl http://{}/readyz\nA node that reaches no majority of its cluster lets nobody in; \
+             try another one with --addr.",
+            args.http
+        ),
+        _ => String::new(),
+    };
+    format!("{}: {error}{hint}", args.addr)
+}

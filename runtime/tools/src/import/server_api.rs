@@ -1,0 +1,104 @@
+//! Calls to either server, which are repeated while it cannot answer.
+
+use super::limits;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use std::fmt;
+use std::time::{Duration, Instant};
+use wukong_client::ApiError;
+use wukong_client::blocking::Api;
+
+/// Why something was not done.
+#[derive(Debug)]
+pub enum Error {
+    /// Nothing else can be done either.
+    Fatal(String),
+    /// A healthy server refused for as long as it was asked.
+    Refused(String),
+    /// This person or channel cannot be taken as it is; others can.
+    Unimportable(String),
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::Fatal(message) | Self::Refused(message) | Self::Unimportable(message)) = self;
+        f.write_str(message)
+    }
+}
+
+pub type Result<T> = std::result::Result<T, Error>;
+
+/// As a part of a path or a query.
+pub fn url_encode(text: &str) -> impl fmt::Display {
+    utf8_percent_encode(text, NON_ALPHANUMERIC)
+}
+
+/// The HTTP API of one server.
+pub struct ServerApi {
+    api: Api,
+    /// The option that names it.
+    flag: &'static str,
+    addr: String,
+    retry_timeout: Duration,
+}
+
+impl ServerApi {
+    pub fn new(flag: &'static str, addr: &str, token: Option<&str>, retry_timeout: Duration) -> Self {
+        let api = Api::new(addr).with_manager_token(token.unwrap_or_default());
+        Self { api, flag, addr: addr.to_owned(), retry_timeout }
+    }
+
+    pub fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        let response = self.with_retries(path, |api| Ok(api.get(path)))?;
+        self.parse(path, response.as_bytes())
+    }
+
+    pub fn post<T: DeserializeOwned>(&self, path: &str, body: &Value) -> Result<T> {
+        self.parse(path, &self.with_retries(path, |api| Ok(api.post_for_bytes(path, body)))?)
+    }
+
+    /// A POST whose answer says only that it is done.
+    pub fn post_ok(&self, path: &str, body: &Value) -> Result<()> {
+        match self.post::<Value>(path, body)? {
+            response if response["status"] == 200 => Ok(()),
+            response => Err(Error::Unimportable(self.error_message(path, &response))),
+        }
+    }
+
+    /// Makes attempts until one succeeds, or patience ends. An outer error of an attempt ends them at once.
+    pub fn with_retries<T>(
+        &self,
+        path: &str,
+        mut attempt: impl FnMut(&Api) -> Result<std::result::Result<T, ApiError>>,
+    ) -> Result<T> {
+        let (start, mut backoff) = (Instant::now(), limits::BACKOFF_MIN);
+        loop {
+            let error = match attempt(&self.api)? {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
+            // Both servers say 400 also when they have no leader just now (http-api 2.1).
+            let is_transient = matches!(error, ApiError::Unreachable(_) | ApiError::Status(400 | 408 | 429 | 500.., _));
+            let message = self.error_message(path, &error);
+            match error {
+                ApiError::Status(401, _) => {
+                    return Err(Error::Fatal(format!("{message}: give its manager token with {}-token", self.flag)));
+                }
+                _ if !is_transient => return Err(Error::Unimportable(message)),
+                _ if start.elapsed() < self.retry_timeout => std::thread::sleep(backoff),
+                _ if self.api.get("/health").is_ok() => return Err(Error::Refused(message)),
+                _ => return Err(Error::Fatal(message)),
+            }
+            backoff = limits::BACKOFF_MAX.min(backoff * 2);
+        }
+    }
+
+    fn parse<T: DeserializeOwned>(&self, path: &str, response: &[u8]) -> Result<T> {
+        serde_json::from_slice(response).map_err(|e| Error::Unimportable(self.error_message(path, &e)))
+    }
+
+    fn error_message(&self, path: &str, detail: &dyn fmt::Display) -> String {
+        format!("{} {}, {}: {detail}", self.flag, self.addr, path.split('?').next().unwrap_or(path))
+    }
+}

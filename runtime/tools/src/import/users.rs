@@ -1,0 +1,83 @@
+//! Tokens and read positions.
+
+use super::limits;
+use super::model::Channel;
+use super::server_api::Result;
+use super::source::Device;
+use super::worker::Worker;
+use serde_json::{Value, json};
+use wukong_api::ids::kind::{self, SendPermission};
+
+/// How far somebody has read a channel that is copied.
+struct ReadPosition {
+    channel: Channel,
+    read_seq: u64,
+    last_seq: u64,
+}
+
+impl Worker<'_> {
+    /// No server takes a token for somebody who is `banned` (http-api 8.1).
+    pub fn copy_tokens(&mut self, uid: &str, banned: bool) -> Result<()> {
+        for Device { token, device_flag, device_level, .. } in self.source.devices(uid)? {
+            if banned || token.trim().is_empty() {
+                // An earlier run may have copied one.
+                self.target.post_ok("/user/device_quit", &json!({"uid": uid, "device_flag": device_flag}))?;
+            } else if token.contains("***") {
+                // Whoever guessed the mask could log in.
+                self.add_problem(format!(
+                    "the old server masks the token of device {device_flag}: set it with /user/token"
+                ));
+            } else {
+                let body =
+                    json!({"uid": uid, "token": token, "device_flag": device_flag, "device_level": device_level});
+                self.target.post_ok("/user/token", &body)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The old server keeps conversations of some former members. To set their position would show them the group again.
+    fn positions(&self, uid: &str) -> Result<Vec<ReadPosition>> {
+        let mut positions = Vec::new();
+        for (channel, read_seq) in self.source.positions(uid)? {
+            let Some((last_seq, is_member)) = self.state.copied_channel(&channel, uid)? else { continue };
+            let (key, rules) = (channel.key(), kind::rules(channel.kind));
+            let is_participant =
+                kind::participants(&key, false).chain(kind::visitor(&key)).any(|participant| participant == uid);
+            if last_seq > 0
+                && rules.in_conversations
+                && (is_member || is_participant || rules.permission == SendPermission::Everyone)
+            {
+                positions.push(ReadPosition { channel, read_seq: read_seq.min(last_seq), last_seq });
+            }
+        }
+        Ok(positions)
+    }
+
+    pub fn copy_positions(&self, uid: &str) -> Result<()> {
+        self.positions(uid)?.into_iter().try_for_each(|ReadPosition { channel, read_seq, last_seq }| {
+            self.target.post_ok(
+                "/conversations/setUnread",
+                &channel.request_body(json!({"uid": uid, "unread": last_seq - read_seq})),
+            )
+        })
+    }
+
+    pub fn check_positions(&mut self, uid: &str) -> Result<()> {
+        for positions in self.positions(uid)?.chunks(limits::POSITIONS_PER_CALL) {
+            let channels: Vec<Value> = positions.iter().map(|p| p.channel.request_body(json!({}))).collect();
+            let body = json!({"uid": uid, "channels": channels, "msg_count": 1});
+            let conversations: Value = self.target.post("/conversation/syncByChannels", &body)?;
+            for (index, ReadPosition { channel, read_seq, .. }) in positions.iter().enumerate() {
+                let new = conversations[index]["readed_to_msg_seq"].as_u64().unwrap_or(0);
+                // One's own messages count as read (http-api 7.1).
+                let is_own_message =
+                    new > *read_seq && channel.read_messages(&self.source.0, new, 1)?.iter().any(|m| m.from_uid == uid);
+                if new != *read_seq && !is_own_message {
+                    self.add_problem(format!("has read {channel} up to {new}, and up to {read_seq} at the old server"));
+                }
+            }
+        }
+        Ok(())
+    }
+}

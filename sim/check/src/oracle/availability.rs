@@ -1,0 +1,132 @@
+//! SERVED: without faults a cluster refuses nothing for its own sake, at whatever node it is asked; and a rolling restart costs no
+//! message its SENDACK. That no SEND ends with SystemError without faults is judged by `progress`.
+
+use super::{Logs, observed_sends, violation};
+use crate::history::fault_windows::FaultWindows;
+use crate::history::{Call, Event, History, Violation};
+use crate::scenario::fault::FaultKind;
+use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::error::{CloseReason, Refusal};
+use wukong_proto::ReasonCode;
+
+const INVARIANT: &str = "SERVED";
+
+pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    if !h.fault_free {
+        return check_rolling_restart(h);
+    }
+    let fault_windows = FaultWindows::new(h);
+    let (mut checked, mut limited) = (0, 0);
+    for send in observed_sends(h).iter().filter(|send| !fault_windows.is_disrupted(send.from, send.to)) {
+        checked += 1;
+        limited += u64::from(send.reason == Some(ReasonCode::RATE_LIMIT.0));
+        if limited > h.overload_refusals {
+            return violation(INVARIANT, send.to, format!("message {}: RateLimit, and no queue was full", send.intent));
+        }
+    }
+    for call in h
+        .calls
+        .iter()
+        .filter(|c| h.overload_refusals == 0 && matches!(c.response, Some(ApiResponse::Refused(Refusal::Busy))))
+    {
+        // A node alone says so, too, when two of these meet.
+        let may_race = matches!(call.request, ApiRequest::ChangeList { .. } | ApiRequest::AppendEvent(_));
+        let at = call.ended.unwrap_or(call.started);
+        if !may_race && !overlaps_command_sync(h, call) && !fault_windows.is_disrupted(call.started, at) {
+            return violation(
+                INVARIANT,
+                at,
+                format!("n{} is busy, and nothing is wrong: {:?}", call.node, call.request),
+            );
+        }
+    }
+    for (at, event) in h.events.iter().filter(|_| !h.hooks.token_check) {
+        if let Event::CloseOut { conn, reason: CloseReason::ConnectUnavailable | CloseReason::AuthTimeout } = *event
+            && !fault_windows.is_disrupted(h.conns[conn as usize].opened, *at)
+        {
+            return violation(INVARIANT, *at, format!("{} is turned away, and nothing is wrong", h.show_conn(conn)));
+        }
+    }
+    Ok(checked)
+}
+
+/// An acknowledgement of commands, and a sync of the same user at the same time (semantics 6.5.2).
+fn overlaps_command_sync(h: &History, ack: &Call) -> bool {
+    let ApiRequest::CommandAck { uid } = &ack.request else { return false };
+    let syncs = h
+        .calls
+        .iter()
+        .filter(|c| matches!(&c.request, ApiRequest::CommandSync { uid: sync_uid, .. } if sync_uid == uid));
+    syncs.filter(|c| Some(c.started) <= ack.ended).any(|c| c.ended.is_none_or(|at| ack.started <= at))
+}
+
+/// Of messages that can be repeated, at nodes that were not told to stop.
+fn check_rolling_restart(h: &History) -> Result<u64, Violation> {
+    let ([(FaultKind::RollingRestart, started, _)], 3.., []) = (&h.faults[..], h.nodes, &h.hooks.interceptors[..])
+    else {
+        return Ok(0);
+    };
+    let stop =
+        |(at, event): &(u64, Event)| if let Event::Stopping { node } = event { Some((*at, *node)) } else { None };
+    let stops: Vec<(u64, u8)> = h.events.iter().filter_map(stop).collect();
+    let mut checked = 0;
+    for send in observed_sends(h).iter().filter(|send| send.from >= *started) {
+        let (Some(conn), Some(reason)) = (send.conn, send.reason.map(ReasonCode)) else { continue };
+        let (info, i) = (&h.conns[conn as usize], &h.intents[send.intent as usize]);
+        let stopping = stops.iter().any(|(at, node)| *node == info.node() && (info.opened..=send.to).contains(at));
+        if stopping || i.msg_no.is_empty() || i.flags.no_persist() {
+            continue;
+        }
+        checked += 1;
+        if matches!(reason, ReasonCode::SYSTEM_ERROR | ReasonCode::RATE_LIMIT) {
+            return violation(
+                INVARIANT,
+                send.to,
+                format!("message {} on {}: {reason} in a rolling restart", send.intent, h.show_conn(conn)),
+            );
+        }
+    }
+    Ok(checked)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::*;
+    use super::*;
+    use crate::history::ViolationFlags;
+
+    #[test]
+    fn nothing_is_refused_without_faults_or_in_rolling_restart() {
+        for faults in [vec![], vec![(FaultKind::RollingRestart, 0, 0)]] {
+            let history_with = |reason| {
+                let ack =
+                    Event::AckOut { conn: 0, intent: 0, id: 1, seq: 0, reason, violations: ViolationFlags::default() };
+                History {
+                    nodes: 3,
+                    fault_free: faults.is_empty(),
+                    faults: faults.clone(),
+                    ..history(&[(1, send(0)), (2, ack)])
+                }
+            };
+            assert_passes(check, &history_with(1), &[]);
+            assert_violates(check, &history_with(ReasonCode::RATE_LIMIT.0), &[], INVARIANT);
+        }
+    }
+
+    #[test]
+    fn command_ack_is_refused_only_during_concurrent_sync() {
+        let passes = |uid: &str, started| {
+            let mut h = History { nodes: 3, fault_free: true, ..history(&[]) };
+            add_call(&mut h, 3, 5, ApiRequest::CommandAck { uid: "b".into() }, ApiResponse::Refused(Refusal::Busy));
+            add_call(
+                &mut h,
+                started,
+                started + 1,
+                ApiRequest::CommandSync { uid: uid.into(), limit: 1 },
+                ApiResponse::Done,
+            );
+            check(&h, &[]).is_ok()
+        };
+        assert!(passes("b", 4) && !passes("a", 4) && !passes("b", 1) && !passes("b", 6));
+    }
+}

@@ -1,0 +1,360 @@
+//! INV-32, INV-36: a conversation sync lists every channel with messages, its newest ones, and the right unread count. When there are
+//! more than an answer may hold, it has those with the newest messages.
+
+use super::audience::is_visible_to;
+use super::membership_rows::{OutboxLag, has_rows};
+use super::{Logs, violation};
+use crate::history::model::{Completion, RowState};
+use crate::history::{Call, ChannelIx, History, Violation};
+use wukong_api::api::{ApiRequest, ApiResponse, Conversation, ConversationSync};
+use wukong_api::ids::channel::SYSTEM_UID;
+use wukong_api::ids::channel_type as t;
+use wukong_api::store::Record;
+
+pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
+    let outbox_lag = OutboxLag::new(h);
+    let mut checked = 0;
+    for call in &h.calls {
+        let (ApiRequest::ConversationSync(q), Some(ApiResponse::Conversations(list))) = (&call.request, &call.response)
+        else {
+            continue;
+        };
+        checked += 1;
+        let at = call.ended.unwrap_or(call.started);
+        for c in list {
+            if let Err(message) = check_conversation(h, logs, call, q, c) {
+                return violation("INV-32", at, format!("conversation sync of {}: {}: {message}", q.uid, c.stored_id));
+            }
+        }
+        let newest = |c: &Conversation| c.recents.first().map(Record::order_key);
+        if list.windows(2).any(|pair| newest(&pair[0]) <= newest(&pair[1])) {
+            return violation(
+                "INV-32",
+                at,
+                format!("conversation sync of {}: not the newest first, or one twice", q.uid),
+            );
+        }
+        let Some(since) = outbox_lag.applied_up_to(h, call.started) else { continue };
+        for (channel, low, _) in &call.bounds {
+            let key = &h.channels[*channel as usize].key;
+            if must_be_listed(h, logs, call, q, *channel, (since, *low))
+                && !list.iter().any(|c| c.stored_id == key.id)
+                && !may_exceed_limit(h, logs, call, list, *channel)
+            {
+                let message = format!("conversation sync of {} omits {}, acknowledged up to {low}", q.uid, key.id);
+                return violation("INV-36", at, message);
+            }
+        }
+    }
+    Ok(checked)
+}
+
+/// The generation whose messages it shows.
+fn generation_of(h: &History, c: &Conversation) -> Option<ChannelIx> {
+    let channel = *h.channel_by_id.get(&c.stored_id)?;
+    Some(c.recents.first().map_or(channel, |r| h.generation(channel, r.message_id)))
+}
+
+/// Whether an answer may leave this channel out because it holds as many as it may, and all of them may have newer messages.
+pub(super) fn may_exceed_limit(
+    h: &History,
+    logs: &Logs,
+    call: &Call,
+    list: &[Conversation],
+    channel: ChannelIx,
+) -> bool {
+    let log = |c: ChannelIx| logs.get(c as usize).map(Vec::as_slice).unwrap_or_default();
+    let ApiRequest::ConversationSync(q) = &call.request else { return false };
+    // One that had something to show when it was chosen may have none when it is read.
+    let is_deleted = |c| h.generation_ends.get(&c).is_some_and(|end| call.ended >= Some(*end));
+    let expiring = call.bounds.iter().filter(|(c, ..)| is_deleted(*c) || log(*c).iter().any(|r| r.expire > 0)).count();
+    if h.conversations_max.is_none_or(|limit| list.len() + expiring < limit) {
+        return false;
+    }
+    // When what may have been its newest message came, from the one that is shown on if that is older.
+    let order_keys = |c: ChannelIx, shown_seq: u64| {
+        let (_, low, high) = call.bounds.iter().find(|(b, ..)| *b == c).copied().unwrap_or((c, 0, u64::MAX));
+        let visible = log(c).iter().filter(|r| is_visible_to(&q.uid, r));
+        let low = visible.clone().rfind(|r| r.seq <= low).map_or(low, |r| r.seq);
+        visible.filter(move |r| r.seq >= low.min(shown_seq) && r.seq <= high).map(Record::order_key)
+    };
+    let newest = order_keys(channel, u64::MAX).min();
+    let is_older = |c: &Conversation| {
+        let generation = generation_of(h, c);
+        let shown_seq = c.recents.first().map_or(0, |r| r.seq);
+        generation.is_some_and(|generation| {
+            order_keys(generation, shown_seq).max().is_some_and(|id| newest.is_some_and(|newest| id < newest))
+        })
+    };
+    !list.iter().any(is_older)
+}
+
+/// What a user's row of a channel may hold; none when nobody knows.
+fn row_state(
+    h: &History,
+    channel: ChannelIx,
+    q: &ConversationSync,
+    completion: Completion,
+    (from, to): (u64, u64),
+) -> Option<RowState> {
+    let c = &h.channels[channel as usize];
+    let is_party = c.users.iter().any(|u| h.users[*u as usize] == q.uid);
+    match c.key.kind {
+        // With allow lists a person's row comes with their list.
+        t::PERSON if h.person_whitelist => None,
+        // A deny list may have ended the row of one of the two.
+        t::AGENT if h.model().may_have_ended(&c.key, &q.uid, to) => None,
+        t::PERSON | t::AGENT => is_party.then(|| h.model().pair_row(&c.key, &q.uid, completion, from, to)),
+        // The visitor may have been made a member besides.
+        t::CUSTOMER_SERVICE if is_party => None,
+        _ => Some(h.model().row(&c.key, &q.uid, completion, from, to)),
+    }
+}
+
+/// The first seq that may be shown: lowest and highest possibility.
+fn first_shown_seq(h: &History, channel: ChannelIx, q: &ConversationSync, state: &RowState) -> (u64, u64) {
+    let user = h.user_ix(&q.uid).unwrap_or_default();
+    let (name, kind) = (h.client_channel_id(channel, user), h.channels[channel as usize].key.kind);
+    let client_last_seq = q.last_seqs.iter().find(|(id, k, _)| *id == name && *k == kind);
+    let (low, high) = match client_last_seq {
+        Some((_, _, seq)) => (seq + 1, seq + 1),
+        None if q.version > 0 || q.only_unread => (state.read.low + 1, state.read.high.saturating_add(1)),
+        None => (0, 0),
+    };
+    (low.max(state.hidden_up_to.low + 1), high.max(state.hidden_up_to.high.saturating_add(1)))
+}
+
+/// Whether the answer must hold the channel.
+fn must_be_listed(
+    h: &History,
+    logs: &Logs,
+    call: &Call,
+    q: &ConversationSync,
+    channel: ChannelIx,
+    (since, low): (u64, u64),
+) -> bool {
+    let c = &h.channels[channel as usize];
+    let is_system_pair = c.key.kind == t::PERSON && c.users.iter().any(|u| h.users[*u as usize] == *SYSTEM_UID);
+    if q.only_unread
+        || q.page > 0
+        || q.msg_count <= 0
+        || is_system_pair
+        || !has_rows(&c.key)
+        || q.exclude_types.contains(&c.key.kind)
+    {
+        return false;
+    }
+    let Some(state) = row_state(h, channel, q, Completion::Response, (since, call.ended.unwrap_or(call.started)))
+    else {
+        return false;
+    };
+    let (_, from) = first_shown_seq(h, channel, q, &state);
+    let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
+    // A page of which everything is hidden leaves the channel out.
+    let log: Vec<&Record> = log.iter().filter(|r| is_visible_to(&q.uid, r)).collect();
+    let older = log.partition_point(|r| r.seq <= low).saturating_sub(q.msg_count as usize);
+    let hidden = log[older..].iter().any(|r| r.expire > 0);
+    state.live.is_certain() && !hidden && log.iter().any(|r| r.seq <= low && r.seq >= from && r.expire == 0)
+}
+
+fn check_conversation(
+    h: &History,
+    logs: &Logs,
+    call: &Call,
+    q: &ConversationSync,
+    c: &Conversation,
+) -> Result<(), String> {
+    let channel = generation_of(h, c).ok_or("no such channel")?;
+    let user = h.user_ix(&q.uid).ok_or("no such user")?;
+    let ch = &h.channels[channel as usize];
+    let is_pair = matches!(ch.key.kind, t::PERSON | t::AGENT);
+    if ch.origin.is_some() || (is_pair && !ch.users.contains(&user)) {
+        return Err("the user takes no part in it".into());
+    }
+    // An agent's conversation is listed by its stored id, as routes of the API take it.
+    let expected_id = if ch.key.kind == t::AGENT { ch.key.id.clone() } else { h.client_channel_id(channel, user) };
+    if c.channel_id != expected_id || c.channel_type != ch.key.kind {
+        return Err(format!("shown as {} of type {}", c.channel_id, c.channel_type));
+    }
+    let (_, low, high) = call.bounds.iter().find(|(b, _, _)| *b == channel).copied().unwrap_or((channel, 0, u64::MAX));
+    let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
+    let last = c.recents.first().ok_or("no messages")?.seq;
+    // What has a lifetime may be hidden, whatever its seq.
+    let missed = log.iter().find(|r| r.seq > last && r.seq <= low && r.expire == 0 && is_visible_to(&q.uid, r));
+    if last > high || missed.is_some() {
+        return Err(format!("newest is {last}, the log was between {low} and {high}"));
+    }
+    check_recents(log, &c.recents, q)?;
+    let span = (call.started, call.ended.unwrap_or(call.started));
+    let Some(state) = row_state(h, channel, q, Completion::RowsUpdated, span) else { return Ok(()) };
+    if state.live.is_impossible() {
+        return Err("the user's row has ended".into());
+    }
+    let (from, from_max) = first_shown_seq(h, channel, q, &state);
+    let lowest = c.recents.last().map_or(0, |r| r.seq);
+    // Of a page with what is hidden nobody knows where it ends.
+    let short = (c.recents.len() as i64) < q.msg_count && log.iter().all(|r| r.expire == 0);
+    if short && log.iter().any(|r| (from_max..lowest).contains(&r.seq) && is_visible_to(&q.uid, r)) {
+        return Err(format!("shows from {lowest} on, and has room for more above {from_max}"));
+    }
+    if lowest < from {
+        return Err(format!("shows {lowest}, which is below {from}"));
+    }
+    check_unread(log, q, c, &state, last, high)
+}
+
+/// The newest messages, none left out but what may have expired.
+fn check_recents(log: &[Record], recents: &[Record], q: &ConversationSync) -> Result<(), String> {
+    let stored = |r: &Record| (r.seq as usize).checked_sub(1).and_then(|i| log.get(i)) == Some(r);
+    if recents.len() as i64 > q.msg_count || !recents.iter().all(stored) {
+        return Err("recents are not what the log holds".into());
+    }
+    for pair in recents.windows(2) {
+        let between = pair[1].seq + 1..pair[0].seq;
+        let lost = between
+            .clone()
+            .any(|seq| log.get(seq as usize - 1).is_some_and(|r| r.expire == 0 && is_visible_to(&q.uid, r)));
+        if pair[1].seq >= pair[0].seq || lost {
+            return Err(format!("recents are {:?}", recents.iter().map(|r| r.seq).collect::<Vec<_>>()));
+        }
+    }
+    Ok(())
+}
+
+fn check_unread(
+    log: &[Record],
+    q: &ConversationSync,
+    c: &Conversation,
+    state: &RowState,
+    last: u64,
+    high: u64,
+) -> Result<(), String> {
+    // The count goes to the end of the log, which what is hidden may hide.
+    if log.iter().any(|r| r.seq > last && r.expire > 0) || log.get(last as usize - 1).is_some_and(|r| r.expire > 0) {
+        return if c.unread <= high { Ok(()) } else { Err(format!("unread {} of {high}", c.unread)) };
+    }
+    let prefix = log.get(..last as usize).ok_or("more than the log holds")?;
+    let own_last_seq = prefix.iter().rev().find(|r| r.from_uid == q.uid).map_or(0, |r| r.seq);
+    let low = own_last_seq.max(state.read.low).max(state.hidden_up_to.low).min(last);
+    // The log may end with messages for others, and so may what was read.
+    let end =
+        last + log[prefix.len()..].iter().take_while(|r| r.seq <= high && !is_visible_to(&q.uid, r)).count() as u64;
+    let read_max = own_last_seq.max(state.read.high).max(state.hidden_up_to.high).min(end);
+    let unread = prefix.iter().filter(|r| r.seq > c.read_to && is_visible_to(&q.uid, r)).count() as u64;
+    // An own message that was on its way while the answer was made may count as written: then all is read.
+    let own_in_flight = high > end && c.unread == 0 && (last..=end).contains(&c.read_to);
+    if own_in_flight || (c.unread == unread && (low..=read_max).contains(&c.read_to)) {
+        return Ok(());
+    }
+    Err(format!("unread {} read to {}, expected read to {low}..{read_max} of {last}", c.unread, c.read_to))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::{add_call, add_group, assert_passes, assert_violates, history, log};
+    use super::*;
+    use wukong_api::api::CursorMove;
+    use wukong_proto::Text;
+
+    fn history_with(rows: Vec<Conversation>) -> History {
+        let mut h = history(&[]);
+        let uid = Text::from("b");
+        let query = ConversationSync { uid, msg_count: 2, ..ConversationSync::default() };
+        add_call(&mut h, 20, 21, ApiRequest::ConversationSync(query), ApiResponse::Conversations(rows));
+        h.calls[0].bounds = vec![(0, 2, 3)];
+        h
+    }
+
+    fn conversation(stored_id: &str, seqs: std::ops::Range<usize>) -> Conversation {
+        let mut recents = log(3).remove(0)[seqs].to_vec();
+        recents.reverse();
+        let stored_id = Text::from(stored_id);
+        let events = Default::default();
+        Conversation { channel_id: Text::from("a"), stored_id, channel_type: 1, unread: 3, read_to: 0, recents, events }
+    }
+
+    #[test]
+    fn sync_lists_every_conversation_with_correct_unread_count() {
+        let id = history(&[]).channels[0].key.id.clone();
+        let good = conversation(&id, 1..3);
+        assert_passes(check, &history_with(vec![good.clone()]), &log(3));
+        assert_violates(check, &history_with(vec![]), &log(3), "INV-36");
+        let short = Conversation { recents: vec![good.recents[1].clone()], ..good.clone() };
+        assert_violates(check, &history_with(vec![Conversation { unread: 2, ..short }]), &log(3), "INV-32");
+        for bad in [Conversation { unread: 2, ..good.clone() }, Conversation { channel_id: Text::from("b"), ..good }] {
+            assert_violates(check, &history_with(vec![bad]), &log(3), "INV-32");
+        }
+    }
+
+    #[test]
+    fn only_oldest_conversations_are_omitted_at_limit() {
+        let older = log(3).remove(0);
+        let later = |r: &Record| Record { message_id: r.message_id + 100, ..r.clone() };
+        let newer: Vec<Record> = older.iter().map(later).collect();
+        // Of two channels with three messages each the answer has one.
+        let limited_history = |shown: &str, limit: Option<usize>| {
+            let mut h = history_with(Vec::new());
+            let (b, c) = (h.intern_user("b"), h.intern_user("c"));
+            let with_c = h.intern_person_channel(b, c);
+            let (channel, log) = if shown == "c" { (with_c, &newer) } else { (0, &older) };
+            let row = conversation(&h.channels[channel as usize].key.id, 1..3);
+            let recents = log[1..].iter().rev().cloned().collect();
+            let row = Conversation { channel_id: shown.into(), recents, ..row };
+            h.calls[0].response = Some(ApiResponse::Conversations(vec![row]));
+            h.calls[0].bounds = vec![(0, 3, 3), (with_c, 3, 3)];
+            h.conversations_max = limit;
+            h
+        };
+        let logs = vec![older.clone(), newer.clone()];
+        assert_passes(check, &limited_history("c", Some(1)), &logs);
+        assert_violates(check, &limited_history("a", Some(1)), &logs, "INV-36");
+        assert_violates(check, &limited_history("c", Some(2)), &logs, "INV-36");
+        assert_violates(check, &limited_history("c", None), &logs, "INV-36");
+    }
+
+    #[test]
+    fn unread_count_follows_cursors() {
+        let id = history(&[]).channels[0].key.id.clone();
+        let cleared = |read_to, unread| {
+            let mut h = history_with(vec![Conversation { read_to, unread, ..conversation(&id, 1..3) }]);
+            let to = CursorMove::Clear;
+            let request = ApiRequest::MoveCursor { uid: "b".into(), channel_id: "a".into(), channel_type: 1, to };
+            add_call(&mut h, 5, 6, request, ApiResponse::Done);
+            h.calls[1].bounds = vec![(0, 2, 2)];
+            h
+        };
+        assert_passes(check, &cleared(2, 1), &log(3));
+        assert_violates(check, &cleared(0, 3), &log(3), "INV-32");
+        assert_violates(check, &cleared(3, 0), &log(2), "INV-32");
+    }
+
+    #[test]
+    fn groups_are_listed_only_for_members() {
+        let group_history = |rows: Vec<Conversation>, removal: Option<(u64, u64)>| {
+            let mut h = history_with(rows);
+            h.calls.clear();
+            let channel = add_group(&mut h);
+            if let Some((started, ended)) = removal {
+                let change = wukong_api::api::ListChange::Remove(vec!["b".into()]);
+                super::super::synthetic::change_members(&mut h, started, ended, change);
+            }
+            let sync_call = history_with(Vec::new()).calls.remove(0);
+            h.calls.push(Call { bounds: vec![(channel, 3, 3)], ..sync_call });
+            h
+        };
+        let synced_history = |rows: Vec<Conversation>, removal| {
+            let mut h = group_history(rows.clone(), removal);
+            h.calls.last_mut().unwrap().response = Some(ApiResponse::Conversations(rows));
+            h.calls[0].bounds = vec![(1, 0, 0), (1, 0, 0)];
+            h
+        };
+        let logs = vec![Vec::new(), log(3).remove(0)];
+        let row = Conversation { channel_id: "g".into(), channel_type: 2, ..conversation("g", 1..3) };
+        assert_passes(check, &synced_history(vec![row.clone()], None), &logs);
+        assert_violates(check, &synced_history(vec![], None), &logs, "INV-36");
+        assert_violates(check, &synced_history(vec![row.clone()], Some((17, 18))), &logs, "INV-32");
+        // A call does not wait for ever for their row to end.
+        assert_passes(check, &synced_history(vec![row.clone()], Some((16, 18))), &logs);
+        assert_violates(check, &synced_history(vec![row], Some((12, 14))), &logs, "INV-32");
+    }
+}

@@ -1,0 +1,135 @@
+//! INV-14 in time: what is stored is written to whoever is there within five seconds, or within five seconds after what kept it from that.
+//! In the end the next message may have taken along what was forgotten. A queue that moves keeps it from that, too: it may be
+//! later for as long as what was said before it is still being written.
+
+use super::{ConnsByUser, Logs, conn_lifetimes, first_read_times, is_recipient, violation};
+use crate::clock::SEC;
+use crate::history::fault_windows::FaultWindows;
+use crate::history::{ConnIx, Event, History, Violation};
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+const DELIVERY_TIMEOUT: u64 = 5 * SEC;
+/// A queue from which nothing comes for so long does not move.
+const QUEUE_STALL_TIMEOUT: u64 = 2 * SEC;
+
+/// When a message that was stored `at` is due, behind what was said before. `writes`: when something was first written to somebody, and
+/// when it had been said.
+fn queued_deadline(fault_windows: &FaultWindows, writes: &[(u64, u64)], at: u64) -> u64 {
+    let mut deadline = fault_windows.deadline(at, DELIVERY_TIMEOUT);
+    for (written, sent_at) in &writes[writes.partition_point(|(written, _)| *written < at)..] {
+        if *written > deadline {
+            break;
+        }
+        if *sent_at <= at {
+            deadline = deadline.max(fault_windows.deadline(*written, QUEUE_STALL_TIMEOUT));
+        }
+    }
+    deadline
+}
+
+pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
+    let lifetimes = conn_lifetimes(h);
+    let first_read_at = first_read_times(h);
+    let fault_windows = FaultWindows::new(h);
+    let end = h.events.last().map_or(0, |(at, _)| *at);
+    let mut written: BTreeMap<(ConnIx, u32), u64> = BTreeMap::new();
+    let mut origins: BTreeSet<(ConnIx, u32)> = BTreeSet::new();
+    // Whoever has to go is pushed nothing more.
+    let mut disconnects: BTreeMap<ConnIx, u64> = BTreeMap::new();
+    for (at, event) in &h.events {
+        match *event {
+            Event::RecvOut { conn, intent, .. } => {
+                written.entry((conn, intent)).or_insert(*at);
+            }
+            Event::Disconnect { conn, .. } => {
+                disconnects.entry(conn).or_insert(*at);
+            }
+            Event::SendIn { conn, intent } => {
+                origins.insert((conn, intent));
+            }
+            _ => {}
+        }
+    }
+    let conns = ConnsByUser::new(h);
+    let mut writes: Vec<(u64, u64)> =
+        written.iter().map(|((_, intent), at)| (*at, first_read_at[*intent as usize])).collect();
+    writes.sort_unstable();
+    let mut checked = 0;
+    for (at, event) in &h.events {
+        let Event::Stored { channel, seq, intent, id, .. } = *event else { continue };
+        let generation = h.generation(channel, id);
+        let generation_end = h.generation_ends.get(&generation).copied().unwrap_or(u64::MAX);
+        let is_in_log =
+            logs.get(generation as usize).and_then(|log| log.get(seq as usize - 1)).is_some_and(|r| r.message_id == id);
+        let deadline = fault_windows.deadline(*at, DELIVERY_TIMEOUT);
+        // What has a lifetime may be over before it is written.
+        if !is_in_log || deadline > end || h.intents[intent as usize].expire > 0 {
+            continue;
+        }
+        let from = first_read_at[intent as usize].min(*at);
+        let extended_deadline = LazyCell::new(|| queued_deadline(&fault_windows, &writes, *at));
+        // Whoever came later than a message reads it.
+        let was_connected = |conn: &&ConnIx| lifetimes.connected[**conn as usize].is_some_and(|since| since < *at);
+        for conn in conns.candidates(h, intent).iter().filter(was_connected) {
+            let ended_at =
+                lifetimes.ended[*conn as usize].into_iter().chain(disconnects.get(conn).copied()).min().unwrap_or(end);
+            // A client that reads nothing, or too slowly, gets it later.
+            let is_reading = !lifetimes.frozen[*conn as usize] && !h.may_have_lagged(*conn);
+            if ended_at <= deadline || !is_reading || origins.contains(&(*conn, intent)) {
+                continue;
+            }
+            checked += 1;
+            let waited_until = written.get(&(*conn, intent)).map_or(ended_at, |first| ended_at.min(*first));
+            let user = h.conns[*conn as usize].user;
+            let misses = |deadline| {
+                waited_until.min(generation_end) > deadline
+                    && is_recipient(h, intent, user, from, deadline).is_certain()
+            };
+            if misses(deadline) && misses(*extended_deadline) {
+                let (name, to) = (h.show_channel(channel), h.show_conn(*conn));
+                let message =
+                    format!("{name} seq {seq} (message {intent}), stored at {at}, was not written to {to} in time");
+                return violation("INV-14", *extended_deadline, message);
+            }
+        }
+    }
+    Ok(checked)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::*;
+    use super::*;
+    use crate::scenario::fault::FaultKind;
+
+    #[test]
+    fn deadline_extends_only_while_older_messages_are_written() {
+        let deadline = |writes: &[(u64, u64)]| {
+            let writes: Vec<_> = writes.iter().map(|(written, sent_at)| (written * SEC, sent_at * SEC)).collect();
+            queued_deadline(&FaultWindows::new(&history(&[])), &writes, 10 * SEC) / SEC
+        };
+        assert_eq!(deadline(&[(11, 9)]), 15);
+        assert_eq!(deadline(&[(14, 9), (16, 9), (19, 9)]), 18);
+        assert_eq!(deadline(&[(14, 11), (16, 12)]), 15);
+    }
+
+    #[test]
+    fn messages_are_delivered_soon_after_being_stored() {
+        let history_with = |at: u64, extra_events: &[(u64, Event)]| {
+            let mut events = vec![(1, send(0)), (1, stored(0, 1)), (at, recv(0, 1)), (60, Event::RecoveryStarted)];
+            events.extend_from_slice(extra_events);
+            events.sort_by_key(|(at, _)| *at);
+            history(&events)
+        };
+        assert_passes(check, &history_with(5, &[]), &log(1));
+        assert_violates(check, &history_with(9, &[]), &log(1), "INV-14");
+        let mut stalled = history_with(9, &[]);
+        stalled.faults.push((FaultKind::DiskStall, 2 * SEC, 6 * SEC));
+        assert_passes(check, &stalled, &log(1));
+        assert_eq!(check(&history_with(9, &[(3, Event::ConnBroken { conn: 1 })]), &log(1)), Ok(0));
+        let mut lagging = history_with(9, &[]);
+        (lagging.output_buffer_limits, lagging.conns[1].peak_buffered) = ((10, 20), 15);
+        assert_eq!(check(&lagging, &log(1)), Ok(0));
+    }
+}

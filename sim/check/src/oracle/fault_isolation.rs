@@ -1,0 +1,149 @@
+//! BYSTANDER: while one node stands still or is isolated, and nothing else is wrong, whoever does not need it is served within a second.
+
+use super::{Logs, ObservedSend, conn_lifetimes, is_open_at, is_recipient, observed_sends, violation};
+use crate::clock::SEC;
+use crate::history::fault_windows::{FaultWindows, RECOVERY_MARGIN};
+use crate::history::{ConnIx, Event, History, Violation};
+use crate::scenario::fault::FaultKind;
+use std::collections::BTreeMap;
+use wukong_api::config::UserLimits;
+use wukong_proto::ReasonCode;
+
+const INVARIANT: &str = "BYSTANDER";
+const ACK_TIMEOUT: u64 = SEC;
+/// A push to a group may wait besides for the roll call of a slot that the node has lost.
+const DELIVERY_TIMEOUT: u64 = ACK_TIMEOUT + RECOVERY_MARGIN;
+
+/// A span in which this node is the only thing that is wrong.
+struct NodeStall {
+    node: u8,
+    from: u64,
+    to: u64,
+}
+
+impl NodeStall {
+    fn new(h: &History, fault_windows: &FaultWindows, (fault, node): (usize, u8)) -> Option<Self> {
+        let (_, from, to) = h.faults[fault];
+        let shutdowns = h.events.iter().filter(|(_, e)| matches!(e, Event::Crash { .. } | Event::Stopping { .. }));
+        let faults = h.faults.iter().enumerate().filter(|(i, f)| *i != fault && f.0 != FaultKind::Hang && f.2 >= from);
+        let to = faults.map(|(_, f)| f.1).chain(shutdowns.map(|(at, _)| *at)).fold(to, u64::min);
+        // Inputs that arrived just before count as having waited from then on.
+        let before = from.saturating_sub(SEC / 100);
+        (from < to && !fault_windows.is_disrupted(before, before)).then_some(Self { node, from, to })
+    }
+
+    /// The node never led the slot, so that it leads none of its channels either, and the slot stays where it is.
+    fn is_slot_unaffected(&self, h: &History, slot: u16) -> bool {
+        h.leader_changes_of(slot).all(|(at, node, _)| at >= self.to || (node != self.node && at < self.from))
+    }
+
+    /// Nothing that decides about a SEND lies at the node.
+    fn is_send_unaffected(&self, h: &History, send: &ObservedSend) -> bool {
+        let i = &h.intents[send.intent as usize];
+        let Some(c) = i.channel.map(|c| &h.channels[c as usize]) else { return false };
+        let uids = || c.users.iter().chain([&i.from]).map(|user| &h.users[*user as usize]);
+        // Slot 0 has the system accounts. They matter to whoever is one, or is refused for not being one.
+        let is_ordinary_send = || {
+            h.model().possible_reasons(h, send.intent, self.from, self.to).reasons.iter().eq([&ReasonCode::SUCCESS])
+                && uids().all(|uid| h.model().is_system(uid, self.from, self.to).is_impossible())
+        };
+        uids().chain([&c.key.id]).all(|key| self.is_slot_unaffected(h, h.slot(key)))
+            && (self.is_slot_unaffected(h, 0) || is_ordinary_send())
+    }
+}
+
+pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    let default_setup = h.hooks.normal_speed && h.rate_limits == UserLimits::default();
+    if !default_setup || !h.hooks.interceptors.is_empty() {
+        return Ok(0);
+    }
+    let fault_windows = FaultWindows::new(h);
+    h.cluster
+        .stalled_nodes
+        .iter()
+        .filter_map(|stall| NodeStall::new(h, &fault_windows, *stall))
+        .map(|stall| check_stall(h, &stall))
+        .sum()
+}
+
+fn check_stall(h: &History, stall: &NodeStall) -> Result<u64, Violation> {
+    let (lifetimes, sends) = (conn_lifetimes(h), observed_sends(h));
+    let (mut send_counts, mut written) = (BTreeMap::<u32, u32>::new(), BTreeMap::new());
+    sends.iter().for_each(|send| *send_counts.entry(send.intent).or_default() += 1);
+    for (at, event) in &h.events {
+        if let Event::RecvOut { conn, intent, .. } = *event {
+            written.entry((conn, intent)).or_insert(*at);
+        }
+    }
+    // Whoever has to go is served no more for some time before the connection ends.
+    let is_listening = |conn: ConnIx, from: u64| {
+        let (ix, open_until) =
+            (conn as usize, from + DELIVERY_TIMEOUT + wukong_api::limits::TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64);
+        let is_open = lifetimes.connected[ix].is_some_and(|at| at < from) && is_open_at(&lifetimes, conn, open_until);
+        is_open && h.conns[ix].node() != stall.node && !lifetimes.frozen[ix] && !h.may_have_lagged(conn)
+    };
+    let mut checked = 0;
+    for send in sends
+        .iter()
+        .filter(|send| send.from >= stall.from && send.from + ACK_TIMEOUT < stall.to && send_counts[&send.intent] == 1)
+    {
+        let Some(origin) = send.conn.filter(|conn| is_listening(*conn, send.from) && stall.is_send_unaffected(h, send))
+        else {
+            continue;
+        };
+        let fail = |conn, message: &str| {
+            violation(
+                INVARIANT,
+                send.from,
+                format!(
+                    "message {} needs nothing of n{}, and {} {message}",
+                    send.intent,
+                    stall.node,
+                    h.show_conn(conn)
+                ),
+            )
+        };
+        checked += 1;
+        if send.to > send.from + ACK_TIMEOUT
+            || matches!(send.reason.map(ReasonCode), Some(ReasonCode::SYSTEM_ERROR | ReasonCode::RATE_LIMIT))
+        {
+            return fail(origin, &format!("is answered {:?} at {}", send.reason, send.to));
+        }
+        let is_pair = h.intents[send.intent as usize].channel.is_some_and(|c| h.channels[c as usize].key.kind == 1);
+        let deadline = send.to + if is_pair { ACK_TIMEOUT } else { DELIVERY_TIMEOUT };
+        if send.seq == 0 || deadline >= stall.to || h.intents[send.intent as usize].expire > 0 {
+            continue;
+        }
+        for (conn, info) in (0..).zip(&h.conns).filter(|(conn, _)| *conn != origin && is_listening(*conn, send.from)) {
+            let late = written.get(&(conn, send.intent)).is_none_or(|at| *at > deadline);
+            if late
+                && is_recipient(h, send.intent, info.user, send.from, deadline).is_certain()
+                && stall.is_slot_unaffected(h, h.slot(&h.users[info.user as usize]))
+            {
+                return fail(conn, "does not get it in time");
+            }
+        }
+    }
+    Ok(checked)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::*;
+    use super::*;
+
+    fn history_with(acked: u64, received: u64) -> History {
+        let mut h = history(&[(6, send(0)), (acked, ack(0, 1)), (received, recv(0, 1))]);
+        (h.nodes, h.hooks.normal_speed) = (3, true);
+        (h.faults, h.cluster.stalled_nodes) = (vec![(FaultKind::Pause, 5 * SEC, 20 * SEC)], vec![(0, 2)]);
+        h
+    }
+
+    #[test]
+    fn stalled_node_delays_only_sends_that_need_it() {
+        assert_passes(check, &history_with(6, 7), &[]);
+        assert_violates(check, &history_with(8, 8), &[], INVARIANT);
+        assert_violates(check, &history_with(6, 8), &[], INVARIANT);
+        assert_eq!(check(&History { leader_changes: vec![(0, 0, 2, true)], ..history_with(8, 8) }, &[]), Ok(0));
+    }
+}

@@ -1,0 +1,195 @@
+//! INV-36: who comes back with nothing, lists their conversations and pages their channels, holds everything that is stored for them.
+
+use super::audience::is_visible_to;
+use super::membership_rows::has_rows;
+use super::{Logs, violation};
+use crate::history::model::Completion;
+use crate::history::model::OUTBOX_DELAY_MAX;
+use crate::history::{Call, Event, History, Violation};
+use std::collections::{BTreeMap, BTreeSet};
+use wukong_api::api::{ApiRequest, ApiResponse, Conversation};
+use wukong_api::store::Record;
+use wukong_proto::Text;
+
+pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
+    let Some(recovery_start) = h.events.iter().find(|(_, e)| *e == Event::RecoveryStarted).map(|(at, _)| *at) else {
+        return Ok(0);
+    };
+    // Reads that began when everything had been said.
+    let last_stored_at =
+        h.events.iter().filter(|(_, e)| matches!(e, Event::Stored { .. })).map(|(at, _)| *at).max().unwrap_or(0);
+    let calls = || h.calls.iter().filter(|c| c.started > recovery_start.max(last_stored_at) && c.ended.is_some());
+    let mut reads: BTreeMap<u32, (BTreeSet<&Text>, BTreeSet<u64>)> = BTreeMap::new();
+    for call in calls() {
+        if let (Some(ApiResponse::Messages(page)), Some((channel, ..)), ApiRequest::MessageSync(q)) =
+            (&call.response, call.bounds.first(), &call.request)
+        {
+            let (readers, seqs) = reads.entry(h.channel_of_generation(*channel)).or_default();
+            readers.insert(&q.login_uid);
+            seqs.extend(page.messages.iter().map(|m| m.seq));
+        }
+    }
+    let mut checked = 0;
+    for (channel, (readers, seqs)) in &reads {
+        let log = majority_log(h, logs, *channel);
+        for r in log.iter().filter(|r| r.expire == 0 && readers.iter().any(|uid| is_visible_to(uid, r))) {
+            checked += 1;
+            if !seqs.contains(&r.seq) {
+                let message = format!("no page of {} holds seq {}", h.show_channel(*channel), r.seq);
+                return violation("INV-36", u64::MAX, message);
+            }
+        }
+    }
+    let mut pages: BTreeMap<&str, (&Call, Vec<Conversation>)> = BTreeMap::new();
+    for call in calls() {
+        let (ApiRequest::ConversationSync(q), Some(ApiResponse::Conversations(rows))) = (&call.request, &call.response)
+        else {
+            continue;
+        };
+        if q.page > 0 {
+            pages.entry(&q.uid).or_insert((call, Vec::new())).1.extend(rows.iter().cloned());
+        } else {
+            checked += check_conversations_listed(h, logs, call, rows)?;
+        }
+    }
+    for (call, rows) in pages.into_values() {
+        checked += check_paged_sync(h, logs, call, &rows)?;
+    }
+    Ok(checked)
+}
+
+/// A log without what only a minority had: one of the final reads may cause the election that commits it, after others were answered.
+fn majority_log<'a>(h: &History, logs: &'a Logs, channel: u32) -> &'a [Record] {
+    let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
+    h.cluster.majority_log_len.get(&channel).and_then(|end| log.get(..*end)).unwrap_or(log)
+}
+
+/// All pages of a user's conversations have each once.
+fn check_paged_sync(h: &History, logs: &Logs, call: &Call, rows: &[Conversation]) -> Result<u64, Violation> {
+    // What expires between two pages moves conversations from one to the other.
+    let expires = |c: u32| logs.get(c as usize).is_some_and(|log| log.iter().any(|r| r.expire > 0));
+    if call.bounds.iter().any(|(c, ..)| expires(*c)) {
+        return Ok(0);
+    }
+    let ids: BTreeSet<&str> = rows.iter().map(|r| r.stored_id.as_str()).collect();
+    if ids.len() < rows.len() {
+        let message = format!("pages of conversations have one twice: {:?}", call.request);
+        return violation("INV-36", call.ended.unwrap_or(call.started), message);
+    }
+    check_conversations_listed(h, logs, call, rows)
+}
+
+/// A conversation sync from nothing leads to every channel that holds something for its user.
+fn check_conversations_listed(h: &History, logs: &Logs, call: &Call, rows: &[Conversation]) -> Result<u64, Violation> {
+    let ApiRequest::ConversationSync(q) = &call.request else { return Ok(0) };
+    let at = call.ended.unwrap_or(call.started);
+    if q.only_unread || q.version > 0 || !q.exclude_types.is_empty() || !q.last_seqs.is_empty() {
+        return Ok(0);
+    }
+    let mut checked = 0;
+    for (channel, ..) in &call.bounds {
+        let c = &h.channels[*channel as usize];
+        let log = majority_log(h, logs, h.channel_of_generation(*channel));
+        let log: Vec<_> = log.iter().filter(|r| is_visible_to(&q.uid, r)).collect();
+        // A page of which everything is hidden leaves the channel out.
+        let shown = log.last().filter(|_| log.iter().rev().take(q.msg_count.max(1) as usize).all(|r| r.expire == 0));
+        let last = shown.map_or(0, |r| r.seq);
+        let is_party = c.users.iter().any(|u| h.users[*u as usize] == q.uid);
+        let row = if is_party {
+            h.model().pair_row(&c.key, &q.uid, Completion::Response, call.started, at)
+        } else {
+            h.model().row(&c.key, &q.uid, Completion::Response, call.started, at)
+        };
+        let is_system_pair = c.users.iter().any(|u| h.users[*u as usize] == *wukong_api::ids::channel::SYSTEM_UID);
+        let row_is_stable = is_party
+            || h.model()
+                .row(&c.key, &q.uid, Completion::Response, call.started.saturating_sub(OUTBOX_DELAY_MAX), at)
+                .live
+                .is_certain();
+        let denied = is_party && h.model().may_have_ended(&c.key, &q.uid, at);
+        let row_is_uncertain =
+            denied || is_party && h.person_whitelist && c.key.kind == wukong_api::ids::channel_type::PERSON;
+        let kind = c.key.kind;
+        let is_visitor =
+            is_party && !matches!(kind, wukong_api::ids::channel_type::PERSON | wukong_api::ids::channel_type::AGENT);
+        if !has_rows(&c.key)
+            || is_system_pair
+            || row_is_uncertain
+            || is_visitor
+            || !row_is_stable
+            || !row.live.is_certain()
+            || last <= row.hidden_up_to.high
+        {
+            continue;
+        }
+        checked += 1;
+        let may_exceed_limit =
+            || q.page <= 0 && super::conversation_sync::may_exceed_limit(h, logs, call, rows, *channel);
+        if !rows.iter().any(|r| r.stored_id == c.key.id) && !may_exceed_limit() {
+            let message =
+                format!("conversation sync of {} leads nowhere near {}, which goes to {last}", q.uid, c.key.id);
+            return violation("INV-36", at, message);
+        }
+    }
+    Ok(checked)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::*;
+    use super::*;
+    use wukong_api::api::{ConversationSync, MessagePage, MessageSync};
+
+    fn history_with(seqs: std::ops::Range<usize>, is_listed: bool) -> History {
+        let mut h = history(&[(3, Event::RecoveryStarted)]);
+        let stored_id = h.channels[0].key.id.clone();
+        let messages = log(3)[0][seqs].to_vec();
+        let page = MessagePage { messages, ..MessagePage::default() };
+        add_call(&mut h, 5, 6, ApiRequest::MessageSync(MessageSync::default()), ApiResponse::Messages(page));
+        let row = wukong_api::api::Conversation {
+            channel_id: "a".into(),
+            stored_id,
+            channel_type: 1,
+            unread: 3,
+            read_to: 0,
+            recents: Vec::new(),
+            events: Default::default(),
+        };
+        let sync = ConversationSync { uid: "b".into(), ..ConversationSync::default() };
+        let rows = if is_listed { vec![row] } else { Vec::new() };
+        add_call(&mut h, 5, 6, ApiRequest::ConversationSync(sync), ApiResponse::Conversations(rows));
+        h.calls.iter_mut().for_each(|c| c.bounds = vec![(0, 3, 3)]);
+        h
+    }
+
+    #[test]
+    fn full_sync_returns_all_messages_and_conversations() {
+        assert_passes(check, &history_with(0..3, true), &log(3));
+        assert_violates(check, &history_with(0..2, true), &log(3), "INV-36");
+        assert_violates(check, &history_with(0..3, false), &log(3), "INV-36");
+    }
+
+    #[test]
+    fn paged_sync_returns_each_conversation_once() {
+        let paged = |rows: &[bool]| {
+            let mut h = history_with(0..3, true);
+            let sync = h.calls.pop().unwrap();
+            for (i, has_row) in rows.iter().enumerate() {
+                let (ApiRequest::ConversationSync(q), Some(ApiResponse::Conversations(list))) =
+                    (&sync.request, &sync.response)
+                else {
+                    panic!()
+                };
+                let q = ConversationSync { page: i as i64 + 1, page_size: 1, ..q.clone() };
+                let list = if *has_row { list.clone() } else { Vec::new() };
+                let (request, response) = (ApiRequest::ConversationSync(q), Some(ApiResponse::Conversations(list)));
+                h.calls.push(Call { request, response, ..sync.clone() });
+            }
+            h
+        };
+        assert_passes(check, &paged(&[true, false]), &log(3));
+        assert_passes(check, &paged(&[false, true]), &log(3));
+        assert_violates(check, &paged(&[false, false]), &log(3), "INV-36");
+        assert_violates(check, &paged(&[true, true]), &log(3), "INV-36");
+    }
+}

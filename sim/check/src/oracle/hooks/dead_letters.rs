@@ -1,0 +1,149 @@
+//! LETTER: a dead letter is earned, by five failures alone while the receiver took other things or by its age, and stays until the
+//! operator takes it away. That nothing is given up without one is seen by the oracle of each feed.
+
+use super::{Fact, FactOutcome, fact_outcomes, task_facts};
+use crate::history::hooks::{DeadLetterRecord, HookExchange};
+use crate::history::{History, Violation};
+use crate::oracle::{Logs, first_read_times, violation};
+use crate::scenario::fault::FaultKind;
+use crate::scenario::hooks::Feed;
+use wukong_api::api::hooks::HookResult;
+use wukong_api::limits::HOOK_POISON_FAILURES_MAX;
+use wukong_api::store::hooks::DeadLetterCause;
+
+const INVARIANT: &str = "LETTER";
+
+pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
+    let Some(end) = h.hooks.final_listing_at else { return Ok(0) };
+    for (id, record) in &h.hooks.dead_letters {
+        let (remains, removal_requested) =
+            (h.hooks.remaining_dead_letters.contains(id), record.dropped || record.retried.is_some());
+        if if remains { record.done } else { !removal_requested } {
+            return violation(
+                INVARIANT,
+                end,
+                format!("{id} is {}: {record:?}", if remains { "still there" } else { "gone" }),
+            );
+        }
+    }
+    let first_read_at = first_read_times(h);
+    for feed in
+        h.hooks.feeds.iter().filter(|f| {
+            f.poison > 0 || h.hooks.dead_letters.values().any(|record| record.dead_letter.task.feed == f.id())
+        })
+    {
+        let outcomes = fact_outcomes(h, logs, feed);
+        if let Some((fact, _)) =
+            outcomes.iter().find(|(fact, outcome)| matches!(fact, Fact::Stored(_)) && is_overdue(h, feed, outcome))
+        {
+            return violation(INVARIANT, end, format!("{fact:?} is still tried when it has earned its dead letter"));
+        }
+        let is_accepted = |exchange: &&HookExchange| matches!(exchange.result, Some((_, HookResult::Accepted)));
+        let accepted_calls: Vec<&HookExchange> = h.hooks.calls_of(feed).filter(is_accepted).collect();
+        for (id, record) in h.hooks.dead_letters.iter().filter(|(_, record)| record.dead_letter.task.feed == feed.id())
+        {
+            let facts = task_facts(h, logs, &record.dead_letter.task);
+            let is_justified = |fact: &Fact<'_>| match record.dead_letter.cause {
+                DeadLetterCause::Rejected => {
+                    count_failures(&outcomes[fact], &accepted_calls, record.created_by)
+                        >= usize::from(HOOK_POISON_FAILURES_MAX)
+                }
+                DeadLetterCause::MaxRetryAge => {
+                    exceeds_max_retry_age(h, feed, record, earliest_pending_time(h, &first_read_at, *fact))
+                }
+                // No row is damaged here, and one that cannot be read for a while is not.
+                DeadLetterCause::Unreadable => false,
+            };
+            // Which generation of a deleted channel is meant nobody outside knows.
+            if let Some(fact) = facts.iter().find(|f| !is_justified(f))
+                && !(h.has_deletes && facts.iter().any(is_justified))
+            {
+                return violation(
+                    INVARIANT,
+                    record.created_by,
+                    format!("{fact:?} has not earned {id}: {:?}", record.dead_letter),
+                );
+            }
+        }
+    }
+    Ok(h.hooks.dead_letters.len() as u64)
+}
+
+/// Failures alone until `born`, each with an acceptance of its own before it, in the same process.
+fn count_failures(outcome: &FactOutcome<'_>, accepted_calls: &[&HookExchange], created_by: u64) -> usize {
+    let failed = |exchange: &&&HookExchange| matches!(exchange.timely_result(), None | Some(HookResult::Failed(_)));
+    let single_item_calls: Vec<_> = outcome
+        .calls
+        .iter()
+        .filter(|exchange| exchange.at <= created_by && exchange.items().len() == 1)
+        .filter(failed)
+        .collect();
+    let (mut failures, mut since) = (0, 0);
+    for (i, exchange) in single_item_calls.iter().enumerate() {
+        // A shard may notice late that the time is over.
+        let noticed = if exchange.timely_result().is_some() {
+            exchange.finished_at()
+        } else {
+            single_item_calls.get(i + 1).map_or(created_by, |next| next.at)
+        };
+        let mut results =
+            accepted_calls.iter().filter(|n| n.process == exchange.process).filter_map(|n| n.result.as_ref());
+        if results.any(|(at, _)| (since..=noticed).contains(at)) {
+            (failures, since) = (failures + 1, exchange.at);
+        }
+    }
+    failures
+}
+
+/// Poison of one leader failed alone more often than it may, each time behind a call of that shard that succeeded.
+fn is_overdue(h: &History, feed: &Feed, outcome: &FactOutcome<'_>) -> bool {
+    let Some(first) = outcome.calls.first().filter(|_| outcome.poison && outcome.dead_letters.is_empty()) else {
+        return false;
+    };
+    let until = h.leader_changes.iter().map(|(at, ..)| *at).find(|at| *at >= first.at).unwrap_or(u64::MAX);
+    let is_same_leader = |exchange: &&HookExchange| {
+        (exchange.process, exchange.shard) == (first.process, first.shard) && exchange.at < until
+    };
+    let rejected = |exchange: &HookExchange| {
+        exchange.items().len() == 1 && matches!(exchange.timely_result(), Some(HookResult::Failed(_)))
+    };
+    let tries: Vec<_> = outcome.calls.iter().copied().filter(is_same_leader).collect();
+    let success_times: Vec<_> = h
+        .hooks
+        .calls_of(feed)
+        .filter(is_same_leader)
+        .filter(|exchange| exchange.succeeded())
+        .map(HookExchange::finished_at)
+        .collect();
+    let failures = tries.windows(2).filter(|pair| {
+        rejected(pair[0])
+            && rejected(pair[1])
+            && success_times.iter().any(|at| pair[0].finished_at() < *at && *at < pair[1].at)
+    });
+    failures.count() > usize::from(HOOK_POISON_FAILURES_MAX)
+}
+
+/// It was not owed before this.
+fn earliest_pending_time(h: &History, first_read_at: &[u64], fact: Fact<'_>) -> u64 {
+    match fact {
+        Fact::Stored(id) | Fact::Offline(id, _) => {
+            h.hooks.passed.get(&id).map_or(0, |p| first_read_at[p.intent as usize])
+        }
+        Fact::Status(conn, _) => h.conns[conn as usize].opened,
+        Fact::StreamEnded(msg_no, _) => h
+            .intents
+            .iter()
+            .position(|i| i.msg_no == *msg_no)
+            .map(|i| first_read_at[i])
+            .filter(|at| *at < u64::MAX)
+            .unwrap_or(0),
+    }
+}
+
+fn exceeds_max_retry_age(h: &History, feed: &Feed, record: &DeadLetterRecord, pending_since: u64) -> bool {
+    // Over a restart only the calendar says how old something is.
+    let has_clock_jump = h.faults.iter().any(|(kind, ..)| *kind == FaultKind::ClockJump);
+    let age = if has_clock_jump { record.created_by } else { record.created_by.saturating_sub(pending_since) };
+    age >= feed.max_retry_age.0 / 100 * 99
+        && h.hooks.calls_of(feed).any(|exchange| exchange.at <= record.created_by && !exchange.succeeded())
+}

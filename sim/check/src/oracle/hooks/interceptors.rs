@@ -1,0 +1,291 @@
+//! INV-52: a message exists only with the verdicts that were given for that very message, and with the payload that they left. Without a
+//! verdict the policy decides, within the time that checkers have; a checker is passed over only while its circuit breaker may be open.
+//! Order and resends are judged as ever (`fifo`, `refusal`, `idempotent`).
+
+use crate::clock::MS;
+use crate::history::fault_windows::FaultWindows;
+use crate::history::hooks::{HookExchange, PassedMessage};
+use crate::history::model::Maybe;
+use crate::history::payloads::{payload, tag};
+use crate::history::{BACKEND, History, IntentIx, Violation};
+use crate::oracle::{Logs, first_read_times, violation};
+use crate::scenario::hooks::Interceptor;
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use wukong_api::api::ApiRequest;
+use wukong_api::api::hooks::HookResult;
+use wukong_api::ids::{Receiver, channel_type};
+use wukong_api::limits::{BREAKER_COOLDOWN, BREAKER_FAILURES, INTERCEPT_TIMEOUT, intercept_concurrency};
+use wukong_proto::{ReasonCode, Text};
+
+const INVARIANT: &str = "INV-52";
+const TIME_BUDGET: u64 = INTERCEPT_TIMEOUT.as_nanos() as u64;
+const COOLDOWN: u64 = BREAKER_COOLDOWN.as_nanos() as u64;
+/// A shard that nothing holds up notices a deadline within this.
+const TIMER_SLACK: u64 = 100 * MS;
+
+/// The calls to checkers. Other oracles ask here what a checker explains.
+pub struct InterceptorCalls<'a> {
+    h: &'a History,
+    by_sender: BTreeMap<&'a Text, Vec<&'a HookExchange>>,
+    by_message: BTreeMap<i64, Vec<&'a HookExchange>>,
+    /// By checker, process and shard.
+    by_breaker: BTreeMap<(Receiver, u64, u8), Vec<&'a HookExchange>>,
+    /// When a breaker of a checker may have kept messages from it.
+    breaker_open_spans: Vec<(Receiver, u64, u64)>,
+}
+
+impl<'a> InterceptorCalls<'a> {
+    pub fn new(h: &'a History) -> Self {
+        let (by_sender, by_message, by_breaker) = Default::default();
+        let mut all = Self { h, by_sender, by_message, by_breaker, breaker_open_spans: Vec::new() };
+        for (exchange, check) in
+            h.hooks.exchanges.iter().filter_map(|exchange| Some((exchange, exchange.send_check()?)))
+        {
+            all.by_sender.entry(&check.from_uid).or_default().push(exchange);
+            all.by_message.entry(check.message_id).or_default().push(exchange);
+            all.by_breaker.entry((exchange.call.to, exchange.process, exchange.shard)).or_default().push(exchange);
+        }
+        let fault_windows = FaultWindows::new(h);
+        all.breaker_open_spans =
+            all.by_breaker.values().flat_map(|calls| possible_open_spans(&fault_windows, calls)).collect();
+        all
+    }
+
+    fn calls_for_sender(&self, intent: IntentIx) -> impl Iterator<Item = &&'a HookExchange> {
+        self.by_sender.get(&self.h.users[self.h.intents[intent as usize].from as usize]).into_iter().flatten()
+    }
+
+    /// Calls about a message, until `to`.
+    fn calls_for_message(&self, intent: IntentIx, to: u64) -> impl Iterator<Item = &&'a HookExchange> {
+        self.calls_for_sender(intent).filter(move |exchange| {
+            exchange.at <= to && exchange.send_check().and_then(|c| tag(&c.payload)) == Some(intent)
+        })
+    }
+
+    fn interceptors(&self, intent: IntentIx) -> impl Iterator<Item = &'a Interceptor> {
+        let kind = self.h.intents[intent as usize].channel.map(|c| self.h.channels[c as usize].key.kind);
+        self.h.hooks.interceptors.iter().filter(move |c| Some(c.exclude_type) != kind)
+    }
+
+    /// Its breaker may have been open, or those before it may have used up the time.
+    fn may_skip(&self, interceptor: &Interceptor, from: u64, to: u64) -> bool {
+        let breaker_open = self
+            .breaker_open_spans
+            .iter()
+            .any(|(receiver, a, b)| *receiver == interceptor.receiver() && *a <= to && from <= *b);
+        breaker_open || to.saturating_sub(from) >= TIME_BUDGET / 1000 * 999
+    }
+
+    /// A checker gave this reason for this message.
+    pub fn was_denied(&self, intent: IntentIx, reason: ReasonCode, to: u64) -> bool {
+        self.calls_for_message(intent, to)
+            .any(|exchange| exchange.result.as_ref().is_some_and(|(_, a)| *a == HookResult::Denied(reason)))
+    }
+
+    /// A checker without whose verdict nothing passes may have given none; or the message waited too long for its turn among its sender's.
+    pub fn may_lack_verdict(&self, intent: IntentIx, from: u64, to: u64) -> bool {
+        let ahead = self
+            .calls_for_sender(intent)
+            .filter(|exchange| exchange.at <= to && exchange.finished_at() >= from)
+            .count();
+        (to - from >= TIME_BUDGET && ahead >= intercept_concurrency(self.h.shards))
+            || self.interceptors(intent).filter(|c| !c.fail_open).any(|c| {
+                self.calls_for_message(intent, to)
+                    .any(|exchange| exchange.call.to == c.receiver() && !exchange.succeeded())
+                    || self.may_skip(c, from, to)
+            })
+    }
+
+    /// Until when calls that were made before `to` may have held back the sender of a message.
+    pub fn delayed_until(&self, intent: IntentIx, to: u64) -> u64 {
+        self.calls_for_sender(intent)
+            .filter(|exchange| exchange.at <= to)
+            .map(|exchange| exchange.finished_at())
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// A cluster checks a SEND each time that it is repeated (semantics 4.4.7): one of these rounds has to explain the message.
+    fn check_passed(&self, id: i64, passed: &PassedMessage, from: u64, intercepted: Maybe) -> Result<(), String> {
+        let calls = self.by_message.get(&id).map_or(&[][..], Vec::as_slice);
+        if self.h.is_cluster()
+            && possible_attempts(calls)
+                .iter()
+                .any(|attempt| self.check_chain(attempt, passed, from, intercepted).is_ok())
+        {
+            return Ok(());
+        }
+        self.check_chain(calls, passed, from, intercepted)
+    }
+
+    /// Follows a message that exists through its checkers.
+    fn check_chain(
+        &self,
+        calls: &[&HookExchange],
+        passed: &PassedMessage,
+        from: u64,
+        intercepted: Maybe,
+    ) -> Result<(), String> {
+        let mut payloads = vec![Bytes::from(payload(passed.intent, self.h.intents[passed.intent as usize].bytes))];
+        let mut remaining = calls.iter().peekable();
+        for interceptor in
+            self.interceptors(passed.intent).filter(|_| intercepted.yes && !(intercepted.no && calls.is_empty()))
+        {
+            let Some((exchange, check)) = remaining
+                .next_if(|exchange| exchange.call.to == interceptor.receiver())
+                .and_then(|exchange| Some((exchange, exchange.send_check()?)))
+            else {
+                if interceptor.fail_open && self.may_skip(interceptor, from, passed.at) {
+                    continue;
+                }
+                return Err(format!("checker {} was not asked", interceptor.to));
+            };
+            if !payloads.contains(&check.payload) || exchange.finished_at() > passed.at {
+                return Err(format!("checker {} was shown another payload, or not waited for", interceptor.to));
+            }
+            payloads.clear();
+            if let Some((_, HookResult::Allowed(changed))) = &exchange.result {
+                payloads.push(changed.as_ref().unwrap_or(&check.payload).clone());
+            }
+            payloads.extend((interceptor.fail_open && !exchange.succeeded()).then(|| check.payload.clone()));
+        }
+        if let Some(exchange) = remaining.next() {
+            return Err(format!("{:?} was not to be asked, or not again", exchange.call.to));
+        }
+        payloads.contains(&passed.payload).then_some(()).ok_or_else(|| format!("its verdicts allow {payloads:?}"))
+    }
+}
+
+/// What may have been one round of the checks of a message: calls of one process, in their order, at most one to a checker. Rounds overlap
+/// when a SEND is repeated while a checker has not answered.
+fn possible_attempts<'a>(calls: &[&'a HookExchange]) -> Vec<Vec<&'a HookExchange>> {
+    let mut attempts = vec![Vec::<&HookExchange>::new()];
+    for exchange in calls {
+        let extendable = attempts
+            .iter()
+            .filter(|r| r.iter().all(|y| y.process == exchange.process && y.call.to != exchange.call.to));
+        attempts.extend(extendable.map(|attempt| [attempt, &[*exchange][..]].concat()).collect::<Vec<_>>());
+    }
+    attempts
+}
+
+/// After enough failures in a row: for a pause behind each further one, and while a trial is under way; never behind a verdict.
+fn possible_open_spans(fault_windows: &FaultWindows, calls: &[&HookExchange]) -> Vec<(Receiver, u64, u64)> {
+    let mut by_end = calls.to_vec();
+    by_end.sort_by_key(|exchange| exchange.finished_at());
+    let (mut spans, mut failures) = (Vec::<(Receiver, u64, u64)>::new(), 0);
+    for (n, exchange) in by_end.iter().enumerate() {
+        failures += usize::from(!exchange.succeeded());
+        if failures >= usize::from(BREAKER_FAILURES) {
+            spans.push((
+                exchange.call.to,
+                exchange.at,
+                fault_windows.deadline(exchange.finished_at(), TIMER_SLACK).saturating_add(COOLDOWN + TIMER_SLACK),
+            ));
+        }
+        if exchange.succeeded() && failures >= usize::from(BREAKER_FAILURES) {
+            // Another sender's verdict can end the row of failures before the trial of the one who is kept away has ended.
+            let opened = by_end[n - failures + usize::from(BREAKER_FAILURES) - 1].finished_at();
+            let probes = by_end[n + 1..].iter().filter(|probe| (opened..exchange.finished_at()).contains(&probe.at));
+            spans.extend(probes.map(|probe| (exchange.call.to, probe.at, exchange.finished_at())));
+        }
+        if exchange.succeeded() && std::mem::take(&mut failures) > 0 {
+            spans.iter_mut().for_each(|span| span.2 = span.2.min(exchange.finished_at()));
+        }
+    }
+    spans
+}
+
+/// A checker that has let enough calls run out, and answers nothing, is asked once in a pause. Calls about one sender
+/// do that for this sender alone.
+fn check_breaker_opens(fault_windows: &FaultWindows, calls: &[&HookExchange]) -> Result<(), Violation> {
+    let (mut last_result_at, mut timed_out) = (0, Vec::<(&HookExchange, u64)>::new());
+    for exchange in calls {
+        let is_other = |o: &HookExchange| timed_out.first().is_some_and(|(first, _)| sender(first) != sender(o));
+        let other_sender_index = timed_out.iter().position(|(o, _)| is_other(o)).or((!is_other(exchange)).then_some(0));
+        let opened_at = other_sender_index
+            .and_then(|n| timed_out.get(n.max(usize::from(BREAKER_FAILURES) - 1)))
+            .map(|(_, noticed_at)| *noticed_at);
+        if let (Some(opened_at), Some((previous, _))) = (opened_at, timed_out.last())
+            && previous.at > opened_at
+            && exchange.at < previous.at + COOLDOWN / 100 * 99
+        {
+            return violation(
+                INVARIANT,
+                exchange.at,
+                format!("{:?} has not answered since {last_result_at}, and is asked as ever", exchange.call.to),
+            );
+        }
+        if let Some((at, _)) = &exchange.result {
+            last_result_at = last_result_at.max(*at);
+            timed_out.clear();
+        } else if exchange.at > last_result_at {
+            let noticed_at = fault_windows
+                .deadline(exchange.deadline(), TIMER_SLACK)
+                .max(timed_out.last().map_or(0, |(_, noticed_at)| *noticed_at));
+            timed_out.push((exchange, noticed_at));
+        }
+    }
+    Ok(())
+}
+
+fn sender(exchange: &HookExchange) -> Option<&Text> {
+    exchange.send_check().map(|check| &check.from_uid)
+}
+
+/// A call says who sends what where, and has no more time than it may.
+fn is_valid_call(h: &History, exchange: &HookExchange, first_call_at: u64) -> Option<bool> {
+    let (check, call_timeout) = (exchange.send_check()?, exchange.call.timeout.as_nanos() as u64);
+    let i = h.intents.get(tag(&check.payload)? as usize)?;
+    let timeout = h.hooks.interceptors.iter().find(|c| c.receiver() == exchange.call.to)?.timeout.0;
+    let kind = h.channels[i.channel? as usize].key.kind;
+    let channel_matches = kind != channel_type::PERSON || check.channel_id == h.client_channel_id(i.channel?, i.from);
+    let message_matches =
+        check.from_uid == h.users[i.from as usize] && (i.msg_no.is_empty() || check.client_msg_no == i.msg_no);
+    Some(
+        channel_matches
+            && message_matches
+            && check.channel_type == kind
+            && call_timeout <= timeout
+            && exchange.deadline() <= first_call_at + TIME_BUDGET + 5 * MS,
+    )
+}
+
+pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    if h.hooks.interceptors.is_empty() {
+        return Ok(0);
+    }
+    let (interceptor_calls, first_read_at, fault_windows) =
+        (InterceptorCalls::new(h), first_read_times(h), FaultWindows::new(h));
+    for calls in interceptor_calls.by_message.values() {
+        let budget_start = |exchange: &HookExchange| if h.is_cluster() { exchange.at } else { calls[0].at };
+        if let Some(exchange) =
+            calls.iter().find(|exchange| is_valid_call(h, exchange, budget_start(exchange)) != Some(true))
+        {
+            return violation(
+                INVARIANT,
+                exchange.at,
+                format!("not what was sent, or beyond its time: {:?}", exchange.call),
+            );
+        }
+    }
+    interceptor_calls.by_breaker.values().try_for_each(|calls| check_breaker_opens(&fault_windows, calls))?;
+    let check_requested = h.calls.iter().filter(|c| matches!(&c.request, ApiRequest::Send(q) if q.check));
+    let check_requested: BTreeSet<IntentIx> = check_requested.filter_map(|c| c.intent).collect();
+    for (id, passed) in h.hooks.passed.iter().chain(h.hooks.passed_again.iter().map(|((id, _), passed)| (id, passed))) {
+        let (i, from) = (&h.intents[passed.intent as usize], first_read_at[passed.intent as usize]);
+        let system = h.model().is_system(&h.users[i.from as usize], from, passed.at);
+        let intercepted =
+            Maybe::from_bool(i.device != BACKEND || check_requested.contains(&passed.intent)).and(system.not());
+        if let Err(reason) = interceptor_calls.check_passed(*id, passed, from, intercepted) {
+            let payload_prefix = passed.payload.slice(..passed.payload.len().min(24));
+            return violation(
+                INVARIANT,
+                passed.at,
+                format!("message {} exists (id {id}, {payload_prefix:?}), and {reason}", passed.intent),
+            );
+        }
+    }
+    Ok(h.hooks.passed.len() as u64)
+}

@@ -1,0 +1,179 @@
+//! INV-22: recipients who surely were not online for a message are named, once, and nobody who surely was, or whom it is not for.
+
+use super::{Fact, FactOutcomes, StateLosses, fact_outcomes, feeds, includes_channel, is_sampled};
+use crate::clock::SEC;
+use crate::history::model::Maybe;
+use crate::history::payloads::tag;
+use crate::history::{ChannelIx, Event, History, IntentIx, Violation};
+use crate::oracle::presence::{Presence, is_slot_leader, presences};
+use crate::oracle::{Logs, first_read_times, is_recipient, violation};
+use crate::scenario::hooks::Feed;
+use std::collections::{BTreeMap, BTreeSet};
+use wukong_api::api::hooks::HookItem;
+use wukong_api::api::{ApiRequest, ListChange};
+use wukong_api::ids::channel::SYSTEM_UID;
+use wukong_api::ids::{ChannelKey, FeedKind};
+use wukong_api::limits::OFFLINE_RECIPIENTS_MAX;
+use wukong_api::store::Record;
+use wukong_proto::Text;
+
+const INVARIANT: &str = "INV-22";
+/// A message is handed on within this, where machines are brisk.
+const DISTRIBUTE_TIMEOUT: u64 = 5 * SEC;
+
+struct OfflineOracle<'a> {
+    h: &'a History,
+    feed: &'a Feed,
+    bots: Option<Vec<Text>>,
+    outcomes: FactOutcomes<'a>,
+    losses: StateLosses,
+    first_read_at: Vec<u64>,
+    presences: BTreeMap<&'a Text, Vec<Presence>>,
+}
+
+pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
+    let mut checked = 0;
+    for feed in feeds(h, FeedKind::Offline) {
+        let (outcomes, losses, first_read_at) =
+            (fact_outcomes(h, logs, feed), StateLosses::new(h), first_read_times(h));
+        let oracle =
+            OfflineOracle { h, feed, bots: feed.bot_uids(), outcomes, losses, first_read_at, presences: presences(h) };
+        checked += oracle.check_no_false_reports()? + oracle.check_no_missing_reports(logs)?;
+    }
+    Ok(checked)
+}
+
+/// The users, and some of the members who never connect.
+fn sampled_uids(h: &History) -> BTreeSet<&Text> {
+    let listed = h.calls.iter().flat_map(|call| match &call.request {
+        ApiRequest::ChangeList { change: ListChange::Add(uids) | ListChange::Set(uids), .. } => &uids[..],
+        _ => &[],
+    });
+    listed.filter(|uid| is_sampled(h, uid)).chain(&h.users).collect()
+}
+
+/// Its channel, if others may be named for the message in another item. A full list may have had the sender on it.
+fn channel_if_list_full(item: &HookItem) -> Option<&ChannelKey> {
+    let HookItem::Offline { channel, to, .. } = item else { return None };
+    (to.len() + 1 >= OFFLINE_RECIPIENTS_MAX).then_some(channel)
+}
+
+impl OfflineOracle<'_> {
+    /// Whether somebody is to be named for a message that was handed on before `to`.
+    fn should_be_reported(&self, intent: IntentIx, uid: &Text, to: u64) -> Maybe {
+        let (h, from) = (self.h, self.first_read_at[intent as usize]);
+        let i = &h.intents[intent as usize];
+        let sender = &h.users[i.from as usize];
+        let Some(channel) = i.channel.filter(|c| includes_channel(h, self.feed, *c)) else { return Maybe::NO };
+        if uid == sender || *uid == *SYSTEM_UID {
+            return Maybe::NO;
+        }
+        let receives = match h.user_ix(uid) {
+            Some(user) => is_recipient(h, intent, user, from, to),
+            None if i.audience.is_empty() => {
+                h.model().is_member(&h.channels[h.origin(channel) as usize].key, uid, from, to)
+            }
+            None => Maybe::NO,
+        };
+        if receives.is_impossible() {
+            return Maybe::NO;
+        }
+        let is_selected = self.bots.as_ref().map_or(Maybe::YES, |bots| {
+            Maybe::from_bool(bots.contains(uid)).and(h.model().is_system(sender, from, u64::MAX).not())
+        });
+        let online = self.presences.get(uid).into_iter().flatten().fold(Maybe::NO, |online, p| {
+            let mut is_present = p.is_present_within(from, to);
+            is_present.no |= self.losses.fault_windows.has_outage(from, to);
+            online.or(is_present.and(p.master.or(Maybe::from_bool(self.feed.any_connection))))
+        });
+        receives.and(is_selected).and(online.not())
+    }
+
+    fn intent(&self, channel: Option<ChannelIx>, record: &Record) -> Option<IntentIx> {
+        self.h.intent_of(tag(&record.payload)?, channel)
+    }
+
+    fn check_no_false_reports(&self) -> Result<u64, Violation> {
+        let (h, mut seen) = (self.h, BTreeSet::new());
+        let large_channels: BTreeSet<_> = h
+            .hooks
+            .calls_of(self.feed)
+            .flat_map(|exchange| exchange.items())
+            .filter_map(channel_if_list_full)
+            .collect();
+        for (exchange, item) in
+            h.hooks.calls_of(self.feed).flat_map(|exchange| exchange.items().iter().map(move |item| (exchange, item)))
+        {
+            let HookItem::Offline { channel, record, to } = item else {
+                return violation(INVARIANT, exchange.at, format!("of another kind: {item:?}"));
+            };
+            let intent = self.intent(h.channel_by_id.get(&channel.id).copied(), record);
+            let Some(intent) = intent.filter(|_| !to.is_empty()) else {
+                return violation(INVARIANT, exchange.at, format!("nobody sent it, or nobody is named: {item:?}"));
+            };
+            // A leader that was replaced hands on what is not stored by what it knows.
+            let replaced = record.seq == 0
+                && !is_slot_leader(h, h.slot(&channel.id), exchange.node(), self.first_read_at[intent as usize]);
+            for uid in to.iter().map(|offline| &offline.uid) {
+                let fact = Fact::Offline(record.message_id, uid);
+                let Some(outcome) = self.outcomes.get(&fact).filter(|_| seen.insert(fact)) else { continue };
+                if *uid == record.from_uid
+                    || !record.is_visible_to(uid)
+                    || !replaced && self.should_be_reported(intent, uid, exchange.at).is_impossible()
+                {
+                    let message = format!("{uid} is named for {} seq {} (message {intent})", channel.id, record.seq);
+                    return violation(INVARIANT, exchange.at, format!("{message}, and was online or is no recipient"));
+                }
+                // Of several lists for one message some may be recorded when it is handed on again.
+                let from = self.first_read_at[intent as usize];
+                let repeats = if large_channels.contains(channel) { self.losses.count(from, u64::MAX, 0) } else { 0 };
+                self.losses.check_no_duplicates(h, INVARIANT, fact, outcome, 1 + repeats)?;
+            }
+        }
+        Ok(seen.len() as u64)
+    }
+
+    fn check_no_missing_reports(&self, logs: &Logs) -> Result<u64, Violation> {
+        let h = self.h;
+        let stored = (0..).zip(logs).flat_map(|(channel, log)| log.iter().map(move |r| (channel, r)));
+        let stored = stored.filter_map(|(channel, r)| {
+            Some((h.hooks.passed.get(&r.message_id)?.at, self.intent(Some(channel), r)?, r.message_id, Some(r)))
+        });
+        // What is not stored goes with its process. Else it is told, or counted.
+        let has_counted_losses = h.hooks.lost.get(&self.feed.id()).is_some_and(|n| *n > 0);
+        let is_fault_free =
+            |at: u64| h.fault_free && !self.losses.fault_windows.is_disrupted(at, at + DISTRIBUTE_TIMEOUT);
+        let no_persist =
+            h.events.iter().filter(|(at, _)| !has_counted_losses && is_fault_free(*at)).filter_map(|(at, event)| {
+                match *event {
+                    Event::AckOut { intent, id, seq: 0, reason: 1, .. } => Some((*at, intent, id, None)),
+                    _ => None,
+                }
+            });
+        let (uids, mut checked) = (sampled_uids(h), 0);
+        for (at, intent, id, record) in stored.chain(no_persist).filter(|m| h.intents[m.1 as usize].expire == 0) {
+            let to = if h.hooks.normal_speed {
+                self.losses.fault_windows.deadline(at, DISTRIBUTE_TIMEOUT)
+            } else {
+                u64::MAX
+            };
+            let seq = record.map_or(0, |r| r.seq);
+            checked += 1;
+            for uid in uids.iter().filter(|uid| record.is_none_or(|r| r.is_visible_to(uid))) {
+                let missing = match self.outcomes.get(&Fact::Offline(id, uid)) {
+                    Some(outcome) if outcome.is_complete() => false,
+                    // What is owed goes with a generation that is deleted.
+                    _ => {
+                        !h.generation_by_message.contains_key(&id)
+                            && self.should_be_reported(intent, uid, to).is_certain()
+                    }
+                };
+                if missing {
+                    let message = format!("{uid} was not online for message {intent} (id {id}, seq {seq})");
+                    return violation(INVARIANT, at, format!("{message}, and receiver {} is not told", self.feed.to));
+                }
+            }
+        }
+        Ok(checked)
+    }
+}

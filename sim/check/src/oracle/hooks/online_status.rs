@@ -1,0 +1,148 @@
+//! STATUS: the lines of a user are true, in order and counted right. Every online line gets its offline line, after a crash before the
+//! user's newer lines, so that in the end a receiver knows who is there.
+
+use super::{Fact, FactOutcomes, StateLosses, fact_outcomes, feeds};
+use crate::history::{ConnInfo, ConnIx, History, Violation};
+use crate::oracle::presence::{PROPAGATION_TIMEOUT, Presence, is_slot_leader, presences};
+use crate::oracle::{Logs, violation};
+use crate::scenario::hooks::Feed;
+use std::collections::{BTreeMap, BTreeSet};
+use wukong_api::api::hooks::HookItem;
+use wukong_api::ids::FeedKind;
+use wukong_api::ids::channel::MANAGER_UID;
+use wukong_api::limits::{STATUS_BATCH_DELAY, STATUS_LINES_MAX};
+use wukong_api::store::hooks::TaskSubject;
+use wukong_proto::Text;
+
+const INVARIANT: &str = "STATUS";
+
+pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
+    let mut checked = 0;
+    for feed in feeds(h, FeedKind::Status) {
+        let (outcomes, losses, presences) = (fact_outcomes(h, logs, feed), StateLosses::new(h), presences(h));
+        checked += check_order(h, feed, &outcomes, &presences)?;
+        for p in presences.values().filter(|all| 2 * all.len() < STATUS_LINES_MAX).flatten() {
+            check_complete(h, &outcomes, &losses, p)?;
+            for (fact, outcome) in outcomes.range(Fact::Status(p.conn, false)..=Fact::Status(p.conn, true)) {
+                losses.check_no_duplicates(h, INVARIANT, *fact, outcome, 1 + p.possible_drops.len())?;
+            }
+        }
+    }
+    Ok(checked)
+}
+
+/// Plays the lines as a receiver does that knows repetitions.
+fn check_order(
+    h: &History,
+    feed: &Feed,
+    outcomes: &FactOutcomes<'_>,
+    presences: &BTreeMap<&Text, Vec<Presence>>,
+) -> Result<u64, Violation> {
+    // From a dead letter on a receiver lacks lines, or has them out of order.
+    let dead_letters = h.hooks.dead_letters.values().filter(|record| record.dead_letter.task.feed == feed.id());
+    let uids_with_gaps: BTreeSet<&Text> = dead_letters
+        .filter_map(|record| {
+            if let TaskSubject::Status { uid, .. } = &record.dead_letter.task.subject { Some(uid) } else { None }
+        })
+        .collect();
+    let (mut seen, mut online_by_uid) = (BTreeSet::new(), BTreeMap::<&Text, BTreeSet<usize>>::new());
+    let mut last = BTreeMap::new();
+    let accepted = h.hooks.calls_of(feed).filter(|exchange| exchange.accepted);
+    for (exchange, item) in accepted.flat_map(|exchange| exchange.items().iter().map(move |item| (exchange, item))) {
+        let fail = |detail: &str| violation(INVARIANT, exchange.at, format!("{detail}: {item:?}"));
+        let HookItem::Status { uid, line } = item else { return fail("of another kind") };
+        let (conn, all) = (line.conn.id.0 as usize, presences.get(uid).map_or(&[][..], Vec::as_slice));
+        let Some(p) = all.iter().find(|p| p.conn as usize == conn && h.conns[conn].flag == line.device_flag) else {
+            return fail("no such login");
+        };
+        if !line.online && exchange.at < p.removed_between.0 && !p.may_have_dropped(exchange.at) {
+            return fail("it is still there");
+        }
+        if 2 * all.len() >= STATUS_LINES_MAX {
+            continue;
+        }
+        if is_slot_leader(h, h.slot(uid), exchange.node(), exchange.at) {
+            last.insert(conn, (p, line.online));
+        }
+        // What is reported anew looks like a repetition.
+        if !seen.insert((conn, line.online))
+            || uids_with_gaps.contains(uid)
+            || all.iter().any(|p| p.may_have_dropped(exchange.at))
+        {
+            continue;
+        }
+        let online_conns = online_by_uid.entry(uid).or_default();
+        let is_earlier_process =
+            |o: &ConnInfo| o.node() == h.conns[conn].node() && o.incarnation != h.conns[conn].incarnation;
+        if line.online && online_conns.iter().any(|other| is_earlier_process(&h.conns[*other])) {
+            return fail(&format!("connections {online_conns:?} of an earlier process have no offline line yet"));
+        }
+        if !if line.online { online_conns.insert(conn) } else { online_conns.remove(&conn) } {
+            return fail("it was not online");
+        }
+        let flag_count = online_conns.iter().filter(|other| h.conns[**other].flag == line.device_flag).count();
+        if (usize::from(line.device_online_count), usize::from(line.total_online_count))
+            != (flag_count, online_conns.len())
+        {
+            return fail(&format!("by the lines until now {online_conns:?} are online"));
+        }
+    }
+    for (p, online) in last.into_values().filter(|(p, _)| !has_dead_letter(outcomes, p.conn)) {
+        let is_open = p.ended == u64::MAX;
+        if if online { had_time_to_report(h, p.ended) } else { is_open } {
+            return violation(
+                INVARIANT,
+                u64::MAX,
+                format!("the last line of {} says online: {online}", h.show_conn(p.conn)),
+            );
+        }
+    }
+    Ok(seen.len() as u64)
+}
+
+/// One of its lines is a dead letter that was not retried.
+fn has_dead_letter(outcomes: &FactOutcomes<'_>, conn: ConnIx) -> bool {
+    let both = outcomes.range(Fact::Status(conn, false)..=Fact::Status(conn, true));
+    both.flat_map(|(_, outcome)| &outcome.dead_letters).any(|record| record.retried.is_none() || !record.done)
+}
+
+/// There was time to tell what happened then.
+fn had_time_to_report(h: &History, at: u64) -> bool {
+    h.hooks.final_listing_at.is_some_and(|end| at.saturating_add(PROPAGATION_TIMEOUT) < end)
+}
+
+fn check_complete(
+    h: &History,
+    outcomes: &FactOutcomes<'_>,
+    losses: &StateLosses,
+    p: &Presence,
+) -> Result<(), Violation> {
+    // A retry leaves out what is not true any more.
+    let outdated = |online: bool| online && p.ended < u64::MAX || !p.possible_drops.is_empty();
+    let is_reported = |online| {
+        outcomes
+            .get(&Fact::Status(p.conn, online))
+            .is_some_and(|f| f.is_complete() || !f.dead_letters.is_empty() && outdated(online))
+    };
+    let record_delay = h.hooks.durable_within + STATUS_BATCH_DELAY.as_nanos() as u64;
+    // The manager is let in while the node starts, and may have gone before it leads.
+    let manager = h.users[h.conns[p.conn as usize].user as usize] == *MANAGER_UID;
+    let left_during_startup = |at| {
+        manager
+            && p.removed_between.0 <= losses.fault_windows.deadline(at, 0)
+            && at < losses.fault_windows.deadline(at, 0)
+    };
+    // A line that went with its leader is made anew by the roll call, if the connection is still there.
+    let line_survives = |at| {
+        (h.is_cluster() && p.ended == u64::MAX)
+            || (losses.count(p.opened, at, record_delay) == 0 && !h.cluster.unstable.overlaps(p.opened, at))
+    };
+    let is_required = |at: &u64| had_time_to_report(h, *at) && !left_during_startup(*at) && line_survives(*at);
+    if let Some(at) = p.connected.filter(is_required).filter(|_| !is_reported(true)) {
+        return violation(INVARIANT, at, format!("{} has no online line", h.show_conn(p.conn)));
+    }
+    if is_reported(true) && had_time_to_report(h, p.ended) && !is_reported(false) {
+        return violation(INVARIANT, p.ended, format!("{} has no offline line", h.show_conn(p.conn)));
+    }
+    Ok(())
+}

@@ -1,0 +1,63 @@
+//! ENDED: every lane that has come to its end is told once, as readers see it, and none that is open.
+
+use super::{Fact, StateLosses, fact_outcomes, feeds};
+use crate::history::{History, Violation};
+use crate::oracle::{Logs, violation};
+use std::collections::BTreeMap;
+use wukong_api::api::hooks::HookItem;
+use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::ids::FeedKind;
+use wukong_api::store::Record;
+use wukong_api::store::events::Lane;
+use wukong_api::tables::events::FINISH_LANE;
+
+const INVARIANT: &str = "ENDED";
+
+/// Lanes as they were read in the end, with their message and the type of its channel.
+fn final_lanes(h: &History) -> BTreeMap<Fact<'_>, (&Lane, &Record, u8)> {
+    let mut all = BTreeMap::new();
+    for call in h.calls.iter().filter(|c| h.hooks.final_listing_at.is_some_and(|at| c.started >= at)) {
+        let (ApiRequest::MessageSync(q), Some(ApiResponse::Messages(page))) = (&call.request, &call.response) else {
+            continue;
+        };
+        for r in &page.messages {
+            let lanes = page.events.get(&r.message_id).into_iter().flat_map(|e| &e.lanes);
+            all.extend(lanes.map(|lane| (Fact::StreamEnded(&r.client_msg_no, &lane.key), (lane, r, q.channel_type))));
+        }
+    }
+    all
+}
+
+pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
+    let mut checked = 0;
+    for feed in feeds(h, FeedKind::Stream) {
+        let (outcomes, losses, lanes) = (fact_outcomes(h, logs, feed), StateLosses::new(h), final_lanes(h));
+        for (fact, outcome) in &outcomes {
+            losses.check_no_duplicates(h, INVARIANT, *fact, outcome, 1)?;
+        }
+        for (exchange, item) in
+            h.hooks.calls_of(feed).flat_map(|exchange| exchange.items().iter().map(move |item| (exchange, item)))
+        {
+            let HookItem::Stream(e) = item else {
+                return violation(INVARIANT, exchange.at, format!("of another kind: {item:?}"));
+            };
+            let read = lanes.get(&Fact::StreamEnded(&e.client_msg_no, &e.event_key));
+            let same = read.is_none_or(|(lane, r, _)| {
+                (lane.status, &lane.snapshot, &r.from_uid) == (e.status, &e.snapshot, &e.from_uid)
+                    && [0, r.message_id].contains(&e.message_id)
+                    && e.audience == r.audience()
+            });
+            if !same || !e.status.is_terminal() || e.channel.kind == feed.exclude_type {
+                return violation(INVARIANT, exchange.at, format!("told {e:?}, and readers see {read:?}"));
+            }
+        }
+        for (fact, (lane, _, kind)) in &lanes {
+            let is_required = lane.status.is_terminal() && lane.key != *FINISH_LANE && *kind != feed.exclude_type;
+            checked += u64::from(is_required);
+            if is_required && !outcomes.get(fact).is_some_and(|f| f.is_complete()) {
+                return violation(INVARIANT, u64::MAX, format!("receiver {} is not told {fact:?}", feed.to));
+            }
+        }
+    }
+    Ok(checked)
+}

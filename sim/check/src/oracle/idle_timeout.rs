@@ -1,0 +1,42 @@
+//! INV-30: a connection is closed as idle when nothing was heard of it for three minutes, and not before.
+
+use super::{IDLE_TIMEOUT_NS, Logs, violation};
+use crate::clock::SEC;
+use crate::history::{Event, History, Violation};
+
+pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    // Clocks drift by less than a second in three minutes; a shard that stands still notices late.
+    let slack = 3 * SEC + h.pause_max;
+    let frozen = super::conn_lifetimes(h).frozen;
+    // Where users may send little, what was read long ago is still being decoded.
+    let rate_limited = h.rate_limits != wukong_api::config::UserLimits::default();
+    let mut checked = 0;
+    for (at, event) in &h.events {
+        let Event::ConnIdle { conn, duration, closed } = *event else { continue };
+        checked += 1;
+        if closed && duration + SEC < IDLE_TIMEOUT_NS {
+            let message = format!("{} was closed as idle after {} ms", h.show_conn(conn), duration / 1_000_000);
+            return violation("INV-30", *at, message);
+        }
+        if duration > IDLE_TIMEOUT_NS + slack && !frozen[conn as usize] && !rate_limited {
+            let message = format!("{} was silent for {} s and still open", h.show_conn(conn), duration / SEC);
+            return violation("INV-30", *at, message);
+        }
+    }
+    Ok(checked)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::*;
+    use super::*;
+
+    #[test]
+    fn idle_connection_is_closed_on_time() {
+        let idle = |secs: u64, closed| Event::ConnIdle { conn: 0, duration: secs * SEC, closed };
+        assert_events_pass(check, &[(200, idle(180, true))], 0);
+        assert_events_pass(check, &[(200, idle(182, false))], 0);
+        assert_events_violate(check, &[(200, idle(100, true))], 0, "INV-30");
+        assert_events_violate(check, &[(200, idle(190, false))], 0, "INV-30");
+    }
+}

@@ -1,0 +1,115 @@
+//! INV-28, its other half: whoever has to go is told so, unless the same device has come back, and has time to hear it; what they said
+//! before is answered.
+
+use super::hooks::interceptors::InterceptorCalls;
+use super::kick::is_banned;
+use super::{Logs, conn_lifetimes, violation};
+use crate::clock::{MS, SEC};
+use crate::history::fault_windows::FaultWindows;
+use crate::history::{ConnIx, Event, History, Violation};
+use std::collections::BTreeMap;
+use wukong_api::config::UserLimits;
+use wukong_api::error::CloseReason;
+use wukong_api::limits::{CONNS_PER_UID, KICK_CLOSE_DELAY, TOKEN_KICK_CLOSE_DELAY};
+
+/// Less what a clock may run fast by.
+const CLOSE_DELAY_MIN: u64 = KICK_CLOSE_DELAY.as_nanos() as u64 - 10 * MS;
+/// A SEND that nothing holds up is answered within this.
+const ACK_TIMEOUT: u64 = 3 * SEC / 2;
+
+pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    let lifetimes = conn_lifetimes(h);
+    let fault_windows = FaultWindows::new(h);
+    let interceptor_calls = InterceptorCalls::new(h);
+    // Where users may send little, what was read long ago is still being decoded.
+    let rate_limited = h.rate_limits != UserLimits::default();
+    // The first message of a channel takes a cluster a dozen syncs, one after the other.
+    let normal_speed = h.hooks.normal_speed || !h.is_cluster();
+    let mut disconnects: BTreeMap<ConnIx, u64> = BTreeMap::new();
+    let mut unacked: BTreeMap<ConnIx, BTreeMap<u32, u64>> = BTreeMap::new();
+    let mut checked = 0;
+    for (at, event) in &h.events {
+        match *event {
+            Event::Disconnect { conn, .. } => {
+                disconnects.entry(conn).or_insert(*at);
+            }
+            Event::SendIn { conn, intent } => {
+                let from = (*at).max(lifetimes.connected[conn as usize].unwrap_or(*at));
+                unacked.entry(conn).or_default().entry(intent).or_insert(from);
+            }
+            Event::AckOut { conn, intent, .. } => {
+                unacked.entry(conn).or_default().remove(&intent);
+            }
+            Event::CloseOut { conn, reason: CloseReason::Kicked } => {
+                checked += 1;
+                let info = &h.conns[conn as usize];
+                let since = at.saturating_sub(TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64 + SEC);
+                let since = if fault_windows.is_disrupted(since, *at) { since.min(info.opened) } else { since };
+                let name = || h.show_conn(conn);
+                if is_banned(h, &h.users[info.user as usize], since, *at).yes {
+                    continue;
+                }
+                let Some(disconnect_at) = disconnects.get(&conn) else {
+                    let is_same_device = |o: &crate::history::ConnInfo| {
+                        (o.user, o.flag, &o.device_id) == (info.user, info.flag, &info.device_id)
+                    };
+                    let user_conn_count = h.conns.iter().filter(|o| o.user == info.user).count();
+                    let reconnected = h
+                        .conns
+                        .iter()
+                        .enumerate()
+                        .any(|(i, o)| i != conn as usize && o.opened <= *at && is_same_device(o));
+                    if reconnected || user_conn_count > CONNS_PER_UID {
+                        continue;
+                    }
+                    return violation("INV-28", *at, format!("{} had to go, and was not told", name()));
+                };
+                if *at < disconnect_at + CLOSE_DELAY_MIN {
+                    let message =
+                        format!("{} was closed {} ms after it was told to go", name(), (at - disconnect_at) / MS);
+                    return violation("INV-28", *at, message);
+                }
+                let is_overdue = |intent, sent_at: u64| {
+                    normal_speed
+                        && !rate_limited
+                        && sent_at <= *disconnect_at
+                        && fault_windows
+                            .deadline(sent_at.max(interceptor_calls.delayed_until(intent, *at)), ACK_TIMEOUT)
+                            < *at
+                };
+                if let Some((intent, _)) =
+                    unacked.get(&conn).and_then(|o| o.iter().find(|(i, sent_at)| is_overdue(**i, **sent_at)))
+                {
+                    return violation(
+                        "INV-28",
+                        *at,
+                        format!("{} had to go without the answer to message {intent}", name()),
+                    );
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(checked)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::*;
+    use super::*;
+
+    #[test]
+    fn kicked_client_gets_disconnect_before_close() {
+        let (disconnect, kicked) =
+            (Event::Disconnect { conn: 0, reason: 12 }, Event::CloseOut { conn: 0, reason: CloseReason::Kicked });
+        assert_events_pass(check, &[(1, send(0)), (2, ack(0, 1)), (3, disconnect), (5, kicked)], 1);
+        assert_events_violate(check, &[(3, disconnect), (4, kicked)], 0, "INV-28");
+        assert_events_violate(check, &[(5, kicked)], 0, "INV-28");
+        assert_events_violate(check, &[(1, send(0)), (3, disconnect), (5, kicked)], 0, "INV-28");
+        assert_events_pass(check, &[(3, disconnect), (4, send(0)), (5, kicked)], 0);
+        // The same device has come back.
+        let mut h = history(&[(5, kicked)]);
+        h.conns.push(h.conns[0].clone());
+        assert_passes(check, &h, &[]);
+    }
+}

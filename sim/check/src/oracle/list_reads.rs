@@ -1,0 +1,160 @@
+//! Reads of a channel's lists: who is certainly on a list is told, who certainly is not is not, and a list that is put in the place of
+//! another one is seen whole or not at all (docs/messenger.md, "Lists"; INV-46 of reads).
+
+use super::{Logs, violation};
+use crate::history::{History, Violation};
+use std::collections::BTreeSet;
+use wukong_api::api::{ApiRequest, ApiResponse, ListChange};
+use wukong_api::ids::{ChannelKey, channel_type};
+use wukong_api::store::lists::ChannelRecord;
+use wukong_proto::Text;
+
+pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    let mut checked = 0;
+    for call in &h.calls {
+        if let (ApiRequest::ReadChannel { channel }, Some(ApiResponse::Channel(record))) =
+            (&call.request, &call.response)
+        {
+            checked += check_counts(h, call.started, channel, record.as_deref())?;
+        }
+        let (ApiRequest::ReadList { channel, list, after, .. }, Some(ApiResponse::List { entries, more: false })) =
+            (&call.request, &call.response)
+        else {
+            continue;
+        };
+        // The list of a temporary channel is made by what is sent to it.
+        if !after.is_empty() || channel.kind == channel_type::TEMP {
+            continue;
+        }
+        let at = call.ended.unwrap_or(call.started);
+        let returned: BTreeSet<&Text> = entries.iter().map(|e| &e.uid).collect();
+        if returned.len() != entries.len() {
+            return violation("INV-35", at, format!("a page of {list:?} of {} names somebody twice", channel.id));
+        }
+        for uid in h.users.iter().chain(returned.iter().copied()) {
+            checked += 1;
+            let possible = h.model().on_list(channel, *list, uid, call.started, at);
+            let is_returned = returned.contains(uid);
+            if (is_returned && !possible.yes) || (!is_returned && !possible.no) {
+                let message = format!(
+                    "{list:?} of {}: {uid} is {}told, possible {possible:?}",
+                    channel.id,
+                    if is_returned { "" } else { "not " }
+                );
+                return violation("INV-46", at, message);
+            }
+        }
+        for other in h.calls.iter().filter(|o| o.started <= at && o.ended.is_none_or(|e| e >= call.started)) {
+            let ApiRequest::ChangeList { channel: changed_channel, list: changed_list, change: ListChange::Set(uids) } =
+                &other.request
+            else {
+                continue;
+            };
+            let is_only_change = h
+                .calls
+                .iter()
+                .filter(|o| {
+                    o.started <= at
+                        && matches!(&o.request, ApiRequest::ChangeList { channel: other_channel, list: other_list, .. } if other_channel == changed_channel && other_list == changed_list)
+                        && o.ended.is_none_or(|e| e >= other.started)
+                })
+                .count()
+                == 1;
+            if changed_channel == channel && changed_list == list && is_only_change {
+                check_atomic_replace(h, other.started, &returned, uids, channel, at, *list)?;
+            }
+        }
+    }
+    Ok(checked)
+}
+
+/// The record of a channel says how long each list is that was read at the same time.
+fn check_counts(
+    h: &History,
+    started: u64,
+    channel: &ChannelKey,
+    record: Option<&ChannelRecord>,
+) -> Result<u64, Violation> {
+    let mut checked = 0;
+    for call in h.calls.iter().filter(|c| c.started == started) {
+        let (
+            ApiRequest::ReadList { channel: read_channel, list, .. },
+            Some(ApiResponse::List { entries, more: false }),
+        ) = (&call.request, &call.response)
+        else {
+            continue;
+        };
+        if read_channel != channel {
+            continue;
+        }
+        checked += 1;
+        let count = record.map_or(0, |record| record.list(*list).count);
+        if count != entries.len() as u64 {
+            let message = format!("{list:?} of {}: {count} are counted, {} are there", channel.id, entries.len());
+            return violation("INV-46", started, message);
+        }
+    }
+    Ok(checked)
+}
+
+/// Of a list that is being replaced either the old one or the new one is told.
+fn check_atomic_replace(
+    h: &History,
+    started: u64,
+    returned: &BTreeSet<&Text>,
+    set: &[Text],
+    channel: &ChannelKey,
+    at: u64,
+    list: wukong_api::store::lists::ListKind,
+) -> Result<(), Violation> {
+    let before = started.saturating_sub(1);
+    let was_listed = |uid: &Text| h.model().on_list(channel, list, uid, before, before);
+    let set: BTreeSet<&Text> = set.iter().collect();
+    let added = set.iter().filter(|u| was_listed(u).is_impossible());
+    let removed: Vec<&Text> = h.users.iter().filter(|u| !set.contains(u) && was_listed(u).is_certain()).collect();
+    let matches_new: Vec<bool> =
+        added.map(|u| returned.contains(*u)).chain(removed.iter().map(|u| !returned.contains(*u))).collect();
+    if matches_new.contains(&true) && matches_new.contains(&false) {
+        return violation(
+            "INV-46",
+            at,
+            format!("{list:?} of {}: half of the old list and half of the new one", channel.id),
+        );
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::*;
+    use super::*;
+    use wukong_api::api::ListEntry;
+    use wukong_api::store::lists::ListKind;
+
+    fn read(h: &mut History, at: u64, uids: &[&str]) {
+        let channel = ChannelKey { id: "g".into(), kind: 2 };
+        let entries = uids.iter().map(|u| ListEntry { uid: Text::from(*u), since_ms: 0 }).collect();
+        let request = ApiRequest::ReadList { channel, list: ListKind::Members, after: Text::default(), limit: 9 };
+        add_call(h, at, at + 1, request, ApiResponse::List { entries, more: false });
+    }
+
+    #[test]
+    fn list_reads_match_changes_and_replace_is_atomic() {
+        let history_with = |uids: &[&str], at| {
+            let mut h = history(&[]);
+            add_group(&mut h);
+            change_members(&mut h, 10, 20, ListChange::Set(vec!["c".into(), "d".into()]));
+            read(&mut h, at, uids);
+            h
+        };
+        assert_passes(check, &history_with(&["a", "b"], 5), &[]);
+        assert_violates(check, &history_with(&["a"], 5), &[], "INV-46");
+        assert_violates(check, &history_with(&["a", "b", "c"], 5), &[], "INV-46");
+        assert_passes(check, &history_with(&["c", "d"], 30), &[]);
+        // While it is replaced.
+        assert_passes(check, &history_with(&["a", "b"], 12), &[]);
+        assert_passes(check, &history_with(&["c", "d"], 12), &[]);
+        assert_violates(check, &history_with(&["a", "b", "c"], 12), &[], "INV-46");
+        assert_violates(check, &history_with(&["c"], 12), &[], "INV-46");
+    }
+}

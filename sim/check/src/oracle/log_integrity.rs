@@ -1,0 +1,51 @@
+//! INV-1 and INV-6: logs are gapless and hold nothing that no client sent.
+
+use super::{Logs, violation};
+use crate::history::fault_windows::FaultWindows;
+use crate::history::{Event, History, Violation};
+
+pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
+    let fault_windows = FaultWindows::new(h);
+    let mut checked = 0;
+    for (channel, log) in logs.iter().enumerate() {
+        for (i, record) in log.iter().enumerate() {
+            checked += 1;
+            if record.seq != i as u64 + 1 {
+                let name = h.show_channel(channel as u32);
+                return violation("INV-1", u64::MAX, format!("{name}: row {} has seq {}", i + 1, record.seq));
+            }
+        }
+    }
+    for (at, event) in &h.events {
+        match event {
+            Event::PhantomRow { reason: message, .. } => {
+                return violation("INV-6", *at, format!("a log row holds {message}"));
+            }
+            // A push of an earlier leader or link may be on its way when its repetition has been accepted.
+            Event::EarlyDistributed { channel, distributed, in_flight } if !fault_windows.is_disrupted(*at, *at) => {
+                let name = h.show_channel(*channel);
+                let message = format!(
+                    "{name}: distributed {distributed} was written while the push of {in_flight} was on its way"
+                );
+                return violation("INV-14", *at, message);
+            }
+            _ => {}
+        }
+    }
+    Ok(checked)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::*;
+    use super::*;
+
+    #[test]
+    fn gaps_and_phantom_rows_are_detected() {
+        assert_events_pass(check, &[], 3);
+        let mut gap = log(3);
+        gap[0].remove(1);
+        assert_eq!(check(&history(&[]), &gap).unwrap_err().invariant, "INV-1");
+        assert_events_violate(check, &[(1, Event::PhantomRow { batch: 1, reason: "x" })], 1, "INV-6");
+    }
+}

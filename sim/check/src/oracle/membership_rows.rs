@@ -1,0 +1,141 @@
+//! INV-34: who is a member for five seconds has a live row of the channel, who is none for five seconds has not; crashes between do not
+//! matter. The parties of a pair have one when the first SENDACK leaves (judged at the tap).
+
+use super::{Logs, violation};
+use crate::history::fault_windows::FaultWindows;
+use crate::history::model::Completion;
+use crate::history::model::OUTBOX_DELAY_MAX;
+use crate::history::{Channel, Event, History, Violation};
+use crate::scenario::fault::FaultKind;
+use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::ids::{ChannelKey, channel_type as t};
+
+/// Moments before which nothing is promised: five seconds after each start of the process, and each trouble of a cluster.
+pub(super) struct OutboxLag(Vec<(u64, u64)>, FaultWindows);
+
+impl OutboxLag {
+    pub fn new(h: &History) -> Self {
+        let mut downtimes = Vec::new();
+        let mut crashed_at = 0;
+        for (at, event) in &h.events {
+            match event {
+                Event::Crash { .. } => crashed_at = *at,
+                _ if event.resets_volatile_state() => downtimes.push((crashed_at, *at)),
+                _ => {}
+            }
+        }
+        Self(downtimes, FaultWindows::new(h))
+    }
+
+    /// The latest moment whose changes must show at `at`; none while the process is just starting.
+    pub fn applied_up_to(&self, h: &History, at: u64) -> Option<u64> {
+        let lag = OUTBOX_DELAY_MAX + h.pause_max + h.stall_max;
+        // Each page of the outbox takes several syncs: time on a slow disk does not count.
+        let slow = h.faults.iter().filter(|(kind, _, to)| *kind == FaultKind::SlowDisk && to.saturating_add(lag) > at);
+        let lag = lag + slow.map(|(_, from, to)| at.min(*to).saturating_sub(*from)).max().unwrap_or(0);
+        let recently_started = self.0.iter().any(|(_, up)| *up <= at && *up + lag > at && *up > 0);
+        (!recently_started && !self.1.is_disrupted(at.saturating_sub(OUTBOX_DELAY_MAX), at))
+            .then(|| at.saturating_sub(lag))
+    }
+}
+
+pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    let outbox_lag = OutboxLag::new(h);
+    let mut checked = 0;
+    for call in &h.calls {
+        let Some(ApiResponse::Channels(list)) = &call.response else { continue };
+        let (uid, limit) = match &call.request {
+            ApiRequest::ConversationChannels { uid } => (uid, h.conversations_max),
+            ApiRequest::UserChannels { uid, limit: super::pagination::FULL_LIST_LIMIT, .. } => (uid, None),
+            _ => continue,
+        };
+        let at = call.ended.unwrap_or(call.started);
+        let Some(since) = outbox_lag.applied_up_to(h, call.started) else { continue };
+        for (channel, low, _) in &call.bounds {
+            let c = &h.channels[*channel as usize];
+            let listed = list.contains(&c.key);
+            let Some(live) = has_live_row(h, c, uid, (since, at), *low) else { continue };
+            if live && limit.is_some_and(|limit| list.len() >= limit) {
+                continue;
+            }
+            checked += 1;
+            if live != listed {
+                let name = h.show_channel(*channel);
+                let message = if live { "has no row" } else { "has a row still" };
+                return violation("INV-34", at, format!("{uid} {message} of {name}"));
+            }
+        }
+    }
+    Ok(checked)
+}
+
+/// Whether a user certainly has a row of a channel during the span, or certainly none; `acked` of its messages are acknowledged.
+fn has_live_row(
+    h: &History,
+    c: &Channel,
+    uid: &wukong_proto::Text,
+    (from, to): (u64, u64),
+    acked: u64,
+) -> Option<bool> {
+    let is_party = c.users.iter().any(|u| h.users[*u as usize] == *uid);
+    let state = match c.key.kind {
+        t::PERSON if h.person_whitelist => return None,
+        t::AGENT if h.model().may_have_ended(&c.key, uid, to) => return None,
+        t::PERSON | t::AGENT if is_party && acked > 0 => return Some(true),
+        t::PERSON | t::AGENT => return None,
+        // The visitor's row comes with the first message, or with their joining.
+        _ if is_party => {
+            let unchanged = !h.model().has_row_changes(&c.key, uid);
+            return (acked > 0 && c.key.kind == t::CUSTOMER_SERVICE && unchanged).then_some(true);
+        }
+        t::LIVE | t::TEMP => return None,
+        _ => h.model().row(&c.key, uid, Completion::Response, from, to),
+    };
+    match (state.live.yes, state.live.no) {
+        (true, false) => Some(true),
+        (false, true) => Some(false),
+        _ => None,
+    }
+}
+
+/// Whether a channel of this kind has rows at all.
+#[must_use]
+pub(super) fn has_rows(key: &ChannelKey) -> bool {
+    !matches!(key.kind, t::LIVE | t::TEMP)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::*;
+    use super::*;
+    use crate::clock::SEC;
+    use wukong_api::api::ListChange;
+
+    fn history_with(at: u64, listed: bool, crash: bool) -> History {
+        let mut h = history(&[]);
+        let channel = add_group(&mut h);
+        change_members(&mut h, 20, 21, ListChange::Remove(vec!["a".into()]));
+        if crash {
+            h.events.push(((at - 3) * SEC, Event::Crash { node: 0, last_surviving_batch: 0 }));
+            h.events.push(((at - 2) * SEC, Event::Boot { incarnation: 2 }));
+        }
+        let list = if listed { vec![h.channels[channel as usize].key.clone()] } else { Vec::new() };
+        add_call(&mut h, at, at, ApiRequest::ConversationChannels { uid: "a".into() }, ApiResponse::Channels(list));
+        h.calls.last_mut().unwrap().bounds = vec![(channel, 0, 0)];
+        h
+    }
+
+    #[test]
+    fn membership_rows_follow_member_list() {
+        assert_passes(check, &history_with(10, true, false), &[]);
+        assert_violates(check, &history_with(10, false, false), &[], "INV-34");
+        // Not yet, and just after a start, either.
+        for listed in [true, false] {
+            assert_eq!(check(&history_with(4, listed, false), &[]), Ok(0));
+            assert_eq!(check(&history_with(10, listed, true), &[]), Ok(0));
+            assert_eq!(check(&history_with(23, listed, false), &[]), Ok(0));
+        }
+        assert_passes(check, &history_with(30, false, false), &[]);
+        assert_violates(check, &history_with(30, true, false), &[], "INV-34");
+    }
+}

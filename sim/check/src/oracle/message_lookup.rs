@@ -1,0 +1,92 @@
+//! INV-38 of reads that name messages: what was acknowledged is found, what is found is what the log holds.
+
+use super::audience::is_visible_to;
+use super::{Logs, violation};
+use crate::history::{History, Violation};
+use wukong_api::api::{ApiRequest, ApiResponse, MessagePage};
+use wukong_proto::Text;
+
+pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
+    let mut checked = 0;
+    for call in &h.calls {
+        let (Some(ApiResponse::Messages(page)), Some((channel, low, high))) =
+            (&call.response, call.bounds.first().copied())
+        else {
+            continue;
+        };
+        let log = logs.get(channel as usize).map(Vec::as_slice).unwrap_or_default();
+        let error = match &call.request {
+            ApiRequest::FindMessages { locator, seqs, client_msg_nos, .. } => {
+                let is_requested = |r: &wukong_api::store::Record| {
+                    seqs.contains(&r.seq) || (!r.client_msg_no.is_empty() && client_msg_nos.contains(&r.client_msg_no))
+                };
+                let expected = log.iter().filter(|r| {
+                    r.seq <= low && r.expire == 0 && is_requested(r) && is_visible_to(&locator.login_uid, r)
+                });
+                let missing = expected.clone().find(|r| !page.messages.iter().any(|m| m == *r));
+                missing.map(|r| format!("seq {} is not found", r.seq))
+            }
+            ApiRequest::LastMessage { locator } => last_message_error(&locator.login_uid, page, log, low, high),
+            _ => continue,
+        };
+        checked += 1;
+        let mismatch =
+            page.messages.iter().find(|m| (m.seq as usize).checked_sub(1).and_then(|i| log.get(i)) != Some(m));
+        let error = error.or_else(|| mismatch.map(|m| format!("seq {} is not what the log holds", m.seq)));
+        if let Some(message) = error {
+            let at = call.ended.unwrap_or(call.started);
+            return violation("INV-38", at, format!("{}: {message} ({:?})", h.show_channel(channel), call.request));
+        }
+    }
+    Ok(checked)
+}
+
+fn last_message_error(
+    uid: &Text,
+    page: &MessagePage,
+    log: &[wukong_api::store::Record],
+    low: u64,
+    high: u64,
+) -> Option<String> {
+    if !(low..=high.max(low)).contains(&page.end) {
+        return Some(format!("the last seq is {}, the log was between {low} and {high}", page.end));
+    }
+    let expected = log
+        .get(..page.end as usize)
+        .and_then(|log| log.iter().rfind(|r| is_visible_to(uid, r)))
+        .filter(|r| r.expire == 0);
+    let missing = expected.is_some_and(|r| page.messages.first() != Some(r)) || page.messages.len() > 1;
+    missing.then(|| format!("the message of the last seq {} is not told", page.end))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::*;
+    use super::*;
+    use wukong_api::api::ChannelLocator;
+
+    fn history_with(request: ApiRequest, seqs: std::ops::Range<usize>, end: u64) -> History {
+        let mut h = history(&[]);
+        let messages = log(3)[0][seqs].to_vec();
+        add_call(&mut h, 1, 2, request, ApiResponse::Messages(MessagePage { messages, end, ..MessagePage::default() }));
+        h.calls[0].bounds = vec![(0, 2, 3)];
+        h
+    }
+
+    #[test]
+    fn lookup_returns_acked_messages() {
+        let find = || ApiRequest::FindMessages {
+            locator: ChannelLocator::default(),
+            seqs: vec![2, 9],
+            ids: Vec::new(),
+            client_msg_nos: vec!["m0".into()],
+        };
+        assert_passes(check, &history_with(find(), 0..2, 0), &log(3));
+        assert_violates(check, &history_with(find(), 0..1, 0), &log(3), "INV-38");
+        assert_violates(check, &history_with(find(), 0..3, 0), &log(2), "INV-38");
+        let last = || ApiRequest::LastMessage { locator: ChannelLocator::default() };
+        assert_passes(check, &history_with(last(), 1..2, 2), &log(3));
+        assert_violates(check, &history_with(last(), 0..1, 1), &log(3), "INV-38");
+        assert_violates(check, &history_with(last(), 1..2, 3), &log(3), "INV-38");
+    }
+}

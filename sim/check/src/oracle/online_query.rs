@@ -1,0 +1,96 @@
+//! INV-41 of answers: whoever asks who is online is told every device that is connected all the time, and none that is long gone.
+
+use super::{ConnLifetimes, IDLE_TIMEOUT_NS, Logs, conn_lifetimes, violation};
+use crate::clock::SEC;
+use crate::history::fault_windows::{FaultWindows, stalled_within};
+use crate::history::{ConnIx, Event, History, Violation};
+use std::collections::BTreeSet;
+use wukong_api::api::{ApiRequest, ApiResponse, OnlineDevice};
+use wukong_api::limits::TOKEN_KICK_CLOSE_DELAY;
+
+/// Whoever has to go counts as gone before the connection ends.
+const KICK_MARGIN: u64 = TOKEN_KICK_CLOSE_DELAY.as_nanos() as u64 + SEC;
+
+pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    let fault_windows = FaultWindows::new(h);
+    let lifetimes = conn_lifetimes(h);
+    let broken_conn =
+        |(_, event): &(u64, Event)| if let Event::ConnBroken { conn } = event { Some(*conn) } else { None };
+    let broken_conns: BTreeSet<ConnIx> = h.events.iter().filter_map(broken_conn).collect();
+    let mut checked = 0;
+    for call in &h.calls {
+        let (ApiRequest::OnlineStatus { uids }, Some(ApiResponse::Online(returned))) = (&call.request, &call.response)
+        else {
+            continue;
+        };
+        let (from, to) = (call.started, call.ended.unwrap_or(call.started));
+        for uid in uids {
+            let Some(user) = h.user_ix(uid) else { continue };
+            let user_conns = || h.conns.iter().enumerate().filter(move |(_, info)| info.user == user);
+            for (ix, info) in user_conns() {
+                let is_online = lifetimes.connected[ix].is_some_and(|at| at < from)
+                    && lifetimes.ended[ix].is_none_or(|at| at > to + KICK_MARGIN + stalled_within(h, from, at));
+                if !is_online || fault_windows.has_outage(from, to) {
+                    continue;
+                }
+                checked += 1;
+                if !returned.contains(&OnlineDevice { uid: uid.clone(), device_flag: info.flag }) {
+                    return violation("INV-41", to, format!("{} is not told as online", h.show_conn(ix as ConnIx)));
+                }
+            }
+            for device in returned.iter().filter(|d| d.uid == *uid) {
+                checked += 1;
+                if !user_conns().any(|(ix, info)| {
+                    info.flag == device.device_flag
+                        && may_be_online(h, &lifetimes, &fault_windows, &broken_conns, ix, from)
+                }) {
+                    return violation("INV-41", to, format!("{device:?} is told as online, and is long gone"));
+                }
+            }
+        }
+    }
+    Ok(checked)
+}
+
+/// The server may not have heard that the connection ended.
+fn may_be_online(
+    h: &History,
+    lifetimes: &ConnLifetimes,
+    fault_windows: &FaultWindows,
+    broken_conns: &BTreeSet<ConnIx>,
+    conn: usize,
+    from: u64,
+) -> bool {
+    let detection_delay =
+        if broken_conns.contains(&(conn as ConnIx)) { IDLE_TIMEOUT_NS } else { 0 } + 2 * SEC + h.pause_max;
+    lifetimes.ended[conn].is_none_or(|at| fault_windows.cluster_deadline(at, detection_delay) >= from)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::*;
+    use super::*;
+
+    #[test]
+    fn online_query_returns_exactly_connected_devices() {
+        let history_with = |events: &[(u64, Event)], flags: &[u8]| {
+            let mut h = history(events);
+            let devices = flags.iter().map(|flag| OnlineDevice { uid: "b".into(), device_flag: *flag }).collect();
+            add_call(
+                &mut h,
+                300,
+                301,
+                ApiRequest::OnlineStatus { uids: vec!["b".into()] },
+                ApiResponse::Online(devices),
+            );
+            h
+        };
+        assert_passes(check, &history_with(&[], &[0]), &[]);
+        assert_violates(check, &history_with(&[], &[]), &[], "INV-41");
+        assert_violates(check, &history_with(&[], &[0, 1]), &[], "INV-41");
+        let broken_at = |at| (at, Event::ConnBroken { conn: 1 });
+        assert_passes(check, &history_with(&[broken_at(200)], &[0]), &[]);
+        assert_violates(check, &history_with(&[broken_at(20)], &[0]), &[], "INV-41");
+        assert_eq!(check(&history_with(&[broken_at(200)], &[]), &[]), Ok(0));
+    }
+}

@@ -1,0 +1,97 @@
+//! INV-35 of lists: whoever reads one page by page gets the whole of it, each once and in its order. Judged in the end, when nothing
+//! changes any more.
+
+use super::{Logs, violation};
+use crate::history::{Event, History, Violation};
+use std::collections::{BTreeMap, BTreeSet};
+use wukong_api::api::{ApiRequest, ApiResponse};
+use wukong_api::ids::ChannelKey;
+
+/// As many as one answer may hold: whoever asks for so many reads the whole list.
+pub const FULL_LIST_LIMIT: u32 = 10_000;
+
+#[derive(Default)]
+struct ListReads {
+    full: Option<Vec<String>>,
+    paged: Option<Vec<String>>,
+    /// Channels whose first message was never acknowledged. A read may take them up, which makes their rows (semantics 6.2.8).
+    unacked_channels: Vec<String>,
+    ended: u64,
+}
+
+fn name_of(channel: &ChannelKey) -> String {
+    format!("{} {}", channel.id, channel.kind)
+}
+
+pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    let Some(recovery_start) = h.events.iter().find(|(_, e)| *e == Event::RecoveryStarted).map(|(at, _)| *at) else {
+        return Ok(0);
+    };
+    let sent: BTreeSet<_> = h.intents.iter().filter_map(|i| Some(h.origin(i.channel?))).collect();
+    let mut lists: BTreeMap<String, ListReads> = BTreeMap::new();
+    for call in h.calls.iter().filter(|c| c.started > recovery_start) {
+        let (name, limit, names): (_, _, Vec<String>) = match (&call.request, &call.response) {
+            (ApiRequest::UserChannels { uid, limit, .. }, Some(ApiResponse::Channels(page))) => {
+                (format!("channels of {uid}"), *limit, page.iter().map(name_of).collect())
+            }
+            (ApiRequest::ReadList { channel, list, limit, .. }, Some(ApiResponse::List { entries, .. })) => {
+                let name = format!("{list:?} of {} {}", channel.id, channel.kind);
+                (name, *limit, entries.iter().map(|e| e.uid.to_string()).collect())
+            }
+            _ => continue,
+        };
+        let list = lists.entry(name).or_default();
+        list.ended = call.ended.unwrap_or(call.started);
+        if limit == FULL_LIST_LIMIT {
+            let unacked = call.bounds.iter().filter(|(c, acked, _)| *acked == 0 && h.is_cluster() && sent.contains(c));
+            let with_parties = unacked.map(|(c, ..)| &h.channels[*c as usize]).filter(|c| !c.users.is_empty());
+            list.unacked_channels.extend(with_parties.map(|c| name_of(&c.key)));
+            list.full.get_or_insert_default().extend(names);
+        } else {
+            list.paged.get_or_insert_default().extend(names);
+        }
+    }
+    let mut checked = 0;
+    for (name, list) in &lists {
+        let (Some(full), Some(paged)) = (&list.full, &list.paged) else { continue };
+        checked += 1;
+        let is_comparable =
+            |name: &&String| !list.unacked_channels.contains(name) || full.contains(name) && paged.contains(name);
+        let [full, paged] = [full, paged].map(|names| names.iter().filter(is_comparable).collect::<Vec<_>>());
+        if full != paged {
+            let at = full.iter().zip(&paged).position(|(a, b)| a != b).unwrap_or(full.len().min(paged.len()));
+            let (expected, returned) = (full.get(at), paged.get(at));
+            return violation(
+                "INV-35",
+                list.ended,
+                format!("pages of the {name}: {returned:?} in the place of {expected:?}"),
+            );
+        }
+    }
+    Ok(checked)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::*;
+    use super::*;
+
+    #[test]
+    fn pages_add_up_to_full_list() {
+        let history_with = |pages: &[&str]| {
+            let mut h = history(&[(1, Event::RecoveryStarted)]);
+            let key = |id: &&str| ChannelKey { id: (*id).into(), kind: 2 };
+            let mut read = |limit, ids: &[&str]| {
+                let request = ApiRequest::UserChannels { uid: "a".into(), after: None, limit };
+                add_call(&mut h, 2, 3, request, ApiResponse::Channels(ids.iter().map(key).collect()));
+            };
+            read(FULL_LIST_LIMIT, &["x", "y", "z"]);
+            pages.chunks(2).for_each(|page| read(2, page));
+            h
+        };
+        assert_passes(check, &history_with(&["x", "y", "z"]), &[]);
+        for bad in [&["x", "y"][..], &["x", "z"], &["x", "y", "y", "z"], &["x", "z", "y"]] {
+            assert_violates(check, &history_with(bad), &[], "INV-35");
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! INV-18 and INV-19: a RECV is repeated at most five times, a minute apart, not after its RECVACK, and until it comes.
+
+use super::{Logs, first_read_times, violation};
+use crate::clock::SEC;
+use crate::history::fault_windows::FaultWindows;
+use crate::history::{Event, History, Violation};
+use std::collections::BTreeMap;
+use wukong_api::config::UserLimits;
+use wukong_api::limits::{RECV_RETRY_BATCH_INTERVAL, RECV_RETRY_INTERVAL, UNACKED_BYTES_MAX, UNACKED_MAX};
+
+const RETRY_INTERVAL: u64 = 60 * SEC;
+const TRANSMISSIONS_MAX: u32 = 6;
+/// All replicas know within this that a message was handed on.
+const DISTRIBUTED_SYNC_TIMEOUT: u64 = 60 * SEC;
+
+#[derive(Default)]
+struct RecvState {
+    transmissions: u32,
+    first_at: u64,
+    intent: u32,
+    last_at: u64,
+    acked: Option<u64>,
+    /// A SEND that came behind its RECVACK was answered.
+    ack_processed_at: Option<u64>,
+    /// The connection had room to keep it, even if it had acknowledged nothing (semantics 5.7.4).
+    is_retained: bool,
+}
+
+pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    let fault_windows = FaultWindows::new(h);
+    let slack = SEC + h.pause_max;
+    // Where users may send little, what they acknowledge waits behind their SENDs: only the answer to a later one says that it was read.
+    let rate_limited = h.rate_limits != UserLimits::default();
+    // What waits for a client that does not read is repeated by the clock, not by the write.
+    let frozen = super::conn_lifetimes(h).frozen;
+    let mut recvs: BTreeMap<(u32, i64), RecvState> = BTreeMap::new();
+    let first_read_at = first_read_times(h);
+    let mut checked = 0;
+    let mut retained: BTreeMap<u32, (usize, usize)> = BTreeMap::new();
+    // The RECVACKs of a link since its last SEND, and those that came just before a SEND.
+    let mut acks_since_send: BTreeMap<u32, Vec<i64>> = BTreeMap::new();
+    let mut acks_before_send: BTreeMap<(u32, u32), Vec<i64>> = BTreeMap::new();
+    for (at, event) in &h.events {
+        match *event {
+            Event::RecvAckIn { conn, id } => {
+                if let Some(state) = recvs.get_mut(&(conn, id)) {
+                    state.acked.get_or_insert(*at);
+                    acks_since_send.entry(conn).or_default().push(id);
+                }
+            }
+            Event::SendIn { conn, intent } if rate_limited => {
+                acks_before_send
+                    .entry((conn, intent))
+                    .or_insert_with(|| acks_since_send.remove(&conn).unwrap_or_default());
+            }
+            Event::AckOut { conn, intent, .. } => {
+                for id in acks_before_send.get_mut(&(conn, intent)).map(std::mem::take).unwrap_or_default() {
+                    recvs.entry((conn, id)).or_default().ack_processed_at.get_or_insert(*at);
+                }
+            }
+            Event::RecvOut { conn, id, seq, channel, intent, dup, .. } => {
+                checked += 1;
+                let state = recvs.entry((conn, id)).or_default();
+                state.transmissions += 1;
+                if state.transmissions == 1 {
+                    (state.first_at, state.intent) = (*at, intent);
+                    let (count, bytes) = retained.entry(conn).or_default();
+                    *count += 1;
+                    *bytes += h.intents.get(intent as usize).map_or(0, |i| i.bytes as usize);
+                    state.is_retained = *count <= UNACKED_MAX && *bytes <= UNACKED_BYTES_MAX;
+                }
+                let name = || format!("{} seq {seq} on {}", h.show_channel(channel), h.show_conn(conn));
+                // A push whose acceptance was lost with a link or a leader is made again, whatever the connection has had.
+                if dup
+                    && fault_windows.is_disrupted(
+                        first_read_at[intent as usize].min(state.first_at),
+                        (*at).min(state.first_at + DISTRIBUTED_SYNC_TIMEOUT),
+                    )
+                {
+                    state.last_at = *at;
+                    continue;
+                }
+                if state.transmissions > TRANSMISSIONS_MAX {
+                    return violation("INV-18", *at, format!("{}: transmission {}", name(), state.transmissions));
+                }
+                let early =
+                    state.transmissions > 1 && at + slack < state.last_at + RETRY_INTERVAL && !frozen[conn as usize];
+                if early {
+                    return violation(
+                        "INV-18",
+                        *at,
+                        format!("{}: repeated after {} ms", name(), (at - state.last_at) / 1_000_000),
+                    );
+                }
+                let ack_processed_at = if rate_limited { state.ack_processed_at } else { state.acked };
+                if ack_processed_at.is_some_and(|ack_processed_at| *at > ack_processed_at + slack) {
+                    return violation("INV-18", *at, format!("{}: repeated after its RECVACK was processed", name()));
+                }
+                state.last_at = *at;
+            }
+            _ => {}
+        }
+    }
+    let lifetimes = super::conn_lifetimes(h);
+    let end = h.events.last().map_or(0, |(at, _)| *at);
+    for ((conn, id), state) in &recvs {
+        let is_persistent =
+            h.intents.get(state.intent as usize).is_some_and(|i| !i.flags.no_persist() && i.expire == 0);
+        // Clients that do not read hear nothing anyway.
+        let is_reading = !frozen[*conn as usize] && !h.may_have_lagged(*conn);
+        if !is_persistent || state.acked.is_some() || !is_reading || !state.is_retained {
+            continue;
+        }
+        let until = lifetimes.ended[*conn as usize].unwrap_or(end);
+        // A connection that is on its way out hears nothing new, for up to ten seconds.
+        let expected_count = |delay| {
+            1 + until.saturating_sub(state.first_at + slack + 12 * SEC + delay) / RECV_RETRY_INTERVAL.as_nanos() as u64
+        };
+        let has_too_few =
+            |delay| u64::from(state.transmissions) < expected_count(delay).min(u64::from(TRANSMISSIONS_MAX));
+        if has_too_few(0) && has_too_few(queueing_delay(h, *conn, state.first_at)) {
+            let message = format!(
+                "message id {id}: written {} times to {} in {} s",
+                state.transmissions,
+                h.show_conn(*conn),
+                (until - state.first_at) / SEC
+            );
+            return violation("INV-19", until, message);
+        }
+    }
+    Ok(checked)
+}
+
+/// How long a RECV that was first written then may have waited behind others of its connection, which are repeated at a pace.
+fn queueing_delay(h: &History, target_conn: u32, first_at: u64) -> u64 {
+    let (batch_interval, retry_at) =
+        (RECV_RETRY_BATCH_INTERVAL.as_nanos() as u64, first_at + RECV_RETRY_INTERVAL.as_nanos() as u64);
+    let retries = h.events.iter().filter(|(at, event)| {
+        *at >= retry_at && matches!(*event, Event::RecvOut { conn, dup: true, .. } if conn == target_conn)
+    });
+    let gaps = retries.clone().zip(retries.skip(1)).map(|((previous, _), (at, _))| at - previous);
+    gaps.filter(|gap| gap.abs_diff(batch_interval) < batch_interval / 10).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::*;
+    use super::*;
+
+    #[test]
+    fn recv_retries_are_bounded_and_stop_after_ack() {
+        let ack_in = Event::RecvAckIn { conn: 1, id: 100 };
+        assert_events_pass(check, &[(1, recv(0, 1)), (61, recv(0, 1)), (62, ack_in)], 1);
+        assert_events_violate(check, &[(1, recv(0, 1)), (50, recv(0, 1))], 1, "INV-18");
+        assert_events_violate(check, &[(1, recv(0, 1)), (2, ack_in), (61, recv(0, 1))], 1, "INV-18");
+        let rate_limited = |acked_at| {
+            let response =
+                Event::AckOut { conn: 1, intent: 0, id: 101, seq: 2, reason: 1, violations: Default::default() };
+            let mut events = [
+                (1, recv(0, 1)),
+                (2, ack_in),
+                (2, Event::SendIn { conn: 1, intent: 0 }),
+                (acked_at, response),
+                (61, recv(0, 1)),
+            ];
+            events.sort_by_key(|(at, _)| *at);
+            let mut h = history(&events);
+            h.rate_limits.messages = 1;
+            h
+        };
+        assert_passes(check, &rate_limited(62), &log(1));
+        assert_violates(check, &rate_limited(3), &log(1), "INV-18");
+        let seven: Vec<_> = (0..7).map(|i| (60 * i, recv(0, 1))).collect();
+        assert_events_pass(check, &seven[..6], 1);
+        assert_events_violate(check, &seven, 1, "INV-18");
+        assert_events_violate(check, &[(1, recv(0, 1)), (100, Event::RecoveryStarted)], 1, "INV-19");
+    }
+
+    #[test]
+    fn retry_may_be_delayed_only_by_other_rate_limited_retries() {
+        let history_with = |others: u64, gap_ms: u64| {
+            let mut h = history(&[(1, recv(0, 1)), (100, Event::RecoveryStarted)]);
+            let other = |n: u64| {
+                let (id, violations) = (1_000 + n as i64, Default::default());
+                let event = Event::RecvOut { conn: 1, channel: 0, seq: 1, id, intent: 0, dup: true, violations };
+                (66 * SEC + n * gap_ms * SEC / 1_000, event)
+            };
+            h.events.extend((0..others).map(other));
+            h.events.sort_by_key(|(at, _)| *at);
+            h
+        };
+        assert_passes(check, &history_with(600, 50), &log(1));
+        assert_violates(check, &history_with(100, 50), &log(1), "INV-19");
+        assert_violates(check, &history_with(300, 100), &log(1), "INV-19");
+    }
+}

@@ -1,0 +1,95 @@
+//! The end of INV-18: what a process has stored or handed on before it stopped gracefully is not handed on again by the next one. The first
+//! RECV of such a message on a connection is no repetition. What a crash before had left, and that process had no time for, may be.
+
+use super::{Logs, violation};
+use crate::history::{ConnIx, Event, History, Violation};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// One node: which of its processes runs, and whether the one before it stopped with nothing left to do.
+#[derive(Clone, Copy, Default)]
+struct Incarnation {
+    number: u32,
+    after_clean_shutdown: bool,
+}
+
+fn node_of(h: &History, conn: ConnIx) -> u8 {
+    h.conns[conn as usize].shard >> 4
+}
+
+pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    // Which process has stored or handed on each message last.
+    let mut last_handled_by: BTreeMap<i64, (u8, u32)> = BTreeMap::new();
+    let mut written: BTreeSet<(ConnIx, i64)> = BTreeSet::new();
+    let mut incarnations: BTreeMap<u8, Incarnation> = BTreeMap::new();
+    let (mut drained, mut checked) = (false, 0);
+    for (at, event) in &h.events {
+        match *event {
+            Event::Stored { id, node, .. } => {
+                last_handled_by.insert(id, (node, incarnations.entry(node).or_default().number));
+            }
+            Event::Drained => drained = true,
+            Event::Crash { node, .. } => {
+                let incarnation = incarnations.entry(node).or_default();
+                incarnation.after_clean_shutdown = std::mem::take(&mut drained);
+                incarnation.number += 1;
+                checked += u64::from(incarnation.after_clean_shutdown);
+                written.retain(|(conn, _)| node_of(h, *conn) != node);
+            }
+            Event::RecvOut { conn, channel, seq, id, dup, .. } if seq > 0 => {
+                let node = node_of(h, conn);
+                let incarnation = *incarnations.entry(node).or_default();
+                let is_first = written.insert((conn, id));
+                let previous = last_handled_by.insert(id, (node, incarnation.number));
+                // Another leader of the channel hands on by what it knows, whatever became of this node.
+                let had_no_other_leader = || {
+                    h.leader_changes_of(h.slot(&h.channels[channel as usize].key.id))
+                        .all(|(changed_at, other_node, _)| other_node == node || changed_at > *at)
+                };
+                if incarnation.after_clean_shutdown
+                    && is_first
+                    && dup
+                    && had_no_other_leader()
+                    && previous.is_some_and(|(other_node, n)| other_node == node && n + 1 == incarnation.number)
+                {
+                    let (channel, conn) = (h.show_channel(channel), h.show_conn(conn));
+                    let message = format!("{channel} seq {seq} was handed on again to {conn} after a graceful stop");
+                    return violation("INV-18", *at, message);
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(checked)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::*;
+    use super::*;
+
+    const CRASH: (u64, Event) = (4, Event::Crash { node: 0, last_surviving_batch: 9 });
+
+    fn redelivery(at: u64) -> (u64, Event) {
+        let Event::RecvOut { conn, channel, seq, id, intent, violations, .. } = recv(0, 1) else { unreachable!() };
+        (at, Event::RecvOut { conn, channel, seq, id, intent, violations, dup: true })
+    }
+
+    #[test]
+    fn redelivery_is_allowed_only_after_crash() {
+        let drained = (3, Event::Drained);
+        assert_events_pass(check, &[(1, stored(0, 1)), (2, recv(0, 1)), drained, CRASH], 1);
+        assert_events_violate(check, &[(1, stored(0, 1)), (2, recv(0, 1)), drained, CRASH, redelivery(5)], 1, "INV-18");
+        // Repeated because it was not acknowledged; stored and handed on by one process; a crash.
+        assert_events_pass(check, &[(1, stored(0, 1)), drained, CRASH, (5, recv(0, 1)), redelivery(70)], 1);
+        assert_events_pass(check, &[drained, CRASH, (5, stored(0, 1)), redelivery(6)], 1);
+        // The process in between had not come to it.
+        assert_events_pass(check, &[(1, stored(0, 1)), (2, recv(0, 1)), CRASH, drained, CRASH, redelivery(5)], 1);
+        assert_events_violate(
+            check,
+            &[(1, stored(0, 1)), CRASH, (4, recv(0, 1)), drained, CRASH, redelivery(5)],
+            1,
+            "INV-18",
+        );
+        assert_eq!(check(&history(&[(1, stored(0, 1)), (2, recv(0, 1)), CRASH, redelivery(5)]), &log(1)), Ok(0));
+    }
+}

@@ -1,0 +1,82 @@
+//! INV-42: what one connection sends to one channel is stored in that order.
+
+use super::{Logs, violation};
+use crate::history::{Event, History, Violation};
+use std::collections::BTreeMap;
+
+pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
+    let mut send_counts: BTreeMap<u32, u32> = BTreeMap::new();
+    let mut stored: BTreeMap<u32, (u64, i64)> = BTreeMap::new();
+    let is_in_log =
+        |channel: u32, seq: u64, id| logs[channel as usize].get(seq as usize - 1).is_some_and(|r| r.message_id == id);
+    for (_, event) in &h.events {
+        match *event {
+            Event::SendIn { intent, .. } => *send_counts.entry(intent).or_default() += 1,
+            // A leader that is cut off writes rows that it will cut, while the connection goes on.
+            // Of such a row in a deleted channel nobody knows the generation either.
+            Event::Stored { channel, seq, id, .. }
+                if (h.is_cluster() || h.deleted.contains(&channel))
+                    && !is_in_log(h.generation(channel, id), seq, id) => {}
+            // Written again after a crash took it back: only where it stayed counts.
+            Event::Stored { intent, seq, id, .. } => {
+                stored.insert(intent, (seq, id));
+            }
+            _ => {}
+        }
+    }
+    let mut last: BTreeMap<(u32, u32), (u64, u32)> = BTreeMap::new();
+    let stored_again = crate::generations::stored_again(h);
+    let mut checked = 0;
+    for (at, event) in &h.events {
+        let Event::SendIn { conn, intent } = *event else { continue };
+        let (Some(channel), Some((seq, id))) = (h.intents[intent as usize].channel, stored.get(&intent)) else {
+            continue;
+        };
+        if send_counts.get(&intent) != Some(&1) || stored_again.contains(&intent) {
+            continue;
+        }
+        checked += 1;
+        let previous = last.entry((conn, h.generation(channel, *id))).or_insert((0, intent));
+        if *seq <= previous.0 {
+            let message = format!(
+                "{}: message {} was sent before {intent} on {} and is seq {}, after {seq}",
+                h.show_channel(channel),
+                previous.1,
+                h.show_conn(conn),
+                previous.0
+            );
+            return violation("INV-42", *at, message);
+        }
+        *previous = (*seq, intent);
+    }
+    Ok(checked)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::*;
+    use super::*;
+
+    #[test]
+    fn sends_of_one_connection_are_stored_in_order() {
+        assert_events_pass(check, &[(1, send(0)), (1, send(1)), (2, stored(0, 1)), (2, stored(1, 2))], 2);
+        assert_events_violate(check, &[(1, send(0)), (1, send(1)), (2, stored(1, 1)), (2, stored(0, 2))], 2, "INV-42");
+        // A repetition has no place of its own.
+        let with_resend = [(1, send(0)), (1, send(1)), (2, stored(1, 1)), (3, send(0)), (4, stored(0, 2))];
+        assert_events_pass(check, &with_resend, 2);
+    }
+
+    #[test]
+    fn message_deleted_before_its_ack_may_be_stored_again() {
+        let first = Event::Stored { channel: 0, seq: 1, intent: 0, id: 7, node: 0 };
+        let mut h = history(&[(1, send(0)), (1, send(1)), (2, first), (3, stored(1, 1)), (4, stored(0, 2))]);
+        let logs = [log(2).remove(0), vec![wukong_api::store::Record { message_id: 7, ..record(0) }]];
+        h.deleted.insert(0);
+        assert_violates(check, &h, &logs, "INV-42");
+        h.generation_by_message.insert(7, 1);
+        assert_passes(check, &h, &logs);
+        // What was acknowledged has no reason to come again.
+        h.events.insert(3, (h.events[2].0, ack(0, 1)));
+        assert_violates(check, &h, &logs, "INV-42");
+    }
+}

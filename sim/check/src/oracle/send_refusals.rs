@@ -1,0 +1,159 @@
+//! INV-6, INV-13, INV-46: a refusal is earned and names a reason that some state of the back end's changes explains; nobody speaks whom
+//! an answered change has silenced; what was refused is not stored.
+
+use super::hooks::interceptors::InterceptorCalls;
+use super::{Logs, ObservedSend, observed_sends, violation};
+use crate::history::payloads::tag;
+use crate::history::{Event, History, Violation};
+use std::collections::{BTreeMap, BTreeSet};
+use wukong_proto::ReasonCode;
+
+pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
+    let mut intents_per_key: BTreeMap<_, u32> = BTreeMap::new();
+    for i in &h.intents {
+        *intents_per_key.entry((i.from, i.channel, &i.msg_no)).or_default() += 1;
+    }
+    let sends = observed_sends(h);
+    let interceptor_calls = InterceptorCalls::new(h);
+    let stored: BTreeSet<u32> = logs
+        .iter()
+        .enumerate()
+        .flat_map(|(c, log)| log.iter().filter_map(move |r| h.intent_of(tag(&r.payload)?, Some(c as u32))))
+        .collect();
+    let mut send_counts: BTreeMap<u32, u32> = BTreeMap::new();
+    let mut allowed: BTreeMap<u32, bool> = BTreeMap::new();
+    let mut checked = 0;
+    for send in &sends {
+        *send_counts.entry(send.intent).or_default() += 1;
+        let possible = h.model().possible_reasons(h, send.intent, send.from, send.to);
+        *allowed.entry(send.intent).or_default() |= possible.allows(ReasonCode::SUCCESS);
+        let Some(reason) = send.reason.map(ReasonCode) else { continue };
+        checked += 1;
+        if matches!(reason, ReasonCode::SYSTEM_ERROR | ReasonCode::RATE_LIMIT) || possible.allows(reason) {
+            continue;
+        }
+        if possible.allows(ReasonCode::SUCCESS) && interceptor_calls.was_denied(send.intent, reason, send.to) {
+            continue;
+        }
+        let i = &h.intents[send.intent as usize];
+        let is_old_version = send.conn.is_some_and(|conn| h.conns[conn as usize].version < 6);
+        let conflict = if is_old_version { ReasonCode::NOT_ALLOW_SEND } else { ReasonCode::IDEMPOTENCY_CONFLICT };
+        let shares_key = intents_per_key.get(&(i.from, i.channel, &i.msg_no)).is_some_and(|n| *n > 1);
+        if shares_key && reason == conflict && possible.allows(ReasonCode::SUCCESS) {
+            continue;
+        }
+        let invariant = if reason == ReasonCode::SUCCESS { "INV-46" } else { "INV-13" };
+        return violation(
+            invariant,
+            send.to,
+            format!("{}: answered {reason}, possible {:?}", describe(h, send), possible.reasons),
+        );
+    }
+    for send in &sends {
+        // Of two SENDs of one intent the second may find that the message in its way came to nothing, or no longer be allowed.
+        let refused = send.reason.is_some_and(|r| r != 1) && send_counts.get(&send.intent) == Some(&1);
+        let transient = send.reason.is_some_and(|r| matches!(ReasonCode(r), ReasonCode::SYSTEM_ERROR));
+        if refused && !transient && stored.contains(&send.intent) {
+            return violation(
+                "INV-13",
+                send.to,
+                format!("{}: refused with {:?}, and stored", describe(h, send), send.reason),
+            );
+        }
+        if stored.contains(&send.intent)
+            && allowed.get(&send.intent) == Some(&false)
+            && !is_allowed_after_response(h, send)
+        {
+            return violation("INV-6", send.to, format!("{}: stored, and never allowed", describe(h, send)));
+        }
+    }
+    Ok(checked)
+}
+
+/// A SystemError for a link that ended leaves the outcome open (semantics 4.10.5): the SEND may be judged until it is first written.
+fn is_allowed_after_response(h: &History, send: &ObservedSend) -> bool {
+    let written = || h.events.iter().find(|(_, e)| matches!(e, Event::Stored { intent, .. } if *intent == send.intent));
+    let early = h.is_cluster() && send.to - send.from < super::send_progress::EARLIEST_TIMEOUT;
+    early
+        && send.reason == Some(ReasonCode::SYSTEM_ERROR.0)
+        && written().is_some_and(|(at, _)| {
+            *at > send.to && h.model().possible_reasons(h, send.intent, send.from, *at).allows(ReasonCode::SUCCESS)
+        })
+}
+
+fn describe(h: &History, send: &ObservedSend) -> String {
+    let i = &h.intents[send.intent as usize];
+    let channel = i.channel.map_or_else(|| "no channel".into(), |c| h.show_channel(c));
+    let source = send.conn.map_or_else(|| "by the API".into(), |conn| format!("on {}", h.show_conn(conn)));
+    let to_secs = |at: u64| at as f64 / 1e9;
+    format!(
+        "message {} of {} to {channel} {source} ({:?}), judged between {:.6} and {:.6} s",
+        send.intent,
+        h.users[i.from as usize],
+        i.defect,
+        to_secs(send.from),
+        to_secs(send.to)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::*;
+    use super::*;
+    use crate::history::{SendDefect, ViolationFlags};
+    use wukong_api::api::ListChange;
+
+    fn refused(reason: u8) -> Event {
+        Event::AckOut { conn: 0, intent: 0, id: 1, seq: 0, reason, violations: ViolationFlags::default() }
+    }
+
+    #[test]
+    fn refusals_are_final_and_justified() {
+        assert_events_pass(check, &[(1, ack(0, 1))], 1);
+        assert_events_pass(check, &[(1, refused(15))], 1);
+        assert_events_violate(check, &[(1, refused(4))], 0, "INV-13");
+        let mut h = history(&[(1, send(0)), (2, refused(9))]);
+        h.intents[0].defect = SendDefect::Signature;
+        assert!(check(&h, &log(0)).is_ok());
+        assert_violates(check, &h, &log(1), "INV-13");
+    }
+
+    #[test]
+    fn member_changes_apply_to_later_sends() {
+        let with_removal = |started, ended, response: Event| {
+            let mut h = history(&[(5, send(0)), (6, response)]);
+            add_group(&mut h);
+            change_members(&mut h, started, ended, ListChange::Remove(vec!["a".into()]));
+            h
+        };
+        let logs = vec![Vec::new(), log(1).remove(0)];
+        assert_passes(check, &with_removal(2, 3, refused(3)), &[]);
+        assert_violates(check, &with_removal(2, 3, ack(0, 1)), &logs, "INV-46");
+        // Both at once: either answer.
+        assert_passes(check, &with_removal(4, 7, ack(0, 1)), &logs);
+        assert_passes(check, &with_removal(4, 7, refused(3)), &[]);
+        // Not yet.
+        assert_violates(check, &with_removal(8, 9, refused(3)), &[], "INV-13");
+        // The wrong reason.
+        assert_violates(check, &with_removal(2, 3, refused(13)), &[], "INV-13");
+        // Unanswered, and stored all the same.
+        let h = with_removal(2, 3, Event::RecoveryStarted);
+        assert_violates(check, &h, &logs, "INV-6");
+    }
+
+    #[test]
+    fn send_with_unknown_outcome_may_be_authorized_until_stored() {
+        let with_rejoin = |at| {
+            let written = Event::Stored { channel: 1, seq: 1, intent: 0, id: 1, node: 0 };
+            let mut h = history(&[(5, send(0)), (6, refused(15)), (9, written)]);
+            h.nodes = 3;
+            add_group(&mut h);
+            change_members(&mut h, 2, 3, ListChange::Remove(vec!["a".into()]));
+            change_members(&mut h, at, at + 1, ListChange::Add(vec!["a".into()]));
+            h
+        };
+        let logs = vec![Vec::new(), log(1).remove(0)];
+        assert_passes(check, &with_rejoin(7), &logs);
+        assert_violates(check, &with_rejoin(10), &logs, "INV-6");
+    }
+}

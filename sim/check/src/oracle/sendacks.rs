@@ -1,0 +1,162 @@
+//! INV-7 and INV-8: one SENDACK per SEND within ten seconds, and in seq order per channel on one connection.
+
+use super::{Logs, conn_lifetimes, is_open_at, violation};
+use crate::clock::SEC;
+use crate::history::{Event, History, Violation};
+use std::collections::BTreeMap;
+use wukong_api::config::UserLimits;
+use wukong_api::limits::{PENDING_ACK_BYTES_MAX, RATE_LIMIT_PAUSE_MAX};
+
+const ACK_TIMEOUT: u64 = 10 * SEC;
+/// The ten seconds run from the decoding of a SEND, which nobody outside sees: a shard that is pressed reads less. With
+/// no more than this unanswered in all, it has no reason to, unless users may send little, or a connection has as many bytes
+/// unanswered as it may.
+const LIGHT_LOAD_PENDING_MAX: usize = 200;
+/// Under pressure an answer may be as late as this.
+const OVERLOAD_ACK_TIMEOUT: u64 = 60 * SEC;
+
+/// SENDs on their way: those of an intent on a connection, each with the time by which it must be answered.
+#[derive(Default)]
+struct PendingAcks {
+    deadlines: BTreeMap<(u32, u32), (Vec<u64>, usize)>,
+    /// Unanswered per connection, and in all.
+    unacked: BTreeMap<u32, usize>,
+    total: usize,
+    /// Their bytes per connection.
+    bytes: BTreeMap<u32, usize>,
+}
+
+impl PendingAcks {
+    fn on_send(&mut self, conn: u32, intent: u32, from: u64, slack: u64, rate_limited: bool) {
+        let unacked = self.unacked.entry(conn).or_default();
+        *unacked += 1;
+        self.total += 1;
+        // Of somebody beyond their limits one SEND passes at least in each pause.
+        let rate_limit_delay = if rate_limited { *unacked as u64 * RATE_LIMIT_PAUSE_MAX.as_nanos() as u64 } else { 0 };
+        let full = self.bytes.get(&conn).is_some_and(|bytes| *bytes >= PENDING_ACK_BYTES_MAX);
+        let timeout = rate_limit_delay
+            + if self.total <= LIGHT_LOAD_PENDING_MAX && !rate_limited && !full {
+                ACK_TIMEOUT
+            } else {
+                OVERLOAD_ACK_TIMEOUT
+            };
+        self.deadlines.entry((conn, intent)).or_default().0.push(from + timeout + slack);
+    }
+
+    /// When the answer was due; none when nothing was asked.
+    fn on_ack(&mut self, conn: u32, intent: u32) -> Option<u64> {
+        if let Some(n) = self.unacked.get_mut(&conn).filter(|n| **n > 0) {
+            *n -= 1;
+            self.total -= 1;
+        }
+        let (deadlines, acked) = self.deadlines.get_mut(&(conn, intent))?;
+        let at = deadlines.get(*acked).copied();
+        *acked += 1;
+        at
+    }
+
+    fn on_close(&mut self, conn: u32) {
+        self.total -= self.unacked.remove(&conn).unwrap_or_default();
+    }
+}
+
+pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    let lifetimes = conn_lifetimes(h);
+    let slack = 2 * SEC + h.pause_max;
+    let rate_limited = h.rate_limits != UserLimits::default();
+    let end = h.events.last().map_or(0, |(at, _)| *at);
+    // Encrypted, a payload is a third longer.
+    let size = |intent: u32| h.intents[intent as usize].bytes as usize * 4 / 3;
+    let mut pending = PendingAcks::default();
+    let mut attempts: BTreeMap<u32, u32> = BTreeMap::new();
+    let mut last_seqs: BTreeMap<(u32, u32), u64> = BTreeMap::new();
+    let stored_again = crate::generations::stored_again(h);
+    let mut checked = 0;
+    for (at, event) in &h.events {
+        match *event {
+            Event::SendIn { conn, intent } => {
+                let from = (*at).max(lifetimes.connected[conn as usize].unwrap_or(0));
+                pending.on_send(conn, intent, from, slack, rate_limited);
+                *pending.bytes.entry(conn).or_default() += size(intent);
+                *attempts.entry(intent).or_default() += 1;
+            }
+            Event::CloseOut { conn, .. } | Event::ConnBroken { conn } => pending.on_close(conn),
+            Event::AckOut { conn, intent, id, seq, reason, .. } => {
+                checked += 1;
+                pending.bytes.entry(conn).and_modify(|bytes| *bytes = bytes.saturating_sub(size(intent)));
+                let Some(deadline) = pending.on_ack(conn, intent) else {
+                    let message = format!("intent {intent} on {}: more SENDACKs than SENDs", h.show_conn(conn));
+                    return violation("INV-7", *at, message);
+                };
+                if *at > deadline && !lifetimes.frozen[conn as usize] {
+                    let late_secs = (at - deadline) / SEC;
+                    let message =
+                        format!("intent {intent} on {}: answered {late_secs} s after it was due", h.show_conn(conn));
+                    return violation("INV-7", *at, message);
+                }
+                let i = &h.intents[intent as usize];
+                let channel = i.channel.filter(|_| !i.flags.no_persist()).map(|c| h.generation(c, id));
+                let sent_once = attempts.get(&intent) == Some(&1) && !stored_again.contains(&intent);
+                if let (1, Some(channel), true) = (reason, channel, sent_once) {
+                    let previous = last_seqs.entry((conn, channel)).or_default();
+                    if seq <= *previous {
+                        let name = h.show_channel(channel);
+                        let message = format!("{name} on {}: SENDACK seq {seq} after {previous}", h.show_conn(conn));
+                        return violation("INV-8", *at, message);
+                    }
+                    *previous = seq;
+                }
+            }
+            _ => {}
+        }
+    }
+    for ((conn, intent), (deadlines, acked)) in &pending.deadlines {
+        let Some(deadline) = deadlines.get(*acked).copied() else { continue };
+        if lifetimes.connected[*conn as usize].is_some()
+            && deadline < end
+            && is_open_at(&lifetimes, *conn, deadline)
+            && !lifetimes.frozen[*conn as usize]
+        {
+            let message = format!("intent {intent} on {}: never answered", h.show_conn(*conn));
+            return violation("INV-7", deadline, message);
+        }
+    }
+    Ok(checked)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::*;
+    use super::*;
+
+    #[test]
+    fn every_send_is_acked_once_and_in_time() {
+        assert_events_pass(check, &[(1, send(0)), (2, ack(0, 1)), (30, Event::RecoveryStarted)], 1);
+        assert_events_pass(
+            check,
+            &[
+                (1, send(0)),
+                (2, ack(0, 1)),
+                (3, send(1)),
+                (4, Event::ConnBroken { conn: 0 }),
+                (30, Event::RecoveryStarted),
+            ],
+            1,
+        );
+        assert_events_violate(check, &[(1, send(0)), (2, ack(0, 1)), (2, ack(0, 1))], 1, "INV-7");
+        assert_events_violate(check, &[(1, send(0)), (30, Event::RecoveryStarted)], 1, "INV-7");
+        assert_events_violate(check, &[(1, send(0)), (20, ack(0, 1))], 1, "INV-7");
+    }
+
+    #[test]
+    fn sendacks_follow_log_order() {
+        assert_events_pass(check, &[(1, send(0)), (1, send(1)), (2, ack(0, 1)), (2, ack(1, 2))], 2);
+        assert_events_violate(check, &[(1, send(0)), (1, send(1)), (2, ack(1, 2)), (2, ack(0, 1))], 2, "INV-8");
+        // A repetition is answered from memory or disk, whenever it comes.
+        assert_events_pass(
+            check,
+            &[(1, send(0)), (1, send(1)), (2, send(0)), (2, ack(1, 2)), (2, ack(0, 1)), (2, ack(0, 1))],
+            2,
+        );
+    }
+}

@@ -1,0 +1,60 @@
+//! After a failed write a shard promises nothing, and the process ends.
+
+use super::{Logs, violation};
+use crate::clock::SEC;
+use crate::history::{Event, History, Violation};
+use std::collections::BTreeMap;
+
+pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
+    let slack = 2 * SEC + h.pause_max;
+    let mut halted: Vec<u8> = Vec::new();
+    // By node.
+    let mut failed: BTreeMap<u8, u64> = BTreeMap::new();
+    let mut checked = 0;
+    for (at, event) in &h.events {
+        if let Some(failed_at) = failed.values().find(|failed_at| *at > **failed_at + slack) {
+            return violation("HALT", *at, format!("a write failed at {failed_at} and the process still runs"));
+        }
+        match *event {
+            Event::WriteFailed { shard } => {
+                checked += 1;
+                failed.entry(shard >> 4).or_insert(*at);
+            }
+            Event::Halted { shard } => halted.push(shard),
+            Event::Crash { node, .. } => {
+                halted.retain(|shard| shard >> 4 != node);
+                failed.remove(&node);
+            }
+            Event::AckOut { conn, .. } | Event::RecvOut { conn, .. } | Event::Connack { conn, .. }
+                if halted.contains(&h.conns[conn as usize].shard) =>
+            {
+                return violation("HALT", *at, format!("a frame left a halted shard, to {}", h.show_conn(conn)));
+            }
+            _ => {}
+        }
+    }
+    Ok(checked)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::synthetic::*;
+    use super::*;
+
+    #[test]
+    fn failed_write_halts_shard_and_ends_process() {
+        let failed = (1, Event::WriteFailed { shard: 0 });
+        assert_events_pass(
+            check,
+            &[
+                failed,
+                (1, Event::Halted { shard: 0 }),
+                (2, Event::Crash { node: 0, last_surviving_batch: 1 }),
+                (9, ack(0, 1)),
+            ],
+            1,
+        );
+        assert_events_violate(check, &[failed, (1, Event::Halted { shard: 0 }), (2, ack(0, 1))], 1, "HALT");
+        assert_events_violate(check, &[failed, (9, Event::RecoveryStarted)], 1, "HALT");
+    }
+}

@@ -1,0 +1,149 @@
+//! Where tired engineers make mistakes, and where nobody goes by chance: some worlds are led there. Each corner has a generator of its own,
+//! so that one more shifts nothing else.
+
+use super::fault::{CrashSurvival, Fault, FaultFields, FaultKind, RowKind};
+use super::line::{Nanos, PageSize};
+use super::{Groups, Scenario, Size};
+use crate::clock::{MS, SEC, US};
+use crate::rng::Rng;
+use wukong_api::limits::PENDING_ACKS_MAX;
+
+type EdgeCase = fn(&mut Rng, &mut Scenario);
+
+/// Per mille of the worlds that are led there.
+const ALL: [(&str, u32, EdgeCase); 10] = [
+    ("flood", 80, flood),
+    ("late readers", 200, late_readers),
+    ("hang up", 300, early_close),
+    ("misses", 350, load_errors),
+    ("cold", 300, cold_start),
+    ("late", 250, late_shard),
+    ("stands still", 150, long_pause),
+    ("rights", 120, permissions),
+    ("stories", 50, long_streams),
+    ("one room", 500, single_group),
+];
+
+/// Draws which corners a world visits.
+pub fn apply(seed: u64, s: &mut Scenario) {
+    for (name, share, edge_case) in ALL {
+        let mut rng = Rng::fork(seed, name, 0);
+        if rng.chance(share) {
+            edge_case(&mut rng, s);
+        }
+    }
+    s.faults.sort_by_key(|f| (f.fields.at, f.kind));
+}
+
+fn random_time(rng: &mut Rng, length: u64) -> Nanos {
+    Nanos(rng.between(length / 10, length * 4 / 5) / US * US)
+}
+
+/// Somebody says more than a connection may have unanswered, while the disk stands still: so many messages, or so many bytes, and more for
+/// one channel than one append takes.
+fn flood(rng: &mut Rng, s: &mut Scenario) {
+    // Nobody slows them down, and whoever reads can take it.
+    s.node.page_size = PageSize(None);
+    (s.node.rate_limit, s.node.output_buffer, s.node.shard_output_buffer) = (Size::Large, Size::Large, Size::Large);
+    let at = random_time(rng, s.run.length.0);
+    let (after, amount) = if rng.chance(500) { (PENDING_ACKS_MAX as u32 + 100, 16) } else { (80, 60_000) };
+    let stall = FaultFields { at, duration: Nanos(rng.between(500, 5_000) * MS), ..FaultFields::default() };
+    s.faults.push(Fault { kind: FaultKind::DiskStall, fields: stall });
+    s.faults.push(Fault {
+        kind: FaultKind::Flood,
+        fields: FaultFields { at: Nanos(at.0 + 10 * MS), after, amount, ..FaultFields::default() },
+    });
+}
+
+/// Messages live for seconds, and many clients read nothing for as long.
+fn late_readers(rng: &mut Rng, s: &mut Scenario) {
+    if s.node.output_buffer == Size::Large {
+        return;
+    }
+    for p in &mut s.populations {
+        (p.expire, p.freeze) = (*rng.pick(&[100, 400]), p.freeze.max(6));
+    }
+}
+
+/// All talk in one group and nobody leaves. Only so does one who stops to read often miss too many messages before anything else closes them.
+fn single_group(_: &mut Rng, s: &mut Scenario) {
+    if !super::plan::has_slow_readers(s) {
+        return;
+    }
+    s.groups = vec![Groups { share: 1_000, ..Groups::default() }];
+    let p = &mut s.populations[0];
+    (p.users, p.group, p.idle, p.abort, p.disconnect, p.garbage) = (6, 1_000, 0, 0, 0, 0);
+}
+
+/// Back ends write to some of a group only, send by the rights of users, and close people to strangers; and much is read.
+fn permissions(rng: &mut Rng, s: &mut Scenario) {
+    for b in &mut s.backends {
+        (b.audience, b.check_permissions, b.whitelist_only) =
+            (*rng.pick(&[200, 600, 950]), *rng.pick(&[100, 500]), 600);
+        (b.send, b.cursor, b.read, b.user_lists, b.user_flags) = (*rng.pick(&[60, 200]), 20, 20, 8, 8);
+        s.populations[b.population as usize].sync = 30;
+    }
+}
+
+/// Clients go before their login is answered.
+fn early_close(rng: &mut Rng, s: &mut Scenario) {
+    let share = *rng.pick(&[50, 200, 500]);
+    s.populations.iter_mut().for_each(|p| p.early_close = share);
+}
+
+/// Now and then one row cannot be read, and a list changes right behind it.
+fn load_errors(rng: &mut Rng, s: &mut Scenario) {
+    for _ in 0..rng.between(1, 8) {
+        let (at, rows, after) = (random_time(rng, s.run.length.0), *rng.pick(&RowKind::ALL), *rng.pick(&[0, 0, 1, 5]));
+        s.faults.push(Fault {
+            kind: FaultKind::LoadError,
+            fields: FaultFields { at, rows, after, ..FaultFields::default() },
+        });
+    }
+}
+
+/// Syncs take long right after a start, so that clients repeat themselves before anything is committed; and what they repeat is there.
+fn cold_start(rng: &mut Rng, s: &mut Scenario) {
+    s.node.cold_sync = Nanos(*rng.pick(&[50, 200, 700]) * MS);
+    for p in &mut s.populations {
+        p.backoff = Nanos(p.backoff.0.min(50 * MS));
+    }
+    for fault in s.faults.iter_mut().filter(|f| f.kind == FaultKind::Crash) {
+        (fault.fields.keep, fault.fields.down) = (CrashSurvival::All, Nanos(fault.fields.down.0.min(20 * MS)));
+    }
+}
+
+fn late_shard(rng: &mut Rng, s: &mut Scenario) {
+    s.node.shard_delay = Nanos(if s.node.shards > 1 { rng.between(500, 6_000) * MS } else { 0 });
+}
+
+/// A shard does nothing for longer than anything may take, and then its process dies.
+fn long_pause(rng: &mut Rng, s: &mut Scenario) {
+    if s.run.length.0 < 20 * SEC {
+        return;
+    }
+    let (at, duration) = (random_time(rng, s.run.length.0 - 15 * SEC), rng.between(10_200, 13_000) * MS);
+    let shard = rng.below(u64::from(s.node.shards)) as u8;
+    let pause = FaultFields { at, duration: Nanos(duration), shard, ..FaultFields::default() };
+    s.faults.push(Fault { kind: FaultKind::Pause, fields: pause });
+    let at = Nanos(at.0 + duration + rng.below(300) * MS);
+    s.faults.push(Fault {
+        kind: FaultKind::Crash,
+        fields: FaultFields { at, keep: CrashSurvival::All, ..FaultFields::default() },
+    });
+}
+
+/// A few people, and a back end that goes on writing the same messages for longer than their text is kept when nobody adds to it. Now and
+/// then all of them pause for as long.
+fn long_streams(rng: &mut Rng, s: &mut Scenario) {
+    s.populations.truncate(1);
+    s.groups.retain(|group| group.population == 0);
+    s.backends = vec![super::Backend { think: Nanos(15 * SEC), stream: 100, read: 5, ..super::Backend::default() }];
+    let p = &mut s.populations[0];
+    (p.users, p.devices, p.think, p.storm, p.burst) = (p.users.min(4), 1, Nanos(30 * SEC), Nanos(0), p.burst.min(3));
+    s.run.length = Nanos(1_300 * SEC);
+    if rng.chance(500) {
+        let (at, duration) = (Nanos(rng.between(100, 500) * SEC), Nanos(rng.between(610, 760) * SEC));
+        s.faults.push(Fault { kind: FaultKind::Idle, fields: FaultFields { at, duration, ..FaultFields::default() } });
+    }
+}

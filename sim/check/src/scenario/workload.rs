@@ -1,0 +1,192 @@
+//! Who is there in a drawn run: populations of several sorts, the groups they speak in, and the back ends that interfere.
+
+use super::line::Nanos;
+use super::{Backend, Groups, Population, PopulationKind};
+use crate::clock::{MS, SEC};
+use crate::rng::Rng;
+
+/// What a seed draws.
+#[derive(Clone, Debug, Default)]
+pub struct Workload {
+    pub populations: Vec<Population>,
+    pub groups: Vec<Groups>,
+    pub backends: Vec<Backend>,
+}
+
+fn maybe_weight(rng: &mut Rng, share: u32, weight: u32) -> u32 {
+    if rng.chance(share) { weight } else { 0 }
+}
+
+impl Workload {
+    #[must_use]
+    pub fn generate(rng: &mut Rng, think: u64) -> Self {
+        let mut workload = Self::default();
+        let shares = [
+            (PopulationKind::Chat, 700),
+            (PopulationKind::HotChannel, 200),
+            (PopulationKind::Storm, 200),
+            (PopulationKind::MultiDevice, 250),
+            (PopulationKind::Abuse, 200),
+        ];
+        let mut kinds: Vec<PopulationKind> =
+            shares.iter().filter(|(_, share)| rng.chance(*share)).map(|(kind, _)| *kind).collect();
+        if kinds.is_empty() {
+            kinds.push(PopulationKind::Chat);
+        }
+        // More than two at once only make each other rare.
+        while kinds.len() > 2 {
+            let index = rng.index(kinds.len());
+            kinds.remove(index);
+        }
+        let single = kinds.len() == 1;
+        for kind in kinds {
+            let population_ix = workload.populations.len() as u32;
+            let mut p = population(rng, think);
+            if !single {
+                p.users = p.users.min(12);
+            }
+            apply_kind(rng, kind, &mut p);
+            p.json = *rng.pick(&[0, 200, 200, 500]);
+            workload.add_groups(rng, population_ix, &p);
+            workload.populations.push(p);
+        }
+        workload
+    }
+
+    /// The groups of a population, and its back end.
+    fn add_groups(&mut self, rng: &mut Rng, population_ix: u32, p: &Population) {
+        if p.group == 0 {
+            return;
+        }
+        let hot = p.kind == PopulationKind::HotChannel;
+        let mut g = Groups {
+            population: population_ix,
+            count: if hot { 1 } else { rng.between(1, 3) as u32 },
+            ..Groups::default()
+        };
+        g.share = *rng.pick(&[1000, 900, 600]);
+        if rng.chance(if hot { 500 } else { 80 }) {
+            // A page of recipients ends among the users, so that whoever is at its edge is connected.
+            g.offline_first = rng.between(508, 512) as u32;
+            g.offline = g.offline_first + rng.below(40) as u32;
+            g.count = 1;
+        }
+        self.groups.push(g);
+        if rng.chance(350) {
+            let channel_type = *rng.pick(&[3, 4, 5, 6, 7, 9, 10, 11, 12, 251]);
+            self.groups.push(Groups {
+                population: population_ix,
+                count: 1,
+                channel_type,
+                share: 600,
+                ..Groups::default()
+            });
+        }
+        if rng.chance(750) {
+            self.backends.push(backend(rng, population_ix, p));
+        }
+    }
+}
+
+fn population(rng: &mut Rng, think: u64) -> Population {
+    Population {
+        users: rng.pick(&[2, 3, 6, 12, 25]).to_owned(),
+        devices: *rng.pick(&[1, 2, 3]),
+        peers: *rng.pick(&[1, 2, 4]),
+        think: Nanos(think),
+        burst: *rng.pick(if think > 200 * MS { &[1, 3, 3, 40] } else { &[1, 3, 3, 6] }),
+        payload: *rng.pick(&[16, 64, 64, 3_000]),
+        ack: *rng.pick(&[1000, 950, 700, 0]),
+        ping: *rng.pick(&[1000, 900, 500]),
+        backoff: Nanos(*rng.pick(&[10 * MS, 500 * MS, 3 * SEC])),
+        send: 100,
+        abort: maybe_weight(rng, 500, 5),
+        disconnect: maybe_weight(rng, 300, 3),
+        idle: maybe_weight(rng, 400, 4),
+        garbage: maybe_weight(rng, 300, 2),
+        freeze: maybe_weight(rng, 300, 2),
+        sync: maybe_weight(rng, 600, 8),
+        set_token: maybe_weight(rng, 200, 2),
+        duplicate: maybe_weight(rng, 500, 30),
+        conflict: maybe_weight(rng, 300, 10),
+        bad_signature: maybe_weight(rng, 300, 10),
+        bad_channel: maybe_weight(rng, 300, 10),
+        no_msg_no: maybe_weight(rng, 300, 30),
+        unencrypted: maybe_weight(rng, 300, 30),
+        to_self: maybe_weight(rng, 300, 20),
+        ..Population::default()
+    }
+}
+
+/// Makes a population one of its sort.
+fn apply_kind(rng: &mut Rng, kind: PopulationKind, p: &mut Population) {
+    p.kind = kind;
+    p.group = if rng.chance(750) { *rng.pick(&[200, 500, 900]) } else { 0 };
+    if p.group > 0 || rng.chance(300) {
+        p.command = maybe_weight(rng, 500, 150);
+        p.command_sync = if p.command > 0 || rng.chance(500) { 6 } else { 0 };
+        p.no_persist = maybe_weight(rng, 300, 60);
+        p.expire = maybe_weight(rng, 200, 40);
+        p.visitors = maybe_weight(rng, 120, 300);
+    }
+    match kind {
+        PopulationKind::Chat => {}
+        PopulationKind::HotChannel => {
+            p.users = *rng.pick(&[6, 12, 20]);
+            p.devices = 1;
+            p.group = 950;
+            p.burst = *rng.pick(&[3, 8, 20]);
+        }
+        PopulationKind::Storm => {
+            p.storm = Nanos(*rng.pick(&[500 * MS, 2 * SEC, 10 * SEC]));
+            p.backoff = Nanos(*rng.pick(&[MS, 50 * MS]));
+            p.duplicate = 100;
+            p.abort = 10;
+        }
+        PopulationKind::MultiDevice => {
+            p.devices = 3;
+            p.users = p.users.min(8);
+            p.abort = 15;
+            p.disconnect = 5;
+            p.set_token = 6;
+        }
+        PopulationKind::Abuse => {
+            p.garbage = 10;
+            p.bad_signature = 60;
+            p.bad_channel = 80;
+            p.conflict = 40;
+            p.no_login = 200;
+            p.oversized = maybe_weight(rng, 300, 4);
+            p.burst = *rng.pick(&[3, 40]);
+            p.freeze = 5;
+        }
+    }
+}
+
+fn backend(rng: &mut Rng, population_ix: u32, p: &Population) -> Backend {
+    let w = |rng: &mut Rng, share: u32, weight: u32| maybe_weight(rng, share, weight);
+    Backend {
+        population: population_ix,
+        think: Nanos((p.think.0 / *rng.pick(&[1, 2, 4])).clamp(10 * MS, 2 * SEC)),
+        members: w(rng, 800, 20),
+        set_members: w(rng, 400, 4),
+        deny: w(rng, 600, 8),
+        allow: w(rng, 400, 6),
+        flags: w(rng, 500, 6),
+        disband: w(rng, 300, 3),
+        user_lists: w(rng, 500, 8),
+        user_flags: w(rng, 400, 4),
+        system_uids: w(rng, 400, 4),
+        cursor: w(rng, 600, 12),
+        read: w(rng, 700, 12),
+        send: w(rng, 700, 20),
+        batch: w(rng, 400, 6),
+        command: w(rng, 500, 8),
+        quit: w(rng, 300, 3),
+        set_token: w(rng, 300, 3),
+        undo: *rng.pick(&[100, 400, 400, 700]),
+        wait: *rng.pick(&[1000, 500]),
+        stream: w(rng, 500, 60),
+        ..Backend::default()
+    }
+}

@@ -1,0 +1,133 @@
+//! Determinism: the same seeds in two processes, another build, and another hash seed must agree.
+
+use super::load;
+use super::seeds::run_process;
+use crate::run::{Outcome, run};
+use crate::world::RunOptions;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use wukong_check::scenario::{Scenario, plan};
+use wukong_core::Shard;
+
+/// Inputs between two checkpoints.
+const CHECKPOINT_INTERVAL: u64 = 1_000;
+
+/// What is traced: a seed, or a file.
+#[derive(Clone, Debug)]
+pub enum TraceSource {
+    /// Of so many nodes, with so many inputs at least.
+    Seed {
+        nodes: u8,
+        seed: u64,
+        events: u64,
+    },
+    File(PathBuf),
+}
+
+/// Prints the trace of a run: a checkpoint a line, or the events of a range in full.
+///
+/// # Errors
+/// The scenario cannot be read.
+pub fn print_trace(source: &TraceSource, hash_seed: u64, print_range: Option<(u64, u64)>) -> Result<(), String> {
+    let mut scenario = load_scenario(source)?;
+    scenario.node.hash_seed = hash_seed;
+    let o: Outcome = run::<Shard>(
+        scenario,
+        RunOptions { print: print_range, checkpoint_interval: CHECKPOINT_INTERVAL, ..RunOptions::default() },
+    );
+    if print_range.is_none() {
+        o.checkpoints.iter().for_each(|c| println!("{c:016x}"));
+        println!("inputs {} trace {:016x} visible {:016x}", o.inputs, o.trace_hash, o.visible_hash);
+    }
+    Ok(())
+}
+
+fn load_scenario(source: &TraceSource) -> Result<Scenario, String> {
+    match source {
+        TraceSource::Seed { nodes, seed, events } => Ok(plan::generate_on(*nodes, *seed, *events)),
+        TraceSource::File(path) => load(path),
+    }
+}
+
+fn trace_in_child(
+    binary: &Path,
+    source: &TraceSource,
+    hash_seed: u64,
+    print_range: Option<(u64, u64)>,
+) -> Result<Vec<String>, String> {
+    let mut args = vec!["trace".to_owned(), "--hash".to_owned(), hash_seed.to_string()];
+    match source {
+        TraceSource::Seed { nodes, seed, events } => {
+            let numbers = [("--nodes", u64::from(*nodes)), ("--seed", *seed), ("--events", *events)];
+            args.extend(numbers.into_iter().flat_map(|(name, n)| [name.to_owned(), n.to_string()]));
+        }
+        TraceSource::File(path) => args.push(path.display().to_string()),
+    }
+    if let Some((from, to)) = print_range {
+        args.extend(["--print-from".to_owned(), from.to_string(), "--print-to".to_owned(), to.to_string()]);
+    }
+    Ok(run_process(binary, &args)?.lines().map(str::to_owned).collect())
+}
+
+/// Runs seeds in pairs of processes; true when no pair differs.
+#[must_use]
+pub fn check_determinism(seeds: Range<u64>, nodes: u8, events: u64, other_binary: Option<&Path>) -> bool {
+    let count = seeds.end - seeds.start;
+    match check_seeds(seeds, nodes, events, other_binary) {
+        Ok(()) => {
+            let build = if other_binary.is_some() { ", another build" } else { "" };
+            println!("{count} seeds: two processes{build} and another hash seed agree");
+            true
+        }
+        Err(e) => {
+            println!("{e}");
+            false
+        }
+    }
+}
+
+fn check_seeds(seeds: Range<u64>, nodes: u8, events: u64, other_binary: Option<&Path>) -> Result<(), String> {
+    let current_exe = std::env::current_exe().map_err(|e| format!("where am I: {e}"))?;
+    for seed in seeds {
+        let source = TraceSource::Seed { nodes, seed, events };
+        let first = trace_in_child(&current_exe, &source, 0, None)?;
+        compare_traces(&current_exe, &current_exe, &source, &first)?;
+        if let Some(other_binary) = other_binary {
+            compare_traces(&current_exe, other_binary, &source, &first)?;
+        }
+        let visible_hash = |lines: &[String]| lines.last().and_then(|l| l.split(" visible ").nth(1)).map(str::to_owned);
+        let rehashed = trace_in_child(&current_exe, &source, 0xDEC0_DE00 + seed, None)?;
+        if visible_hash(&first) != visible_hash(&rehashed) {
+            return Err(format!(
+                "seed {seed}: another hash seed changes what clients see\n  {:?}\n  {:?}",
+                first.last(),
+                rehashed.last()
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn compare_traces(
+    first_binary: &Path,
+    second_binary: &Path,
+    source: &TraceSource,
+    first: &[String],
+) -> Result<(), String> {
+    let second = trace_in_child(second_binary, source, 0, None)?;
+    if first == second {
+        return Ok(());
+    }
+    let checkpoint = first.iter().zip(&second).take_while(|(a, b)| a == b).count() as u64;
+    let range = Some((checkpoint * CHECKPOINT_INTERVAL, (checkpoint + 1) * CHECKPOINT_INTERVAL));
+    let (a, b) = (trace_in_child(first_binary, source, 0, range)?, trace_in_child(second_binary, source, 0, range)?);
+    let line = a.iter().zip(&b).position(|(x, y)| x != y).unwrap_or_else(|| a.len().min(b.len()));
+    let show = |lines: &[String]| lines.get(line).cloned().unwrap_or_else(|| "(ended)".into());
+    Err(format!(
+        "{source:?} differs\n  {}: {}\n  {}: {}",
+        first_binary.display(),
+        show(&a),
+        second_binary.display(),
+        show(&b)
+    ))
+}

@@ -1,0 +1,506 @@
+//! Small worlds, exhaustively: three replicas of one group, a few epochs and entries, one crash; every order in which messages
+//! arrive, writes complete, timers fire and processes die. All oracles that look at a state look at each. A message that never
+//! arrives is lost; time passes only where a timer fires.
+
+use super::cluster::{Cluster, Control, Event, RunOptions};
+use super::coverage::Coverage;
+use super::plan::Plan;
+use super::{GroupNo, NodeNo, SLOT, replica};
+use crate::hash::TraceHash;
+use std::collections::{HashSet, VecDeque};
+use std::fmt::Write;
+use std::sync::Arc;
+use wukong_check::history::Violation;
+use wukong_core::mutants::RaftMutant;
+use wukong_core::raft::group::{Input, Role};
+use wukong_core::raft::message::Message;
+use wukong_core::slot::control::Controller;
+use wukong_core::store::rows::Assignment;
+use wukong_core::tables::assignment::{AssignCommand, reduce};
+use wukong_core::time::Instant;
+
+/// Replicas.
+const REPLICAS: usize = 3;
+/// Where the slot's decisions come from, in an assigned world: a node of its own, that never fails.
+const SLOT_LEADER: NodeNo = REPLICAS;
+/// More worlds than this do not wait: then the youngest is looked at first.
+const QUEUE_MAX: usize = 60_000;
+
+/// How much may happen in one history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Bounds {
+    pub epochs: u64,
+    pub entries: u8,
+    pub crashes: u8,
+    /// Elections that begin: timeouts, or the slot's decision.
+    pub elections: u8,
+    /// Other timers that fire: beats, repetitions, settling.
+    pub ticks: u8,
+    pub reads: u8,
+    /// It begins with n0 leading epoch 1, and everything said; else before anything happened.
+    pub start_with_leader: bool,
+}
+
+impl Default for Bounds {
+    fn default() -> Self {
+        Self { epochs: 2, entries: 1, crashes: 1, elections: 1, ticks: 0, reads: 0, start_with_leader: true }
+    }
+}
+
+/// What may happen next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// A message under way arrives.
+    Deliver(u16),
+    /// The oldest write of a node is durable.
+    Sync(u8),
+    /// A node's timer fires.
+    FireTimer(u8),
+    Propose(u8),
+    Read(u8),
+    /// A process dies, of its writes in flight so many survive, and another one starts.
+    Crash(u8, u8),
+    /// The slot elects.
+    Elect,
+}
+
+/// What was seen.
+#[derive(Clone, Debug, Default)]
+pub struct SearchResult {
+    pub states: u64,
+    pub steps: u64,
+    pub depth: u32,
+    /// Every state within the bounds was looked at.
+    pub complete: bool,
+    /// The first broken rule, and how to get there.
+    pub violation: Option<(Violation, Vec<String>)>,
+}
+
+/// A state.
+#[derive(Clone)]
+struct SearchState {
+    cluster: Cluster,
+    group: GroupNo,
+    in_flight: Vec<(u64, Event)>,
+    limits: Bounds,
+    remaining: Bounds,
+    /// Commands that the authority applied.
+    applied: usize,
+    digests: [u64; REPLICAS],
+}
+
+fn base_plan(assigned: bool) -> Plan {
+    let plan = Plan::generate(1, 0);
+    let (nodes, channels) = if assigned { (REPLICAS + 1, 1) } else { (REPLICAS, 0) };
+    Plan { nodes, voters: REPLICAS, channels, clients: 0, lease: false, drift_ppm: 0, episodes: Vec::new(), ..plan }
+}
+
+/// Text without what differs between histories that are alike: times only count as far past, near, or never.
+fn digest(text: &str, now: u64) -> u64 {
+    const ELECTION_TIMEOUT: u64 = 1_000 * super::MS;
+    let mut trace = TraceHash::default();
+    let rng_offset = text.find("rng: ").map_or(text.len(), |at| at + 5);
+    let (head, tail) = text.split_at(rng_offset);
+    for mut rest in [head, tail.trim_start_matches(|c: char| c.is_ascii_digit())] {
+        while let Some(at) = rest.find("Instant(").map(|at| at + 8) {
+            trace.add_bytes(&rest.as_bytes()[..at]);
+            let digits = rest[at..].bytes().take_while(u8::is_ascii_digit).count();
+            let time: u64 = rest[at..at + digits].parse().unwrap_or(0);
+            trace.add_u64(match time {
+                u64::MAX => 0,
+                t if t > now + ELECTION_TIMEOUT => 1,
+                t if t > now => 2,
+                t if t + ELECTION_TIMEOUT > now => 3,
+                _ => 4,
+            });
+            rest = &rest[at + digits..];
+        }
+        trace.add_bytes(rest.as_bytes());
+    }
+    trace.value()
+}
+
+impl SearchState {
+    fn new(assigned: bool, bounds: Bounds, mutant: Option<RaftMutant>) -> Self {
+        let mut cluster =
+            Cluster::new(base_plan(assigned), RunOptions { mutant, trace: false, ..RunOptions::default() });
+        let group = usize::from(assigned);
+        if assigned {
+            for node in &mut cluster.nodes {
+                (node.durable[SLOT], node.groups[SLOT]) = (None, None);
+                node.deadlines[SLOT] = Instant::NEVER;
+                node.disk.queue.clear();
+            }
+            let voters = (0..REPLICAS).map(|n| replica(n, 0)).collect();
+            let create =
+                AssignCommand::Create { voters, leader: replica(0, 0), incarnation: cluster.nodes[0].incarnation() };
+            cluster.nodes[SLOT_LEADER].controllers_active = true;
+            cluster.commands.push((group, create));
+        }
+        let mut state = Self {
+            cluster,
+            group,
+            in_flight: Vec::new(),
+            limits: bounds,
+            remaining: bounds,
+            applied: 0,
+            digests: [0; REPLICAS],
+        };
+        state.apply_commands();
+        state.collect_messages();
+        (0..REPLICAS).for_each(|n| state.update_digest(n));
+        if bounds.start_with_leader {
+            state.elect_initial_leader();
+        }
+        state
+    }
+
+    /// n0 becomes leader, and everything that follows from that happens.
+    fn elect_initial_leader(&mut self) {
+        if self.group == SLOT {
+            self.remaining.elections += 1;
+            self.apply(Action::FireTimer(0));
+        }
+        loop {
+            let node_with_writes = (0..REPLICAS).find(|n| !self.cluster.nodes[*n].disk.queue.is_empty());
+            let next = if self.in_flight.is_empty() { None } else { Some(Action::Deliver(0)) };
+            let Some(action) = node_with_writes.map(|n| Action::Sync(n as u8)).or(next) else { break };
+            self.apply(action);
+        }
+        assert!(self.is_leader(0), "n0 leads");
+        self.remaining = self.limits;
+    }
+
+    /// The authority applies what it was asked for, at once.
+    fn apply_commands(&mut self) {
+        while let Some((group, command)) = self.cluster.commands.get(self.applied).cloned() {
+            self.applied += 1;
+            let old = self.cluster.nodes[SLOT_LEADER].slot.assignments.get(&group).cloned();
+            let next = reduce(old.as_deref(), &command, self.applied as u64).map(Arc::new);
+            let Some(a) = next.clone().or(old) else { continue };
+            if next.is_some() {
+                self.cluster.check_assignment(group, Some(&a), &command);
+                self.cluster.ghost.assignments.insert(group, Arc::clone(&a));
+                self.cluster.nodes[SLOT_LEADER].slot.assignments.insert(group, Arc::clone(&a));
+            }
+            self.notify_controller(group, a);
+        }
+    }
+
+    fn notify_controller(&mut self, group: GroupNo, a: Arc<Assignment>) {
+        let local_now = self.cluster.nodes[SLOT_LEADER].local_time(self.cluster.now);
+        let mutant = self.cluster.options.mutant;
+        match self.cluster.nodes[SLOT_LEADER].controllers.get_mut(&group) {
+            Some(c) => c.on_assignment(local_now, a),
+            None => {
+                let c = Controller::new(local_now, a, mutant);
+                self.cluster.nodes[SLOT_LEADER].controllers.insert(group, c);
+            }
+        }
+        self.cluster.drain_controller(SLOT_LEADER, group);
+    }
+
+    /// What was sent is under way; the world has no other clock.
+    fn collect_messages(&mut self) {
+        self.cluster.drain_local_inputs();
+        while let Some((_, event)) = self.cluster.heap.pop() {
+            let text = match &event {
+                Event::Message { header, message } => format!("{}{message:?}", header.link),
+                Event::Control { header, control } => {
+                    let is_report = matches!(control, Control::Report(..));
+                    if matches!(control, Control::Ping(_))
+                        || is_report && header.link as usize % (REPLICAS + 1) != SLOT_LEADER
+                    {
+                        continue;
+                    }
+                    format!("{}{control:?}", header.link)
+                }
+                _ => continue,
+            };
+            let hash = digest(&text, self.cluster.now);
+            // Two of a kind do what one does, twice.
+            if !self.in_flight.iter().any(|(h, _)| *h == hash) {
+                self.in_flight.push((hash, event));
+            }
+        }
+        self.cluster.coverage = Coverage::default();
+        let mut in_flight = std::mem::take(&mut self.in_flight);
+        in_flight.retain(|(_, event)| !self.is_stale(event));
+        self.in_flight = in_flight;
+    }
+
+    /// Whatever happens, this will change nothing: its receiver is past it, durably.
+    fn is_stale(&self, event: &Event) -> bool {
+        let Event::Message { message: m, .. } = event else { return false };
+        let state_of = |r| {
+            let n = super::node_of(r);
+            self.cluster
+                .nodes
+                .get(n)
+                .and_then(|x| Some((x.durable[self.group].as_ref()?, x.groups[self.group].as_ref()?)))
+        };
+        let Some((disk, live)) = state_of(m.to) else { return false };
+        match &m.message {
+            Message::PreVoteResp { next_epoch, granted: true, .. } => *next_epoch <= disk.epoch,
+            Message::PreVoteResp { next_epoch, .. } => *next_epoch <= disk.epoch && m.epoch <= disk.epoch,
+            Message::PreVoteReq { next_epoch, .. } => {
+                // Its sender is past it, and would learn nothing.
+                state_of(m.from)
+                    .is_some_and(|(sender_disk, _)| *next_epoch <= sender_disk.epoch && disk.epoch <= sender_disk.epoch)
+            }
+            Message::VoteResp { .. } if m.epoch == live.raft.epoch() && disk.epoch == m.epoch => {
+                live.raft.role() != Role::Candidate
+            }
+            other => m.epoch < disk.epoch && !other.expects_response(),
+        }
+    }
+
+    /// Takes notice of how node `n` stands now.
+    fn update_digest(&mut self, n: NodeNo) {
+        let node = &self.cluster.nodes[n];
+        let g = self.group;
+        let mut text = String::with_capacity(4_096);
+        let raft = node.groups[g].as_ref().map(|l| (l.generation, &l.raft));
+        write!(text, "{} {raft:?} {:?} {:?}", node.incarnation, node.durable[g], node.disk.queue).expect("a string");
+        self.digests[n] = digest(&text, self.cluster.now);
+    }
+
+    fn hash(&self) -> u64 {
+        let mut trace = TraceHash::default();
+        self.digests.iter().for_each(|d| trace.add_u64(*d));
+        // In whatever order they left.
+        trace.add_u64(self.in_flight.iter().fold(0, |sum: u64, (h, _)| sum.wrapping_add(h.wrapping_mul(h | 1))));
+        let remaining = &self.remaining;
+        trace.add_u64(
+            u64::from(remaining.entries) | u64::from(remaining.crashes) << 8 | u64::from(remaining.elections) << 16,
+        );
+        trace.add_u64(u64::from(remaining.ticks) | u64::from(remaining.reads) << 8);
+        let mut text = String::with_capacity(1_024);
+        write!(text, "{:?}", self.cluster.ghost.groups).expect("a string");
+        if self.group != SLOT {
+            write!(text, "{:?}", self.cluster.nodes[SLOT_LEADER].controllers).expect("a string");
+        }
+        trace.add_u64(digest(&text, self.cluster.now));
+        trace.value()
+    }
+
+    fn is_leader(&self, n: NodeNo) -> bool {
+        self.cluster.nodes[n].groups[self.group].as_ref().is_some_and(|l| l.raft.role() == Role::Leader)
+    }
+
+    fn enabled_actions(&self) -> Vec<Action> {
+        let mut actions: Vec<Action> = (0..self.in_flight.len()).map(|i| Action::Deliver(i as u16)).collect();
+        for n in 0..REPLICAS {
+            let node = &self.cluster.nodes[n];
+            let writes = node.disk.queue.len();
+            let has_replica = node.groups[self.group].is_some();
+            if writes > 0 {
+                actions.push(Action::Sync(n as u8));
+            }
+            if self.remaining.crashes > 0 && has_replica {
+                actions.extend((0..=writes).map(|surviving| Action::Crash(n as u8, surviving as u8)));
+            }
+            // All nodes being equal, n0 is the first to stand; of two that follow it, n1.
+            let is_first_election = self.group == SLOT && self.remaining.elections == self.limits.elections;
+            let may_be_first = n == 0 || self.limits.start_with_leader && n == 1;
+            let timers =
+                if self.is_leader(n) { self.remaining.ticks } else { self.remaining.ticks + self.remaining.elections };
+            if node.deadlines[self.group] != Instant::NEVER && timers > 0 && (may_be_first || !is_first_election) {
+                actions.push(Action::FireTimer(n as u8));
+            }
+            if self.remaining.entries > 0 && self.is_leader(n) {
+                actions.push(Action::Propose(n as u8));
+            }
+            if self.remaining.reads > 0 && self.is_leader(n) {
+                actions.push(Action::Read(n as u8));
+            }
+        }
+        if self.group != SLOT && self.remaining.elections > 0 {
+            actions.push(Action::Elect);
+        }
+        actions
+    }
+
+    /// False: that goes beyond the bounds.
+    fn apply(&mut self, action: Action) -> bool {
+        let g = self.group;
+        let touched = match action {
+            Action::Deliver(i) => {
+                let (_, event) = self.in_flight.remove(usize::from(i));
+                match event {
+                    Event::Message { header, message } => {
+                        let to = header.link as usize % self.cluster.plan.nodes;
+                        self.cluster.on_message(header, message);
+                        to
+                    }
+                    Event::Control { header, control } => {
+                        let to = header.link as usize % self.cluster.plan.nodes;
+                        self.cluster.on_control(header, control);
+                        to
+                    }
+                    _ => return false,
+                }
+            }
+            Action::Sync(n) => {
+                let n = usize::from(n);
+                self.cluster.nodes[n].disk.syncing = 1;
+                let boot_id = self.cluster.nodes[n].boot_id;
+                self.cluster.on_synced(n, boot_id);
+                self.cluster.nodes[n].disk.syncing = 0;
+                n
+            }
+            Action::FireTimer(n) => {
+                if !self.fire_timer(usize::from(n)) {
+                    return false;
+                }
+                usize::from(n)
+            }
+            Action::Propose(n) => {
+                self.remaining.entries -= 1;
+                self.cluster.propose(usize::MAX, usize::from(n), g, 1);
+                usize::from(n)
+            }
+            Action::Read(n) => {
+                self.remaining.reads -= 1;
+                let op = self.cluster.start_operation(usize::MAX, usize::from(n), g, true, false, 0);
+                self.cluster.step(usize::from(n), g, Input::Read { ctx: op });
+                usize::from(n)
+            }
+            Action::Crash(n, surviving) => {
+                self.remaining.crashes -= 1;
+                self.crash(usize::from(n), usize::from(surviving));
+                usize::from(n)
+            }
+            Action::Elect => {
+                self.remaining.elections -= 1;
+                let local_now = self.cluster.nodes[SLOT_LEADER].local_time(self.cluster.now);
+                if let Some(c) = self.cluster.nodes[SLOT_LEADER].controllers.get_mut(&g) {
+                    c.elect(local_now);
+                }
+                self.cluster.drain_controller(SLOT_LEADER, g);
+                SLOT_LEADER
+            }
+        };
+        self.apply_commands();
+        self.collect_messages();
+        let epoch = |n: &super::node::Node| n.groups[g].as_ref().map_or(0, |l| l.raft.epoch().0);
+        if self.cluster.nodes.iter().map(epoch).max() > Some(self.remaining.epochs) {
+            return false;
+        }
+        if matches!(action, Action::FireTimer(_) | Action::Crash(..)) {
+            (0..REPLICAS).for_each(|n| self.update_digest(n));
+        } else if touched < REPLICAS {
+            self.update_digest(touched);
+        }
+        self.cluster.check_group(g);
+        true
+    }
+
+    fn fire_timer(&mut self, n: NodeNo) -> bool {
+        let was_leader = self.is_leader(n);
+        let deadline = self.cluster.nodes[n].deadlines[self.group];
+        self.cluster.now = self.cluster.now.max(self.cluster.nodes[n].global_time(deadline));
+        self.cluster.step(n, self.group, Input::Tick);
+        let is_candidate = |l: &super::node::LiveReplica| matches!(l.raft.role(), Role::PreCandidate | Role::Candidate);
+        let campaigned = !was_leader && self.cluster.nodes[n].groups[self.group].as_ref().is_some_and(is_candidate);
+        let budget = if campaigned { &mut self.remaining.elections } else { &mut self.remaining.ticks };
+        let within_budget = *budget > 0;
+        *budget = budget.saturating_sub(1);
+        within_budget
+    }
+
+    fn crash(&mut self, n: NodeNo, surviving: usize) {
+        let links = self.cluster.links.clone();
+        let node = &mut self.cluster.nodes[n];
+        let writes = std::mem::take(&mut node.disk.queue);
+        for w in writes.into_iter().take(surviving) {
+            if let Some(d) = node.durable[w.group].as_mut().filter(|d| d.generation == w.generation) {
+                d.apply(w.ops);
+            }
+        }
+        self.cluster.crash(n);
+        self.cluster.links = links;
+        self.cluster.start(n);
+        if self.group != SLOT {
+            // A node tells the slot's leader which process it is.
+            self.cluster.nodes[SLOT_LEADER].last_pings[n] = (self.cluster.now, self.cluster.nodes[n].incarnation);
+        }
+    }
+
+    fn describe(&self, action: Action) -> String {
+        match action {
+            Action::Deliver(i) => match &self.in_flight[usize::from(i)].1 {
+                Event::Message { message, .. } => {
+                    let (from, to) = (super::node_of(message.from), super::node_of(message.to));
+                    format!("n{to} <- n{from} {}", super::recorder::describe_message(message))
+                }
+                Event::Control { header, control } => {
+                    let to = header.link as usize % self.cluster.plan.nodes;
+                    let description: String = format!("{control:?}").chars().take(70).collect();
+                    format!("n{to} <- {description}")
+                }
+                _ => String::new(),
+            },
+            Action::Sync(n) => format!("n{n} its oldest write is durable"),
+            Action::FireTimer(n) => format!("n{n} its timer fires"),
+            Action::Propose(n) => format!("n{n} an append"),
+            Action::Read(n) => format!("n{n} a read"),
+            Action::Crash(n, surviving) => format!("n{n} dies, {surviving} writes in flight survive, and starts again"),
+            Action::Elect => "the slot elects".to_owned(),
+        }
+    }
+}
+
+/// Looks at every state within the bounds, or at `most` of them, breadth first.
+#[must_use]
+pub fn search(assigned: bool, bounds: Bounds, mutant: Option<RaftMutant>, states_max: u64) -> SearchResult {
+    let root = SearchState::new(assigned, bounds, mutant);
+    let start = root.clone();
+    let mut visited: HashSet<u64> = HashSet::from([root.hash()]);
+    // How each state was reached: from which one, by which choice.
+    let mut parents: Vec<(u32, Action)> = vec![(0, Action::Elect)];
+    let mut queue: VecDeque<(u32, u32, SearchState)> = VecDeque::from([(0, 0, root)]);
+    let mut result = SearchResult { states: 1, complete: true, ..SearchResult::default() };
+    while let Some((id, depth, state)) = if queue.len() > QUEUE_MAX { queue.pop_back() } else { queue.pop_front() } {
+        result.depth = result.depth.max(depth);
+        for action in state.enabled_actions() {
+            let mut next = state.clone();
+            result.steps += 1;
+            if !next.apply(action) {
+                continue;
+            }
+            if let Some(v) = next.cluster.violations.first() {
+                parents.push((id, action));
+                result.violation = Some((v.clone(), describe_path(start, &parents)));
+                return result;
+            }
+            if !visited.insert(next.hash()) {
+                continue;
+            }
+            if result.states >= states_max {
+                result.complete = false;
+                return result;
+            }
+            result.states += 1;
+            parents.push((id, action));
+            queue.push_back((parents.len() as u32 - 1, depth + 1, next));
+        }
+    }
+    result
+}
+
+/// The choices that led to the last path.
+fn describe_path(mut state: SearchState, parents: &[(u32, Action)]) -> Vec<String> {
+    let mut actions = Vec::new();
+    let mut at = parents.len() - 1;
+    while at > 0 {
+        actions.push(parents[at].1);
+        at = parents[at].0 as usize;
+    }
+    let mut lines = Vec::new();
+    for action in actions.into_iter().rev() {
+        lines.push(state.describe(action));
+        state.apply(action);
+    }
+    lines
+}

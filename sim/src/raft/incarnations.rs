@@ -1,0 +1,70 @@
+//! Which process speaks for a node (I28): none of an older incarnation after one of a newer, none of a store that is gone.
+
+use wukong_core::ids::Incarnation;
+use wukong_core::raft::config::Replica;
+
+/// The newest store and incarnation that was heard of each node.
+#[derive(Clone, Debug, Default)]
+pub struct IncarnationTracker(Vec<(Option<Replica>, Incarnation)>);
+
+impl IncarnationTracker {
+    /// A message of `from` leaves node `n`, whose store is `store` now.
+    ///
+    /// # Errors
+    /// What that contradicts.
+    pub fn check_sender(
+        &mut self,
+        n: usize,
+        store: Replica,
+        from: Replica,
+        incarnation: Incarnation,
+    ) -> Result<(), String> {
+        if from != store {
+            return Err(format!("n{n} speaks as {from:?} and is {store:?}"));
+        }
+        if self.0.len() <= n {
+            self.0.resize(n + 1, (None, Incarnation(0)));
+        }
+        let (known, newest) = &mut self.0[n];
+        if *known != Some(store) {
+            (*known, *newest) = (Some(store), incarnation);
+        }
+        if incarnation < *newest {
+            return Err(format!("n{n} speaks in incarnation {} after {}", incarnation.0, newest.0));
+        }
+        *newest = incarnation;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::replica;
+
+    #[test]
+    fn non_decreasing_incarnations_are_accepted() {
+        let mut tracker = IncarnationTracker::default();
+        let (old, new) = (replica(2, 0), replica(2, 1));
+        for incarnation in [1, 1, 2, 5] {
+            assert_eq!(tracker.check_sender(2, old, old, Incarnation(incarnation)), Ok(()));
+        }
+        assert_eq!(tracker.check_sender(2, new, new, Incarnation(1)), Ok(()), "another store counts from the start");
+    }
+
+    #[test]
+    fn message_from_older_incarnation_is_rejected() {
+        let mut tracker = IncarnationTracker::default();
+        let store = replica(1, 0);
+        assert_eq!(tracker.check_sender(1, store, store, Incarnation(2)), Ok(()));
+        assert!(tracker.check_sender(1, store, store, Incarnation(1)).unwrap_err().contains("incarnation 1 after 2"));
+    }
+
+    #[test]
+    fn message_from_wiped_store_is_rejected() {
+        let mut tracker = IncarnationTracker::default();
+        assert!(
+            tracker.check_sender(0, replica(0, 1), replica(0, 0), Incarnation(9)).unwrap_err().contains("speaks as")
+        );
+    }
+}

@@ -1,0 +1,656 @@
+//! The oracles: invariants I1 to I30 of cluster-and-raft 4.29, against the real disks and logs, not against messages.
+
+use super::cluster::Cluster;
+use super::ghost::{CommittedEntry, GroupId};
+use super::recorder::FactKind;
+use super::{GroupNo, MS, NodeNo, SLOT};
+use std::sync::Arc;
+use wukong_core::ids::{Epoch, Position};
+use wukong_core::raft::Log;
+use wukong_core::raft::config::{Config, Replica};
+use wukong_core::raft::group::{Alarm, Op, Outcome, Output, Report, Role};
+use wukong_core::raft::message::{Body, Entry, Envelope, Item, Message, RefuseKind};
+use wukong_core::store::rows::Assignment;
+use wukong_core::tables::assignment::AssignCommand;
+
+/// A number for the content of an entry.
+fn content_id(e: &Entry) -> u64 {
+    match &e.body {
+        Body::Data(b) => u64::from_be_bytes(b.as_ref().try_into().unwrap_or([255; 8])),
+        Body::Config(c) => 3 << 62 | c.version,
+    }
+}
+
+/// Whether the content of an entry is the key that a client gave it.
+fn is_keyed(e: &Entry) -> bool {
+    matches!(&e.body, Body::Data(b) if b.first().is_some_and(|tag| tag >> 6 == 0))
+}
+
+impl Cluster {
+    fn group_id(&self, n: NodeNo, g: GroupNo) -> GroupId {
+        (g, self.nodes[n].groups[g].as_ref().map_or(0, |l| l.generation))
+    }
+
+    pub fn check_output(&mut self, n: NodeNo, g: GroupNo, output: &Output) {
+        self.ghost.checks += 1;
+        let id = self.group_id(n, g);
+        match output {
+            Output::Send(m) => self.check_send(n, g, m),
+            Output::Persist { ops, .. } => self.check_persist(n, g, ops),
+            Output::Committed { hw } => self.check_commit(n, g, *hw),
+            Output::Role { role: Role::Leader, epoch, .. } => self.check_leader(n, g, *epoch),
+            Output::Role { role: Role::PreCandidate, .. } => self.coverage.hit("campaigned"),
+            Output::Outcome { outcome, .. } => match outcome {
+                Outcome::Unknown => self.coverage.hit("unknown outcome"),
+                Outcome::Refused { kind: RefuseKind::Busy, .. } => self.coverage.hit("refused Busy"),
+                Outcome::Refused { kind: RefuseKind::NotLeader, .. } => self.coverage.hit("refused NotLeader"),
+                _ => {}
+            },
+            Output::Report(r) => self.track_report(id, r),
+            Output::Alarm(Alarm::AckedEntriesLost) => {
+                // Legal only where a disk was damaged.
+            }
+            Output::Alarm(alarm) => self.report_violation("alarm", format!("n{n} g{g}: {alarm:?}")),
+            _ => {}
+        }
+    }
+
+    fn track_report(&mut self, id: GroupId, report: &Report) {
+        let ghost = self.ghost.group(id);
+        match report {
+            Report::Ready { epoch } => {
+                ghost.committed_epochs.insert(epoch.0);
+            }
+            Report::HandoverReady { epoch, .. } => {
+                ghost.handover_epochs.insert(epoch.0);
+                self.coverage.hit("handover");
+            }
+            Report::NeedElect { .. } => self.coverage.hit("handover failed"),
+            Report::JointStable { .. } | Report::CaughtUp { .. } => {}
+        }
+    }
+
+    /// I1, I8, I17: one leader for each epoch, and it has everything that was committed before.
+    fn check_leader(&mut self, n: NodeNo, g: GroupNo, epoch: Epoch) {
+        let id = self.group_id(n, g);
+        let leader = (self.nodes[n].me(), self.nodes[n].incarnation());
+        let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
+        let ghost = self.ghost.groups.entry(id).or_default();
+        self.coverage.hit("elected");
+        match ghost.leaders.get(&epoch.0) {
+            Some(other) if *other != leader => {
+                let message = format!("g{g} epoch {epoch}: {other:?} leads it, and now {leader:?}");
+                return self.report_violation_with_facts("I1", message, &[FactKind::LeaderElected(id, epoch.0)]);
+            }
+            Some(_) => return,
+            None => {
+                ghost.leaders.insert(epoch.0, leader);
+            }
+        }
+        let base = live.items.log.base.index;
+        let missing = (1..).zip(&ghost.committed).find(|(i, c)| {
+            *i > base
+                && c.commit_epoch < epoch.0
+                && live.items.get(*i).is_none_or(|e| (e.epoch.0, content_id(e)) != (c.epoch, c.content))
+        });
+        if let Some((i, c)) = missing {
+            let message = format!(
+                "n{n} leads g{g} epoch {epoch} without entry {i} of epoch {} committed by {}",
+                c.epoch, c.commit_epoch
+            );
+            self.report_violation_with_facts("I8", message, &[FactKind::EntryCommitted(id, i)]);
+        }
+    }
+
+    /// I2, I3, I12, I16: what a message claims is on the sender's disk when it leaves.
+    fn check_send(&mut self, n: NodeNo, g: GroupNo, m: &Envelope) {
+        let id = self.group_id(n, g);
+        let me = self.nodes[n].me();
+        if let Err(reason) = self.ghost.incarnations.check_sender(n, me, m.from, m.from_incarnation) {
+            return self.report_violation("I28", reason);
+        }
+        let Some(disk) = self.nodes[n].durable[g].as_ref() else { return };
+        if m.epoch > disk.epoch.max(disk.items.log.end().epoch) {
+            let message =
+                format!("n{n} g{g} sends {} of epoch {} and promised {}", m.message.name(), m.epoch, disk.epoch);
+            return self.report_violation("I3", message);
+        }
+        match &m.message {
+            Message::VoteResp { granted: true } => {
+                if disk.epoch == m.epoch && disk.voted_for != Some(m.to) || disk.epoch < m.epoch {
+                    let message =
+                        format!("n{n} g{g} grants {:?} epoch {}, its disk says {:?}", m.to, m.epoch, disk.voted_for);
+                    self.report_violation("I2", message);
+                }
+                let votes = &mut self.ghost.group(id).votes;
+                if let Some(other) = votes.insert((me, m.epoch.0), m.to)
+                    && other != m.to
+                {
+                    self.report_violation(
+                        "I2",
+                        format!("n{n} g{g} votes in epoch {} for {other:?} and {:?}", m.epoch, m.to),
+                    );
+                }
+            }
+            Message::VoteReq { .. } if disk.epoch == m.epoch && disk.voted_for != Some(me) => {
+                self.report_violation("I2", format!("n{n} g{g} asks for votes before its own is durable"));
+            }
+            Message::Fetch(f) => self.check_durable_claim(n, g, f.durable, "Fetch"),
+            Message::FenceResp { durable, .. } => {
+                if disk.epoch < m.epoch {
+                    self.report_violation(
+                        "I18",
+                        format!("n{n} g{g} answers a fence of {} with a promise of {}", m.epoch, disk.epoch),
+                    );
+                }
+                self.check_durable_claim(n, g, *durable, "FenceResp");
+            }
+            Message::Items { items, .. } if !items.is_empty() => {
+                if self.config_of(n, g).is_some_and(|c| !c.is_member(m.to)) {
+                    self.coverage.hit("stranger served");
+                }
+                self.check_items(id, items, "sends");
+            }
+            Message::Diverged { .. } => self.coverage.hit("truncate"),
+            Message::PreVoteResp { granted: false, .. } => self.coverage.hit("pre-vote refused"),
+            Message::Refuse { kind: RefuseKind::Fenced, .. } => self.coverage.hit("stale epoch refused"),
+            Message::Refuse { kind: RefuseKind::Removed, .. } => {
+                self.coverage.hit("removed told");
+                if self.handling_fetch {
+                    self.check_removed(n, g, m.to);
+                }
+            }
+            Message::EndEpoch { .. } => self.coverage.hit("stepped down"),
+            Message::TimeoutNow { .. } => self.coverage.hit("transfer"),
+            _ => {}
+        }
+    }
+
+    /// 4.16: who asks for what removed it is given it, not sent away.
+    fn check_removed(&mut self, n: NodeNo, g: GroupNo, to: Replica) {
+        let Some(removal_index) = self.nodes[n].groups[g].as_ref().map(|l| l.raft.config_index()) else { return };
+        let misses_removal =
+            |l: &super::node::LiveReplica| l.raft.hw() < removal_index && l.raft.membership().is_member(to);
+        let is_unaware = self.locate(to).and_then(|p| self.nodes[p].groups[g].as_ref()).is_some_and(misses_removal);
+        if is_unaware {
+            let message = format!("n{n} g{g} sends {to:?} away, which does not have its removal at {removal_index}");
+            self.report_violation("removed", message);
+        }
+    }
+
+    /// I25: a reader at node `n` sees everything up to `index` that is applied there.
+    pub fn check_visible(&mut self, n: NodeNo, g: GroupNo, index: u64) {
+        let id = self.group_id(n, g);
+        let Some(live) = self.nodes[n].groups[g].as_mut() else { return };
+        let from = live.checked_read_index.max(live.items.log.base.index) + 1;
+        let to = index.min(live.raft.hw());
+        live.checked_read_index = live.checked_read_index.max(to);
+        let ghost = self.ghost.groups.entry(id).or_default();
+        let entries = (from..=to).filter_map(|i| live.items.get(i));
+        let violation =
+            entries.map(|e| (e, ghost.visible.observe(e.index, content_id(e), is_keyed(e)))).find(|(_, r)| r.is_err());
+        if let Some((e, Err(reason))) = violation {
+            let related = [FactKind::EntryCommitted(id, e.index)];
+            self.report_violation_with_facts("I25", format!("n{n} g{g} reader: {reason}"), &related);
+        }
+    }
+
+    /// I12: a claimed position is on the disk, and in the log.
+    fn check_durable_claim(&mut self, n: NodeNo, g: GroupNo, claim: Position, message_name: &str) {
+        let (Some(disk), Some(live)) = (self.nodes[n].durable[g].as_ref(), self.nodes[n].groups[g].as_ref()) else {
+            return;
+        };
+        let contains_claim = |log: &Log| log.is_below_base(claim) || log.contains(claim) || claim == log.base;
+        if !contains_claim(&disk.items.log) || !contains_claim(&live.items.log) {
+            let (d, l) = (disk.items.log.end(), live.items.log.end());
+            self.report_violation("I12", format!("n{n} g{g} {message_name} claims {claim:?}; disk {d:?}, log {l:?}"));
+        }
+    }
+
+    /// I4: an (epoch, index) names one entry, an epoch one mark.
+    fn check_items(&mut self, id: GroupId, items: &[Item], action: &str) {
+        let mut violation = None;
+        let ghost = self.ghost.groups.entry(id).or_default();
+        for item in items {
+            match item {
+                Item::EpochMarker { epoch, at } => {
+                    if *ghost.markers.entry(epoch.0).or_insert(*at) != *at {
+                        violation = Some(format!(
+                            "{action} a mark of epoch {epoch} at {at}, known at {}",
+                            ghost.markers[&epoch.0]
+                        ));
+                    }
+                }
+                Item::Entry(e) => {
+                    let c = content_id(e);
+                    if ghost.record_entry(e.epoch.0, e.index, c) != c {
+                        violation = Some(format!("{action} another entry as epoch {} index {}", e.epoch, e.index));
+                    }
+                }
+            }
+        }
+        if let Some(reason) = violation {
+            self.report_violation("I4", format!("g{} {reason}", id.0));
+        }
+    }
+
+    /// I4, I6, I7, I10, I20: what is written fits the log.
+    fn check_persist(&mut self, n: NodeNo, g: GroupNo, ops: &[Op]) {
+        let id = self.group_id(n, g);
+        for op in ops {
+            match op {
+                Op::Append(items) => {
+                    self.check_items(id, items, "appends");
+                    self.check_append(n, g, items);
+                }
+                Op::Truncate(keep) => {
+                    self.coverage.hit("truncate");
+                    let Some(live) = self.nodes[n].groups[g].as_mut() else { return };
+                    let epoch = live.raft.epoch();
+                    if live.last_truncate_epoch.replace(epoch) == Some(epoch) {
+                        self.coverage.hit("diverged twice");
+                    }
+                    if keep.index < live.hw_before_step && live.raft.role() != Role::Corrupt {
+                        let message =
+                            format!("n{n} g{g} cuts to {keep:?} below its commit index {}", live.hw_before_step);
+                        self.report_violation("I10", message);
+                    }
+                    if self.nodes[n].groups[g].as_ref().is_some_and(|l| l.raft.is_leader()) {
+                        self.report_violation("I7", format!("n{n} g{g} leads and cuts its log"));
+                    }
+                }
+                Op::Compact { .. } => self.coverage.hit("compact"),
+                Op::ApplySnapshot { snapshot, .. } => {
+                    let hw_before = self.nodes[n].groups[g].as_ref().map_or(0, |l| l.hw_before_step);
+                    if snapshot.base.index < hw_before {
+                        let message = format!("n{n} g{g} installs a snapshot at {:?} below {hw_before}", snapshot.base);
+                        self.report_violation("I27", message);
+                    }
+                }
+                Op::HardState { .. } | Op::CommitHint { .. } => {}
+            }
+        }
+    }
+
+    fn check_append(&mut self, n: NodeNo, g: GroupNo, items: &[Item]) {
+        let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
+        let mut end = live.items.log.end();
+        let mut violation = None;
+        for item in items {
+            match item {
+                Item::EpochMarker { epoch, at } => {
+                    if *epoch <= end.epoch || *at != end.index {
+                        violation = Some(format!("mark {epoch} at {at} after {end:?}"));
+                    }
+                    end.epoch = *epoch;
+                }
+                Item::Entry(e) => {
+                    end.index += 1;
+                    if e.index != end.index || e.epoch != end.epoch {
+                        violation = Some(format!("entry {}.{} at {end:?}", e.epoch, e.index));
+                    }
+                    if let Body::Config(c) = &e.body {
+                        let is_leader = live.raft.is_leader() && e.epoch == live.raft.epoch();
+                        if is_leader
+                            && (!live.raft.is_epoch_committed()
+                                || live.raft.config_index() > live.raft.hw() && live.raft.config_index() != e.index)
+                        {
+                            violation = Some(format!("config {} before the one before is committed", c.version));
+                        }
+                        if is_leader && violation.is_none() {
+                            violation = self.config_violation(n, g, e.index, c);
+                        }
+                        self.coverage.hit(if c.is_joint() { "joint" } else { "joint left" });
+                    }
+                }
+            }
+        }
+        if let Some(message) = violation {
+            self.report_violation("I6", format!("n{n} g{g}: {message}"));
+        }
+    }
+
+    /// I19, and newcomers that lack too much: what is wrong with a config that a leader appends.
+    fn config_violation(&self, n: NodeNo, g: GroupNo, index: u64, c: &Config) -> Option<String> {
+        let live = self.nodes[n].groups[g].as_ref()?;
+        let previous = Arc::clone(&live.config_before_step);
+        let count_missing = |a: &[Replica], b: &[Replica]| a.iter().filter(|r| !b.contains(r)).count();
+        let changed = count_missing(&c.voters, &previous.voters) + count_missing(&previous.voters, &c.voters);
+        let legal = match (previous.is_joint(), c.is_joint()) {
+            (true, _) => changed == 0,
+            (false, true) => {
+                count_missing(&previous.voters, &c.voters_out) == 0 && c.voters_out.len() == previous.voters.len()
+            }
+            (false, false) => changed <= 1,
+        };
+        if !legal {
+            return Some(format!("I19: {previous:?} is followed by {c:?}"));
+        }
+        let lagging = c.voters.iter().filter(|r| !previous.is_voter(**r)).find(|r| {
+            let disk = self.locate(**r).and_then(|p| self.nodes[p].durable[g].as_ref());
+            disk.is_none_or(|d| d.items.log.end().index + super::driver::CATCH_UP_ENTRIES + 1 < index)
+        });
+        lagging.map(|r| format!("{r:?} becomes a voter and lacks too much"))
+    }
+
+    /// The members in force for a commit by node `n`.
+    fn config_of(&self, n: NodeNo, g: GroupNo) -> Option<Arc<Config>> {
+        self.nodes[n].groups[g].as_ref().map(|l| Arc::clone(l.raft.membership()))
+    }
+
+    /// I9, I10, I11, I15: a commit index covers what is, and stays, committed.
+    fn check_commit(&mut self, n: NodeNo, g: GroupNo, hw: u64) {
+        let id = self.group_id(n, g);
+        let Some(live) = self.nodes[n].groups[g].as_mut() else { return };
+        let is_leader = live.raft.is_leader() || live.leader_epoch_before_step.is_some();
+        let epoch = if live.raft.is_leader() {
+            live.raft.epoch()
+        } else {
+            live.leader_epoch_before_step.unwrap_or(live.raft.epoch())
+        };
+        if hw < live.hw {
+            let message = format!("n{n} g{g} lowers its commit index from {} to {hw}", live.hw);
+            return self.report_violation("I10", message);
+        }
+        let from = live.hw.max(live.items.log.base.index) + 1;
+        live.hw = hw;
+        let live = self.nodes[n].groups[g].as_ref().expect("just seen");
+        let ghost = self.ghost.groups.entry(id).or_default();
+        let mut violation = None;
+        for index in from..=hw {
+            let Some(e) = live.items.get(index) else {
+                violation = Some(("I9", format!("n{n} g{g} commits {index} and does not have it"), index));
+                break;
+            };
+            let new = CommittedEntry { epoch: e.epoch.0, content: content_id(e), commit_epoch: epoch.0 };
+            match ghost.committed.get(index as usize - 1) {
+                Some(old) if (old.epoch, old.content) != (new.epoch, new.content) => {
+                    let message = format!("n{n} g{g} entry {index}: {old:?} was committed, now {new:?}");
+                    violation = Some(("I9", message, index));
+                    break;
+                }
+                Some(_) => {}
+                None if ghost.committed.len() as u64 + 1 == index => {
+                    ghost.committed.push(new);
+                    if let Err(reason) = ghost.visible.observe(index, new.content, is_keyed(e)) {
+                        violation = Some(("I25", format!("g{g}: {reason}"), index));
+                        break;
+                    }
+                    if let Body::Config(c) = &e.body {
+                        ghost.config = Some(Arc::clone(c));
+                    }
+                }
+                None => {
+                    violation =
+                        Some(("I24", format!("n{n} g{g} commits {index} after {}", ghost.committed.len()), index));
+                    break;
+                }
+            }
+        }
+        ghost.commit_epoch = ghost.commit_epoch.max(epoch.0);
+        if is_leader && ghost.handover_epochs.contains(&epoch.0) && violation.is_none() {
+            violation = Some(("I18", format!("n{n} g{g} commits {hw} in epoch {epoch}, which it handed over"), hw));
+        }
+        if let Some((invariant, message, index)) = violation {
+            return self.report_violation_with_facts(invariant, message, &[FactKind::EntryCommitted(id, index)]);
+        }
+        if is_leader {
+            self.check_quorum(n, g, epoch, hw);
+        } else if let Some(live) = self.nodes[n].groups[g].as_ref() {
+            let validated = live.raft.validated().map_or(0, |v| v.index).max(live.hw_before_step);
+            let restored = live.items.log.base.index;
+            if hw > validated.max(restored) {
+                self.report_violation(
+                    "I15",
+                    format!("n{n} g{g} believes {hw}, its log is known to match up to {validated}"),
+                );
+            }
+        }
+    }
+
+    /// I11, I23: a quorum of the members in force has it on disk, in this epoch.
+    fn check_quorum(&mut self, n: NodeNo, g: GroupNo, epoch: Epoch, hw: u64) {
+        let Some(config) = self.config_of(n, g) else { return };
+        let generation = self.group_id(n, g).1;
+        let has_entry = |r: Replica| {
+            self.locate(r).and_then(|p| self.nodes[p].durable[g].as_ref()).is_some_and(|d| {
+                let end = d.items.log.end();
+                d.generation == generation && end.epoch >= epoch && end.index >= hw && !d.needs_repair
+                    || d.end_before_corruption.is_some_and(|lost| lost.epoch >= epoch && lost.index >= hw)
+            }) || self.wiped_log_ends.get(&(r, g)).is_some_and(|(wiped_generation, end)| {
+                // It acknowledged, and then lost its disk.
+                *wiped_generation == generation && end.epoch >= epoch && end.index >= hw
+            })
+        };
+        // Where the channel was made anew, its former self went with what it had acknowledged.
+        let recreated = self.nodes.iter().filter_map(|x| x.durable[g].as_ref()).any(|d| d.generation > generation);
+        if !config.has_quorum(has_entry) && !recreated {
+            let ends: Vec<_> = config
+                .all_voters()
+                .into_iter()
+                .map(|r| self.locate(r).and_then(|p| self.nodes[p].durable[g].as_ref()).map(|d| d.items.log.end()))
+                .collect();
+            return self.report_violation(
+                "I11",
+                format!("n{n} g{g} commits {hw} in epoch {epoch}; on the voters' disks: {ends:?}"),
+            );
+        }
+        let on_own_disk = self.nodes[n].durable[g].as_ref().is_some_and(|d| d.items.log.end().index >= hw);
+        if !on_own_disk {
+            self.coverage.hit("commit without the leader's disk");
+        }
+        if !config.is_voter(self.nodes[n].me()) {
+            self.coverage.hit("leader outside the voters");
+        }
+    }
+
+    /// I9 for the slot: equal applied index, equal state.
+    pub fn check_state_hash(&mut self, n: NodeNo, applied: u64, hash: u64) {
+        if *self.ghost.state_hashes.entry(applied).or_insert(hash) != hash {
+            self.report_violation("I9", format!("n{n}: another state at applied index {applied}"));
+        }
+    }
+
+    /// I17, I18: leaders are assigned in rising epochs, and elected ones only after a quorum promised.
+    pub fn check_assignment(&mut self, g: GroupNo, a: Option<&Assignment>, command: &AssignCommand) {
+        let Some(a) = a.filter(|a| !a.deleted) else { return };
+        let ghost = self.ghost.groups.entry((g, a.generation)).or_default();
+        if let AssignCommand::LeaveJoint { epoch, .. } = command
+            && a.epoch.0 == epoch.0 + 1
+            && a.voters_out.is_empty()
+            && !ghost.committed_epochs.contains(&epoch.0)
+            && a.config_version > ghost.checked_config_version
+        {
+            return self
+                .report_violation("I20", format!("g{g}: joint epoch {epoch} is left before its mark is committed"));
+        }
+        ghost.checked_config_version = a.config_version;
+        let AssignCommand::SetLeader { generation, epoch, leader, .. } = command else { return };
+        if (*generation, *epoch, Some(*leader)) != (a.generation, a.epoch, a.leader.map(|(r, _)| r))
+            || a.epoch.0 == ghost.assigned_epoch
+        {
+            return;
+        }
+        self.coverage.hit("lead");
+        if a.epoch.0 < ghost.assigned_epoch {
+            let message = format!("g{g}: epoch {} is assigned after {}", a.epoch, ghost.assigned_epoch);
+            return self.report_violation("I17", message);
+        }
+        ghost.assigned_epoch = a.epoch.0;
+        let is_fenced = |r: Replica| {
+            self.locate(r)
+                .and_then(|p| self.nodes[p].durable[g].as_ref())
+                .is_some_and(|d| d.generation > a.generation || d.generation == a.generation && d.epoch >= a.epoch)
+        };
+        // A wiped replica took its promise with it; it will never vote again either.
+        let is_wiped = |r: Replica| self.locate(r).is_none();
+        let config =
+            Config { version: 0, voters: a.voters.clone(), voters_out: a.voters_out.clone(), learners: vec![] };
+        if !config.has_quorum(|r| is_fenced(r) || is_wiped(r)) {
+            self.report_violation(
+                "I18",
+                format!("g{g}: {:?} leads epoch {} without a quorum of promises", a.leader, a.epoch),
+            );
+        }
+    }
+
+    /// After each input: I30; and for I22, that a mark commits its epoch before any entry does.
+    pub fn check_step(&mut self, n: NodeNo, g: GroupNo) {
+        let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
+        if self.plan.lease && g == SLOT && live.raft.is_epoch_committed() {
+            let ghost = self.ghost.groups.entry((g, live.generation)).or_default();
+            ghost.commit_epoch = ghost.commit_epoch.max(live.raft.epoch().0);
+        }
+        if live.raft.is_quiesced()
+            && live.raft.role() == Role::Leader
+            && live.raft.deadline() != wukong_core::time::Instant::NEVER
+        {
+            let message = format!("n{n} g{g} is settled and wants {:?}", live.raft.deadline());
+            self.report_violation("I30", message);
+        }
+    }
+
+    /// A deadline that has passed is acted on: else the driver would spin.
+    pub fn check_deadline(&mut self, n: NodeNo, g: GroupNo, local_now: wukong_core::time::Instant) {
+        let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
+        if live.raft.deadline() <= local_now {
+            let message =
+                format!("n{n} g{g} {:?} wants {:?} at {local_now:?}, again", live.raft.role(), live.raft.deadline());
+            self.report_violation("busy", message);
+        }
+    }
+
+    /// Now and then: I5, I14, I29 over all replicas.
+    pub fn check_all(&mut self) {
+        if !self.options.oracles {
+            return;
+        }
+        for g in 0..=self.plan.channels {
+            self.check_log_matching(g);
+        }
+        let ids: Vec<GroupId> = self.ghost.groups.keys().copied().collect();
+        for id in ids {
+            self.check_acks(id);
+        }
+        for n in 0..self.nodes.len() {
+            self.check_leader_steps_down(n);
+            for g in 0..=self.plan.channels {
+                if let Some(l) = self.nodes[n].groups[g].as_ref()
+                    && self.nodes[n].alive
+                    && (l.raft.held_message_count() > 4_096 || l.raft.pending_requests() > 8_192)
+                {
+                    self.report_violation("I29", format!("n{n} g{g} holds {} messages", l.raft.held_message_count()));
+                }
+            }
+        }
+    }
+
+    /// What of [`Self::check_all`] does not depend on time, for one group.
+    pub fn check_group(&mut self, g: GroupNo) {
+        self.check_log_matching(g);
+        let ids: Vec<GroupId> = self.ghost.groups.keys().copied().filter(|id| id.0 == g).collect();
+        for id in ids {
+            self.check_acks(id);
+        }
+    }
+
+    /// A leader of the slot that no quorum hears of steps down.
+    fn check_leader_steps_down(&mut self, n: NodeNo) {
+        let (now, paused) = (self.now, self.nodes[n].paused_until + 500 * MS > self.now);
+        let Some(live) = self.nodes[n].groups[SLOT].as_mut() else { return };
+        let quorum_lost = live.raft.is_leader() && !live.raft.has_active_quorum() && !paused;
+        let since = *live.quorum_lost_since.get_or_insert(now);
+        if !quorum_lost {
+            live.quorum_lost_since = None;
+        } else if now - since > 2_500 * MS {
+            self.report_violation(
+                "check-quorum",
+                format!("n{n} leads the slot for {} ms and nobody hears it", (now - since) / MS),
+            );
+        }
+    }
+
+    /// I5: an item that two logs share has the same prefix in both.
+    fn check_log_matching(&mut self, g: GroupNo) {
+        for a in 0..self.nodes.len() {
+            for b in a + 1..self.nodes.len() {
+                let (Some(x), Some(y)) = (self.nodes[a].groups[g].as_ref(), self.nodes[b].groups[g].as_ref()) else {
+                    continue;
+                };
+                if x.generation != y.generation {
+                    continue;
+                }
+                let (x, y) = (&x.items, &y.items);
+                let low = x.log.base.index.max(y.log.base.index);
+                let high = x.log.end().index.min(y.log.end().index);
+                // The last index at which they agree on the epoch: everything before must agree too.
+                let same_epoch = |i: u64| x.get(i).zip(y.get(i)).is_some_and(|(p, q)| p.epoch == q.epoch);
+                let Some(last_match) = (low + 1..=high).rev().find(|i| same_epoch(*i)) else { continue };
+                let from = last_match.saturating_sub(200).max(low) + 1;
+                let mismatch = (from..=last_match).find(|i| x.get(*i) != y.get(*i));
+                if let Some(i) = mismatch {
+                    let message = format!("g{g}: n{a} and n{b} share entry {last_match} and differ at {i}");
+                    return self.report_violation_with_facts(
+                        "I5",
+                        message,
+                        &[FactKind::LastChange(a, g), FactKind::LastChange(b, g)],
+                    );
+                }
+            }
+        }
+    }
+
+    /// I14: whichever quorum survives, one of it has each acknowledged entry.
+    fn check_acks(&mut self, id: GroupId) {
+        let (g, generation) = id;
+        let Some(ghost) = self.ghost.groups.get(&id) else { return };
+        let config = if g == SLOT {
+            // As made, until another one is committed.
+            let initial_voters = (0..self.plan.voters).map(|n| super::replica(n, 0)).collect();
+            Some(ghost.config.clone().unwrap_or_else(|| Arc::new(Config::with_voters(initial_voters))))
+        } else {
+            let newest = self.ghost.assignments.get(&g);
+            newest.filter(|a| a.generation == generation && !a.deleted).map(|a| {
+                let (voters, voters_out) = (a.voters.clone(), a.voters_out.clone());
+                Arc::new(Config { version: 0, voters, voters_out, learners: vec![] })
+            })
+        };
+        let Some(config) = config else { return };
+        let recent = ghost.acks.len().saturating_sub(64);
+        let lost = ghost.acks[recent..].iter().find(|(index, epoch, _)| {
+            let misses_entry = |r: Replica| {
+                self.locate(r).and_then(|p| self.nodes[p].durable[g].as_ref()).is_none_or(|d| {
+                    let log = &d.items.log;
+                    let has_entry =
+                        log.base.index >= *index || d.items.get(*index).is_some_and(|e| e.epoch.0 == *epoch);
+                    d.generation != generation || !has_entry || d.needs_repair
+                })
+            };
+            config.has_quorum(|r| misses_entry(r) && self.locate(r).is_some() && !self.is_corrupt(r, g))
+        });
+        if let Some((index, epoch, op)) = lost {
+            let disks: Vec<_> = config
+                .all_voters()
+                .into_iter()
+                .map(|r| self.locate(r).and_then(|p| self.nodes[p].durable[g].as_ref()))
+                .map(|d| d.map(|d| (d.generation, d.items.log.base.index, d.items.log.end(), d.needs_repair)))
+                .collect();
+            let message = format!(
+                "g{g}.{generation}: {index} of epoch {epoch} (operation {op}) is acked, a quorum lacks it: {disks:?}"
+            );
+            let index = *index;
+            let replicas: Vec<FactKind> = (0..self.nodes.len()).map(|n| FactKind::LastChange(n, g)).collect();
+            self.report_violation_with_facts(
+                "I14",
+                message,
+                &[&[FactKind::EntryAcked(id, index)], replicas.as_slice()].concat(),
+            );
+        }
+    }
+
+    fn is_corrupt(&self, r: Replica, g: GroupNo) -> bool {
+        self.locate(r)
+            .and_then(|p| self.nodes[p].durable[g].as_ref())
+            .is_some_and(|d| d.needs_repair || d.corrupt_at.is_some())
+    }
+}

@@ -1,0 +1,247 @@
+//! Plans as text: one line for each fact, so that a kept failure can be read and edited.
+
+use super::plan::{Branch, Episode, FaultKind, Plan};
+use std::fmt::Write;
+
+impl Plan {
+    #[must_use]
+    pub fn to_text(&self) -> String {
+        let mut out = String::from("raft scenario v1\n");
+        let mut write_line = |name: &str, v: u64| writeln!(out, "{name} {v}").expect("a string takes all");
+        write_line("seed", self.seed);
+        write_line("nodes", self.nodes as u64);
+        write_line("voters", self.voters as u64);
+        write_line("channels", self.channels as u64);
+        write_line("clients", self.clients as u64);
+        write_line("think", self.think_ms);
+        write_line("reads", u64::from(self.read_share));
+        write_line("lease", u64::from(self.lease));
+        write_line("notice", u64::from(self.notify_peer_down));
+        write_line("batch", self.batch);
+        write_line("train", self.pipeline);
+        write_line("latency", self.latency_us);
+        write_line("sync", self.sync_us);
+        write_line("drift", self.drift_ppm);
+        write_line("settle", self.quiesce_after_ms);
+        write_line("lasts", self.duration_ms);
+        let write_episodes = |out: &mut String, episodes: &[Episode]| {
+            for e in episodes {
+                writeln!(out, "at {} for {} {}", e.at_ms, e.duration_ms, format_fault(e.kind))
+                    .expect("a string takes all");
+            }
+        };
+        write_episodes(&mut out, &self.episodes);
+        for b in &self.branches {
+            writeln!(out, "branch {} {}", b.event, b.seed).expect("a string takes all");
+            write_episodes(&mut out, &b.episodes);
+        }
+        out
+    }
+
+    /// # Errors
+    /// The line that is not understood, and why.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let mut lines = text.lines().map(|l| l.split('#').next().unwrap_or("").trim()).enumerate();
+        let first = lines.by_ref().find(|(_, l)| !l.is_empty());
+        if first.is_none_or(|(_, l)| l != "raft scenario v1") {
+            return Err("the first line must be `raft scenario v1`".into());
+        }
+        let mut plan = Self { episodes: Vec::new(), pipeline: 1, notify_peer_down: false, ..Self::generate(0, 0) };
+        for (n, line) in lines.filter(|(_, l)| !l.is_empty()) {
+            plan.parse_line(line).map_err(|error| format!("line {}: `{line}`: {error}", n + 1))?;
+        }
+        if plan.voters == 0 || plan.voters > plan.nodes || plan.nodes > 9 || plan.channels > 64 {
+            return Err("1 to 9 nodes, of which 1 or more are voters, and at most 64 channels".into());
+        }
+        let in_range = |k: &FaultKind| {
+            fault_args(*k).iter().zip(arg_types(*k)).all(|(v, arg_type)| match arg_type {
+                'n' => *v < plan.nodes as u64,
+                'c' => (1..=plan.channels as u64).contains(v),
+                _ => true,
+            })
+        };
+        let branch_episodes = plan.branches.iter().flat_map(|b| &b.episodes);
+        match plan.episodes.iter().chain(branch_episodes).find(|e| !in_range(&e.kind)) {
+            Some(e) => Err(format!("`{}` names a node or channel that is not there", format_fault(e.kind))),
+            None => Ok(plan),
+        }
+    }
+
+    fn parse_line(&mut self, line: &str) -> Result<(), String> {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let number = |at: usize| -> Result<u64, String> {
+            words.get(at).ok_or("a number is missing")?.parse().map_err(|_| "not a number".to_owned())
+        };
+        let v = number(1)?;
+        match words[0] {
+            "seed" => self.seed = v,
+            "nodes" => self.nodes = v as usize,
+            "voters" => self.voters = v as usize,
+            "channels" => self.channels = v as usize,
+            "clients" => self.clients = v as usize,
+            "think" => self.think_ms = v.max(1),
+            "reads" => self.read_share = v as u32,
+            "lease" => self.lease = v != 0,
+            "notice" => self.notify_peer_down = v != 0,
+            "batch" => self.batch = v.max(1),
+            "train" => self.pipeline = v.max(1),
+            "latency" => self.latency_us = v.max(1),
+            "sync" => self.sync_us = v.max(1),
+            "drift" => self.drift_ppm = v.min(50_000),
+            "settle" => self.quiesce_after_ms = v.max(1),
+            "lasts" => self.duration_ms = v,
+            "at" => {
+                let kind = words.get(4).ok_or("what happens is missing")?;
+                let (x, y) = (number(5).unwrap_or(0), number(6).unwrap_or(0));
+                let kind = parse_fault(kind, x, y).ok_or("unknown fault")?;
+                if words.len() != 5 + fault_args(kind).len() {
+                    return Err(format!("expected `at MS for MS {}`", format_fault(kind)));
+                }
+                let episode = Episode { at_ms: v, duration_ms: number(3)?, kind };
+                self.branches.last_mut().map_or(&mut self.episodes, |b| &mut b.episodes).push(episode);
+            }
+            "branch" => self.branches.push(Branch { event: v, seed: number(2)?, episodes: Vec::new() }),
+            _ => return Err("unknown word".into()),
+        }
+        Ok(())
+    }
+}
+
+const fn keyword(kind: FaultKind) -> &'static str {
+    match kind {
+        FaultKind::Partition(..) => "cut",
+        FaultKind::OneWay(..) => "one-way",
+        FaultKind::Isolate(_) => "isolate",
+        FaultKind::Split(_) => "split",
+        FaultKind::Stall(..) => "stall",
+        FaultKind::Reset(_) => "reset",
+        FaultKind::SlowNet(_) => "slow-net",
+        FaultKind::LossyNet(_) => "datagrams",
+        FaultKind::Crash(_) => "crash",
+        FaultKind::CrashAll => "blackout",
+        FaultKind::Pause(_) => "pause",
+        FaultKind::SlowDisk(..) => "slow-disk",
+        FaultKind::FailSync(_) => "fail-sync",
+        FaultKind::ReadFaults(..) => "read-faults",
+        FaultKind::Wipe(_) => "wipe",
+        FaultKind::Corrupt(_) => "damage",
+        FaultKind::Transfer(_) => "transfer",
+        FaultKind::SlotVotersWithout(_) => "members-without",
+        FaultKind::ChannelVotersWithout(..) => "voters-without",
+        FaultKind::Handover(..) => "leader",
+        FaultKind::IsolatedHandover(..) => "strand",
+        FaultKind::Elect(_) => "elect",
+        FaultKind::Recreate(_) => "recreate",
+        FaultKind::Compact => "compact",
+        FaultKind::Idle => "idle",
+    }
+}
+
+fn fault_args(kind: FaultKind) -> Vec<u64> {
+    match kind {
+        FaultKind::Partition(a, b)
+        | FaultKind::OneWay(a, b)
+        | FaultKind::Stall(a, b)
+        | FaultKind::ChannelVotersWithout(a, b)
+        | FaultKind::Handover(a, b)
+        | FaultKind::IsolatedHandover(a, b) => vec![a as u64, b as u64],
+        FaultKind::SlowDisk(a, ms) => vec![a as u64, ms],
+        FaultKind::ReadFaults(a, per_mille) => vec![a as u64, u64::from(per_mille)],
+        FaultKind::Isolate(a)
+        | FaultKind::Split(a)
+        | FaultKind::Reset(a)
+        | FaultKind::Crash(a)
+        | FaultKind::Pause(a)
+        | FaultKind::FailSync(a)
+        | FaultKind::Wipe(a)
+        | FaultKind::Corrupt(a)
+        | FaultKind::Transfer(a)
+        | FaultKind::SlotVotersWithout(a)
+        | FaultKind::Elect(a)
+        | FaultKind::Recreate(a) => vec![a as u64],
+        FaultKind::SlowNet(x) => vec![x],
+        FaultKind::LossyNet(x) => vec![u64::from(x)],
+        FaultKind::CrashAll | FaultKind::Compact | FaultKind::Idle => Vec::new(),
+    }
+}
+
+/// What each number is: a node, a channel, or just a number.
+fn arg_types(kind: FaultKind) -> std::str::Chars<'static> {
+    match kind {
+        FaultKind::Partition(..) | FaultKind::OneWay(..) | FaultKind::Stall(..) => "nn",
+        FaultKind::ChannelVotersWithout(..) | FaultKind::Handover(..) | FaultKind::IsolatedHandover(..) => "cn",
+        FaultKind::SlowDisk(..) | FaultKind::ReadFaults(..) => "nx",
+        FaultKind::Elect(_) | FaultKind::Recreate(_) => "c",
+        FaultKind::SlowNet(_) | FaultKind::LossyNet(_) => "x",
+        _ => "n",
+    }
+    .chars()
+}
+
+/// The nodes that a fault is about; None: all.
+#[must_use]
+pub fn affected_nodes(kind: FaultKind) -> Option<Vec<usize>> {
+    let node_args = fault_args(kind).into_iter().zip(arg_types(kind)).filter(|(_, arg_type)| *arg_type == 'n');
+    let nodes: Vec<usize> = node_args.map(|(n, _)| n as usize).collect();
+    (!nodes.is_empty() && !matches!(kind, FaultKind::Split(_))).then_some(nodes)
+}
+
+/// The words of a fault in a plan.
+#[must_use]
+pub fn format_fault(kind: FaultKind) -> String {
+    fault_args(kind).iter().fold(keyword(kind).to_owned(), |mut text, n| {
+        write!(text, " {n}").expect("a string takes all");
+        text
+    })
+}
+
+fn parse_fault(word: &str, x: u64, y: u64) -> Option<FaultKind> {
+    let (a, b) = (x as usize, y as usize);
+    let all = [
+        FaultKind::Partition(a, b),
+        FaultKind::OneWay(a, b),
+        FaultKind::Isolate(a),
+        FaultKind::Split(a),
+        FaultKind::Stall(a, b),
+        FaultKind::Reset(a),
+        FaultKind::SlowNet(x),
+        FaultKind::LossyNet(x as u32),
+        FaultKind::Crash(a),
+        FaultKind::CrashAll,
+        FaultKind::Pause(a),
+        FaultKind::SlowDisk(a, y),
+        FaultKind::FailSync(a),
+        FaultKind::ReadFaults(a, y as u32),
+        FaultKind::Wipe(a),
+        FaultKind::Corrupt(a),
+        FaultKind::Transfer(a),
+        FaultKind::SlotVotersWithout(a),
+        FaultKind::ChannelVotersWithout(a, b),
+        FaultKind::Handover(a, b),
+        FaultKind::IsolatedHandover(a, b),
+        FaultKind::Elect(a),
+        FaultKind::Recreate(a),
+        FaultKind::Compact,
+        FaultKind::Idle,
+    ];
+    all.into_iter().find(|k| keyword(*k) == word)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plan_round_trips_through_text() {
+        for seed in 0..50 {
+            let plan = Plan::generate(seed, 20_000);
+            assert_eq!(Plan::parse(&plan.to_text()), Ok(plan));
+        }
+        let mut plan = Plan::generate(7, 20_000);
+        let episodes = plan.episodes.split_off(plan.episodes.len() / 2);
+        plan.branches.push(Branch { event: 4_711, seed: 8, episodes });
+        assert_eq!(Plan::parse(&plan.to_text()), Ok(plan));
+        assert!(Plan::parse("raft scenario v1\nat 5 for 3 crash 99").unwrap_err().contains("not there"));
+        assert!(Plan::parse("raft scenario v1\nat 5 for 3 fly 1").unwrap_err().contains("line 2"));
+    }
+}

@@ -1,0 +1,560 @@
+//! What a recorded run remembers: every input, what it changed, and what it rests on. A run that is not recorded pays nothing.
+
+use super::cluster::Cluster;
+use super::ghost::GroupId;
+use super::{GroupNo, NodeNo, node_of};
+use std::collections::BTreeMap;
+use std::fmt::{Debug, Display, Write};
+use wukong_core::ids::{Epoch, Position};
+use wukong_core::raft::config::Replica;
+use wukong_core::raft::group::{Input, Op, Outcome, Output, Role};
+use wukong_core::raft::journal::WriteToken;
+use wukong_core::raft::message::{Envelope, Item, Message};
+use wukong_core::time::Instant;
+
+/// Number of a fact in the order of the run.
+pub type FactId = u32;
+/// No fact.
+pub const NO_FACT: FactId = u32::MAX;
+
+/// How a fact brought another one about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CauseKind {
+    /// It sent the message.
+    MessageSent,
+    /// It began the write that completed.
+    WriteStarted,
+    /// It set the timer that fired.
+    TimerArmed,
+    /// Its owner did what it asked for.
+    Request,
+    /// A fault, a start, or the slot leader at the same moment.
+    Trigger,
+    /// It made this replica leader, or candidate.
+    RoleChange,
+    /// It is the acknowledgement of a node.
+    Ack(NodeNo),
+    /// It is the vote of a node.
+    Vote(NodeNo),
+    /// It made what the disk of this replica holds.
+    DiskChange,
+    /// It was the last to change this replica's log.
+    LogChange,
+    /// It made this replica's promise.
+    HardStateChange,
+    /// It was the last to move the commit index here.
+    CommitIndexChange,
+    /// What the failed check compares with.
+    Contradicts(&'static str),
+    Failure,
+}
+
+/// Something that happened.
+#[derive(Clone, Debug)]
+pub struct Fact {
+    /// ns.
+    pub at: u64,
+    /// None: to the world.
+    pub node: Option<NodeNo>,
+    pub group: Option<GroupNo>,
+    pub description: String,
+    /// What it changed, in words.
+    pub changes: String,
+    pub causes: Vec<(FactId, CauseKind)>,
+    /// It changed what the replica stands for, not only when it wants to be called.
+    pub significant: bool,
+}
+
+/// Names a fact by what was done in it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FactKind {
+    /// Somebody became leader of this epoch.
+    LeaderElected(GroupId, u64),
+    /// A commit index first covered this entry.
+    EntryCommitted(GroupId, u64),
+    /// A client was told that this entry is stored.
+    EntryAcked(GroupId, u64),
+    /// The last decisive fact of a replica.
+    LastChange(NodeNo, GroupNo),
+}
+
+/// The facts that a replica stands on.
+#[derive(Clone, Copy, Debug)]
+struct LastChanges {
+    log: FactId,
+    disk: FactId,
+    hard_state: FactId,
+    role: FactId,
+    commit_index: FactId,
+    timer: FactId,
+    last: FactId,
+}
+
+impl Default for LastChanges {
+    fn default() -> Self {
+        Self {
+            log: NO_FACT,
+            disk: NO_FACT,
+            hard_state: NO_FACT,
+            role: NO_FACT,
+            commit_index: NO_FACT,
+            timer: NO_FACT,
+            last: NO_FACT,
+        }
+    }
+}
+
+/// A replica as seen from outside, before and after a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct ReplicaStatus {
+    epoch: Epoch,
+    voted_for: Option<Replica>,
+    role: Role,
+    leader: Option<Replica>,
+    end: Position,
+    durable: Position,
+    hw: u64,
+    deadline: Instant,
+    quiesced: bool,
+    /// What the sender of the message has durably, as a leader knows it.
+    peer_durable: Option<Position>,
+}
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub struct Recorder {
+    pub facts: Vec<Fact>,
+    current: FactId,
+    last_changes: BTreeMap<(NodeNo, GroupNo), LastChanges>,
+    writes: BTreeMap<(NodeNo, GroupNo, WriteToken), FactId>,
+    acks: BTreeMap<(NodeNo, GroupNo, NodeNo), FactId>,
+    votes: BTreeMap<(NodeNo, GroupNo, NodeNo), FactId>,
+    by_kind: BTreeMap<FactKind, FactId>,
+    /// The last crash of each node.
+    crashes: BTreeMap<NodeNo, FactId>,
+    /// For each violation: where it was noticed, and what it contradicts.
+    pub failures: Vec<Vec<(FactId, CauseKind)>>,
+    status_before: Option<ReplicaStatus>,
+    sender: Option<Replica>,
+}
+
+impl Default for Recorder {
+    fn default() -> Self {
+        Self {
+            facts: Vec::new(),
+            current: NO_FACT,
+            last_changes: BTreeMap::new(),
+            writes: BTreeMap::new(),
+            acks: BTreeMap::new(),
+            votes: BTreeMap::new(),
+            by_kind: BTreeMap::new(),
+            crashes: BTreeMap::new(),
+            failures: Vec::new(),
+            status_before: None,
+            sender: None,
+        }
+    }
+}
+
+impl Recorder {
+    fn add(&mut self, fact: Fact) {
+        self.facts.push(fact);
+        self.current = (self.facts.len() - 1) as FactId;
+    }
+
+    fn current_fact(&mut self) -> Option<&mut Fact> {
+        self.facts.get_mut(self.current as usize)
+    }
+
+    fn add_cause(&mut self, cause: FactId, cause_kind: CauseKind) {
+        let current = self.current;
+        if cause == NO_FACT || cause == current {
+            return;
+        }
+        if let Some(f) = self.current_fact()
+            && !f.causes.iter().any(|(c, _)| *c == cause)
+        {
+            f.causes.push((cause, cause_kind));
+        }
+    }
+
+    fn add_change(&mut self, significant: bool, change: std::fmt::Arguments<'_>) {
+        if let Some(f) = self.current_fact() {
+            f.significant |= significant;
+            let separator = if f.changes.is_empty() { "" } else { ", " };
+            write!(f.changes, "{separator}{change}").expect("a string takes all");
+        }
+    }
+
+    /// The fact in which `deed` was done, if it was.
+    #[must_use]
+    pub fn find(&self, kind: FactKind) -> Option<FactId> {
+        match kind {
+            FactKind::LastChange(n, g) => self.last_changes.get(&(n, g)).map(|s| s.last).filter(|f| *f != NO_FACT),
+            _ => self.by_kind.get(&kind).copied(),
+        }
+    }
+
+    fn last_changes_mut(&mut self, n: NodeNo, g: GroupNo) -> &mut LastChanges {
+        self.last_changes.entry((n, g)).or_default()
+    }
+
+    /// Acknowledgements of other nodes that a leader holds.
+    fn add_ack_causes(&mut self, n: NodeNo, g: GroupNo) {
+        let acks: Vec<_> = self.acks.range((n, g, 0)..=(n, g, NodeNo::MAX)).map(|(k, f)| (k.2, *f)).collect();
+        for (peer, fact) in acks {
+            self.add_cause(fact, CauseKind::Ack(peer));
+        }
+    }
+}
+
+/// A message in a few words.
+#[must_use]
+pub fn describe_message(m: &Envelope) -> String {
+    let pos = |p: &Position| format!("{}.{}", p.epoch, p.index);
+    let description = match &m.message {
+        Message::Items { prev, items, hw, .. } => {
+            let markers = items.iter().filter(|i| matches!(i, Item::EpochMarker { .. })).count();
+            let entries = items.len() - markers;
+            format!("Items after {} +{entries} entries +{markers} marks, hw {hw}", pos(prev))
+        }
+        Message::Fetch(f) => {
+            format!("Fetch #{} at {}, durable {}, beat {}", f.seq, pos(&f.pos), pos(&f.durable), f.heartbeat_seq)
+        }
+        Message::VoteReq { pos: p, transfer } => {
+            format!("VoteReq at {}{}", pos(p), if transfer.is_some() { ", as told to" } else { "" })
+        }
+        Message::PreVoteReq { next_epoch, pos: p } => format!("PreVoteReq for {next_epoch} at {}", pos(p)),
+        Message::PreVoteResp { next_epoch, granted, .. } => format!("PreVoteResp for {next_epoch}: {granted}"),
+        Message::VoteResp { granted } => format!("VoteResp: {granted}"),
+        Message::FenceResp { durable, corrupt, .. } => {
+            format!("FenceResp, durable {}{}", pos(durable), if *corrupt { ", damaged" } else { "" })
+        }
+        Message::Heartbeat { seq, hw } => format!("Beat {seq}, hw {hw}"),
+        Message::BeginEpoch { marker_index, hw, .. } => format!("Begin, mark at {marker_index}, hw {hw}"),
+        Message::Refuse { kind, .. } => format!("Refuse {kind:?}"),
+        Message::Diverged { req_pos, keep } => format!("Diverged at {}, keep {}", pos(req_pos), pos(keep)),
+        other => other.name().to_owned(),
+    };
+    format!("{description} of epoch {}", m.epoch)
+}
+
+fn describe_input(input: &Input) -> (String, CauseKind) {
+    match input {
+        Input::Message(m) => (format!("<- n{} {}", node_of(m.from), describe_message(m)), CauseKind::MessageSent),
+        Input::Tick => ("its timer fires".into(), CauseKind::TimerArmed),
+        Input::Persisted(token) => (format!("write {} is durable", token.0), CauseKind::WriteStarted),
+        Input::PersistFailed(token) => (format!("write {} failed", token.0), CauseKind::WriteStarted),
+        Input::LogRead { entries, .. } => {
+            (format!("read of the log: {:?} entries", entries.as_ref().map(Vec::len)), CauseKind::Request)
+        }
+        Input::Propose { ctx, batch } if *ctx < super::workload::COMMAND_CTX_BASE => {
+            (format!("operation {ctx}: append {}", batch.len()), CauseKind::Trigger)
+        }
+        Input::Propose { .. } => ("command of the slot leader".into(), CauseKind::Trigger),
+        Input::Read { ctx } => (format!("operation {ctx}: read"), CauseKind::Trigger),
+        Input::LeaseRead { ctx } => (format!("operation {ctx}: read by lease"), CauseKind::Trigger),
+        Input::Assign(a) => {
+            let leader = a.leader.map_or_else(|| "nobody".into(), |(r, _)| format!("n{}", node_of(r)));
+            (format!("told: epoch {}, led by {leader}, {} voters", a.epoch, a.voters.len()), CauseKind::MessageSent)
+        }
+        Input::Handover { target } => (format!("told: hand over to n{}", node_of(*target)), CauseKind::MessageSent),
+        Input::Transfer { target, .. } => (format!("asked: transfer to n{}", node_of(*target)), CauseKind::Trigger),
+        Input::PeerUp(r) => (format!("n{} can be reached again", node_of(*r)), CauseKind::Trigger),
+        Input::ProposeConfig { change, .. } => (format!("asked: {}", truncated_debug(change, 60)), CauseKind::Trigger),
+        other => (truncated_debug(other, 60), CauseKind::Request),
+    }
+}
+
+fn truncated_debug(value: &dyn Debug, chars_max: usize) -> String {
+    format!("{value:?}").chars().take(chars_max).collect()
+}
+
+impl Cluster {
+    /// What happens next follows from this fact.
+    pub fn set_cause(&mut self, cause: FactId) {
+        if let Some(r) = self.recorder.as_mut() {
+            r.current = cause;
+        }
+    }
+
+    #[must_use]
+    pub fn current_cause(&self) -> FactId {
+        self.recorder.as_ref().map_or(NO_FACT, |r| r.current)
+    }
+
+    pub fn set_cause_to_write(&mut self, n: NodeNo, g: GroupNo, token: WriteToken) {
+        if let Some(r) = self.recorder.as_mut() {
+            r.current = r.writes.get(&(n, g, token)).copied().unwrap_or(NO_FACT);
+        }
+    }
+
+    pub fn set_cause_to_timer(&mut self, n: NodeNo, g: GroupNo) {
+        if let Some(r) = self.recorder.as_mut() {
+            r.current = r.last_changes.get(&(n, g)).map_or(NO_FACT, |s| s.timer);
+        }
+    }
+
+    fn status(&self, n: NodeNo, g: GroupNo, from: Option<Replica>) -> Option<ReplicaStatus> {
+        let raft = &self.nodes[n].groups[g].as_ref()?.raft;
+        Some(ReplicaStatus {
+            epoch: raft.epoch(),
+            voted_for: raft.voted_for(),
+            role: raft.role(),
+            leader: raft.leader(),
+            end: raft.log().end(),
+            durable: raft.durable(),
+            hw: raft.hw(),
+            deadline: raft.deadline(),
+            quiesced: raft.is_quiesced(),
+            peer_durable: from.and_then(|r| raft.peer_durable(r)),
+        })
+    }
+
+    fn record(&mut self, node: Option<NodeNo>, group: Option<GroupNo>, description: String, cause_kind: CauseKind) {
+        let at = self.now;
+        let Some(r) = self.recorder.as_mut() else { return };
+        let causes = if r.current == NO_FACT { Vec::new() } else { vec![(r.current, cause_kind)] };
+        r.add(Fact { at, node, group, description, changes: String::new(), causes, significant: node.is_none() });
+    }
+
+    pub fn record_cluster_event(&mut self, description: &dyn Display) {
+        if self.recorder.is_some() {
+            self.record(None, None, description.to_string(), CauseKind::Trigger);
+        }
+    }
+
+    pub fn record_crash(&mut self, n: NodeNo, description: &str) {
+        self.record(Some(n), None, description.to_owned(), CauseKind::Trigger);
+        if let Some(r) = self.recorder.as_mut() {
+            r.crashes.insert(n, r.current);
+        }
+    }
+
+    /// A replica begins to run: it stands on what its disk holds.
+    pub fn record_replica_start(&mut self, n: NodeNo, g: GroupNo, action: &str) {
+        let Some(status) = self.recorder.as_ref().and_then(|_| self.status(n, g, None)) else { return };
+        let previous_cause = self.current_cause();
+        let description = format!("{action}, incarnation {}", self.nodes[n].incarnation);
+        self.record(Some(n), Some(g), description, CauseKind::Trigger);
+        let Some(r) = self.recorder.as_mut() else { return };
+        let fact = r.current;
+        let crash = r.crashes.get(&n).copied().unwrap_or(NO_FACT);
+        let old = *r.last_changes_mut(n, g);
+        r.add_cause(crash, CauseKind::Trigger);
+        r.add_cause(old.disk, CauseKind::DiskChange);
+        r.add_cause(old.hard_state, CauseKind::HardStateChange);
+        let (e, end) = (status.epoch, status.end);
+        r.add_change(true, format_args!("{:?}, log ends at {}.{}, promised {e}", status.role, end.epoch, end.index));
+        *r.last_changes_mut(n, g) = LastChanges {
+            log: fact,
+            disk: fact,
+            hard_state: fact,
+            role: fact,
+            commit_index: fact,
+            timer: fact,
+            last: fact,
+        };
+        r.acks.retain(|k, _| (k.0, k.1) != (n, g));
+        r.votes.retain(|k, _| (k.0, k.1) != (n, g));
+        r.current = previous_cause;
+    }
+
+    pub fn record_input(&mut self, n: NodeNo, g: GroupNo, input: &Input) {
+        if self.recorder.is_none() {
+            return;
+        }
+        let from = if let Input::Message(m) = input { Some(m.from) } else { None };
+        let granted = matches!(input, Input::Message(m) if matches!(m.message, Message::VoteResp { granted: true }));
+        let status_before = self.status(n, g, from);
+        let (description, cause_kind) = describe_input(input);
+        self.record(Some(n), Some(g), description, cause_kind);
+        let Some(r) = self.recorder.as_mut() else { return };
+        (r.status_before, r.sender) = (status_before, from);
+        if let (true, Some(from)) = (granted, from) {
+            r.votes.insert((n, g, node_of(from)), r.current);
+        }
+    }
+
+    /// A step is over: what is different now, and what that rests on.
+    pub fn record_change(&mut self, n: NodeNo, g: GroupNo) {
+        let Some(from) = self.recorder.as_ref().map(|r| r.sender) else { return };
+        let Some(after) = self.status(n, g, from) else { return };
+        let Some(r) = self.recorder.as_mut() else { return };
+        let Some(before) = r.status_before.take() else { return };
+        let fact = r.current;
+        let old = *r.last_changes_mut(n, g);
+        let mut new = LastChanges { last: old.last, ..old };
+        if let (Some(from), true) = (from, after.peer_durable != before.peer_durable) {
+            r.acks.insert((n, g, node_of(from)), fact);
+            r.add_change(false, format_args!("n{} has {}", node_of(from), after.peer_durable.map_or(0, |p| p.index)));
+        }
+        if (after.epoch, after.voted_for) != (before.epoch, before.voted_for) {
+            new.hard_state = fact;
+            r.add_change(true, format_args!("epoch {}", after.epoch));
+        }
+        if (after.role, after.leader) != (before.role, before.leader) {
+            new.role = fact;
+            r.add_cause(old.role, CauseKind::RoleChange);
+            let leader = after.leader.map_or_else(|| "nobody".into(), |l| format!("n{}", node_of(l)));
+            r.add_change(true, format_args!("{:?}, led by {leader}", after.role));
+        }
+        if after.end != before.end {
+            new.log = fact;
+            r.add_change(
+                true,
+                format_args!(
+                    "log {}.{} -> {}.{}",
+                    before.end.epoch, before.end.index, after.end.epoch, after.end.index
+                ),
+            );
+            if before.role == Role::Leader {
+                r.add_cause(old.role, CauseKind::RoleChange);
+            }
+            if after.end < before.end {
+                r.add_cause(old.log, CauseKind::LogChange);
+            }
+        }
+        if after.durable != before.durable {
+            new.disk = fact;
+            r.add_change(true, format_args!("durable {}.{}", after.durable.epoch, after.durable.index));
+        }
+        if after.hw != before.hw {
+            new.commit_index = fact;
+            r.add_cause(old.log, CauseKind::LogChange);
+        }
+        if after.quiesced != before.quiesced {
+            r.add_change(true, format_args!("{}", if after.quiesced { "settled" } else { "awake" }));
+        }
+        if after.deadline != before.deadline {
+            new.timer = fact;
+        }
+        if r.current_fact().is_some_and(|f| f.significant) {
+            new.last = fact;
+        }
+        *r.last_changes_mut(n, g) = new;
+    }
+
+    pub fn record_output(&mut self, n: NodeNo, g: GroupNo, output: &Output) {
+        let id = (g, self.nodes[n].groups[g].as_ref().map_or(0, |l| l.generation));
+        let is_leader = self.nodes[n].groups[g].as_ref().is_some_and(|l| l.raft.is_leader());
+        let hw = self.nodes[n].groups[g].as_ref().map_or(0, |l| l.hw);
+        let Some(r) = self.recorder.as_mut() else { return };
+        let (fact, old) = (r.current, *r.last_changes_mut(n, g));
+        match output {
+            Output::Persist { token, ops } => {
+                r.writes.insert((n, g, *token), fact);
+                for op in ops {
+                    match op {
+                        Op::Truncate(keep) => r.add_change(true, format_args!("cuts to {}.{}", keep.epoch, keep.index)),
+                        Op::ApplySnapshot { snapshot, .. } => {
+                            r.add_change(true, format_args!("log begins at {:?}", snapshot.base))
+                        }
+                        _ => {}
+                    }
+                }
+            }
+            Output::Role { role: Role::Leader, epoch, .. } => {
+                r.by_kind.entry(FactKind::LeaderElected(id, epoch.0)).or_insert(fact);
+                let votes: Vec<_> = r.votes.range((n, g, 0)..=(n, g, NodeNo::MAX)).map(|(k, f)| (k.2, *f)).collect();
+                for (peer, vote) in votes {
+                    r.add_cause(vote, CauseKind::Vote(peer));
+                }
+                r.votes.retain(|k, _| (k.0, k.1) != (n, g));
+                r.add_cause(old.hard_state, CauseKind::HardStateChange);
+                r.add_cause(old.log, CauseKind::LogChange);
+                r.acks.retain(|k, _| (k.0, k.1) != (n, g));
+            }
+            Output::Committed { hw: new_hw } => {
+                r.add_change(true, format_args!("commits {new_hw}"));
+                for index in hw + 1..=*new_hw {
+                    r.by_kind.entry(FactKind::EntryCommitted(id, index)).or_insert(fact);
+                }
+                if is_leader {
+                    r.add_ack_causes(n, g);
+                    r.add_cause(old.disk, CauseKind::DiskChange);
+                    r.add_cause(old.role, CauseKind::RoleChange);
+                }
+            }
+            Output::Outcome { ctx, outcome: Outcome::Committed { first, last, .. } } => {
+                r.add_change(false, format_args!("operation {ctx} is told {first}..{last}"));
+                for index in *first..=*last {
+                    r.by_kind.insert(FactKind::EntryAcked(id, index), fact);
+                }
+            }
+            Output::Outcome { ctx, outcome } => {
+                r.add_change(false, format_args!("operation {ctx}: {}", truncated_debug(outcome, 40)))
+            }
+            Output::ReadReady { ctx, index } => {
+                r.add_change(index.is_ok(), format_args!("read {ctx} returns {index:?}"));
+                if index.is_ok() {
+                    r.add_cause(old.commit_index, CauseKind::CommitIndexChange);
+                    r.add_cause(old.role, CauseKind::RoleChange);
+                    r.add_ack_causes(n, g);
+                }
+            }
+            Output::Send(m) => match &m.message {
+                Message::VoteResp { granted: true } => {
+                    r.add_change(true, format_args!("votes for n{}", node_of(m.to)));
+                    r.add_cause(old.log, CauseKind::LogChange);
+                    r.add_cause(old.hard_state, CauseKind::HardStateChange);
+                }
+                Message::PreVoteResp { granted, .. } => {
+                    r.add_change(false, format_args!("pre-vote {}", if *granted { "granted" } else { "refused" }));
+                    r.add_cause(old.log, CauseKind::LogChange);
+                }
+                Message::FenceResp { .. } => {
+                    r.add_change(true, format_args!("promises n{}", node_of(m.to)));
+                    r.add_cause(old.disk, CauseKind::DiskChange);
+                }
+                Message::Fetch(_) => r.add_cause(old.disk, CauseKind::DiskChange),
+                Message::Refuse { kind, .. } => {
+                    r.add_change(false, format_args!("refuses n{}: {kind:?}", node_of(m.to)))
+                }
+                Message::TimeoutNow { .. } | Message::EndEpoch { .. } | Message::Diverged { .. } => {
+                    r.add_change(true, format_args!("sends n{} {}", node_of(m.to), m.message.name()));
+                }
+                _ => {}
+            },
+            Output::Report(report) => r.add_change(true, format_args!("reports {}", truncated_debug(report, 60))),
+            Output::Alarm(alarm) => r.add_change(true, format_args!("ALARM {alarm:?}")),
+            _ => {}
+        }
+        if r.current_fact().is_some_and(|f| f.significant) {
+            r.last_changes_mut(n, g).last = fact;
+        }
+    }
+
+    /// The slot leader's controller of a channel hears something.
+    pub fn record_control(&mut self, n: NodeNo, g: GroupNo, value: &dyn Debug) {
+        if self.recorder.is_some() {
+            self.record(
+                Some(n),
+                Some(g),
+                format!("slot leader hears {}", truncated_debug(value, 70)),
+                CauseKind::MessageSent,
+            );
+        }
+    }
+
+    /// A check fails at the current fact.
+    pub fn record_failure(&mut self, related: &[FactKind]) {
+        let Some(r) = self.recorder.as_mut() else { return };
+        let mut roots: Vec<(FactId, CauseKind)> = Vec::new();
+        if r.current != NO_FACT {
+            roots.push((r.current, CauseKind::Failure));
+        }
+        for kind in related {
+            let cause_kind = CauseKind::Contradicts(match kind {
+                FactKind::LeaderElected(..) => "who led that epoch",
+                FactKind::EntryCommitted(..) => "what was committed there",
+                FactKind::EntryAcked(..) => "what a client was told",
+                FactKind::LastChange(..) => "how the replica stands",
+            });
+            if let Some(fact) = r.find(*kind).filter(|f| !roots.iter().any(|(x, _)| x == f)) {
+                roots.push((fact, cause_kind));
+            }
+        }
+        r.failures.push(roots);
+    }
+}

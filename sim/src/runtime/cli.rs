@@ -1,0 +1,317 @@
+//! Many seeds over a few threads, some of them twice; and scenarios of `sim`.
+
+use super::cluster::{Outcome, run_plan};
+use super::compare::{self, CompareArgs};
+use super::plan::Plan;
+use crate::cli::load;
+use crate::cli::seeds::{report_error, run_seeds, save_failure};
+use clap::{Args, Parser, Subcommand};
+use madsim::Config;
+use madsim::runtime::Runtime;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::thread;
+use std::time::{Duration, Instant};
+use wukong_check::scenario::plan::generate_on;
+
+/// A sign of life after so many seeds.
+const PROGRESS_INTERVAL: u64 = 200;
+
+/// Of a hundred seeds so many run twice, and both runs must have one trace.
+const RUN_TWICE_PERCENT: u64 = 5;
+
+/// The production shell in simulated worlds: sockets, reactors, links between nodes, a disk that crashes
+#[derive(Parser)]
+#[command(args_conflicts_with_subcommands = true)]
+struct Cli {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    sweep: SweepArgs,
+}
+
+#[derive(Args)]
+struct SweepArgs {
+    #[arg(long, default_value_t = 100)]
+    seeds: u64,
+    #[arg(long, default_value_t = 0)]
+    from: u64,
+    #[arg(long, default_value_t = 2)]
+    jobs: usize,
+    /// One seed, with its plan and every event
+    #[arg(long)]
+    print: Option<u64>,
+}
+
+#[derive(Args)]
+struct RunArgs {
+    files: Vec<PathBuf>,
+    #[arg(long, default_value_t = 0)]
+    seeds: u64,
+    #[arg(long, default_value_t = 0)]
+    from: u64,
+    /// Inputs of those from seeds, at least
+    #[arg(long, default_value_t = 3_000)]
+    events: u64,
+    /// Of so many nodes each
+    #[arg(long, default_value_t = 3)]
+    nodes: u8,
+    #[arg(long, default_value_t = 2)]
+    jobs: usize,
+    /// Print every event
+    #[arg(long)]
+    print: bool,
+    /// Print what was seen
+    #[arg(long)]
+    all: bool,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Plays scenarios of `sim`: files, each twice, and those that it draws from seeds
+    Run(RunArgs),
+    /// Plays scripts without faults in worlds of `sim` and in those of `sim-runtime`: clients must see the same
+    Compare(CompareArgs),
+}
+
+pub fn main() -> ExitCode {
+    let cli = Cli::parse();
+    let passed = match cli.command {
+        Some(Command::Run(args)) => run_scenarios(&args),
+        Some(Command::Compare(args)) => compare::main(&args),
+        None => run_sweep_command(&cli.sweep),
+    };
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+fn run_sweep_command(args: &SweepArgs) -> bool {
+    if let Some(seed) = args.print {
+        let plan = Plan::generate(seed);
+        println!("{plan:#?}");
+        let outcome = run(plan, true);
+        println!("{outcome:#?}");
+        return outcome.violations.is_empty();
+    }
+    let started = Instant::now();
+    let result = sweep(args.from, args.seeds, args.jobs);
+    println!("{}", result.summary(started.elapsed()));
+    result.failed_seeds.is_empty()
+}
+
+/// Runs a plan in a simulation of its own. A panic in it is a violation.
+#[must_use]
+pub fn run(plan: Plan, print: bool) -> Outcome {
+    let seed = plan.seed;
+    // A fresh thread: std seeds the hash maps of a thread once, and within the simulation from its seed.
+    let handle = thread::spawn(move || {
+        let runtime = Runtime::with_seed_and_config(seed, Config::default());
+        runtime.block_on(run_plan(plan, print))
+    });
+    handle.join().unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<String>().cloned();
+        let text = text.or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()));
+        Outcome { violations: vec![format!("PANIC {}", text.unwrap_or_default())], ..Outcome::default() }
+    })
+}
+
+/// Runs a plan twice; that the traces differ is a violation.
+#[must_use]
+pub fn run_twice(plan: &Plan) -> Outcome {
+    let mut outcome = run(plan.clone(), false);
+    let second = run(plan.clone(), false);
+    if (second.trace_hash, second.events) != (outcome.trace_hash, outcome.events) {
+        let message = format!("TRACE two runs differ: {:016x} and {:016x}", outcome.trace_hash, second.trace_hash);
+        outcome.violations.push(message);
+    }
+    outcome
+}
+
+/// What a batch came to.
+#[derive(Debug, Default)]
+pub struct SweepResult {
+    pub seeds: u64,
+    pub repeated_seeds: u64,
+    pub failed_seeds: Vec<u64>,
+    pub sum: Outcome,
+}
+
+/// Runs seeds `from..from + seeds`, and says each violation at once.
+#[must_use]
+pub fn sweep(from: u64, seeds: u64, jobs: usize) -> SweepResult {
+    let mut result = SweepResult::default();
+    let run_one =
+        |seed| if should_run_twice(seed) { run_twice(&Plan::generate(seed)) } else { run(Plan::generate(seed), false) };
+    run_seeds(from..from + seeds, jobs, run_one, |seed, outcome| {
+        if !outcome.violations.is_empty() {
+            print_violations(&format!("seed {seed}"), &outcome);
+            println!("  again, with every event: sim-runtime --print {seed}");
+        }
+        result.add(seed, outcome);
+        if result.seeds.is_multiple_of(PROGRESS_INTERVAL) {
+            println!("{} seeds", result.seeds);
+        }
+        true
+    });
+    result
+}
+
+const fn should_run_twice(seed: u64) -> bool {
+    seed % 100 < RUN_TWICE_PERCENT
+}
+
+/// The first violations.
+pub(super) fn print_violations(label: &str, outcome: &Outcome) {
+    for violation in outcome.violations.iter().take(5) {
+        println!("FAILED {label}: {}", violation.chars().take(600).collect::<String>());
+    }
+}
+
+/// Plays the scenario of a file twice.
+///
+/// # Errors
+/// It cannot be read.
+pub fn run_scenario_file(file: &Path) -> Result<Outcome, String> {
+    Ok(run_twice(&Plan::from_scenario(load(file)?)))
+}
+
+fn run_scenarios(args: &RunArgs) -> bool {
+    if args.files.is_empty() && args.seeds == 0 {
+        return report_error("name scenario files, or --seeds");
+    }
+    // One at a time, or the events of several would mix.
+    let jobs = if args.print { 1 } else { args.jobs };
+    run_scenario_files(args, jobs) & run_generated_scenarios(args, jobs)
+}
+
+fn run_scenario_files(args: &RunArgs, jobs: usize) -> bool {
+    let mut passed = true;
+    let run_one = |index: u64| match load(&args.files[index as usize]) {
+        Ok(scenario) if args.print => Ok(run(Plan::from_scenario(scenario), true)),
+        Ok(scenario) => Ok(run_twice(&Plan::from_scenario(scenario))),
+        Err(e) => Err(e),
+    };
+    run_seeds(0..args.files.len() as u64, jobs, run_one, |index, outcome| {
+        let name = args.files[index as usize].display().to_string();
+        match outcome {
+            Err(e) => passed = report_error(&e),
+            Ok(outcome) if outcome.violations.is_empty() => {
+                println!("ok  {name}: {}, trace {:016x}", outcome.scenario_summary(), outcome.trace_hash);
+            }
+            Ok(outcome) => {
+                passed = false;
+                print_violations(&name, &outcome);
+                println!("  again, with every event: sim-runtime run --print {name}");
+            }
+        }
+        true
+    });
+    passed
+}
+
+fn run_generated_scenarios(args: &RunArgs, jobs: usize) -> bool {
+    let mut result = SweepResult::default();
+    let started = Instant::now();
+    let scenario = |seed| generate_on(args.nodes, seed, args.events);
+    let run_one = |seed| match Plan::from_scenario(scenario(seed)) {
+        plan if should_run_twice(seed) && !args.print => run_twice(&plan),
+        plan => run(plan, args.print),
+    };
+    run_seeds(args.from..args.from + args.seeds, jobs, run_one, |seed, outcome| {
+        if !outcome.violations.is_empty() {
+            print_violations(&format!("scenario of seed {seed}"), &outcome);
+            let path = save_failure(&format!("runtime-{seed}"), &scenario(seed).to_text(), &outcome.violations[0]);
+            println!("  sim-runtime run {}", path.display());
+        }
+        result.add(seed, outcome);
+        true
+    });
+    if args.seeds > 0 {
+        let SweepResult { seeds, repeated_seeds, ref failed_seeds, ref sum } = result;
+        let (failed, elapsed_secs) = (failed_seeds.len(), started.elapsed().as_secs_f64());
+        let summary = sum.scenario_summary();
+        println!(
+            "{seeds} scenarios from seeds ({repeated_seeds} of them twice), {failed} failed, {elapsed_secs:.1} s: {summary}"
+        );
+    }
+    if args.all {
+        result.sum.coverage.all_counts().iter().for_each(|(name, n)| println!("  {n:>10} {name}"));
+    }
+    result.failed_seeds.is_empty()
+}
+
+impl Outcome {
+    fn merge(&mut self, other: Self) {
+        self.events += other.events;
+        self.simulated += other.simulated;
+        self.starts += other.starts;
+        self.acked += other.acked;
+        self.received += other.received;
+        self.checks += other.checks;
+        self.coverage.merge(&other.coverage);
+        self.link_stats.merge(&other.link_stats);
+        self.violations.extend(other.violations);
+    }
+
+    fn scenario_summary(&self) -> String {
+        format!(
+            "{} events, {} acked, {} judged, {} starts, {} truncations, simulated {} s",
+            self.events,
+            self.acked,
+            self.checks,
+            self.starts,
+            self.coverage.hits.get("truncated").copied().unwrap_or_default(),
+            self.simulated.as_secs()
+        )
+    }
+}
+
+impl SweepResult {
+    fn add(&mut self, seed: u64, outcome: Outcome) {
+        self.seeds += 1;
+        self.repeated_seeds += u64::from(should_run_twice(seed));
+        if !outcome.violations.is_empty() {
+            self.failed_seeds.push(seed);
+        }
+        self.sum.merge(outcome);
+    }
+
+    fn summary(&self, elapsed: Duration) -> String {
+        let Outcome { events, simulated, violations, link_stats, starts, acked, received, .. } = &self.sum;
+        format!(
+            "{} seeds ({} of them twice), {:.2} simulated hours, {events} events, {} violations in {} seeds, {:.1} s\n  \
+             {starts} starts of processes, {acked} messages acked, {received} received\n  \
+             links: {} up, {} down, {} frames sent, {} arrived, {} for an earlier process",
+            self.seeds,
+            self.repeated_seeds,
+            simulated.as_secs_f64() / 3_600.0,
+            violations.len(),
+            self.failed_seeds.len(),
+            elapsed.as_secs_f64(),
+            link_stats.ups,
+            link_stats.downs,
+            link_stats.frames_sent,
+            link_stats.frames_arrived,
+            link_stats.stale_frames,
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::CommandFactory;
+
+    #[test]
+    fn cli_definition_is_valid() {
+        Cli::command().debug_assert();
+        let cli = Cli::parse_from(["sim-runtime", "--seeds", "6", "--from", "900"]);
+        assert!(cli.command.is_none() && (cli.sweep.seeds, cli.sweep.from) == (6, 900));
+        let cli = Cli::parse_from(["sim-runtime", "run", "a.scn", "b.scn", "--seeds", "6"]);
+        assert!(matches!(cli.command, Some(Command::Run(run)) if run.files.len() == 2 && run.seeds == 6));
+    }
+
+    #[test]
+    fn five_percent_of_seeds_run_twice() {
+        assert_eq!((900..1_000).filter(|seed| should_run_twice(*seed)).count(), 5);
+    }
+}

@@ -1,0 +1,186 @@
+//! One run: nodes on simulated machines, faults, clients, and what must hold in the end.
+
+use super::bridge::{self, Bridge};
+use super::chat::ChatState;
+use super::link_tester::LinkStats;
+use super::node::{self, Host};
+use super::plan::{CrashSurvival, FaultKind, MachineKind, Plan};
+use super::recorder::TraceRecorder;
+use super::store::lock;
+use super::{chat, check};
+use crate::sometimes::Coverage;
+use madsim::net::NetSim;
+use madsim::runtime::Handle;
+use madsim::task::NodeId as MadsimNodeId;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+use tokio::time::{sleep, sleep_until, timeout};
+use wukong_check::external::ExternalView;
+use wukong_net::inbox::Control;
+
+/// A graceful stop may take this long.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
+/// Between the end of a process and the next start, at least.
+const RESTART_DELAY_MIN: Duration = Duration::from_millis(5);
+
+/// Everything of a run that no crash takes away.
+pub struct Cluster {
+    pub plan: Plan,
+    pub recorder: Arc<TraceRecorder>,
+    pub hosts: Vec<Host>,
+    pub link_stats: Arc<Mutex<LinkStats>>,
+    pub chat: ChatState,
+    /// Of a scenario.
+    pub bridge: Option<Arc<Bridge>>,
+    madsim_ids: OnceLock<Vec<MadsimNodeId>>,
+}
+
+/// What a run came to.
+#[derive(Clone, Debug, Default)]
+pub struct Outcome {
+    pub trace_hash: u64,
+    pub events: u64,
+    pub simulated: Duration,
+    pub violations: Vec<String>,
+    pub link_stats: LinkStats,
+    pub starts: u64,
+    pub acked: u64,
+    pub received: u64,
+    /// Of a scenario.
+    pub checks: u64,
+    pub coverage: Coverage,
+    pub external: ExternalView,
+}
+
+/// Runs a plan. Must be called in a simulation of its own.
+pub async fn run_plan(plan: Plan, print: bool) -> Outcome {
+    let (low, high) = plan.latency_us;
+    NetSim::current().update_config(|c| c.send_latency = Duration::from_micros(low)..Duration::from_micros(high));
+    let hosts = plan.shards_per_node.iter().zip(1..).map(|(shards, id)| Host::new(id, *shards)).collect();
+    let cluster = Arc::new(Cluster {
+        recorder: Arc::new(TraceRecorder::new(print)),
+        hosts,
+        link_stats: Arc::default(),
+        chat: ChatState::new(&plan),
+        bridge: plan.scenario.clone().map(Bridge::new),
+        madsim_ids: OnceLock::new(),
+        plan,
+    });
+    let create_host = |index: usize| {
+        let host = &cluster.hosts[index];
+        let node_cluster = cluster.clone();
+        let init = move || node::run_process(node_cluster.clone(), index);
+        Handle::current().create_node().name(format!("n{}", host.id)).ip(host.ip()).init(init).build().id()
+    };
+    let madsim_ids = (0..cluster.hosts.len()).map(create_host).collect();
+    cluster.madsim_ids.set(madsim_ids).expect("set once");
+    if let Some(bridge) = &cluster.bridge {
+        return bridge::run_scenario(cluster.clone(), bridge.clone()).await;
+    }
+    let user_tasks = (cluster.plan.machine_kind == MachineKind::Shard).then(|| chat::spawn_users(&cluster));
+
+    let started = tokio::time::Instant::now();
+    let mut fault_tasks = Vec::new();
+    for fault in cluster.plan.faults.clone() {
+        sleep_until(started + fault.at).await;
+        let cluster = cluster.clone();
+        fault_tasks.push(tokio::spawn(async move { cluster.run_fault(fault.kind, fault.duration).await }));
+    }
+    sleep_until(started + cluster.plan.active_duration).await;
+    for task in fault_tasks {
+        task.await.expect("an episode ends");
+    }
+    cluster.recorder.record_message(format_args!("faults end"));
+    match user_tasks {
+        Some(user_tasks) => check::check_chat(&cluster, user_tasks).await,
+        None => check::check_links(&cluster).await,
+    }
+    cluster.finish()
+}
+
+impl Cluster {
+    /// Ends the record.
+    #[must_use]
+    pub fn finish(&self) -> Outcome {
+        let simulated = self.recorder.elapsed();
+        let (trace_hash, events, violations) = self.recorder.finish();
+        let starts = self.hosts.iter().map(|s| s.disk.incarnation.load(Ordering::Relaxed)).sum();
+        let (acked, received) = self.chat.totals();
+        let link_stats = *lock(&self.link_stats);
+        Outcome { trace_hash, events, simulated, violations, link_stats, starts, acked, received, ..Outcome::default() }
+    }
+
+    pub fn madsim_id(&self, node: usize) -> MadsimNodeId {
+        self.madsim_ids.get().expect("the machines are there")[node]
+    }
+
+    async fn run_fault(&self, kind: FaultKind, duration: Duration) {
+        self.recorder.record_message(format_args!("fault {kind:?} for {duration:?}"));
+        let (handle, net) = (Handle::current(), NetSim::current());
+        match kind {
+            FaultKind::Kill { node, keep } => self.restart(node, keep, duration).await,
+            FaultKind::Shutdown { node } => {
+                self.shutdown(node).await;
+                self.restart(node, CrashSurvival::Synced, duration).await;
+            }
+            FaultKind::Pause { node } => {
+                handle.pause(self.madsim_id(node));
+                sleep(duration).await;
+                handle.resume(self.madsim_id(node));
+            }
+            FaultKind::SlowDisk { node, ms } => {
+                let extra_sync_us = &self.hosts[node].disk.extra_sync_us;
+                extra_sync_us.store(ms * 1_000, Ordering::Relaxed);
+                sleep(duration).await;
+                extra_sync_us.store(0, Ordering::Relaxed);
+            }
+            FaultKind::Partition { from, to } => {
+                net.clog_link(self.madsim_id(from), self.madsim_id(to));
+                sleep(duration).await;
+                net.unclog_link(self.madsim_id(from), self.madsim_id(to));
+            }
+            FaultKind::Isolate { node } => {
+                net.clog_node(self.madsim_id(node));
+                sleep(duration).await;
+                net.unclog_node(self.madsim_id(node));
+            }
+        }
+        self.recorder.record_message(format_args!("end of {kind:?}"));
+    }
+
+    /// Kills the process and starts the next one; in between the disk forgets. While a node is down, others leave it so.
+    pub async fn restart(&self, node: usize, keep: CrashSurvival, downtime: Duration) {
+        let host = &self.hosts[node];
+        let Some(process) = lock(&host.process).take() else { return };
+        self.recorder.record_message(format_args!("n{}.{} ends", host.id, process.incarnation));
+        Handle::current().kill(self.madsim_id(node));
+        {
+            let mut disk = lock(&host.disk.contents);
+            let keep_up_to = if keep == CrashSurvival::All { disk.written() } else { disk.synced() };
+            disk.crash(keep_up_to);
+        }
+        sleep(downtime.max(RESTART_DELAY_MIN)).await;
+        Handle::current().restart(self.madsim_id(node));
+    }
+
+    /// The same to every shard of a node.
+    pub fn send_control(&self, node: usize, make_control: impl Fn() -> Control) {
+        if let Some(process) = &*lock(&self.hosts[node].process) {
+            process.inboxes.iter().for_each(|inbox| inbox.push_control(make_control()));
+        }
+    }
+
+    /// As `wukongim` stops.
+    async fn shutdown(&self, node: usize) {
+        let Some(process) = lock(&self.hosts[node].process).clone() else { return };
+        self.send_control(node, || Control::Shutdown);
+        let all_stopped = async {
+            for mut state in process.states {
+                // A reactor that is gone has stopped too.
+                let _ = state.wait_for(|s| s.stopped).await;
+            }
+        };
+        let _ = timeout(SHUTDOWN_TIMEOUT, all_stopped).await;
+    }
+}

@@ -1,0 +1,157 @@
+//! What is written down of a run: a hash over everything that enters and leaves the machines, and what went wrong.
+
+use super::store::lock;
+use crate::hash::TraceHash;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use tokio::time::Instant;
+use wukong_core::ids::{ConnId, ShardId};
+use wukong_core::state_machine::{LifecycleState, MetricsSnapshot, StateMachine};
+use wukong_core::time::Now;
+use wukong_core::{Input, Output};
+
+/// One per run.
+pub struct TraceRecorder {
+    start: Instant,
+    trace: Mutex<TraceHash>,
+    events: AtomicU64,
+    print: bool,
+    violations: Mutex<Vec<String>>,
+    /// Nothing is recorded any more.
+    finished: AtomicBool,
+}
+
+/// Whose events they are.
+#[derive(Clone, Copy, Debug)]
+pub struct ShardLocation {
+    pub node: u16,
+    pub incarnation: u64,
+    pub shard: ShardId,
+}
+
+impl TraceRecorder {
+    /// Within the simulation. With `print`, every event goes to the standard output.
+    #[must_use]
+    pub fn new(print: bool) -> Self {
+        Self {
+            start: Instant::now(),
+            trace: Mutex::default(),
+            events: AtomicU64::new(0),
+            print,
+            violations: Mutex::default(),
+            finished: AtomicBool::new(false),
+        }
+    }
+
+    pub fn elapsed(&self) -> Duration {
+        self.start.elapsed()
+    }
+
+    pub fn report_violation(&self, message: impl Into<String>) {
+        let message = format!("{:.6} s: {}", self.elapsed().as_secs_f64(), message.into());
+        if self.print {
+            println!("VIOLATION {message}");
+        }
+        lock(&self.violations).push(message);
+    }
+
+    /// Something outside the machines: a fault, an ack that a client saw.
+    pub fn record_message(&self, message: std::fmt::Arguments<'_>) {
+        if self.print {
+            println!("{:.6} {message}", self.elapsed().as_secs_f64());
+        }
+        self.start_event().add_bytes(message.to_string().as_bytes());
+    }
+
+    /// The trace, with the time of the next event in it.
+    fn start_event(&self) -> MutexGuard<'_, TraceHash> {
+        self.events.fetch_add(1, Ordering::Relaxed);
+        let mut trace = lock(&self.trace);
+        if !self.finished.load(Ordering::Relaxed) {
+            trace.add_u64(self.elapsed().as_nanos() as u64);
+        }
+        trace
+    }
+
+    fn record_event(
+        &self,
+        location: ShardLocation,
+        direction: char,
+        event: &dyn std::fmt::Debug,
+        hash: impl FnOnce(&mut TraceHash),
+    ) {
+        if self.finished.load(Ordering::Relaxed) {
+            return;
+        }
+        if self.print {
+            let ShardLocation { node, incarnation, shard } = location;
+            println!("{:.6} n{node}.{incarnation}/{shard} {direction} {event:?}", self.elapsed().as_secs_f64());
+        }
+        let mut trace = self.start_event();
+        trace.add_u64(
+            u64::from(location.node) << 32 | u64::from(location.shard.0) << 24 | u64::from(u32::from(direction)),
+        );
+        trace.add_u64(location.incarnation);
+        hash(&mut trace);
+    }
+
+    /// Ends the record. (hash, events, violations)
+    pub fn finish(&self) -> (u64, u64, Vec<String>) {
+        self.finished.store(true, Ordering::Relaxed);
+        let trace = lock(&self.trace).value();
+        (trace, self.events.load(Ordering::Relaxed), lock(&self.violations).clone())
+    }
+}
+
+/// A machine whose inputs and outputs are recorded.
+pub struct RecordedMachine<M> {
+    pub machine: M,
+    pub recorder: Arc<TraceRecorder>,
+    pub location: ShardLocation,
+    /// Deadlines in a row at one instant, and when that was.
+    pub spins: (wukong_core::time::Instant, u32),
+}
+
+/// A machine that asks for its deadline at once, again and again, never lets time pass.
+const SPINS_MAX: u32 = 100_000;
+
+impl<M: StateMachine> StateMachine for RecordedMachine<M> {
+    fn handle(&mut self, now: Now, input: Input) {
+        let spins = if matches!(input, Input::Deadline) && self.spins.0 == now.mono { self.spins.1 + 1 } else { 0 };
+        assert!(spins < SPINS_MAX, "SPIN: deadline after deadline at {:?}", now.mono);
+        self.spins = (now.mono, spins);
+        self.recorder.record_event(self.location, '<', &input, |trace| trace.add_input(&input));
+        self.machine.handle(now, input);
+    }
+
+    fn poll_output(&mut self) -> Option<Output> {
+        let output = self.machine.poll_output()?;
+        self.recorder.record_event(self.location, '>', &output, |trace| trace.add_output(&output));
+        Some(output)
+    }
+
+    fn poll_timeout(&self) -> Option<wukong_core::time::Instant> {
+        self.machine.poll_timeout()
+    }
+
+    fn wants_input(&self) -> bool {
+        self.machine.wants_input()
+    }
+
+    fn read_capacity(&self, conn: ConnId) -> usize {
+        self.machine.read_capacity(conn)
+    }
+
+    fn oldest_unauthenticated(&self) -> Option<ConnId> {
+        self.machine.oldest_unauthenticated()
+    }
+
+    fn state(&self) -> LifecycleState {
+        self.machine.state()
+    }
+
+    fn metrics(&self) -> MetricsSnapshot {
+        self.machine.metrics()
+    }
+}

@@ -1,0 +1,110 @@
+//! Channels with members, as the back end makes them when the run begins; and what it takes back when the run calms down. Each call is
+//! made until it is done.
+
+use crate::state_machine::SimStateMachine;
+use crate::world::{Event, World};
+use wukong_check::clock::{MS, SEC};
+use wukong_check::history::{ChannelIx, UserIx};
+use wukong_check::rng::Rng;
+use wukong_check::scenario::Groups;
+use wukong_core::api::{ApiRequest, ApiResponse, ListChange};
+use wukong_core::ids::{ChannelKey, channel, channel_type as t};
+use wukong_core::store::lists::ListKind;
+use wukong_proto::Text;
+
+/// A call that is made again until it is done.
+#[derive(Clone, Debug)]
+pub struct RetriedCall {
+    request: ApiRequest,
+    channels: Vec<ChannelIx>,
+    call: Option<usize>,
+    pub done: bool,
+}
+
+impl<M: SimStateMachine> World<M> {
+    pub(crate) fn call_until_done(&mut self, request: ApiRequest, channels: Vec<ChannelIx>, delay: u64) {
+        let index = self.retried_calls.len() as u32;
+        self.retried_calls.push(RetriedCall { request, channels, call: None, done: false });
+        self.schedule(delay, Event::PollRetriedCall { index });
+    }
+
+    pub(crate) fn poll_retried_call(&mut self, index: u32) {
+        let retried = &self.retried_calls[index as usize];
+        let call = retried.call.map(|c| &self.history.calls[c]);
+        if let Some(c) = call {
+            if c.ended.is_none() && !c.lost {
+                self.schedule(500 * MS, Event::PollRetriedCall { index });
+                return;
+            }
+            // A refusal that names a broken rule is final.
+            if matches!(&c.response, Some(ApiResponse::Done))
+                || matches!(&c.response, Some(ApiResponse::Refused(wukong_core::error::Refusal::Invalid(_))))
+            {
+                self.retried_calls[index as usize].done = true;
+                return;
+            }
+        }
+        let (request, channels) = (retried.request.clone(), retried.channels.clone());
+        let call = self.call(request, false, channels);
+        self.retried_calls[index as usize].call = call;
+        self.schedule(SEC, Event::PollRetriedCall { index });
+    }
+
+    /// The channels of a `groups` line; their users speak in them.
+    pub(crate) fn create_groups(&mut self, line: usize, g: &Groups) {
+        let mut rng = Rng::fork(self.scenario.seed, "groups", line as u64);
+        let users: Vec<UserIx> = (0..self.scenario.populations[g.population as usize].users)
+            .map(|u| self.population_user(g.population as usize, u))
+            .collect();
+        for n in 0..g.count {
+            let user_index = rng.index(users.len());
+            let (key, parties) =
+                self.group_key(g.channel_type, line, n, users[user_index], users[(user_index + 1) % users.len()]);
+            let channel = self.history.intern_channel(key.clone(), parties);
+            self.history.intern_command_channel(channel);
+            let digits = 5 + g.uid_padding as usize;
+            let mut members: Vec<Text> = (0..g.offline)
+                .map(|i| Text::from(format!("{}{line}x{i:0digits$}", if i < g.offline_first { "a" } else { "z" })))
+                .collect();
+            for user in &users {
+                if rng.chance(g.share) {
+                    members.push(self.history.users[*user as usize].clone());
+                }
+            }
+            if !members.is_empty() && g.channel_type != t::AGENT {
+                let change = ListChange::Add(members);
+                let logs = self.logs_of(channel);
+                let request = ApiRequest::ChangeList { channel: key, list: ListKind::Members, change };
+                self.call_until_done(request, logs, rng.between(20, 400) * MS);
+            }
+            for d in self.devices.iter_mut().filter(|d| d.population == Some(g.population as usize)) {
+                d.groups.push(channel);
+            }
+        }
+    }
+
+    /// The log of a channel, and that of its commands: what a change of its members looks at.
+    pub(crate) fn logs_of(&mut self, channel: ChannelIx) -> Vec<ChannelIx> {
+        vec![channel, self.history.intern_command_channel(channel)]
+    }
+
+    fn group_key(&self, kind: u8, line: usize, n: u32, a: UserIx, b: UserIx) -> (ChannelKey, Vec<UserIx>) {
+        let uid = |u: UserIx| &self.history.users[u as usize];
+        let (id, users) = match kind {
+            t::CUSTOMER_SERVICE => (format!("{}|desk{line}x{n}", uid(a)), vec![a]),
+            t::COMMUNITY_TOPIC => (format!("com{line}@topic{n}"), Vec::new()),
+            t::VISITORS => (uid(a).to_string(), vec![a]),
+            // Of the two orders the one that is not the id of the pair's own channel, so that no two channels share an id here.
+            t::AGENT => {
+                let (a, b) = if *channel::compose(uid(a), uid(b)) == *format!("{}@{}", uid(a), uid(b)) {
+                    (b, a)
+                } else {
+                    (a, b)
+                };
+                (format!("{}@{}", uid(a), uid(b)), vec![a, b])
+            }
+            _ => (format!("g{kind}x{line}x{n}"), Vec::new()),
+        };
+        (ChannelKey { id: Text::from(id), kind }, users)
+    }
+}

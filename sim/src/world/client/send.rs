@@ -1,0 +1,285 @@
+//! What devices say: messages to one another, to groups, commands, and what must be refused.
+
+use super::json::send_request_id;
+use crate::state_machine::SimStateMachine;
+use crate::world::World;
+use crate::world::net::InputMarker;
+use bytes::{Bytes, BytesMut};
+use wukong_check::history::payloads::payload;
+use wukong_check::history::{BACKEND, ChannelIx, ConnIx, Intent, IntentIx, SendDefect};
+use wukong_check::rng::Rng;
+use wukong_check::scenario::Population;
+use wukong_core::ids::channel_type;
+use wukong_core::limits;
+use wukong_proto::jsonrpc::put_send;
+use wukong_proto::{Flags, Send, Setting, Text, encode_send};
+
+/// Ids that no client may name, with any type (wire-protocol 10, semantics 4.2.9).
+const INVALID_CHANNEL_IDS: [&str; 7] = ["a@b", "x____cmd", "systemcmdonline", "____manager", "____device", "", "a#b"];
+const INVALID_CHANNEL_TYPES: [u8; 1] = [0];
+
+/// A message to be.
+#[derive(Clone, Debug, Default)]
+pub struct Draft {
+    /// The channel itself, also for a command.
+    pub channel: Option<ChannelIx>,
+    /// Its key; a number is given to a message without one.
+    pub msg_no: Option<Text>,
+    pub omit_msg_no: bool,
+    pub bytes: u32,
+    pub defect: SendDefect,
+    pub flags: Flags,
+    pub expire: u32,
+}
+
+impl<M: SimStateMachine> World<M> {
+    pub(super) fn send_burst(&mut self, device: u32, conn: ConnIx, p: &Population) {
+        if p.resend_acked > 0 && self.devices[device as usize].rng.chance(p.resend_acked) {
+            return self.resend_acked(device);
+        }
+        let count = self.devices[device as usize].rng.between(1, u64::from(p.burst.max(1)));
+        for _ in 0..count {
+            let draft = self.random_draft(device, p);
+            let unencrypted = self.devices[device as usize].rng.chance(p.unencrypted);
+            let intent = self.add_intent(device, draft);
+            self.send(device, conn, intent, unencrypted);
+            if self.devices[device as usize].rng.chance(p.duplicate) {
+                self.send(device, conn, intent, unencrypted);
+            }
+        }
+        self.maybe_send_late_acks(device, conn);
+        self.flush_to_server(conn);
+    }
+
+    /// The application forgot that it was told.
+    fn resend_acked(&mut self, device: u32) {
+        let d = &mut self.devices[device as usize];
+        // What was refused comes again by itself.
+        if d.sent_intents.is_empty() || d.pending_resends > 0 {
+            return;
+        }
+        // Mostly of something recent, which may not be on every disk yet.
+        let first_candidate = if d.rng.chance(700) { d.sent_intents.len().saturating_sub(3) } else { 0 };
+        let intent = *d.rng.pick(&d.sent_intents[first_candidate..]);
+        let i = &self.history.intents[intent as usize];
+        if i.defect == SendDefect::None && !i.msg_no.is_empty() && !d.pending.values().any(|p| *p == intent) {
+            d.pending_resends += 1;
+            self.resend(device, intent);
+        }
+    }
+
+    fn random_draft(&mut self, device: u32, p: &Population) -> Draft {
+        let d = &mut self.devices[device as usize];
+        let rng = &mut d.rng;
+        let group = if rng.chance(p.group) && !d.groups.is_empty() { Some(*rng.pick(&d.groups)) } else { None };
+        let peer = if d.peers.is_empty() || rng.chance(p.to_self) { d.user } else { *rng.pick(&d.peers) };
+        let mut flags = Flags::RED_DOT;
+        if rng.chance(p.command) {
+            flags.0 |= Flags::SYNC_ONCE.0;
+        }
+        if rng.chance(p.no_persist) {
+            flags.0 |= Flags::NO_PERSIST.0;
+        }
+        let defect = random_defect(rng, p);
+        let omit_msg_no = rng.chance(p.no_msg_no);
+        // JSON-RPC has no signature, and its messages always have a number.
+        let (defect, omit_msg_no) = match defect {
+            SendDefect::Signature | SendDefect::Size if d.json => (SendDefect::None, false),
+            defect => (defect, omit_msg_no && !d.json),
+        };
+        let bytes = rng.between(8, u64::from(p.payload.max(8))) as u32;
+        let bytes = if defect == SendDefect::Size { limits::PAYLOAD_MAX as u32 + 1 } else { bytes };
+        // Commands are taken one by one until the last: none of them may vanish.
+        let never_expires = flags.sync_once() || !rng.chance(p.expire);
+        let expire = if never_expires { 0 } else { rng.between(1, 20) as u32 };
+        let user = d.user;
+        let channel = Some(group.unwrap_or_else(|| self.history.intern_person_channel(user, peer)));
+        Draft { channel, msg_no: None, omit_msg_no, bytes, defect, flags, expire }
+    }
+
+    /// A new message of a device.
+    pub(crate) fn add_intent(&mut self, device: u32, mut draft: Draft) -> IntentIx {
+        let ix = self.history.intents.len() as IntentIx;
+        let d = &self.devices[device as usize];
+        let user = d.user;
+        let mut msg_no = draft.msg_no.take().unwrap_or_else(|| Text::from(format!("m{ix}")));
+        let mut log = None;
+        if draft.defect == SendDefect::Conflict {
+            // The key and the channel of something sent before.
+            let intents = &self.history.intents;
+            let earlier = d.sent_intents.iter().rev().map(|i| &intents[*i as usize]);
+            let is_stored_with_msg_no =
+                |i: &&Intent| !i.msg_no.is_empty() && i.channel.is_some() && !i.flags.no_persist();
+            match earlier.take(20).find(|i| i.defect == SendDefect::None && is_stored_with_msg_no(i)) {
+                Some(e) => {
+                    msg_no = e.msg_no.clone();
+                    log = e.channel;
+                    draft.flags = e.flags;
+                    // It is stored if the earlier one is not, and no command expires (see `draft`).
+                    draft.expire = if e.flags.sync_once() { 0 } else { draft.expire };
+                }
+                None => draft.defect = SendDefect::None,
+            }
+        } else if draft.omit_msg_no {
+            msg_no = Text::default();
+        }
+        let channel = match draft.defect {
+            SendDefect::ChannelId | SendDefect::ChannelType => None,
+            _ if log.is_some() => log,
+            _ => {
+                draft.channel.map(|c| if draft.flags.sync_once() { self.history.intern_command_channel(c) } else { c })
+            }
+        };
+        // The codec of old clients knows no lifetime.
+        let d = &mut self.devices[device as usize];
+        let expire = if d.version < 3 { 0 } else { draft.expire };
+        d.sent_intents.push(ix);
+        let client_seq = d.sent_intents.len() as u32;
+        d.pending.insert(client_seq.to_string(), ix);
+        self.history.intents.push(Intent {
+            from: user,
+            device,
+            channel,
+            client_seq,
+            msg_no,
+            bytes: draft.bytes,
+            defect: draft.defect,
+            flags: draft.flags,
+            expire,
+            ..Intent::default()
+        });
+        ix
+    }
+
+    /// The id and type that a SEND of an intent carries.
+    fn send_target(&mut self, i: &Intent) -> (Text, u8) {
+        let rng = &mut self.devices[i.device as usize].rng;
+        match (i.defect, i.channel) {
+            (SendDefect::ChannelId, _) => (Text::from(*rng.pick(&INVALID_CHANNEL_IDS)), *rng.pick(&[1, 1, 2])),
+            (SendDefect::ChannelType, _) | (_, None) => (Text::from_static("group"), *rng.pick(&INVALID_CHANNEL_TYPES)),
+            (_, Some(c)) => {
+                let origin = self.history.origin(c);
+                let channel = &self.history.channels[origin as usize];
+                // An agent names the pair, its user only the agent (semantics 4.2.3); so does whoever is neither.
+                let is_agent = channel.key.kind == channel_type::AGENT && channel.users.first() != Some(&i.from);
+                let id = if is_agent { channel.key.id.clone() } else { self.history.client_channel_id(origin, i.from) };
+                (id, channel.key.kind)
+            }
+        }
+    }
+
+    /// Encodes a SEND of an intent on an active connection.
+    pub(crate) fn send(&mut self, device: u32, conn: ConnIx, intent: IntentIx, unencrypted: bool) {
+        let i = self.history.intents[intent as usize].clone();
+        debug_assert_ne!(i.device, BACKEND, "a message of the API is no SEND");
+        let d = &self.devices[device as usize];
+        let (version, json) = (d.version.min(6), d.json);
+        let (channel_id, channel_type) = self.send_target(&i);
+        let mut send = Send {
+            flags: i.flags,
+            setting: Setting::default(),
+            client_seq: i.client_seq,
+            client_msg_no: i.msg_no.clone(),
+            channel_id,
+            channel_type,
+            expire: i.expire,
+            ..Send::default()
+        };
+        let body = payload(intent, i.bytes);
+        let (c, mut out) = (&self.conns[conn as usize], BytesMut::new());
+        let skip_encryption = unencrypted || i.defect == SendDefect::Size;
+        let encoded = match &c.session {
+            Some(session) if !skip_encryption && i.defect != SendDefect::Signature => {
+                session.send_frame(send, &body, &mut out)
+            }
+            _ => {
+                match c.keys.as_ref().filter(|_| !skip_encryption) {
+                    _ if json => send.payload = Bytes::from(body),
+                    Some(keys) => keys.seal(&mut send, &body),
+                    None => (send.setting, send.payload) = (Setting::NO_ENCRYPT, Bytes::from(body)),
+                }
+                if i.defect == SendDefect::Signature {
+                    send.msg_key = Text::from_static("00000000000000000000000000000000");
+                }
+                if json {
+                    put_send(&send_request_id(send.client_seq), &send, &mut out);
+                    Ok(())
+                } else {
+                    encode_send(&send, version, &mut out)
+                }
+            }
+        };
+        if encoded.is_err() {
+            return;
+        }
+        self.client_buffer(conn).extend_from_slice(&out);
+        self.add_marker(conn, InputMarker::Send(intent));
+        self.coverage.sends += 1;
+        self.coverage.json_sends += u64::from(json);
+        self.coverage.oversized += u64::from(i.defect == SendDefect::Size);
+    }
+
+    /// Somebody says more at once than may be unanswered on a connection.
+    pub(crate) fn flood(&mut self, count: u32, bytes: u32) {
+        let active_conn = |d: &super::Device| match d.state {
+            super::DeviceState::Active(conn) if !d.is_impostor && d.population.is_some() => Some(conn),
+            _ => None,
+        };
+        let candidates = self.devices.iter().enumerate().filter_map(|(i, d)| Some((i as u32, active_conn(d)?)));
+        let candidates: Vec<(u32, ConnIx)> = candidates.collect();
+        if candidates.is_empty() {
+            return;
+        }
+        let (device, conn) = *self.rng.clients.pick(&candidates);
+        let d = &self.devices[device as usize];
+        let (user, peer) = (d.user, d.peers.first().copied().unwrap_or(d.user));
+        let channel = Some(self.history.intern_person_channel(user, peer));
+        for _ in 0..count {
+            let intent = self.add_intent(device, Draft { channel, bytes, flags: Flags::RED_DOT, ..Draft::default() });
+            self.send(device, conn, intent, false);
+        }
+        self.flush_to_server(conn);
+    }
+
+    /// When everything has calmed down each connected device says one thing more, and must be told what became of it (INV-50).
+    pub(crate) fn send_probes(&mut self) {
+        for device in 0..self.devices.len() as u32 {
+            let d = &self.devices[device as usize];
+            let super::DeviceState::Active(conn) = d.state else { continue };
+            // The end of a script is the last word.
+            if d.is_impostor || d.is_scripted {
+                continue;
+            }
+            let (user, groups) = (d.user, d.groups.clone());
+            let peer = d.peers.first().copied().unwrap_or(user);
+            let choices = groups.len() + 1;
+            let channel = match groups.get(device as usize % choices) {
+                Some(group) => *group,
+                None => self.history.intern_person_channel(user, peer),
+            };
+            let command = if device % 3 == 2 { Flags::SYNC_ONCE.0 } else { 0 };
+            let flags = Flags(Flags::RED_DOT.0 | command);
+            let intent = self.add_intent(device, Draft { channel: Some(channel), bytes: 8, flags, ..Draft::default() });
+            self.send(device, conn, intent, false);
+            self.flush_to_server(conn);
+        }
+    }
+}
+
+fn random_defect(rng: &mut Rng, p: &Population) -> SendDefect {
+    let shares = [
+        (p.conflict, SendDefect::Conflict),
+        (p.bad_signature, SendDefect::Signature),
+        (p.bad_channel, SendDefect::ChannelId),
+        (p.bad_channel, SendDefect::ChannelType),
+        (p.oversized, SendDefect::Size),
+    ];
+    let mut sample = rng.below(1000) as u32;
+    for (share, defect) in shares {
+        if sample < share {
+            return defect;
+        }
+        sample -= share;
+    }
+    SendDefect::None
+}

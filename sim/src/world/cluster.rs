@@ -1,0 +1,210 @@
+//! Where clients and back ends go, who know nothing of leaders; and how the cluster stands, which only faults and oracles know.
+
+use super::World;
+use crate::state_machine::SimStateMachine;
+use bytes::Bytes;
+use wukong_check::history::cluster::ForwardedSend;
+use wukong_check::history::payloads::tag;
+use wukong_check::history::{ConnIx, Event as HistoryEvent};
+use wukong_core::Input;
+use wukong_core::ids::{NodeId, SlotId, StoreId, shard_of};
+use wukong_core::link::shard_msg::{Clocks, decode};
+use wukong_core::observation::ShardMsgTrace;
+use wukong_core::raft::config::Replica;
+use wukong_core::shard_msg::{Notification, SendOutcome, ShardMsg, ShardResponse, Work};
+
+/// Id of the first node.
+const FIRST_NODE_ID: u16 = 7;
+
+/// The node of an id.
+#[must_use]
+pub fn node_index(id: NodeId) -> usize {
+    usize::from(id.0 - FIRST_NODE_ID)
+}
+
+impl<M: SimStateMachine> World<M> {
+    /// The replica that a node is.
+    #[must_use]
+    pub fn node_replica(&self, n: usize) -> Replica {
+        Replica {
+            node: NodeId(FIRST_NODE_ID + n as u16),
+            store: StoreId(u128::from(self.scenario.seed) | (n as u128 + 1) << 64),
+        }
+    }
+
+    /// Who serves a slot. A deposed leader may not know yet; then one of those who say so.
+    pub(crate) fn pick_slot_leader(&mut self, slot: SlotId) -> Option<usize> {
+        if self.nodes.len() == 1 {
+            return Some(0);
+        }
+        let leaders: Vec<usize> = (0..self.nodes.len()).filter(|n| self.nodes[*n].serves(slot)).collect();
+        (!leaders.is_empty()).then(|| *self.rng.clients.pick(&leaders))
+    }
+
+    /// Says which slots a node begins to serve, or does no more.
+    pub(super) fn record_leadership_changes(&mut self, n: usize) {
+        if self.nodes.len() == 1 {
+            return;
+        }
+        for slot in (0..self.scenario.node.slots).map(SlotId) {
+            let (serves, served_before) = (self.nodes[n].serves(slot), self.nodes[n].served_slots.contains(&slot));
+            if serves == served_before {
+                continue;
+            }
+            self.nodes[n].served_slots.retain(|s| *s != slot);
+            self.nodes[n].served_slots.extend(serves.then_some(slot));
+            self.coverage.hit(if serves { "began to serve" } else { "ceased to serve" });
+            self.history.leader_changes.push((self.now, slot.0, n as u8, serves));
+            self.record_event(HistoryEvent::Leadership { slot: slot.0, node: n as u8, on: serves });
+            self.record_cluster_status();
+        }
+    }
+
+    /// The nodes that have a replica of a slot.
+    pub(crate) fn slot_hosts(&self, slot: SlotId) -> Vec<usize> {
+        let shard = shard_of(slot, self.scenario.node.shards).0;
+        (0..self.nodes.len()).filter(|n| self.shard_config(*n, shard).hosts(slot)).collect()
+    }
+
+    /// A shard is about to read this. What it says of links is known from now on.
+    pub(super) fn observe_link_input(&mut self, n: usize, shard: u8, input: &Input) {
+        let (other, incarnation, up) = match input {
+            Input::PeerUp { peer } => (node_index(peer.node), peer.incarnation.0, true),
+            Input::PeerDown { node, incarnation, .. } => (node_index(*node), incarnation.0, false),
+            _ => return,
+        };
+        self.log_event(format_args!(
+            "n{n} shard {shard}: link to n{other}, process {incarnation}, is {}",
+            if up { "up" } else { "down" }
+        ));
+        if self.nodes[n].process.shards[usize::from(shard)].linked_peers.contains(&(other, incarnation))
+            && self.is_alive(other, incarnation)
+        {
+            self.history.cluster.link_drops.push((self.now, n as u8, other as u8));
+        }
+        // A new link ends the one before it, of whose end the shard may not have heard.
+        self.nodes[n].process.shards[usize::from(shard)]
+            .linked_peers
+            .retain(|peer| peer.0 != other || (!up && peer.1 != incarnation));
+        self.record_cluster_status();
+        if up {
+            self.nodes[n].process.shards[usize::from(shard)].linked_peers.push((other, incarnation));
+            self.record_cluster_status();
+        }
+    }
+
+    /// Mail leaves for another node.
+    pub(super) fn record_remote_msgs(&mut self, trace: &ShardMsgTrace, batch: &Bytes) {
+        let (from, to) = (node_index(trace.from.node()), node_index(trace.to.node()));
+        for msg in decode(batch, Clocks::default()).unwrap_or_default() {
+            self.log_event(format_args!("mail n{from}/{} > n{to}/{}: {msg:?}", trace.from.id(), trace.to.id()));
+            let (at, cluster) = (self.now, &mut self.history.cluster);
+            match msg {
+                ShardMsg::Work(Work::ChannelSend(send)) => cluster.forwards.extend(send.forward.map(|f| {
+                    let (attempt, owner) =
+                        ((send.conn.shard.0, f.window, f.attempt), node_index(send.conn.shard.node()));
+                    ForwardedSend {
+                        at,
+                        id: send.message_id,
+                        intent: tag(&send.payload),
+                        attempt,
+                        position: f.position,
+                        owner,
+                        from,
+                        to,
+                    }
+                })),
+                ShardMsg::Response(ShardResponse::Forwarded { window, attempt, position, outcome })
+                    if !matches!(outcome, SendOutcome::Accepted { .. }) =>
+                {
+                    cluster.not_accepted.insert(((trace.to.0, window, attempt), position), outcome);
+                }
+                ShardMsg::Notification(Notification::Kick { conn, .. }) => {
+                    cluster.kicks.entry(conn.id.0 as ConnIx).or_default().push(at)
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// A part of a snapshot travels. While a node is down, its slot may have no majority until the last part has arrived.
+    pub(super) fn record_snapshot_transfer(&mut self) {
+        if self.nodes.len() == 2 || self.nodes.iter().any(|node| !node.process.up) {
+            self.history.cluster.partitioned.set(self.now, true);
+            self.record_cluster_status();
+        }
+    }
+
+    /// Records how the cluster stands, after anything that may have changed it.
+    pub(super) fn record_cluster_status(&mut self) {
+        let node_count = self.nodes.len();
+        if node_count == 1 {
+            return;
+        }
+        let (partitioned, unstable) = (self.is_partitioned(), self.is_unstable());
+        let cluster = &mut self.history.cluster;
+        cluster.minority.resize_with(node_count, Default::default);
+        for (intervals, node) in cluster.minority.iter_mut().zip(&self.nodes) {
+            let in_minority = node.process.shards.iter().all(|sim_shard| sim_shard.linked_peers.len() < node_count / 2);
+            intervals.set(self.now, node.process.up && in_minority);
+        }
+        if cluster.partitioned.set(self.now, partitioned) | cluster.unstable.set(self.now, unstable) {
+            self.log_event(format_args!("cluster: apart {partitioned}, changing {unstable}"));
+        }
+    }
+
+    fn is_partitioned(&self) -> bool {
+        let up: Vec<usize> = (0..self.nodes.len()).filter(|n| self.is_up(*n)).collect();
+        let is_linked = |a: usize, b: usize| {
+            a == b || self.nodes[a].process.shards.iter().all(|s| s.linked_peers.contains(&(b, self.incarnation(b))))
+        };
+        let lacks_quorum = |hosts: &Vec<usize>| hosts.iter().filter(|n| up.contains(n)).count() <= hosts.len() / 2;
+        up.len() <= self.nodes.len() / 2
+            || self.placement.iter().any(lacks_quorum)
+            || !up.iter().all(|a| up.iter().all(|b| is_linked(*a, *b)))
+    }
+
+    fn is_unstable(&self) -> bool {
+        let mut shards = self.nodes.iter().flat_map(|node| &node.process.shards);
+        let leaders = |slot| self.nodes.iter().filter(|node| node.served_slots.contains(&SlotId(slot))).count();
+        self.nodes.iter().any(|node| node.process.up && node.process.stopping)
+            || shards
+                .any(|s| !s.ready || s.linked_peers.iter().any(|(n, incarnation)| !self.is_alive(*n, *incarnation)))
+            || (0..self.scenario.node.slots).any(|slot| leaders(slot) != 1)
+    }
+
+    /// All nodes run, and in a cluster they are linked and ready, and every slot has its leader.
+    pub(super) fn is_cluster_healthy(&self) -> bool {
+        let all_running = self.nodes.iter().all(|node| node.process.up && !node.process.stopping);
+        all_running && (self.nodes.len() == 1 || !(self.is_partitioned() || self.is_unstable()))
+    }
+
+    /// Where a device connects: to any node, unless its script names one.
+    pub(super) fn pick_node_for_device(&mut self, device: u32) -> Option<usize> {
+        let pinned = self.scenario.devices.get(device as usize).map(|line| line.fields.node).filter(|n| *n != 255);
+        pinned.map(|n| usize::from(n) % self.nodes.len()).or_else(|| self.pick_node())
+    }
+
+    /// Whoever finds a port closed tries the next node. One that stands still or is cut off looks like any other.
+    pub(crate) fn pick_node(&mut self) -> Option<usize> {
+        if self.nodes.len() == 1 {
+            return Some(0);
+        }
+        let candidates: Vec<usize> =
+            (0..self.nodes.len()).filter(|n| self.is_up(*n) && !self.nodes[*n].process.stopping).collect();
+        (!candidates.is_empty()).then(|| *self.rng.clients.pick(&candidates))
+    }
+
+    /// Everybody pauses.
+    #[must_use]
+    pub(crate) const fn is_workload_paused(&self) -> bool {
+        self.idle_faults > 0
+    }
+
+    /// The earliest and the latest of all calendars: any node may be the one that judges a lifetime.
+    pub(crate) fn wall_clock_range(&self) -> (u64, u64) {
+        (0..self.nodes.len())
+            .map(|n| self.wall_ms(n))
+            .fold((u64::MAX, 0), |(low, high), at| (low.min(at), high.max(at)))
+    }
+}

@@ -1,0 +1,50 @@
+//! The cluster's slot: no disk ever holds another state than the one that the cluster was founded with, and in the end each holds that.
+
+use super::World;
+use super::process::CLUSTER_ID;
+use crate::state_machine::SimStateMachine;
+use wukong_core::bootstrap::{ClusterIdentity, Member};
+use wukong_core::ids::SlotId;
+use wukong_core::store::cluster::ClusterState;
+use wukong_core::store::rows::RowFormat;
+use wukong_core::store::{Family, keys};
+
+impl<M: SimStateMachine> World<M> {
+    /// What all nodes are started with.
+    pub(super) fn initial_cluster_state(&self) -> Option<ClusterState> {
+        (self.nodes.len() > 1 && self.scenario.node.cluster_slot).then(|| {
+            let member = |n| Member {
+                node: self.node_replica(n).node,
+                store: self.node_replica(n).store,
+                addr: format!("n{n}"),
+            };
+            let identity =
+                ClusterIdentity { cluster: CLUSTER_ID, members: (0..self.nodes.len()).map(member).collect() };
+            ClusterState::new(
+                identity,
+                0,
+                [("tokenAuthOn".to_owned(), self.scenario.node.token_auth.to_string())].into(),
+            )
+        })
+    }
+
+    fn stored_cluster_state(&self, n: usize) -> Option<ClusterState> {
+        let key = keys::singleton(SlotId(self.scenario.node.slots), keys::table::CLUSTER);
+        ClusterState::decode(&self.nodes[n].storage.disk.row(Family::Meta, &key)?.value).ok()
+    }
+
+    /// A node has applied entries of the slot, or a snapshot.
+    pub(super) fn check_cluster_state(&mut self, n: usize) {
+        self.coverage.hit("the cluster's slot applied");
+        let stored = self.stored_cluster_state(n);
+        if stored != self.initial_cluster_state() {
+            self.report_violation("STATE", format!("n{n} holds what no node was started with: {stored:?}"));
+        }
+    }
+
+    /// A node that does not have it yet, be it voter or learner.
+    pub(super) fn find_missing_cluster_state(&self) -> Option<String> {
+        let n = (0..self.nodes.len()).find(|n| self.stored_cluster_state(*n) != self.initial_cluster_state())?;
+        Some(format!("n{n} lacks the state of the cluster"))
+    }
+}

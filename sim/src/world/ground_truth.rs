@@ -1,0 +1,456 @@
+//! Ground truth: what the disk holds, read with the core's own record formats.
+
+use super::World;
+use super::process::Node;
+use crate::disk::{Disk, Row};
+use crate::state_machine::SimStateMachine;
+use wukong_check::history::payloads::{payload, tag};
+use wukong_check::history::{
+    BACKEND, ChannelIx, Cursors, Event as HistoryEvent, History, IntentIx, SendDefect, UserIx, ViolationFlags,
+};
+use wukong_core::ids::channel::SYSTEM_UID;
+use wukong_core::ids::{ChannelKey, ChannelNo, SlotId, channel_type, shard_of, slot_of};
+use wukong_core::shard_msg::{ShardMsg, Work};
+use wukong_core::store::keys::{self, table};
+use wukong_core::store::lists::CommandCursor;
+use wukong_core::store::record::payload_hash;
+use wukong_core::store::rows::{ChannelHead, Membership, RowFormat};
+use wukong_core::store::{Family, Record, Write, WriteBatch};
+use wukong_core::tables::command::Command;
+use wukong_core::tables::user::UserCommand;
+
+/// Nodes that hold a channel.
+pub(super) const CHANNEL_REPLICAS: usize = 3;
+
+/// Where things are on a disk: forgotten at every start of its process.
+#[derive(Debug, Default)]
+pub struct LogLocationCache {
+    /// Slot and number of each channel in this store.
+    by_channel: Vec<Option<(SlotId, ChannelNo)>>,
+}
+
+impl LogLocationCache {
+    pub fn clear(&mut self) {
+        self.by_channel.clear();
+    }
+}
+
+/// The number and head of a channel.
+#[must_use]
+pub fn channel_head(disk: &Disk, history: &History, slots: u16, channel: ChannelIx) -> Option<ChannelHead> {
+    channel_head_by_key(disk, slots, &history.channels[channel as usize].key)
+}
+
+/// The same by its key.
+#[must_use]
+pub fn channel_head_by_key(disk: &Disk, slots: u16, key: &ChannelKey) -> Option<ChannelHead> {
+    let row = disk.row(Family::Raft, &keys::head(slot_of(&key.id, slots), key))?;
+    ChannelHead::decode(&row.value).ok()
+}
+
+/// Channels that have a head row.
+#[must_use]
+pub fn channels_on_disk(disk: &Disk, slots: u16) -> Vec<ChannelKey> {
+    let channels_in_slot = |slot: u16| {
+        let [a, b] = slot.to_be_bytes();
+        let (from, to) = ([a, b, table::HEAD], [a, b, table::HEAD + 1]);
+        let rows = disk.rows(Family::Raft, &from, &to);
+        rows.filter_map(|(k, _)| keys::parse_channel(&bytes::Bytes::copy_from_slice(k))).collect::<Vec<_>>()
+    };
+    (0..slots).flat_map(channels_in_slot).collect()
+}
+
+/// The rows of a channel's log, in order.
+///
+/// # Errors
+/// A row is damaged.
+pub fn channel_log(disk: &Disk, history: &History, slots: u16, channel: ChannelIx) -> Result<Vec<Record>, String> {
+    channel_log_by_key(disk, slots, &history.channels[channel as usize].key)
+}
+
+/// The same by its key.
+///
+/// # Errors
+/// A row is damaged.
+pub fn channel_log_by_key(disk: &Disk, slots: u16, key: &ChannelKey) -> Result<Vec<Record>, String> {
+    let Some(head) = channel_head_by_key(disk, slots, key) else { return Ok(Vec::new()) };
+    let slot = slot_of(&key.id, slots);
+    let (from, to) = (keys::log(slot, head.channel_no, 0), keys::log(slot, head.channel_no, u64::MAX));
+    disk.rows(Family::Log, &from, &to)
+        .map(|(k, row)| {
+            let seq = keys::parse_log_seq(k).unwrap_or_default();
+            Record::decode(seq, &row.value).map_err(|_| format!("{}: row {seq} is damaged", key.id))
+        })
+        .collect()
+}
+
+fn set_or_grow<T: Copy + Default>(list: &mut Vec<T>, index: u32, value: T) {
+    if list.len() <= index as usize {
+        list.resize(index as usize + 1, T::default());
+    }
+    list[index as usize] = value;
+}
+
+impl<M: SimStateMachine> World<M> {
+    /// Where a node's disk has the log of a channel.
+    pub(super) fn log_location(&mut self, n: usize, channel: ChannelIx) -> Option<(SlotId, ChannelNo)> {
+        if let Some(Some(location)) = self.nodes[n].log_locations.by_channel.get(channel as usize) {
+            return Some(*location);
+        }
+        let slot = slot_of(&self.history.channels[channel as usize].key.id, self.scenario.node.slots);
+        let channel_no =
+            channel_head(&self.nodes[n].storage.disk, &self.history, self.scenario.node.slots, channel)?.channel_no;
+        set_or_grow(&mut self.nodes[n].log_locations.by_channel, channel, Some((slot, channel_no)));
+        Some((slot, channel_no))
+    }
+
+    pub(super) fn log_row(&mut self, n: usize, channel: ChannelIx, seq: u64) -> Option<&Row> {
+        let (slot, channel_no) = self.log_location(n, channel)?;
+        self.nodes[n].storage.disk.row(Family::Log, &keys::log(slot, channel_no, seq))
+    }
+
+    /// Replicas of anything that are enough.
+    #[must_use]
+    pub fn majority(&self) -> usize {
+        self.nodes.len().min(CHANNEL_REPLICAS) / 2 + 1
+    }
+
+    /// Compares the rows of all disks with what is about to be said of them: enough of them must have this one for good, and one that
+    /// has not heard may have another, which it will cut. The row, for further questions.
+    pub(crate) fn check_row(
+        &mut self,
+        channel: ChannelIx,
+        seq: u64,
+        id: i64,
+        violations: &mut ViolationFlags,
+    ) -> Option<Record> {
+        // Of a log that was deleted perhaps nothing is left; what was committed of it may still be on its way.
+        if let Some(record) = self.replicas.ended_record(id) {
+            violations.0 |= if record.seq == seq { 0 } else { ViolationFlags::ROW_MISMATCH };
+            return Some(record.clone());
+        }
+        // Two leaders may have stored one SEND at the same seq, each with its own time: only equal rows count together.
+        let (mut rows, mut has_other_record) = (Vec::<(Record, bytes::Bytes, usize)>::new(), false);
+        for n in 0..self.nodes.len() {
+            let synced = self.nodes[n].storage.disk.synced();
+            let Some(row) = self.log_row(n, channel, seq) else { continue };
+            let is_synced = row.batch_no <= synced;
+            if let Some((.., durable)) = rows.iter_mut().find(|(_, other, _)| *other == row.value) {
+                *durable += usize::from(is_synced);
+                continue;
+            }
+            match Record::decode(seq, &row.value).ok().filter(|r| r.message_id == id) {
+                Some(record) => match rows.iter_mut().find(|(other, ..)| *other == record) {
+                    Some((.., durable)) => *durable += usize::from(is_synced),
+                    None => rows.push((record, row.value.clone(), usize::from(is_synced))),
+                },
+                None => has_other_record = true,
+            }
+        }
+        let (found, durable) =
+            rows.into_iter().map(|(record, _, durable)| (record, durable)).max_by_key(|(_, durable)| *durable).unzip();
+        if found.is_none() {
+            violations.0 |= if has_other_record { ViolationFlags::ROW_MISMATCH } else { ViolationFlags::ABSENT };
+        } else if durable < Some(self.majority()) {
+            violations.0 |= ViolationFlags::NOT_DURABLE;
+        }
+        found
+    }
+
+    /// No crash takes this message back.
+    pub(super) fn is_durable(&mut self, channel: ChannelIx, seq: u64, id: i64) -> bool {
+        let mut violations = ViolationFlags::default();
+        self.check_row(channel, seq, id, &mut violations).is_some() && violations == ViolationFlags::default()
+    }
+
+    /// The parties of a channel take part in it: by their rows, or by durable slot entries not applied yet.
+    pub(super) fn has_durable_memberships(&self, channel: ChannelIx) -> bool {
+        let copies = |user| (0..self.nodes.len()).filter(|n| self.has_membership_on(*n, channel, user)).count();
+        self.history.channels[channel as usize].users.iter().all(|user| copies(*user) >= self.majority())
+    }
+
+    fn has_membership_on(&self, n: usize, channel: ChannelIx, user: UserIx) -> bool {
+        // Of several nodes the logs may be short: then only the row says that somebody took part who has been removed since.
+        let accepts_removed = self.nodes.len() > 1;
+        // Of commands it is enough that they have taken none.
+        let is_command_log = self.history.channels[channel as usize].origin.is_some();
+        let channel = self.history.origin(channel);
+        let c = &self.history.channels[channel as usize];
+        // With allow lists a person's row comes with their list.
+        let is_deferred = c.key.kind == channel_type::PERSON && self.scenario.node.person_whitelist;
+        if is_deferred || c.key.kind == channel_type::VISITORS {
+            return true;
+        }
+        let uid = &self.history.users[user as usize];
+        let slot = slot_of(uid, self.scenario.node.slots);
+        let row = |key: bytes::Bytes| self.nodes[n].storage.disk.row(Family::Meta, &key);
+        let cursor = row(keys::command_cursor(slot, uid, &c.key));
+        let member = row(keys::membership(slot, uid, &c.key));
+        **uid == *SYSTEM_UID
+            || (is_command_log && cursor.is_some())
+            || member.and_then(|r| Membership::decode(&r.value).ok()).is_some_and(|m| m.live || accepts_removed)
+            || self.has_membership_entry(n, slot, uid, channel)
+    }
+
+    fn has_membership_entry(&self, n: usize, slot: SlotId, uid: &str, channel: ChannelIx) -> bool {
+        let key = &self.history.channels[channel as usize].key;
+        let synced = self.nodes[n].storage.disk.synced();
+        let (from, to) = (keys::slot_entry(slot, 0), keys::table_end(slot, table::ENTRY));
+        let entries = self.nodes[n].storage.disk.rows(Family::Raft, &from, &to).rev().take(10_000);
+        entries.filter(|(_, row)| row.batch_no <= synced).any(|(_, row)| {
+            let Ok((_, command)) = Command::from_entry(&row.value) else { return false };
+            match command {
+                Command::UpsertMembership { uid: u, channel: c, .. } => u == *uid && c == *key,
+                Command::User(UserCommand::AckCommands { uid: u, up_to, .. }) => {
+                    u == *uid && up_to.iter().any(|(c, _)| c == key)
+                }
+                _ => false,
+            }
+        })
+    }
+
+    pub(crate) fn last_acked(&self, channel: ChannelIx) -> u64 {
+        self.acked_seqs.get(channel as usize).copied().unwrap_or_default()
+    }
+
+    pub(super) fn record_acked(&mut self, channel: ChannelIx, seq: u64) {
+        let last_acked = self.last_acked(channel);
+        set_or_grow(&mut self.acked_seqs, channel, last_acked.max(seq));
+    }
+
+    /// What a batch writes to channel logs and heads.
+    pub(super) fn observe_batch(&mut self, n: usize, batch: &WriteBatch, batch_no: u64) {
+        if !self.options.oracles {
+            return;
+        }
+        for write in batch {
+            match write {
+                Write::Put { family: Family::Log, key, value } => self.observe_log_row(n, key, value, batch_no),
+                Write::Put { family: Family::Raft, key, value } if key.get(2) == Some(&table::HEAD) => {
+                    self.observe_head(n, key, value);
+                }
+                Write::Put { family: Family::Raft, key, value }
+                    if self.history.has_deletes && key.get(2) == Some(&table::ENTRY) =>
+                {
+                    self.record_generation_end(value);
+                }
+                Write::Delete { family: Family::Raft, .. } | Write::DeleteRange { family: Family::Raft, .. }
+                    if self.history.has_deletes =>
+                {
+                    self.nodes[n].log_locations.clear();
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn observe_log_row(&mut self, n: usize, key: &[u8], value: &[u8], batch: u64) {
+        let seq = keys::parse_log_seq(key).unwrap_or_default();
+        let row = bytes::Bytes::copy_from_slice(value);
+        let Ok(record) = Record::decode(seq, &row) else {
+            self.record_event(HistoryEvent::PhantomRow { batch, reason: "a log row that does not decode" });
+            return;
+        };
+        if self.scenario.retention.channels > 0 && crate::world::retention::is_workload_record(&record) {
+            return;
+        }
+        let location =
+            (SlotId(u16::from_be_bytes([key[0], key[1]])), keys::parse_log_channel_no(key).unwrap_or_default());
+        let intent = tag(&record.payload).and_then(|t| self.intent_for_log(n, t, location));
+        let is_valid_payload = self.check_payload(record.message_id, &record.payload);
+        let intent_info = intent.and_then(|i| self.history.intents.get(i as usize));
+        let Some((intent, intent_info)) = intent.zip(intent_info) else {
+            self.record_event(HistoryEvent::PhantomRow { batch, reason: "a payload that no client sent" });
+            return;
+        };
+        let is_generated = intent_info.device == BACKEND
+            && intent_info.msg_no.is_empty()
+            && super::tap_recv::is_generated_msg_no(&record.client_msg_no);
+        let msg_no_ok = is_generated || intent_info.msg_no == record.client_msg_no;
+        let sender_ok = self.history.users[intent_info.from as usize] == record.from_uid && msg_no_ok;
+        let sent_payload = payload(tag(&record.payload).unwrap_or_default(), intent_info.bytes);
+        let payload_ok =
+            is_valid_payload && (record.client_msg_no.is_empty() || record.sent_hash() == payload_hash(&sent_payload));
+        let allowed = matches!(intent_info.defect, SendDefect::None | SendDefect::Conflict);
+        match intent_info.channel {
+            Some(channel) if sender_ok && payload_ok && allowed => {
+                let id = record.message_id;
+                if !self.is_stored_elsewhere(n, channel, seq, id) {
+                    self.record_event(HistoryEvent::Stored { channel, seq, intent, id, node: n as u8 });
+                }
+                self.replicas.watch(n, shard_of(location.0, self.scenario.node.shards).0, channel);
+            }
+            _ if !allowed => {
+                self.record_event(HistoryEvent::PhantomRow { batch, reason: "a message that had to be refused" })
+            }
+            _ => self.record_event(HistoryEvent::PhantomRow {
+                batch,
+                reason: "a message with another sender, key or payload",
+            }),
+        }
+    }
+
+    /// Another node has this row already: a follower is given it, perhaps long after the message was stored.
+    fn is_stored_elsewhere(&mut self, n: usize, channel: ChannelIx, seq: u64, id: i64) -> bool {
+        (0..self.nodes.len()).filter(|other| *other != n).any(|other| {
+            let row = self.log_row(other, channel, seq).map(|row| Record::decode(seq, &row.value));
+            row.is_some_and(|r| r.is_ok_and(|r| r.message_id == id))
+        })
+    }
+
+    /// The intent of a tag: messages of a batch share it, and differ by their channel.
+    fn intent_for_log(&mut self, n: usize, tag: IntentIx, location: (SlotId, ChannelNo)) -> Option<IntentIx> {
+        let batch = self.history.intents.get(tag as usize)?.batch;
+        (tag..tag + batch.max(1)).find(|i| {
+            let channel = self.history.intents[*i as usize].channel;
+            batch == 0 || channel.is_some_and(|c| self.log_location(n, c) == Some(location))
+        })
+    }
+
+    /// Rows of users that a batch is about to write over others.
+    pub(super) fn record_cursor_changes(&mut self, n: usize, batch: &WriteBatch) {
+        if !self.options.oracles {
+            return;
+        }
+        for write in batch {
+            let Write::Put { family: Family::Meta, key, value } = write else { continue };
+            let change = match key.get(2) {
+                Some(&table::MEMBERSHIP) => self.membership_change(n, key, value),
+                Some(&table::COMMAND_CURSOR) => self.command_cursor_change(n, key, value),
+                _ => None,
+            };
+            if let Some(event) = change {
+                self.record_event(event);
+            }
+        }
+    }
+
+    /// Whose row of which channel a key is.
+    fn parse_user_row_key(&self, key: &[u8]) -> Option<(UserIx, ChannelIx)> {
+        let n = usize::from(u16::from_be_bytes([*key.get(3)?, *key.get(4)?]));
+        let uid = core::str::from_utf8(key.get(5..5 + n)?).ok()?;
+        let channel = keys::parse_membership(&bytes::Bytes::copy_from_slice(key), uid)?;
+        Some((self.history.user_ix(uid)?, *self.history.channel_by_id.get(&channel.id)?))
+    }
+
+    fn membership_change(&self, n: usize, key: &[u8], value: &[u8]) -> Option<HistoryEvent> {
+        let decode = |row: &[u8]| {
+            let m = Membership::decode(&bytes::Bytes::copy_from_slice(row)).ok()?;
+            Some(Cursors { live: m.live, join: m.join_seq, read: m.read_seq, deleted: m.deleted_to })
+        };
+        let (old, new) = (decode(&self.nodes[n].storage.disk.row(Family::Meta, key)?.value)?, decode(value)?);
+        let (user, channel) = self.parse_user_row_key(key)?;
+        let last = self.seq_bounds(channel).1;
+        (old != new).then_some(HistoryEvent::CursorsChanged { user, channel, old, new, last })
+    }
+
+    fn command_cursor_change(&self, n: usize, key: &[u8], value: &[u8]) -> Option<HistoryEvent> {
+        let decode = |row: &[u8]| CommandCursor::decode(&bytes::Bytes::copy_from_slice(row)).ok().map(|c| c.acked_seq);
+        let (old, new) = (decode(&self.nodes[n].storage.disk.row(Family::Meta, key)?.value)?, decode(value)?);
+        let (user, channel) = self.parse_user_row_key(key)?;
+        (old != new).then_some(HistoryEvent::CommandCursorChanged { user, channel, old, new })
+    }
+
+    fn observe_head(&mut self, n: usize, key: &[u8], value: &[u8]) {
+        let key = bytes::Bytes::copy_from_slice(key);
+        let Some(channel_key) = keys::parse_channel(&key) else { return };
+        let Ok(head) = ChannelHead::decode(&bytes::Bytes::copy_from_slice(value)) else { return };
+        let Some(channel) = self.history.channel_by_id.get(&channel_key.id).copied() else { return };
+        if self.history.has_deletes {
+            let slot = slot_of(&channel_key.id, self.scenario.node.slots);
+            set_or_grow(&mut self.nodes[n].log_locations.by_channel, channel, Some((slot, head.channel_no)));
+            self.replicas.record_log_generation(n, (slot, head.channel_no), (channel, head.generation));
+        }
+        let lowest =
+            self.nodes[n].process.pushes_in_flight.iter().filter(|(c, _)| *c == channel).map(|(_, s)| *s).min();
+        if let Some(in_flight) = lowest
+            && head.distributed >= in_flight
+        {
+            self.record_event(HistoryEvent::EarlyDistributed { channel, distributed: head.distributed, in_flight });
+        }
+    }
+
+    /// A push is on its way to another shard.
+    pub(super) fn on_push_sent(&mut self, n: usize, msg: &ShardMsg) {
+        // In a cluster a push may be given up and accepted elsewhere while it is still on its way: INV-14 judges what comes of that.
+        self.coverage.pushes_between_shards += u64::from(matches!(msg, ShardMsg::Work(Work::SlotPush(_))));
+        if let ShardMsg::Work(Work::Push(push)) = msg {
+            self.coverage.pushes_between_shards += 1;
+            for d in push.deliveries.iter().filter(|d| d.record.seq > 0) {
+                if let Some(channel) = self.history.channel_by_id.get(&d.channel.id) {
+                    self.nodes[n].process.pushes_in_flight.push((*channel, d.record.seq));
+                }
+            }
+        }
+    }
+
+    pub(super) fn on_push_arrived(&mut self, n: usize, msg: &ShardMsg) {
+        if let ShardMsg::Work(Work::Push(push)) = msg {
+            for d in &push.deliveries {
+                let channel = self.history.channel_by_id.get(&d.channel.id);
+                let index = self.nodes[n]
+                    .process
+                    .pushes_in_flight
+                    .iter()
+                    .position(|(c, s)| Some(c) == channel && *s == d.record.seq);
+                if let Some(index) = index {
+                    self.nodes[n].process.pushes_in_flight.swap_remove(index);
+                }
+            }
+        }
+    }
+
+    /// Last seq acknowledged, and last seq written, of a channel.
+    #[must_use]
+    pub(crate) fn seq_bounds(&self, channel: ChannelIx) -> (u64, u64) {
+        let ends = self
+            .nodes
+            .iter()
+            .map(|node| last_stored_seq(&node.storage.disk, &self.history, self.scenario.node.slots, channel));
+        (self.last_acked(channel), ends.max().unwrap_or_default())
+    }
+}
+
+impl<M: SimStateMachine> World<M> {
+    /// The log of a channel: what enough disks hold.
+    ///
+    /// # Errors
+    /// A row is damaged.
+    pub fn majority_log(&self, channel: ChannelIx) -> Result<Vec<Record>, String> {
+        let log_on_node =
+            |node: &Node<M>| channel_log(&node.storage.disk, &self.history, self.scenario.node.slots, channel);
+        let mut logs = self.nodes.iter().map(log_on_node).collect::<Result<Vec<_>, _>>()?;
+        if logs.len() == 1 {
+            return Ok(logs.remove(0));
+        }
+        let majority_record = |index: usize| {
+            let rows = logs.iter().filter_map(|log| log.get(index));
+            let is_on_majority =
+                |r: &&Record| logs.iter().filter(|log| log.get(index) == Some(*r)).count() >= self.majority();
+            rows.into_iter().find(is_on_majority).cloned()
+        };
+        Ok((0..).map_while(majority_record).collect())
+    }
+
+    /// Channels that any disk has a head row of.
+    #[must_use]
+    pub fn channels_on_any_disk(&self) -> Vec<ChannelKey> {
+        let mut channels: Vec<_> =
+            self.nodes.iter().flat_map(|n| channels_on_disk(&n.storage.disk, self.scenario.node.slots)).collect();
+        if self.nodes.len() > 1 {
+            channels.sort_unstable();
+            channels.dedup();
+        }
+        channels
+    }
+}
+
+/// The last seq that a disk holds of a channel.
+#[must_use]
+pub fn last_stored_seq(disk: &Disk, history: &History, slots: u16, channel: ChannelIx) -> u64 {
+    let Some(head) = channel_head(disk, history, slots, channel) else { return 0 };
+    let slot = slot_of(&history.channels[channel as usize].key.id, slots);
+    let (from, to) = (keys::log(slot, head.channel_no, 0), keys::log(slot, head.channel_no, u64::MAX));
+    let last = disk.rows(Family::Log, &from, &to).next_back();
+    last.and_then(|(k, _)| keys::parse_log_seq(k)).unwrap_or_default()
+}

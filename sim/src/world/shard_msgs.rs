@@ -1,0 +1,65 @@
+//! Mail between nodes, as its senders and receivers note it. `MAIL`: within a link it arrives once, in order and unchanged, and in no
+//! other link. `ADDRESS`: it reaches no other process than the one that it is for, so an answer reaches only the one that asked.
+
+use std::collections::{BTreeMap, VecDeque};
+use wukong_core::ids::{NodeId, ShardAddr, ShardId};
+use wukong_core::observation::ShardMsgTrace;
+
+/// What was sent and has not arrived: by sender, node and shard of the receiver, and link.
+#[derive(Debug, Default)]
+pub struct InFlightMsgs(BTreeMap<(ShardAddr, NodeId, ShardId, u64), VecDeque<ShardMsgTrace>>);
+
+impl InFlightMsgs {
+    fn queue(&mut self, msg: &ShardMsgTrace) -> &mut VecDeque<ShardMsgTrace> {
+        self.0.entry((msg.from, msg.to.node(), msg.to.id(), msg.link)).or_default()
+    }
+
+    pub fn on_sent(&mut self, msg: &ShardMsgTrace) {
+        self.queue(msg).push_back(*msg);
+    }
+
+    /// The rule that its arrival breaks, and how.
+    pub fn on_arrived(&mut self, msg: &ShardMsgTrace) -> Option<(&'static str, String)> {
+        let (queue, mut intended_to) = (self.queue(msg), None);
+        // Mail for a process that is over has to be dropped.
+        while let Some(other) = queue.front().filter(|sent| sent.to != msg.to) {
+            intended_to = intended_to.or((other.checksum == msg.checksum).then_some(other.to));
+            queue.pop_front();
+        }
+        match (queue.pop_front(), intended_to) {
+            (Some(next), _) if next == *msg => None,
+            (_, Some(intended_to)) => Some(("ADDRESS", format!("{msg:?} arrived, and it was for {intended_to:?}"))),
+            (next, None) => Some(("MAIL", format!("{msg:?} arrived, and the next that was sent is {next:?}"))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wukong_core::ids::Incarnation;
+
+    /// Each mail is the receiver's process, the link, and a checksum.
+    fn violated_rule(sent: &[(u64, u64, u32)], arrived: &[(u64, u64, u32)]) -> Option<&'static str> {
+        let address = |node, incarnation| ShardAddr::new(NodeId(node), Incarnation(incarnation), ShardId(0));
+        let trace = |&(incarnation, link, checksum): &_| ShardMsgTrace {
+            from: address(1, 1),
+            to: address(2, incarnation),
+            link,
+            checksum,
+        };
+        let mut in_flight = InFlightMsgs::default();
+        sent.iter().for_each(|msg| in_flight.on_sent(&trace(msg)));
+        arrived.iter().find_map(|msg| in_flight.on_arrived(&trace(msg))).map(|(rule, _)| rule)
+    }
+
+    #[test]
+    fn only_prefix_of_sent_msgs_may_arrive_per_process_and_link() {
+        let (a, b, stale) = ((2, 1, 10), (2, 1, 11), (1, 1, 12));
+        assert_eq!(violated_rule(&[a, stale, b, a], &[a, b]), None);
+        for arrived in [&[b][..], &[a, a], &[a, b, b], &[(2, 2, 10)]] {
+            assert_eq!(violated_rule(&[a, b], arrived), Some("MAIL"));
+        }
+        assert_eq!(violated_rule(&[stale, a], &[(2, 1, 12)]), Some("ADDRESS"));
+    }
+}

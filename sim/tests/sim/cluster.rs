@@ -1,0 +1,62 @@
+//! Several nodes: fresh worlds hold and repeat, scripts look the same whatever the timing, and a cluster that cannot serve fails.
+
+use wukong_check::clock::{MS, SEC, US};
+use wukong_check::scenario::fault::{Fault, FaultFields, FaultKind, Target};
+use wukong_check::scenario::line::Nanos;
+use wukong_check::scenario::plan::{generate_on, scripted};
+use wukong_check::scenario::{Node, Scenario};
+use wukong_core::Shard;
+use wukong_sim::run::{Outcome, run};
+use wukong_sim::world::RunOptions;
+
+fn run_scenario(scenario: &Scenario) -> Outcome {
+    run::<Shard>(scenario.clone(), RunOptions::default())
+}
+
+#[test]
+fn generated_seeds_pass_and_are_deterministic() {
+    for seed in 0..3 {
+        let scenario = generate_on(3, seed, 1_000);
+        let (a, b) = (run_scenario(&scenario), run_scenario(&scenario));
+        assert_eq!(a.violations, [], "seed {seed}");
+        assert_eq!((a.trace_hash, a.inputs), (b.trace_hash, b.inputs), "seed {seed}");
+        let node = Node { hash_seed: 0xDEC0_DE00, ..scenario.node };
+        let rehashed = run_scenario(&Scenario { node, ..scenario });
+        assert_eq!(a.visible_hash, rehashed.visible_hash, "seed {seed}: another hash seed changes what clients see");
+    }
+}
+
+/// What users do and see by a script does not depend on timing; what differs is said.
+#[test]
+fn scripted_external_view_does_not_depend_on_timing() {
+    for seed in 0..4 {
+        let mut scenario = scripted(seed);
+        scenario.node.nodes = 3;
+        scenario.node.slots = 4;
+        let mut slower = scenario.clone();
+        slower.time.link = Nanos(3 * scenario.time.link.0 + 400 * US);
+        slower.time.sync = (2 * MS, 9 * MS);
+        slower.populations[0].think = Nanos(45 * MS);
+        let [baseline, slow] = [&scenario, &slower].map(run_scenario);
+        assert_eq!((baseline.violations, slow.violations), (Vec::new(), Vec::new()), "seed {seed}");
+        assert_ne!(baseline.trace_hash, slow.trace_hash, "seed {seed}");
+        assert_eq!(baseline.external.first_difference(&slow.external, ["one", "two"]), None, "seed {seed}");
+        assert!(baseline.external.entry_count() > 50, "seed {seed}: {}", baseline.external.entry_count());
+        scenario.populations[0].scripted_sends -= 1;
+        let difference =
+            baseline.external.first_difference(&run_scenario(&scenario).external, ["one", "less"]).unwrap();
+        assert!(difference.contains("in one, ") && difference.ends_with("in less"), "{difference}");
+    }
+}
+
+#[test]
+fn run_without_majority_fails() {
+    // A run in which nothing can be stored must not pass: two of three nodes never come back.
+    let crash_permanently = |n| {
+        let fields =
+            FaultFields { at: Nanos(SEC), node: Target::Node(n), down: Nanos(100_000 * SEC), ..FaultFields::default() };
+        Fault { kind: FaultKind::Crash, fields }
+    };
+    let scenario = Scenario { faults: vec![crash_permanently(1), crash_permanently(2)], ..generate_on(3, 1, 1_000) };
+    assert_eq!(run_scenario(&scenario).violations.first().map(|v| v.invariant), Some("INV-50"));
+}

@@ -1,0 +1,96 @@
+//! Planted bugs of replication: what explains one, what finds one from a cloned state, and what small worlds show.
+
+use std::path::Path;
+use wukong_core::mutants::RaftMutant;
+use wukong_sim::cli::raft::load;
+use wukong_sim::raft::cluster::RunOptions;
+use wukong_sim::raft::exhaustive::{Bounds, search};
+use wukong_sim::raft::explain::{CausalChain, ExplainTarget, explain};
+use wukong_sim::raft::explore::explore;
+use wukong_sim::raft::plan::Plan;
+use wukong_sim::raft::run::run;
+
+fn options_with(mutant: RaftMutant) -> RunOptions {
+    RunOptions { mutant: Some(mutant), ..RunOptions::default() }
+}
+
+/// The kept scenario of a mutant, with the first seed that shows it.
+fn failing_plan(mutant: RaftMutant) -> Plan {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/scenarios/raft/mutants");
+    let plan = load(&folder.join(format!("{mutant:?}.scn"))).unwrap();
+    let mut plans = (0..24).map(|offset| Plan { seed: plan.seed + offset, ..plan.clone() });
+    plans.find(|p| !run(p, options_with(mutant)).violations.is_empty()).expect("some seed shows it")
+}
+
+/// Whether the chain holds a fact of this node whose text contains all of these.
+fn has_fact(chain: &CausalChain, node: Option<usize>, words: &[&str]) -> bool {
+    let mentions =
+        |w: &&str, f: &wukong_sim::raft::recorder::Fact| f.description.contains(*w) || f.changes.contains(*w);
+    chain.facts().any(|f| f.node == node && words.iter().all(|w| mentions(w, f)))
+}
+
+#[test]
+fn election_by_index_mutant_is_explained() {
+    let plan = failing_plan(RaftMutant::ElectionByIndex);
+    let chain = explain(&plan, options_with(RaftMutant::ElectionByIndex), ExplainTarget::Failure(None), 40).unwrap();
+    let v = chain.violation.clone().unwrap();
+    assert_eq!(v.invariant, "I8");
+    let leader = usize::from(v.message.as_bytes()[1] - b'0');
+    assert!(chain.links.len() <= 40);
+    // It became leader by a vote of one that held something newer; that had been committed; and that voter had restarted.
+    assert!(has_fact(&chain, Some(leader), &["VoteResp: true", "Leader"]), "{}", chain.to_table());
+    let voter = (0..3).find(|n| has_fact(&chain, Some(*n), &["is durable", "votes for"]) && *n != leader);
+    let voter = voter.unwrap_or_else(|| panic!("no vote in\n{}", chain.to_table()));
+    assert!(has_fact(&chain, Some(voter), &["starts again"]), "{}", chain.to_table());
+    assert!((0..3).any(|n| has_fact(&chain, Some(n), &["Fetch", "commits"])), "{}", chain.to_table());
+    assert!(chain.to_table().contains("blackout, for 60 ms"), "{}", chain.to_table());
+    // Recording changes nothing.
+    assert_eq!(run(&plan, options_with(RaftMutant::ElectionByIndex)).violations.first().map(|f| f.at), Some(v.at));
+}
+
+#[test]
+fn no_boot_stickiness_mutant_is_explained() {
+    let plan = failing_plan(RaftMutant::NoBootStickiness);
+    let chain =
+        explain(&plan, options_with(RaftMutant::NoBootStickiness), ExplainTarget::Failure(Some("I22")), 40).unwrap();
+    assert!(has_fact(&chain, Some(0), &["read by lease", "returns"]), "{}", chain.to_table());
+    assert!(has_fact(&chain, Some(2), &["VoteResp: true", "Leader"]), "{}", chain.to_table());
+    assert!(has_fact(&chain, Some(1), &["votes for n2"]), "{}", chain.to_table());
+    let other = explain(&plan, options_with(RaftMutant::NoBootStickiness), ExplainTarget::Failure(Some("I14")), 40);
+    assert!(other.unwrap_err().contains("I22"));
+}
+
+#[test]
+fn explore_finds_mutant_in_branch() {
+    let options = options_with(RaftMutant::VoteLost);
+    // A main line that does not show it, whose state at some event has futures that do.
+    let passing_plans =
+        (0..20).map(|seed| Plan::generate(seed, 8_000)).filter(|p| run(p, options).violations.is_empty());
+    let mut results = passing_plans.filter_map(|plan| explore(&plan, options, 4_000, 20, 20_000).ok());
+    let result = results.find(|f| !f.failures.is_empty()).expect("some future shows it");
+    for failure in &result.failures {
+        // From the start, by its text.
+        let replay = run(&Plan::parse(&failure.plan.to_text()).unwrap(), options);
+        let first = replay.violations.first().map(|v| (v.invariant, v.at, v.message.clone()));
+        assert_eq!(first, Some((failure.violation.invariant, failure.violation.at, failure.violation.message.clone())));
+    }
+}
+
+#[test]
+fn exhaustive_search_detects_mutants() {
+    let boot = Bounds { start_with_leader: false, entries: 0, ..Bounds::default() };
+    for (mutant, assigned, bounds, invariant) in [
+        (RaftMutant::VoteSentBeforeDurable, false, boot, "I3"),
+        (RaftMutant::SameEpochRestart, false, boot, "I1"),
+        (RaftMutant::CommitByCount, false, Bounds::default(), "I11"),
+        (RaftMutant::HwUnvalidated, false, Bounds::default(), "I15"),
+        (RaftMutant::CommitByCount, true, Bounds::default(), "I11"),
+        (RaftMutant::PromiseVolatile, true, Bounds::default(), "I3"),
+        (RaftMutant::FenceMinority, true, Bounds::default(), "I18"),
+    ] {
+        let result = search(assigned, bounds, Some(mutant), 100_000);
+        let (v, path) = result.violation.unwrap_or_else(|| panic!("{mutant:?}: {} states", result.states));
+        assert_eq!(v.invariant, invariant, "{mutant:?}: {}", v.message);
+        assert!(!path.is_empty() && path.len() as u32 <= result.depth + 1);
+    }
+}

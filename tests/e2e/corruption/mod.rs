@@ -1,0 +1,291 @@
+//! Damage on the disk, of every file and in many ways: `wukongim check-data` and `wukongim run` judge the same, no acknowledged message is
+//! missing without a word, and one damaged block does not keep the rest from being served.
+
+mod cases;
+
+use cases::Outcome::{RefusesToStart, ServesAll, ServesPartially};
+use cases::{CASES, CorruptionCase};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use wukong_client::blocking::Connection;
+use wukong_client::{Event, Login};
+use wukong_tests::support::{Api, Options, Server, TIMEOUT, TempDir};
+
+const PAIRS: usize = 12;
+/// The size of a block of the write-ahead log, in bytes.
+const WAL_BLOCK_BYTES: usize = 32_768;
+/// Beyond it a payload lies in a file of its own kind.
+const BLOB_PAYLOAD_BYTES: usize = 9_000;
+
+/// Who speaks with all the others.
+const SENDERS: usize = 3;
+
+/// The two ends of a conversation.
+fn user_pair(n: usize) -> (String, String) {
+    (format!("ann{}", n % SENDERS), format!("bob{n}"))
+}
+
+/// Those who can log in.
+fn connect_senders(server: &Server) -> Vec<Option<Connection>> {
+    (0..SENDERS).map(|n| Connection::connect(&server.tcp(), &Login::new(&user_pair(n).0)).ok()).collect()
+}
+
+/// What was acknowledged, by pair: the numbers of the messages by seq.
+type AckedMessages = BTreeMap<usize, Vec<String>>;
+
+/// Text that does not become much smaller.
+fn random_text(len: usize) -> String {
+    let mut state = len as u32 + 1;
+    let mut next = || {
+        state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+        char::from(b'0' + (state >> 24) as u8 % 70)
+    };
+    (0..len).map(|_| next()).filter(|c| c.is_ascii_alphanumeric()).collect()
+}
+
+fn send_round(server: &Server, acked: &mut AckedMessages, round: usize) {
+    let mut senders = connect_senders(server);
+    for n in 0..PAIRS {
+        let (client, bob) = (senders[n % SENDERS].as_mut().expect("a login"), user_pair(n).1);
+        for m in 0..6 {
+            let msg_no = format!("{n}-{round}-{m}");
+            let payload = json!({"type": 1, "content": random_text(if m == 5 { BLOB_PAYLOAD_BYTES } else { 40 * m })})
+                .to_string();
+            client.send(&bob, 1, &msg_no, payload.as_bytes()).expect("sent");
+            loop {
+                match client.recv(TIMEOUT).expect("a connection").expect("an answer") {
+                    Event::SendAck(ack) if ack.reason.0 == 1 => break,
+                    Event::SendAck(ack) => panic!("refused: {ack:?}"),
+                    _ => {}
+                }
+            }
+            acked.entry(n).or_default().push(msg_no);
+        }
+    }
+}
+
+/// A data directory with tables, blobs and a log, as a crash leaves it.
+fn create_data_dir(to: &Path) -> AckedMessages {
+    let (mut server, mut acked) = (Server::start(Options::default()), AckedMessages::new());
+    for round in 0..3 {
+        send_round(&server, &mut acked, round);
+        if round < 2 {
+            // What the log held becomes tables at the next start.
+            server.restart();
+        }
+    }
+    pad_wal(&server);
+    server.kill9();
+    copy_dir(&server.data_dir(), to);
+    remove_obsolete_sst_files(to);
+    acked
+}
+
+/// The free bytes in the last block of a write-ahead log of this length.
+fn free_bytes_in_block(length: usize) -> usize {
+    WAL_BLOCK_BYTES - length % WAL_BLOCK_BYTES
+}
+
+/// Sends unrelated messages until half of the last block of the log is free: enough for what the server still writes
+/// before it is killed, and for the record of `cases::torn`.
+fn pad_wal(server: &Server) {
+    let mut client = Connection::connect(&server.tcp(), &Login::new("padding")).expect("a login");
+    let length = || fs::metadata(last_wal(&server.data_dir())).expect("a log").len() as usize;
+    while free_bytes_in_block(length()) < WAL_BLOCK_BYTES / 2 {
+        client.send("nobody", 1, "", random_text(2_000).as_bytes()).expect("sent");
+        assert!(matches!(client.recv(TIMEOUT), Ok(Some(Event::SendAck(ack))) if ack.reason.0 == 1));
+    }
+}
+
+/// RocksDB writes the first table of a family anew soon after a start. A crash at that moment leaves both, and damage to the one that
+/// is not used would be none.
+fn remove_obsolete_sst_files(dir: &Path) {
+    for sst_file in db_files(dir, ".sst") {
+        let bytes = fs::read(&sst_file).expect("a table");
+        fs::remove_file(&sst_file).expect("removed");
+        if !run_check_data(dir).status.success() {
+            fs::write(&sst_file, bytes).expect("written");
+        }
+    }
+}
+
+fn run_check_data(dir: &Path) -> Output {
+    Command::new(wukong_tests::server_binary()).arg("check-data").arg(dir).output().expect("it runs")
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    fs::create_dir_all(to).expect("a folder");
+    for entry in fs::read_dir(from).expect("a folder") {
+        let (path, target) = entry.map(|e| (e.path(), to.join(e.file_name()))).expect("an entry");
+        if path.is_dir() {
+            copy_dir(&path, &target);
+        } else {
+            fs::copy(&path, &target).expect("a copy");
+        }
+    }
+}
+
+/// Every file with what it holds; nothing if there is no such folder.
+fn read_dir_contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut contents = BTreeMap::new();
+    for entry in fs::read_dir(dir).into_iter().flatten() {
+        let path = entry.expect("an entry").path();
+        if path.is_dir() {
+            contents.extend(read_dir_contents(&path));
+        } else {
+            contents.insert(path.clone(), fs::read(&path).expect("a file"));
+        }
+    }
+    contents
+}
+
+/// Files of the database with this ending, the oldest first.
+fn db_files(dir: &Path, suffix: &str) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir.join("db")).expect("a database").map(|e| e.expect("an entry").path());
+    let mut matching: Vec<_> = paths.filter(|p| p.to_string_lossy().ends_with(suffix)).collect();
+    matching.sort();
+    assert!(!matching.is_empty(), "no {suffix}");
+    matching
+}
+
+fn last_wal(dir: &Path) -> PathBuf {
+    db_files(dir, ".log").pop().expect("a log")
+}
+
+/// All messages of a pair that the API gives; or what it says in place of them.
+fn read_msg_nos(api: &Api, n: usize) -> Result<Vec<String>, String> {
+    let (ann, bob) = user_pair(n);
+    let body = json!({
+        "login_uid": ann, "channel_id": bob, "channel_type": 1,
+        "start_message_seq": 1, "end_message_seq": 0, "limit": 1000, "pull_mode": 1,
+    });
+    let response = api.post("/channel/messagesync", &body);
+    if response.status != 200 {
+        return Err(response.body);
+    }
+    let page = response.json();
+    let messages: &Vec<Value> = page["messages"].as_array().expect("a list");
+    Ok(messages.iter().map(|m| m["client_msg_no"].as_str().expect("a number").to_owned()).collect())
+}
+
+/// Whether a new message is taken.
+fn try_send(client: &mut Connection, to: &str) -> bool {
+    client.send(to, 1, "another", b"{}").expect("sent");
+    loop {
+        match client.recv(TIMEOUT) {
+            Ok(Some(Event::SendAck(ack))) => return ack.reason.0 == 1,
+            Ok(Some(_)) => {}
+            // An answer comes in every case.
+            other => panic!("no answer: {other:?}"),
+        }
+    }
+}
+
+fn run_case(server: &mut Server, intact_dir: &Path, acked: &AckedMessages, (name, corrupt, expected): &CorruptionCase) {
+    let dir = server.data_dir();
+    let _ = fs::remove_dir_all(&dir);
+    copy_dir(intact_dir, &dir);
+    corrupt(&dir);
+
+    let before = read_dir_contents(&dir);
+    let check = run_check_data(&dir);
+    let check_output = format!("{}{}", String::from_utf8_lossy(&check.stdout), String::from_utf8_lossy(&check.stderr));
+    assert!(read_dir_contents(&dir) == before, "{name}: the check changed something");
+
+    let log_offset = server.log().len();
+    let started = server.try_launch();
+    let server_log = server.log()[log_offset..].to_owned();
+    if let RefusesToStart(advice) = expected {
+        assert!(started.is_err(), "{name}: it starts. The check said: {check_output}");
+        assert!(server_log.contains(advice), "{name}: no '{advice}' in {server_log}");
+        assert_eq!(check.status.code(), Some(1), "{name}: {check_output}");
+        let refusal = server_log.lines().find_map(|l| l.strip_prefix("wukongim: ")).expect("a reason");
+        assert!(check_output.contains(refusal), "{name}: run said {refusal}\ncheck-data said {check_output}");
+        let after = read_dir_contents(&dir.join("db"));
+        let mut db_before =
+            before.iter().filter(|(path, _)| path.starts_with(dir.join("db")) && !path.ends_with("LOG"));
+        assert!(db_before.all(|(path, bytes)| after.get(path) == Some(bytes)), "{name}: the evidence was changed");
+        return;
+    }
+    assert_eq!(started, Ok(()), "{name}: {server_log}\ncheck-data said {check_output}");
+    assert_eq!(check.status.code(), Some(i32::from(*expected == ServesPartially)), "{name}: {check_output}");
+
+    let api = server.api();
+    let results: Vec<_> = (0..PAIRS).map(|n| read_msg_nos(&api, n)).collect();
+    for (n, result) in results.iter().enumerate() {
+        if let Ok(messages) = result {
+            assert_eq!(
+                messages, &acked[&n],
+                "{name}: of pair {n} something is missing without a word. The check said {check_output}"
+            );
+        }
+    }
+    let refused = results.iter().filter(|a| a.is_err()).count();
+    let mut senders = connect_senders(server);
+    let accepted = (0..PAIRS)
+        .filter(|n| senders[n % SENDERS].as_mut().is_some_and(|client| try_send(client, &user_pair(*n).1)))
+        .count();
+    println!("{name}: {refused} of {PAIRS} channels cannot be read, {accepted} take messages");
+    if *expected == ServesAll {
+        assert_eq!((refused, accepted), (0, PAIRS), "{name}: {results:?}");
+    } else {
+        // In so small a store one block holds rows of most slots, and a message needs three: of a dozen strangers none may find them.
+        let connect_new_user = |n: usize| Connection::connect(&server.tcp(), &Login::new(&format!("ann{n}"))).ok();
+        let other_users_served = (PAIRS..10 * PAIRS)
+            .any(|n| connect_new_user(n).is_some_and(|mut client| try_send(&mut client, &user_pair(n).1)));
+        assert!(other_users_served, "{name}: the others do not go on");
+        let suffixes = [".sst", ".blob"];
+        assert!(
+            suffixes.iter().any(|suffix| check_output.contains(suffix)),
+            "{name}: the check names no file: {check_output}"
+        );
+        let server_log = server.log()[log_offset..].to_owned();
+        let parse_error =
+            |line: &str| line.split("damage on the disk: ").nth(1)?.split(". It is met").next().map(str::to_owned);
+        let logged_errors: Vec<String> = server_log.lines().filter_map(parse_error).collect();
+        assert!(refused == 0 || !logged_errors.is_empty(), "{name}: the log does not tell: {server_log}");
+        assert!(
+            logged_errors.iter().all(|line| suffixes.iter().any(|suffix| line.contains(suffix))),
+            "{name}: {server_log}"
+        );
+        assert_eq!(
+            logged_errors.iter().collect::<BTreeSet<_>>().len(),
+            logged_errors.len(),
+            "{name}: the same again and again: {server_log}"
+        );
+    }
+    assert!(server.is_running(), "{name}: it ended");
+    server.kill9();
+}
+
+#[test]
+#[ignore = "slow: checks and starts a server for each kind of corruption"]
+fn check_data_and_startup_agree_and_no_data_is_lost_silently() {
+    let intact_dir = TempDir::new();
+    let acked = create_data_dir(intact_dir.path());
+    let (next_case, failed) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| {
+                let mut server = Server::start(Options::default());
+                server.kill9();
+                while let Some(case) = CASES.get(next_case.fetch_add(1, Ordering::Relaxed)) {
+                    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+                        run_case(&mut server, intact_dir.path(), &acked, case);
+                    }));
+                    if result.is_err() {
+                        failed.lock().expect("no panic here").push(case.0);
+                        server.kill9();
+                    }
+                }
+            });
+        }
+    });
+    let failed = failed.into_inner().expect("no panic here");
+    assert!(failed.is_empty(), "{failed:#?}");
+}

@@ -1,0 +1,167 @@
+//! The back end is asked: before a message is accepted, at a login, and for system accounts.
+
+use serde_json::{Value, json};
+use wukong_client::blocking::Connection;
+use wukong_client::{ConnectError, Flags, Login, ReasonCode};
+use wukong_tests::support::hooks::receiver::{OK, Reply};
+use wukong_tests::support::hooks::*;
+
+const BEFORE_SEND: &str = "msg.before_send";
+const TRANSPORTS: [&str; 2] = ["http-addr=http://ADDR", "grpc-addr=ADDR"];
+
+fn json_reply(value: Value) -> Reply {
+    Reply::Success(value.to_string())
+}
+
+#[test]
+fn before_send_allows_rejects_or_modifies_message() {
+    for transport in TRANSPORTS {
+        let w = World::new(&format!("--before-send-{transport} --before-send-timeout=5s"));
+        let mut ann = w.connect("ann", 1);
+        let cases = [
+            ("fine", json!({"allow": true}), 1),
+            ("rude", json!({"allow": true, "payload": base64("****")}), 1),
+            ("spam", json!({"allow": false}), 11),
+            ("unpaid", json!({"allow": false, "reason": 77}), 77),
+            ("odd", json!({"allow": false, "reason": 1}), 11),
+            ("unknown event", json!({"status": 200}), 15),
+            ("garbled", json!({"allow": true, "payload": "?"}), 15),
+            // Sent again, it is known, and nobody is asked.
+            ("rude", json!({"allow": false}), 1),
+        ];
+        for (text, response, reason) in cases {
+            w.respond_with(move |_| json_reply(response.clone()));
+            assert_eq!(send_text(&mut ann, "bob", 1, Flags::RED_DOT, text).reason, ReasonCode(reason), "{text}");
+        }
+        assert_eq!(w.send(json!({"check": true}))["reason"], 11);
+        assert_eq!(w.send(json!({}))["reason"], 1);
+        let stored = w.server.api().person_messages("ann", "bob", 1);
+        assert_eq!(stored.iter().map(|m| &m.payload[..]).collect::<Vec<_>>(), [&b"fine"[..], b"****", b"hi"]);
+        let conn = w.server.api().get("/connz").json()["connections"][0].take();
+        let expected = json!({
+            "header": {"no_persist": 0, "red_dot": 1, "sync_once": 0}, "setting": 0, "message_id": stored[0].id,
+            "message_idstr": stored[0].id.to_string(), "client_msg_no": "fine", "from_uid": "ann", "channel_id": "bob",
+            "channel_type": 1, "topic": "", "payload": base64("fine"),
+            "device": {"conn_id": conn["id"], "device_id": conn["device_id"], "device_flag": 1, "device_level": 0},
+        });
+        let requests = w.wait_for_items(BEFORE_SEND, 0);
+        assert_eq!((requests.len(), &requests[0], &requests[7]["device"]), (8, &expected, &Value::Null));
+        let stats = w.server.api().get("/hooks").json()["checkers"][0].take();
+        assert_eq!([&stats["allowed"], &stats["denied"], &stats["unanswered"]], [2, 5, 1]);
+    }
+}
+
+#[test]
+fn fail_open_does_not_override_backend_rejection() {
+    let w = World::new("--before-send-http-addr=http://ADDR --before-send-timeout=5s --before-send-fail-open");
+    let cases = [
+        (403, json!({"allow": false}), 11),
+        (429, json!({"allow": false, "reason": 77}), 77),
+        (413, json!("too long"), 11),
+        (200, json!({"allow": false, "payload": {}}), 11),
+        (200, json!({"allow": true, "payload": "***"}), 15),
+        (200, json!({"allow": true, "payload": {"content": "***"}}), 15),
+        (200, json!({"allow": true, "payload": "A".repeat(1 << 20)}), 15),
+        (404, json!("no such page"), 1),
+        (500, json!({"allow": false}), 1),
+    ];
+    for (index, (status, body, reason)) in cases.into_iter().enumerate() {
+        w.respond_with(move |_| Reply::Body(status, body.to_string()));
+        assert_eq!(
+            send_text(&mut w.connect("ann", 0), "bob", 1, Flags(0), &index.to_string()).reason.0,
+            reason,
+            "row {index}"
+        );
+    }
+    assert_eq!(w.server.api().person_messages("ann", "bob", 1).len(), 2);
+    w.wait_for_log("not base64");
+}
+
+#[test]
+fn status_401_can_reject_login_but_not_allow_it() {
+    let w = World::new("--token-check-http-addr=http://ADDR");
+    for allow in [false, true] {
+        w.respond_with(move |_| Reply::Body(401, json!({"allow": allow}).to_string()));
+        let (code, output) = wukongim(&format!("chat --uid ann --to bob --token t --addr {}", w.server.tcp()), &[]);
+        assert_eq!((code, output.contains("a token that your back end accepts")), (2, !allow), "{output}");
+    }
+}
+
+#[test]
+fn before_send_timeout_fails_open_by_channel_type() {
+    let w = World::new(
+        "--before-send-grpc-addr=ADDR --before-send-timeout=200ms --before-send-channel-types=1,2 \
+         --before-send-fail-open-channel-types=1",
+    );
+    w.respond_with(|_| Reply::NoResponse);
+    w.create_group("g", &["ann"]);
+    w.post("/channel", json!({"channel_id": "g", "channel_type": 4, "subscribers": ["ann"]}));
+    let mut ann = w.connect("ann", 0);
+    let reasons = [("bob", 1), ("g", 2), ("g", 4)]
+        .map(|(to, channel_type)| send_text(&mut ann, to, channel_type, Flags(0), "hi").reason.0);
+    assert_eq!(reasons, [1, 15, 1]);
+    for n in 0..30 {
+        assert_eq!(send_text(&mut ann, "bob", 1, Flags(0), &n.to_string()).reason, ReasonCode::SUCCESS);
+    }
+    assert!(w.calls(BEFORE_SEND).len() < 30, "the circuit breaker spares calls");
+    assert_eq!(w.server.api().get("/hooks").json()["checkers"][0]["breaker_open"], true);
+    w.wait_for_log("beforeSend fails");
+}
+
+#[test]
+fn token_check_delegates_login_to_backend() {
+    for transport in TRANSPORTS {
+        let w = World::new(&format!("--token-check-{transport} {HTTP} --shards=1"));
+        w.respond_with(|call| match call.body["token"].as_str() {
+            Some("sesame") => Reply::Success("what is sesame?".into()),
+            Some(token) => json_reply(json!({"allow": token == "key", "device_level": 1})),
+            None => OK,
+        });
+        w.server.api().set_token("bob", "stored", 2);
+        let login = |token: &str| {
+            let login = Login { token: token.into(), device_id: "d".into(), device_flag: 2, ..Login::new("bob") };
+            Connection::connect(&w.server.tcp(), &login)
+        };
+        let _bob = login("key").unwrap();
+        assert_eq!(
+            w.wait_for_items("user.check_token", 1),
+            [json!({"uid": "bob", "token": "key", "device_id": "d", "device_flag": 2})]
+        );
+        assert!(matches!(login("stored"), Err(ConnectError::Refused(ReasonCode::AUTH_FAIL))));
+        let check_error = login("sesame").unwrap_err();
+        assert!(!matches!(check_error, ConnectError::Refused(ReasonCode::AUTH_FAIL)), "apps log out at this reason");
+        w.create_group("g", &["bob", "cy"]);
+        w.send(json!({"channel_id": "g", "channel_type": 2}));
+        assert_eq!(w.wait_for_items(OFFLINE, 1)[0]["to_uids"], json!(["cy"]), "bob has a master device");
+        w.wait_for_log("tokenCheck fails");
+        assert!(!w.server.log().contains("sesame") && !w.server.log().contains("any web page"));
+    }
+}
+
+#[test]
+fn datasource_system_uids_bypass_permission_checks() {
+    let w = World::new("--datasource-addr=http://ADDR/source --datasource-interval=50ms");
+    w.create_group("g", &["ann"]);
+    let mut robot = w.connect("robot", 0);
+    for (response, can_send) in [
+        (Reply::Error, false),
+        (json_reply(json!(["robot"])), true),
+        (Reply::Error, true),
+        (json_reply(Value::Null), false),
+    ] {
+        w.respond_with(move |_| response.clone());
+        // The second question from now on comes when the answer to the first holds.
+        let expected_calls = w.calls("").len() + 2;
+        wukong_tests::support::wait_for("two questions", HOOK_TIMEOUT, || {
+            (w.calls("").len() >= expected_calls).then_some(())
+        });
+        assert_eq!(w.server.api().get("/user/systemuids").json(), json!([]));
+        assert_eq!(
+            send_text(&mut robot, "g", 2, Flags(0), &expected_calls.to_string()).reason == ReasonCode::SUCCESS,
+            can_send
+        );
+    }
+    let call = w.calls("").remove(0);
+    assert_eq!((call.head.uri.to_string(), call.body), ("/source".into(), json!({"cmd": "getSystemUIDs", "data": {}})));
+    assert_eq!(w.server.log().matches("datasource fails").count(), 2);
+}

@@ -1,0 +1,189 @@
+//! 10,000 messages while the receiver, a process of its own, is down, slow, erring and killed, and the server is killed ten times.
+
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use wukong_client::blocking::Connection;
+use wukong_client::{Login, ReasonCode};
+use wukong_tests::support::hooks::receiver::{OK, Receiver, Reply, shared_state};
+use wukong_tests::support::hooks::{GRPC, HOOK_TIMEOUT, HTTP, NOTIFY, OFFLINE, next_ack, server, text};
+use wukong_tests::support::ports::Port;
+use wukong_tests::support::{Server, wait_for};
+
+/// With this variable a test is the receiver: its port and how it does.
+const RECEIVER_ENV: &str = "TORTURED_RECEIVER";
+/// What the receiver took, in its working directory: event, channel, seq and id of a message in each line.
+const JOURNAL_FILE: &str = "journal";
+const BURST_COUNT: usize = 200;
+const BURST_SIZE: usize = 50;
+/// The server is killed after so many bursts, and the receiver after so many: in the end each has met the other in every state.
+const BURSTS_PER_SERVER_KILL: usize = 20;
+const BURSTS_PER_RECEIVER_KILL: usize = 7;
+const RECEIVER_MODES: [&str; 6] = ["well", "down", "slow", "erring", "well", "late"];
+/// Groups, and those of them that have a member who is offline.
+const GROUP_COUNT: usize = 20;
+const OFFLINE_GROUP_COUNT: usize = 4;
+
+/// Ids of messages by event, channel and seq.
+type MessageIds = BTreeMap<(String, String, u64), i64>;
+
+#[test]
+#[ignore = "slow: 10,000 messages and ten restarts"]
+fn http_events_survive_repeated_kills() {
+    std::env::var(RECEIVER_ENV)
+        .map_or_else(|_| run_stress_test("hooks::torture::over_http", HTTP), |config| run_receiver(&config));
+}
+
+#[test]
+#[ignore = "slow: 10,000 messages and ten restarts"]
+fn grpc_events_survive_repeated_kills() {
+    std::env::var(RECEIVER_ENV)
+        .map_or_else(|_| run_stress_test("hooks::torture::over_grpc", GRPC), |config| run_receiver(&config));
+}
+
+/// Serves until it is killed, or its parent is gone.
+fn run_receiver(config: &str) {
+    let (port, mode) = config.split_once(' ').unwrap();
+    let reply = match mode {
+        "erring" => Reply::Error,
+        "slow" => Reply::Slow(Duration::from_millis(60)),
+        // It does the work, and is killed before it says so.
+        "late" => Reply::Slow(HOOK_TIMEOUT),
+        _ => OK,
+    };
+    let mut journal = File::options().create(true).append(true).open(JOURNAL_FILE).unwrap();
+    let state = shared_state(move |call| {
+        for m in call.items().iter().filter(|item| item.is_object() && !matches!(reply, Reply::Error)) {
+            let line =
+                format!("\n{} {} {} {} end", call.event, text(&m["channel_id"]), m["message_seq"], m["message_id"]);
+            journal.write_all(line.as_bytes()).unwrap();
+        }
+        reply.clone()
+    });
+    let _receiver = Receiver::start(port.parse().unwrap(), state, None);
+    io::copy(&mut io::stdin(), &mut io::sink()).unwrap();
+}
+
+/// Gets `kill -9` when it is dropped.
+struct ReceiverProcess(Child);
+
+impl ReceiverProcess {
+    fn start(test_name: &str, dir: &Path, port: &Port, mode: &str) -> Self {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command
+            .args(["--include-ignored", "--exact", test_name])
+            .env(RECEIVER_ENV, format!("{} {mode}", port.number()))
+            .current_dir(dir);
+        let process = Self(command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap());
+        wait_for("the receiver", HOOK_TIMEOUT, || std::net::TcpStream::connect(("127.0.0.1", port.number())).ok());
+        process
+    }
+}
+
+impl Drop for ReceiverProcess {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Gives the group of each client seq.
+fn send_burst(ann: &mut Connection, burst: usize) -> BTreeMap<u32, usize> {
+    let send =
+        |n: usize| (ann.send(&format!("g{}", n % GROUP_COUNT), 2, &n.to_string(), b"hi").unwrap(), n % GROUP_COUNT);
+    (burst * BURST_SIZE..(burst + 1) * BURST_SIZE).map(send).collect()
+}
+
+fn run_stress_test(test_name: &str, transport: &str) {
+    let port = Port::claim();
+    let mut server = server(&format!("{transport} --messages-per-user=0"), &port);
+    for group in 0..GROUP_COUNT {
+        let members = if group < OFFLINE_GROUP_COUNT { vec!["ann", "bob"] } else { vec!["ann"] };
+        let request = json!({"channel_id": format!("g{group}"), "channel_type": 2, "subscribers": members});
+        assert_eq!(server.api().post("/channel", &request).status, 200);
+    }
+    let connect = |server: &Server| Connection::connect(&server.tcp(), &Login::new("ann")).unwrap();
+    let (mut ann, mut receiver, mut expected) = (connect(&server), None, MessageIds::new());
+    for burst in 0..BURST_COUNT {
+        if burst % BURSTS_PER_RECEIVER_KILL == 0 {
+            drop(receiver);
+            let mode = RECEIVER_MODES[burst / BURSTS_PER_RECEIVER_KILL % RECEIVER_MODES.len()];
+            receiver = (mode != "down").then(|| ReceiverProcess::start(test_name, server.dir(), &port, mode));
+        }
+        if burst % BURSTS_PER_SERVER_KILL == BURSTS_PER_SERVER_KILL - 1 {
+            send_burst(&mut ann, burst);
+            next_ack(&mut ann);
+            server.restart();
+            ann = connect(&server);
+        }
+        let groups = send_burst(&mut ann, burst);
+        for ack in (0..BURST_SIZE).map(|_| next_ack(&mut ann)) {
+            assert_eq!(ack.reason, ReasonCode::SUCCESS);
+            let group = groups[&ack.client_seq];
+            for event in [NOTIFY].into_iter().chain((group < OFFLINE_GROUP_COUNT).then_some(OFFLINE)) {
+                expected.insert((event.to_owned(), format!("g{group}"), ack.message_seq), ack.message_id);
+            }
+        }
+        // So that each state outlasts the server's longest pause.
+        std::thread::sleep(Duration::from_millis(30));
+    }
+    drop(receiver);
+    let _receiver = ReceiverProcess::start(test_name, server.dir(), &port, "well");
+    assert_eq!(expected.len(), BURST_COUNT * BURST_SIZE / GROUP_COUNT * (GROUP_COUNT + OFFLINE_GROUP_COUNT));
+    check_deliveries(test_name, &server, &expected);
+}
+
+#[derive(Debug, Default)]
+struct DeliveryStats {
+    expected: usize,
+    missing: usize,
+    duplicates: usize,
+    id_mismatches: usize,
+    out_of_order: usize,
+}
+
+fn count_deliveries(journal: &str, expected: &MessageIds, event_name: &str) -> DeliveryStats {
+    let (mut stats, mut seen) = (DeliveryStats::default(), MessageIds::new());
+    for line in journal.lines().filter(|line| line.starts_with(event_name)) {
+        // A kill may cut a line short; its call had no answer then.
+        let [event, channel, seq, id, "end"] = line.split(' ').collect::<Vec<_>>()[..] else { continue };
+        let (seq, id): (u64, i64) = (seq.parse().unwrap(), id.parse().unwrap());
+        let key = |seq| (event.to_owned(), channel.to_owned(), seq);
+        stats.id_mismatches += usize::from(expected.get(&key(seq)) != Some(&id));
+        stats.out_of_order += usize::from(event == NOTIFY && seq > 1 && !seen.contains_key(&key(seq - 1)));
+        stats.duplicates += usize::from(seen.insert(key(seq), id).is_some());
+    }
+    let expected = expected.keys().filter(|(event, ..)| event == event_name);
+    DeliveryStats {
+        expected: expected.clone().count(),
+        missing: expected.filter(|key| !seen.contains_key(key)).count(),
+        ..stats
+    }
+}
+
+fn check_deliveries(test_name: &str, server: &Server, expected: &MessageIds) {
+    let deadline = Instant::now() + HOOK_TIMEOUT;
+    let all_stats = loop {
+        std::thread::sleep(Duration::from_secs(1));
+        let journal = fs::read_to_string(server.dir().join(JOURNAL_FILE)).unwrap();
+        let all_stats = [NOTIFY, OFFLINE].map(|event| (event, count_deliveries(&journal, expected, event)));
+        if all_stats.iter().all(|(_, stats)| stats.missing == 0) || Instant::now() > deadline {
+            break all_stats;
+        }
+    };
+    for (event, stats) in all_stats {
+        println!("{test_name}: {event}: {stats:?}");
+        assert_eq!(
+            (stats.missing, stats.id_mismatches, stats.out_of_order),
+            (0, 0, 0),
+            "{}",
+            server.api().get("/hooks").body
+        );
+        assert!(stats.duplicates < stats.expected, "only what was under way at a kill comes again");
+    }
+    assert_eq!(server.api().get("/hooks/letters").json()["items"], json!([]), "an outage makes no dead letter");
+}

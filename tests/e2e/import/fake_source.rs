@@ -1,0 +1,199 @@
+//! A small server that answers as WuKongIM v2 does (http-api 4.8, 8.5, 16), with its oddities: `null` for empty lists, listings that lack
+//! some people and groups, and conversations that are not paged. It has no route that writes.
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+use wukong_tests::support::wait_for;
+
+pub const TOKEN: &str = "of the old server";
+const HOLD_TIMEOUT: Duration = Duration::from_secs(300);
+
+#[derive(Default)]
+pub struct SourceChannel {
+    /// Its flags ban and disband.
+    pub record: Option<(u8, u8)>,
+    /// The record was made by adding members, and is in no listing.
+    pub unlisted: bool,
+    /// Its messages are counted in the listing, and cannot be read.
+    pub unreadable: bool,
+    pub lists: BTreeMap<&'static str, Vec<&'static str>>,
+    pub messages: Vec<Value>,
+}
+
+#[derive(Default)]
+pub struct SourceData {
+    pub channels: BTreeMap<(String, u8), SourceChannel>,
+    /// Uid, flag, token.
+    pub devices: Vec<(String, u8, &'static str)>,
+    /// Uid, channel, its type, read position.
+    pub read_positions: Vec<(&'static str, &'static str, u8, u64)>,
+    pub node_offline: bool,
+    /// Target and body of each request so far.
+    pub requests: Vec<String>,
+    /// Requests with this text wait while it is set.
+    pub hold_pattern: Option<&'static str>,
+    has_held_request: bool,
+    last_id: i64,
+}
+
+impl SourceData {
+    pub fn channel(&mut self, id: &str, kind: u8) -> &mut SourceChannel {
+        self.channels.entry((id.to_owned(), kind)).or_default()
+    }
+
+    pub fn add_message(&mut self, id: &str, kind: u8, from: &str, text: &str) -> &mut Value {
+        self.last_id += 1;
+        let (n, messages) = (self.last_id, &mut self.channel(id, kind).messages);
+        messages.push(json!({
+            "header": {"no_persist": 0, "red_dot": n % 2, "sync_once": 0}, "setting": 0, "expire": 0,
+            "message_id": 1_700_000_000_000_000_000 + n, "message_seq": messages.last().map_or(0, seq) + 1,
+            "client_msg_no": format!("n{n}"), "from_uid": from, "timestamp": 1_700_000_000 + n,
+            "channel_type": kind, "payload": BASE64_STANDARD.encode(text),
+        }));
+        messages.last_mut().expect("just added")
+    }
+
+    fn sync_messages(&self, body: &Value) -> Option<Value> {
+        let (viewer, id) = (body["login_uid"].as_str().filter(|uid| !uid.is_empty())?, body["channel_id"].as_str()?);
+        let kind = body["channel_type"].as_u64().filter(|_| body["pull_mode"] == 1)? as u8;
+        let names =
+            if kind == 1 { vec![format!("{viewer}@{id}"), format!("{id}@{viewer}")] } else { vec![id.to_owned()] };
+        let channel = names.into_iter().find_map(|id| self.channels.get(&(id, kind)));
+        let messages = channel.filter(|c| !c.unreadable).map_or(&[][..], |c| &c.messages);
+        let (start, limit) = (body["start_message_seq"].as_u64()?, body["limit"].as_u64()? as usize);
+        let page: Vec<_> = messages.iter().filter(|m| seq(m) >= start).take(limit).collect();
+        Some(json!({"more": u8::from(page.len() == limit), "messages": page}))
+    }
+
+    fn respond(&self, target: &str, body: &Value) -> Option<Value> {
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let param = |name: &str| query.split('&').find_map(|p| p.strip_prefix(name)?.strip_prefix('=')).map(url_decode);
+        let number = |name| param(name).and_then(|text| text.parse().ok()).unwrap_or(0);
+        let page = |rows| paginate(rows, number("offset_created_at"), number("limit"));
+        let record = |((id, kind), c): (&(String, u8), &SourceChannel)| {
+            c.record
+                .map(|(ban, disband)| json!({"channel_id": id, "channel_type": kind, "ban": ban, "disband": disband}))
+        };
+        let uid = param("uid");
+        Some(match url_decode(path).split('/').skip(1).collect::<Vec<_>>()[..] {
+            ["health"] => json!({"status": "ok"}),
+            ["user", "systemuids"] => json!(["robot"]),
+            ["channel", "messagesync"] => self.sync_messages(body)?,
+            ["cluster", "nodes"] if self.node_offline => json!({"data": [{"id": 1, "online": 1}, {"id": 2}]}),
+            ["cluster", "nodes"] => json!({"data": [{"id": 1, "online": 1}, {"id": 2, "online": 1}]}),
+            ["cluster", "nodes", node, "channels"] => {
+                let node_channels = self.channels.iter().skip(usize::from(node == "2")).step_by(2);
+                let logs = node_channels.filter_map(|((id, kind), c)| Some((id, kind, seq(c.messages.last()?))));
+                page(logs.map(|l| json!({"channel_id": l.0, "channel_type": l.1, "last_message_seq": l.2})).collect())
+            }
+            ["cluster", "users"] => page(self.devices.iter().map(|d| json!({"uid": d.0})).collect()),
+            ["cluster", "devices"] => {
+                let devices = self.devices.iter().filter(|d| uid.as_ref().is_none_or(|uid| d.0 == *uid));
+                page(
+                    devices.map(|d| json!({"uid": d.0, "device_flag": d.1, "token": d.2, "device_level": 1})).collect(),
+                )
+            }
+            ["cluster", "channels"] if param("channel_id").is_some() => {
+                let found = self.channels.get_key_value(&(param("channel_id")?, number("channel_type") as u8));
+                json!({"data": [found.and_then(record).unwrap_or(json!({"channel_id": "", "channel_type": 0}))]})
+            }
+            ["cluster", "channels"] => {
+                page(self.channels.iter().filter(|c| !c.1.unlisted).filter_map(record).collect())
+            }
+            ["cluster", "channels", id, kind, list @ ("subscribers" | "denylist" | "allowlist")] => {
+                json!(self.channels.get(&(id.to_owned(), kind.parse().ok()?)).and_then(|c| c.lists.get(list)))
+            }
+            ["cluster", "conversations"] => {
+                let positions = self.read_positions.iter().filter(|p| Some(p.0) == uid.as_deref());
+                let rows = positions
+                    .map(|p| json!({"uid": p.0, "channel_id": p.1, "channel_type": p.2, "readed_to_msg_seq": p.3}));
+                json!({"total": 0, "data": rows.collect::<Value>()})
+            }
+            _ => return None,
+        })
+    }
+}
+
+fn seq(message: &Value) -> u64 {
+    message["message_seq"].as_u64().expect("a seq")
+}
+
+fn url_decode(text: &str) -> String {
+    String::from_utf8(percent_encoding::percent_decode_str(text).collect()).expect("UTF-8")
+}
+
+/// Newest first; each 600 rows were made at the same time.
+fn paginate(mut rows: Vec<Value>, before: usize, limit: usize) -> Value {
+    rows.iter_mut().enumerate().for_each(|(index, row)| row["created_at"] = json!(1_000 - index / 600));
+    rows.retain(|row| before == 0 || row["created_at"].as_u64() < Some(before as u64));
+    let more = u8::from(rows.len() > limit);
+    rows.truncate(limit);
+    json!({"total": 0, "more": more, "data": (!rows.is_empty()).then_some(rows)})
+}
+
+/// It serves until the tests end.
+#[derive(Clone)]
+pub struct FakeSource {
+    pub addr: String,
+    data: Arc<Mutex<SourceData>>,
+}
+
+impl FakeSource {
+    pub fn start(data: SourceData) -> FakeSource {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let source =
+            FakeSource { addr: listener.local_addr().expect("bound").to_string(), data: Arc::new(data.into()) };
+        let server = source.clone();
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let (server, mut stream) = (server.clone(), BufReader::new(stream));
+                std::thread::spawn(move || while server.serve_request(&mut stream).is_some() {});
+            }
+        });
+        source
+    }
+
+    pub fn data(&self) -> MutexGuard<'_, SourceData> {
+        self.data.lock().expect("no request has panicked")
+    }
+
+    /// Until a request is held.
+    pub fn wait_for_held_request(&self) {
+        wait_for("the request that is held", HOLD_TIMEOUT, || self.data().has_held_request.then_some(()));
+    }
+
+    /// Lets go what is held, and holds these instead.
+    pub fn hold_requests(&self, pattern: Option<&'static str>) {
+        let mut data = self.data();
+        (data.hold_pattern, data.has_held_request) = (pattern, false);
+    }
+
+    fn serve_request(&self, stream: &mut BufReader<TcpStream>) -> Option<()> {
+        let head: Vec<String> = stream.lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+        let header = |name: &str| head.iter().find_map(|line| line.strip_prefix(name));
+        let target = head.first()?.split(' ').nth(1)?;
+        let mut body = vec![0; header("content-length: ").map_or(Ok(0), str::parse).ok()?];
+        stream.read_exact(&mut body).ok()?;
+        let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let request = format!("{target} {body}");
+        self.data().requests.push(request.clone());
+        wait_for("the end of a hold", HOLD_TIMEOUT, || {
+            let mut data = self.data();
+            let is_held = data.hold_pattern.is_some_and(|pattern| request.contains(pattern));
+            data.has_held_request |= is_held;
+            (!is_held).then_some(())
+        });
+        let (code, text) = match self.data().respond(target, &body) {
+            _ if header("token: ") != Some(TOKEN) => (401, String::new()),
+            Some(value) => (200, value.to_string()),
+            None => (404, "404 page not found".to_owned()),
+        };
+        let response = format!("HTTP/1.1 {code} -\r\ncontent-length: {}\r\n\r\n{text}", text.len());
+        stream.get_mut().write_all(response.as_bytes()).ok()
+    }
+}

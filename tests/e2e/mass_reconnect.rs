@@ -1,0 +1,222 @@
+//! A busy server ends, and everybody comes back at once: nobody who reads is closed, and after a graceful stop nothing that was handed on
+//! is handed on again.
+
+use serde_json::json;
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
+use std::sync::{Mutex, RwLock};
+use std::thread;
+use std::time::{Duration, Instant};
+use wukong_client::blocking::Connection;
+use wukong_client::{Event, Login};
+use wukong_tests::support::{Options, Server, SetOnDrop, TIMEOUT, wait_for};
+
+const SUCCESS: u8 = 1;
+const GROUP: u8 = 2;
+const PERSON: u8 = 1;
+const READERS: usize = 6;
+const WRITERS: usize = 4;
+/// Messages of a writer, and how many of them may wait for their SENDACK.
+const MESSAGES_PER_WRITER: usize = 1_200;
+const IN_FLIGHT_MAX: usize = 64;
+/// Of a payload: what was said within the last second is more than may wait to be written to a client.
+const PAYLOAD_BYTES: usize = 12 * 1024;
+
+/// A message as a reader got it: by channel and sender, seq, and id.
+type ReceivedMessage = (String, u64, i64);
+
+/// The server's phase: serving (0), stopping (1), serving again (2). A reader holds the read lock while it connects,
+/// so the phase that it saw identifies the process that it reached.
+type Phase = RwLock<u32>;
+
+#[derive(Default)]
+struct ReaderLog {
+    /// Before the end and after it.
+    before_restart: HashSet<i64>,
+    after_restart: Vec<ReceivedMessage>,
+    /// Of those after it, how many came as repetitions, and how many of these the reader had.
+    dup_flagged: usize,
+    duplicates: usize,
+    /// Connections that the server closed while it served.
+    close_errors: Vec<String>,
+    /// The last login or RECV after the restart; `None` until the reader has reconnected.
+    last_activity: Option<Instant>,
+}
+
+fn uid(prefix: &str, n: usize) -> String {
+    format!("{prefix}{n}")
+}
+
+/// Reads and acknowledges all that comes, and connects again at once whenever the connection is gone.
+fn run_reader(addr: &str, uid: &str, phase: &Phase, done: &AtomicBool, log: &Mutex<ReaderLog>) {
+    while !done.load(SeqCst) {
+        let (connect_phase, connected) = {
+            let phase = phase.read().unwrap();
+            (*phase, Connection::connect(addr, &Login::new(uid)))
+        };
+        let Ok(mut client) = connected else {
+            thread::sleep(Duration::from_millis(2));
+            continue;
+        };
+        if connect_phase == 2 {
+            log.lock().unwrap().last_activity = Some(Instant::now());
+        }
+        // First RECVs of a channel come in its order, on every connection.
+        let mut last_seqs: HashMap<String, u64> = HashMap::new();
+        while !done.load(SeqCst) {
+            let recv = match client.recv(Duration::from_millis(100)) {
+                Ok(Some(Event::Recv(recv))) => recv,
+                Ok(_) => continue,
+                Err(e) => {
+                    if *phase.read().unwrap() == connect_phase && connect_phase != 1 {
+                        log.lock().unwrap().close_errors.push(format!("{uid}: {e}"));
+                    }
+                    break;
+                }
+            };
+            let _ = client.recv_ack(&recv);
+            let channel = format!("{}/{}", recv.channel_type, recv.channel_id);
+            let mut log = log.lock().unwrap();
+            if connect_phase < 2 {
+                log.before_restart.insert(recv.message_id);
+            } else {
+                log.last_activity = Some(Instant::now());
+                let is_duplicate = log.before_restart.contains(&recv.message_id);
+                log.dup_flagged += usize::from(recv.flags.dup());
+                log.duplicates += usize::from(is_duplicate);
+                log.after_restart.push((channel.clone(), recv.message_seq, recv.message_id));
+            }
+            let previous_seq = last_seqs.insert(channel, recv.message_seq).unwrap_or(0);
+            assert!(recv.message_seq > previous_seq, "{uid}: seq {} after {previous_seq}", recv.message_seq);
+        }
+    }
+}
+
+/// Says things to the group and to every reader by turns, until the server is gone; returns how many were acknowledged.
+fn run_writer(addr: &str, n: usize, phase: &Phase, acked: &AtomicU32) {
+    let Ok(mut client) = Connection::connect(addr, &Login::new(&uid("writer", n))) else { return };
+    let payload = vec![b'x'; PAYLOAD_BYTES];
+    let (mut in_flight, mut refused) = (0, 0);
+    for i in 0.. {
+        if i == MESSAGES_PER_WRITER + refused {
+            return;
+        }
+        let (to, channel_type) =
+            if i % 2 == 0 { ("g".to_owned(), GROUP) } else { (uid("reader", i / 2 % READERS), PERSON) };
+        if client.send(&to, channel_type, &format!("{n}-{i}"), &payload).is_err() {
+            return;
+        }
+        in_flight += 1;
+        while in_flight >= IN_FLIGHT_MAX {
+            match client.recv(TIMEOUT) {
+                Ok(Some(Event::SendAck(ack))) if ack.reason.0 == SUCCESS => {
+                    acked.fetch_add(1, SeqCst);
+                    in_flight -= 1;
+                }
+                // A starved server refuses what it could not store in time. Another message takes its place.
+                Ok(Some(Event::SendAck(_))) if *phase.read().unwrap() == 0 => {
+                    (in_flight, refused) = (in_flight - 1, refused + 1)
+                }
+                // Refused because the server stops, or gone.
+                Ok(Some(Event::SendAck(_)) | None) | Err(_) => return,
+                Ok(Some(_)) => {}
+            }
+        }
+    }
+}
+
+/// `end` ends the server while everybody writes. Returns what the readers were told.
+fn restart_under_load(stop_server: fn(&mut Server)) -> Vec<ReaderLog> {
+    // A few writers do here what thousands of people do elsewhere.
+    let mut server = Server::start(Options::default().arg("--messages-per-user=0").arg("--bytes-per-user=0"));
+    let members: Vec<String> = (0..READERS).map(|n| uid("reader", n)).collect();
+    let writers = (0..WRITERS).map(|n| uid("writer", n));
+    let subscribers: Vec<String> = members.iter().cloned().chain(writers).collect();
+    let response =
+        server.api().post("/channel", &json!({"channel_id": "g", "channel_type": GROUP, "subscribers": subscribers}));
+    assert_eq!(response.status, 200);
+
+    let (phase, done, acked) = (Phase::new(0), AtomicBool::new(false), AtomicU32::new(0));
+    let logs: Vec<Mutex<ReaderLog>> = members.iter().map(|_| Mutex::default()).collect();
+    let addr = server.tcp();
+    thread::scope(|s| {
+        let stop_readers = SetOnDrop(&done);
+        for (uid, log) in members.iter().zip(&logs) {
+            let (addr, phase, done) = (&addr, &phase, &done);
+            s.spawn(move || run_reader(addr, uid, phase, done, log));
+        }
+        for n in 0..WRITERS {
+            let (addr, phase, acked) = (&addr, &phase, &acked);
+            s.spawn(move || run_writer(addr, n, phase, acked));
+        }
+        let half = (WRITERS * MESSAGES_PER_WRITER / 2) as u32;
+        // However slow the machine: as long as it goes on.
+        let mut progress = 0;
+        while progress < half {
+            let new_progress = || Some(acked.load(SeqCst)).filter(|n| *n > progress);
+            progress = wait_for("another SENDACK", TIMEOUT, new_progress);
+        }
+        *phase.write().unwrap() = 1;
+        stop_server(&mut server);
+        *phase.write().unwrap() = 2;
+        server.launch();
+
+        // When nothing has come for a while, one thing more reaches everybody.
+        let is_idle = |r: &Mutex<ReaderLog>| {
+            r.lock().unwrap().last_activity.is_some_and(|at| at.elapsed() > Duration::from_secs(2))
+        };
+
+        wait_for("silence", TIMEOUT, || logs.iter().all(is_idle).then_some(()));
+        let mut client = Connection::connect(&addr, &Login::new("writer0")).expect("it serves");
+        client.send("g", GROUP, "the last", b"the last").expect("sent");
+        let last_ack = loop {
+            match client.recv(TIMEOUT).expect("a connection").expect("an answer") {
+                Event::SendAck(ack) => break (ack.reason.0, ack.message_id),
+                _ => continue,
+            }
+        };
+        assert_eq!(last_ack.0, SUCCESS);
+        let has_last_message =
+            |r: &Mutex<ReaderLog>| r.lock().unwrap().after_restart.iter().any(|(_, _, id)| *id == last_ack.1);
+        wait_for("the last message to arrive", TIMEOUT, || logs.iter().all(has_last_message).then_some(()));
+        drop(stop_readers);
+    });
+    // What was acknowledged is there for who was away.
+    let stored: usize = members
+        .iter()
+        .flat_map(|r| (0..WRITERS).map(move |n| (r, uid("writer", n))))
+        .map(|(r, w)| server.api().person_messages(r, &w, 1).len())
+        .sum::<usize>()
+        + server.api().channel_messages("reader0", "g", GROUP, 1).len();
+    assert!(stored > acked.load(SeqCst) as usize, "{stored} stored, {acked:?} acknowledged");
+    assert_eq!(server.sigterm().code(), Some(0));
+    let logs: Vec<ReaderLog> = logs.into_iter().map(|t| t.into_inner().unwrap()).collect();
+    let sum = |field: fn(&ReaderLog) -> usize| logs.iter().map(field).sum::<usize>();
+    eprintln!(
+        "{} messages acknowledged; after the restart {} came again, {} of which their readers had; {} connections closed",
+        acked.load(SeqCst),
+        sum(|r| r.dup_flagged),
+        sum(|r| r.duplicates),
+        sum(|r| r.close_errors.len()),
+    );
+    for reader in &logs {
+        assert!(reader.close_errors.is_empty(), "who reads is not closed: {:?}", reader.close_errors);
+    }
+    logs
+}
+
+#[test]
+#[ignore = "slow: load test with 2,400 messages of 12 KiB"]
+fn graceful_shutdown_causes_no_redelivery() {
+    let logs = restart_under_load(|server| assert_eq!(server.sigterm().code(), Some(0), "{}", server.log_tail()));
+    for reader in &logs {
+        assert_eq!((reader.dup_flagged, reader.duplicates), (0, 0));
+    }
+}
+
+#[test]
+#[ignore = "slow: load test with 2,400 messages of 12 KiB"]
+fn redelivery_after_crash_does_not_disconnect_readers() {
+    let logs = restart_under_load(Server::kill9);
+    assert!(logs.iter().all(|r| !r.before_restart.is_empty() && !r.after_restart.is_empty()));
+}

@@ -1,0 +1,211 @@
+//! The OpenAPI description against the real server: each example is served, each answer has the members that are named, and whoever leaves out
+//! what is needed is told so.
+
+use serde_json::{Value, json};
+use wukong_client::Login;
+use wukong_client::blocking::Connection;
+use wukong_tests::support::{Api, HttpResponse, Options, Server};
+
+/// Path, method and description of each route.
+fn routes(spec: &Value) -> Vec<(&str, &str, &Value)> {
+    let paths = spec["paths"].as_object().expect("paths");
+    let methods =
+        paths.iter().flat_map(|(path, methods)| methods.as_object().expect("methods").iter().map(move |m| (path, m)));
+    methods.map(|(path, (method, operation))| (path.as_str(), method.as_str(), operation)).collect()
+}
+
+/// The example of a GET, without the parameter `omitted`.
+fn example_url(path: &str, parameters: &[Value], omitted: &str) -> String {
+    let included = parameters.iter().filter(|p| p["example"] != Value::Null && p["name"] != omitted);
+    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let pairs: Vec<String> = included.map(|p| format!("{}={}", text(&p["name"]), text(&p["example"]))).collect();
+    format!("{}?{}", path.replace("{path}", "x"), pairs.join("&"))
+}
+
+fn string_list(list: &Value) -> Vec<&str> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
+}
+
+/// The answer has the shape of the schema: its kind, its members, and those of its elements.
+fn assert_matches_schema(location: &str, schema: &Value, value: &Value) {
+    let kind = match value {
+        Value::Object(_) => "object",
+        Value::Array(_) => "array",
+        Value::String(_) => "string",
+        Value::Number(_) => "integer",
+        Value::Bool(_) => "boolean",
+        Value::Null => "null",
+    };
+    assert!(
+        schema["type"].as_str().is_none_or(|expected| expected == kind),
+        "{location}: {value} is no {}",
+        schema["type"]
+    );
+    for name in string_list(&schema["required"]) {
+        assert!(value.get(name).is_some(), "{location}: {name} is not in {value}");
+    }
+    for (name, schema) in schema["properties"].as_object().into_iter().flatten() {
+        if let Some(value) = value.get(name) {
+            assert_matches_schema(&format!("{location} {name}"), schema, value);
+        }
+    }
+    for element in value.as_array().into_iter().flatten() {
+        assert_matches_schema(location, &schema["items"], element);
+    }
+}
+
+fn assert_rejects_missing_field(response: &HttpResponse, name: &str, path: &str) {
+    assert_eq!(response.status, 400, "{path} without {name}: {response:?}");
+    assert!(
+        response.json()["msg"].as_str().is_some_and(|msg| msg.contains(name) || msg.contains("channel")),
+        "{path}: {response:?}"
+    );
+}
+
+fn get_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
+    let empty = Vec::new();
+    let parameters = operation["parameters"].as_array().unwrap_or(&empty);
+    for parameter in parameters.iter().filter(|p| p["in"] == "query") {
+        let name = parameter["name"].as_str().expect("a name");
+        let without = api.get(&example_url(path, parameters, name));
+        if parameter["required"] == true {
+            assert_rejects_missing_field(&without, name, path);
+        } else {
+            assert_eq!(without.status, 200, "{path} without {name}: {without:?}");
+        }
+    }
+    api.get(&example_url(path, parameters, ""))
+}
+
+fn post_example(api: &Api, path: &str, operation: &Value) -> HttpResponse {
+    let body = &operation["requestBody"]["content"]["application/json"];
+    let required = string_list(&body["schema"]["required"]);
+    for name in &required {
+        assert!(body["example"].get(name).is_some(), "{path}: the example lacks {name}");
+    }
+    for name in body["example"].as_object().into_iter().flat_map(|example| example.keys()) {
+        let mut partial = body["example"].clone();
+        partial.as_object_mut().expect("an object").remove(name);
+        let without = api.post(&path.replace("{plugin}", "x"), &partial);
+        if required.contains(&name.as_str()) {
+            assert_rejects_missing_field(&without, name, path);
+        } else if operation["responses"].get("200").is_some() {
+            // "Needed without" or "with" another member.
+            let description = body["schema"]["properties"][name]["description"].as_str().unwrap_or("");
+            let expected_status = if description.contains("Needed with") { 400 } else { 200 };
+            assert_eq!(without.status, expected_status, "{path} without {name}: {without:?}");
+        }
+    }
+    api.post(&path.replace("{plugin}", "x"), &body["example"])
+}
+
+#[test]
+fn server_matches_openapi_spec() {
+    let server = Server::start(Options::default().arg("--search"));
+    let api = server.api();
+    let spec = api.get("/openapi.json").json();
+    let _ann = Connection::connect(&server.tcp(), &Login::new("ann")).expect("a login");
+    // What the examples are about.
+    let group = json!({"channel_id": "group1", "channel_type": 2, "subscribers": ["ann", "bob"]});
+    assert_eq!(api.post("/channel", &group).status, 200);
+    let message = json!({"channel_id": "group1", "channel_type": 2, "from_uid": "ann", "payload": "aGVsbG8=", "client_msg_no": "n1", "is_stream": 1});
+    assert_eq!(api.post("/message/send", &message).status, 200);
+    let mut checked = 0;
+    for (path, method, operation) in routes(&spec) {
+        let response =
+            if method == "get" { get_example(&api, path, operation) } else { post_example(&api, path, operation) };
+        let Some(ok_response) = operation["responses"].get("200") else { continue };
+        assert_eq!(response.status, 200, "{method} {path}: {response:?}");
+        let (content_type, content) =
+            ok_response["content"].as_object().and_then(|types| types.iter().next()).expect("a kind");
+        assert!(
+            response.header("content-type").is_some_and(|actual| actual.starts_with(content_type.as_str())),
+            "{path}: {response:?}"
+        );
+        if content_type == "application/json" {
+            assert_matches_schema(path, &content["schema"], &response.json());
+        }
+        checked += 1;
+    }
+    assert!(checked > 55, "{checked}");
+}
+
+#[test]
+fn pagination_returns_complete_lists() {
+    let server = Server::start(Options::default());
+    let api = server.api();
+    let uids: Vec<String> = (0..25).map(|n| format!("u{n:02}")).collect();
+    for group in ["g1", "g2", "g3"] {
+        let body = json!({"channel_id": group, "channel_type": 2, "subscribers": uids, "send_ban": 1});
+        assert_eq!(api.post("/channel", &body).status, 200);
+    }
+    let collect_pages = |path: &str, name: &str| {
+        let (mut items, mut next) = (Vec::new(), String::new());
+        loop {
+            let page = api.get(&format!("{path}&after={next}")).json();
+            items.extend(
+                page["items"]
+                    .as_array()
+                    .expect("items")
+                    .iter()
+                    .map(|item| item[name].as_str().expect("a text").to_owned()),
+            );
+            next = page["next"].as_str().expect("a text").to_owned();
+            if next.is_empty() {
+                return items;
+            }
+        }
+    };
+    assert_eq!(collect_pages("/channel/subscribers?channel_id=g1&channel_type=2&limit=10", "uid"), uids);
+    assert_eq!(collect_pages("/channel/blacklist?channel_id=g1&channel_type=2", "uid"), [""; 0]);
+    assert_eq!(collect_pages("/user/channels?uid=u07&limit=2", "channel_id"), ["g1", "g2", "g3"]);
+    let info = api.get("/channel/info?channel_id=g1&channel_type=2").json();
+    assert_eq!(
+        (&info["exists"], &info["send_ban"], &info["subscriber_count"]),
+        (&json!(1), &json!(1), &json!(25)),
+        "{info}"
+    );
+    let missing = api.get("/channel/info?channel_id=nobody&channel_type=2").json();
+    assert_eq!((&missing["exists"], &missing["subscriber_count"]), (&json!(0), &json!(0)), "{missing}");
+}
+
+/// Values of this schema that no key or counter can hold.
+fn extreme_values(schema: &Value) -> Vec<Value> {
+    match schema["type"].as_str() {
+        Some("string") => vec![json!("x".repeat(70_000)), json!(format!("ann@{}", "x".repeat(70_000)))],
+        Some("integer") => vec![json!(0), json!(-1), json!(u32::MAX), json!(i64::MAX), json!(u64::MAX)],
+        Some("array") => extreme_values(&schema["items"]).into_iter().map(|item| json!([item])).collect(),
+        _ => Vec::new(),
+    }
+}
+
+#[test]
+fn extreme_field_values_do_not_crash_server() {
+    let server = Server::start(Options::default().arg("--search"));
+    let api = server.api();
+    let (spec, mut checked) = (api.get("/openapi.json").json(), 0);
+    let group = json!({"channel_id": "group1", "channel_type": 2, "subscribers": ["ann", "bob"]});
+    let message = json!({"channel_id": "group1", "channel_type": 2, "payload": "aGVsbG8=", "client_msg_no": "n1", "is_stream": 1});
+    for (path, _, operation) in routes(&spec).into_iter().filter(|(_, method, _)| *method == "post") {
+        // The route before may have disbanded it.
+        assert_eq!(
+            [api.post("/channel", &group).status, api.post("/message/send", &message).status],
+            [200; 2],
+            "{path}"
+        );
+        let body = &operation["requestBody"]["content"]["application/json"];
+        for (name, schema) in body["schema"]["properties"].as_object().into_iter().flatten() {
+            println!("{path} {name}");
+            for (value, channel_type) in extreme_values(schema).iter().flat_map(|value| [(value, 1), (value, 2)]) {
+                let mut request = body["example"].clone();
+                request["channel_type"] = json!(channel_type);
+                request[name] = value.clone();
+                // Any answer will do; without one this panics.
+                let _ = api.post(&path.replace("{plugin}", "x"), &request);
+                checked += 1;
+            }
+        }
+    }
+    assert_eq!(api.post("/channel", &group).status, 200);
+    assert!(checked > 500, "{checked}");
+}

@@ -1,0 +1,143 @@
+//! A power cut loses nothing that was acknowledged. kill -9 alone cannot show that: the page cache survives it. So what was
+//! not synced is cut away after the kill, and with syncing switched off the same test must find losses.
+//!
+//! `POWER_CUT_ROUNDS` is the number of cuts in a row (3 if not set).
+
+mod disk;
+mod sender;
+
+use disk::LossStats;
+use sender::{RoundState, Sender};
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use wukong_client::sys::random;
+use wukong_tests::support::{
+    ConsistencyReport, Options, SenderLog, Server, StoredMessage, TIMEOUT, TempDir, consistency, wait_for,
+};
+
+const PAIRS: usize = 4;
+const CONTROL_ROUNDS: usize = 3;
+
+struct World {
+    server: Server,
+    /// Where the shim writes; not in the server's own folder.
+    sync_log: PathBuf,
+    _log_dir: TempDir,
+    senders: Vec<Sender>,
+}
+
+impl World {
+    fn new(extra_args: &[&str]) -> World {
+        let log_dir = TempDir::new();
+        let sync_log = log_dir.path().join("synced");
+        let mut options = Options::default().env("LD_PRELOAD", disk::shim_path()).env("POWER_CUT_LOG", &sync_log);
+        options.args.extend(extra_args.iter().map(Into::into));
+        let pair = |n: usize| {
+            [Sender::new(&format!("a{n}"), &format!("b{n}")), Sender::new(&format!("b{n}"), &format!("a{n}"))]
+        };
+        World {
+            server: Server::start(options),
+            sync_log,
+            _log_dir: log_dir,
+            senders: (0..PAIRS).flat_map(pair).collect(),
+        }
+    }
+
+    /// Lets all talk, cuts the power at some moment, and makes the disk look like it.
+    fn send_until_power_loss(&mut self) -> LossStats {
+        let addr = self.server.tcp();
+        let round_state = RoundState::default();
+        std::thread::scope(|scope| {
+            for sender in &mut self.senders {
+                scope.spawn(|| sender.run(&addr, &round_state));
+            }
+            wait_for("everybody to talk", TIMEOUT, || {
+                (round_state.active_senders.load(Ordering::Relaxed) == PAIRS * 2).then_some(())
+            });
+            std::thread::sleep(Duration::from_millis(100 + u64::from(u16::from_be_bytes(random())) % 900));
+            self.server.kill9();
+        });
+        disk::discard_unsynced(&self.server.data_dir(), &self.sync_log)
+    }
+
+    fn drain(&mut self) {
+        let addr = self.server.tcp();
+        let round_state = RoundState::default();
+        round_state.draining.store(true, Ordering::Relaxed);
+        std::thread::scope(|scope| {
+            for sender in &mut self.senders {
+                scope.spawn(|| sender.run(&addr, &round_state));
+            }
+        });
+    }
+
+    fn check_consistency(&self) -> ConsistencyReport {
+        let mut api = self.server.api();
+        let mut report = ConsistencyReport::default();
+        for pair in self.senders.chunks(2) {
+            let sender_logs: Vec<&SenderLog> = pair.iter().map(|sender| &sender.log).collect();
+            let stored = api.person_messages(&sender_logs[0].uid, &sender_logs[1].uid, 1);
+            let mut pair_report = consistency::compare(&stored, &sender_logs);
+            let unstored = pair.iter().flat_map(|sender| find_unstored(&sender.received, &stored));
+            pair_report.altered.extend(unstored);
+            report.merge(pair_report);
+        }
+        report
+    }
+}
+
+/// What was delivered must be stored, as it was delivered: delivery comes after the commit.
+fn find_unstored(received: &[StoredMessage], stored: &[StoredMessage]) -> Vec<String> {
+    let by_id: HashMap<i64, &StoredMessage> = stored.iter().map(|s| (s.id, s)).collect();
+    let missing = received.iter().filter(|r| by_id.get(&r.id) != Some(r));
+    missing.map(|r| format!("delivered, but not stored so: {} seq {} of {}", r.id, r.seq, r.from)).collect()
+}
+
+#[test]
+fn acked_messages_survive_power_loss() {
+    let rounds = std::env::var("POWER_CUT_ROUNDS").map_or(3, |r| r.parse().expect("POWER_CUT_ROUNDS is a number"));
+    let mut world = World::new(&[]);
+    let (mut total_loss, mut acked) = (LossStats::default(), 0);
+    for round in 1..=rounds {
+        let loss = world.send_until_power_loss();
+        total_loss.bytes += loss.bytes;
+        total_loss.files_truncated += loss.files_truncated;
+        total_loss.files_removed += loss.files_removed;
+        world.server.launch();
+        let report = world.check_consistency();
+        report.assert_clean(&format!("after power cut {round}"));
+        assert!(report.acked > acked, "round {round} acknowledged nothing");
+        acked = report.acked;
+    }
+    world.drain();
+    let report = world.check_consistency();
+    report.assert_clean("in the end");
+    let sent: usize = world.senders.iter().map(|sender| sender.log.sent.len()).sum();
+    assert_eq!((report.acked, report.stored), (sent, sent), "each message is stored once");
+    println!(
+        "power cut: {rounds} rounds; {report}; cut {} bytes of {} files, {} files gone",
+        total_loss.bytes, total_loss.files_truncated, total_loss.files_removed
+    );
+}
+
+#[test]
+fn data_loss_is_detected_when_sync_is_disabled() {
+    let mut world = World::new(&["--test-unsafe-no-sync"]);
+    for round in 1..=CONTROL_ROUNDS {
+        let loss = world.send_until_power_loss();
+        if let Err(error) = world.server.try_launch() {
+            let log = world.server.log();
+            assert!(log.contains("damaged"), "{error}\n{}", world.server.log_tail());
+            println!("control: {loss:?}; refused to start in round {round}: it knows that data is missing");
+            return;
+        }
+        let report = world.check_consistency();
+        println!("control, round {round}: {loss:?}; {report}");
+        if !report.lost.is_empty() {
+            return;
+        }
+    }
+    panic!("without a single sync nothing was lost in {CONTROL_ROUNDS} power cuts: this test sees nothing");
+}

@@ -1,0 +1,128 @@
+//! What clients of the HTTP port cost the back end: idle and slow connections, bodies that are announced, JSON that is larger in memory
+//! than on the wire.
+
+use rustix::process::{Resource, getrlimit};
+use serde_json::json;
+use std::io::{ErrorKind, Read, Write};
+use std::net::TcpStream;
+use std::time::Instant;
+use wukong_tests::support::process::lock_many_sockets;
+use wukong_tests::support::{Options, Server, TIMEOUT};
+
+const MIB: usize = 1 << 20;
+/// How many connections the server has places for, at least, and how many are more than it has. It may open as many files as this
+/// process, which holds the other ends.
+fn capacity_and_flood_size() -> (usize, usize) {
+    let limit = getrlimit(Resource::Nofile);
+
+    let fd_limit = limit.maximum.map_or(usize::MAX, |fd_limit| fd_limit as usize);
+    ((fd_limit / 10).min(1_000), (fd_limit / 4).min(1_200))
+}
+
+fn connect(server: &Server, initial_data: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(server.http()).expect("the API listens");
+    stream.write_all(initial_data.as_bytes()).expect("taken");
+    stream
+}
+
+/// How many the server has neither answered nor closed.
+fn count_waiting(streams: &[TcpStream]) -> usize {
+    let is_waiting = |mut stream: &TcpStream| {
+        stream.set_nonblocking(true).expect("a socket");
+        stream.read(&mut [0; 1]).is_err_and(|e| e.kind() == ErrorKind::WouldBlock)
+    };
+    streams.iter().filter(|stream| is_waiting(stream)).count()
+}
+
+fn post_token(server: &Server, headers: &[(&str, &str)]) -> u16 {
+    server.api().request("POST", "/user/token", headers, r#"{"uid":"u1","token":"t"}"#).status
+}
+
+#[test]
+fn idle_and_slow_connections_do_not_block_backend() {
+    let _sockets = lock_many_sockets();
+
+    let (capacity, flood_size) = capacity_and_flood_size();
+    let server = Server::start(Options::default());
+    let partial_requests = [
+        "",
+        "POST /user/token HTTP/1.1\r\nHost: x\r\nX: ",
+        "POST /user/token HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n{",
+    ];
+    let slow_conns: Vec<TcpStream> = (0..flood_size).map(|n| connect(&server, partial_requests[n % 3])).collect();
+    for _ in 0..5 {
+        assert_eq!(post_token(&server, &[]), 200);
+    }
+    // The others still hold their places: it was not the end of their time-outs that made room.
+    let waiting = count_waiting(&slow_conns);
+    assert!(
+        (capacity..1_024).contains(&waiting),
+        "{waiting} of {flood_size} are still there, and {capacity} have a place"
+    );
+}
+
+#[test]
+fn authenticated_connection_is_not_evicted() {
+    let _sockets = lock_many_sockets();
+
+    let (_, flood_size) = capacity_and_flood_size();
+    let server = Server::start(Options::default().env("WK_MANAGERTOKEN", "secret"));
+    let request = "POST /user/token HTTP/1.1\r\nHost: x\r\nToken: secret\r\nContent-Length: 24\r\n\r\n\
+        {\"uid\":\"u1\",\"token\":\"t\"}";
+    let mut authenticated = connect(&server, request);
+    let mut assert_served = |request: Option<&str>| {
+        if let Some(request) = request {
+            authenticated.write_all(request.as_bytes()).expect("still open");
+        }
+        authenticated.set_read_timeout(Some(TIMEOUT)).expect("a time-out");
+        let mut response = [0; 1_024];
+        let length = authenticated.read(&mut response).expect("an answer");
+        assert!(response[..length].starts_with(b"HTTP/1.1 200 "), "{}", String::from_utf8_lossy(&response[..length]));
+    };
+    assert_served(None);
+    let idle_conns: Vec<TcpStream> = (0..flood_size).map(|_| connect(&server, "")).collect();
+    assert_eq!(post_token(&server, &[("token", "secret")]), 200);
+    assert_served(Some(request));
+    drop(idle_conns);
+}
+
+#[test]
+fn large_content_length_without_body_does_not_block_other_requests() {
+    let server = Server::start(Options::default());
+    let head = format!("POST /user/token HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{{", 31 * MIB);
+    let incomplete: Vec<TcpStream> = (0..32).map(|_| connect(&server, &head)).collect();
+    assert_eq!(post_token(&server, &[]), 200);
+    assert_eq!(count_waiting(&incomplete), 32, "they still wait, and nobody else did");
+    let uids: Vec<String> = (0..100_000).map(|n| format!("u{n}")).collect();
+    let list = json!({"channel_id": "g", "channel_type": 2, "subscribers": uids});
+    assert_eq!(server.api().post("/channel/subscriber_add", &list).status, 200, "a long list too");
+    assert_eq!(count_waiting(&incomplete), 32);
+}
+
+/// The most memory that the server ever had, in MiB.
+fn peak_memory_mib(server: &Server) -> usize {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("it runs");
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a peak");
+    line.trim().trim_end_matches(" kB").trim().parse::<usize>().expect("a number") / 1024
+}
+
+#[test]
+#[ignore = "slow: load test with nine bodies of 31 MiB"]
+fn memory_use_is_proportional_to_request_body_size() {
+    let server = Server::start(Options::default());
+    let element = r#"{"":0},"#;
+    let elements = element.repeat((31 * MIB - 64) / element.len());
+    let body = format!(r#"{{"uid":"u1","token":"t","a":[{}]}}"#, elements.trim_end_matches(','));
+    assert_eq!(server.api().request("POST", "/user/token", &[], &body).status, 200);
+    let before = peak_memory_mib(&server);
+    let started = Instant::now();
+    std::thread::scope(|scope| {
+        for _ in 0..8 {
+            scope.spawn(|| assert_eq!(server.api().request("POST", "/user/token", &[], &body).status, 200));
+        }
+    });
+    let after = peak_memory_mib(&server);
+    println!("one body of 31 MiB: {before} MiB at most; eight at once: {after} MiB, {:?}", started.elapsed());
+    assert!(before < 200, "{before} MiB after one body");
+    assert!(after < 8 * 31 * 2 + 100, "{after} MiB after eight");
+}

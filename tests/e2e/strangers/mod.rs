@@ -1,6 +1,0 @@
-//! People whom nobody let in, at the ports of clients: who they may be, what they may hold, whom they can disturb, and what the operator
-//! learns of them. Against the real server.
-
-mod logins;
-mod room;
-mod stranger;

@@ -1,0 +1,268 @@
+//! Who is let in, where clients are, and what wrong logins cost: the one whose name they bear nothing, the operator a line.
+
+use super::raw_client::{RawClient, connect_frame, connect_frame_with_flag};
+use serde_json::{Value, json};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+use wukong_client::blocking::Connection;
+use wukong_client::{ConnectError, Event, Login};
+use wukong_proto::ReasonCode;
+use wukong_tests::support::process::lock_many_sockets;
+use wukong_tests::support::{Options, Server, SetOnDrop, TIMEOUT, wait_for};
+
+fn login_refusal(server: &Server, uid: &str, token: &str) -> Option<ReasonCode> {
+    match Connection::connect(&server.tcp(), &Login { token: token.to_owned(), ..Login::new(uid) }) {
+        Ok(_) => None,
+        Err(ConnectError::Refused(reason)) => Some(reason),
+        Err(e) => panic!("{uid}: {e}"),
+    }
+}
+
+const AUTH_FAILED: Option<ReasonCode> = Some(ReasonCode::AUTH_FAIL);
+
+#[test]
+fn manager_needs_token_and_visitor_needs_it_only_if_registered() {
+    let server = Server::start(Options::default());
+    assert_eq!(login_refusal(&server, "____manager", ""), AUTH_FAILED, "there is no manager by default");
+    assert_eq!(login_refusal(&server, "ann", ""), None);
+    let server = Server::start(Options::default().arg("--token-auth").env("WK_MANAGERTOKEN", "secret"));
+    assert_eq!(login_refusal(&server, "____manager", "secre"), AUTH_FAILED);
+    assert_eq!(login_refusal(&server, "____manager", "secret"), None);
+    assert_eq!(login_refusal(&server, "v___vstr", ""), None);
+    let body = json!({"uid": "v___vstr", "token": "right", "device_flag": 0}).to_string();
+    assert_eq!(server.api().request("POST", "/user/token", &[("token", "secret")], &body).status, 200);
+    assert_eq!(login_refusal(&server, "v___vstr", ""), AUTH_FAILED);
+    assert_eq!(login_refusal(&server, "v___vstr", "right"), None);
+}
+
+/// Where the server thinks that this user is.
+fn client_ip(server: &Server, uid: &str) -> String {
+    wait_for("the connection to be shown", TIMEOUT, || {
+        let connz: Value = server.api().get("/connz").json();
+        let connections = connz["connections"].as_array().expect("a list").clone();
+        let row = connections.into_iter().find(|row| row["uid"] == uid)?;
+        Some(row["ip"].as_str().expect("an address").to_owned())
+    })
+}
+
+#[test]
+fn client_cannot_spoof_address_with_x_forwarded_for() {
+    let reported_ip = |server: &Server, headers: &str| {
+        let mut client = RawClient::websocket(server, headers);
+        assert!(client.send_ws_message(&connect_frame("ann", "")));
+        let ip = client_ip(server, "ann");
+        drop(client);
+        wait_for("its end", TIMEOUT, || {
+            server.api().get("/connz").json()["connections"].as_array()?.is_empty().then_some(())
+        });
+        ip
+    };
+    let server = Server::start(Options::default());
+    // The proxy, which is this machine, adds whom it saw to what the client wrote.
+    assert_eq!(reported_ip(&server, "X-Forwarded-For: 198.51.100.1, 203.0.113.9\r\n"), "203.0.113.9");
+    assert_eq!(
+        reported_ip(&server, "X-Forwarded-For: 198.51.100.1\r\nX-Forwarded-For: 203.0.113.9, 10.0.0.1\r\n"),
+        "203.0.113.9"
+    );
+    assert_eq!(reported_ip(&server, ""), "127.0.0.1");
+    let server = Server::start(Options::default().arg("--trusted-proxies").arg("10.0.0.0/8"));
+    assert_eq!(reported_ip(&server, "X-Forwarded-For: 203.0.113.9\r\n"), "127.0.0.1", "this machine is no proxy here");
+}
+
+/// What a proxy of these versions of the PROXY protocol says before the client does.
+fn proxy_headers(host: &str) -> [Vec<u8>; 2] {
+    let ip: std::net::Ipv4Addr = host.parse().expect("an address");
+    let addresses = [&ip.octets()[..], &[10, 0, 0, 1], &[0x15, 0xB3, 0x13, 0xEC]].concat();
+    let version_2 = [b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0C", &addresses[..]].concat();
+    [format!("PROXY TCP4 {host} 10.0.0.1 5555 5100\r\n").into_bytes(), version_2]
+}
+
+/// The health check of a proxy that speaks version 2.
+const PROXY_HEALTH_CHECK: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
+
+#[test]
+fn proxy_protocol_sets_client_address_on_tcp_and_websocket_ports() {
+    let reported_ip = |server: &Server, header: &[u8], use_websocket: bool| {
+        let mut client =
+            if use_websocket { RawClient::websocket_via_proxy(server, header, "") } else { RawClient::tcp(server) };
+        let frame = connect_frame("ann", "");
+        // In pieces, as a network may cut it.
+        let sent =
+            if use_websocket { client.send_ws_message(&frame) } else { client.send_raw(&header[..header.len() / 2]) };
+        assert!(sent && (use_websocket || client.send_raw(&[&header[header.len() / 2..], &frame].concat())));
+        let ip = client_ip(server, "ann");
+        drop(client);
+        wait_for("its end", TIMEOUT, || {
+            server.api().get("/connz").json()["connections"].as_array()?.is_empty().then_some(())
+        });
+        ip
+    };
+    let trusting = Server::start(Options::default());
+    let strict = Server::start(Options::default().arg("--trusted-proxies").arg("10.0.0.0/8"));
+    for use_websocket in [false, true] {
+        for header in proxy_headers("203.0.113.9") {
+            assert_eq!(reported_ip(&trusting, &header, use_websocket), "203.0.113.9");
+            assert_eq!(reported_ip(&strict, &header, use_websocket), "127.0.0.1", "this machine is no proxy here");
+        }
+        for server in [&trusting, &strict] {
+            assert_eq!(reported_ip(server, PROXY_HEALTH_CHECK, use_websocket), "127.0.0.1");
+            assert_eq!(reported_ip(server, b"", use_websocket), "127.0.0.1", "it is never demanded");
+        }
+    }
+    // Who is believed on TCP is believed on what stands in a header of HTTP, too.
+    let [header, _] = proxy_headers("10.0.0.7");
+    let mut client = RawClient::websocket_via_proxy(&trusting, &header, "X-Forwarded-For: 203.0.113.9\r\n");
+    assert!(client.send_ws_message(&connect_frame("bob", "")));
+    assert_eq!(client_ip(&trusting, "bob"), "203.0.113.9");
+}
+
+#[test]
+fn rate_limit_and_log_use_address_from_proxy_header() {
+    let options = ["--token-auth", "--shards=1", "--connects-per-address=1", "--connect-burst-per-address=2"];
+    let server = Server::start(options.into_iter().fold(Options::default(), Options::arg));
+    let attempt = |host| {
+        let mut client = RawClient::tcp(&server);
+        assert!(client.send_raw(&[&proxy_headers(host)[0][..], &connect_frame("eve", "wrong")].concat()));
+        client
+    };
+    // One behind the other, but none waits until the one before is closed.
+    let started = Instant::now();
+    let clients = ["203.0.113.9", "203.0.113.9", "203.0.113.9", "203.0.113.10"].map(attempt);
+    let [first @ .., other] = clients.map(|mut client| client.read_response().is_some());
+    // The burst, and one more for each second that the attempts took.
+    let (admitted, admitted_max) =
+        (first.iter().filter(|responded| **responded).count(), 2 + started.elapsed().as_secs() as usize);
+    assert!((2..=admitted_max).contains(&admitted), "{first:?}: the third came too fast");
+    assert!(other, "another address has its own limit");
+    let hosts: Vec<String> = logged_refusals(&server.log()).into_iter().map(|(host, _)| host).collect();
+    assert_eq!(hosts, ["203.0.113.9", "203.0.113.10"]);
+}
+
+#[test]
+fn malformed_proxy_header_closes_connection() {
+    let server = Server::start(Options::default());
+    // The last one announces 64 KiB, and sends none of them.
+    let oversized = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\xFF\xFF";
+    for malformed in [&b"PROXY TCP4 somewhere\r\n"[..], &[&b"PROXY UNKNOWN "[..], &[b'x'; 200]].concat(), oversized] {
+        let mut client = RawClient::tcp(&server);
+        assert!(client.send_raw(malformed));
+        assert_eq!(client.read_until_closed(), Some(Vec::new()));
+    }
+    assert_eq!(server.metric("proxy_headers_refused_total"), 3);
+    let log = server.log();
+    assert_eq!(
+        log.matches("no login from 127.0.0.1 (the header of the PROXY protocol").count(),
+        1,
+        "one line a minute: {log}"
+    );
+}
+
+/// Strangers log in as a busy user, as fast as they can, with wrong tokens.
+#[test]
+#[ignore = "slow: load test that saturates the CPUs with logins"]
+fn failed_login_flood_does_not_affect_targeted_user() {
+    let _sockets = lock_many_sockets();
+
+    const MESSAGES: usize = 180;
+    let server = Server::start(Options::default().arg("--token-auth"));
+    server.api().set_token("ann", "right", 0);
+    let mut ann =
+        Connection::connect(&server.tcp(), &Login { token: "right".into(), ..Login::new("ann") }).expect("a login");
+    let (done, attempts, frame) = (AtomicBool::new(false), AtomicU64::new(0), connect_frame("ann", "wrong"));
+    let mut refused = 0;
+    std::thread::scope(|scope| {
+        let _stop = SetOnDrop(&done);
+        for _ in 0..4 {
+            scope.spawn(|| {
+                while !done.load(Ordering::Relaxed) {
+                    let mut attackers: Vec<RawClient> = (0..500).map(|_| RawClient::tcp(&server)).collect();
+                    let sent = attackers.iter_mut().filter_map(|client| client.send_raw(&frame).then_some(())).count();
+                    attempts.fetch_add(sent as u64, Ordering::Relaxed);
+                }
+            });
+        }
+        for n in 0..MESSAGES {
+            ann.send("bob", 1, &format!("no {n}"), b"{}").expect("sent");
+            let ack = loop {
+                match ann.recv(TIMEOUT).expect("a connection").expect("an answer") {
+                    Event::SendAck(ack) => break ack,
+                    _ => continue,
+                }
+            };
+            refused += usize::from(ack.reason != ReasonCode::SUCCESS);
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    });
+    println!("{refused} of {MESSAGES} messages refused during {} wrong logins", attempts.load(Ordering::Relaxed));
+    assert_eq!(refused, 0);
+    assert_eq!(login_refusal(&server, "ann", "right"), None, "who is right gets in from the same address");
+}
+
+/// What a filter of fail2ban looks for.
+fn logged_refusals(log: &str) -> Vec<(String, String)> {
+    let parse_line = |line: &str| {
+        let (_, rest) = line.split_once(" login refused for ")?;
+        let (host, rest) = rest.split_once(' ')?;
+        Some((host.to_owned(), rest.to_owned()))
+    };
+    log.lines().filter_map(parse_line).collect()
+}
+
+#[test]
+fn failed_logins_are_logged_once_per_address() {
+    let server = Server::start(Options::default().arg("--token-auth"));
+    for host in ["203.0.113.9", "203.0.113.10"] {
+        for _ in 0..5 {
+            let mut client = RawClient::websocket(&server, &format!("X-Forwarded-For: {host}\r\n"));
+            assert!(client.send_ws_message(&connect_frame(
+                "eve\n login refused for 127.0.0.1 (uid \"ann\", wrong token)",
+                "wrong"
+            )));
+            assert!(client.read_response().is_some());
+        }
+    }
+    let refusals = logged_refusals(&server.log());
+    assert_eq!(refusals.iter().map(|(host, _)| host.as_str()).collect::<Vec<_>>(), ["203.0.113.9", "203.0.113.10"]);
+    let details = r#"(uid "eve\n login refused for 127.0.0.1 (uid \"ann\", wrong token)", wrong token: "#;
+    assert!(refusals.iter().all(|(_, rest)| rest.starts_with(details)), "{refusals:?}");
+}
+
+/// Why somebody cannot log in is the first question of all, so the log answers it; but only wrong tokens look like one who guesses.
+#[test]
+fn log_explains_each_kind_of_login_failure() {
+    let server = Server::start(Options::default().arg("--token-auth"));
+    server.api().set_token("ann", "right", 0);
+    server.api().set_token("bob", "bobs", 1);
+    let body = json!({"channel_id": "bob", "channel_type": 1, "ban": 1});
+    assert_eq!(server.api().post("/channel/info", &body).status, 200);
+    let connect_from = |host: &str| RawClient::websocket(&server, &format!("X-Forwarded-For: {host}\r\n"));
+    for (host, uid, token, flag) in [
+        ("203.0.113.1", "ann", "wrong", 0),
+        ("203.0.113.2", "ann", "right", 1),
+        ("203.0.113.3", "ann", "wrong", 1),
+        ("203.0.113.4", "ann", "", 0),
+        ("203.0.113.5", "bob", "bobs", 1),
+        ("203.0.113.6", "a@b", "right", 0),
+    ] {
+        let mut client = connect_from(host);
+        assert!(client.send_ws_message(&connect_frame_with_flag(uid, token, flag)));
+        assert!(client.read_response().is_some(), "{host}");
+    }
+    // Other protocols.
+    let tls_hello = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
+    assert!(connect_from("203.0.113.7").send_ws_message(b"GET / HTTP/1.1\r\n\r\n"));
+    assert!(RawClient::tcp(&server).send_raw(tls_hello));
+    let expected = [
+        r#" WARN {target}: login refused for 203.0.113.1 (uid "ann", wrong token)"#,
+        r#" WARN {target}: login refused for 203.0.113.2 (uid "ann", wrong token: it is that of device_flag 0, and the client announces 1)"#,
+        r#" WARN {target}: login refused for 203.0.113.3 (uid "ann", wrong token: none is registered for device_flag 1)"#,
+        r#" INFO {target}: login impossible for 203.0.113.4 (uid "ann", no token)"#,
+        r#" INFO {target}: login impossible for 203.0.113.5 (uid "bob", banned)"#,
+        r#" INFO {target}: login impossible for 203.0.113.6 (uid "a@b", impossible uid, token or device id)"#,
+        r#" INFO {target}: no login from 203.0.113.7 (HTTP, which this port does not speak: the API has a port of its own)"#,
+        r#" INFO {target}: no login from 127.0.0.1 (TLS, which this port does not speak: wssAddr and tls.tcpAddr do)"#,
+    ];
+    for line in expected.map(|line| line.replace("{target}", "wukong_net::reactor::refusals")) {
+        wait_for(&line, TIMEOUT, || server.log().contains(&line).then_some(()));
+    }
+}

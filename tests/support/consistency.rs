@@ -1,0 +1,213 @@
+//! The books: what was sent and acknowledged on one side, what is stored on the other.
+
+use super::StoredMessage;
+use std::collections::{HashMap, HashSet};
+use std::fmt;
+
+/// A message that a client sent.
+#[derive(Clone, Debug)]
+pub struct SentMessage {
+    pub client_msg_no: String,
+    pub payload: Vec<u8>,
+    /// Message id and seq of the SENDACK that said yes.
+    pub ack: Option<(i64, u64)>,
+    /// Refused after all: it may be stored or not, and the client does not send it again.
+    pub refused: bool,
+}
+
+/// Everything that one user sent to one channel, in the order of sending.
+#[derive(Clone, Debug, Default)]
+pub struct SenderLog {
+    pub uid: String,
+    pub sent: Vec<SentMessage>,
+}
+
+impl SenderLog {
+    #[must_use]
+    pub fn new(uid: &str) -> SenderLog {
+        SenderLog { uid: uid.to_owned(), sent: Vec::new() }
+    }
+
+    #[must_use]
+    pub fn acked(&self) -> usize {
+        self.sent.iter().filter(|s| s.ack.is_some()).count()
+    }
+
+    /// Neither acknowledged nor refused yet.
+    #[must_use]
+    pub fn pending(&self) -> usize {
+        self.sent.iter().filter(|s| s.ack.is_none() && !s.refused).count()
+    }
+}
+
+/// What comparing the books found. Each list names the offending messages.
+#[derive(Clone, Debug, Default)]
+pub struct ConsistencyReport {
+    pub stored: usize,
+    pub acked: usize,
+    /// Acknowledged, and not there.
+    pub lost: Vec<String>,
+    /// There more than once.
+    pub duplicated: Vec<String>,
+    /// There, but not in the order in which they were sent.
+    pub reordered: Vec<String>,
+    /// There with another id, seq, sender or content than acknowledged, or sent by nobody.
+    pub altered: Vec<String>,
+    /// The sequence numbers are not 1, 2, 3 and so on.
+    pub gaps: Vec<String>,
+}
+
+impl ConsistencyReport {
+    #[must_use]
+    pub fn is_clean(&self) -> bool {
+        [&self.lost, &self.duplicated, &self.reordered, &self.altered, &self.gaps].iter().all(|l| l.is_empty())
+    }
+
+    /// # Panics
+    /// Something is wrong.
+    pub fn assert_clean(&self, context: &str) {
+        assert!(self.is_clean(), "{context}: {self}");
+    }
+
+    pub fn merge(&mut self, other: ConsistencyReport) {
+        self.stored += other.stored;
+        self.acked += other.acked;
+        self.lost.extend(other.lost);
+        self.duplicated.extend(other.duplicated);
+        self.reordered.extend(other.reordered);
+        self.altered.extend(other.altered);
+        self.gaps.extend(other.gaps);
+    }
+}
+
+impl fmt::Display for ConsistencyReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} acknowledged, {} stored", self.acked, self.stored)?;
+        let lists = [
+            ("lost", &self.lost),
+            ("doubled", &self.duplicated),
+            ("reordered", &self.reordered),
+            ("altered", &self.altered),
+            ("gaps", &self.gaps),
+        ];
+        for (name, list) in lists {
+            write!(f, ", {} {name}", list.len())?;
+            for item in list.iter().take(5) {
+                write!(f, "\n    {name}: {item}")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Compares one channel, read from seq 1, with what its users sent.
+#[must_use]
+pub fn compare(stored: &[StoredMessage], senders: &[&SenderLog]) -> ConsistencyReport {
+    let mut report = ConsistencyReport { stored: stored.len(), ..ConsistencyReport::default() };
+    for (index, s) in stored.iter().enumerate() {
+        if s.seq != index as u64 + 1 {
+            report.gaps.push(format!("place {} holds seq {}", index + 1, s.seq));
+            break;
+        }
+    }
+    let mut ids = HashSet::new();
+    report.duplicated.extend(stored.iter().filter(|s| !ids.insert(s.id)).map(|s| format!("message id {}", s.id)));
+    let mut known = 0;
+    for sender in senders {
+        let mut by_msg_no: HashMap<&str, &StoredMessage> = HashMap::new();
+        for s in stored.iter().filter(|s| s.from == sender.uid) {
+            known += 1;
+            if let Some(first) = by_msg_no.insert(&s.client_msg_no, s) {
+                report.duplicated.push(format!("{} {} at seq {} and {}", s.from, s.client_msg_no, first.seq, s.seq));
+            }
+        }
+        check_sender(sender, &by_msg_no, &mut report);
+    }
+    if known != stored.len() {
+        report.altered.push(format!("{} messages come from users who sent none", stored.len() - known));
+    }
+    report
+}
+
+fn check_sender(sender: &SenderLog, by_msg_no: &HashMap<&str, &StoredMessage>, report: &mut ConsistencyReport) {
+    let mut last = 0;
+    let mut found = 0;
+    for (index, sent) in sender.sent.iter().enumerate() {
+        let name = || format!("{}'s message {index} ({})", sender.uid, sent.client_msg_no);
+        report.acked += usize::from(sent.ack.is_some());
+        let Some(stored) = by_msg_no.get(sent.client_msg_no.as_str()) else {
+            if let Some((id, seq)) = sent.ack {
+                report.lost.push(format!("{}, acknowledged as id {id} seq {seq}", name()));
+            }
+            continue;
+        };
+        found += 1;
+        if sent.ack.is_some_and(|ack| ack != (stored.id, stored.seq)) {
+            report.altered.push(format!("{}: acknowledged as {:?}, stored as {stored:?}", name(), sent.ack));
+        }
+        if stored.payload != sent.payload {
+            report.altered.push(format!("{}: the content differs", name()));
+        }
+        if stored.seq < last {
+            report.reordered.push(format!("{} is at seq {}, an earlier one at {last}", name(), stored.seq));
+        }
+        last = last.max(stored.seq);
+    }
+    if found != by_msg_no.len() {
+        report.altered.push(format!("{} never sent {} of the messages", sender.uid, by_msg_no.len() - found));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sent(msg_no: &str, ack: Option<(i64, u64)>) -> SentMessage {
+        SentMessage { client_msg_no: msg_no.into(), payload: msg_no.into(), ack, refused: false }
+    }
+
+    fn stored(seq: u64, msg_no: &str) -> StoredMessage {
+        StoredMessage {
+            seq,
+            id: 100 + seq as i64,
+            client_msg_no: msg_no.into(),
+            from: "a".into(),
+            payload: msg_no.into(),
+        }
+    }
+
+    fn fixture() -> (Vec<StoredMessage>, SenderLog) {
+        let sender = SenderLog {
+            uid: "a".into(),
+            sent: vec![sent("x", Some((101, 1))), sent("y", None), sent("z", Some((103, 3))), sent("w", None)],
+        };
+        (vec![stored(1, "x"), stored(2, "y"), stored(3, "z")], sender)
+    }
+
+    #[test]
+    fn matching_logs_are_clean() {
+        let (stored, sender) = fixture();
+        let report = compare(&stored, &[&sender]);
+        assert!(report.is_clean(), "{report}");
+        assert_eq!((report.acked, report.stored), (2, 3));
+    }
+
+    #[test]
+    fn each_kind_of_violation_is_detected() {
+        let find = |corrupt: fn(&mut Vec<StoredMessage>, &mut SenderLog)| {
+            let (mut stored, mut sender) = fixture();
+            corrupt(&mut stored, &mut sender);
+            let v = compare(&stored, &[&sender]);
+            [v.lost.len(), v.duplicated.len(), v.reordered.len(), v.altered.len(), v.gaps.len()]
+        };
+        assert_eq!(find(|s, _| drop(s.pop())), [1, 0, 0, 0, 0]);
+        assert_eq!(find(|s, _| s.push(stored(4, "x")))[1], 1);
+        assert_eq!(find(|s, _| s[1].id = 101)[1], 1);
+        assert_eq!(find(|_, a| a.sent.swap(0, 1))[2], 1);
+        assert_eq!(find(|s, _| s[0].payload.push(1)), [0, 0, 0, 1, 0]);
+        assert_eq!(find(|_, a| a.sent[0].ack = Some((101, 2))), [0, 0, 0, 1, 0]);
+        assert_eq!(find(|s, _| s[1].from = "b".into()), [0, 0, 0, 1, 0]);
+        assert_eq!(find(|s, _| s[1].client_msg_no = "q".into()), [0, 0, 0, 1, 0]);
+        assert_eq!(find(|s, _| drop(s.remove(1))), [0, 0, 0, 0, 1]);
+    }
+}

@@ -1,0 +1,146 @@
+//! Licences of everything that is built here, from the SPDX expression that each package declares.
+//!
+//! `deny.toml` says the same to cargo-deny, which has to be installed; this needs nothing.
+
+use serde_json::Value;
+
+/// All permissive, none asks for more than its notice. Keep equal to `deny.toml` (a test compares them).
+pub const ALLOWED: &[&str] = &[
+    "0BSD",
+    "Apache-2.0",
+    "Apache-2.0 WITH LLVM-exception",
+    "BSD-2-Clause",
+    "BSD-3-Clause",
+    "BSL-1.0",
+    "CC0-1.0",
+    "ISC",
+    "MIT",
+    "MIT-0",
+    "Unicode-3.0",
+    "Unlicense",
+    "Zlib",
+];
+
+pub fn violations(metadata: &Value) -> Vec<String> {
+    let packages = metadata["packages"].as_array().map_or(&[][..], Vec::as_slice);
+    let violation = |package: &Value| {
+        let name =
+            format!("{} {}", package["name"].as_str().unwrap_or("?"), package["version"].as_str().unwrap_or("?"));
+        match package["license"].as_str() {
+            None => Some(format!("{name}: declares no licence expression")),
+            Some(expression) => match is_allowed(expression) {
+                Some(true) => None,
+                Some(false) => Some(format!("{name}: {expression}")),
+                None => Some(format!("{name}: not an SPDX expression: {expression}")),
+            },
+        }
+    };
+    packages.iter().filter_map(violation).collect()
+}
+
+/// Whether the list satisfies the expression; None when it cannot be read.
+fn is_allowed(expression: &str) -> Option<bool> {
+    // Cargo's old way of writing OR.
+    let spaced = expression.replace('/', " OR ").replace('(', " ( ").replace(')', " ) ");
+    let words: Vec<&str> = spaced.split_whitespace().collect();
+    let mut rest = words.as_slice();
+    let value = eval_or(&mut rest)?;
+    rest.is_empty().then_some(value)
+}
+
+fn eval_or(words: &mut &[&str]) -> Option<bool> {
+    let mut value = eval_and(words)?;
+    while consume(words, "OR") {
+        value |= eval_and(words)?;
+    }
+    Some(value)
+}
+
+fn eval_and(words: &mut &[&str]) -> Option<bool> {
+    let mut value = eval_term(words)?;
+    while consume(words, "AND") {
+        value &= eval_term(words)?;
+    }
+    Some(value)
+}
+
+fn eval_term(words: &mut &[&str]) -> Option<bool> {
+    if consume(words, "(") {
+        let value = eval_or(words)?;
+        return consume(words, ")").then_some(value);
+    }
+    let name = next_word(words)?;
+    if matches!(name, "OR" | "AND" | "WITH" | ")") {
+        return None;
+    }
+    if consume(words, "WITH") {
+        // An exception only adds permissions, so the licence alone is enough too.
+        let full = format!("{name} WITH {}", next_word(words)?);
+        return Some(ALLOWED.contains(&full.as_str()) || ALLOWED.contains(&name));
+    }
+    Some(ALLOWED.contains(&name))
+}
+
+fn next_word<'a>(words: &mut &[&'a str]) -> Option<&'a str> {
+    let (first, rest) = words.split_first()?;
+    *words = rest;
+    Some(first)
+}
+
+fn consume(words: &mut &[&str], word: &str) -> bool {
+    let matches = words.first() == Some(&word);
+    if matches {
+        *words = &words[1..];
+    }
+    matches
+}
+
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn spdx_expressions_are_evaluated() {
+        for good in [
+            "MIT",
+            "MIT/Apache-2.0",
+            "GPL-3.0 OR MIT",
+            "(MIT OR GPL-2.0) AND Unicode-3.0",
+            "Apache-2.0 WITH LLVM-exception",
+        ] {
+            assert_eq!(is_allowed(good), Some(true), "{good}");
+        }
+        for bad in [
+            "GPL-3.0-only",
+            "MIT AND GPL-3.0-only",
+            "(MIT OR ISC) AND AGPL-3.0",
+            "GPL-2.0 WITH Classpath-exception-2.0",
+            "mit",
+        ] {
+            assert_eq!(is_allowed(bad), Some(false), "{bad}");
+        }
+        for malformed in ["", "MIT OR", "(MIT", "MIT Apache-2.0", "AND MIT"] {
+            assert_eq!(is_allowed(malformed), None, "{malformed}");
+        }
+    }
+
+    #[test]
+    fn disallowed_or_missing_license_is_reported() {
+        let package = |name: &str, license: Value| json!({ "name": name, "version": "1.0.0", "license": license });
+        let metadata = json!({ "packages": [package("a", json!("MIT")), package("b", json!("GPL-3.0-only")), package("c", Value::Null)] });
+        assert_eq!(violations(&metadata), ["b 1.0.0: GPL-3.0-only", "c 1.0.0: declares no licence expression"]);
+    }
+
+    /// Two places say which licences are allowed; they may not drift apart.
+    #[test]
+    fn deny_toml_has_same_allowlist() {
+        let deny = super::super::tree::read("deny.toml").text;
+        let list = deny
+            .split_once("allow = [")
+            .and_then(|(_, rest)| rest.split_once(']'))
+            .expect("deny.toml has an allow list")
+            .0;
+        let names: Vec<&str> = list.split('"').skip(1).step_by(2).collect();
+        assert_eq!(names, ALLOWED, "make deny.toml and tests/tidy/license.rs say the same");
+    }
+}

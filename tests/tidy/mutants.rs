@@ -1,0 +1,87 @@
+//! Planted bugs stand on lines of their own, in one of the two forms that `core/base/src/mutants.rs` explains. So whoever reads the product
+//! need not read the bugs.
+
+use super::source::code_only;
+use super::tree::File;
+
+/// Lines that name a planted bug in any other form.
+pub fn malformed_mutants(file: &File) -> Vec<String> {
+    if file.path == "core/base/src/mutants.rs" {
+        return Vec::new();
+    }
+    let code = code_only(&file.text);
+    let lines: Vec<&str> = code.lines().collect();
+    let mutant_lines = (0..lines.len()).filter(|at| lines[*at].contains("Mutant::"));
+    let malformed = mutant_lines.filter(|at| !is_value_form(lines[*at].trim()) && !is_block_form(&lines[*at..]));
+    malformed.map(|at| format!("{}:{}: {}", file.path, at + 1, lines[at].trim())).collect()
+}
+
+/// `let keep = ctx.plant(Mutant::X, keep, true);`
+fn is_value_form(line: &str) -> bool {
+    let Some((name, value)) = line.strip_prefix("let ").and_then(|l| l.split_once(" = ")) else { return false };
+    let Some(arguments) = mutant_call_arguments(value, "plant") else { return false };
+    let passes_variable =
+        arguments.split_once(", ").is_some_and(|(_, values)| values.starts_with(&format!("{name}, ")));
+    passes_variable && text_after_call(arguments) == Some(";")
+}
+
+/// `if ctx.mutant(Mutant::X) {`, perhaps with more that the bug wants to know, and no `else` behind the block.
+fn is_block_form(lines: &[&str]) -> bool {
+    let Some(brace_line) = lines.iter().position(|line| line.ends_with('{')) else { return false };
+    let condition = lines[..=brace_line].concat();
+    let indent = |line: &str| line.len() - line.trim_start().len();
+    let end = lines[brace_line + 1..].iter().find(|line| !line.trim().is_empty() && indent(line) <= indent(lines[0]));
+    let is_mutant_check =
+        lines[0].trim().strip_prefix("if ").and_then(|l| mutant_call_arguments(l, "mutant")).is_some();
+    is_mutant_check
+        && !condition.contains("||")
+        && !condition.contains(" else ")
+        && end.is_some_and(|line| line.trim() == "}")
+}
+
+/// What stands behind `owner.method(`, if the text begins so and a bug is named next.
+fn mutant_call_arguments<'a>(text: &'a str, method: &str) -> Option<&'a str> {
+    let (receiver, arguments) = text.split_once(&format!(".{method}("))?;
+    let is_path = receiver.chars().all(|c| c.is_alphanumeric() || "._".contains(c));
+    (is_path && (arguments.starts_with("Mutant::") || arguments.starts_with("RaftMutant::"))).then_some(arguments)
+}
+
+/// What follows the parenthesis that ends the call whose arguments begin here.
+fn text_after_call(arguments: &str) -> Option<&str> {
+    let mut depth = 1;
+    let end = arguments.find(|c| {
+        depth += i32::from(c == '(') - i32::from(c == ')');
+        depth == 0
+    })?;
+    Some(&arguments[end + 1..])
+}
+
+#[test]
+fn malformed_mutant_is_reported() {
+    let count_findings =
+        |text: &str| malformed_mutants(&File { path: "core/src/x.rs".to_owned(), text: text.to_owned() }).len();
+    for good in [
+        "let keep = fits(n);\nlet keep = ctx.plant(Mutant::A, keep, keep || (n > 1));\nif keep {}",
+        "    if self.config.mutant(RaftMutant::A) && late {\n        return;\n    }\n    act();",
+        "if ctx.mutant(Mutant::A)\n    && late\n{\n    return;\n\n}\nact();",
+        "// if behind && !ctx.mutant(Mutant::A) {",
+        "use crate::mutants::Mutant;",
+    ] {
+        assert_eq!(count_findings(good), 0, "{good}");
+    }
+    for bad in [
+        "if behind && !ctx.mutant(Mutant::A) {\n    act();\n}",
+        "if !ctx.mutant(Mutant::A) {\n    act();\n}",
+        "if ctx.mutant(Mutant::A) || late {\n    act();\n}",
+        "if ctx.mutant(Mutant::A)\n    || late\n{\n    act();\n}",
+        "if ctx.mutant(Mutant::A) {\n    wrong();\n} else {\n    act();\n}",
+        "if ctx.mutant(Mutant::A) { 0 } else { n }\n}",
+        "let keep = if ctx.mutant(Mutant::A) { 0 } else { n };",
+        "let keep = ctx.plant(Mutant::A, fits(n), true);",
+        "let keep = ctx.plant(Mutant::A, keep, true) && fits(n);",
+        "match kind {\n    Kind::Ends if ctx.mutant(Mutant::A) => {}\n}",
+        "read(rows, ctx.mutant(Mutant::A));",
+    ] {
+        assert_eq!(count_findings(bad), 1, "{bad}");
+    }
+}

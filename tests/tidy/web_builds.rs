@@ -1,0 +1,43 @@
+//! Whether what is built of the pages in `web/` belongs to their sources. `web/build.mjs` lists what it built from.
+
+use crate::tree;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+
+const SHARED_SOURCES: [&str; 2] = ["build.mjs", "tsconfig.json"];
+
+/// One line for each file or package that is not as it was when its page was built.
+pub fn stale() -> Vec<String> {
+    let (web, listed) = (tree::root().join("web"), tree::list_files());
+    let paths = || listed.iter().filter(|path| !path.contains("/.")).filter_map(|path| path.strip_prefix("web/"));
+    let lock = serde_json::from_str(&tree::read("web/package-lock.json").text).expect("npm writes JSON");
+    let mut found = Vec::new();
+    for page in paths().filter_map(|path| path.strip_suffix("index.html")) {
+        let manifest = format!("{page}dist/built-from.txt");
+        let files = paths().filter(|path| path.starts_with(page) && *path != manifest).chain(SHARED_SOURCES);
+        let hashes =
+            files.filter_map(|path| Some((path, format!("{:x}", Sha256::digest(fs::read(web.join(path)).ok()?)))));
+        let built_from = fs::read_to_string(web.join(&manifest)).unwrap_or_default();
+        found.extend(changed(&built_from, &hashes.collect(), &lock).iter().map(|name| format!("web/{page}: {name}")));
+    }
+    found
+}
+
+fn changed<'a>(built_from: &'a str, hashes: &BTreeMap<&'a str, String>, lock: &Value) -> Vec<&'a str> {
+    let recorded: BTreeMap<&str, &str> = built_from.lines().filter_map(|line| line.rsplit_once(' ')).collect();
+    let current = |name: &str| hashes.get(name).map(String::as_str).or(lock["packages"][name]["version"].as_str());
+    let names: BTreeSet<&str> = recorded.keys().chain(hashes.keys()).copied().collect();
+    names.into_iter().filter(|name| recorded.get(name).copied() != current(name)).collect()
+}
+
+#[test]
+fn edited_new_and_removed_files_and_upgraded_packages_are_found() {
+    let built_from = "same 1\nedited 1\nremoved 1\nkept 1.0\nupgraded 1.0\n";
+    let hashes = [("same", "1".into()), ("edited", "2".into()), ("new", "1".into())].into();
+    let lock = serde_json::json!({"packages": {
+        "kept": {"version": "1.0"}, "upgraded": {"version": "1.1"}, "of another page": {"version": "1.0"},
+    }});
+    assert_eq!(changed(built_from, &hashes, &lock), ["edited", "new", "removed", "upgraded"]);
+}
