@@ -1,4 +1,4 @@
-# Each target is a few commands that can also be typed by hand. docs/testing.md explains the three tiers of tests.
+# Each target is a few commands that can also be typed by hand. docs/internals/testing.md explains the three tiers of tests.
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
@@ -6,7 +6,7 @@ SHELL := bash
 .PHONY: help setup compilers server run cluster dist-server dist image bench web clean
 .PHONY: check fmt fmt-check clippy tidy gate deny
 .PHONY: test smoke test-slow test-external test-cluster test-properties nightly
-.PHONY: simulator sim sim-variants sim-runtime doctor small mutants fuzz fuzz-decoders chaos
+.PHONY: simulator sim sim-variants sim-runtime determinism exhaustive mutants fuzz fuzz-decoders chaos
 
 SEEDS ?= 200
 FIRST_SEED ?= 1
@@ -54,7 +54,7 @@ server: setup
 run: server ## build the server and run it: make run ARGS="--data-dir DIR"
 	@exec "$(TARGET)/release/wukongim" run $(ARGS)
 
-cluster: server ## three nodes on this machine, until ctrl-C (docs/cluster.md)
+cluster: server ## three nodes on this machine, until ctrl-C (docs/operations/cluster.md)
 	@exec scripts/cluster.sh ./wukongim $(ARGS)
 
 # With link-time optimization, for packages and benchmarks.
@@ -62,14 +62,14 @@ dist-server: setup
 	@test -x "$(TARGET)/dist/wukongim" || echo "server: the first dist build takes a few minutes"
 	@cargo build $(LOCKED) --profile dist -p wukong-runtime
 
-dist: $(if $(BINARY),,dist-server) ## build an installable archive in dist/ (docs/operating.md); BINARY=FILE packages that binary
+dist: $(if $(BINARY),,dist-server) ## build an installable archive in dist/ (docs/operations/operating.md); BINARY=FILE packages that binary
 	@scripts/dist.sh archive "$(or $(BINARY),$(TARGET)/dist/wukongim)"
 
 image: $(if $(BINARY),,dist-server) ## a container image, in dist/: make image BINARY=FILE
 	@scripts/setup.sh image
 	@scripts/dist.sh image "$(or $(BINARY),$(TARGET)/dist/wukongim)"
 
-bench: dist-server ## benchmark a local node: make bench BENCH="--workload fan-out --self-host" (docs/benchmarks.md)
+bench: dist-server ## benchmark a local node: make bench BENCH="--workload fan-out --self-host" (docs/reference/benchmarks.md)
 	"$(TARGET)/dist/wukongim" bench $(BENCH)
 
 web: ## rebuild the pages in web/ after a change (needs Node): make web ARGS=chat
@@ -122,7 +122,7 @@ test-slow: server ## the ignored tests outside tests/external, against the relea
 
 test-external: ## all tests against other software (needs Node, Python and Go): make test-external ARGS=sdk::go_sdk
 	@scripts/setup.sh external
-	@test -n "$${WUKONG_PLUGINS:-}" || echo "skipped: published_plugins::, because WUKONG_PLUGINS is not set (docs/plugins.md)"
+	@test -n "$${WUKONG_PLUGINS:-}" || echo "skipped: published_plugins::, because WUKONG_PLUGINS is not set (docs/guide/plugins.md)"
 	$(CARGO_TEST) --test external -- --ignored $(if $(WUKONG_PLUGINS),,--skip published_plugins::) $(ARGS)
 
 test-cluster: server ## the compatibility and SDK tests against three nodes, one of which is killed during each test
@@ -170,13 +170,13 @@ else
 	$(SIM_RUNTIME) $(SWEEP) $(RUNTIME_ARGS)
 endif
 
-doctor: simulator ## check that the simulator is deterministic
-	$(SIM) doctor
-	$(SIM) doctor --nodes 3
-	$(SIM) raft doctor
+determinism: simulator ## check that the simulator is deterministic
+	$(SIM) determinism
+	$(SIM) determinism --nodes 3
+	$(SIM) raft determinism
 
-small: simulator ## explore small Raft clusters exhaustively
-	$(SIM) raft small
+exhaustive: simulator ## explore small Raft clusters exhaustively
+	$(SIM) raft exhaustive
 
 # A mutant is a deliberate bug. Mutants that random seeds rarely trigger have their own tests in `make test`.
 mutants: simulator ## check that the simulator detects every mutant
@@ -190,6 +190,6 @@ fuzz: setup ## fuzz all targets for this long in total: make fuzz SECONDS=600
 fuzz-decoders: compilers ## fuzz the targets that need no RocksDB
 	fuzz/run.sh $(SECONDS) decoders
 
-chaos: server ## three real processes under load and faults: make chaos SECONDS=300 SEED=7 RATE=1000 FAULTS=Kill,Cut
+chaos: server ## three processes under load and faults: make chaos SECONDS=300 SEED=7 FAULTS=Kill,Partition RATE=1000
 	WUKONGIM_BIN="$(TARGET)/release/wukongim" CHAOS_SECONDS=$(SECONDS) CHAOS_SEED=$(SEED) CHAOS_RATE=$(RATE) \
 		CHAOS_FAULTS=$(FAULTS) $(CARGO_TEST) --test e2e -- --ignored --nocapture chaos::

@@ -87,8 +87,8 @@ webhook:
   #msgNotifyEventCountPerPush: 100
   # The time for one call, the longest pause after failures, and the age at which what still fails becomes a dead letter.
   #timeout: 10s
-  #maxPause: 10s
-  #horizon: 1d
+  #maxBackoff: 10s
+  #maxRetryAge: 1d
   # Leave out commands, but for those that make a phone ring.
   #skipCommands: false
   #keepCommands: [room.invoke, rtc.p2p.invoke]
@@ -143,10 +143,10 @@ limits:
   #bytesPerUser: 8MiB
   #newChatsPerUser: 100
   # What may wait to be written to all clients together. Beyond it the client to whom most waits is disconnected, and syncs later.
-  #unwritten: 256MiB
+  #maxOutputBuffer: 256MiB
 
-# Memory for what the node lately did with each message and connection, which GET /trail tells (monitoring.md). 0: nothing is kept.
-trail:
+# Memory for what the node lately did with each message and connection, which GET /timeline tells (monitoring.md). 0: nothing is kept.
+timeline:
   #size: 32MiB
 
 # The server's own history has 8,640 points, one for each interval. Changing it begins a new history.

@@ -1,4 +1,4 @@
-# Alert rules for Prometheus: name this file under rule_files (docs/monitoring.md).
+# Alert rules for Prometheus: name this file under rule_files (docs/operations/monitoring.md).
 groups:
   - name: wukongim
     rules:
@@ -36,12 +36,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} will run out of space within a day"
           description: Enlarge the disk, or keep fewer messages.
-      - alert: WuKongIMDataDamaged
-        expr: wukongim_storage_damage_met_total > 0
+      - alert: WuKongIMDataCorrupt
+        expr: wukongim_storage_corruption_errors_total > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has met damaged data"
-          description: Its log names the files, and docs/storage.md says what to do.
+          description: Its log names the files, and docs/internals/storage.md says what to do.
       - alert: WuKongIMNodeUnlinked
         expr: wukongim_cluster_nodes_unlinked > 0
         for: 2m
@@ -64,19 +64,19 @@ groups:
           summary: "{{ $labels.instance }} cannot tell {{ $labels.receiver }} of {{ $labels.event }}"
           description: The command `wukongim hooks` says why.
       - alert: WuKongIMDeadLetters
-        expr: increase(wukongim_feed_dead_total[1h]) > 0
+        expr: increase(wukongim_feed_dead_lettered_total[1h]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} gave up calls to {{ $labels.receiver }}"
           description: The command `wukongim hooks list` shows them.
-      - alert: WuKongIMCheckerFailing
-        expr: wukongim_checker_breaker_open == 1
+      - alert: WuKongIMInterceptorFailing
+        expr: wukongim_interceptor_breaker_open == 1
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} gets no answers from {{ $labels.receiver }}"
           description: What it has to check is refused, or passes unchecked.
-      - alert: WuKongIMFilesShort
+      - alert: WuKongIMFileDescriptorsLow
         expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) wukongim_build_info
         for: 5m
         labels: {severity: warning}

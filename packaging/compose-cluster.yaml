@@ -1,4 +1,4 @@
-# Three nodes on one machine: docker compose -f compose-cluster.yaml up -d. docs/cluster.md explains them.
+# Three nodes on one machine: docker compose -f compose-cluster.yaml up -d. docs/operations/cluster.md explains them.
 # They survive the death of a container. To survive that of a machine, run one of them on each of three.
 
 x-shared: &shared

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the tests that are too slow for CI, need more software, or use new seeds (docs/testing.md).
+# Runs the tests that are too slow for CI, need more software, or use new seeds (docs/internals/testing.md).
 #
 #     scripts/nightly.sh            all parts; continues after a failure and prints a summary
 #     scripts/nightly.sh PART...    only these parts
@@ -23,7 +23,7 @@ part_seeds() {
         run test-properties FIRST_SEED="$first_seed"
 }
 part_madsim() { run sim-runtime FIRST_SEED="$first_seed" SEEDS=20; }
-part_determinism() { run doctor small; }
+part_determinism() { run determinism exhaustive; }
 part_mutants() { run mutants; }
 part_fuzz() { run fuzz SECONDS=120; }
 part_chaos() { run chaos SEED="$first_seed" SECONDS=60; }

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# What a webhook costs `pairs`: the highest rate, and P99 at a fixed one (docs/benchmarks.md).
+# What a webhook costs `pairs`: the highest rate, and P99 at a fixed one (docs/reference/benchmarks.md).
 # A machine whose speed drifts spoils searches that run one after the other, so here the servers take turns at every try. The control is a
 # second server without a receiver: how far it is from the first is what the machine alone makes of equal servers.
 set -euo pipefail

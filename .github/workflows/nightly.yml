@@ -1,4 +1,4 @@
-# Runs each part of `make nightly` as its own job (docs/testing.md).
+# Runs each part of `make nightly` as its own job (docs/internals/testing.md).
 name: nightly
 
 on:

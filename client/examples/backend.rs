@@ -1,7 +1,7 @@
 //! What a back end does: it makes a group, writes to it, and reads what was said.
 //!
 //! ```sh
-//! cargo run -p wukong-client --example back_end
+//! cargo run -p wukong-client --example backend
 //! ```
 //!
 //! An argument names the HTTP API of the server: `host:port`.

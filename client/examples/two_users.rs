@@ -1,8 +1,8 @@
 //! Two people chat, each in a terminal:
 //!
 //! ```sh
-//! cargo run -p wukong-client --example two_people -- alice bob
-//! cargo run -p wukong-client --example two_people -- bob alice
+//! cargo run -p wukong-client --example two_users -- alice bob
+//! cargo run -p wukong-client --example two_users -- bob alice
 //! ```
 //!
 //! A third argument names the server: `host:port`, or `ws://host:port`. Try to stop it while you write, and start it again.

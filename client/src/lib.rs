@@ -8,10 +8,10 @@
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! let (alice, mut inbox) = Client::connect("127.0.0.1:5100", Login::new("alice")).await?;
-//! let receipt = alice.say(&Channel::person("bob"), "are you there?").await?;
+//! let receipt = alice.send_text(&Channel::person("bob"), "are you there?").await?;
 //! println!("the server has it, as message {} of this conversation", receipt.message_seq);
 //!
-//! while let Some(message) = inbox.message().await {
+//! while let Some(message) = inbox.next_message().await {
 //!     println!("{}: {}", message.from, message.text().unwrap_or_default());
 //! }
 //! # Ok(())
@@ -31,7 +31,6 @@
 //! | a program without async | [`blocking`] |
 //! | another runtime, a simulator | [`session`] and [`crypto`]: the sans-IO protocol, available without feature `net` |
 #![forbid(unsafe_code)]
-#![warn(missing_docs)]
 
 pub mod crypto;
 pub mod session;

@@ -8,7 +8,7 @@
 //!
 //! let mut out = BytesMut::new();
 //! let secret = [7; 32]; // 32 random bytes
-//! let session = Session::begin(&Login::new("alice"), secret, 1_700_000_000_000, &mut out)?;
+//! let session = Session::start(&Login::new("alice"), secret, 1_700_000_000_000, &mut out)?;
 //! // Write `out` to the socket, hand what arrives to `session.feed`, and ask `session.poll` what it was.
 //! assert!(!session.is_open() && !out.is_empty());
 //! # Ok::<(), wukong_proto::EncodeError>(())

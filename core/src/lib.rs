@@ -9,16 +9,16 @@
 //! use bytes::BytesMut;
 //! use wukong_core::ids::{ConnId, Incarnation, StoreId};
 //! use wukong_core::rng::Seed;
-//! use wukong_core::store::{MemoryStore, answer};
+//! use wukong_core::store::{MemoryStore, execute_load};
 //! use wukong_core::time::{Instant, Now, WallTime};
-//! use wukong_core::{Boot, Completion, Effect, Input, Output, Shard, ShardConfig, Transport};
+//! use wukong_core::{BootInfo, Completion, Effect, Input, Output, Shard, ShardConfig, Transport};
 //! use wukong_proto::{Connect, Text, encode_connect};
 //!
 //! // The driver supplies the disk, the clock and the random seed.
 //! let mut disk = MemoryStore::default();
 //! let now = Now { mono: Instant(0), wall: WallTime(1_700_000_000_000) };
 //! let seed = Seed { keys: [1; 32], jitter: [2; 32] };
-//! let boot = Boot { store: StoreId(7), incarnation: Incarnation(1) };
+//! let boot = BootInfo { store: StoreId(7), incarnation: Incarnation(1) };
 //! let mut shard = Shard::new(ShardConfig::default(), boot, seed, now)?;
 //!
 //! // Executes the shard's outputs until none are left, and returns the frames written to sockets.
@@ -33,7 +33,7 @@
 //!                         disk.write(&batch);
 //!                         Completion::Persisted(Ok(()))
 //!                     }
-//!                     Effect::Load(load) => Completion::Loaded(answer(&disk, &load)),
+//!                     Effect::Load(load) => Completion::Loaded(execute_load(&disk, &load)),
 //!                 };
 //!                 shard.handle(now, Input::Completed { op, completion });
 //!             }

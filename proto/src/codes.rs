@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 /// The frame types (wire-protocol 2.1), with their number on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
-#[allow(missing_docs, reason = "the names are those of the specification")]
 pub enum FrameKind {
     Connect = 1,
     ConnAck = 2,
@@ -146,9 +145,11 @@ pub struct ReasonCode(pub u8);
 
 macro_rules! reasons {
     ($($name:ident = $code:literal $text:literal;)+) => {
-        #[allow(missing_docs, reason = "the table of wire-protocol 6.1")]
         impl ReasonCode {
-            $(pub const $name: ReasonCode = ReasonCode($code);)+
+            $(
+                #[doc = concat!("Reason code ", $code, ", named \"", $text, "\" in wire-protocol 6.1.")]
+                pub const $name: ReasonCode = ReasonCode($code);
+            )+
         }
 
         impl ReasonCode {

@@ -168,7 +168,6 @@ pub fn with_snapshot(payload: &Bytes, snapshot: &Bytes) -> Bytes {
 
 /// What receivers are told of an event: the Data of an EVENT.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the members that are written, by their names")]
 pub struct EventData {
     pub client_msg_no: Text,
     pub channel_id: Text,

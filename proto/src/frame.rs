@@ -10,7 +10,6 @@ use crate::text::Text;
 
 /// Any frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "each variant is the struct of the same name")]
 pub enum Frame {
     Connect(Connect),
     ConnAck(ConnAck),

@@ -171,7 +171,7 @@ macro_rules! refusals {
         pub enum RefusalCode { $($(#[$doc])* $name = $number,)* }
 
         impl RefusalCode {
-            fn of(number: u32) -> Option<Self> {
+            fn from_u32(number: u32) -> Option<Self> {
                 match number { $($number => Some(Self::$name),)* _ => None }
             }
         }
@@ -275,7 +275,7 @@ impl Handshake {
         }
         let m = HandshakeMessage::decode(bytes).map_err(|_| Malformed("a handshake message"))?;
         Ok(if let Some(refused) = m.refused {
-            let code = RefusalCode::of(refused.code).unwrap_or(RefusalCode::Other);
+            let code = RefusalCode::from_u32(refused.code).unwrap_or(RefusalCode::Other);
             let reason: String = refused.reason.chars().filter(|c| !c.is_control()).take(REASON_MAX).collect();
             Self::Refused(Refusal { code, reason: reason.into() })
         } else if !m.hello.is_empty() {

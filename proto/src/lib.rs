@@ -12,7 +12,6 @@
 //! This crate performs no I/O, reads no clock and has no business logic. No function panics on untrusted input.
 #![no_std]
 #![forbid(unsafe_code)]
-#![warn(missing_docs)]
 extern crate alloc;
 
 mod body;

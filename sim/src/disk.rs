@@ -1,5 +1,5 @@
 //! The simulated disk: one write-ahead log for all shards of a node. What is written is visible at once; what is
-//! synced survives; a crash keeps a prefix of whole batches (docs/storage.md, "What the storage thread promises").
+//! synced survives; a crash keeps a prefix of whole batches (docs/internals/storage.md, "What the storage thread promises").
 
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};

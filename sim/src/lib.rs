@@ -1,5 +1,5 @@
 //! The deterministic simulator. It runs the server's state machines through crashes, lost writes, network faults and
-//! clock jumps, records a history, and passes the history to the oracles of `wukong-check`. docs/simulation.md is its
+//! clock jumps, records a history, and passes the history to the oracles of `wukong-check`. docs/internals/simulation.md is its
 //! manual.
 #![forbid(unsafe_code)]
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use wukong_check::scenario::line::Value;
 use wukong_check::scenario::plan;
 use wukong_sim::cli::determinism::{TraceSource, check_determinism, print_trace};
-use wukong_sim::cli::seeds::{SweepOptions, parse_number};
+use wukong_sim::cli::seeds::{SweepOptions, parse_number, parse_seed_count};
 use wukong_sim::cli::sweep::{WorkloadFlags, sweep};
 use wukong_sim::cli::{load, mutants, raft, replay, run_and_report, shrink, speed};
 use wukong_sim::world::RunOptions;
@@ -49,7 +49,7 @@ enum Command {
     },
     /// Many seeds; stops at the first failure
     Sweep {
-        #[arg(long, default_value_t = 1_000)]
+        #[arg(long, value_parser = parse_seed_count, default_value_t = 1_000)]
         seeds: u64,
         #[arg(long, default_value_t = 10_000)]
         events: u64,
@@ -80,7 +80,7 @@ enum Command {
     },
     /// Is the simulator deterministic?
     Determinism {
-        #[arg(long, default_value_t = 10)]
+        #[arg(long, value_parser = parse_seed_count, default_value_t = 10)]
         seeds: u64,
         #[arg(long, value_parser = parse_number, default_value = "0")]
         from: u64,
@@ -95,7 +95,7 @@ enum Command {
     },
     /// Events per second: heap alone, without oracles, with all
     Speed {
-        #[arg(long, default_value_t = 100)]
+        #[arg(long, value_parser = parse_seed_count, default_value_t = 100)]
         seeds: u64,
         #[arg(long, default_value_t = 10_000)]
         events: u64,
@@ -107,7 +107,7 @@ enum Command {
         /// Those that so many nodes are needed to notice
         #[arg(long, default_value_t = 1)]
         nodes: u8,
-        /// Seeds per mutant
+        /// Generated seeds per mutant; 0 runs only its handwritten scenarios
         #[arg(long, default_value_t = 300)]
         seeds: u64,
         #[arg(long, default_value_t = 10_000)]
@@ -116,7 +116,7 @@ enum Command {
     /// Clusters of replication groups: elections, replication, assignment of channel leaders
     #[command(subcommand)]
     Raft(raft::Command),
-    /// The trace of one run, for `doctor`
+    /// The trace of one run, for `determinism`
     Trace {
         file: Option<PathBuf>,
         #[arg(long, value_parser = parse_number, default_value = "0")]
@@ -208,6 +208,13 @@ fn shrink_file(file: &std::path::Path, seconds: u64) -> bool {
 mod tests {
     use super::*;
     use clap::CommandFactory;
+
+    #[test]
+    fn invalid_arguments_are_rejected() {
+        for line in ["sim sweep --seeds 0", "sim raft sweep --seeds 0", "sim raft exhaustive --mode unknown"] {
+            assert!(Args::try_parse_from(line.split(' ')).is_err(), "{line}");
+        }
+    }
 
     #[test]
     fn cli_definition_is_valid() {

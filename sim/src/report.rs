@@ -57,11 +57,11 @@ pub fn format_failure_table(failures: &[(u64, Outcome)]) -> String {
     }
     let mut rows: Vec<_> = seeds_by_oracle.into_iter().collect();
     rows.sort_by_key(|(_, seeds)| std::cmp::Reverse(seeds.len()));
-    let mut out = String::from("invariant    oracle         seeds  the cheapest (thousands of inputs)\n");
+    let mut out = String::from("invariant       oracle                seeds  the cheapest (thousands of inputs)\n");
     for ((invariant, oracle), seeds) in rows {
         let cheapest: Vec<String> =
             seeds.iter().take(5).map(|(inputs, seed)| format!("{seed} ({})", inputs / 1_000)).collect();
-        let _ = writeln!(out, "{invariant:<12} {oracle:<14} {:>5}  {}", seeds.len(), cheapest.join(", "));
+        let _ = writeln!(out, "{invariant:<15} {oracle:<21} {:>5}  {}", seeds.len(), cheapest.join(", "));
     }
     out
 }
@@ -91,7 +91,7 @@ pub fn format_coverage(coverage: &Coverage, all_counters: bool) -> String {
     let mut out = String::new();
     if all_counters {
         for (name, count) in coverage.all_counts() {
-            let _ = writeln!(out, "  {name:<32} {count}");
+            let _ = writeln!(out, "  {name:<40} {count}");
         }
     }
     let (required, rare) = (missing_required(coverage), missing(coverage, RARE));

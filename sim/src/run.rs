@@ -125,7 +125,7 @@ fn count_history(coverage: &mut Coverage, h: &wukong_check::history::History) {
                 coverage.conflict_refused += u64::from(matches!(reason, 28 | 11));
             }
             Event::RecvOut { conn, id, .. } => {
-                coverage.recv_repeated += u64::from(!delivered.insert((conn, id)));
+                coverage.recv_redelivered += u64::from(!delivered.insert((conn, id)));
                 coverage.recv_after_restart += u64::from(*first_delivered_in.entry(id).or_insert(current) != current);
             }
             _ => {}

@@ -21,7 +21,7 @@ macro_rules! coverage_counters {
             pub counters: BTreeMap<&'static str, u64>,
             pub closes: BTreeMap<CloseReason, u64>,
             /// Loads that found rows of this kind unreadable.
-            pub missed: BTreeMap<String, u64>,
+            pub load_errors: BTreeMap<String, u64>,
             /// Of several nodes.
             pub hits: BTreeMap<&'static str, u64>,
         }
@@ -63,7 +63,7 @@ coverage_counters! {
     space_low,
     read_failed,
     completions_while_busy,
-    held_inputs,
+    deferred_inputs,
     chunked,
     sends,
     resends,
@@ -108,7 +108,7 @@ coverage_counters! {
     resend_acked_by_dedup,
     resend_acked_after_crash,
     acked_again_after_crash,
-    recv_repeated,
+    recv_redelivered,
     recv_after_restart,
     conflict_refused,
     message_sync_nonempty,
@@ -183,7 +183,7 @@ impl Coverage {
         merge_counts(&mut self.counters, &other.counters);
         merge_counts(&mut self.closes, &other.closes);
         merge_counts(&mut self.hits, &other.hits);
-        merge_counts(&mut self.missed, &other.missed);
+        merge_counts(&mut self.load_errors, &other.load_errors);
         merge_counts(&mut self.populations, &other.populations);
         merge_counts(&mut self.reasons, &other.reasons);
         merge_counts(&mut self.connacks, &other.connacks);
@@ -199,9 +199,9 @@ impl Coverage {
         let reasons = self.reasons.iter().map(|(r, v)| (format!("reason.{r}"), *v));
         let connacks = self.connacks.iter().map(|(r, v)| (format!("connack.{r}"), *v));
         let hits = self.hits.iter().map(|(n, v)| ((*n).to_owned(), *v));
-        let missed = self.missed.iter().map(|(rows, v)| (format!("missed.{rows}"), *v));
+        let load_errors = self.load_errors.iter().map(|(rows, v)| (format!("load_errors.{rows}"), *v));
         named
-            .chain(missed)
+            .chain(load_errors)
             .chain(hits)
             .chain(core)
             .chain(closes)
@@ -263,12 +263,12 @@ const REQUIRED: &[&str] = &[
     "channel_pages",
     "list_pages",
     "long_streams",
-    "missed.members",
-    "missed.log",
-    "missed.owed",
+    "load_errors.members",
+    "load_errors.log",
+    "load_errors.outbox",
     "resend_acked_by_dedup",
     "resend_acked_after_crash",
-    "recv_repeated",
+    "recv_redelivered",
     "recv_after_restart",
     "conflict_refused",
     "message_sync_nonempty",
@@ -342,9 +342,9 @@ const REQUIRED: &[&str] = &[
     "dead_letter_retried",
     "dead_letter_dropped",
     "population.chat",
-    "population.hot",
+    "population.hot-channel",
     "population.storm",
-    "population.roam",
+    "population.multi-device",
     "population.abuse",
     "reason.3",
     "reason.4",
@@ -365,7 +365,7 @@ const REQUIRED: &[&str] = &[
 /// Good to reach; reported, not required.
 pub const RARE: &[&str] = &[
     "shutdown_with_unsynced",
-    "held_inputs",
+    "deferred_inputs",
     "kicked",
     "batch_partly_refused",
     "call_invalid",
@@ -385,12 +385,12 @@ pub const RARE: &[&str] = &[
 ];
 
 /// The same of clusters, besides.
-const REQUIRED_IN_CLUSTERS: &[&str] = &["stood still in a fan-out", "rolling restart completed"];
+const REQUIRED_IN_CLUSTERS: &[&str] = &["stalled during fan-out", "rolling restart completed"];
 
 /// What a sweep has to see, and has not.
 #[must_use]
 pub fn missing_required(coverage: &Coverage) -> Vec<&'static str> {
-    let cluster_states = if coverage.hits.contains_key("began to serve") { REQUIRED_IN_CLUSTERS } else { &[] };
+    let cluster_states = if coverage.hits.contains_key("slot leadership gained") { REQUIRED_IN_CLUSTERS } else { &[] };
     missing(coverage, &[REQUIRED, cluster_states].concat())
 }
 

@@ -40,6 +40,13 @@ fn resends_after_long_outage_keep_order() {
     }
 }
 
+/// Returns the invariant label of a violation: its first word that starts with a capital letter.
+/// The formats are `1.500000 s: INV-4: message`, `1.500000 s: LINK message` and `INV-5 at 1.500 s: message`.
+fn invariant_label(violation: &str) -> &str {
+    let label = violation.split([' ', ':']).find(|word| word.starts_with(|c: char| c.is_ascii_uppercase()));
+    label.unwrap_or_else(|| panic!("violation without an invariant label: {violation}"))
+}
+
 /// The first violation that a planted bug leads to within the first seeds of its kind.
 fn first_violation(machine_kind: MachineKind, mutant: RuntimeMutant) -> String {
     for seed in 0..60 {
@@ -65,9 +72,9 @@ fn first_violation(machine_kind: MachineKind, mutant: RuntimeMutant) -> String {
 #[test]
 fn mutants_are_detected() {
     let lost = first_violation(MachineKind::Shard, RuntimeMutant::CompleteBeforeSync);
-    assert!(lost.contains("INV-4") || lost.contains("INV-9"), "{lost}");
+    assert!(matches!(invariant_label(&lost), "INV-4" | "INV-9"), "{lost}");
     let order = first_violation(MachineKind::LinkTester, RuntimeMutant::OutOfOrder);
-    assert!(order.contains("LINK") && order.contains("instead of"), "{order}");
+    assert!(invariant_label(&order) == "LINK" && order.contains("instead of"), "{order}");
 }
 
 /// The kept scenarios of several nodes.
@@ -93,7 +100,8 @@ fn generated_scenarios_reach_fault_states() {
         assert_eq!(outcome.violations, Vec::<String>::new(), "seed {seed}");
         coverage.merge(&outcome.coverage);
     }
-    let failing = scenarios_in("cluster").into_iter().find(|file| file.ends_with("failed_sync.scn"));
+    let name = "leader_sync_fails_under_load.scn";
+    let failing = scenarios_in("cluster").into_iter().find(|file| file.ends_with(name));
     coverage.merge(&run_scenario_file(&failing.expect("it is kept")).unwrap().coverage);
     let required = [
         "crashes",
@@ -104,8 +112,8 @@ fn generated_scenarios_reach_fault_states() {
         "halts",
         "shutdowns",
         "read_failed",
-        "truncated",
-        "began to serve",
+        "log truncated",
+        "slot leadership gained",
         "resend_acked_by_dedup",
     ];
     assert_eq!(wukong_sim::sometimes::missing(&coverage, &required), Vec::<&str>::new());
@@ -115,7 +123,7 @@ fn generated_scenarios_reach_fault_states() {
 fn is_detected_in_scenarios(mutant: RuntimeMutant, invariants: &[&str]) -> bool {
     let plan = |seed| Plan { mutant: Some(mutant), ..Plan::from_scenario(generate_on(3, seed, 1_000)) };
     let first = |seed| run(plan(seed), false).violations.into_iter().next();
-    (0..20).filter_map(first).any(|violation| invariants.iter().any(|name| violation.contains(name)))
+    (0..20).filter_map(first).any(|violation| invariants.iter().any(|label| *label == invariant_label(&violation)))
 }
 
 #[test]
@@ -140,7 +148,7 @@ fn comparison_detects_refusal_of_stored_message() {
     let mut mutated_runs = 0;
     for seed in (0..12).map(|n| 2 * n) {
         let mutant_plan = Plan { mutant: Some(RuntimeMutant::RefuseStored), ..Plan::from_scenario(scripted(seed)) };
-        let mutated = run(mutant_plan, false).coverage.hits.contains_key("refused what is stored");
+        let mutated = run(mutant_plan, false).coverage.hits.contains_key("stored message refused");
         let result = compare(&scripted(seed), |plan| plan.mutant = Some(RuntimeMutant::RefuseStored));
         // A run that is too short for it must agree, every other one differ.
         assert_eq!(result.is_err(), mutated, "seed {seed}: {result:?}");

@@ -1,4 +1,4 @@
-//! Backup, restore and verify, with real servers and real commands (docs/backup.md). S3 is in `external/s3`.
+//! Backup, restore and verify, with real servers and real commands (docs/operations/backup.md). S3 is in `external/s3`.
 
 use rustix::fs::{CWD, Mode, OFlags};
 use serde_json::{Value, json};

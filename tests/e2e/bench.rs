@@ -49,7 +49,7 @@ fn fixed_rate_workloads_deliver_all_messages() {
         ("--workload fan-out --receivers 12 --rate 10", 10, 12.0),
     ];
     run_in_parallel(cases, |(args, sent, receivers)| {
-        let results = run_self_hosted(&format!("{args} {SHORT_RUN_ARGS}"))["figures"].take();
+        let results = run_self_hosted(&format!("{args} {SHORT_RUN_ARGS}"))["results"].take();
         assert_eq!((results["sent"].as_u64(), results["accepted"].as_u64()), (Some(sent), Some(sent)), "{args}");
         assert_eq!(results["deliveries_per_message"].as_f64(), Some(receivers), "{args}");
         assert_eq!(results["delivered"].as_f64(), Some(sent as f64 * receivers), "{args}");
@@ -61,9 +61,9 @@ fn fixed_rate_workloads_deliver_all_messages() {
 #[test]
 fn cluster_run_reports_cost_per_message() {
     let results =
-        run_self_hosted(&format!("--workload pairs --nodes 3 --pairs 20 --rate 40 {SHORT_RUN_ARGS}"))["figures"].take();
+        run_self_hosted(&format!("--workload pairs --nodes 3 --pairs 20 --rate 40 {SHORT_RUN_ARGS}"))["results"].take();
     assert_eq!((results["accepted"].as_u64(), results["delivered"].as_u64()), (Some(40), Some(40)));
-    for name in ["fsyncs", "peer_frames", "peer_bytes", "forwards", "far_pushes"] {
+    for name in ["fsyncs", "peer_frames", "peer_bytes", "forwards", "remote_pushes"] {
         assert!(results["cluster"]["per_message"][name].as_f64() > Some(0.0), "{name}: {results}");
     }
 }
@@ -71,7 +71,7 @@ fn cluster_run_reports_cost_per_message() {
 #[test]
 fn failover_workload_measures_recovery() {
     let results =
-        run_self_hosted("--workload failover --nodes 3 --conns 40 --channels 10 --senders 2")["figures"].take();
+        run_self_hosted("--workload failover --nodes 3 --conns 40 --channels 10 --senders 2")["results"].take();
     // An election for each channel at least.
     assert!(results["slot_entries"].as_f64() >= Some(10.0), "{results}");
     assert!(results["registered_seconds"].as_f64() > Some(0.0), "{results}");
@@ -83,15 +83,15 @@ fn workload_runs_with_accepting_or_dead_webhook() {
         run_self_hosted(&format!("--workload pairs --pairs 4 --rate 40 --webhook {kind} {SHORT_RUN_ARGS}"))
     };
     let json = run("accepting");
-    assert!(json["accepted"].as_u64() >= Some(40) && json["webhook"]["told"] == json["accepted"], "{json}");
-    assert_eq!(run("dead")["figures"]["accepted"], 40);
+    assert!(json["accepted"].as_u64() >= Some(40) && json["webhook"]["received"] == json["accepted"], "{json}");
+    assert_eq!(run("dead")["results"]["accepted"], 40);
 }
 
 #[test]
 fn slow_readers_workload_counts_stalled_receivers() {
     let json =
         run_self_hosted(&format!("--workload slow-readers --receivers 12 --stalled 20 --rate 10 {SHORT_RUN_ARGS}"));
-    let results = &json["figures"];
+    let results = &json["results"];
     assert_eq!((results["stalled"].as_u64(), results["all_read"]["delivered"].as_u64()), (Some(3), Some(120)));
     assert_eq!(results["some_stalled"]["delivered"].as_u64(), Some(90));
     assert_eq!(json["targets"].as_array().map(Vec::len), Some(1));
@@ -100,7 +100,7 @@ fn slow_readers_workload_counts_stalled_receivers() {
 #[test]
 fn connect_storm_logs_in_with_and_without_rate_limit() {
     for args in ["--workload connect-storm --conns 20 --token-auth", "--workload connect-storm --conns 20 --rate 40"] {
-        let results = run_self_hosted(args)["figures"].take();
+        let results = run_self_hosted(args)["results"].take();
         assert_eq!((results["logins"].as_u64(), results["failures"].as_u64()), (Some(20), Some(0)), "{args}");
         assert_eq!(results["conn_ack"]["count"].as_u64(), Some(20), "{args}");
     }
@@ -109,7 +109,7 @@ fn connect_storm_logs_in_with_and_without_rate_limit() {
 #[test]
 fn offline_sync_workload_pages_all_messages() {
     let json = run_self_hosted("--workload offline-sync --channels 7 --messages 30 --repeat 4 --payload 64");
-    let results = &json["figures"];
+    let results = &json["results"];
     assert_eq!((results["sync"]["count"].as_u64(), results["paged_messages"].as_u64()), (Some(4), Some(30)));
     assert!(json["disk_bytes_per_message"].as_u64() > Some(64));
 }
@@ -136,7 +136,7 @@ fn restart_workload_fills_store_once_and_reuses_it() {
 #[test]
 fn search_workload_finds_exactly_written_messages() {
     let json = run_self_hosted("--workload search --channels 150 --messages 6000 --repeat 20");
-    assert!(json["figures"]["rebuilt_bytes"].as_u64() > Some(0), "{json}");
+    assert!(json["results"]["rebuilt_bytes"].as_u64() > Some(0), "{json}");
 }
 
 #[test]

@@ -102,7 +102,7 @@ fn node_list_bootstraps_one_cluster_once_all_nodes_are_up() {
     let checked =
         Command::new(server_binary()).arg("check-data").arg(cluster.nodes[0].data_dir()).output().expect("it starts");
     let output = String::from_utf8_lossy(&checked.stdout);
-    assert!(checked.status.success() && output.contains(" 1 state of the cluster"), "{output}");
+    assert!(checked.status.success() && output.contains(" 1 cluster state"), "{output}");
 }
 
 #[test]
@@ -251,14 +251,15 @@ async fn exchange_messages(pairs: &mut [[(Client, Inbox); 2]], backend: &Api, se
     }
 }
 
-/// A survivor has every metric that docs/cluster.md tells operators to watch, and these have moved.
+/// A survivor has every metric that docs/operations/cluster.md tells operators to watch, and these have moved.
 fn assert_failover_metrics(survivor: &Server) {
     let value = |name: &str| {
         let (metrics, name) = (survivor.metrics(), format!("wukongim_{name}"));
         let values = metrics.lines().filter(|line| line.starts_with(&name)).filter_map(|line| line.rsplit(' ').next());
         values.map(|value| value.parse::<f64>().expect("a number")).reduce(|a, b| a + b)
     };
-    let table = include_str!("../../docs/cluster.md").split_once("| `wukongim_` |").expect("the table of metrics").1;
+    let table =
+        include_str!("../../docs/operations/cluster.md").split_once("| `wukongim_` |").expect("the table of metrics").1;
     let cells = table.lines().skip(2).map_while(|row| row.split('|').nth(1));
     let names: Vec<&str> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
     assert!(names.len() >= 20, "{names:?}");

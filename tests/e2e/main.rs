@@ -24,6 +24,7 @@ mod many_conversations;
 mod mass_reconnect;
 mod monitor;
 mod noisy_neighbor;
+mod old_data;
 mod open_file_limit;
 mod openapi;
 mod packaging;

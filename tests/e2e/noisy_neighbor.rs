@@ -80,7 +80,7 @@ fn sender_above_new_chat_rate_is_throttled_without_rejections() {
 #[test]
 fn stalled_clients_share_output_limit_and_do_not_affect_others() {
     let output_limit = 4 * MIB;
-    let options = Options::default().env("WK_LIMITS_UNWRITTEN", output_limit.to_string()).env("WK_SHARDS", "1");
+    let options = Options::default().env("WK_LIMITS_MAXOUTPUTBUFFER", output_limit.to_string()).env("WK_SHARDS", "1");
     let server = Server::start(options);
     let uids: Vec<String> = (0..8).map(|n| format!("deaf {n}")).collect();
     let members: Vec<&str> = uids.iter().map(String::as_str).chain(["ann", "bob"]).collect();
@@ -92,7 +92,7 @@ fn stalled_clients_share_output_limit_and_do_not_affect_others() {
     let mut sent = 0;
     // What the kernel takes for a client that does not read comes on top, some MiB for each.
     while server.metric("connections_over_output_buffer_total") < 3 {
-        assert!(sent < 300, "{} wait", server.metric("unwritten_bytes"));
+        assert!(sent < 300, "{} wait", server.metric("output_buffer_bytes"));
         ann.send("g", 2, &format!("{sent}"), &payload).expect("written");
         wait_for_acks(&mut ann, 1);
         sent += 1;
@@ -106,7 +106,7 @@ fn stalled_clients_share_output_limit_and_do_not_affect_others() {
                 _ => continue,
             }
         }
-        assert!(server.metric("unwritten_bytes") <= output_limit + MIB, "after {sent}");
+        assert!(server.metric("output_buffer_bytes") <= output_limit + MIB, "after {sent}");
     }
     drop(stalled_clients);
     ann.send("g", 2, "last", b"{}").expect("written");

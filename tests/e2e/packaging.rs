@@ -41,12 +41,16 @@ fn archive_contains_all_installation_files() {
     let server = unpacked.join("wukongim");
     assert!(run_ok(Command::new(&server).arg("--version")).starts_with("wukongim "));
     run_ok(Command::new(&server).args(["config", "--check", "docs/wukongim.yaml"]).current_dir(&unpacked));
-    // Every file that the page on installing links to is there.
-    let doc = fs::read_to_string(unpacked.join("docs/operating.md")).expect("the page");
-    let links: Vec<&str> = doc.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next()).collect();
-    assert!(links.contains(&"../packaging/compose.yaml"), "{links:?}");
-    for link in links {
-        assert!(unpacked.join("docs").join(link).exists(), "{link}");
+    // The archive contains the installation guide and the files that it refers to.
+    let guide = fs::read_to_string(unpacked.join("docs/operations/operating.md")).expect("the installation guide");
+    let links = guide.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
+    for link in links.filter(|link| !link.contains(':')) {
+        assert!(unpacked.join("docs/operations").join(link).exists(), "{link}");
+    }
+    let packaging_files: Vec<&str> = guide.split('`').filter(|span| span.starts_with("packaging/")).collect();
+    assert!(packaging_files.contains(&"packaging/compose.yaml"), "{packaging_files:?}");
+    for path in packaging_files {
+        assert!(unpacked.join(path).exists(), "{path}");
     }
 }
 

@@ -148,7 +148,7 @@ fn nodes_stay_linked_and_reconnect_during_unauthenticated_flood() {
     let log = pair.node2.log();
     // The founding and the link with node 1 have their own troubles to tell.
     let after_bootstrap = log.lines().skip_while(|line| !line.contains("the database is open"));
-    let relevant = after_bootstrap.filter(|line| !line.contains("peers::hub"));
+    let relevant = after_bootstrap.filter(|line| !line.contains("peers::link_manager"));
     let lines = relevant.filter(|line| line.contains("peers' port") || line.contains("h2")).count() as u64;
     assert!((1..=1 + started.elapsed().as_secs() / 60).contains(&lines), "{lines} lines: {}", pair.node2.log_tail());
     assert_eq!(pair.node2.sigterm().code(), Some(0), "{}", pair.node2.log_tail());

@@ -1,4 +1,4 @@
-//! Retention and deletion against the real server (docs/retention.md). Faults at every step are the simulator's (`sim/src/world/retention`).
+//! Retention and deletion against the real server (docs/operations/retention.md). Faults at every step are the simulator's (`sim/src/world/retention`).
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -206,7 +206,7 @@ fn rule_keeps_messages_with_pending_webhook_delivery() {
     let api = server.api();
     post_ok(&api, "/retention", json!({"all": true, "max_count": 1}));
     send_range(&api, "g", 1..=3);
-    wait_until("the pass says what it holds", || run_pass(&api)["held"] == 1);
+    wait_until("the pass says what it holds", || run_pass(&api)["blocked_by_hooks"] == 1);
     assert_eq!(channel_seqs(&api, "g"), [1, 2, 3]);
     // A call takes them, also from a feed that has them in memory.
     post_ok(&api, "/message/delete", channel_body("g", json!({"to_seq": 3})));

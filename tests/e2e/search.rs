@@ -1,4 +1,4 @@
-//! Search in messages at the real server (docs/search.md): what is found, by whom, and that the index misses nothing.
+//! Search in messages at the real server (docs/guide/search.md): what is found, by whom, and that the index misses nothing.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

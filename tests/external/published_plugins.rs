@@ -9,7 +9,7 @@ use wukong_tests::workspace_root;
 #[test]
 #[ignore = "needs hello.wkp and ai-example.wkp in WUKONG_PLUGINS"]
 fn published_plugins_run_unchanged() {
-    let hint = "set WUKONG_PLUGINS to a folder with hello.wkp and ai-example.wkp (docs/plugins.md)";
+    let hint = "set WUKONG_PLUGINS to a folder with hello.wkp and ai-example.wkp (docs/guide/plugins.md)";
     let dir = workspace_root().join(std::env::var_os("WUKONG_PLUGINS").unwrap_or_else(|| panic!("{hint}")));
     let (hello, ai) = ("wk.plugin.hello", "wk.plugin.ai-example");
     let mut w = World::start(Options::default(), &[]);

@@ -18,7 +18,7 @@ use wukong_client::{Event, Login, SendAck};
 pub const MONITOR_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn options() -> Options {
-    let fast = Options::default().env("WK_HISTORY_INTERVAL", "1s").env("WK_WEBHOOK_MAXPAUSE", "100ms");
+    let fast = Options::default().env("WK_HISTORY_INTERVAL", "1s").env("WK_WEBHOOK_MAXBACKOFF", "100ms");
     fast.env("WK_SHARDS", "2").env("WK_STORAGE_RESERVE", "64MiB")
 }
 

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 /// Our crates without their `wukong-` prefix, each with the crates that it may depend on. A crate may also depend on
-/// whatever those may depend on. docs/architecture.md has the same table.
+/// whatever those may depend on. docs/internals/architecture.md has the same table.
 const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("client", &["proto"]),

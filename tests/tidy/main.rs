@@ -5,6 +5,7 @@
 mod citations;
 mod graph;
 mod license;
+mod links;
 mod modules;
 mod mutants;
 mod source;
@@ -41,7 +42,7 @@ fn source_files_are_within_line_limit() {
 fn no_unfinished_code_or_unexplained_ignored_tests() {
     assert_clean(
         "Unfinished code, or a test that is ignored without a valid reason.",
-        "finish the code. The reason for ignoring a test must begin with `needs ` or `slow: ` (docs/testing.md).",
+        "finish the code. The reason for ignoring a test must begin with `needs ` or `slow: ` (docs/internals/testing.md).",
         &tree::rust_files("").iter().flat_map(text::unfinished).collect::<Vec<_>>(),
     );
 }
@@ -204,5 +205,32 @@ fn third_party_crates_come_from_registry() {
         "A dependency comes from somewhere else than the package registry, or is banned.",
         "use a published version; what is banned and why stands in tests/tidy/graph.rs and deny.toml.",
         &graph::disallowed_packages(tree::metadata()),
+    );
+}
+
+#[test]
+fn links_resolve() {
+    assert_clean(
+        "A link or citation names a file or heading that does not exist, or a link leads out of the book.",
+        "correct the link. In docs/, name a file outside docs/ in backticks instead of linking to it.",
+        &links::broken(tree::text_files(), &tree::list_files()),
+    );
+}
+
+#[test]
+fn book_lists_every_document() {
+    assert_clean(
+        "A document is missing from the book.",
+        "add it to docs/SUMMARY.md.",
+        &links::missing_from_summary(tree::text_files()),
+    );
+}
+
+#[test]
+fn source_lines_fit_120_columns() {
+    assert_clean(
+        "A line of source code is longer than 120 columns.",
+        "wrap it by hand; rustfmt does not wrap comments, string literals or all macro calls.",
+        &tree::text_files().iter().flat_map(text::long_lines).collect::<Vec<_>>(),
     );
 }

@@ -16,10 +16,10 @@ pub fn malformed_mutants(file: &File) -> Vec<String> {
     malformed.map(|at| format!("{}:{}: {}", file.path, at + 1, lines[at].trim())).collect()
 }
 
-/// `let keep = ctx.plant(Mutant::X, keep, true);`
+/// `let keep = ctx.mutate(Mutant::X, keep, true);`
 fn is_value_form(line: &str) -> bool {
     let Some((name, value)) = line.strip_prefix("let ").and_then(|l| l.split_once(" = ")) else { return false };
-    let Some(arguments) = mutant_call_arguments(value, "plant") else { return false };
+    let Some(arguments) = mutant_call_arguments(value, "mutate") else { return false };
     let passes_variable =
         arguments.split_once(", ").is_some_and(|(_, values)| values.starts_with(&format!("{name}, ")));
     passes_variable && text_after_call(arguments) == Some(";")
@@ -61,7 +61,7 @@ fn malformed_mutant_is_reported() {
     let count_findings =
         |text: &str| malformed_mutants(&File { path: "core/src/x.rs".to_owned(), text: text.to_owned() }).len();
     for good in [
-        "let keep = fits(n);\nlet keep = ctx.plant(Mutant::A, keep, keep || (n > 1));\nif keep {}",
+        "let keep = fits(n);\nlet keep = ctx.mutate(Mutant::A, keep, keep || (n > 1));\nif keep {}",
         "    if self.config.mutant(RaftMutant::A) && late {\n        return;\n    }\n    act();",
         "if ctx.mutant(Mutant::A)\n    && late\n{\n    return;\n\n}\nact();",
         "// if behind && !ctx.mutant(Mutant::A) {",
@@ -77,8 +77,8 @@ fn malformed_mutant_is_reported() {
         "if ctx.mutant(Mutant::A) {\n    wrong();\n} else {\n    act();\n}",
         "if ctx.mutant(Mutant::A) { 0 } else { n }\n}",
         "let keep = if ctx.mutant(Mutant::A) { 0 } else { n };",
-        "let keep = ctx.plant(Mutant::A, fits(n), true);",
-        "let keep = ctx.plant(Mutant::A, keep, true) && fits(n);",
+        "let keep = ctx.mutate(Mutant::A, fits(n), true);",
+        "let keep = ctx.mutate(Mutant::A, keep, true) && fits(n);",
         "match kind {\n    Kind::Ends if ctx.mutant(Mutant::A) => {}\n}",
         "read(rows, ctx.mutant(Mutant::A));",
     ] {

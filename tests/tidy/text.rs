@@ -31,6 +31,15 @@ pub fn longer_than(files: &[File], limit: usize) -> Vec<(String, usize)> {
     long
 }
 
+/// Reports the lines of a source file that have more than 120 characters. Documents and data files are exempt.
+pub fn long_lines(file: &File) -> Vec<Finding> {
+    if ![".rs", ".sh", ".py", ".ts", ".tsx", ".mjs", ".toml"].iter().any(|suffix| file.path.ends_with(suffix)) {
+        return Vec::new();
+    }
+    let columns = |line: &str| Some(line.chars().count()).filter(|count| *count > 120);
+    find_in_text(&file.path, &file.text, |line| columns(line).map(|count| format!("{count} columns")))
+}
+
 /// Placeholder macros, and ignored tests that name neither a prerequisite nor their duration as the reason.
 pub fn unfinished(file: &File) -> Vec<Finding> {
     // `find_in_code` blanks string literals, so the reason is read from the original line.
@@ -204,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn unsafe_code() {
+    fn missing_forbid_unsafe_is_reported() {
         assert!(lacks_forbid_unsafe(&file("lib.rs", "#![no_std]\n#![deny(unsafe_code)]")).is_some());
         assert!(lacks_forbid_unsafe(&file("lib.rs", "// #![forbid(unsafe_code)]")).is_some());
         assert!(lacks_forbid_unsafe(&file("lib.rs", "//! Doc.\n#![forbid(unsafe_code)]")).is_none());
@@ -235,5 +244,12 @@ mod tests {
             CONTAINER_PATHS.join(":")
         );
         assert!(host_specific_names(&file("docs/x.md", &good), &patterns).is_empty());
+    }
+
+    #[test]
+    fn long_source_line_is_reported() {
+        let text = format!("{}\n{}\n", "é".repeat(120), "x".repeat(121));
+        assert_eq!(lines(&long_lines(&file("x.rs", &text))), [2]);
+        assert!(long_lines(&file("x.md", &text)).is_empty());
     }
 }

@@ -32,7 +32,7 @@ await browse(async (open) => {
     );
     const isCall = (entry) => entry.initiatorType === "fetch";
     for (const { name } of loaded.filter(isCall))
-      assert.match(new URL(name).pathname, /^\/(manager\/session|cluster\/status|figures|figures\/history)$/);
+      assert.match(new URL(name).pathname, /^\/(manager\/session|cluster\/status|stats|stats\/history)$/);
     const bytes = loaded.filter((entry) => !isCall(entry)).reduce((sum, entry) => sum + entry.encodedBodySize, 0);
     assert.ok(bytes > 0 && bytes < BYTES_MAX, `${bytes} bytes`);
     console.log(

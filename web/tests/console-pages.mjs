@@ -71,7 +71,7 @@ async function delivery(page, { lunch }) {
 
 /** When the trail has forgotten a message, nobody is called a stranger who is none. */
 async function withoutTheTrail(page) {
-  await page.route("**/trail?*", (route) => route.fulfill({ json: { complete_since_ms: null, steps: [] } }));
+  await page.route("**/timeline?*", (route) => route.fulfill({ json: { complete_since_ms: null, steps: [] } }));
   async function show(client_msg_no, uid, more) {
     await api("/message/send", { from_uid: "alice", client_msg_no, payload: payload("brief"), ...more });
     let found;

@@ -203,7 +203,7 @@ fn describe_error(error: &dyn std::error::Error) -> String {
         ("UnknownIssuer", " (SSL_CERT_FILE names an authority of your own)"),
         (
             "CaUsedAsEndEntity",
-            " (the server shows an authority's own certificate; docs/tls.md shows how to make one for it)",
+            " (the server shows an authority's own certificate; docs/operations/tls.md shows how to make one for it)",
         ),
     ];
     let hint = hints.iter().find(|(name, _)| cause.contains(name)).map_or("", |(_, hint)| hint);

@@ -3,8 +3,8 @@
 /// Declares a struct of `u64` counters, with an `iter` method that yields the name and value of each.
 #[macro_export]
 macro_rules! counters {
-    ($(#[$about:meta])* $counters:ident: $($(#[$doc:meta])* $name:ident,)*) => {
-        $(#[$about])*
+    ($(#[$struct_doc:meta])* $counters:ident: $($(#[$doc:meta])* $name:ident,)*) => {
+        $(#[$struct_doc])*
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub struct $counters { $($(#[$doc])* pub $name: u64,)* }
 

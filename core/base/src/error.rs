@@ -117,8 +117,8 @@ impl LoginError {
             Self::WrongToken | Self::NoTokenRegistered(_) | Self::WrongDeviceFlag { .. } => "wrong_token",
             Self::NoToken => "no_token",
             Self::Banned => "banned",
-            Self::InvalidFields => "bad_names",
-            Self::NoClientKey | Self::InvalidClientKey => "bad_key",
+            Self::InvalidFields => "invalid_fields",
+            Self::NoClientKey | Self::InvalidClientKey => "invalid_client_key",
         }
     }
 

@@ -591,7 +591,7 @@ pub const SHARD_MSG_NAME_MAX: usize = 4 * KIB;
 /// The same of the credit that one mail gives back.
 pub const SHARD_MSG_CREDIT_RETURN_MAX: usize = 128 * SHARD_MSG_CREDIT;
 
-/// Items of one call to a receiver that takes several, unless the operator says otherwise (docs/hooks.md); the same for the next five.
+/// Items of one call to a receiver that takes several, unless the operator says otherwise (docs/guide/hooks.md); the same for the next five.
 pub const HOOK_BATCH: u32 = 100;
 /// Calls of one shard that are under way to a receiver that takes one item at a time.
 pub const HOOK_CONCURRENCY: u32 = 16;

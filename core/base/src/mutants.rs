@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! let keep = record.is_new();
-//! let keep = ctx.plant(Mutant::X, keep, true);   a value is wrong; to make the wrong one costs next to nothing, and never panics
+//! let keep = ctx.mutate(Mutant::X, keep, true);  a value is wrong; to make the wrong one costs next to nothing, and never panics
 //!
 //! if ctx.mutant(Mutant::Y) {                     something else happens, or something more; there is no `else`
 //!     return;
@@ -16,7 +16,7 @@
 //!
 //! A bug that is in none of the lists below is too rare for seeds, and has a test in `core/tests/core/cluster/`.
 
-/// A planted bug. The simulator names the invariant that must catch each (docs/simulation.md).
+/// A planted bug. The simulator names the invariant that must catch each (docs/internals/simulation.md).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mutant {
     /// An append counts as durable when its Persist starts.

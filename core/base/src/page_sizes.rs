@@ -4,7 +4,7 @@
 use crate::limits;
 use serde::{Deserialize, Serialize};
 
-macro_rules! pages {
+macro_rules! page_sizes {
     ($($(#[$doc:meta])* $name:ident = $default:expr,)*) => {
         /// See the module. Each is at least 1.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +26,7 @@ macro_rules! pages {
     };
 }
 
-pages! {
+page_sizes! {
     /// Rows of a user, or system accounts, that are read at once.
     rows = limits::ROWS_PAGE,
     /// Members of a channel that are kept in memory, and read at once.

@@ -1,4 +1,4 @@
-//! The trail: what a shard lately did with each message and connection, for operators (docs/monitoring.md).
+//! The trail: what a shard lately did with each message and connection, for operators (docs/operations/monitoring.md).
 //!
 //! Steps are written one behind the other into a ring of blocks, which are allocated once. There is no index: a reader takes an
 //! [`TimelineSnapshot`], which shares the full blocks, and goes through it on a thread of its own. No decision reads the trail, so a run

@@ -24,7 +24,7 @@ pub struct Handover {
     pub target_lost: bool,
 }
 
-/// `Settle`s without an answer before a peer counts as unreachable.
+/// `Quiesce`s without an answer before a peer counts as unreachable.
 const QUIESCE_ATTEMPTS_MAX: u32 = 5;
 
 /// See the module.

@@ -48,7 +48,7 @@ pub struct Progress {
     pub respond_now: bool,
     pub heartbeat_seq: u64,
     pub last_seen: Option<Instant>,
-    /// When `Begin` is repeated; NEVER once it fetched.
+    /// When `BeginEpoch` is repeated; NEVER once it fetched.
     pub begin_epoch_at: Instant,
     pub begin_epoch_backoff: Duration,
     pub quiesce_acked: bool,
@@ -332,7 +332,7 @@ impl RaftGroup {
         self.tick_quiesce();
     }
 
-    /// `Begin` to every member that has not fetched in this epoch.
+    /// `BeginEpoch` to every member that has not fetched in this epoch.
     fn send_begin_epoch(&mut self) {
         let (now, hw, retry_max) = (self.now, self.hw, self.config.timing.retry_max);
         let assignment = self.assigned.assignment.clone();

@@ -5,7 +5,7 @@
 //! The group tracks log positions and uncommitted entries; its owner writes the entries to the store.
 //!
 //! An `Elected` group (a slot) increments its own epoch. An `Assigned` group (a channel) receives its epoch and leader
-//! from the slot's state machine. docs/consensus.md lists the differences from the Raft paper.
+//! from the slot's state machine. docs/internals/consensus.md lists the differences from the Raft paper.
 #![no_std]
 #![forbid(unsafe_code)]
 #![deny(clippy::alloc_instead_of_core, clippy::std_instead_of_alloc, clippy::std_instead_of_core)]

@@ -13,7 +13,7 @@ pub struct PendingRead {
     pub ctx: u64,
     /// Commit index when it arrived.
     pub index: u64,
-    /// Beat that a quorum must echo.
+    /// Heartbeat that a quorum must echo.
     pub heartbeat_seq: u64,
     /// The follower that asked, if it was not the owner.
     pub from: Option<Replica>,

@@ -58,7 +58,7 @@ impl RaftGroup {
                 lead.transfer = Some(Transfer { deadline: Instant::NEVER, ..t });
                 return;
             }
-            // Still leading: service goes on. A late TransferNow may yet cause an election, which is safe.
+            // Still leading: service goes on. A late TimeoutNow may yet cause an election, which is safe.
             lead.transfer = None;
             let outcome = Outcome::Refused { kind: RefuseKind::Busy, leader: None };
             self.out.push_back(Output::Outcome { ctx: t.ctx, outcome });

@@ -1,4 +1,4 @@
-//! What operators ask about hooks (docs/hooks.md).
+//! What operators ask about hooks (docs/guide/hooks.md).
 
 use super::{CORRUPT, CallEnv, CallState, NextAction, StepResult, check_outcome, into_rows};
 use crate::api::ApiResponse;

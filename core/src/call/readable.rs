@@ -1,4 +1,4 @@
-//! Where a user may search: the channels of their conversations, each above its floor (semantics 6.3.2, docs/search.md).
+//! Where a user may search: the channels of their conversations, each above its floor (semantics 6.3.2, docs/guide/search.md).
 
 use super::conversations::visibility_floor;
 use super::user_scan::{next_page_key, user_page_query};

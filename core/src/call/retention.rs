@@ -1,4 +1,4 @@
-//! Calls about rules of retention, and about what is left of a user (docs/retention.md). Messages are deleted in `deletion.rs`.
+//! Calls about rules of retention, and about what is left of a user (docs/operations/retention.md). Messages are deleted in `deletion.rs`.
 
 use super::{
     CORRUPT, CallEnv, CallState, NextAction, StepResult, check_outcome, deletion, into_pages, into_rows,
@@ -55,15 +55,15 @@ fn single_page_query((from, to): (Bytes, Bytes)) -> Query {
 }
 
 fn check_request(request: &Request) -> Result<(), Refusal> {
-    let id = |id: &Text| if id.len() > limits::LINK_CHANNEL_ID_MAX { Err(invalid_channel()) } else { Ok(()) };
+    let check_id = |id: &Text| if id.len() > limits::LINK_CHANNEL_ID_MAX { Err(invalid_channel()) } else { Ok(()) };
     let check_uid = |uid: &Text| channel::check_uid(uid).map_err(Refusal::invalid);
     match request {
-        Request::SetRule { scope: ChannelKey { id: name, .. }, .. } | Request::Rules { id: name } => id(name),
+        Request::SetRule { scope: ChannelKey { id: name, .. }, .. } | Request::Rules { id: name } => check_id(name),
         Request::Lists { uid, after, .. } | Request::EraseUser { uid, after, .. } => {
-            check_uid(uid).and(after.iter().try_for_each(|after| id(&after.id)))
+            check_uid(uid).and(after.iter().try_for_each(|after| check_id(&after.id)))
         }
         Request::LocalStatus { .. } | Request::Deletions { .. } => Ok(()),
-        Request::Delete(deletion) => id(&deletion.channel.id).and(match &deletion.selection {
+        Request::Delete(deletion) => check_id(&deletion.channel.id).and(match &deletion.selection {
             Selection::Sender(uid) => check_uid(uid),
             Selection::Explicit { seqs, ids, client_msg_nos }
                 if seqs.len() + ids.len() + client_msg_nos.len() > limits::FIND_MESSAGES_MAX

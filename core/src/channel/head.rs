@@ -1,5 +1,5 @@
 //! The head row of a channel's log as this replica has it, and what goes to disk with it: who wrote since the one before. Beside it
-//! lies the dirty row, which says that the log may go on behind it (docs/storage.md).
+//! lies the dirty row, which says that the log may go on behind it (docs/internals/storage.md).
 
 use crate::ctx::Ctx;
 use crate::ids::{ChannelKey, ChannelNo, SlotId};

@@ -1,4 +1,4 @@
-//! What a channel owes to receivers becomes rows of its slot before `distributed` moves (docs/hooks.md). So what a crash finds
+//! What a channel owes to receivers becomes rows of its slot before `distributed` moves (docs/guide/hooks.md). So what a crash finds
 //! unrecorded is among the arrears, and is owed then. No SENDACK and no RECV waits for this, and none of it for a receiver.
 
 use super::recent_cache::CachedRowIds;

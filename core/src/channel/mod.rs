@@ -222,17 +222,17 @@ impl Channels {
         let (events, leaked_bytes) = self.streams.in_flight_counts();
         let (log_reads_in_flight, log_reads_waiting) = self.log_reads.in_flight_counts();
         [
-            ("message keys of what is on its way", self.dedup.pending_count()),
+            ("pending dedup keys", self.dedup.pending_count()),
             ("reads", self.reads.len()),
-            ("channels that somebody opens", self.open_limiter.len()),
-            ("channels that wait for room or their turn", self.activation_backlog.len() + self.dirty_queue.len()),
-            ("nodes of whose return not all channels know", self.peer_up.len()),
-            ("logs that are read for followers", log_reads_in_flight),
-            ("logs that wait to be read for followers", log_reads_waiting),
-            ("events of messages", events),
-            ("bytes of text that is nowhere", leaked_bytes),
-            ("logs that go", self.obsolete_logs.len()),
-            ("logs that are pruned", self.pruner.len()),
+            ("channels being opened", self.open_limiter.len()),
+            ("channels waiting for activation", self.activation_backlog.len() + self.dirty_queue.len()),
+            ("pending peer-up notifications", self.peer_up.len()),
+            ("active log reads for followers", log_reads_in_flight),
+            ("queued log reads for followers", log_reads_waiting),
+            ("pending stream events", events),
+            ("leaked stream bytes", leaked_bytes),
+            ("obsolete logs to delete", self.obsolete_logs.len()),
+            ("logs being pruned", self.pruner.len()),
         ]
     }
 

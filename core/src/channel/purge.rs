@@ -1,5 +1,5 @@
 //! Logs that belong to nobody any more. Their rows are looked at a page at a time, because each names a row of `index` that goes with it.
-//! The log itself goes at the end, at once: to read past what is deleted already would cost more with every page (docs/storage.md).
+//! The log itself goes at the end, at once: to read past what is deleted already would cost more with every page (docs/internals/storage.md).
 
 use super::Channels;
 use crate::ctx::{Ctx, LoadWaiter, PersistWaiter, Timer};

@@ -1,4 +1,4 @@
-//! What a write of the replica means in rows: the log, its indexes, marks, the head row and the dirty row (docs/storage.md).
+//! What a write of the replica means in rows: the log, its indexes, marks, the head row and the dirty row (docs/internals/storage.md).
 
 use super::{Channel, Channels, recent_cache};
 use crate::ctx::Ctx;

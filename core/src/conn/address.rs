@@ -1,5 +1,5 @@
 //! What one network address may do: how fast it connects, how many of its connections have not logged in yet, and how fast it may be
-//! wrong (docs/architecture.md, "Before the login").
+//! wrong (docs/internals/architecture.md, "Before the login").
 
 use crate::config::AddressLimits;
 use crate::limits;

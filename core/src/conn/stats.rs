@@ -43,15 +43,18 @@ impl Conns {
         let sum_by = |f: fn(&Conn) -> usize| self.map.values().map(|c| f(c)).sum::<usize>();
         [
             ("SENDs without SENDACK", sum_by(|c| c.pending_ack_count)),
-            ("bytes of unanswered SENDs", sum_by(|c| c.pending_ack_bytes)),
-            ("bytes of SENDs that wait for their chain", self.send_queues.bytes),
-            ("SENDs without a message id", sum_by(|c| usize::from(c.blocked_send.is_some())) + self.id_waiters.len()),
+            ("bytes of SENDs without SENDACK", sum_by(|c| c.pending_ack_bytes)),
+            ("bytes of queued SENDs", self.send_queues.bytes),
+            (
+                "SENDs waiting for a message id",
+                sum_by(|c| usize::from(c.blocked_send.is_some())) + self.id_waiters.len(),
+            ),
             ("RECVs without RECVACK", sum_by(|c| c.unacked.count())),
             ("bytes of unacknowledged RECVs", self.retries.bytes),
-            ("connections that lag", self.lagging_count),
-            ("logins that wait for a leader", self.presence.pending_login_count()),
-            ("connections that have not logged in", self.unauthenticated.len() + self.refused.len()),
-            ("the same by their addresses", self.address_limiter.unauthenticated()),
+            ("lagging connections", self.lagging_count),
+            ("logins waiting for a leader", self.presence.pending_login_count()),
+            ("unauthenticated connections", self.unauthenticated.len() + self.refused.len()),
+            ("unauthenticated connections in the per-IP limiter", self.address_limiter.unauthenticated()),
         ]
     }
 

@@ -455,6 +455,6 @@ impl Ctx {
     /// What is kept.
     pub fn forwards_in_flight(&self) -> [(&'static str, usize); 2] {
         let Forwards { by_key, awaiting_credit, bytes, .. } = &self.forwards;
-        [("series of SENDs", by_key.len() + awaiting_credit.len()), ("bytes of SENDs that are kept", *bytes)]
+        [("send windows", by_key.len() + awaiting_credit.len()), ("bytes of buffered SENDs", *bytes)]
     }
 }

@@ -39,8 +39,8 @@ pub struct InboundRequests {
 impl InboundRequests {
     pub fn in_flight(&self) -> [(&'static str, usize); 2] {
         [
-            ("questions that were taken", self.accepted.len()),
-            ("questions that wait to begin", self.waiting_calls.len() + self.recheck.len()),
+            ("accepted inbound requests", self.accepted.len()),
+            ("queued inbound requests", self.waiting_calls.len() + self.recheck.len()),
         ]
     }
 

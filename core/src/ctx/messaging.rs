@@ -157,15 +157,15 @@ impl Ctx {
             (full_credit(&self.config, class) - window.credit).unsigned_abs()
         };
         [
-            ("things to do", self.run_queue.len() + self.loopback.len()),
-            ("bytes that wait for an append", self.ready_bytes),
-            ("bytes on their way to the disk", self.writing_bytes),
+            ("run queue and loopback entries", self.run_queue.len() + self.loopback.len()),
+            ("bytes waiting for an append", self.ready_bytes),
+            ("bytes being written to disk", self.writing_bytes),
             ("loads", self.loads_in_flight + self.load_waiters.len()),
-            ("credit for work that is not dealt with", windows().map(used_credit).sum()),
-            ("credit that is owed back", windows().map(|(window, _)| window.to_return as usize).sum()),
-            ("work of other nodes", windows().map(|(window, _)| window.remote_in_flight as usize).sum()),
-            ("bytes of mail to and from other nodes", self.shard_links.buffered_bytes()),
-            ("machines that wait for credit", windows().map(|(window, _)| window.waiting.len()).sum()),
+            ("credit held by unfinished work", windows().map(used_credit).sum()),
+            ("credit to return", windows().map(|(window, _)| window.to_return as usize).sum()),
+            ("work items from other nodes", windows().map(|(window, _)| window.remote_in_flight as usize).sum()),
+            ("bytes buffered in shard links", self.shard_links.buffered_bytes()),
+            ("state machines waiting for credit", windows().map(|(window, _)| window.waiting.len()).sum()),
         ]
     }
 

@@ -82,9 +82,9 @@ impl OutboundRequests {
 
     pub fn in_flight(&self) -> [(&'static str, usize); 3] {
         [
-            ("questions to leaders", self.pending.len()),
-            ("calls among them", self.call_count),
-            ("queues of such questions", self.queues.len()),
+            ("outbound leader requests", self.pending.len()),
+            ("API calls forwarded to leaders", self.call_count),
+            ("queues of outbound leader requests", self.queues.len()),
         ]
     }
 

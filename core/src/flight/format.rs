@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use wukong_proto::Text;
 
 const MAGIC: &[u8; 8] = b"WKFLIGHT";
-const FORMAT: u8 = 16;
+const FORMAT: u8 = 17;
 
 /// The header without its secrets.
 #[derive(Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! Back ends are told, and asked (docs/hooks.md).
+//! Back ends are told, and asked (docs/guide/hooks.md).
 //!
 //! What is owed to a receiver is a *debt*: a row of a slot that names places, such as seqs of a log. Channels, events and this room
 //! propose debts; a [`HookDispatcher`] for each feed learns of them when they are applied, or from the disk when a slot begins to be led here.
@@ -183,7 +183,7 @@ impl Feeds {
     pub fn in_flight(&self) -> [(&'static str, usize); 2] {
         let pending =
             self.dispatchers.values().filter(|dispatcher| dispatcher.enabled).map(HookDispatcher::in_flight).sum();
-        [("debts to receivers", pending), ("changes of debts that are not recorded", self.updates.in_flight())]
+        [("pending hook tasks", pending), ("uncommitted hook task updates", self.updates.in_flight())]
     }
 
     fn with_dispatcher(

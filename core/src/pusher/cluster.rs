@@ -127,10 +127,10 @@ impl ClusterPusher {
     #[must_use]
     pub fn in_flight(&self) -> [(&'static str, usize); 4] {
         [
-            ("pushes of other nodes that wait for a shard", self.relay.len()),
-            ("bytes of pushes that wait for a roll call", self.parked_bytes),
-            ("pushes that wait for an owner", self.owners.values().map(OwnerQueue::len).sum()),
-            ("pushes that are delivered and not accepted", self.unacked.len()),
+            ("remote pushes waiting for a shard", self.relay.len()),
+            ("bytes of pushes waiting for a presence resync", self.parked_bytes),
+            ("pushes waiting for an owner", self.owners.values().map(OwnerQueue::len).sum()),
+            ("delivered pushes without an ack", self.unacked.len()),
         ]
     }
 

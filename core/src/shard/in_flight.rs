@@ -25,19 +25,19 @@ impl ShardView<'_> {
         counts.extend(shard.slots.in_flight());
         counts.extend(shard.feeds.in_flight());
         counts.extend([
-            ("questions to checkers", shard.interceptors.in_flight()),
+            ("interceptor requests", shard.interceptors.in_flight()),
             ("deliveries in push queues", shard.pusher.len()),
-            ("pushes that a slot has not accepted", shard.channels.pending_push_count()),
-            ("bytes of pushes without a channel that have not left", shard.ctx.hook_sources.unsent_push_bytes),
-            ("slots that are given away", shard.transfers.in_flight()),
-            ("reads of the cluster's state", shard.cluster.as_ref().map_or(0, |cluster| cluster.in_flight())),
+            ("pushes not yet accepted by a slot", shard.channels.pending_push_count()),
+            ("bytes of unsent pushes without a channel", shard.ctx.hook_sources.unsent_push_bytes),
+            ("slot transfers", shard.transfers.in_flight()),
+            ("cluster state reads", shard.cluster.as_ref().map_or(0, |cluster| cluster.in_flight())),
             ("calls", shard.calls.len()),
-            ("changes of lists that owe rows", shard.outbox.len()),
-            ("room for them that is taken", shard.outbox.active_count()),
-            ("lists that go", shard.list_sweeper.len()),
-            ("questions about people's lists", shard.contact_checks.len()),
-            ("machines that wait for a lease", shard.ctx.lease_waiter_count()),
-            ("changes that others have to forget", shard.grants.in_flight()),
+            ("outbox entries", shard.outbox.len()),
+            ("active outbox entries", shard.outbox.active_count()),
+            ("obsolete lists to purge", shard.list_sweeper.len()),
+            ("contact check requests", shard.contact_checks.len()),
+            ("state machines waiting for a lease", shard.ctx.lease_waiter_count()),
+            ("pending cache invalidations", shard.grants.in_flight()),
         ]);
         counts.retain(|(_, count)| *count > 0);
         counts

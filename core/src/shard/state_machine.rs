@@ -63,7 +63,7 @@ impl StateMachine for Shard {
             gauges: vec![
                 ("connections", view.connections() as u64),
                 ("connections_lagging", view.lagging() as u64),
-                ("unwritten_bytes", view.output_buffer_bytes() as u64),
+                ("output_buffer_bytes", view.output_buffer_bytes() as u64),
                 ("users_online", view.users_online() as u64),
                 ("channels", view.channels() as u64),
             ],

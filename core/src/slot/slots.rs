@@ -239,11 +239,11 @@ impl Slots {
     pub fn in_flight(&self) -> [(&'static str, usize); 5] {
         let sum = |f: fn(&Slot) -> usize| self.slots.values().map(f).sum::<usize>();
         [
-            ("entries that are not applied", sum(|s| s.queue.len())),
-            ("reads of slots", sum(|s| s.loads.len() + s.read_retries.len())),
-            ("reads that wait for a beat", sum(|s| s.confirmations.len())),
-            ("rows that something needs", sum(|s| s.overlay.busy_rows())),
-            ("uncommitted bytes of slots", sum(|s| s.group.as_ref().map_or(0, |g| g.uncommitted_bytes()))),
+            ("unapplied slot entries", sum(|s| s.queue.len())),
+            ("slot reads", sum(|s| s.loads.len() + s.read_retries.len())),
+            ("reads waiting for a heartbeat", sum(|s| s.confirmations.len())),
+            ("pinned or dirty overlay rows", sum(|s| s.overlay.busy_rows())),
+            ("uncommitted slot bytes", sum(|s| s.group.as_ref().map_or(0, |g| g.uncommitted_bytes()))),
         ]
     }
 

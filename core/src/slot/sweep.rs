@@ -1,4 +1,4 @@
-//! Rows of lists that another list took the place of: they belong to nobody, and go page by page (docs/messenger.md, "Lists").
+//! Rows of lists that another list took the place of: they belong to nobody, and go page by page (docs/guide/messenger.md, "Lists").
 //!
 //! Who was on a deny list may be denied no more, who was a member may have left, and nobody else knows who that was: before such a page
 //! goes, their conversations begin again, or end. A crash in between repeats it.

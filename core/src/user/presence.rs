@@ -23,7 +23,7 @@ impl Users {
     pub fn in_flight(&self) -> [(&'static str, usize); 2] {
         [
             ("logins", self.logins.len() + self.logins_by_user.len() + self.awaiting_quorum.len()),
-            ("roll calls and what waits for them", self.presence_by_slot.values().map(SlotPresence::in_flight).sum()),
+            ("presence resyncs and their waiters", self.presence_by_slot.values().map(SlotPresence::in_flight).sum()),
         ]
     }
 }

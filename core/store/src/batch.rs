@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-/// Column families (docs/storage.md lists every key).
+/// Column families (docs/internals/storage.md lists every key).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Family {

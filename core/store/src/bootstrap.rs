@@ -1,4 +1,4 @@
-//! How empty nodes become one cluster, once (docs/cluster.md, "Founding"). It happens before there are shards.
+//! How empty nodes become one cluster, once (docs/operations/cluster.md, "Founding"). It happens before there are shards.
 //!
 //! Nodes show each other their [`Card`], again and again, and each judges itself by what it is shown. Cards may be lost, doubled or late.
 //!
@@ -35,13 +35,18 @@ pub struct ClusterIdentity {
     pub members: Vec<Member>,
 }
 
-/// What a data directory keeps about founding.
+/// The bootstrap progress of a data directory.
+///
+/// It is stored as JSON in the file `IDENTITY`, so its serialized names, and the field names of [`ClusterIdentity`] and
+/// [`Member`], must not change. The `rename` attributes keep the names that existing data directories contain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BootstrapState {
     #[default]
     Free,
     /// To the founder with this store.
+    #[serde(rename = "Pledged")]
     Promised(StoreId),
+    #[serde(rename = "Founded")]
     Bootstrapped(ClusterIdentity),
 }
 
@@ -401,7 +406,7 @@ impl Bootstrap {
     }
 
     #[cfg(not(feature = "mutants"))]
-    fn plant<T>(&self, _: Mutant, right: T, _: T) -> T {
-        right
+    fn mutate<T>(&self, _: Mutant, correct: T, _: T) -> T {
+        correct
     }
 }

@@ -1,4 +1,4 @@
-//! Rows that say what is owed to receivers (docs/hooks.md). They are tables of the slots, so whoever leads a slot next has them.
+//! Rows that say what is owed to receivers (docs/guide/hooks.md). They are tables of the slots, so whoever leads a slot next has them.
 
 use super::events::LaneStatus;
 use super::lists::{get_uids, put_uids};

@@ -1,4 +1,4 @@
-//! Key layouts (docs/storage.md). Every slot-owned key begins with the slot, big endian, so that a slot
+//! Key layouts (docs/internals/storage.md). Every slot-owned key begins with the slot, big endian, so that a slot
 //! is a range of each column family; integers are big endian so that byte order is numeric order.
 
 pub mod hook;

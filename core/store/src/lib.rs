@@ -1,7 +1,7 @@
 //! The data model of the server: key layouts, row formats, write batches, bounded reads, and the [`tables`] of a slot.
 //!
 //! This crate encodes and decodes rows but performs no I/O. `wukong-storage` stores the rows in RocksDB; tests and the
-//! simulator use [`MemoryStore`]. docs/storage.md describes the formats.
+//! simulator use [`MemoryStore`]. docs/internals/storage.md describes the formats.
 #![no_std]
 #![forbid(unsafe_code)]
 #![deny(clippy::alloc_instead_of_core, clippy::std_instead_of_alloc, clippy::std_instead_of_core)]

@@ -1,4 +1,4 @@
-//! A chat message at rest: the value of a log row, and so the replicated entry itself (docs/storage.md).
+//! A chat message at rest: the value of a log row, and so the replicated entry itself (docs/internals/storage.md).
 //!
 //! `u8 format=1 | u8 flags | u8 setting | u8 parts | u64 epoch | i64 message_id | u64 timestamp_ms | u32 client_seq |
 //! [u32 expire] | [i64 drift_ms] | text16 from_uid | text16 client_msg_no | [text16 topic] | [text16 stream_no] |

@@ -265,7 +265,7 @@ row! {
     }
 }
 
-/// Replica-local head of a channel's log (docs/storage.md, "Reading a cold channel"). Exact when the channel is settled;
+/// Replica-local head of a channel's log (docs/internals/storage.md, "Reading a cold channel"). Exact when the channel is settled;
 /// otherwise a dirty row exists and the log may hold up to `limits::HEAD_INTERVAL_ENTRIES` + one append more.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChannelHead {

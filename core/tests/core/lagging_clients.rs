@@ -11,11 +11,6 @@ const ALICE: u64 = 1;
 const BOB: u64 = 2;
 const MISSED_MAX: usize = 60;
 
-fn counter(n: &Node, name: &str) -> u64 {
-    let counters = n.shards.iter().flatten().flat_map(|s| s.view().counters().iter());
-    counters.filter(|(counter_name, _)| *counter_name == name).map(|(_, value)| value).sum()
-}
-
 fn lagging_count(n: &Node) -> usize {
     n.shards.iter().flatten().map(|s| s.view().lagging()).sum()
 }
@@ -59,7 +54,7 @@ fn missed_messages_are_delivered_when_buffer_drains() {
         let last = make_bob_lag(&mut n);
         send_messages(&mut n, "bob", last + 1..=last + 100);
         assert_eq!(n.take_recvs(BOB), [], "nothing more is written to who does not read");
-        assert_eq!(counter(&n, "recvs_missed"), 100);
+        assert_eq!(n.counter("recvs_missed"), 100);
         let mut received = Vec::new();
         while received.len() < 100 {
             n.drain_socket(BOB);
@@ -69,7 +64,7 @@ fn missed_messages_are_delivered_when_buffer_drains() {
         }
         assert_eq!(received, (last + 1..=last + 100).map(|seq| (seq, false)).collect::<Vec<_>>());
         n.drain_socket(BOB);
-        assert_eq!((lagging_count(&n), counter(&n, "connections_caught_up") > 0), (0, true));
+        assert_eq!((lagging_count(&n), n.counter("connections_caught_up") > 0), (0, true));
         send_messages(&mut n, "bob", last + 101..=last + 101);
         assert_eq!(n.take_recvs(BOB), [(last + 101, false)]);
     }
@@ -127,7 +122,7 @@ fn lagging_client_gets_responses_but_no_transient_messages() {
     n.send(BOB, "alice", "mine", "mine");
     assert!(matches!(n.take_frames(BOB)[..], [Frame::Pong, Frame::SendAck(_)]));
     n.drain_socket(BOB);
-    assert_eq!((n.take_recvs(BOB), counter(&n, "recvs_dropped")), (vec![], 1));
+    assert_eq!((n.take_recvs(BOB), n.counter("recvs_dropped")), (vec![], 1));
     n.send_bytes(ALICE, &transient);
     assert_eq!(n.take_recvs(BOB), [(0, false)]);
 }
@@ -149,7 +144,7 @@ fn client_missing_too_many_messages_is_closed() {
     n.advance(limits::LAGGING_TIMEOUT.as_nanos() as u64);
     send_messages(&mut n, "bob", last + missed_max + 21..=last + missed_max + 21);
     assert!(is_closed_for_lagging(&mut n));
-    assert_eq!((counter(&n, "lagging_too_many_messages"), lagging_count(&n)), (1, 0));
+    assert_eq!((n.counter("lagging_too_many_messages"), lagging_count(&n)), (1, 0));
     // They come back, and are as any other.
     n.log_in(1, 4, "bob");
     send_messages(&mut n, "bob", 1_000..=1_000);
@@ -172,7 +167,7 @@ fn client_missing_too_many_channels_is_closed() {
         n.drain_socket(ALICE);
     }
     assert!(is_closed_for_lagging(&mut n));
-    assert_eq!(counter(&n, "lagging_too_many_channels"), 1);
+    assert_eq!(n.counter("lagging_too_many_channels"), 1);
 }
 
 #[test]
@@ -188,7 +183,7 @@ fn client_is_closed_when_catch_up_reads_keep_failing() {
         n.advance(limits::READ_RETRY_INTERVAL.as_nanos() as u64);
     }
     assert!(is_closed_for_lagging(&mut n));
-    assert_eq!(counter(&n, "lagging_unreadable"), 1);
+    assert_eq!(n.counter("lagging_unreadable"), 1);
 }
 
 #[test]

@@ -10,11 +10,6 @@ use wukong_core::store::lists::ChannelFlags;
 use wukong_core::{CloseReason, Input, ShardConfig, limits};
 use wukong_proto::{Frame, ReasonCode};
 
-fn counter(n: &Node, name: &str) -> u64 {
-    let counters = n.shards.iter().flatten().flat_map(|s| s.view().counters().iter());
-    counters.filter(|(counter_name, _)| *counter_name == name).map(|(_, value)| value).sum()
-}
-
 fn node_with_address_limits(address_limits: AddressLimits) -> Node {
     Node::new(ShardConfig { address_limits, ..config(1) })
 }
@@ -29,7 +24,7 @@ fn connections_over_address_rate_limit_are_closed_and_counted() {
     n.open_from(0, 6, "10.0.0.2:9");
     assert_eq!(n.closed.keys().copied().collect::<Vec<_>>(), [4, 5]);
     assert_eq!(n.closed[&4], CloseReason::TooMany);
-    assert_eq!(counter(&n, "connections_over_address_rate"), 2);
+    assert_eq!(n.counter("connections_over_address_rate"), 2);
     n.advance(SECOND);
     for conn in 7..=9 {
         n.open_from(0, conn, "10.0.0.1:9");
@@ -46,7 +41,7 @@ fn unauthenticated_connections_per_address_are_limited() {
     n.open_from(0, 3, "[2001:db8::3]:9");
     assert_eq!(n.closed.get(&1), Some(&CloseReason::TooMany), "a /64 counts as one: who has waited longest goes");
     assert_eq!((n.closed.get(&2), n.closed.get(&3)), (None, None));
-    assert_eq!(counter(&n, "connections_over_address_unauthenticated"), 1);
+    assert_eq!(n.counter("connections_over_address_unauthenticated"), 1);
     n.send_bytes(2, &connect_frame("ann", "dev", ""));
     assert!(matches!(n.take_frames(2).as_slice(), [Frame::ConnAck(_)]));
     n.open_from(0, 4, "[2001:db8::4]:9");
@@ -119,7 +114,7 @@ fn full_disk_rejects_writes_and_serves_reads() {
     let token = || ApiRequest::SetToken { uid: "ann".into(), token: "t".into(), device_flag: 1, device_level: 1 };
     assert_eq!(n.call(token()), ApiResponse::Refused(Refusal::Store(StoreFault::Full)));
     n.log_in(0, 3, "dan");
-    assert_eq!(counter(&n, "space_refusals"), 4);
+    assert_eq!(n.counter("space_refusals"), 4);
 
     set_low_disk_space(&mut n, false);
     n.send(1, "bob", "second", "two");
@@ -188,7 +183,7 @@ fn write_queue_is_bounded_during_disk_stall() {
         accepted_bytes > shard_limit / 2 && accepted_bytes < shard_limit + 2 * payload.len(),
         "{accepted_bytes} of {shard_limit}"
     );
-    assert!(counter(&n, "disk_refusals") > 100);
+    assert!(n.counter("disk_refusals") > 100);
     // Whatever else would write is refused, too; what only reads is not.
     let flags = ChannelFlags::default();
     let change = ApiRequest::SetChannel { channel: ChannelKey { id: groups[0].as_str().into(), kind: 4 }, flags };

@@ -7,11 +7,6 @@ use wukong_core::config::AddressLimits;
 use wukong_core::{CloseReason, ShardConfig, limits};
 use wukong_proto::{Frame, ReasonCode, Text};
 
-fn counter(n: &Node, name: &str) -> u64 {
-    let counters = n.shards.iter().flatten().flat_map(|s| s.view().counters().iter());
-    counters.filter(|(counter_name, _)| *counter_name == name).map(|(_, value)| value).sum()
-}
-
 fn node_with_token_auth(manager: Option<&str>) -> Node {
     Node::new(ShardConfig { token_auth: true, manager_token: manager.map(Text::from), ..config(1) })
 }
@@ -105,7 +100,7 @@ fn failed_logins_do_not_fill_queue_of_targeted_user() {
         let acks = n.take_acks(1);
         assert_eq!(acks.len(), 100);
         assert!(acks.iter().all(|a| a.0 == ReasonCode::SUCCESS), "{acks:?}");
-        assert_eq!(counter(&n, "queue_refusals"), 0);
+        assert_eq!(n.counter("queue_refusals"), 0);
         assert!(impostors.clone().all(|conn| take_connack(&mut n, conn) == REJECTED));
         // Their ends do not disturb either.
         impostors.for_each(|conn| n.close(conn));
@@ -140,7 +135,7 @@ fn failed_logins_are_delayed_per_address_and_valid_ones_are_not() {
         n.advance(SECOND);
         assert_eq!((take_connack(&mut n, conn), n.closed.get(&conn)), (REJECTED, None), "{second} s");
     }
-    assert_eq!((counter(&n, "logins_delayed"), counter(&n, "connects_refused")), (3, 14));
+    assert_eq!((n.counter("logins_delayed"), n.counter("connects_refused")), (3, 14));
     // Whoever leaves instead is forgotten, and in time so are the wrong logins.
     assert_eq!(try_log_in(&mut n, 16, "ann", "wrong"), None);
     n.close(16);
@@ -194,7 +189,7 @@ fn input_before_login_is_limited_to_one_small_connect() {
     n.send_bytes(3, &frame);
     n.open(0, 4);
     frame.iter().take(4).for_each(|byte| n.send_bytes(4, &[*byte]));
-    assert_eq!(counter(&n, "logins_too_large"), 3);
+    assert_eq!(n.counter("logins_too_large"), 3);
     assert_eq!((n.closed.get(&3), n.closed.get(&4)), (Some(&CloseReason::Violation), Some(&CloseReason::Violation)));
     // A document that does not end.
     n.open(0, 5);
@@ -226,7 +221,7 @@ fn idle_unauthenticated_connections_do_not_block_logins() {
     n.open(0, conns_max + 20);
     n.open(0, conns_max + 21);
     assert_eq!(n.closed.keys().copied().collect::<Vec<_>>(), [1, 2], "who has waited longest goes");
-    assert_eq!(counter(&n, "connections_too_many"), 2);
+    assert_eq!(n.counter("connections_too_many"), 2);
 }
 
 fn online_after_abandoned_login(config: ShardConfig) -> usize {

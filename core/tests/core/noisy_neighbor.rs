@@ -14,11 +14,6 @@ const ALICE_SECOND_CONN: u64 = 3;
 
 const UNLIMITED: UserLimits = UserLimits { messages: 0, bytes: 0, new_chats: 0, burst: 1 };
 
-fn counter(n: &Node, name: &str) -> u64 {
-    let counters = n.shards.iter().flatten().flat_map(|s| s.view().counters().iter());
-    counters.filter(|(counter_name, _)| *counter_name == name).map(|(_, value)| value).sum()
-}
-
 fn node_with_user_limits(shards: u8, user_limits: UserLimits) -> Node {
     let mut n = Node::new(ShardConfig { user_limits, ..config(shards) });
     n.log_in(0, ALICE, "alice");
@@ -88,8 +83,8 @@ fn sends_beyond_burst_are_throttled_to_rate_limit() {
             acks_in_30s += count_acks(&mut n, ALICE);
         }
         assert!((550..=680).contains(&acks_in_30s), "{acks_in_30s} at 20 a second");
-        assert_eq!(counter(&n, "sendacks_refused"), 0);
-        assert!(counter(&n, "connections_paused") > 0);
+        assert_eq!(n.counter("sendacks_refused"), 0);
+        assert!(n.counter("connections_paused") > 0);
     }
 }
 
@@ -213,7 +208,7 @@ fn throttled_connection_gets_one_send_per_second_and_pongs() {
         n.send_bytes(BOB, &[0x70]);
     }
     assert!(!n.closed.contains_key(&ALICE));
-    assert_eq!(counter(&n, "sendacks_refused"), 0);
+    assert_eq!(n.counter("sendacks_refused"), 0);
 }
 
 #[test]
@@ -266,7 +261,7 @@ fn reading_client_is_not_closed_by_total_output_buffer_limit() {
     }
     assert!(n.closed.len() >= 5 && n.closed.keys().all(|c| *c >= 10), "{:?}", n.closed);
     assert!(n.closed.values().all(|r| *r == CloseReason::OutputBufferFull));
-    assert_eq!(counter(&n, "connections_over_output_buffer"), n.closed.len() as u64);
+    assert_eq!(n.counter("connections_over_output_buffer"), n.closed.len() as u64);
     // When all have read, nothing waits.
     for c in (10..30).filter(|c| !n.closed.contains_key(c)).collect::<Vec<_>>() {
         n.drain_socket(c);

@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn shard_msg_corpus_passes() {
-        replay("mail", super::shard_msg::run);
+        replay("shard_msg", super::shard_msg::run);
     }
 
     #[test]

@@ -1,6 +1,5 @@
 //! Messages of replication groups and of the slots that direct them. Their meaning is that of the types of the same name in
 //! `core` (raft::message, store::rows, raft::group::Report); here is only their form. Numbers of fields are never used again.
-#![allow(missing_docs)]
 
 use super::list::{Element, List};
 use super::{ANTI_ENTROPY_BUCKETS_MAX, ANTI_ENTROPY_ROWS_MAX, LOG_ITEMS_MAX, REPLICAS_MAX};

@@ -1,4 +1,4 @@
-//! Takes, verifies and restores backups (docs/backup.md).
+//! Takes, verifies and restores backups (docs/operations/backup.md).
 //!
 //! A server only opens a snapshot of its database and serves key ranges from it (`views`). Writes pause until all nodes
 //! have opened their snapshots (`cut`). The commands do the remaining work in their own process, except for `adopt`,

@@ -58,7 +58,7 @@ impl<'a> Source<'a> {
 impl Drop for Source<'_> {
     fn drop(&mut self) {
         // Else they are closed when they are idle.
-        let _ = self.server.api.post("/backup/end", &json!({"view": self.info.snapshot}));
+        let _ = self.server.api.post("/backup/end", &json!({"snapshot": self.info.snapshot}));
     }
 }
 

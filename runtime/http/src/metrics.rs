@@ -47,7 +47,54 @@ impl Metric {
     }
 }
 
-/// All that a node measures, at one moment. `/metrics` writes it out; `/varz`, `/figures` and the history pick from it by name.
+macro_rules! metric_names {
+    ($($variant:ident = $name:literal,)*) => {
+        /// A metric that the server itself reads, for a health check, the history or `/varz`.
+        ///
+        /// A lookup of a metric that does not exist returns `None`, which would silently disable its reader. Lookups
+        /// therefore take this type instead of a string, and an end-to-end test checks that a real node serves all of
+        /// [`MetricName::ALL`].
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum MetricName { $($variant,)* }
+
+        impl MetricName {
+            /// Every variant.
+            pub const ALL: &'static [Self] = &[$(Self::$variant,)*];
+
+            /// The full name, as `/metrics` shows it.
+            #[must_use]
+            pub const fn as_str(self) -> &'static str {
+                match self { $(Self::$variant => $name,)* }
+            }
+        }
+    };
+}
+
+metric_names! {
+    AppendedEntries = "wukongim_appended_entries_total",
+    ClusterSlotsLeaderless = "wukongim_cluster_slots_leaderless",
+    Connections = "wukongim_connections",
+    ConnectionsLagging = "wukongim_connections_lagging",
+    DataBytes = "wukongim_data_bytes",
+    FeedFailing = "wukongim_feed_failing",
+    FeedWaiting = "wukongim_feed_waiting",
+    InterceptorBreakerOpen = "wukongim_interceptor_breaker_open",
+    ProcessCpuSeconds = "process_cpu_seconds_total",
+    ProcessResidentMemoryBytes = "process_resident_memory_bytes",
+    ProcessThreads = "process_threads",
+    Recvs = "wukongim_recvs_total",
+    Sends = "wukongim_sends_total",
+    SocketReadBytes = "wukongim_socket_read_bytes_total",
+    SocketWrittenBytes = "wukongim_socket_written_bytes_total",
+    StorageCorruptionErrors = "wukongim_storage_corruption_errors_total",
+    StorageFreeBytes = "wukongim_storage_free_bytes",
+    StorageReserveBytes = "wukongim_storage_reserve_bytes",
+    StorageSpaceLow = "wukongim_storage_space_low",
+    StorageWritesStopped = "wukongim_storage_writes_stopped",
+    UsersOnline = "wukongim_users_online",
+}
+
+/// All that a node measures, at one moment. `/metrics` writes it out; `/varz`, `/stats` and the history pick from it by name.
 #[derive(Clone, Debug, Default)]
 pub struct NodeMetrics {
     pub metrics: Vec<Metric>,
@@ -58,15 +105,20 @@ pub struct NodeMetrics {
 impl NodeMetrics {
     /// The sum over all labels. `None`: it was not measured.
     #[must_use]
-    pub fn sum(&self, name: &str) -> Option<f64> {
-        let metric = self.metrics.iter().find(|metric| metric.name == name)?;
-        Some(metric.values.iter().map(|(_, value)| value).sum())
+    pub fn sum(&self, name: MetricName) -> Option<f64> {
+        self.sum_by_name(name.as_str())
     }
 
     /// The same of whole numbers.
     #[must_use]
-    pub fn sum_u64(&self, name: &str) -> Option<u64> {
+    pub fn sum_u64(&self, name: MetricName) -> Option<u64> {
         self.sum(name).map(|sum| sum as u64)
+    }
+
+    /// Private, so that other modules cannot look up a name that is not in [`MetricName::ALL`].
+    fn sum_by_name(&self, name: &str) -> Option<f64> {
+        let metric = self.metrics.iter().find(|metric| metric.name == name)?;
+        Some(metric.values.iter().map(|(_, value)| value).sum())
     }
 }
 
@@ -115,7 +167,7 @@ pub fn shard_metrics(shards: &[(usize, ShardMetrics)]) -> Vec<Metric> {
         }
         let waiting_gauge =
             |queue: &str| Metric::gauge(format!("wukongim_{queue}_waiting"), "Waiting in the shard's inbox.");
-        add(waiting_gauge("mail"), &labels, snapshot.shard_msgs_waiting);
+        add(waiting_gauge("shard_msgs"), &labels, snapshot.shard_msgs_waiting);
         add(waiting_gauge("calls"), &labels, snapshot.calls_waiting);
         add(waiting_gauge("peer_bytes"), &labels, snapshot.peer_bytes_waiting);
     }
@@ -188,7 +240,8 @@ const UPSTREAM_METRICS: &[(&str, &[&str])] = &[
 #[must_use]
 pub fn upstream_metrics(node_metrics: &NodeMetrics) -> Vec<Metric> {
     let to_upstream = |(name, sources): &(&str, &[&str])| {
-        let sum: Option<f64> = sources.iter().map(|source| node_metrics.sum(&format!("wukongim_{source}"))).sum();
+        let sum: Option<f64> =
+            sources.iter().map(|source| node_metrics.sum_by_name(&format!("wukongim_{source}"))).sum();
         Some(Metric::counter(name, "Of the whole node, as WuKongIM v2 names it.").with_value("", sum?))
     };
     UPSTREAM_METRICS.iter().filter_map(to_upstream).collect()

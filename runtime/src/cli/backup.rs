@@ -152,12 +152,12 @@ pub fn backup(args: &BackupArgs) -> Result<(), String> {
 fn list(repository: &Repository) -> Result<(), String> {
     let row = |name: String| match repository.read_manifest(&name) {
         Ok(Manifest { messages, bytes, version, .. }) => {
-            json!({"name": name, "messages": messages, "size": HumanBytes(bytes).to_string(), "version": version, "trouble": ""})
+            json!({"name": name, "messages": messages, "size": HumanBytes(bytes).to_string(), "version": version, "error": ""})
         }
-        Err(error) => json!({"name": name, "messages": "", "size": "", "version": "", "trouble": error}),
+        Err(error) => json!({"name": name, "messages": "", "size": "", "version": "", "error": error}),
     };
     let rows = repository.backup_names()?.into_iter().map(row).collect();
-    print_line(format_table(&rows, "name messages size version trouble").as_deref().unwrap_or("There is no backup."));
+    print_line(format_table(&rows, "name messages size version error").as_deref().unwrap_or("There is no backup."));
     Ok(())
 }
 

@@ -103,7 +103,7 @@ fn format_status(state: &Value) -> (String, u8) {
     let (nodes, slots) =
         (count_healthy("nodes", |n| n["state"] == "ready"), count_healthy("slots", |s| s["leader_id"] != 0));
     let stored = state.get("cluster_slot").map(format_cluster_slot).unwrap_or_default();
-    let rows = format_table(&state["nodes"], "id state slots_led connections uptime trouble").unwrap_or_default();
+    let rows = format_table(&state["nodes"], "id state slots_led connections uptime error").unwrap_or_default();
     (
         format!("{heading}: {nodes} are ready, {slots} have a leader.\n{stored}\n{rows}"),
         if state["healthy"] == true { 0 } else { EXIT_DEGRADED },

@@ -210,7 +210,7 @@ pub struct RunArgs {
     new_chats_per_user: u32,
 
     /// What may wait to be written to all clients together; beyond it the one with most is closed
-    #[arg(long, env = "WK_LIMITS_UNWRITTEN", value_name = "BYTES", default_value = "256MiB", value_parser = parse_bytes)]
+    #[arg(long, env = "WK_LIMITS_MAXOUTPUTBUFFER", value_name = "BYTES", default_value = "256MiB", value_parser = parse_bytes)]
     max_output_buffer: u64,
 
     /// Free space on the disk below which messages and changes are refused until there is more

@@ -68,7 +68,7 @@ pub fn run(args: &Args) -> ExitCode {
         None | Some(Action::Status) => status(&api),
         Some(Action::List { limit, after }) => list(&api, *limit, *after),
         Some(Action::Show { id }) => {
-            get_json(&api, &format!("/hooks/letter?id={id}")).map(|dead_letter| format!("{dead_letter:#}"))
+            get_json(&api, &format!("/hooks/dead_letter?id={id}")).map(|dead_letter| format!("{dead_letter:#}"))
         }
         Some(Action::Retry(selector)) => {
             update_dead_letters(&api, "/hooks/retry", selector).map(|n| format!("{n} will be tried again"))
@@ -106,7 +106,7 @@ fn status(api: &Api) -> Result<String, ApiError> {
         feed["waiting"] = format!("{}+", feed["waiting"]).into();
     }
     let feeds = format_table(&state["feeds"], "receiver event waiting accepted dead lost calls failed_calls error");
-    let interceptors = format_table(&state["checkers"], "receiver allowed denied unanswered breaker_open error");
+    let interceptors = format_table(&state["interceptors"], "receiver allowed denied unanswered breaker_open error");
     let mut parts: Vec<String> = [feeds, interceptors].into_iter().flatten().collect();
     if parts.is_empty() {
         parts.push(
@@ -118,7 +118,7 @@ fn status(api: &Api) -> Result<String, ApiError> {
         state["warnings"].as_array().into_iter().flatten().map(|text| format!("Warning: {}.", format_cell(text))),
     );
     // The counts above begin with the process, and letters outlive it.
-    if !get_json(api, "/hooks/letters?limit=1")?["items"][0].is_null() {
+    if !get_json(api, "/hooks/dead_letters?limit=1")?["items"][0].is_null() {
         parts.push("There are dead letters: `wukongim hooks list` shows them.".into());
     }
     Ok(parts.join("\n\n"))
@@ -126,10 +126,12 @@ fn status(api: &Api) -> Result<String, ApiError> {
 
 fn list(api: &Api, limit: u16, after: Option<DeadLetterId>) -> Result<String, ApiError> {
     let after = after.map(|id| id.to_string()).unwrap_or_default();
-    let page = get_json(api, &format!("/hooks/letters?limit={limit}&after={after}"))?;
+    let page = get_json(api, &format!("/hooks/dead_letters?limit={limit}&after={after}"))?;
     Ok(
-        match (format_table(&page["items"], "id at receiver event count cause about error"), format_cell(&page["next"]))
-        {
+        match (
+            format_table(&page["items"], "id at receiver event count cause subject error"),
+            format_cell(&page["next"]),
+        ) {
             (None, _) => "There are no dead letters.".to_owned(),
             (Some(table), next) if next.is_empty() => table,
             (Some(table), next) => format!("{table}\n\nThere may be more: --after {next}"),

@@ -1,4 +1,4 @@
-//! The settings `manager.*`, `auth.users` and `jwt.*` (docs/console.md).
+//! The settings `manager.*`, `auth.users` and `jwt.*` (docs/operations/console.md).
 
 use super::config::parse_address;
 use super::duration::parse_duration;

@@ -1,4 +1,4 @@
-//! The settings `trail.*`, `history.*` and `trace.*` (docs/monitoring.md).
+//! The settings `trail.*`, `history.*` and `trace.*` (docs/operations/monitoring.md).
 
 use super::config::parse_bytes;
 use super::duration::parse_duration;
@@ -10,7 +10,7 @@ use wukong_http::monitor::{MonitorSettings, TraceFilter};
 #[derive(Clone, Debug, clap::Args)]
 pub struct MonitorArgs {
     /// Memory for what the node lately did with each message and connection; 0: nothing is kept
-    #[arg(long, env = "WK_TRAIL_SIZE", value_name = "BYTES", default_value = "32MiB", value_parser = parse_timeline_size)]
+    #[arg(long, env = "WK_TIMELINE_SIZE", value_name = "BYTES", default_value = "32MiB", value_parser = parse_timeline_size)]
     timeline_size: usize,
 
     /// Between two of the 8,640 points of the server's own history
@@ -43,7 +43,7 @@ impl MonitorArgs {
         let trace_filter = TraceFilter { prefixes, sample_one_in: self.trace_sample };
         if self.timeline_size == 0 && !trace_filter.is_empty() {
             return Err(
-                "traces are made from the trail: raise trail.size above 0, or leave out trace.follow and trace.sample."
+                "traces are made from the trail: raise timeline.size above 0, or leave out trace.follow and trace.sample."
                     .to_owned(),
             );
         }

@@ -1,4 +1,4 @@
-//! The settings `plugin.*` (docs/plugins.md).
+//! The settings `plugin.*` (docs/guide/plugins.md).
 
 use super::duration::parse_duration;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! The options about TLS (docs/tls.md).
+//! The options about TLS (docs/operations/tls.md).
 
 use super::config::parse_address;
 use std::net::SocketAddr;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use wukong_net::tls::{CertFiles, HttpPort, TlsConfig};
 
 #[derive(Clone, Debug, clap::Args)]
-#[command(next_help_heading = "TLS (docs/tls.md)")]
+#[command(next_help_heading = "TLS (docs/operations/tls.md)")]
 pub struct TlsArgs {
     /// Where clients connect over WebSocket with TLS, like 0.0.0.0:5210
     #[arg(long, env = "WK_WSSADDR", value_name = "HOST:PORT", value_parser = parse_wss_address)]

@@ -11,7 +11,7 @@ use wukong_hooks::webhook::limits::{BATCH_SIZE_MAX, NOTIFY_CONCURRENCY};
 use wukong_hooks::webhook::{Address, BodyOptions, Role, Secret, Settings};
 
 #[derive(Clone, Debug, clap::Args)]
-#[command(next_help_heading = "Calls to your back end (docs/hooks.md)")]
+#[command(next_help_heading = "Calls to your back end (docs/guide/hooks.md)")]
 pub struct WebhookArgs {
     /// Where your back end is told of messages, of who missed them and of who is online
     #[arg(long, env = "WK_WEBHOOK_HTTPADDR", value_name = "URL", hide_env_values = true, value_parser = Address::http)]
@@ -47,11 +47,11 @@ pub struct WebhookArgs {
     webhook_timeout: Duration,
 
     /// Pauses after failures grow up to this
-    #[arg(long, env = "WK_WEBHOOK_MAXPAUSE", value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    #[arg(long, env = "WK_WEBHOOK_MAXBACKOFF", value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     webhook_max_backoff: Duration,
 
     /// What still fails when it is so old becomes a dead letter (`wukongim hooks list`)
-    #[arg(long, env = "WK_WEBHOOK_HORIZON", value_name = "TIME", default_value = "1d", value_parser = parse_duration)]
+    #[arg(long, env = "WK_WEBHOOK_MAXRETRYAGE", value_name = "TIME", default_value = "1d", value_parser = parse_duration)]
     webhook_max_retry_age: Duration,
 
     /// Leave commands (sync_once) out of msg.notify and msg.offline

@@ -26,7 +26,7 @@ pub(super) fn storage_metrics(storage: &Storage) -> Vec<Metric> {
         gauge("queue_bytes", "Their bytes.", stats.queue_bytes),
         gauge("failed", "1 when a write or sync failed: nothing is promised any more.", u64::from(stats.failed)),
         counter(
-            "damage_met",
+            "corruption_errors",
             "Reads and compactions that met damage on the disk; the log says where.",
             storage.corruption_errors(),
         ),
@@ -35,7 +35,7 @@ pub(super) fn storage_metrics(storage: &Storage) -> Vec<Metric> {
         gauge("block_cache_bytes", "Memory of cached blocks.", gauges.block_cache_bytes),
         gauge("memtable_bytes", "Memory of rows not yet in tables.", gauges.memtable_bytes),
         gauge("live_bytes", "Tables and blobs on disk.", gauges.live_bytes),
-        gauge("merging_bytes", "Size of the tables that are being merged.", gauges.compacting_bytes),
+        gauge("compacting_bytes", "Size of the tables that are being merged.", gauges.compacting_bytes),
         gauge("writes_stopped", "Not 0: writes wait because compaction is behind.", gauges.writes_stopped),
         latency_histogram("wukongim_storage_write_seconds", "Time of a write into the database.", &stats.write),
         latency_histogram("wukongim_storage_sync_seconds", "Time of a sync.", &stats.sync),

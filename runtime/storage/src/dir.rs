@@ -6,9 +6,9 @@
 //! INCARNATION   count of opens, raised durably before anything else happens (cluster-and-raft P8)
 //! floor         what is known to be synced (synced_seq.rs)
 //! PLUGINS       configuration and bindings of plugins, once there are any
-//! RESTORING     names the backup that is being restored; RESTORED from then until the first start (docs/backup.md)
+//! RESTORING     names the backup that is being restored; RESTORED from then until the first start (docs/operations/backup.md)
 //! db/           RocksDB
-//! search/       the search index, if search is on (docs/search.md)
+//! search/       the search index, if search is on (docs/guide/search.md)
 //! ```
 
 use crate::cluster_id::ClusterId;

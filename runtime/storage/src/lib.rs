@@ -1,6 +1,6 @@
 //! The storage of a node: one data directory, one RocksDB, and one thread that writes and syncs for all shards.
 //!
-//! docs/storage.md lists the guarantees under "What the storage thread promises". A `Persist` of class `Sync` completes
+//! docs/internals/storage.md lists the guarantees under "What the storage thread promises". A `Persist` of class `Sync` completes
 //! only after a sync that covers it. A `Load` sees every `Persist` that the same shard started earlier. After a failed
 //! write or sync, every later `Persist` fails and the process must exit.
 //!

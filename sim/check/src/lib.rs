@@ -2,7 +2,7 @@
 //! oracles that check a history against the guarantees of docs/spec.
 //!
 //! This crate depends neither on the simulator nor on the server's state machines.
-//! docs/simulation.md describes how to add an oracle.
+//! docs/internals/simulation.md describes how to add an oracle.
 #![forbid(unsafe_code)]
 
 pub mod clock;

@@ -1,14 +1,18 @@
-//! `sim raft small`: small worlds, exhaustively.
+//! `sim raft exhaustive`: small worlds, exhaustively.
 
+use super::mutants::find_raft_mutant;
+use super::seeds::report_error;
 use crate::raft::exhaustive::{Bounds, search};
 use clap::Args;
 use std::time::Instant;
-use wukong_core::mutants::RaftMutant;
+
+/// The values of `--mode`.
+const MODES: [&str; 3] = ["boot", "elected", "assigned"];
 
 #[derive(Args)]
 pub struct ExhaustiveArgs {
     /// Only this search: boot (an elected group before anything happened), elected, or assigned (both with a leader)
-    #[arg(long)]
+    #[arg(long, value_parser = MODES)]
     mode: Option<String>,
     #[arg(long, default_value_t = 2)]
     epochs: u64,
@@ -34,12 +38,14 @@ impl ExhaustiveArgs {
     /// True when no state breaks a rule.
     #[must_use]
     pub fn run(&self) -> bool {
-        let mutant = self.mutant.as_ref().and_then(|n| RaftMutant::ALL.into_iter().find(|m| format!("{m:?}") == *n));
-        if self.mutant.is_some() && (mutant.is_none() || !cfg!(feature = "mutants")) {
-            eprintln!("no such mutant, or not built with --features mutants");
-            return false;
+        let mutant = match self.mutant.as_deref().map(find_raft_mutant).transpose() {
+            Ok(mutant) => mutant,
+            Err(error) => return report_error(&error),
+        };
+        if mutant.is_some() && !cfg!(feature = "mutants") {
+            return report_error("--mutant requires a build with `--features mutants`");
         }
-        let modes = ["boot", "elected", "assigned"].into_iter().filter(|n| self.mode.as_ref().is_none_or(|m| m == n));
+        let modes = MODES.into_iter().filter(|n| self.mode.as_ref().is_none_or(|m| m == n));
         modes.fold(true, |passed, name| {
             let started = Instant::now();
             let (boot, assigned) = (name == "boot", name == "assigned");

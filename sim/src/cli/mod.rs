@@ -51,7 +51,7 @@ pub fn run_and_report(scenario: &Scenario, path: &Path, mode: RunOptions, all_co
     if outcome.violations.is_empty() {
         println!("{}", summary(scenario, &outcome));
         for (oracle, n) in &outcome.checks {
-            println!("  {oracle:<14} judged {n}");
+            println!("  {oracle:<21} judged {n}");
         }
         print!("{}", if all_counters { report::format_coverage(&outcome.coverage, true) } else { String::new() });
         return true;

@@ -1,5 +1,13 @@
 //! Planted bugs: each must be noticed by an oracle within its budget.
 
+use wukong_core::mutants::RaftMutant;
+
+/// Looks up a Raft mutant by name. The error lists the known names.
+pub(super) fn find_raft_mutant(name: &str) -> Result<RaftMutant, String> {
+    let mutant = RaftMutant::ALL.into_iter().find(|mutant| format!("{mutant:?}") == name);
+    mutant.ok_or_else(|| format!("unknown Raft mutant `{name}`; expected one of {:?}", RaftMutant::ALL))
+}
+
 /// Runs every mutant (or the one named), two at a time; true when all were caught.
 #[cfg(feature = "mutants")]
 #[must_use]

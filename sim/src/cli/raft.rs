@@ -1,6 +1,6 @@
 //! `sim raft`: clusters of replication groups.
 
-use super::seeds::{self, PlanKind, PlanSweepArgs, report_error};
+use super::seeds::{self, PlanKind, PlanSweepArgs, parse_seed_count, report_error};
 use super::shrink::minimize;
 use crate::raft::cluster::RunOptions;
 use crate::raft::coverage::REQUIRED;
@@ -53,21 +53,21 @@ pub enum Command {
     },
     /// Events per second: without oracles, and with all
     Speed {
-        #[arg(long, default_value_t = 20)]
+        #[arg(long, value_parser = parse_seed_count, default_value_t = 20)]
         seeds: u64,
         #[arg(long, default_value_t = DEFAULT_DURATION_MS)]
         ms: u64,
     },
     /// Is it deterministic? Compares the traces of two processes
     Determinism {
-        #[arg(long, default_value_t = 10)]
+        #[arg(long, value_parser = parse_seed_count, default_value_t = 10)]
         seeds: u64,
         #[arg(long, default_value_t = 10_000)]
         ms: u64,
     },
-    /// Prints a hash over the traces of some seeds, for `doctor`
+    /// Prints a hash over the traces of some seeds, for `determinism`
     Trace {
-        #[arg(long, default_value_t = 10)]
+        #[arg(long, value_parser = parse_seed_count, default_value_t = 10)]
         seeds: u64,
         #[arg(long, default_value_t = 0)]
         from: u64,
@@ -78,6 +78,7 @@ pub enum Command {
     Mutants {
         #[arg(long)]
         only: Option<String>,
+        /// Generated seeds per mutant; 0 runs only its handwritten scenarios
         #[arg(long, default_value_t = 400)]
         seeds: u64,
         #[arg(long, default_value_t = 20_000)]
@@ -265,22 +266,29 @@ pub fn shrink(plan: &Plan, options: RunOptions, budget: Duration) -> Option<Plan
 /// Runs every mutant (or the one named); true when all were caught.
 #[cfg(feature = "mutants")]
 fn run_mutants(only: Option<&str>, seeds: u64, ms: u64) -> bool {
-    use super::mutants::{mutant_scenarios, test_raft_mutant};
+    use super::mutants::{find_raft_mutant, mutant_scenarios, test_raft_mutant};
     use wukong_core::mutants::RaftMutant;
     const SCENARIO_SEEDS: u64 = 24;
 
+    let selected = match only.map(find_raft_mutant) {
+        None => RaftMutant::ALL.to_vec(),
+        Some(Ok(mutant)) => vec![mutant],
+        Some(Err(error)) => return report_error(&error),
+    };
     let mut all_caught = true;
     let mut timings: Vec<(f64, String)> = Vec::new();
-    for mutant in RaftMutant::ALL {
+    for mutant in selected {
         let name = format!("{mutant:?}");
-        if only.is_some_and(|o| o != name) {
-            continue;
-        }
         let options = RunOptions { mutant: Some(mutant), ..RunOptions::default() };
-        let handwritten: Vec<Plan> = mutant_scenarios("raft/mutants", &name)
-            .into_iter()
-            .filter_map(|p| load(&p).map_err(|e| eprintln!("{e}")).ok())
-            .collect();
+        let paths = mutant_scenarios("raft/mutants", &name);
+        let handwritten: Vec<Plan> = match paths.iter().map(|path| load(path)).collect() {
+            Ok(handwritten) => handwritten,
+            Err(error) => {
+                println!("UNPROVEN {name:<26} {error}");
+                all_caught = false;
+                continue;
+            }
+        };
         // Its schedule is narrow, and moves with every change of the core: so it has some more tries.
         let handwritten = (0..SCENARIO_SEEDS)
             .flat_map(|offset| handwritten.iter().map(move |p| Plan { seed: p.seed + offset, ..p.clone() }));

@@ -38,7 +38,7 @@ impl SweepOptions {
 /// Which seeds a sweep of plans takes, and where it says so.
 #[derive(Args, Clone, Debug)]
 pub struct PlanSweepArgs {
-    #[arg(long, default_value_t = 200)]
+    #[arg(long, value_parser = parse_seed_count, default_value_t = 200)]
     pub seeds: u64,
     #[command(flatten)]
     pub options: SweepOptions,
@@ -130,6 +130,17 @@ impl PlanSweepArgs {
 /// It is none.
 pub fn parse_number(word: &str) -> Result<u64, String> {
     wukong_check::scenario::line::Value::parse(word)
+}
+
+/// Parses the value of `--seeds`.
+///
+/// # Errors
+/// The value is not a number, or it is 0.
+pub fn parse_seed_count(word: &str) -> Result<u64, String> {
+    match parse_number(word)? {
+        0 => Err("the number of seeds must be at least 1".to_owned()),
+        count => Ok(count),
+    }
 }
 
 /// Runs each seed once, on so many threads. `add` is given what came of it, in any order; when it says false, no other seed is begun.
@@ -267,6 +278,12 @@ mod tests {
             },
         );
         assert_eq!(seen, [0, 1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn zero_seeds_are_rejected() {
+        assert_eq!(parse_seed_count("1"), Ok(1));
+        assert!(parse_seed_count("0").unwrap_err().contains("at least 1"));
     }
 
     #[test]

@@ -126,7 +126,7 @@ impl Cluster {
                 self.queue_input(n, g, Input::SnapshotWritten { id: snapshot.id, outcome });
             }
             Output::Restore { snapshot } => {
-                self.coverage.hit("rebase");
+                self.coverage.hit("snapshot restored");
                 if g == SLOT
                     && let Some(state) = self.snapshots.get(&snapshot.id)
                 {
@@ -142,8 +142,8 @@ impl Cluster {
                 }
                 self.send_to_slot_leader(n, g, Control::Report(report, me));
             }
-            Output::Quiesced { .. } => self.coverage.hit("settled"),
-            Output::SnapshotNeeded { .. } => self.coverage.hit("snapshot wanted"),
+            Output::Quiesced { .. } => self.coverage.hit("quiesced"),
+            Output::SnapshotNeeded { .. } => self.coverage.hit("snapshot needed"),
             Output::Alarm(_) => {}
         }
     }
@@ -421,7 +421,7 @@ impl Cluster {
             && let Some(d) = self.nodes[n].durable[g].as_mut()
             && std::mem::take(&mut d.needs_repair)
         {
-            self.coverage.hit("repaired");
+            self.coverage.hit("corruption repaired");
         }
         if g == SLOT && role != Role::Leader && self.nodes[n].controllers_active {
             self.nodes[n].controllers_active = false;
@@ -448,7 +448,7 @@ impl Cluster {
             match step {
                 ControllerAction::Propose(command) => self.propose_command(n, g, command),
                 ControllerAction::Fence { to, epoch } => {
-                    self.coverage.hit("fence");
+                    self.coverage.hit("fence sent");
                     let message = Envelope {
                         from: self.nodes[n].me(),
                         to,

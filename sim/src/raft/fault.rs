@@ -37,7 +37,7 @@ impl Cluster {
             let needed_repair = durable.needs_repair;
             let live = self.recover_replica(n, g, &mut durable);
             if durable.needs_repair && !needed_repair {
-                self.coverage.hit("damaged");
+                self.coverage.hit("corruption detected");
             }
             self.nodes[n].durable[g] = Some(durable);
             self.nodes[n].deadlines[g] = live.raft.deadline();
@@ -164,7 +164,7 @@ impl Cluster {
         for other in (0..self.plan.nodes).filter(|o| *o != n) {
             for g in 0..=self.plan.channels {
                 if self.has_replica(other, g) && self.nodes[other].paused_until <= self.now {
-                    self.coverage.hit("link lost");
+                    self.coverage.hit("peer down notified");
                     self.step(other, g, Input::PeerDown { peer, order: CampaignOrder::Ascending });
                 }
             }
@@ -174,7 +174,7 @@ impl Cluster {
 
     /// M35: only what lacks something is woken.
     fn check_wakeup(&mut self, n: NodeNo, g: GroupNo, peer: Replica, peer_quiesced: bool) {
-        self.coverage.hit("woken");
+        self.coverage.hit("woken from quiescence");
         let Some(live) = self.nodes[n].groups[g].as_ref() else { return };
         let end = live.raft.log().end();
         let up_to_date = self.locate(peer).and_then(|p| self.nodes[p].durable[g].as_ref()).is_some_and(|d| {
@@ -355,7 +355,7 @@ impl Cluster {
     }
 
     fn wipe(&mut self, n: NodeNo) {
-        self.coverage.hit("wiped");
+        self.coverage.hit("disk wiped");
         self.take_down(n);
         let me = self.nodes[n].me();
         for (g, d) in self.nodes[n].durable.iter().enumerate() {
@@ -434,7 +434,7 @@ impl Cluster {
     fn recreate_channel(&mut self, g: GroupNo) {
         let Some(n) = self.slot_leader() else { return };
         let Some(a) = self.nodes[n].slot.assignments.get(&g).cloned() else { return };
-        self.coverage.hit("recreated");
+        self.coverage.hit("channel recreated");
         let last_seq = self.ghost.group((g, a.generation)).committed.len() as u64;
         let command = wukong_core::tables::assignment::AssignCommand::Delete { generation: a.generation, last_seq };
         self.propose_command(n, g, command);

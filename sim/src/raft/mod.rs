@@ -1,5 +1,5 @@
 //! Clusters of replication groups: one elected group (the slot), whose state machine assigns leaders to channel groups, on
-//! machines with failing networks, disks, clocks and processes. docs/consensus.md says what is proven here.
+//! machines with failing networks, disks, clocks and processes. docs/internals/consensus.md says what is proven here.
 
 pub mod cluster;
 pub mod coverage;

@@ -63,7 +63,7 @@ impl Cluster {
             }
             Report::HandoverReady { epoch, .. } => {
                 ghost.handover_epochs.insert(epoch.0);
-                self.coverage.hit("handover");
+                self.coverage.hit("handover ready");
             }
             Report::NeedElect { .. } => self.coverage.hit("handover failed"),
             Report::JointStable { .. } | Report::CaughtUp { .. } => {}
@@ -147,21 +147,21 @@ impl Cluster {
             }
             Message::Items { items, .. } if !items.is_empty() => {
                 if self.config_of(n, g).is_some_and(|c| !c.is_member(m.to)) {
-                    self.coverage.hit("stranger served");
+                    self.coverage.hit("entries sent to non-member");
                 }
                 self.check_items(id, items, "sends");
             }
-            Message::Diverged { .. } => self.coverage.hit("truncate"),
+            Message::Diverged { .. } => self.coverage.hit("log truncated"),
             Message::PreVoteResp { granted: false, .. } => self.coverage.hit("pre-vote refused"),
             Message::Refuse { kind: RefuseKind::Fenced, .. } => self.coverage.hit("stale epoch refused"),
             Message::Refuse { kind: RefuseKind::Removed, .. } => {
-                self.coverage.hit("removed told");
+                self.coverage.hit("removed replica notified");
                 if self.handling_fetch {
                     self.check_removed(n, g, m.to);
                 }
             }
             Message::EndEpoch { .. } => self.coverage.hit("stepped down"),
-            Message::TimeoutNow { .. } => self.coverage.hit("transfer"),
+            Message::TimeoutNow { .. } => self.coverage.hit("leadership transfer"),
             _ => {}
         }
     }
@@ -244,7 +244,7 @@ impl Cluster {
                     self.check_append(n, g, items);
                 }
                 Op::Truncate(keep) => {
-                    self.coverage.hit("truncate");
+                    self.coverage.hit("log truncated");
                     let Some(live) = self.nodes[n].groups[g].as_mut() else { return };
                     let epoch = live.raft.epoch();
                     if live.last_truncate_epoch.replace(epoch) == Some(epoch) {
@@ -259,7 +259,7 @@ impl Cluster {
                         self.report_violation("I7", format!("n{n} g{g} leads and cuts its log"));
                     }
                 }
-                Op::Compact { .. } => self.coverage.hit("compact"),
+                Op::Compact { .. } => self.coverage.hit("log compacted"),
                 Op::ApplySnapshot { snapshot, .. } => {
                     let hw_before = self.nodes[n].groups[g].as_ref().map_or(0, |l| l.hw_before_step);
                     if snapshot.base.index < hw_before {
@@ -300,7 +300,7 @@ impl Cluster {
                         if is_leader && violation.is_none() {
                             violation = self.config_violation(n, g, e.index, c);
                         }
-                        self.coverage.hit(if c.is_joint() { "joint" } else { "joint left" });
+                        self.coverage.hit(if c.is_joint() { "joint config entered" } else { "joint config left" });
                     }
                 }
             }
@@ -437,10 +437,10 @@ impl Cluster {
         }
         let on_own_disk = self.nodes[n].durable[g].as_ref().is_some_and(|d| d.items.log.end().index >= hw);
         if !on_own_disk {
-            self.coverage.hit("commit without the leader's disk");
+            self.coverage.hit("commit before leader sync");
         }
         if !config.is_voter(self.nodes[n].me()) {
-            self.coverage.hit("leader outside the voters");
+            self.coverage.hit("commit by non-voter leader");
         }
     }
 
@@ -471,7 +471,7 @@ impl Cluster {
         {
             return;
         }
-        self.coverage.hit("lead");
+        self.coverage.hit("channel leader assigned");
         if a.epoch.0 < ghost.assigned_epoch {
             let message = format!("g{g}: epoch {} is assigned after {}", a.epoch, ghost.assigned_epoch);
             return self.report_violation("I17", message);
@@ -516,7 +516,7 @@ impl Cluster {
         if live.raft.deadline() <= local_now {
             let message =
                 format!("n{n} g{g} {:?} wants {:?} at {local_now:?}, again", live.raft.role(), live.raft.deadline());
-            self.report_violation("busy", message);
+            self.report_violation("busy-loop", message);
         }
     }
 

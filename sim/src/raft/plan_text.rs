@@ -16,14 +16,14 @@ impl Plan {
         write_line("think", self.think_ms);
         write_line("reads", u64::from(self.read_share));
         write_line("lease", u64::from(self.lease));
-        write_line("notice", u64::from(self.notify_peer_down));
+        write_line("notify-peer-down", u64::from(self.notify_peer_down));
         write_line("batch", self.batch);
-        write_line("train", self.pipeline);
+        write_line("pipeline", self.pipeline);
         write_line("latency", self.latency_us);
         write_line("sync", self.sync_us);
         write_line("drift", self.drift_ppm);
-        write_line("settle", self.quiesce_after_ms);
-        write_line("lasts", self.duration_ms);
+        write_line("quiesce-after", self.quiesce_after_ms);
+        write_line("duration", self.duration_ms);
         let write_episodes = |out: &mut String, episodes: &[Episode]| {
             for e in episodes {
                 writeln!(out, "at {} for {} {}", e.at_ms, e.duration_ms, format_fault(e.kind))
@@ -82,14 +82,14 @@ impl Plan {
             "think" => self.think_ms = v.max(1),
             "reads" => self.read_share = v as u32,
             "lease" => self.lease = v != 0,
-            "notice" => self.notify_peer_down = v != 0,
+            "notify-peer-down" => self.notify_peer_down = v != 0,
             "batch" => self.batch = v.max(1),
-            "train" => self.pipeline = v.max(1),
+            "pipeline" => self.pipeline = v.max(1),
             "latency" => self.latency_us = v.max(1),
             "sync" => self.sync_us = v.max(1),
             "drift" => self.drift_ppm = v.min(50_000),
-            "settle" => self.quiesce_after_ms = v.max(1),
-            "lasts" => self.duration_ms = v,
+            "quiesce-after" => self.quiesce_after_ms = v.max(1),
+            "duration" => self.duration_ms = v,
             "at" => {
                 let kind = words.get(4).ok_or("what happens is missing")?;
                 let (x, y) = (number(5).unwrap_or(0), number(6).unwrap_or(0));
@@ -109,27 +109,27 @@ impl Plan {
 
 const fn keyword(kind: FaultKind) -> &'static str {
     match kind {
-        FaultKind::Partition(..) => "cut",
+        FaultKind::Partition(..) => "partition",
         FaultKind::OneWay(..) => "one-way",
         FaultKind::Isolate(_) => "isolate",
         FaultKind::Split(_) => "split",
         FaultKind::Stall(..) => "stall",
         FaultKind::Reset(_) => "reset",
         FaultKind::SlowNet(_) => "slow-net",
-        FaultKind::LossyNet(_) => "datagrams",
+        FaultKind::LossyNet(_) => "lossy-net",
         FaultKind::Crash(_) => "crash",
-        FaultKind::CrashAll => "blackout",
+        FaultKind::CrashAll => "crash-all",
         FaultKind::Pause(_) => "pause",
         FaultKind::SlowDisk(..) => "slow-disk",
         FaultKind::FailSync(_) => "fail-sync",
         FaultKind::ReadFaults(..) => "read-faults",
         FaultKind::Wipe(_) => "wipe",
-        FaultKind::Corrupt(_) => "damage",
+        FaultKind::Corrupt(_) => "corrupt",
         FaultKind::Transfer(_) => "transfer",
-        FaultKind::SlotVotersWithout(_) => "members-without",
-        FaultKind::ChannelVotersWithout(..) => "voters-without",
-        FaultKind::Handover(..) => "leader",
-        FaultKind::IsolatedHandover(..) => "strand",
+        FaultKind::SlotVotersWithout(_) => "slot-voters-without",
+        FaultKind::ChannelVotersWithout(..) => "channel-voters-without",
+        FaultKind::Handover(..) => "handover",
+        FaultKind::IsolatedHandover(..) => "isolated-handover",
         FaultKind::Elect(_) => "elect",
         FaultKind::Recreate(_) => "recreate",
         FaultKind::Compact => "compact",

@@ -230,8 +230,8 @@ pub fn describe_message(m: &Envelope) -> String {
         Message::FenceResp { durable, corrupt, .. } => {
             format!("FenceResp, durable {}{}", pos(durable), if *corrupt { ", damaged" } else { "" })
         }
-        Message::Heartbeat { seq, hw } => format!("Beat {seq}, hw {hw}"),
-        Message::BeginEpoch { marker_index, hw, .. } => format!("Begin, mark at {marker_index}, hw {hw}"),
+        Message::Heartbeat { seq, hw } => format!("Heartbeat {seq}, hw {hw}"),
+        Message::BeginEpoch { marker_index, hw, .. } => format!("BeginEpoch, marker at {marker_index}, hw {hw}"),
         Message::Refuse { kind, .. } => format!("Refuse {kind:?}"),
         Message::Diverged { req_pos, keep } => format!("Diverged at {}, keep {}", pos(req_pos), pos(keep)),
         other => other.name().to_owned(),

@@ -244,7 +244,7 @@ impl Bridge {
 
 /// Runs a scenario to its end, within a simulation of its own.
 pub async fn run_scenario(cluster: Arc<cluster::Cluster>, bridge: Arc<Bridge>) -> Outcome {
-    let client_host = Handle::current().create_node().name("people").ip(Ipv4Addr::new(10, 0, 1, 1).into()).build();
+    let client_host = Handle::current().create_node().name("clients").ip(Ipv4Addr::new(10, 0, 1, 1).into()).build();
     // It ends with the run.
     let _ = tokio::spawn(bridge.clone().run_event_loop(cluster.clone(), client_host)).await;
     let mut outcome = cluster.finish();

@@ -111,7 +111,7 @@ impl ChatState {
 /// Everybody, on a machine of their own.
 #[must_use]
 pub fn spawn_users(cluster: &Arc<Cluster>) -> Vec<JoinHandle<()>> {
-    let client_host = Handle::current().create_node().name("people").ip(Ipv4Addr::new(10, 0, 1, 1).into()).build();
+    let client_host = Handle::current().create_node().name("clients").ip(Ipv4Addr::new(10, 0, 1, 1).into()).build();
     (0..cluster.plan.users).map(|user| client_host.spawn(User::new(cluster, user).run())).collect()
 }
 

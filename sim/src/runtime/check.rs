@@ -41,7 +41,7 @@ pub async fn check_chat(cluster: &Arc<Cluster>, user_tasks: Vec<JoinHandle<()>>)
         if Instant::now() > deadline {
             let unacked = cluster.chat.unacked_count();
             return cluster.recorder.report_violation(format!(
-                "LIVE {unacked} messages without SENDACK {RECOVERY_TIMEOUT:?} after the last fault"
+                "LIVENESS {unacked} messages without SENDACK {RECOVERY_TIMEOUT:?} after the last fault"
             ));
         }
         sleep(POLL_INTERVAL).await;
@@ -62,7 +62,7 @@ pub async fn check_chat(cluster: &Arc<Cluster>, user_tasks: Vec<JoinHandle<()>>)
     for ((a, b), intents) in channels {
         match read_all_messages(cluster, a, b).await {
             Ok(records) => check_channel(cluster, (a, b), &intents, &records),
-            Err(reason) => cluster.recorder.report_violation(format!("LIVE channel of u{a} and u{b}: {reason}")),
+            Err(reason) => cluster.recorder.report_violation(format!("LIVENESS channel of u{a} and u{b}: {reason}")),
         }
     }
     check_replicas(cluster).await;
@@ -204,7 +204,7 @@ pub async fn check_links(cluster: &Arc<Cluster>) {
         if Instant::now() > deadline {
             return cluster
                 .recorder
-                .report_violation(format!("LIVE {missing} {RECONNECT_TIMEOUT:?} after the last fault"));
+                .report_violation(format!("LIVENESS {missing} {RECONNECT_TIMEOUT:?} after the last fault"));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -212,10 +212,10 @@ pub async fn check_links(cluster: &Arc<Cluster>) {
     sleep(LINK_OBSERVE_TIME).await;
     let after = lock(&cluster.link_stats).frames_arrived;
     if let Some(missing) = find_missing_link(cluster) {
-        cluster.recorder.report_violation(format!("LIVE {missing}, although nothing happened"));
+        cluster.recorder.report_violation(format!("LIVENESS {missing}, although nothing happened"));
     }
     if after == before {
-        cluster.recorder.report_violation("LIVE no frame arrives");
+        cluster.recorder.report_violation("LIVENESS no frame arrives");
     }
     for host in &cluster.hosts {
         let stats = lock(&host.process).as_ref().and_then(|p| p.peers.as_ref().map(|p| p.stats()));

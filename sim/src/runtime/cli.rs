@@ -4,7 +4,7 @@ use super::cluster::{Outcome, run_plan};
 use super::compare::{self, CompareArgs};
 use super::plan::Plan;
 use crate::cli::load;
-use crate::cli::seeds::{report_error, run_seeds, save_failure};
+use crate::cli::seeds::{parse_seed_count, report_error, run_seeds, save_failure};
 use clap::{Args, Parser, Subcommand};
 use madsim::Config;
 use madsim::runtime::Runtime;
@@ -32,7 +32,7 @@ struct Cli {
 
 #[derive(Args)]
 struct SweepArgs {
-    #[arg(long, default_value_t = 100)]
+    #[arg(long, value_parser = parse_seed_count, default_value_t = 100)]
     seeds: u64,
     #[arg(long, default_value_t = 0)]
     from: u64,
@@ -259,7 +259,7 @@ impl Outcome {
             self.acked,
             self.checks,
             self.starts,
-            self.coverage.hits.get("truncated").copied().unwrap_or_default(),
+            self.coverage.hits.get("log truncated").copied().unwrap_or_default(),
             self.simulated.as_secs()
         )
     }

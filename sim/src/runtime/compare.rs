@@ -4,7 +4,7 @@
 use super::cli::run;
 use super::plan::Plan;
 use crate::cli::load;
-use crate::cli::seeds::{report_error, run_seeds};
+use crate::cli::seeds::{parse_seed_count, report_error, run_seeds};
 use crate::run::run_catching_panics;
 use crate::world::RunOptions;
 use clap::Args;
@@ -18,7 +18,7 @@ const SIMULATOR_NAMES: [&str; 2] = ["sim", "sim-runtime"];
 
 #[derive(Args)]
 pub struct CompareArgs {
-    #[arg(long, default_value_t = 50)]
+    #[arg(long, value_parser = parse_seed_count, default_value_t = 50)]
     seeds: u64,
     #[arg(long, default_value_t = 0)]
     from: u64,
@@ -79,7 +79,7 @@ pub fn main(args: &CompareArgs) -> bool {
 /// One of the runs failed, or they differ: the first difference.
 pub fn compare(scenario: &Scenario, adjust_plan: impl FnOnce(&mut Plan)) -> CompareResult {
     if scenario.populations.iter().all(|p| p.scripted_sends == 0) {
-        return Err("its users have no scripts: `sends` is 0".into());
+        return Err("its users have no scripts: `scripted_sends` is 0".into());
     }
     let sim_outcome = run_catching_panics::<Shard>(scenario, RunOptions::default());
     let mut plan = Plan::from_scenario(scenario.clone());

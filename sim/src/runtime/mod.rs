@@ -1,6 +1,6 @@
 //! The production runtime (reactor, inboxes, links between nodes) under the madsim executor, over the simulator's disk.
 //!
-//! Compiled with `--cfg madsim` only. docs/simulation.md says how to run it and what it can see.
+//! Compiled with `--cfg madsim` only. docs/internals/simulation.md says how to run it and what it can see.
 
 mod bridge;
 mod chat;

@@ -170,7 +170,7 @@ impl StateMachine for ObservedShard {
             if let (Some(RuntimeMutant::RefuseStored), Output::Write { conn: conn_id, .. }) = (active_mutant, &output) {
                 let version = self.protocol_version(*conn_id).unwrap_or_default();
                 turn_acks_into_refusals(&mut output, version);
-                self.bridge.with_world(|w| w.coverage.hit("refused what is stored"));
+                self.bridge.with_world(|w| w.coverage.hit("stored message refused"));
             }
             self.report_output(&output);
             if active_mutant != Some(RuntimeMutant::LoseWrite) {

@@ -53,7 +53,7 @@ impl<M: SimStateMachine> World<M> {
             }
             self.nodes[n].served_slots.retain(|s| *s != slot);
             self.nodes[n].served_slots.extend(serves.then_some(slot));
-            self.coverage.hit(if serves { "began to serve" } else { "ceased to serve" });
+            self.coverage.hit(if serves { "slot leadership gained" } else { "slot leadership lost" });
             self.history.leader_changes.push((self.now, slot.0, n as u8, serves));
             self.record_event(HistoryEvent::Leadership { slot: slot.0, node: n as u8, on: serves });
             self.record_cluster_status();

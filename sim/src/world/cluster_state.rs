@@ -35,10 +35,10 @@ impl<M: SimStateMachine> World<M> {
 
     /// A node has applied entries of the slot, or a snapshot.
     pub(super) fn check_cluster_state(&mut self, n: usize) {
-        self.coverage.hit("the cluster's slot applied");
+        self.coverage.hit("cluster slot applied");
         let stored = self.stored_cluster_state(n);
         if stored != self.initial_cluster_state() {
-            self.report_violation("STATE", format!("n{n} holds what no node was started with: {stored:?}"));
+            self.report_violation("CLUSTER-STATE", format!("n{n} holds what no node was started with: {stored:?}"));
         }
     }
 

@@ -68,7 +68,7 @@ impl<M: SimStateMachine> World<M> {
             Some((0, _, duration)) => {
                 self.log_event(format_args!("fault hang: n{n} stands still"));
                 if is_group {
-                    self.coverage.hit("stood still in a fan-out");
+                    self.coverage.hit("stalled during fan-out");
                 }
                 self.history.faults.push((FaultKind::Pause, self.now, self.now + duration));
                 self.record_stalled_node(n);

@@ -80,7 +80,7 @@ impl<M: SimStateMachine> World<M> {
         if is_progressing || self.now < self.recovery.idle_check_started_at + IDLE_CHECK_TIMEOUT {
             return self.schedule(SEC / 2, Event::Check { stage: 6 });
         }
-        self.report_violation("REST", format!("nobody wants anything, and there are still {}", leftovers.join(", ")));
+        self.report_violation("IDLE", format!("nobody wants anything, and there are still {}", leftovers.join(", ")));
         self.phase = Phase::Finished;
     }
 
@@ -136,7 +136,7 @@ impl<M: SimStateMachine> World<M> {
             self.schedule(STREAM_EXPIRY_WAIT, Event::Check { stage: 6 });
         } else {
             self.report_violation(
-                "REST",
+                "IDLE",
                 format!("{bytes} bytes of text are in memory that nobody has added to for long"),
             );
             self.phase = Phase::Finished;

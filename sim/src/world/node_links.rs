@@ -132,7 +132,7 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn on_link_down(&mut self, link: usize, session: u64, side: usize) {
         let l = &mut self.node_links[link];
         if l.session != session && l.notified_up[side] {
-            self.coverage.hit("link up without down");
+            self.coverage.hit("link up without link down");
             return;
         }
         let (local, remote, peer_incarnation) = (l.endpoints[side], l.endpoints[1 - side], l.peer_incarnation[side]);
@@ -174,7 +174,7 @@ impl<M: SimStateMachine> World<M> {
     pub(super) fn on_peer_reset(&mut self, n: usize, to: usize, incarnation: Incarnation) {
         let (link, side) = self.link_between(n, to);
         if self.node_links[link].notified_up[side] && self.node_links[link].peer_incarnation[side] == incarnation.0 {
-            self.coverage.hit("link reset by a shard");
+            self.coverage.hit("link reset by shard");
             let since = self.now.saturating_sub(LINK_STALL_TIMEOUT.as_nanos() as u64);
             let had_recent_fault = self.history.faults.iter().any(|(.., end)| *end >= since);
             if self.node_links[link].up && !had_recent_fault && self.history.overloaded_within(since, self.now) == 0 {
@@ -201,7 +201,7 @@ impl<M: SimStateMachine> World<M> {
         if class == LinkClass::Bulk {
             l.bulk_bytes[side] += frame.len();
             if l.bulk_bytes[side] > LINK_BULK_WINDOW {
-                self.coverage.hit("snapshots beyond a link's window");
+                self.coverage.hit("snapshot exceeded link window");
             }
             self.record_snapshot_transfer();
         }
@@ -255,7 +255,7 @@ impl<M: SimStateMachine> World<M> {
         }
         let l = &self.node_links[link];
         if l.up {
-            self.coverage.hit("cut unnoticed");
+            self.coverage.hit("partition not detected");
             while let Some(packet) = self.node_links[link].blocked_packets[side].pop_front() {
                 self.deliver_peer_frame(link, side, packet.frame);
             }

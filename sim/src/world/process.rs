@@ -362,9 +362,12 @@ impl<M: SimStateMachine> World<M> {
             Observation::RaftAlarm { slot, alarm } if *alarm != Alarm::AckedEntriesLost => {
                 self.report_violation("ALARM", format!("n{n} slot {}: {alarm:?}", slot.0));
             }
-            Observation::RaftAlarm { .. } => self.coverage.hit("alarm LostAck"),
+            Observation::RaftAlarm { .. } => self.coverage.hit("alarm AckedEntriesLost"),
             Observation::ShardLinkFailed { node, fault } if *fault != ShardLinkFault::Stall => {
-                self.report_violation("MAIL", format!("n{n} gave up its mail with n{}: {fault:?}", node_index(*node)));
+                self.report_violation(
+                    "SHARD-MSG",
+                    format!("n{n} gave up its mail with n{}: {fault:?}", node_index(*node)),
+                );
             }
             Observation::PeerFrameInvalid { node, error } => {
                 self.report_violation("LINK", format!("n{n} cannot read what n{} sent: {error:?}", node_index(*node)));
@@ -372,7 +375,7 @@ impl<M: SimStateMachine> World<M> {
             Observation::SlotRestored { slot, at_boot, .. } => {
                 self.replicas.restored_at.insert((*slot, n), self.now);
                 if *at_boot {
-                    self.coverage.hit("snapshot put in place at boot");
+                    self.coverage.hit("snapshot installed at boot");
                 }
             }
             Observation::SlotStopped { slot, reason } => {
@@ -472,7 +475,7 @@ impl<M: SimStateMachine> World<M> {
             if let Some(index) = conn {
                 self.conns[index].deferred_inputs += 1;
             }
-            self.coverage.held_inputs += 1;
+            self.coverage.deferred_inputs += 1;
         }
     }
 
@@ -556,7 +559,7 @@ impl<M: SimStateMachine> World<M> {
             && !status.halted
         {
             self.report_violation(
-                "BACKLOG",
+                "OUTPUT-BUFFER",
                 format!("{} bytes wait for the clients of shard {shard}", status.output_buffer_bytes),
             );
         }
@@ -613,7 +616,7 @@ impl<M: SimStateMachine> World<M> {
         let at = self.now + self.rng.shard_msg.between(low, high);
         let pair = usize::from(from) * self.nodes[n].process.shards.len() + usize::from(to.0);
         let Some(last) = self.nodes[n].process.last_msg_arrivals.get_mut(pair) else {
-            self.report_violation("MAIL", format!("shard {from} wrote to shard {to}, which does not exist"));
+            self.report_violation("SHARD-MSG", format!("shard {from} wrote to shard {to}, which does not exist"));
             return;
         };
         *last = (*last).max(at);
@@ -787,6 +790,6 @@ pub(super) const fn trigger_of(output: &Output) -> Option<Trigger> {
 fn add_shard_counters(coverage: &mut Coverage, history: &mut History, counters: &Counters) {
     coverage.add_counters(counters);
     history.overload_refusals += counters.queue_refusals + counters.disk_refusals;
-    // That a forward found no room is no excuse: it is what `served` looks for.
+    // That a forward found no room is no excuse: it is what `availability` looks for.
     history.overload_refusals -= if history.is_cluster() { counters.forwards_refused } else { 0 };
 }

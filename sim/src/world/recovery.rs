@@ -462,7 +462,7 @@ impl<M: SimStateMachine> World<M> {
         let (reported_bytes, buffered_bytes) = (sum(|c| c.output_buffer_bytes) as u64, self.total_buffered_bytes());
         if reported_bytes != buffered_bytes {
             self.report_violation(
-                "BACKLOG",
+                "OUTPUT-BUFFER",
                 format!("{reported_bytes} bytes count as waiting for clients, and {buffered_bytes} do"),
             );
         }

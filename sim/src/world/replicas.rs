@@ -184,10 +184,10 @@ impl<M: SimStateMachine> World<M> {
                 continue;
             }
             if self.is_obsolete_log(n, from) {
-                self.coverage.hit("rows of a deleted log went");
+                self.coverage.hit("obsolete log rows removed");
                 continue;
             }
-            self.coverage.hit("truncated");
+            self.coverage.hit("log truncated");
             // A SEND that was repeated to the next leader has the same id in a row that is cut and in one that is committed.
             let find_committed = |r: &Record| {
                 let channel_gen = self.replicas.generation_by_id.get(&r.message_id)?;
@@ -255,7 +255,7 @@ impl<M: SimStateMachine> World<M> {
             && let Entry::Vacant(entry) = self.replicas.ended_at.entry((*channel, generation))
         {
             entry.insert(self.now);
-            self.coverage.hit("a generation of a channel ended");
+            self.coverage.hit("channel generation ended");
         }
     }
 
@@ -280,7 +280,7 @@ impl<M: SimStateMachine> World<M> {
             let hash = self.slot_hash(n, slot);
             if *self.replicas.slot_hashes.entry((slot.0, index)).or_insert(hash) != hash {
                 let message = format!("n{n} slot {}: applied {index}, and has other rows than others had", slot.0);
-                self.report_violation("MACHINE", message);
+                self.report_violation("STATE-MACHINE", message);
             }
         }
     }

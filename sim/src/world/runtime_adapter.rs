@@ -1,4 +1,4 @@
-//! Who runs the shards when the heap does not: the production shell (docs/simulation.md, "Scenarios over the runtime"). Then the world keeps
+//! Who runs the shards when the heap does not: the production shell (docs/internals/simulation.md, "Scenarios over the runtime"). Then the world keeps
 //! clients, faults, disks and judgement; what it wants done to processes, links and connections becomes orders, and it is told what
 //! enters and leaves the shards at the instant it does.
 

@@ -1,4 +1,4 @@
-//! Mail between nodes, as its senders and receivers note it. `MAIL`: within a link it arrives once, in order and unchanged, and in no
+//! Mail between nodes, as its senders and receivers note it. `SHARD-MSG`: within a link it arrives once, in order and unchanged, and in no
 //! other link. `ADDRESS`: it reaches no other process than the one that it is for, so an answer reaches only the one that asked.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -29,7 +29,7 @@ impl InFlightMsgs {
         match (queue.pop_front(), intended_to) {
             (Some(next), _) if next == *msg => None,
             (_, Some(intended_to)) => Some(("ADDRESS", format!("{msg:?} arrived, and it was for {intended_to:?}"))),
-            (next, None) => Some(("MAIL", format!("{msg:?} arrived, and the next that was sent is {next:?}"))),
+            (next, None) => Some(("SHARD-MSG", format!("{msg:?} arrived, and the next that was sent is {next:?}"))),
         }
     }
 }
@@ -58,7 +58,7 @@ mod tests {
         let (a, b, stale) = ((2, 1, 10), (2, 1, 11), (1, 1, 12));
         assert_eq!(violated_rule(&[a, stale, b, a], &[a, b]), None);
         for arrived in [&[b][..], &[a, a], &[a, b, b], &[(2, 2, 10)]] {
-            assert_eq!(violated_rule(&[a, b], arrived), Some("MAIL"));
+            assert_eq!(violated_rule(&[a, b], arrived), Some("SHARD-MSG"));
         }
         assert_eq!(violated_rule(&[stale, a], &[(2, 1, 12)]), Some("ADDRESS"));
     }

@@ -254,7 +254,7 @@ impl<M: SimStateMachine> World<M> {
                 continue;
             }
             load_errors.remove(i);
-            *self.coverage.missed.entry(rows.show()).or_default() += 1;
+            *self.coverage.load_errors.entry(rows.show()).or_default() += 1;
             self.history.faults.push((FaultKind::LoadError, self.now, self.now + LOAD_RETRY_INTERVAL));
             let delay = self.rng.disk.below(LOAD_RETRY_INTERVAL);
             if self.rng.disk.chance(500) {

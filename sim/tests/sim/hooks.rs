@@ -25,7 +25,8 @@ fn is_notify_for(x: &HookExchange, kind: FeedKind) -> bool {
 
 #[test]
 fn hook_oracles_detect_falsified_histories() {
-    let file = scenarios_in("").into_iter().find(|file| file.ends_with("hooks.scn")).expect("it is kept");
+    let name = "hook_faults_with_crash_and_shutdown.scn";
+    let file = scenarios_in("").into_iter().find(|file| file.ends_with(name)).expect("it is kept");
     let mut world = World::<Shard>::new(load(&file).unwrap(), RunOptions::default());
     world.run();
     assert_eq!(finish(&mut world).violations, []);
@@ -39,14 +40,14 @@ fn hook_oracles_detect_falsified_histories() {
             "{invariant} {text}: {violations:?}"
         );
     };
-    for (kind, invariant) in FeedKind::ALL.into_iter().zip(["INV-23", "INV-22", "STATUS", "ENDED"]) {
+    for (kind, invariant) in FeedKind::ALL.into_iter().zip(["INV-23", "INV-22", "ONLINE-STATUS", "STREAM-END"]) {
         assert_detected(invariant, "", &|h| h.hooks.exchanges.retain(|x| !is_notify_for(x, kind)));
         assert_detected(invariant, "again", &|h| {
             let duplicate = |x: &HookExchange| vec![x.clone(); 1 + usize::from(is_notify_for(x, kind))];
             h.hooks.exchanges = h.hooks.exchanges.iter().flat_map(duplicate).collect();
         });
     }
-    for (invariant, text) in [("STATUS", "by the lines"), ("ENDED", "readers see")] {
+    for (invariant, text) in [("ONLINE-STATUS", "by the lines"), ("STREAM-END", "readers see")] {
         assert_detected(invariant, text, &|h| {
             items(h).for_each(|item| match item {
                 HookItem::Status { line, .. } => line.total_online_count += 1,
@@ -62,11 +63,11 @@ fn hook_oracles_detect_falsified_histories() {
             }
         }
     });
-    assert_detected("LETTER", "gone", &|h| h.hooks.remaining_dead_letters.clear());
-    assert_detected("LETTER", "not earned", &|h| {
+    assert_detected("DEAD-LETTER", "gone", &|h| h.hooks.remaining_dead_letters.clear());
+    assert_detected("DEAD-LETTER", "not earned", &|h| {
         h.hooks.dead_letters.values_mut().for_each(|l| l.dead_letter.cause = DeadLetterCause::Rejected)
     });
-    assert_detected("LETTER", "not earned", &|h| h.hooks.feeds.iter_mut().for_each(|f| f.max_retry_age.0 *= 100));
+    assert_detected("DEAD-LETTER", "not earned", &|h| h.hooks.feeds.iter_mut().for_each(|f| f.max_retry_age.0 *= 100));
     assert_detected("INV-52", "verdicts allow", &|h| {
         let last = h.hooks.exchanges.iter_mut().filter(|x| x.call.to.0 == 17);
         last.flat_map(|x| &mut x.result).for_each(|(_, result)| *result = HookResult::Denied(ReasonCode::BAN));

@@ -77,7 +77,7 @@ fn exhaustive_search_finds_no_violation() {
         assert!(result.violation.is_none(), "{:?}", result.violation);
         assert!(result.complete && result.states > 50, "{} states", result.states);
     }
-    // Part of what `make small` looks at.
+    // Part of what `make exhaustive` looks at.
     for assigned in [false, true] {
         let result = search(assigned, Bounds::default(), None, 3_000);
         assert!(result.violation.is_none(), "{:?}", result.violation);

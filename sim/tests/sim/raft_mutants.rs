@@ -43,7 +43,7 @@ fn election_by_index_mutant_is_explained() {
     let voter = voter.unwrap_or_else(|| panic!("no vote in\n{}", chain.to_table()));
     assert!(has_fact(&chain, Some(voter), &["starts again"]), "{}", chain.to_table());
     assert!((0..3).any(|n| has_fact(&chain, Some(n), &["Fetch", "commits"])), "{}", chain.to_table());
-    assert!(chain.to_table().contains("blackout, for 60 ms"), "{}", chain.to_table());
+    assert!(chain.to_table().contains("crash-all, for 60 ms"), "{}", chain.to_table());
     // Recording changes nothing.
     assert_eq!(run(&plan, options_with(RaftMutant::ElectionByIndex)).violations.first().map(|f| f.at), Some(v.at));
 }

@@ -68,7 +68,8 @@ fn generated_seeds_pass_and_are_deterministic() {
 
 #[test]
 fn slow_readers_are_closed_with_both_close_reasons() {
-    let file = scenarios_in("").into_iter().find(|file| file.ends_with("slow_reader.scn")).expect("it is kept");
+    let name = "slow_readers_catch_up_or_are_closed.scn";
+    let file = scenarios_in("").into_iter().find(|file| file.ends_with(name)).expect("it is kept");
     let coverage = run::<Shard>(load(&file).unwrap(), RunOptions::default()).coverage;
     assert_eq!(missing(&coverage, &["core.lagging_too_many_messages", "close.Lagging", "close.SlowReader"]), [""; 0]);
 }

@@ -18,14 +18,16 @@ fn run_stub(faults: &str) -> Outcome {
 
 #[test]
 fn runs_are_deterministic() {
-    let faults = "fault crash at=2s after=3 keep=some";
+    let faults = "fault crash at=2s after=3 keep=prefix";
     assert_eq!(run_stub(faults).trace_hash, run_stub(faults).trace_hash);
     assert_ne!(run_stub(faults).trace_hash, run_stub("").trace_hash);
 }
 
 #[test]
 fn process_crashes_between_outputs_and_restarts() {
-    let o = run_stub("fault crash at=1s after=2 of=outputs\nfault crash at=2s after=1 of=persists\nfault stop at=3s");
+    let o = run_stub(
+        "fault crash at=1s after=2 trigger=outputs\nfault crash at=2s after=1 trigger=persists\nfault shutdown at=3s",
+    );
     assert_eq!((o.crashes, o.coverage.crash_mid_drain, o.coverage.shutdowns), (3, 2, 1));
     assert_eq!(o.coverage.starts, 4);
 }
@@ -58,6 +60,6 @@ fn synced_rows_survive_crash() {
 
 #[test]
 fn failed_sync_halts_process() {
-    let o = run_stub("fault io at=2s span=200ms");
+    let o = run_stub("fault sync-error at=2s duration=200ms");
     assert!(o.coverage.halts > 0 && o.coverage.sync_failed > 0);
 }

@@ -1,4 +1,4 @@
-//! Three real processes under load, and one fault after the other. docs/cluster.md ("Break it") says what is counted.
+//! Three real processes under load, and one fault after the other. docs/operations/cluster.md ("Break it") says what is counted.
 //!
 //! By itself it plays each kind of fault once. `make chaos` sets `CHAOS_SECONDS`, `CHAOS_SEED`, `CHAOS_RATE` and `CHAOS_FAULTS`.
 

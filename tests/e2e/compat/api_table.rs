@@ -43,15 +43,15 @@ pub const P0_ROUTES: &[CompatEntry] = &[
         "4.1",
         "POST /message/send with subscribers beside channel_id: for some of a group",
         Better(""),
-        "rights::message_with_audience_reaches_only_audience rights::hidden_message_is_excluded_from_pages_and_unread_count \
-         rights::events_respect_audience_without_is_stream rights::events_go_to_first_message_with_same_client_msg_no \
-         rights::reads_and_cursor_updates_do_not_require_membership",
+        "permissions::message_with_audience_reaches_only_audience permissions::hidden_message_is_excluded_from_pages_and_unread_count \
+         permissions::events_respect_audience_without_is_stream permissions::events_go_to_first_message_with_same_client_msg_no \
+         permissions::reads_and_cursor_updates_do_not_require_membership",
     ),
     entry(
         "4.1",
         "POST /message/send with check: by the rights of the sender",
         Better(""),
-        "rights::check_option_enforces_sender_permissions",
+        "permissions::check_option_enforces_sender_permissions",
     ),
     entry("4.2", "POST /message/sendbatch", Same, "messages::sendbatch_sends_one_message_per_recipient"),
     entry(
@@ -100,20 +100,20 @@ pub const P0_ROUTES: &[CompatEntry] = &[
         "6.2",
         "POST /channel/info with whitelist_only: a person whom strangers cannot reach",
         Better(""),
-        "rights::whitelist_only_user_rejects_non_contacts",
+        "permissions::whitelist_only_user_rejects_non_contacts",
     ),
     entry("6.3", "POST /channel/delete", Same, "channels::deleted_channel_rejects_sends_until_recreated"),
     entry(
         "6.4",
         "POST /channel/subscriber_add",
         Better("10, 27"),
-        "channels::members_are_added channels::remove_all_and_reset_remove_members_and_conversations channels::new_member_has_no_unread_and_readded_member_keeps_unread",
+        "channels::subscriber_add_adds_or_replaces_members channels::remove_all_and_reset_remove_members_and_conversations channels::new_member_has_no_unread_and_readded_member_keeps_unread",
     ),
     entry(
         "6.5",
         "POST /channel/subscriber_remove",
         Same,
-        "channels::members_are_removed channels::readded_or_unblocked_member_regains_conversation",
+        "channels::removed_member_cannot_send_or_receive channels::readded_or_unblocked_member_regains_conversation",
     ),
     entry(
         "6.6",
@@ -147,7 +147,7 @@ pub const P0_ROUTES: &[CompatEntry] = &[
     ),
     entry("7.2", "POST /conversation/syncByChannels", Same, "conversations::sync_by_channels_keeps_request_order"),
     entry("7.3", "POST /conversation/channels", Same, "conversations::conversation_channels_returns_stored_ids"),
-    entry("7.5", "POST /conversations/clearUnread", Same, "conversations::unread_is_cleared"),
+    entry("7.5", "POST /conversations/clearUnread", Same, "conversations::clear_unread_marks_all_messages_as_read"),
     entry(
         "7.6",
         "POST /conversations/setUnread",
@@ -168,7 +168,7 @@ pub const P0_ROUTES: &[CompatEntry] = &[
         "8.2",
         "POST /user/device_quit",
         Same,
-        "users::a_device_quits users::device_quit_kicks_device_without_token users::ban_kicks_user_and_blocks_login_until_lifted",
+        "users::device_quit_kicks_device_and_revokes_token users::device_quit_kicks_device_without_token users::ban_kicks_user_and_blocks_login_until_lifted",
     ),
     entry("8.3", "POST /user/onlinestatus", Better("9"), "users::onlinestatus_returns_one_entry_per_connection"),
     entry("8.4", "POST /user/systemuids_add, systemuids_remove", Same, "users::system_uids_bypass_permission_checks"),
@@ -179,9 +179,9 @@ pub const P0_ROUTES: &[CompatEntry] = &[
         "11.1",
         "GET /health, /healthz, /readyz",
         Better("1"),
-        "node::probes_and_metrics node::manager_token_is_required_except_for_probes_and_preflight",
+        "node::health_probes_and_metrics_respond node::manager_token_is_required_except_for_probes_and_preflight",
     ),
-    entry("11.5", "GET /metrics (on the API port)", Same, "node::probes_and_metrics"),
+    entry("11.5", "GET /metrics (on the API port)", Same, "node::health_probes_and_metrics_respond"),
 ];
 
 pub const ANY_NODE_TEST: &str = "any_node::all_nodes_respond_identically_even_after_one_is_killed";
@@ -224,7 +224,7 @@ pub const OTHER_ROUTES: &[CompatEntry] = &[
     ),
     entry(
         "13.6",
-        "POST /plugins/wk.plugin.search/usersearch: built in, newest first and without scores ([search.md](search.md))",
+        "POST /plugins/wk.plugin.search/usersearch: built in, newest first and without scores ([search.md](../guide/search.md))",
         Better(""),
         "tests/e2e/search.rs::filters_paging_and_highlights_match_upstream_plugin \
          tests/e2e/search.rs::user_finds_only_currently_readable_messages \
@@ -273,7 +273,7 @@ pub const CHECKLIST: &[CompatEntry] = &[
         "1",
         "Envelopes of every P0 route that is served",
         Same,
-        "messages::send_rejects_invalid_requests messages::single_message_lookup_is_scoped_to_channel channels::members_are_added conversations::unread_is_cleared users::token_authenticates_only_its_device_flag",
+        "messages::send_rejects_invalid_requests messages::single_message_lookup_is_scoped_to_channel channels::subscriber_add_adds_or_replaces_members conversations::clear_unread_marks_all_messages_as_read users::token_authenticates_only_its_device_flag",
     ),
     entry(
         "2",
@@ -329,7 +329,7 @@ pub const CHECKLIST: &[CompatEntry] = &[
         "12",
         "Unknown path 404 in text, OPTIONS 204, CORS everywhere",
         Same,
-        "node::unknown_route_returns_plain_text_404 node::cors_and_preflight",
+        "node::unknown_route_returns_plain_text_404 node::responses_have_cors_headers_and_preflight_succeeds",
     ),
     entry(
         "13",
@@ -337,7 +337,7 @@ pub const CHECKLIST: &[CompatEntry] = &[
         Missing("login and permissions are there, but not the routes of the reference's console"),
         "",
     ),
-    entry("14", "/health, /healthz, /readyz, /metrics", Same, "node::probes_and_metrics"),
+    entry("14", "/health, /healthz, /readyz, /metrics", Same, "node::health_probes_and_metrics_respond"),
 ];
 
 /// Defects of the reference that its HTTP API shows (section 19).

@@ -1,4 +1,4 @@
-//! `docs/compatibility.md` is made from the tables, and every piece of evidence that they name exists.
+//! `docs/reference/compatibility.md` is made from the tables, and every piece of evidence that they name exists.
 
 use super::api_table::{API_DEFECTS, CHECKLIST, CompatEntry, CompatStatus, OTHER_ROUTES, P0_ROUTES};
 use super::semantic_defects::{Coverage, SEMANTIC_DEFECTS};
@@ -80,13 +80,13 @@ fn render_document() -> String {
 
 #[test]
 fn compatibility_document_is_up_to_date() {
-    let path = workspace_root().join("docs/compatibility.md");
+    let path = workspace_root().join("docs/reference/compatibility.md");
     let expected = render_document();
     if std::env::var_os("UPDATE").is_some() {
         fs::write(&path, &expected).expect("written");
     }
     let actual = fs::read_to_string(&path).unwrap_or_default();
-    assert!(actual == expected, "docs/compatibility.md is out of date: run this test with UPDATE=1");
+    assert!(actual == expected, "docs/reference/compatibility.md is out of date: run this test with UPDATE=1");
 }
 
 /// Where a piece of evidence lies, and what must stand there.

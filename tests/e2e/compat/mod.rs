@@ -1,5 +1,5 @@
 //! What back ends written against the reference rely on, line by line, against the real server. Each test is named in
-//! `docs/compatibility.md`, which the module `document` writes and checks.
+//! `docs/reference/compatibility.md`, which the module `document` writes and checks.
 
 mod any_node;
 mod api_table;

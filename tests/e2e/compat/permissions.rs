@@ -152,7 +152,7 @@ fn events_go_to_first_message_with_same_client_msg_no() {
     assert!(!can_read_text(&w, "eve", "secret"));
 }
 
-/// What docs/security.md warns of, and what docs/messenger.md says of Clara.
+/// What docs/operations/security.md warns of, and what docs/guide/messenger.md says of Clara.
 #[test]
 fn reads_and_cursor_updates_do_not_require_membership() {
     let w = World::start();

@@ -35,7 +35,7 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
         4,
         "load could use up the memory",
         CoveredBy(
-            "tests/scenarios/credit_flood.scn \
+            "tests/scenarios/sends_beyond_credit_do_not_deadlock.scn \
              core/tests/core/chat.rs::burst_exceeding_credit_is_acked_and_delivered",
         ),
     ),
@@ -81,7 +81,7 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
         "keys of connections are known in more places than needed",
         NotCovered(
             "keys never leave the shard of the connection; recordings seal them: \
-             core/tests/core/flight.rs::secrets_are_sealed",
+             core/tests/core/flight.rs::secrets_are_encrypted_in_recording",
         ),
     ),
     (
@@ -160,7 +160,9 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
     (
         30,
         "added members miss messages, removed ones get them",
-        CoveredBy("channels::membership_change_applies_to_next_message channels::members_are_removed"),
+        CoveredBy(
+            "channels::membership_change_applies_to_next_message channels::removed_member_cannot_send_or_receive",
+        ),
     ),
     (31, "tag missing at a receiver", NotCovered(NO_TAGS_REASON)),
     (
@@ -246,7 +248,7 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
              core/tests/core/events.rs::private_events_are_filtered_before_page_limit",
         ),
     ),
-    (54, "two names could count as one", NotCovered("rows are keyed by the whole id (docs/storage.md)")),
+    (54, "two names could count as one", NotCovered("rows are keyed by the whole id (docs/internals/storage.md)")),
     (
         55,
         "apply reorders commands and reads clocks",
@@ -271,7 +273,7 @@ pub const SEMANTIC_DEFECTS: &[(u8, &str, Coverage)] = &[
         CoveredBy("core/tests/core/deletion.rs::deleted_channel_has_no_rows_and_restarts_at_seq_1"),
     ),
     (59, "unused index entries, debug output", NotCovered("nothing that a test could see")),
-    (60, "an index key repeats a byte", NotCovered("the layout is our own (docs/storage.md)")),
+    (60, "an index key repeats a byte", NotCovered("the layout is our own (docs/internals/storage.md)")),
     (
         61,
         "plugin priority",

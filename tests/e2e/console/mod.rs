@@ -1,4 +1,4 @@
-//! The console: access control and the routes that it reads (docs/console.md). Its pages are tested in
+//! The console: access control and the routes that it reads (docs/operations/console.md). Its pages are tested in
 //! `external/browser`.
 
 mod access;

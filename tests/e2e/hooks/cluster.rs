@@ -1,4 +1,4 @@
-//! Hooks, events and search over three real processes, of which one dies and comes back (docs/cluster.md).
+//! Hooks, events and search over three real processes, of which one dies and comes back (docs/operations/cluster.md).
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -36,7 +36,7 @@ fn backend_handler(call: &Call) -> Reply {
 fn start_with_backend(options: &str) -> (Cluster, SharedState, (Receiver, Port)) {
     let (port, state) = (Port::claim(), shared_state(backend_handler));
     let receiver = Receiver::start(port.number(), state.clone(), None);
-    let options = format!("--webhook-http-addr=URL --webhook-max-pause=100ms {options}");
+    let options = format!("--webhook-http-addr=URL --webhook-max-backoff=100ms {options}");
     (start(&options.replace("URL", &format!("http://127.0.0.1:{}/", port.number()))), state, (receiver, port))
 }
 
@@ -76,7 +76,7 @@ fn every_node_calls_backend_and_has_unique_conn_ids() {
     wait_for_accepted_items(&state, NOTIFY, "fine", 9);
     wait_for_accepted_items(&state, OFFLINE, "fine", 9);
     for node in &cluster.nodes {
-        let interceptor = &get(node, "/hooks")["checkers"][0];
+        let interceptor = &get(node, "/hooks")["interceptors"][0];
         assert_eq!((&interceptor["receiver"], &interceptor["denied"]), (&json!("beforeSend"), &json!(9)));
         assert!(node.metrics().contains("wukongim_remote_msgs_out_total{"));
     }
@@ -104,7 +104,7 @@ fn hook_tasks_and_dead_letters_survive_node_failure() {
         round += 1;
         send(&cluster.nodes[0], &other_groups[2..], &format!("good {round}"));
         wait_for_accepted_items(&state, NOTIFY, "good", round);
-        get(&cluster.nodes[0], "/hooks/letters")["items"][0]["id"].as_str().map(str::to_owned)
+        get(&cluster.nodes[0], "/hooks/dead_letters")["items"][0]["id"].as_str().map(str::to_owned)
     });
     state.lock().unwrap().handler = Box::new(|_| Reply::Busy);
     send(&cluster.nodes[0], &groups, "owed");

@@ -46,7 +46,7 @@ fn before_send_allows_rejects_or_modifies_message() {
         });
         let requests = w.wait_for_items(BEFORE_SEND, 0);
         assert_eq!((requests.len(), &requests[0], &requests[7]["device"]), (8, &expected, &Value::Null));
-        let stats = w.server.api().get("/hooks").json()["checkers"][0].take();
+        let stats = w.server.api().get("/hooks").json()["interceptors"][0].take();
         assert_eq!([&stats["allowed"], &stats["denied"], &stats["unanswered"]], [2, 5, 1]);
     }
 }
@@ -104,7 +104,7 @@ fn before_send_timeout_fails_open_by_channel_type() {
         assert_eq!(send_text(&mut ann, "bob", 1, Flags(0), &n.to_string()).reason, ReasonCode::SUCCESS);
     }
     assert!(w.calls(BEFORE_SEND).len() < 30, "the circuit breaker spares calls");
-    assert_eq!(w.server.api().get("/hooks").json()["checkers"][0]["breaker_open"], true);
+    assert_eq!(w.server.api().get("/hooks").json()["interceptors"][0]["breaker_open"], true);
     w.wait_for_log("beforeSend fails");
 }
 

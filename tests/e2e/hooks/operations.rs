@@ -16,7 +16,7 @@ fn poison_messages_become_dead_letters_managed_by_cli() {
     let dead_letters = wait_for("four dead letters", HOOK_TIMEOUT, || {
         good_ids.push(w.send(json!({"channel_id": "flo"}))["message_id"].take());
         w.wait_for_items(NOTIFY, good_ids.len() - 1);
-        w.server.api().get("/hooks/letters").json()["items"].as_array().filter(|items| items.len() == 4).cloned()
+        w.server.api().get("/hooks/dead_letters").json()["items"].as_array().filter(|items| items.len() == 4).cloned()
     });
     let delivered = pluck(&w.wait_for_items(NOTIFY, good_ids.len()), "message_id");
     assert!(
@@ -24,7 +24,7 @@ fn poison_messages_become_dead_letters_managed_by_cli() {
         "all others came, each once"
     );
     w.wait_for_log("dead letter");
-    let metric_line = "wukongim_feed_dead_total{receiver=\"webhook\",event=\"msg.notify\"} 4\n";
+    let metric_line = "wukongim_feed_dead_lettered_total{receiver=\"webhook\",event=\"msg.notify\"} 4\n";
     wait_until(metric_line, || w.server.metrics().contains(metric_line));
     w.server.sigterm();
     w.server.launch();
@@ -58,9 +58,9 @@ fn dead_letter_keeps_name_of_disabled_receiver() {
     let (dir, unused_port) = (TempDir::new(), wukong_tests::support::ports::Port::claim());
     let config = dir.path().join("wukongim.yaml");
     std::fs::write(&config, format!("webhook:\n  httpAddr: http://127.0.0.1:{}\n", unused_port.number())).unwrap();
-    let mut w = World::new(&format!("--config {} --webhook-horizon=100ms", config.display()));
+    let mut w = World::new(&format!("--config {} --webhook-max-retry-age=100ms", config.display()));
     w.send(json!({}));
-    let receiver_name = |w: &World| w.server.api().get("/hooks/letters").json()["items"][0]["receiver"].clone();
+    let receiver_name = |w: &World| w.server.api().get("/hooks/dead_letters").json()["items"][0]["receiver"].clone();
     wait_for("a dead letter", HOOK_TIMEOUT, || receiver_name(&w).is_string().then_some(()));
     std::fs::write(&config, "").unwrap();
     w.server.sigterm();
@@ -86,13 +86,13 @@ fn hook_settings_are_validated_and_secrets_are_masked() {
     for (name, value, code, expected) in [
         ("WK_WEBHOOK_HTTPADDR", "https://im:sesame@a/b?key=sesame", 0, "https://***@a/b?***"),
         ("WK_WEBHOOK_SECRET", "sesame", 0, "secret: \"***\""),
-        ("WK_WEBHOOK_MSGNOTIFYEVENTRETRYMAXCOUNT", "5", 0, "until webhook.horizon"),
+        ("WK_WEBHOOK_MSGNOTIFYEVENTRETRYMAXCOUNT", "5", 0, "until webhook.maxRetryAge"),
         ("WK_DATASOURCE_ADDR", "im:sesame?@a/b", 2, "give a URL"),
         ("WK_WEBHOOK_HTTPADDR", "http://a:99999", 2, "give a URL"),
         ("WK_WEBHOOK_SECRET", "sesame\n", 2, "printable"),
         ("WK_WEBHOOK_GRPCADDR", "backend", 2, "a port"),
         ("WK_WEBHOOK_FOCUSEVENTS", "msg.notify msg.ofline", 2, "msg.offline"),
-        ("WK_WEBHOOK_HORIZON", "24", 2, "with its unit"),
+        ("WK_WEBHOOK_MAXRETRYAGE", "24", 2, "with its unit"),
         ("WK_BEFORESEND_TIMEOUT", "1m", 2, "5s at most"),
         ("WK_TOKENCHECK_HTTPADDR", "http://a", 0, "tokenAuthOn: true"),
         ("WK_WEBHOOK_CAFILE", "no-such.pem", 2, "cannot use webhook.caFile"),

@@ -15,7 +15,7 @@ use wukong_tests::support::ports::Port;
 use wukong_tests::support::{Server, wait_for};
 
 /// With this variable a test is the receiver: its port and how it does.
-const RECEIVER_ENV: &str = "TORTURED_RECEIVER";
+const RECEIVER_ENV: &str = "STRESS_RECEIVER";
 /// What the receiver took, in its working directory: event, channel, seq and id of a message in each line.
 const JOURNAL_FILE: &str = "journal";
 const BURST_COUNT: usize = 200;
@@ -23,7 +23,7 @@ const BURST_SIZE: usize = 50;
 /// The server is killed after so many bursts, and the receiver after so many: in the end each has met the other in every state.
 const BURSTS_PER_SERVER_KILL: usize = 20;
 const BURSTS_PER_RECEIVER_KILL: usize = 7;
-const RECEIVER_MODES: [&str; 6] = ["well", "down", "slow", "erring", "well", "late"];
+const RECEIVER_MODES: [&str; 6] = ["healthy", "down", "slow", "failing", "healthy", "hanging"];
 /// Groups, and those of them that have a member who is offline.
 const GROUP_COUNT: usize = 20;
 const OFFLINE_GROUP_COUNT: usize = 4;
@@ -34,25 +34,25 @@ type MessageIds = BTreeMap<(String, String, u64), i64>;
 #[test]
 #[ignore = "slow: 10,000 messages and ten restarts"]
 fn http_events_survive_repeated_kills() {
-    std::env::var(RECEIVER_ENV)
-        .map_or_else(|_| run_stress_test("hooks::torture::over_http", HTTP), |config| run_receiver(&config));
+    let test_name = "hooks::stress::http_events_survive_repeated_kills";
+    std::env::var(RECEIVER_ENV).map_or_else(|_| run_stress_test(test_name, HTTP), |config| run_receiver(&config));
 }
 
 #[test]
 #[ignore = "slow: 10,000 messages and ten restarts"]
 fn grpc_events_survive_repeated_kills() {
-    std::env::var(RECEIVER_ENV)
-        .map_or_else(|_| run_stress_test("hooks::torture::over_grpc", GRPC), |config| run_receiver(&config));
+    let test_name = "hooks::stress::grpc_events_survive_repeated_kills";
+    std::env::var(RECEIVER_ENV).map_or_else(|_| run_stress_test(test_name, GRPC), |config| run_receiver(&config));
 }
 
 /// Serves until it is killed, or its parent is gone.
 fn run_receiver(config: &str) {
     let (port, mode) = config.split_once(' ').unwrap();
     let reply = match mode {
-        "erring" => Reply::Error,
+        "failing" => Reply::Error,
         "slow" => Reply::Slow(Duration::from_millis(60)),
         // It does the work, and is killed before it says so.
-        "late" => Reply::Slow(HOOK_TIMEOUT),
+        "hanging" => Reply::Slow(HOOK_TIMEOUT),
         _ => OK,
     };
     let mut journal = File::options().create(true).append(true).open(JOURNAL_FILE).unwrap();
@@ -132,7 +132,7 @@ fn run_stress_test(test_name: &str, transport: &str) {
         std::thread::sleep(Duration::from_millis(30));
     }
     drop(receiver);
-    let _receiver = ReceiverProcess::start(test_name, server.dir(), &port, "well");
+    let _receiver = ReceiverProcess::start(test_name, server.dir(), &port, "healthy");
     assert_eq!(expected.len(), BURST_COUNT * BURST_SIZE / GROUP_COUNT * (GROUP_COUNT + OFFLINE_GROUP_COUNT));
     check_deliveries(test_name, &server, &expected);
 }
@@ -185,5 +185,5 @@ fn check_deliveries(test_name: &str, server: &Server, expected: &MessageIds) {
         );
         assert!(stats.duplicates < stats.expected, "only what was under way at a kill comes again");
     }
-    assert_eq!(server.api().get("/hooks/letters").json()["items"], json!([]), "an outage makes no dead letter");
+    assert_eq!(server.api().get("/hooks/dead_letters").json()["items"], json!([]), "an outage makes no dead letter");
 }

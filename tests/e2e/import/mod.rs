@@ -1,4 +1,4 @@
-//! `wukongim import`, from a stand-in for WuKongIM v2 into real servers (docs/import.md).
+//! `wukongim import`, from a stand-in for WuKongIM v2 into real servers (docs/operations/import.md).
 
 mod fake_source;
 
@@ -171,7 +171,7 @@ fn import_is_exactly_once_when_importer_and_server_are_killed() {
     assert_eq!(source.data().requests.iter().find(is_repeated), None);
 
     source.hold_requests(Some("\"start_message_seq\":1501"));
-    let without_retries = ImportProcess::start(&source, &to, &dir, &["--patience", "0"]);
+    let without_retries = ImportProcess::start(&source, &to, &dir, &["--retry-timeout", "0"]);
     source.wait_for_held_request();
     server.kill9();
     source.hold_requests(None);

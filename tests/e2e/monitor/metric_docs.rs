@@ -1,4 +1,4 @@
-//! The metrics of a real node against the list in docs/operating.md.
+//! The metrics of a real node against the list in docs/operations/operating.md.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,7 +8,7 @@ use wukong_tests::workspace_root;
 #[test]
 fn metric_names_types_and_labels_match_docs() {
     let (docs, mut documented) =
-        (fs::read_to_string(workspace_root().join("docs/operating.md")).unwrap(), BTreeSet::new());
+        (fs::read_to_string(workspace_root().join("docs/operations/operating.md")).unwrap(), BTreeSet::new());
     let section = docs.split("\n## ").find(|section| section.starts_with("All metrics")).unwrap();
     for row in section.lines().filter(|line| line.starts_with('|')) {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
@@ -25,6 +25,6 @@ fn metric_names_types_and_labels_match_docs() {
     let (undocumented, not_served) = (&served_metrics() - &documented, &documented - &served_metrics());
     assert!(
         undocumented.is_empty() && not_served.is_empty(),
-        "docs/operating.md lacks {undocumented:?}, and wrongly has {not_served:?}"
+        "docs/operations/operating.md lacks {undocumented:?}, and wrongly has {not_served:?}"
     );
 }

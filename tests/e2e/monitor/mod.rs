@@ -1,5 +1,6 @@
-//! What operators see of real servers (docs/monitoring.md): figures, health, history, the trail and traces.
+//! What operators see of real servers (docs/operations/monitoring.md): figures, health, history, the trail and traces.
 
 mod metric_docs;
+mod metric_names;
 mod stats;
 mod timeline;

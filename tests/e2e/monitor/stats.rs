@@ -7,7 +7,7 @@ use wukong_tests::support::monitor::{
 };
 use wukong_tests::support::{Cluster, Server, wait_for};
 
-const HISTORY_PATH: &str = "/figures/history?seconds=300";
+const HISTORY_PATH: &str = "/stats/history?seconds=300";
 
 fn non_member_refusals(count: u64) -> Value {
     json!([{"code": 3, "reason": "SubscriberNotExist", "count": count}])
@@ -20,9 +20,9 @@ fn unix_seconds() -> u64 {
 #[test]
 fn metrics_varz_and_stats_report_same_counts() {
     let server = Server::start(options());
-    let idle = wait_for_json(&server, "/figures", |stats| stats["health"]["state"] == "ok");
-    assert_eq!(idle["health"]["sentence"], "All is well.");
-    assert!(idle["figures"]["sendack_p99_ms"].is_null() && idle["figures"]["sends_per_second"] == 0.0, "{idle}");
+    let idle = wait_for_json(&server, "/stats", |stats| stats["health"]["state"] == "ok");
+    assert_eq!(idle["health"]["message"], "All is well.");
+    assert!(idle["metrics"]["sendack_p99_ms"].is_null() && idle["metrics"]["sends_per_second"] == 0.0, "{idle}");
 
     create_group(&server, json!(["ann", "bob", "cat"]));
     let [mut ann, mut bob, mut cat, mut eve] = ["ann", "bob", "cat", "eve"].map(|uid| connect(&server, uid));
@@ -48,7 +48,7 @@ fn metrics_varz_and_stats_report_same_counts() {
     }
     let varz = server.api().get("/varz").json();
     assert_eq!(json!([varz["in_msgs"], varz["out_msgs"], varz["connections"]]), json!([6, 10, 4]));
-    let stats = wait_for_json(&server, "/figures", |stats| stats["figures"]["connections"] == 4);
+    let stats = wait_for_json(&server, "/stats", |stats| stats["metrics"]["connections"] == 4);
     assert_eq!(stats["refusals_since_start"], non_member_refusals(1));
 
     wait_for("all RECVACKs", MONITOR_TIMEOUT, || {
@@ -81,46 +81,46 @@ fn history_survives_crash_and_shows_gap_for_downtime() {
     assert!(history["series"].as_object().unwrap().values().all(|series| list(series)[gap].is_null()), "{history}");
     assert_eq!(server.data_dir().join("history").metadata().unwrap().len(), 8_640 * 512);
     assert_eq!(
-        wait_for_json(&server, "/figures", |stats| stats["health"]["code"] == "disk_full")["health"]["state"],
+        wait_for_json(&server, "/stats", |stats| stats["health"]["code"] == "disk_full")["health"]["state"],
         "down"
     );
-    assert_eq!(server.api().get("/figures/history?seconds=yesterday").status, 400);
+    assert_eq!(server.api().get("/stats/history?seconds=yesterday").status, 400);
 }
 
 #[test]
 fn cluster_stats_are_aggregated_and_report_unreachable_nodes() {
     let mut cluster = Cluster::start(&options());
     let [node1, node2, node3] = &mut cluster.nodes[..] else { panic!("three nodes") };
-    wait_for_json(node1, "/figures", |stats| stats["health"]["state"] == "ok");
+    wait_for_json(node1, "/stats", |stats| stats["health"]["state"] == "ok");
     create_group(node1, json!(["ann"]));
     let mut clients = [connect(node1, "x"), connect(node2, "y"), connect(node3, "z")];
     for client in &mut clients {
         send_to_group(client, "n");
     }
     assert_eq!(
-        wait_for_json(node1, "/figures", |stats| stats["figures"]["connections"] == 3)["refusals_since_start"],
+        wait_for_json(node1, "/stats", |stats| stats["metrics"]["connections"] == 3)["refusals_since_start"],
         non_member_refusals(3)
     );
     wait_for_json(node1, HISTORY_PATH, |history| history["refusals"] == non_member_refusals(3));
     let killed_id = node3.node_id();
-    wait_for_json(node1, &format!("/figures?node_id={killed_id}"), |stats| {
+    wait_for_json(node1, &format!("/stats?node_id={killed_id}"), |stats| {
         stats["refusals_since_start"] == non_member_refusals(1)
     });
 
     node3.kill9();
-    let health = &wait_for_json(node1, "/figures", |stats| {
+    let health = &wait_for_json(node1, "/stats", |stats| {
         stats["health"]["state"] == "degraded" && list(&stats["nodes"]).len() == 2
     })["health"];
-    assert_eq!(health["sentence"], format!("Node {killed_id} cannot be reached."));
+    assert_eq!(health["message"], format!("Node {killed_id} cannot be reached."));
     assert_eq!(
         wait_for_json(node1, HISTORY_PATH, |history| history["unreachable"] == json!([killed_id]))["refusals"],
         non_member_refusals(2)
     );
-    let timeline = node1.api().get("/trail?uid=z").json();
+    let timeline = node1.api().get("/timeline?uid=z").json();
     assert!(timeline["complete_since_ms"].is_null() && timeline["nodes"][2]["error"] != "", "{timeline}");
     node2.kill9();
     assert_eq!(
-        wait_for_json(node1, "/figures", |stats| stats["health"]["code"] == "not_serving")["health"]["state"],
+        wait_for_json(node1, "/stats", |stats| stats["health"]["code"] == "not_serving")["health"]["state"],
         "down"
     );
 }

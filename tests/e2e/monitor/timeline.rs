@@ -23,7 +23,7 @@ fn has_step(timeline: &Value, pattern: &Value) -> bool {
 
 /// The trail, as soon as it has all these steps.
 fn wait_for_steps(server: &Server, query: &str, steps: Value) -> Value {
-    wait_for_json(server, &format!("/trail?limit=2000&{query}"), |timeline| {
+    wait_for_json(server, &format!("/timeline?limit=2000&{query}"), |timeline| {
         list(&steps).iter().all(|pattern| has_step(timeline, pattern))
     })
 }
@@ -49,7 +49,7 @@ fn send_and_check_timeline([node1, node2, node3]: [&Server; 3], backend: &Sink) 
     recv_and_ack(&mut bob);
     send_to_group(&mut connect(node2, "eve"), "other");
     wait_for_steps(node3, "uid=dan", json!([{"step": "hook", "event": "msg.offline", "outcome": "failed"}]));
-    wait_for_json(node1, "/figures", |stats| {
+    wait_for_json(node1, "/stats", |stats| {
         list(&stats["health"]["problems"]).iter().any(|problem| problem["code"] == "hook_failing")
     });
     backend.status.store(200, Relaxed);
@@ -139,7 +139,7 @@ fn message_is_traced_across_three_nodes() {
 
 #[test]
 fn timeline_is_reported_incomplete_after_steps_are_overwritten() {
-    let server = Server::start(options().env("WK_SHARDS", "1").arg("--trail-size=128KiB"));
+    let server = Server::start(options().env("WK_SHARDS", "1").arg("--timeline-size=128KiB"));
     create_group(&server, (0..90).map(|n| format!("u{n}")).collect());
     let mut client = connect(&server, "u0");
     send_to_group(&mut client, "first");
@@ -149,11 +149,13 @@ fn timeline_is_reported_incomplete_after_steps_are_overwritten() {
     for n in 0..10 {
         send_to_group(&mut client, &msg_no(n));
     }
-    wait_for_json(&server, &format!("/trail?client_msg_no={}", msg_no(9)), |last| list(&last["steps"]).len() == 3 + 89);
-    let overwritten = server.api().get("/trail?client_msg_no=first").json();
+    wait_for_json(&server, &format!("/timeline?client_msg_no={}", msg_no(9)), |last| {
+        list(&last["steps"]).len() == 3 + 89
+    });
+    let overwritten = server.api().get("/timeline?client_msg_no=first").json();
     assert_eq!(overwritten["steps"], json!([]));
     assert!(overwritten["complete_since_ms"].as_u64() > first["steps"][0]["at_ms"].as_u64(), "{overwritten}");
-    let newest = server.api().get("/trail?uid=u7&limit=1").json();
+    let newest = server.api().get("/timeline?uid=u7&limit=1").json();
     assert!(newest["more"] == true && newest["steps"][0]["client_msg_no"] == msg_no(9), "{newest}");
 
     create_group(&server, (0..150).map(|n| format!("u{n}")).collect());
@@ -164,12 +166,12 @@ fn timeline_is_reported_incomplete_after_steps_are_overwritten() {
 #[test]
 fn resends_dead_letters_failed_logins_and_spans_are_recorded() {
     let backend = Sink::start(503);
-    let failing = options().env("WK_WEBHOOK_HTTPADDR", &backend.url).env("WK_WEBHOOK_HORIZON", "1s");
+    let failing = options().env("WK_WEBHOOK_HTTPADDR", &backend.url).env("WK_WEBHOOK_MAXRETRYAGE", "1s");
     let server = Server::start(failing.env("WK_TOKENAUTHON", "true").arg("--trace-sample=1").arg("--log=info"));
     let message =
         json!({"from_uid": "ann", "channel_id": "bob", "channel_type": 1, "payload": "aGk=", "client_msg_no": "n1"});
     let id = server.api().post("/message/send", &message).json()["data"]["message_id"].to_string();
-    wait_for_steps(&server, "uid=bob", json!([{"step": "offline"}, {"step": "hook", "outcome": "given_up"}]));
+    wait_for_steps(&server, "uid=bob", json!([{"step": "offline"}, {"step": "hook", "outcome": "abandoned"}]));
     assert_eq!(server.api().post("/message/send", &message).status, 200);
     wait_for_steps(
         &server,
@@ -188,13 +190,13 @@ fn resends_dead_letters_failed_logins_and_spans_are_recorded() {
 
 #[test]
 fn disabled_timeline_is_reported_as_error() {
-    let server = Server::start(options().arg("--trail-size=0"));
+    let server = Server::start(options().arg("--timeline-size=0"));
     send_to_group(&mut connect(&server, "ann"), "n");
-    let timeline = server.api().get("/trail?uid=ann").json();
+    let timeline = server.api().get("/timeline?uid=ann").json();
     assert!(
-        timeline["complete_since_ms"].is_null() && timeline["nodes"][0]["error"].to_string().contains("trail.size")
+        timeline["complete_since_ms"].is_null() && timeline["nodes"][0]["error"].to_string().contains("timeline.size")
     );
-    for invalid_path in ["/trail", "/trail?message_id=x&uid=ann"] {
+    for invalid_path in ["/timeline", "/timeline?message_id=x&uid=ann"] {
         assert_eq!(server.api().get(invalid_path).status, 400, "{invalid_path}");
     }
 }

@@ -27,7 +27,7 @@ pub fn shim_path() -> &'static Path {
 
 fn compile_shim() -> PathBuf {
     let source = wukong_tests::workspace_root().join("tests/e2e/power_loss/shim.c");
-    let library = Path::new(env!("CARGO_TARGET_TMPDIR")).join("power_cut.so");
+    let library = Path::new(env!("CARGO_TARGET_TMPDIR")).join("power_loss.so");
     let temp_path = library.with_extension(format!("{}.so", std::process::id()));
     let compiler = std::env::var("CC").unwrap_or_else(|_| "cc".to_owned());
     let output = Command::new(&compiler)

@@ -1,7 +1,7 @@
 //! A power cut loses nothing that was acknowledged. kill -9 alone cannot show that: the page cache survives it. So what was
 //! not synced is cut away after the kill, and with syncing switched off the same test must find losses.
 //!
-//! `POWER_CUT_ROUNDS` is the number of cuts in a row (3 if not set).
+//! `POWER_LOSS_ROUNDS` is the number of cuts in a row (3 if not set).
 
 mod disk;
 mod sender;
@@ -32,7 +32,7 @@ impl World {
     fn new(extra_args: &[&str]) -> World {
         let log_dir = TempDir::new();
         let sync_log = log_dir.path().join("synced");
-        let mut options = Options::default().env("LD_PRELOAD", disk::shim_path()).env("POWER_CUT_LOG", &sync_log);
+        let mut options = Options::default().env("LD_PRELOAD", disk::shim_path()).env("POWER_LOSS_LOG", &sync_log);
         options.args.extend(extra_args.iter().map(Into::into));
         let pair = |n: usize| {
             [Sender::new(&format!("a{n}"), &format!("b{n}")), Sender::new(&format!("b{n}"), &format!("a{n}"))]
@@ -97,7 +97,7 @@ fn find_unstored(received: &[StoredMessage], stored: &[StoredMessage]) -> Vec<St
 
 #[test]
 fn acked_messages_survive_power_loss() {
-    let rounds = std::env::var("POWER_CUT_ROUNDS").map_or(3, |r| r.parse().expect("POWER_CUT_ROUNDS is a number"));
+    let rounds = std::env::var("POWER_LOSS_ROUNDS").map_or(3, |r| r.parse().expect("POWER_LOSS_ROUNDS is a number"));
     let mut world = World::new(&[]);
     let (mut total_loss, mut acked) = (LossStats::default(), 0);
     for round in 1..=rounds {

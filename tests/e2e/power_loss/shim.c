@@ -1,7 +1,7 @@
 /*
  * Preloaded into the server by the power-cut test: writes down what a power cut would leave.
  *
- * One line for each fsync or fdatasync that succeeded, in the file named by POWER_CUT_LOG:
+ * One line for each fsync or fdatasync that succeeded, in the file named by POWER_LOSS_LOG:
  *
  *     F <device> <inode> <birth> <length>             a file, and how long it was when the sync began
  *     D <device> <inode> <birth>\t<name>\t<name>...   a folder, and what was in it when the sync began
@@ -28,7 +28,7 @@ static int (*real_fsync)(int);
 static int (*real_fdatasync)(int);
 
 __attribute__((constructor)) static void start(void) {
-    const char *path = getenv("POWER_CUT_LOG");
+    const char *path = getenv("POWER_LOSS_LOG");
     real_fsync = (int (*)(int))dlsym(RTLD_NEXT, "fsync");
     real_fdatasync = (int (*)(int))dlsym(RTLD_NEXT, "fdatasync");
     if (path) log_fd = open(path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);

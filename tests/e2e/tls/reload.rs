@@ -94,7 +94,7 @@ fn log_level_is_reloaded_unless_config_is_invalid() {
     assert!(log.contains("need a restart: tokenAuthOn, managerToken\n"), "a flag wins over shards: {log}");
     assert!(is_logged(&server, "203.0.113.2"));
     for (n, invalid_config) in
-        (3..).zip(["log: wran", "log: warn\nlimits:\n  unwritten: much", "log: [", "log: warn\nwssAddr: :1"])
+        (3..).zip(["log: wran", "log: warn\nlimits:\n  maxOutputBuffer: much", "log: [", "log: warn\nwssAddr: :1"])
     {
         assert!(
             reload_config(&mut server, invalid_config).contains("all settings stay as they were"),
@@ -116,15 +116,10 @@ fn log_level_is_reloaded_unless_config_is_invalid() {
 #[test]
 fn reloaded_limits_apply_to_existing_connections() {
     let mut server = start_with_config("log: info");
-    let sum_metric = |server: &Server, name: &str| -> u64 {
-        let metrics = server.metrics();
-        let lines = metrics.lines().filter(|line| line.starts_with("wukongim_") && line.contains(name));
-        lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
-    };
     let mut ann = WsClient::new(connect_plain(&server.ws()), "ann");
     let long_text = "x".repeat(20_000);
     ann.send("bob", &long_text);
-    assert_eq!(sum_metric(&server, "connections_paused"), 0);
+    assert_eq!(server.metric("connections_paused_total"), 0);
 
     let log =
         reload_config(&mut server, "limits:\n  bytesPerUser: 1\n  connectsPerAddress: 1\n  connectBurstPerAddress: 1");
@@ -132,7 +127,7 @@ fn reloaded_limits_apply_to_existing_connections() {
     wait_for("both limits to be met", READ_TIMEOUT, || {
         ann.send("bob", &long_text);
         (0..5).for_each(|_| connect_plain(&server.tcp()).write_all(b"{").unwrap());
-        (sum_metric(&server, "connections_paused") > 0 && sum_metric(&server, "connections_over_address_rate") > 0)
+        (server.metric("connections_paused_total") > 0 && server.metric("connections_over_address_rate_total") > 0)
             .then_some(())
     });
 }

@@ -1,4 +1,4 @@
-//! The pages of the console (`web/tests/console-*.mjs`, docs/console.md).
+//! The pages of the console (`web/tests/console-*.mjs`, docs/operations/console.md).
 
 use serde_json::{Value, json};
 use std::fs;
@@ -41,7 +41,7 @@ impl Fixture {
             .env("WK_PLUGIN_DIR", self.plugin_dir.path())
             .env("WK_PLUGIN_FAILOPEN", "wk.plugin.example")
             .env("WK_WEBHOOK_HTTPADDR", format!("http://127.0.0.1:{}/", self.backend_port.number()))
-            .env("WK_WEBHOOK_HORIZON", "1s")
+            .env("WK_WEBHOOK_MAXRETRYAGE", "1s")
     }
 
     fn run(&self, script: &str, nodes: &[Server]) {
@@ -66,7 +66,7 @@ fn read_only_user_works_with_keyboard_chinese_and_dark_mobile_view() {
     fixture.run("console-reader.mjs", &[Server::start(fixture.options().arg("--auth-user=rita:her password:[*:r]"))]);
 }
 
-/// `CHANNELS=100000` and `--nocapture` make it the measurement of docs/console.md.
+/// `CHANNELS=100000` and `--nocapture` make it the measurement of docs/operations/console.md.
 #[test]
 #[ignore = "needs Node.js and Chromium"]
 fn start_page_is_small_and_requests_no_lists() {

@@ -1,4 +1,4 @@
-//! Plugins on three nodes, of which one dies and comes back (docs/cluster.md).
+//! Plugins on three nodes, of which one dies and comes back (docs/operations/cluster.md).
 
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

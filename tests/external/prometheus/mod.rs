@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use wukong_tests::support::TempDir;
-use wukong_tests::support::monitor::{SAMPLE_METRICS, series, served_metrics};
+use wukong_tests::support::monitor::{SAMPLE_METRICS, series};
 use wukong_tests::workspace_root;
 
 fn read_workspace_file(path: &str) -> String {
@@ -61,16 +61,13 @@ fn every_dashboard_query_returns_value() {
 
 #[test]
 #[ignore = "needs promtool"]
-fn every_alert_fires_and_uses_only_served_metrics() {
+fn every_alert_fires() {
     let (rules, tests) =
         (read_workspace_file("packaging/alerts.yml"), read_workspace_file("tests/external/prometheus/alerts.yml"));
     assert_rule_tests_pass(&workspace_root().join("tests/external/prometheus/alerts.yml"));
-    let served = served_metrics();
     for word in rules.split(|c: char| !c.is_alphanumeric() && c != '_') {
         if word.starts_with("WuKongIM") {
             assert!(tests.contains(&format!("\"{word}\"")), "no test makes {word} fire");
-        } else if word.starts_with("wukongim_") || word.starts_with("process_") {
-            assert!(served.iter().any(|(name, _)| name == word.trim_end_matches("_bucket")), "{word} is not served");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Backup to S3, against moto (docs/backup.md). `scripts/moto.sh` installs it on first use.
+//! Backup to S3, against moto (docs/operations/backup.md). `scripts/moto.sh` installs it on first use.
 
 use serde_json::json;
 use std::net::TcpStream;

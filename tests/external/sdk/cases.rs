@@ -154,7 +154,7 @@ pub fn server_crash_loses_no_messages(client: Client) {
     assert_no_errors(&[&ann, &bob]);
 }
 
-/// The crash case for [`Client::Go`], which works only with one inbound frame at a time (docs/integrating.md).
+/// The crash case for [`Client::Go`], which works only with one inbound frame at a time (docs/guide/integrating.md).
 ///
 /// After a crash the server redelivers recent messages to all recipients at once, also to a sender who is one of them
 /// (semantics 4.10.5). So the users send to an info channel of which they are not members, and receive only SENDACKs.

@@ -17,7 +17,7 @@ pub enum Client {
     /// wukong-easy-sdk 0.1.0: JSON-RPC.
     EasyPython,
     /// WuKongIMGoSDK 1.0.0: version 2 of the protocol, over TCP. What it cannot do:
-    /// - Take more than one frame of a read: the others wait until more arrives (docs/integrating.md). So its users
+    /// - Take more than one frame of a read: the others wait until more arrives (docs/guide/integrating.md). So its users
     ///   take turns.
     /// - Tell a kick from a loss: it ignores DISCONNECT.
     /// - Stay connected in silence: after 30 s without a frame it hangs up, instead of its first ping.

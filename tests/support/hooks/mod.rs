@@ -28,7 +28,7 @@ pub const GRPC: &str = "--webhook-grpc-addr=ADDR";
 pub fn server(options: &str, backend: &Port) -> Server {
     let options = options.replace("ADDR", &format!("127.0.0.1:{}", backend.number()));
     let fast =
-        Options::default().env("WK_WEBHOOK_MAXPAUSE", "100ms").env("WK_WEBHOOK_MSGNOTIFYEVENTPUSHINTERVAL", "20ms");
+        Options::default().env("WK_WEBHOOK_MAXBACKOFF", "100ms").env("WK_WEBHOOK_MSGNOTIFYEVENTPUSHINTERVAL", "20ms");
     Server::start(options.split_whitespace().fold(fast.env("WK_SHARDS", "2"), Options::arg))
 }
 

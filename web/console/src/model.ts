@@ -64,7 +64,7 @@ export interface ClusterStatus {
   nodes: {
     id: number;
     state: string;
-    trouble: string;
+    error: string;
     slots_led: number;
     tcp_addr?: string;
     version?: string;

@@ -1,4 +1,4 @@
-// The steps that the server has noted of a message or a person (GET /trail).
+// The steps that the server has noted of a message or a person (GET /timeline).
 
 import { deviceName, levelName, reasonText, time } from "./format";
 import { t } from "./i18n";
@@ -17,7 +17,7 @@ export interface TrailStep {
   device_level?: number;
   message_seq?: number;
   stored_as?: string;
-  again?: boolean;
+  is_retry?: boolean;
   count?: number;
   code?: number;
   reason?: string;
@@ -56,7 +56,7 @@ function words(s: TrailStep): [Tone, what: string, detail?: string] {
     case "refused":
       return ["bad", t("refused"), reasonText(s.code!, s.reason!)];
     case "pushed":
-      return s.again ? ["warn", t("pushed again")] : ["plain", t("pushed")];
+      return s.is_retry ? ["warn", t("pushed again")] : ["plain", t("pushed")];
     case "acknowledged":
       return ["good", t("acknowledged")];
     case "withheld":

@@ -1,4 +1,4 @@
-//! What the server tells back ends and asks of them, and what operators ask about that (docs/hooks.md). The core decides what is owed to
+//! What the server tells back ends and asks of them, and what operators ask about that (docs/guide/hooks.md). The core decides what is owed to
 //! whom and when it is tried again; the shell makes each call once, and says how it ended.
 
 use alloc::boxed::Box;

@@ -1,4 +1,4 @@
-//! Calls that delete (docs/retention.md). Long work is cut into steps, each a call with a bounded cost whose answer says how to go on.
+//! Calls that delete (docs/operations/retention.md). Long work is cut into steps, each a call with a bounded cost whose answer says how to go on.
 //! Any step may be repeated, and work that was broken off may be begun again.
 
 use alloc::vec::Vec;

@@ -1,4 +1,4 @@
-//! Who is told and who is asked (docs/hooks.md). Plugins come and go, so the shell may hand in another one at any time.
+//! Who is told and who is asked (docs/guide/hooks.md). Plugins come and go, so the shell may hand in another one at any time.
 
 use alloc::vec::Vec;
 use core::time::Duration;

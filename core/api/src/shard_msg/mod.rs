@@ -1,4 +1,4 @@
-//! Mail between machines, on the same shard or another (docs/architecture.md, "Rules that hold everywhere").
+//! Mail between machines, on the same shard or another (docs/internals/architecture.md, "Rules that hold everywhere").
 //!
 //! All of it may go to another node, so its types derive `Serialize` and `Deserialize`. An `Instant` needs nothing more: wherever it
 //! stands, it arrives as what remained of it, on the receiver's clock. A field with an `Arc` takes `#[serde(with = "wukong_base::shared")]`.

@@ -83,7 +83,7 @@ pub struct SendEvent {
     pub conn: ConnRef,
     /// Given at decode; the key of the owed ack.
     pub message_id: i64,
-    /// Absolute: every later stage uses what remains (docs/architecture.md, "Rules that hold everywhere").
+    /// Absolute: every later stage uses what remains (docs/internals/architecture.md, "Rules that hold everywhere").
     pub deadline: Instant,
     pub from_uid: Text,
     /// As sent by the client.

@@ -1,4 +1,4 @@
-//! Names of who is told and asked, and of what (docs/hooks.md). Their numbers are in keys on disk.
+//! Names of who is told and asked, and of what (docs/guide/hooks.md). Their numbers are in keys on disk.
 
 use super::SlotId;
 use core::fmt;

@@ -111,12 +111,12 @@ fn quiesced_groups_send_nothing_and_fail_over_quickly() {
     for (seed, world) in groups.iter_mut().enumerate() {
         let first = format!("cluster mode=assigned voters=A,B,C seed={seed}");
         let rest =
-            ["assign A,B,C epoch=1 leader=A voters=A,B,C", "stabilize", "propose A x", "time 15s", "expect settled"];
+            ["assign A,B,C epoch=1 leader=A voters=A,B,C", "stabilize", "propose A x", "time 15s", "expect quiesced"];
         for line in std::iter::once(first.as_str()).chain(rest) {
             command::run(world, line);
         }
         world.out.clear();
-        for line in ["expect idle", "time 3600s msgs", "expect settled"] {
+        for line in ["expect no-timers", "time 3600s msgs", "expect quiesced"] {
             command::run(world, line);
         }
         assert!(world.out.is_empty(), "{:?}", world.out);
@@ -125,7 +125,8 @@ fn quiesced_groups_send_nothing_and_fail_over_quickly() {
         {
             command::run(world, line);
         }
-        for line in ["expect committed y", "expect leader B", "time 60s", "expect settled B,C", "expect idle B,C"] {
+        for line in ["expect committed y", "expect leader B", "time 60s", "expect quiesced B,C", "expect no-timers B,C"]
+        {
             command::run(world, line);
         }
         assert!(world.invariants.violations.is_empty(), "{:?}", world.invariants.violations);

@@ -152,7 +152,7 @@ pub fn reduce(current: Option<&Assignment>, command: &AssignCommand, index: u64)
 }
 
 impl AssignCommand {
-    /// `u8 kind | u64 generation | u64 epoch | the rest` (docs/storage.md).
+    /// `u8 kind | u64 generation | u64 epoch | the rest` (docs/internals/storage.md).
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         out.push(match self {
             Self::Create { .. } => 1,

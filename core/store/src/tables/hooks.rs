@@ -1,4 +1,4 @@
-//! Commands on what is owed to receivers (docs/hooks.md). One command makes many changes, so that a busy slot pays for few entries.
+//! Commands on what is owed to receivers (docs/guide/hooks.md). One command makes many changes, so that a busy slot pays for few entries.
 
 use super::command::{AppliedChange, ApplyResult, Outcome, ReadRows};
 use super::events::{AppendEvent, FINISH_LANE};

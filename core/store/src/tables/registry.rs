@@ -1,5 +1,5 @@
 //! All tables of rows on disk, each once: where its rows are, what they are called, and whether one is sound. `wukongim check-data`,
-//! the fuzz target `stored` and docs/storage.md take them from here.
+//! the fuzz target `stored` and docs/internals/storage.md take them from here.
 
 use super::Command;
 use crate::cluster::ClusterState;
@@ -35,8 +35,8 @@ pub struct Table {
     pub reencode: ReencodeFn,
 }
 
-fn reencode_row<R: RowFormat>(_: &[u8], reencode_row: &Bytes) -> Option<Bytes> {
-    R::decode(reencode_row).ok().map(|decoded| decoded.to_bytes())
+fn reencode_row<R: RowFormat>(_: &[u8], row: &Bytes) -> Option<Bytes> {
+    R::decode(row).ok().map(|decoded| decoded.to_bytes())
 }
 
 fn reencode_empty(_: &[u8], row: &Bytes) -> Option<Bytes> {
@@ -102,9 +102,9 @@ impl Table {
 
 use Family::{EpochMarkers, Index, Log, Meta, Raft};
 
-/// In the order of docs/storage.md.
+/// In the order of docs/internals/storage.md.
 pub const TABLES: &[Table] = &[
-    slot_table(Meta, table::APPLIED, "applied", "", "Applied", reencode_row::<AppliedIndex>),
+    slot_table(Meta, table::APPLIED, "applied", "", "AppliedIndex", reencode_row::<AppliedIndex>),
     slot_table(Meta, table::DEVICE, "devices", "text16(uid) u8 flag", "Device", reencode_row::<Device>),
     slot_table(Meta, table::ASSIGNMENT, "assignments", "channel", "Assignment", reencode_row::<Assignment>),
     slot_table(Meta, table::CHANNEL_META, "channel settings", "channel", "ChannelMeta", reencode_row::<ChannelMeta>),
@@ -113,7 +113,7 @@ pub const TABLES: &[Table] = &[
         table::RECORD,
         "channel records",
         "channel",
-        "ChannelRecord; for type 1 the id is a uid, whose record and lists these are",
+        "ChannelRecord; for channel type 1, the id is the uid that owns the record and its lists",
         reencode_row::<ChannelRecord>,
     ),
     slot_table(
@@ -121,7 +121,7 @@ pub const TABLES: &[Table] = &[
         table::MEMBERS,
         "members",
         "channel u64 generation uid",
-        "Listed: a member",
+        "ListEntryRow: a member",
         reencode_row::<ListEntryRow>,
     ),
     slot_table(
@@ -129,7 +129,7 @@ pub const TABLES: &[Table] = &[
         table::DENIED,
         "denied",
         "channel u64 generation uid",
-        "Listed: on the deny list",
+        "ListEntryRow: a user on the deny list",
         reencode_row::<ListEntryRow>,
     ),
     slot_table(
@@ -137,15 +137,15 @@ pub const TABLES: &[Table] = &[
         table::ALLOWED,
         "allowed",
         "channel u64 generation uid",
-        "Listed: on the allow list",
+        "ListEntryRow: a user on the allow list",
         reencode_row::<ListEntryRow>,
     ),
     slot_table(
         Meta,
         table::OUTBOX,
-        "owed memberships",
+        "outbox entries",
         "u64 index",
-        "Owed: membership rows that this command owes to users",
+        "OutboxEntry: pending membership updates of the command at this index",
         reencode_row::<OutboxEntry>,
     ),
     slot_table(
@@ -153,15 +153,15 @@ pub const TABLES: &[Table] = &[
         table::SYSTEM,
         "system accounts",
         "uid",
-        "Listed: a system account, in slot 0",
+        "ListEntryRow: a system account, in slot 0",
         reencode_row::<ListEntryRow>,
     ),
     slot_table(
         Meta,
         table::OBSOLETE_LIST,
-        "dead lists",
+        "obsolete lists",
         "u64 generation",
-        "Dead: a list that another one took the place of, and whose rows are on their way out",
+        "ObsoleteList: a replaced list whose rows are being deleted",
         reencode_row::<ObsoleteList>,
     ),
     slot_table(
@@ -177,7 +177,7 @@ pub const TABLES: &[Table] = &[
         table::STREAM,
         "stream sessions",
         "channel client_msg_no",
-        "StreamSession; `channel` is named as the message's sender does, in the slot of that name",
+        "StreamSession; `channel` is the id that the sender used, and it selects the slot",
         reencode_row::<StreamSession>,
     ),
     slot_table(
@@ -191,9 +191,9 @@ pub const TABLES: &[Table] = &[
     slot_table(
         Meta,
         table::RETENTION_RULE,
-        "rules of retention",
+        "retention rules",
         "channel",
-        "Rule; with an empty id that of a type, or of all (type 0)",
+        "RetentionRule; with an empty id, the default of a channel type, or of all channels (type 0)",
         reencode_row::<RetentionRule>,
     ),
     slot_table(Meta, table::MEMBERSHIP, "memberships", "text16(uid) channel", "Membership", reencode_row::<Membership>),
@@ -202,25 +202,39 @@ pub const TABLES: &[Table] = &[
         table::COMMAND_CURSOR,
         "command cursors",
         "text16(uid) channel",
-        "CommandCursor; `channel` is the one that the commands belong to",
+        "CommandCursor; `channel` is the base channel of the commands",
         reencode_row::<CommandCursor>,
     ),
-    slot_table(Meta, table::UNACKED_COMMANDS, "commands handed out", "uid", "HandOut", reencode_row::<UnackedCommands>),
-    slot_table(Meta, table::PRESENCE_WATERMARKS, "rolls", "", "Roll", reencode_row::<PresenceWatermarks>),
+    slot_table(
+        Meta,
+        table::UNACKED_COMMANDS,
+        "unacked commands",
+        "uid",
+        "UnackedCommands",
+        reencode_row::<UnackedCommands>,
+    ),
+    slot_table(
+        Meta,
+        table::PRESENCE_WATERMARKS,
+        "presence watermarks",
+        "",
+        "PresenceWatermarks",
+        reencode_row::<PresenceWatermarks>,
+    ),
     slot_table(
         Meta,
         table::HOOK_TASK,
-        "debts to receivers",
+        "hook tasks",
         "feed, then 0 channel u64 generation, or 1 uid, or 2 u64 index u16 part",
-        "Debt; a feed is u16 receiver u8 kind",
+        "HookTask; a feed is u16 receiver u8 kind",
         reencode_row::<HookTask>,
     ),
     slot_table(
         Meta,
         table::FEED_CURSOR,
-        "cursors of feeds",
+        "feed cursors",
         "feed channel",
-        "FeedCursor: how far the log was ever owed",
+        "FeedCursor: the highest seq that was ever enqueued for the feed",
         reencode_row::<FeedCursor>,
     ),
     slot_table(
@@ -236,28 +250,41 @@ pub const TABLES: &[Table] = &[
         table::REPORTED_CONNS,
         "users reported online",
         "feed uid",
-        "Reported",
+        "ReportedConns",
         reencode_row::<ReportedConns>,
     ),
     slot_table(
         Meta,
         table::CLUSTER,
-        "state of the cluster",
+        "cluster state",
         "",
         "ClusterState, in the cluster's slot",
         reencode_row::<ClusterState>,
     ),
     Table::whole_family(Log, "messages", "u64 channel_no u64 seq", "Record", reencode_message),
-    Table::whole_family(EpochMarkers, "marks", "u64 channel_no u64 epoch", "Mark", reencode_row::<EpochMarkerRow>),
+    Table::whole_family(
+        EpochMarkers,
+        "epoch markers",
+        "u64 channel_no u64 epoch",
+        "EpochMarkerRow",
+        reencode_row::<EpochMarkerRow>,
+    ),
     slot_table(
         Index,
         table::DEDUP,
         "dedup rows",
         "u64 channel_no text16(client_msg_no) uid",
-        "Dedup",
+        "DedupRow",
         reencode_row::<DedupRow>,
     ),
-    slot_table(Index, table::MESSAGE_ID, "message ids", "i64 message_id", "Place", reencode_row::<MessageLocation>),
+    slot_table(
+        Index,
+        table::MESSAGE_ID,
+        "message ids",
+        "i64 message_id",
+        "MessageLocation",
+        reencode_row::<MessageLocation>,
+    ),
     slot_table(
         Index,
         table::SENDER,
@@ -271,28 +298,35 @@ pub const TABLES: &[Table] = &[
         table::AUDIENCE,
         "audience rows",
         "u64 channel_no uid ff u64 seq",
-        "empty: this user sees that message; without a uid: it has an audience",
+        "empty: the user can see the message; without a uid: the message has an audience",
         reencode_empty,
     ),
     slot_table(Raft, table::HARD_STATE, "hard states", "", "HardState", reencode_row::<HardState>),
-    slot_table(Raft, table::EPOCH_MARKER, "marks", "u64 epoch", "Mark", reencode_row::<EpochMarkerRow>),
+    slot_table(
+        Raft,
+        table::EPOCH_MARKER,
+        "epoch markers",
+        "u64 epoch",
+        "EpochMarkerRow",
+        reencode_row::<EpochMarkerRow>,
+    ),
     slot_table(Raft, table::ENTRY, "slot entries", "u64 index", "Entry", reencode_entry),
-    slot_table(Raft, table::COMMIT_HINT, "hints", "", "Hint", reencode_row::<CommitHint>),
+    slot_table(Raft, table::COMMIT_HINT, "commit hints", "", "CommitHint", reencode_row::<CommitHint>),
     slot_table(Raft, table::NEXT_CHANNEL_NO, "counters", "", "Counter: next channel number", reencode_row::<Counter>),
     slot_table(
         Raft,
         table::SNAPSHOT,
         "snapshots",
         "",
-        "SnapshotRow: a snapshot lies aside, whole",
+        "SnapshotRow: a complete snapshot is staged",
         reencode_row::<SnapshotRow>,
     ),
     slot_table(
         Raft,
         table::SNAPSHOT_ROW,
-        "rows of snapshots",
-        "and the rest of a key of meta",
-        "its rows",
+        "snapshot rows",
+        "then the rest of a meta key",
+        "a row of the staged snapshot",
         reencode_snapshot_row,
     ),
     slot_table(Raft, table::HEAD, "channels", "channel", "ChannelHead", reencode_row::<ChannelHead>),
@@ -300,9 +334,9 @@ pub const TABLES: &[Table] = &[
     slot_table(
         Raft,
         table::OBSOLETE_LOG,
-        "doomed logs",
+        "obsolete logs",
         "u64 channel_no",
-        "empty: the log of this number is *doomed*, its rows are on their way out",
+        "empty: the log with this number is *obsolete*, and its rows are being deleted",
         reencode_empty,
     ),
     slot_table(
@@ -310,13 +344,13 @@ pub const TABLES: &[Table] = &[
         table::PRUNED,
         "pruned logs",
         "u64 generation",
-        "SeqSet: deleted messages whose rows are gone here",
+        "SeqSet: deleted messages whose rows this replica has removed",
         reencode_row::<SeqSet>,
     ),
     slot_table(
         Raft,
         table::ID_BLOCK,
-        "blocks of message ids",
+        "message id blocks",
         "u8 shard",
         "Counter: end of the reserved message ids, in ms",
         reencode_row::<Counter>,
@@ -327,7 +361,7 @@ pub const TABLES: &[Table] = &[
         table::STEADY_TIME,
         "steady times",
         "",
-        "Steady: milliseconds that rise always, as the shards of this process have them",
+        "SteadyTimeRow: the monotonic time in ms that this process's shards share",
         reencode_row::<SteadyTimeRow>,
     )
     .node_scoped(),

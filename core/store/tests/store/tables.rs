@@ -16,7 +16,7 @@ fn line(table: &Table) -> String {
 
 #[test]
 fn storage_doc_lists_every_table() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/storage.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/internals/storage.md");
     let document = fs::read_to_string(&path).unwrap();
     let (before, rest) = document.split_once(BEGIN).expect("the page says where the tables begin");
     let (actual, after) = rest.split_once(END).expect("the page says where the tables end");
@@ -27,7 +27,7 @@ fn storage_doc_lists_every_table() {
     }
     assert!(
         std::env::var_os("UPDATE").is_some(),
-        "docs/storage.md is behind: UPDATE=1 cargo test -p wukong-store --test store tables::"
+        "docs/internals/storage.md is behind: UPDATE=1 cargo test -p wukong-store --test store tables::"
     );
     fs::write(path, format!("{before}{BEGIN}{expected}{END}{after}")).unwrap();
 }

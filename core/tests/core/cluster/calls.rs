@@ -85,7 +85,7 @@ fn new_member_conversation_is_readable_on_any_node_with_one_forward() {
     assert_eq!(sum_counter(&c, |n| n.leader_requests_retried), 0);
     for shard in c.nodes.iter().flatten().flat_map(|node| node.shards.iter().flatten()) {
         let in_flight = shard.view().in_flight();
-        assert!(!in_flight.iter().any(|(label, _)| label.contains("questions")), "{in_flight:?}");
+        assert!(!in_flight.iter().any(|(label, _)| label.contains("requests")), "{in_flight:?}");
     }
 }
 

@@ -163,7 +163,7 @@ fn failover_mutants_cause_extra_elections() {
     assert!(slot_entries_before_ack(Some(Mutant::DirtyActivationUnthrottled)) >= 120);
 }
 
-/// `FAILOVER_CONNECTIONS=20000 cargo test --release -p wukong-core --test core a_full_node -- --nocapture` prints the figures of a large node.
+/// `FAILOVER_CONNECTIONS=20000 cargo test --release -p wukong-core --test core loaded_node -- --nocapture` prints the figures of a large node.
 #[test]
 #[allow(clippy::disallowed_methods, clippy::disallowed_macros)]
 fn loaded_node_fails_over_quickly() {

@@ -1,6 +1,6 @@
 //! Reading settled channels costs nothing but reads, and never tells less than was acknowledged (cluster-and-raft 4.19).
 //!
-//! `QUIET_CHANNELS=10000 cargo test -p wukong-core --test core settled_channels -- --nocapture` prints the figures for so many.
+//! `QUIESCED_CHANNELS=10000 cargo test -p wukong-core --test core reading_quiesced_channels -- --nocapture` prints the figures for so many.
 
 use super::leases::{call_all, slot_leader, sum_counter, three_node_cluster, wait_until};
 use super::{Cluster, TICK};
@@ -73,7 +73,8 @@ fn assert_quiesced_reads(c: &mut Cluster, node_index: usize, channels: usize, ph
 #[test]
 #[allow(clippy::disallowed_macros, clippy::disallowed_methods)]
 fn reading_quiesced_channels_causes_no_elections_writes_or_wakeups() {
-    let channels = std::env::var("QUIET_CHANNELS").map_or(200, |n| n.parse().expect("QUIET_CHANNELS is a number"));
+    let channels =
+        std::env::var("QUIESCED_CHANNELS").map_or(200, |n| n.parse().expect("QUIESCED_CHANNELS is a number"));
     let mut c = three_node_cluster(SLOTS, 1, None);
     let victim = slot_leader(&c, SlotId(0)).expect("a leader");
     let reader = (victim + 1) % 3;

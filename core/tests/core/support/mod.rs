@@ -493,6 +493,13 @@ impl Node {
         self.shards.iter().flatten().map(|s| s.view().channels()).sum()
     }
 
+    /// The counter `name`, summed over all running shards. Panics if there is no such counter.
+    pub fn counter(&self, name: &str) -> u64 {
+        let counters = self.shards.iter().flatten().flat_map(|s| s.view().counters().iter());
+        let values = counters.filter(|(counter_name, _)| *counter_name == name).map(|(_, value)| value);
+        values.reduce(|a, b| a + b).unwrap_or_else(|| panic!("no counter {name}"))
+    }
+
     /// The shard that owns a key.
     pub fn shard_for_key(&self, key: &str) -> usize {
         usize::from(shard_of(slot_of(key, self.config.slots), self.config.shards).0)

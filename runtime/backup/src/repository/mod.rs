@@ -1,4 +1,4 @@
-//! Where backups are kept (docs/backup.md, "What a repository holds").
+//! Where backups are kept (docs/operations/backup.md, "What a repository holds").
 
 mod local_dir;
 mod s3;

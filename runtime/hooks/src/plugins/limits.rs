@@ -1,4 +1,4 @@
-//! Every size, count and time about plugins. docs/plugins.md names those that their authors meet.
+//! Every size, count and time about plugins. docs/guide/plugins.md names those that their authors meet.
 
 use std::time::Duration;
 

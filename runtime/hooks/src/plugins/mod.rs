@@ -1,4 +1,4 @@
-//! Plugins: programs that the server starts, asks about messages, and tells of them (docs/plugins.md).
+//! Plugins: programs that the server starts, asks about messages, and tells of them (docs/guide/plugins.md).
 //!
 //! They have a thread of their own, so that one which floods takes no time from webhooks. There `supervisor` watches the directory,
 //! `process` keeps each file running, `session` serves each connection and `host` answers what plugins ask. The hub's thread (`calls`)

@@ -1,4 +1,4 @@
-//! Every size, count and time of search (docs/search.md).
+//! Every size, count and time of search (docs/guide/search.md).
 
 use std::time::Duration;
 

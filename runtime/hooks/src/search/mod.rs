@@ -1,4 +1,4 @@
-//! Search in messages (docs/search.md): a full-text index that is a receiver like any other, so the core sees to it that nothing is
+//! Search in messages (docs/guide/search.md): a full-text index that is a receiver like any other, so the core sees to it that nothing is
 //! missed. While search is off, nothing of this exists.
 
 mod cluster;

@@ -1,4 +1,4 @@
-//! What receivers are asked, and what their answers mean (docs/hooks.md).
+//! What receivers are asked, and what their answers mean (docs/guide/hooks.md).
 
 use super::endpoint::CallFailure;
 use base64::Engine;

@@ -210,7 +210,7 @@ pub(super) fn metrics(api: &Api) -> [Metric; 3] {
             &api.counters.refused,
         ),
         counter(
-            "wukongim_http_strangers_refused",
+            "wukongim_http_cross_origin_refused",
             "Requests that a stranger's web page may have made, while there is no manager token.",
             &api.counters.cross_origin_refused,
         ),

@@ -127,7 +127,7 @@ pub struct BenchSettings {
 impl fmt::Debug for BenchSettings {
     /// Without the secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("BenchApi").finish_non_exhaustive()
+        f.debug_struct("BenchSettings").finish_non_exhaustive()
     }
 }
 

@@ -1,4 +1,4 @@
-//! The console's port (docs/console.md): its page, logins, and a way to some routes of the API.
+//! The console's port (docs/operations/console.md): its page, logins, and a way to some routes of the API.
 //!
 //! The console is a guest of the API. This module holds nothing of the node but the API's router, and calls that as a back end would.
 
@@ -52,7 +52,7 @@ pub struct ConsoleOptions {
 impl fmt::Debug for ConsoleOptions {
     /// Without the secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ManagerOptions")
+        f.debug_struct("ConsoleOptions")
             .field("addr", &self.addr)
             .field("accounts", &self.accounts)
             .finish_non_exhaustive()

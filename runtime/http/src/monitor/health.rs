@@ -2,7 +2,7 @@
 
 use super::limits::SLOW_P99_MS;
 use super::sample::{Sample, quantile};
-use crate::metrics::NodeMetrics;
+use crate::metrics::{MetricName, NodeMetrics};
 use serde::{Deserialize, Serialize};
 use wukong_proto::ReasonCode;
 
@@ -75,28 +75,28 @@ pub(super) fn detect_problems(
     recent: Option<&Sample>,
     not_ready_reason: Option<&str>,
 ) -> Vec<HealthProblem> {
-    let metric = |name: &str| node_metrics.sum_u64(&format!("wukongim_{name}"));
+    let metric = |name: MetricName| node_metrics.sum_u64(name);
     let nonzero = |name| metric(name).filter(|count| *count > 0);
     let flag = |name| nonzero(name).map(|_| 0);
-    let disk_full = flag("storage_space_low");
-    let reserve = metric("storage_reserve_bytes").unwrap_or(0);
+    let disk_full = flag(MetricName::StorageSpaceLow);
+    let reserve = metric(MetricName::StorageReserveBytes).unwrap_or(0);
     let p99 = recent.and_then(|sample| quantile(&sample.sendack, 0.99));
     let checks = [
         (HealthCode::DiskFull, disk_full),
-        (HealthCode::SlotsLeaderless, nonzero("cluster_slots_leaderless")),
+        (HealthCode::SlotsLeaderless, nonzero(MetricName::ClusterSlotsLeaderless)),
         (HealthCode::ShardStuck, node_metrics.histograms.is_none().then_some(0)),
-        (HealthCode::DataCorrupt, flag("storage_damage_met_total")),
-        (HealthCode::WritesStalled, flag("storage_writes_stopped")),
+        (HealthCode::DataCorrupt, flag(MetricName::StorageCorruptionErrors)),
+        (HealthCode::WritesStalled, flag(MetricName::StorageWritesStopped)),
         (
             HealthCode::SendsFailing,
             recent.and_then(|sample| sample.refusal_reasons.get(&ReasonCode::SYSTEM_ERROR.0).copied()),
         ),
-        (HealthCode::InterceptorFailing, nonzero("checker_breaker_open")),
+        (HealthCode::InterceptorFailing, nonzero(MetricName::InterceptorBreakerOpen)),
         // A feed whose last call failed and that owes nothing may never call again.
-        (HealthCode::HookFailing, nonzero("feed_failing").and(nonzero("feed_waiting"))),
+        (HealthCode::HookFailing, nonzero(MetricName::FeedFailing).and(nonzero(MetricName::FeedWaiting))),
         (
             HealthCode::DiskLow,
-            nonzero("storage_free_bytes")
+            nonzero(MetricName::StorageFreeBytes)
                 .filter(|free| disk_full.is_none() && free / 2 < reserve)
                 .map(|free| free >> 20),
         ),

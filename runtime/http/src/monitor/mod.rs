@@ -1,4 +1,4 @@
-//! What operators see of a node beyond its counters (docs/monitoring.md): rates and latencies now and through the last day, its health,
+//! What operators see of a node beyond its counters (docs/operations/monitoring.md): rates and latencies now and through the last day, its health,
 //! the trail of a message, and traces. Nothing here runs on a shard's thread.
 
 mod health;

@@ -82,7 +82,7 @@ fn to_span(row: &TimelineRow) -> SpanData {
 
 fn to_attribute((name, value): (&String, &Value)) -> Option<KeyValue> {
     let value: opentelemetry::Value = match value {
-        _ if ["step", "at_ms", "at_us", "after_us"].contains(&name.as_str()) => return None,
+        _ if ["step", "at_ms", "at_us", "since_send_us"].contains(&name.as_str()) => return None,
         Value::Bool(flag) => (*flag).into(),
         Value::String(text) if !text.is_empty() => text.clone().into(),
         other => other.as_i64()?.into(),

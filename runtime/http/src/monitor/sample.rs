@@ -1,8 +1,7 @@
 //! A stretch of time at one node. It holds counts and histograms, from which rates and percentiles are made last: an average of
 //! percentiles over times or nodes would be a figure that nobody measured.
 
-use crate::metrics::reason_name;
-use crate::metrics::{NodeMetrics, ProcessStats};
+use crate::metrics::{MetricName, NodeMetrics, ProcessStats, reason_name};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
@@ -48,21 +47,21 @@ impl Sample {
         let histograms = node_metrics.histograms.clone()?;
         Some(Self {
             duration_ms: uptime_ms,
-            sends: node_metrics.sum_u64("wukongim_sends_total")?,
-            stored: node_metrics.sum_u64("wukongim_appended_entries_total")?,
-            recvs: node_metrics.sum_u64("wukongim_recvs_total")?,
+            sends: node_metrics.sum_u64(MetricName::Sends)?,
+            stored: node_metrics.sum_u64(MetricName::AppendedEntries)?,
+            recvs: node_metrics.sum_u64(MetricName::Recvs)?,
             refused: histograms.sends_refused.values().sum(),
-            cpu_ms: node_metrics.sum("process_cpu_seconds_total").map(|seconds| (seconds * 1e3).round() as u64),
+            cpu_ms: node_metrics.sum(MetricName::ProcessCpuSeconds).map(|seconds| (seconds * 1e3).round() as u64),
             refusal_reasons: histograms.sends_refused,
             sendack: histograms.sendack,
             recv: histograms.recv,
             gauges: Gauges {
-                connections: node_metrics.sum_u64("wukongim_connections"),
-                users_online: node_metrics.sum_u64("wukongim_users_online"),
-                hooks_waiting: node_metrics.sum_u64("wukongim_feed_waiting"),
-                disk_used: node_metrics.sum_u64("wukongim_data_bytes"),
-                disk_free: node_metrics.sum_u64("wukongim_storage_free_bytes"),
-                memory: node_metrics.sum_u64("process_resident_memory_bytes"),
+                connections: node_metrics.sum_u64(MetricName::Connections),
+                users_online: node_metrics.sum_u64(MetricName::UsersOnline),
+                hooks_waiting: node_metrics.sum_u64(MetricName::FeedWaiting),
+                disk_used: node_metrics.sum_u64(MetricName::DataBytes),
+                disk_free: node_metrics.sum_u64(MetricName::StorageFreeBytes),
+                memory: node_metrics.sum_u64(MetricName::ProcessResidentMemoryBytes),
             },
         })
     }

@@ -48,7 +48,7 @@ impl TimelineQuery {
     }
 }
 
-/// A step as `/trail` shows it.
+/// A step as `/timeline` shows it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TimelineRow {
     pub step: String,
@@ -139,7 +139,7 @@ impl TimelineReader {
         let (reply_to, response) = oneshot::channel();
         self.inboxes[shard].push_control(Control::Timeline(from, reply_to));
         let result = tokio::time::timeout(QUERY_TIMEOUT, response).await.ok().and_then(Result::ok);
-        result.ok_or("a shard does not answer")?.ok_or("it keeps no trail, since trail.size is 0")
+        result.ok_or("a shard does not answer")?.ok_or("it keeps no trail, since timeline.size is 0")
     }
 
     /// `excerpts` are by shard.
@@ -226,7 +226,7 @@ impl TimelineReader {
             StepKind::SendAcked { seq, stored_as: Some(id), .. } => {
                 ("accepted", json!({"message_seq": seq, "stored_as": id.to_string()}))
             }
-            StepKind::Pushed { seq, is_retry } => ("pushed", json!({"message_seq": seq, "again": is_retry})),
+            StepKind::Pushed { seq, is_retry } => ("pushed", json!({"message_seq": seq, "is_retry": is_retry})),
             StepKind::RecvAcked => ("acknowledged", json!({})),
             StepKind::Withheld(reason) => ("withheld", json!({"reason": reason})),
             StepKind::Offline { count } => ("offline", json!({"count": count})),

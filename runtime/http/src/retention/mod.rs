@@ -1,4 +1,4 @@
-//! Drives deletions to their end, step by step, and goes through all channels now and then to enforce their rules (docs/retention.md).
+//! Drives deletions to their end, step by step, and goes through all channels now and then to enforce their rules (docs/operations/retention.md).
 //! What goes is decided in the core. Nothing is kept here: work that a crash cut short begins again, and finds less to do.
 
 mod erase;

@@ -407,7 +407,7 @@ fn full_shard_msg_queue_resets_link_and_shutdown_loses_it() {
     one.wait_for("it was not lost", |inputs| link_ends(inputs) == [LinkEnd::Reset, LinkEnd::Lost]);
 }
 
-/// Not an assertion but a figure: `cargo test --release -p wukong-net peers::tests::rate -- --nocapture`.
+/// Not an assertion but a figure: `cargo test --release -p wukong-net single_stream_throughput -- --nocapture`.
 #[test]
 fn single_stream_throughput() {
     let (mut one, two) = start_pair();

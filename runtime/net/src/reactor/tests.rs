@@ -30,6 +30,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const SOCKETS_MAX: usize = 250;
 /// Bytes that the echo lets wait per connection before it takes no more input.
 const UNSENT_BYTES_MAX: usize = 1 << 20;
+/// The counters of [`Echo`]. It reports them even at 0, so that an unknown name can be told from an unused counter.
+const ECHO_COUNTERS: [&str; 4] = ["closed_peer", "closed_requested", "closed_transport", "keepalives"];
 
 /// Echoes what it receives; what begins with `!` is an order.
 #[derive(Default)]
@@ -66,7 +68,7 @@ impl Echo {
                 }
                 self.out.push_back(Output::Close { conn, reason: CloseReason::Kicked });
             }
-            b"!mail" => {
+            b"!shard_msg" => {
                 self.awaiting_shard_msg.push_back(conn);
                 self.out.push_back(Output::ShardMsg { to: ShardId(1 - self.shard.0), msg: credit_msg(7) });
             }
@@ -83,7 +85,7 @@ impl Echo {
             b"!release" => self.paused = None,
             b"!load" => self.out.push_back(Output::Start { op: OpId(conn.0), effect: Effect::Load(Load::default()) }),
             b"!halt" => self.out.push_back(Output::Observation(Observation::Halted { fault: StoreFault::Io })),
-            b"" => *self.counters.entry("signs_of_life").or_default() += 1,
+            b"" => *self.counters.entry("keepalives").or_default() += 1,
             _ => self.send(conn, bytes),
         }
     }
@@ -109,7 +111,7 @@ impl StateMachine for Echo {
                 self.unsent_bytes.remove(&conn.0);
                 let name = match cause {
                     CloseCause::Peer => "closed_peer",
-                    CloseCause::Requested => "closed_asked",
+                    CloseCause::Requested => "closed_requested",
                     CloseCause::Transport => "closed_transport",
                 };
                 *self.counters.entry(name).or_default() += 1;
@@ -119,7 +121,7 @@ impl StateMachine for Echo {
             }
             Input::ShardMsg { .. } => {
                 if let Some(conn) = self.awaiting_shard_msg.pop_front() {
-                    self.send(conn, "mail".into());
+                    self.send(conn, "done".into());
                 }
             }
             Input::Completed { op, .. } => self.send(ConnId(op.0), "stored".into()),
@@ -167,8 +169,8 @@ impl StateMachine for Echo {
     fn metrics(&self) -> MetricsSnapshot {
         let unsent_bytes = self.unsent_bytes.values().sum::<usize>() as u64;
         MetricsSnapshot {
-            counters: self.counters.iter().map(|(k, v)| (*k, *v)).collect(),
-            gauges: vec![("owed", unsent_bytes)],
+            counters: ECHO_COUNTERS.map(|name| (name, self.counters.get(name).copied().unwrap_or(0))).to_vec(),
+            gauges: vec![("test_unsent_bytes", unsent_bytes)],
             ..MetricsSnapshot::default()
         }
     }
@@ -253,12 +255,14 @@ impl Server {
         response.blocking_recv().unwrap()
     }
 
+    /// The counter or gauge `name`, summed over all shards. Panics if there is none.
     fn counter(&self, name: &str) -> u64 {
         (0..self.inboxes.len())
             .map(|shard| {
                 let metrics = self.metrics(shard);
                 let values = metrics.state_machine.counters.iter().chain(&metrics.state_machine.gauges).copied();
-                values.chain(metrics.reactor.iter()).filter(|(n, _)| *n == name).map(|(_, v)| v).sum::<u64>()
+                let found = values.chain(metrics.reactor.iter()).find(|(n, _)| *n == name);
+                found.unwrap_or_else(|| panic!("no counter or gauge {name}")).1
             })
             .sum()
     }
@@ -307,7 +311,7 @@ fn many_tcp_connections_echo_and_disconnect() {
             assert_eq!(round_trip(stream, text.as_bytes()), text.as_bytes());
         }
     }
-    server.wait_for("owed", 0);
+    server.wait_for("test_unsent_bytes", 0);
     assert_eq!(server.counter("sockets"), 200);
     assert!((0..2).all(|s| server.metrics(s).reactor.accepted_tcp > 20), "the kernel spreads connections over shards");
     drop(streams);
@@ -329,7 +333,7 @@ fn large_echo_survives_partial_writes() {
     });
     (&stream).write_all(&bytes).unwrap();
     reader_thread.join().unwrap();
-    server.wait_for("owed", 0);
+    server.wait_for("test_unsent_bytes", 0);
 }
 
 #[test]
@@ -340,7 +344,7 @@ fn slow_reader_pauses_all_input_until_it_catches_up() {
     let total = 24_usize << 20;
     let writer_thread = std::thread::spawn(move || writer.write_all(&vec![b'z'; total]).unwrap());
     let deadline = Instant::now() + TIMEOUT;
-    while server.counter("owed") < UNSENT_BYTES_MAX as u64 {
+    while server.counter("test_unsent_bytes") < UNSENT_BYTES_MAX as u64 {
         assert!(Instant::now() < deadline, "the window never filled");
         std::thread::sleep(Duration::from_millis(5));
     }
@@ -411,7 +415,7 @@ fn close_flushes_pending_output() {
     stream.write_all(b"more").unwrap();
     stream.read_to_end(&mut received).unwrap();
     assert_eq!(received.len(), 64 * 16_384);
-    server.wait_for("closed_asked", 1);
+    server.wait_for("closed_requested", 1);
     drop(stream);
     server.wait_for("sockets", 0);
     assert_eq!(server.counter("closed_with_unsent_output"), 0);
@@ -424,7 +428,7 @@ fn close_does_not_wait_for_peer_that_never_reads() {
     for mut stream in &streams {
         stream.write_all(b"!bye").unwrap();
     }
-    server.wait_for("closed_asked", 8);
+    server.wait_for("closed_requested", 8);
     server.wait_for("sockets", 0);
 }
 
@@ -434,7 +438,7 @@ fn shard_msgs_round_trip_between_shards() {
     for _ in 0..32 {
         let mut stream = server.connect();
         for _ in 0..10 {
-            assert_eq!(send_command(&mut stream, b"!mail", 4), b"mail");
+            assert_eq!(send_command(&mut stream, b"!shard_msg", 4), b"done");
         }
     }
     let wakes: u64 = (0..2).map(|s| server.metrics(s).wakes_by_other_shards).sum();
@@ -525,7 +529,7 @@ fn many_websocket_connections_echo() {
         socket.close(None).await.unwrap();
         while let Some(Ok(_)) = socket.next().await {}
     });
-    server.wait_for("owed", 0);
+    server.wait_for("test_unsent_bytes", 0);
     server.wait_for("sockets", 0);
 }
 
@@ -544,7 +548,7 @@ fn websocket_close_sends_close_code_1000() {
         }
         assert_eq!((bytes, code), (64 * 16_384, Some(CloseCode::Normal)));
     });
-    server.wait_for("closed_asked", 1);
+    server.wait_for("closed_requested", 1);
     server.wait_for("sockets", 0);
 }
 
@@ -597,7 +601,7 @@ fn fragmented_messages_of_different_connections_do_not_mix() {
         server.wait_for("socket_reads", 3 * (1 + round));
     }
     // The head of the message, its first payload, the part of the second head; and the ping.
-    server.wait_for("signs_of_life", 3 * 5);
+    server.wait_for("keepalives", 3 * 5);
     for (stream, last) in streams.iter_mut().zip(*b"xyz") {
         stream.write_all(&[last]).unwrap();
         let mut responses = [0; 2 + 6];
@@ -642,7 +646,7 @@ fn idle_websocket_receives_pings() {
     let pings = server.counter("websocket_pings");
     assert!((1..=started.elapsed().as_secs() + busy_pings).contains(&pings), "{pings}");
     idle.write_all(&[0x8A, 0x80, 0, 0, 0, 0]).unwrap();
-    server.wait_for("signs_of_life", 1);
+    server.wait_for("keepalives", 1);
     tcp.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
     assert!(tcp.read(&mut [0]).is_err(), "TCP has no such thing");
 }

@@ -74,7 +74,9 @@ pub fn certificate_error(error: &Error) -> String {
         Error::InvalidCertificate(Certificate::InvalidPurpose | Certificate::InvalidPurposeContext { .. }) => {
             "must serve both ends. Give it extendedKeyUsage=serverAuth,clientAuth".to_owned()
         }
-        _ => validity_error(error)
-            .map_or_else(|| format!("cannot be used ({error}). docs/tls.md shows how to make one"), str::to_owned),
+        _ => validity_error(error).map_or_else(
+            || format!("cannot be used ({error}). docs/operations/tls.md shows how to make one"),
+            str::to_owned,
+        ),
     }
 }

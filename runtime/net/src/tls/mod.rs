@@ -1,4 +1,4 @@
-//! TLS at the ports of a node (docs/tls.md).
+//! TLS at the ports of a node (docs/operations/tls.md).
 //!
 //! - A [`Socket`] is an accepted connection with or without TLS. Its handshake is a part of its first reads, so the places and
 //!   deadlines that a port has for strangers hold for handshakes too.

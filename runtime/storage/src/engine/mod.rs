@@ -158,7 +158,7 @@ impl Storage {
         if self.corruption_errors() > 0 {
             let text = "some of the data on disk is damaged; what needs it is refused, everything else is served. The log names the \
                         files and says what to do.";
-            health_warnings.push(("damaged", text.to_owned()));
+            health_warnings.push(("data_corrupt", text.to_owned()));
         }
         health_warnings
     }

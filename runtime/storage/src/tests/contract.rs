@@ -1,4 +1,4 @@
-//! What docs/storage.md promises of the storage thread.
+//! What docs/internals/storage.md promises of the storage thread.
 
 use super::*;
 use crate::FaultInjection;

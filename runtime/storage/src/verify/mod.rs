@@ -1,5 +1,5 @@
 //! `wukongim check-data`: every row of a data directory that no server uses, read once, and the rules that hold between rows
-//! (docs/storage.md). Nothing is written.
+//! (docs/internals/storage.md). Nothing is written.
 //!
 //! It goes slot by slot. What it keeps in memory are the heads of one slot's channels; rows are streamed.
 

@@ -68,14 +68,14 @@ impl Verifier<'_> {
         match (key.get(2).copied(), slot == NODE_SLOT) {
             (Some(table::ENTRY), false) => self.check_entry(slot, key, value, slot_log),
             (Some(table::COMMIT_HINT), false) => {
-                self.count("hints");
+                self.count("commit hints");
                 if let Some(hint) = self.decode::<CommitHint>(&format!("hint of slot {slot}"), FAMILY, key, value) {
                     slot_log.base = hint.base.index;
                 }
             }
             (Some(table::HEAD), false) => self.check_head(slot, key, value, channels),
             (Some(table::OBSOLETE_LOG), false) => {
-                self.count("doomed logs");
+                self.count("obsolete logs");
                 match keys::parse_obsolete_log(&Bytes::copy_from_slice(key)) {
                     Some(channel_no) => {
                         channels.obsolete.insert(channel_no.0);
@@ -180,7 +180,7 @@ impl Verifier<'_> {
     }
 
     pub(super) fn check_epoch_marker_row(&mut self, slot: SlotId, key: &[u8], value: &Bytes, channels: &SlotChannels) {
-        self.count("marks");
+        self.count("epoch markers");
         let Some(ChannelNo(channel_no)) = keys::parse_log_channel_no(key) else {
             return self.report_problem(format!("marks: the key {} is too short", hex(key)));
         };

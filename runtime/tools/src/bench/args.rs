@@ -71,7 +71,7 @@ pub enum Workload {
 /// A server that runs already (any that speaks the WuKongIM protocol); where clients connect is asked of GET /route:
 ///     wukongim bench --workload pairs --api http://host:5001 --token-auth --rate 1000
 ///
-/// Where a target of docs/benchmarks.md is for the parameters of a run, the run says whether it was met.
+/// Where a target of docs/reference/benchmarks.md is for the parameters of a run, the run says whether it was met.
 #[derive(Clone, Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {

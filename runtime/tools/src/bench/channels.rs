@@ -401,7 +401,9 @@ impl ChannelLoad {
                         self.update_totals(channel_index, before);
                         self.on_acked(outcome, at);
                     }
-                    None => self.violations.add("SENDACK of nothing", || format!("connection {conn}: {ack:?}")),
+                    None => {
+                        self.violations.add("SENDACK for unknown message", || format!("connection {conn}: {ack:?}"))
+                    }
                 },
                 NetEventKind::Event(Event::Recv(recv)) => self.on_recv(conn, &recv, at),
                 NetEventKind::Event(Event::Pong) => {}

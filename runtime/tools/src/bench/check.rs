@@ -191,7 +191,7 @@ impl ChannelCheck {
         let sent = match self.message_mut(no) {
             Some(sent) if !sent.acked && sent.refused.is_none() => sent,
             _ => {
-                let kind = if was_sent { "second SENDACK" } else { "SENDACK of nothing" };
+                let kind = if was_sent { "second SENDACK" } else { "SENDACK for unknown message" };
                 violations.add(kind, || format!("{name}, message {no}"));
                 return AckOutcome::Violation;
             }
@@ -213,7 +213,7 @@ impl ChannelCheck {
         self.accepted += 1;
         self.unacked -= 1;
         let position = LogPosition { id: ack.message_id, seq: ack.message_seq };
-        let mut valid = self.position(no, position, violations);
+        let mut valid = self.check_position(no, position, violations);
         if position.seq == 0 {
             violations.add("no seq", || format!("{name}, message {no} was accepted with seq 0"));
             valid = false;
@@ -223,7 +223,7 @@ impl ChannelCheck {
     }
 
     /// The server says that message `no` is there: as it said before, and in the order of its sender.
-    fn position(&mut self, no: u64, position: LogPosition, violations: &mut Violations) -> bool {
+    fn check_position(&mut self, no: u64, position: LogPosition, violations: &mut Violations) -> bool {
         let name = self.name.clone();
         let sent = self.message_mut(no).expect("the caller has looked it up");
         if let Some(previous) = sent.position {
@@ -265,7 +265,7 @@ impl ChannelCheck {
             return DeliveryOutcome::Violation;
         }
         if no >= self.sent_count() {
-            violations.add("RECV of nothing", || format!("{name}, message {no}"));
+            violations.add("RECV for unknown message", || format!("{name}, message {no}"));
             return DeliveryOutcome::Violation;
         }
         if self.receiver_states[receiver].missing_seqs.remove(&position.seq) {
@@ -302,7 +302,7 @@ impl ChannelCheck {
             }
         }
         self.receiver_states[receiver].last_seq = position.seq;
-        valid &= self.position(no, position, violations);
+        valid &= self.check_position(no, position, violations);
         let stalled = self.receiver_states[receiver].stalled;
         let sent = self.message_mut(no).expect("it is not settled");
         let was_pending = sent.refused.is_none() && !stalled;
@@ -326,11 +326,13 @@ impl ChannelCheck {
     fn on_late_recv(&mut self, receiver: usize, no: u64, position: LogPosition, violations: &mut Violations) {
         let (name, last_seq, stalled) =
             (self.name.clone(), self.receiver_states[receiver].last_seq, self.receiver_states[receiver].stalled);
-        violations.add("overtaken", || format!("{name}, receiver {receiver}: seq {} after {last_seq}", position.seq));
+        violations.add("delivered out of order", || {
+            format!("{name}, receiver {receiver}: seq {} after {last_seq}", position.seq)
+        });
         if self.message_mut(no).is_none() {
             return;
         }
-        self.position(no, position, violations);
+        self.check_position(no, position, violations);
         if let Some(sent) =
             self.message_mut(no).filter(|sent| sent.refused.is_none() && sent.pending_receivers > 0 && !stalled)
         {

@@ -230,8 +230,8 @@ pub fn run(
     report.add_row("meanwhile", format!("{entries} entries of slots; {retries} messages were refused and sent again"));
     let results = json!({
         "registered_seconds": reconnect_secs, "first_ack_seconds": first_ack_secs, "half_acked_seconds": half_acked_secs,
-        "all_acked_seconds": all_acked_secs, "slot_entries": entries, "repeated": retries,
+        "all_acked_seconds": all_acked_secs, "slot_entries": entries, "retries": retries,
     });
-    report.set("figures", results);
+    report.set("results", results);
     Ok(report)
 }

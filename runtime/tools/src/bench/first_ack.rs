@@ -85,6 +85,6 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, payload: us
     if let (Some(before), Some(after)) = (before, metrics.as_deref().and_then(Counters::read)) {
         results["server_counters"] = report.add_counters(&after.since(&before), count as u64);
     }
-    report.set("figures", results);
+    report.set("results", results);
     Ok(report)
 }

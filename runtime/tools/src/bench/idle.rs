@@ -85,11 +85,11 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, idle_time: 
     );
     report.add_row("at rest", format!("{:.2} % of a processor", idle_cpu * 100.0 / idle_time.as_secs_f64().max(0.01)));
     report.set(
-        "figures",
+        "results",
         json!({
             "resident_before": before, "resident_after": after, "user_bytes_per_connection": user_bytes,
             "kernel_bytes_per_connection": kernel_bytes, "logins_per_second": rate, "login_cpu_seconds": login_cpu,
-            "rest_cpu_seconds": idle_cpu, "rest_seconds": idle_time.as_secs_f64(),
+            "idle_cpu_seconds": idle_cpu, "idle_seconds": idle_time.as_secs_f64(),
         }),
     );
     Ok(report)

@@ -1,4 +1,4 @@
-//! `wukongim bench`: load on a server, and a judgement of it. docs/benchmarks.md says what each figure means.
+//! `wukongim bench`: load on a server, and a judgement of it. docs/reference/benchmarks.md says what each figure means.
 
 mod args;
 mod channels;
@@ -80,7 +80,7 @@ fn try_run(args: &Args) -> Result<Report, String> {
     host_info["loopback"] = round_trip.json();
     let pin_cpu = match (args.pin, args.no_pin || args.nodes > 1, args.self_host) {
         (Some(cpu), ..) => Some(cpu),
-        (None, false, true) if host_info["processors"].as_u64().unwrap_or(1) > 1 => Some(1),
+        (None, false, true) if host_info["cpus"].as_u64().unwrap_or(1) > 1 => Some(1),
         _ => None,
     };
 
@@ -135,7 +135,7 @@ fn try_run(args: &Args) -> Result<Report, String> {
     if args.self_host {
         stop_hosts(&mut hosts, &mut report, args);
     }
-    report.set("machine", host_info);
+    report.set("host", host_info);
     if cfg!(debug_assertions) {
         report.add_note("a debug build: the figures and verdicts mean nothing");
     }

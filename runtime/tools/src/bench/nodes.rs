@@ -24,7 +24,7 @@ const COST_COUNTERS: [(&str, &str); 5] = [
     ("peer_frames", "wukongim_peer_frames_out_total"),
     ("peer_bytes", "wukongim_peer_bytes_out_total"),
     ("forwards", "wukongim_sends_forwarded_total"),
-    ("far_pushes", "wukongim_pushes_remote_total"),
+    ("remote_pushes", "wukongim_pushes_remote_total"),
 ];
 
 /// To which node a client connects.

@@ -79,7 +79,7 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory) -> Result<Re
     if let (Some(before), Some(after)) = (before, metrics.as_deref().and_then(Counters::read)) {
         results["server_counters"] = json!(after.since(&before));
     }
-    report.set("figures", results);
+    report.set("results", results);
     thresholds::check_offline_sync(&mut report, args, &sync_latency, paging_secs);
     report.add_violations(&violations);
     Ok(report)
@@ -101,7 +101,7 @@ fn check_conversations(
     for row in list {
         let key = (row["channel_id"].as_str().unwrap_or(""), row["channel_type"].as_u64().unwrap_or(0));
         let Some(expected) = missing.remove(&key) else {
-            violations.add("sync: a conversation too many", || format!("{key:?}"));
+            violations.add("sync: unexpected conversation", || format!("{key:?}"));
             continue;
         };
         let count = expected.accepted();
@@ -119,7 +119,7 @@ fn check_conversations(
         }
     }
     for key in missing.keys() {
-        violations.add("sync: a conversation is missing", || format!("{key:?}"));
+        violations.add("sync: missing conversation", || format!("{key:?}"));
     }
 }
 
@@ -153,12 +153,12 @@ mod tests {
         };
         let row = |id, index, last, unread| row(&messages, id, index, last, unread);
         assert_eq!(kinds(json!([row("g1", 1, 2, 2), row("g0", 0, 3, 3)])), [""; 0]);
-        assert_eq!(kinds(json!([row("g1", 1, 2, 2)])), ["sync: a conversation is missing"]);
+        assert_eq!(kinds(json!([row("g1", 1, 2, 2)])), ["sync: missing conversation"]);
         assert_eq!(kinds(json!([row("g1", 1, 2, 2), row("g0", 0, 3, 1)])), ["sync: unread"]);
         assert_eq!(kinds(json!([row("g1", 1, 2, 2), row("g0", 0, 2, 3)])), ["sync: recents", "sync: unread"]);
         assert_eq!(kinds(json!([row("g1", 1, 2, 2), row("g0", 1, 3, 3)])), ["sync: recents"]);
         let twice = json!([row("g1", 1, 2, 2), row("g0", 0, 3, 3), row("g0", 0, 3, 3)]);
-        assert_eq!(kinds(twice), ["sync: a conversation too many"]);
+        assert_eq!(kinds(twice), ["sync: unexpected conversation"]);
         assert_eq!(kinds(json!({})), ["sync: no list"]);
     }
 }

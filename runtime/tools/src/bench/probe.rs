@@ -81,12 +81,12 @@ pub fn host_info() -> Value {
     let model =
         cpuinfo.lines().find_map(|l| l.strip_prefix("model name")?.split_once(':')).map_or("?", |(_, m)| m.trim());
     json!({
-        "processor": model,
-        "processors": cpuinfo.lines().filter(|l| l.starts_with("processor")).count(),
+        "cpu_model": model,
+        "cpus": cpuinfo.lines().filter(|l| l.starts_with("processor")).count(),
         "kernel": read("/proc/sys/kernel/osrelease").trim(),
         "load_before": read("/proc/loadavg").split(' ').next().and_then(|l| l.parse::<f64>().ok()),
         "version": env!("CARGO_PKG_VERSION"),
-        "optimised": !cfg!(debug_assertions),
+        "optimized": !cfg!(debug_assertions),
     })
 }
 
@@ -116,7 +116,7 @@ mod tests {
         let round_trip = measure_round_trip().unwrap();
         assert!(round_trip.p50 <= round_trip.p99 && round_trip.p99 > 0);
         assert_ne!(file_system(Path::new("/")), "?");
-        assert_ne!(host_info()["processors"], 0);
+        assert_ne!(host_info()["cpus"], 0);
         let percentiles = Percentiles::from_samples((1..=100).map(Duration::from_micros).collect());
         assert_eq!(percentiles, Percentiles { p50: 50, p99: 99 });
     }

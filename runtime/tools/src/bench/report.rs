@@ -12,6 +12,9 @@ use super::server::Process;
 /// Above this share of a processor the generator itself may be what is measured.
 pub const GENERATOR_CPU_SHARE_MAX: f64 = 0.8;
 
+/// The text report shows the server's counters whose names contain one of these. The JSON report has all counters.
+const SHOWN_COUNTERS: [&str; 7] = ["_sync", "append", "wake", "persist", "socket", "_msgs_", "load"];
+
 /// What a figure is compared with.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Threshold {
@@ -71,8 +74,9 @@ impl Report {
         let verdict = if met { "met" } else { "MISSED" };
         let value_text = format!("{value:.*}", if value < 100.0 { 2 } else { 0 });
         self.add_row("target", format!("{name}: {value_text} {unit}, {comparison} {bound} {unit}: {verdict}"));
-        let entry =
-            json!({ "what": name, "figure": value, "unit": unit, "bound": comparison, "target": bound, "met": met });
+        let entry = json!({
+            "name": name, "value": value, "unit": unit, "comparison": comparison, "target": bound, "met": met,
+        });
         match self.json.entry("targets").or_insert_with(|| json!([])) {
             Value::Array(targets) => targets.push(entry),
             _ => unreachable!("only this function makes it"),
@@ -155,12 +159,13 @@ impl Report {
             self.add_note(format!("{} deliveries came again, marked as such", phase.retries));
         }
         json!({
-            "rate_due": phase.rate, "seconds": phase.seconds,
+            "rate_offered": phase.rate, "seconds": phase.seconds,
             "rate_acked": per_second(phase.acked_in_window), "rate_delivered": per_second(phase.delivered_in_window),
             "sent": phase.sent, "accepted": phase.accepted, "delivered": phase.delivered,
             "refused": refused, "retries": phase.retries,
             "send_ack": latency_json(&phase.ack), "recv": latency_json(&phase.recv),
-            "last_recv": latency_json(&phase.last_recv), "deliveries_per_message": fan_out, "lag": latency_json(&phase.send_lag),
+            "last_recv": latency_json(&phase.last_recv), "deliveries_per_message": fan_out,
+            "send_lag": latency_json(&phase.send_lag),
             "server_cpu_seconds": phase.server_cpu, "server_cpu_seconds_per_million": cost,
             "generator_cpu_share": generator_share,
         })
@@ -170,8 +175,7 @@ impl Report {
     pub fn add_counters(&mut self, deltas: &BTreeMap<String, f64>, messages: u64) -> Value {
         let divisor = messages.max(1) as f64;
         for (name, count) in deltas {
-            let is_shown =
-                ["sync", "append", "wake", "persist", "socket", "mail", "load"].iter().any(|word| name.contains(word));
+            let is_shown = SHOWN_COUNTERS.iter().any(|part| name.contains(part));
             if is_shown && name.ends_with("_total") {
                 let per_message = count / divisor;
                 let per_message = if per_message < 0.5 {
@@ -182,7 +186,7 @@ impl Report {
                 self.add_row("", format!("{name}: {per_message}"));
             }
         }
-        json!({ "messages": messages, "added": deltas })
+        json!({ "messages": messages, "deltas": deltas })
     }
 
     /// The human form.
@@ -220,11 +224,11 @@ impl Report {
     pub fn json(&self) -> Value {
         let mut json = self.json.clone();
         json.insert("verdict".into(), json!(if self.has_failed() { "failed" } else { "ok" }));
-        json.insert("flaws".into(), json!(self.violations));
-        json.insert("flaw_examples".into(), json!(self.examples));
+        json.insert("violations".into(), json!(self.violations));
+        json.insert("violation_examples".into(), json!(self.examples));
         json.insert("notes".into(), json!(self.notes));
         if self.has_failed() && !self.tolerate_violations {
-            json.remove("figures");
+            json.remove("results");
             json.remove("targets");
         }
         Value::Object(json)
@@ -263,16 +267,16 @@ mod tests {
     fn failed_run_reports_no_results() {
         let mut report = Report::new("pairs");
         report.add_row("rate", "1000000/s");
-        report.set("figures", json!({ "rate": 1_000_000 }));
+        report.set("results", json!({ "rate": 1_000_000 }));
         assert!(report.text().contains("1000000/s") && report.json()["verdict"] == "ok");
         report.add_violation("gap", 2, "a to b: seq 3 after 1".into());
         assert!(report.has_failed() && report.text().starts_with("FAILED") && !report.text().contains("1000000"));
         assert!(report.text().contains("  gap: 2\n"));
         let json = report.json();
-        assert!(json["figures"].is_null() && json["verdict"] == "failed" && json["flaws"]["gap"] == 2);
+        assert!(json["results"].is_null() && json["verdict"] == "failed" && json["violations"]["gap"] == 2);
         report.tolerate_violations = true;
         assert!(report.text().contains("  gap: 2\n") && report.text().contains("1000000/s"));
-        assert!(report.json()["figures"].is_object() && report.json()["verdict"] == "failed");
+        assert!(report.json()["results"].is_object() && report.json()["verdict"] == "failed");
     }
 
     #[test]
@@ -299,7 +303,7 @@ mod tests {
             ("wukongim_appends_total".to_owned(), 1000.0),
             ("wukongim_other_total".to_owned(), 1000.0),
         ]);
-        assert_eq!(report.add_counters(&deltas, 1000)["added"]["wukongim_other_total"], 1000.0);
+        assert_eq!(report.add_counters(&deltas, 1000)["deltas"]["wukongim_other_total"], 1000.0);
         let text = report.text();
         assert!(text.contains("wukongim_wal_syncs_total: 5.0 per 1,000 messages"));
         assert!(text.contains("wukongim_appends_total: 1.00 per message") && !text.contains("other"));

@@ -131,7 +131,7 @@ pub fn run(args: &Args, target: &Target, host: &mut LocalServer, pin_cpu: Option
         report.add_row("stored", format!("{message_count} messages read back, each accepted one once, no gap"));
     }
     let written = report.json()["fill"].clone();
-    report.set("figures", json!({ "restarts": restarts, "slowest_ready_seconds": slowest, "fill": written }));
+    report.set("results", json!({ "restarts": restarts, "slowest_ready_seconds": slowest, "fill": written }));
     thresholds::check_restart(&mut report, manifest.messages, slowest);
     report.add_violations(&violations);
     Ok(report)

@@ -41,7 +41,7 @@ pub fn failure_reason(phase: &PhaseStats, drained: bool) -> Option<String> {
 /// What the search says on the way.
 pub trait SearchObserver {
     /// Called once a second.
-    fn tick(&mut self, tick: &ProgressTick);
+    fn on_tick(&mut self, tick: &ProgressTick);
     /// Called after each rate that was tried.
     fn on_rate_tried(&mut self, phase: &PhaseStats, failure: Option<&str>);
 }
@@ -139,7 +139,7 @@ fn try_once(
 ) -> Result<Option<(PhaseStats, bool)>, String> {
     let fan_out = channels.average_fan_out();
     let mut on_tick = |tick: &ProgressTick| {
-        observer.tick(tick);
+        observer.on_tick(tick);
         // More than a second's worth waits: this rate is lost, and waiting only makes the queues longer.
         if tick.unacked as f64 > rate.max(1000.0) {
             ControlFlow::Break(format!("{} messages waited for their SENDACK", tick.unacked))

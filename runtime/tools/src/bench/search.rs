@@ -71,7 +71,7 @@ pub fn run(args: &Args, target: &Target) -> Result<Report, String> {
     report.add_row("all queries", latency_row(&overall_latency));
     results["queries"] = latency_json(&overall_latency);
     results["resident_bytes"] = json!(report.add_memory(target.process));
-    report.set("figures", results);
+    report.set("results", results);
     report.add_note("closed loop: one query at a time, while nothing is written");
     Ok(report)
 }
@@ -197,7 +197,7 @@ impl QueryRunner {
                 || *total != expected.len()
             {
                 let example = format!("{uid}, {text}: {found:?} of {total}, and not {page:?} of {}", expected.len());
-                self.report.add_violation("search: other matches", 1, example);
+                self.report.add_violation("search: wrong matches", 1, example);
             }
         }
         Ok(latencies)

@@ -68,7 +68,7 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) 
         );
         report.add_row("bare throughput", text);
         results["bare_throughput"] =
-            json!({"rate_due": due, "rate_acked": acked, "send_ack": report::latency_json(&overload.ack)});
+            json!({"rate_offered": due, "rate_acked": acked, "send_ack": report::latency_json(&overload.ack)});
     }
     if let Some(short_run_rate) = short_run_rate {
         results["highest_rate_for_three_seconds"] = json!(short_run_rate);
@@ -83,7 +83,7 @@ pub fn run(args: &Args, target: &Target, messages: &MessageFactory, plan: Plan) 
         }
         results["server_counters"] = report.add_counters(&after.since(&before), accepted);
     }
-    report.set("figures", results);
+    report.set("results", results);
     if let Some(phase) = &phase {
         thresholds::check_steady(&mut report, args, phase);
     }
@@ -142,9 +142,9 @@ pub fn run_slow_readers(args: &Args, target: &Target, messages: &MessageFactory,
         report.add_row("server memory", text);
     }
     report.set(
-        "figures",
+        "results",
         json!({
-            "all_read": before, "some_stalled": after, "stalled": stalled, "closed_by_the_server": closed,
+            "all_read": before, "some_stalled": after, "stalled": stalled, "closed_by_server": closed,
             "lagged": lagged,
             "recv_p99_growth_percent": recv, "last_recv_p99_growth_percent": last, "resident_bytes": memory,
         }),
@@ -192,7 +192,7 @@ fn finish(
 fn run_at_fixed_rate(args: &Args, target: &Target, channels: &mut ChannelLoad) -> Result<PhaseStats, String> {
     let (warmup, measured) = (Duration::from_secs(args.warmup), Duration::from_secs(args.seconds));
     channels.run(args.rate(), warmup, measured, target.process, &mut |tick| {
-        ProgressPrinter.tick(tick);
+        ProgressPrinter.on_tick(tick);
         ControlFlow::Continue(())
     })?;
     let mut before = channels.outstanding();
@@ -228,7 +228,7 @@ fn report_threads(
 struct ProgressPrinter;
 
 impl SearchObserver for ProgressPrinter {
-    fn tick(&mut self, tick: &ProgressTick) {
+    fn on_tick(&mut self, tick: &ProgressTick) {
         let ms = |us: u64| us as f64 / 1000.0;
         eprintln!(
             "{:3} s {} {:.0}/s  sent {}  acked {}  delivered {}  waiting {}  P99 so far: SENDACK {:.1} RECV {:.1} ms",

@@ -62,7 +62,7 @@ pub fn run(target: &Target, messages: &MessageFactory, count: usize, rate: Optio
     }
     let resident = report.add_memory(target.process);
     report.set(
-        "figures",
+        "results",
         json!({
             "logins": logged_in, "failures": failed, "seconds": elapsed.as_secs_f64(), "logins_per_second": per_second,
             "conn_ack": latency_json(&latency), "server_cpu_seconds": cpu_used, "resident_bytes": resident,

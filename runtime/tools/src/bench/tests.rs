@@ -52,7 +52,7 @@ fn correct_server_produces_results() {
     assert!(phase.abort_reason.is_none() && phase.refused.is_empty());
     let mut report = Report::new("pairs");
     let results = report.add_phase(&phase);
-    assert_eq!(results["rate_due"], 400.0);
+    assert_eq!(results["rate_offered"], 400.0);
     assert!(report.text().contains("SENDACK"));
 }
 
@@ -116,9 +116,9 @@ fn idle_and_first_ack_workloads_produce_results() {
     let (messages, own_target) =
         (MessageFactory::new(random()), Target { process: Some(Process::current()), ..target(Fault::None) });
     let report = idle::run(&own_target, &messages, 100, Duration::from_millis(100)).unwrap();
-    assert!(!report.has_failed() && report.json()["figures"]["user_bytes_per_connection"].is_number());
+    assert!(!report.has_failed() && report.json()["results"]["user_bytes_per_connection"].is_number());
     let report = first_ack::run(&own_target, &messages, 50, 64).unwrap();
-    assert_eq!(report.json()["figures"]["first_ack"]["count"], 50);
+    assert_eq!(report.json()["results"]["first_ack"]["count"], 50);
     let bad = first_ack::run(&target(Fault::Gap), &messages, 120, 64).unwrap();
     assert!(bad.has_failed());
 }

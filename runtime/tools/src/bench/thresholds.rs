@@ -1,4 +1,4 @@
-//! The project's targets (docs/benchmarks.md): each is for one set of parameters, and only such a run is judged by it.
+//! The project's targets (docs/reference/benchmarks.md): each is for one set of parameters, and only such a run is judged by it.
 
 use serde_json::json;
 
@@ -159,7 +159,7 @@ mod tests {
         }
         let mut report = Report::new("w");
         check_steady(&mut report, &args, &phase);
-        let summarize = |target: &Value| (target["what"].as_str().unwrap().to_owned(), target["met"] == true);
+        let summarize = |target: &Value| (target["name"].as_str().unwrap().to_owned(), target["met"] == true);
         report.json()["targets"].as_array().map(|list| list.iter().map(summarize).collect()).unwrap_or_default()
     }
 

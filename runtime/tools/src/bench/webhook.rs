@@ -74,7 +74,7 @@ impl WebhookReceiver {
     pub fn report(&self, report: &mut Report) {
         if self.listener.is_none() {
             report.add_row("webhook", "dead");
-            return report.set("webhook", json!({"receiver": "dead", "told": 0}));
+            return report.set("webhook", json!({"receiver": "dead", "received": 0}));
         }
         let received_during_load = self.received.load(Ordering::Relaxed);
         let accepted = report.json()["accepted"].as_u64().unwrap_or(0);
@@ -85,11 +85,13 @@ impl WebhookReceiver {
         );
         report.set(
             "webhook",
-            json!({"receiver": "accepting", "told": received, "told_late": received - received_during_load}),
+            json!({
+                "receiver": "accepting", "received": received, "received_after_load": received - received_during_load,
+            }),
         );
         if received < accepted {
             report.add_violation(
-                "untold",
+                "webhook: not delivered",
                 accepted - received,
                 format!("the webhook heard of {received} of {accepted} messages"),
             );

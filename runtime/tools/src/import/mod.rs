@@ -1,4 +1,4 @@
-//! `wukongim import`: takes over what a running WuKongIM v2 has, through the HTTP APIs of both servers (docs/import.md).
+//! `wukongim import`: takes over what a running WuKongIM v2 has, through the HTTP APIs of both servers (docs/operations/import.md).
 //!
 //! It finds all people and channels, copies them, and then compares both servers. `worker` has the order within each of these steps.
 

@@ -504,9 +504,9 @@ impl History {
         self.overloaded.iter().map(|(a, b)| (*b).min(to).saturating_sub((*a).max(from))).sum()
     }
 
-    /// Records that a shard had `Pages::loads` loads in flight without interruption from `from` to `to`, ns.
+    /// Records that a shard had `PageSizes::loads` loads in flight without interruption from `from` to `to`, ns.
     ///
-    /// With `pages=2` a shard reads at most 4 rows or ranges at a time instead of about a million, which an ordinary
+    /// With `page_size=2` a shard reads at most 4 rows or ranges at a time instead of about a million, which an ordinary
     /// workload can saturate. Saturation of the server's real limit is not recorded, so it excuses nothing. Neither is
     /// saturation in a cluster, where one node would excuse the timeouts of all others.
     pub fn record_throttled(&mut self, from: u64, to: u64) {

@@ -1,5 +1,5 @@
-//! INV-15 of reads: a message is stored with the audience that it was sent to, and nobody else is shown it. Pushes are judged by `members`
-//! and `events`; that pages and counts are right without what is hidden, by `window`, `found` and `conversations`.
+//! INV-15 of reads: a message is stored with the audience that it was sent to, and nobody else is shown it. Pushes are judged by `recipients`
+//! and `stream_events`; that pages and counts are right without what is hidden, by `message_sync`, `message_lookup` and `conversation_sync`.
 
 use super::{Logs, violation};
 use crate::history::payloads::tag;

@@ -1,5 +1,5 @@
-//! SERVED: without faults a cluster refuses nothing for its own sake, at whatever node it is asked; and a rolling restart costs no
-//! message its SENDACK. That no SEND ends with SystemError without faults is judged by `progress`.
+//! AVAILABILITY: without faults a cluster refuses nothing for its own sake, at whatever node it is asked; and a rolling restart costs no
+//! message its SENDACK. That no SEND ends with SystemError without faults is judged by `send_progress`.
 
 use super::{Logs, observed_sends, violation};
 use crate::history::fault_windows::FaultWindows;
@@ -9,7 +9,7 @@ use wukong_api::api::{ApiRequest, ApiResponse};
 use wukong_api::error::{CloseReason, Refusal};
 use wukong_proto::ReasonCode;
 
-const INVARIANT: &str = "SERVED";
+const INVARIANT: &str = "AVAILABILITY";
 
 pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     if !h.fault_free {

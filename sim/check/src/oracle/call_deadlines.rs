@@ -25,7 +25,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
     };
     let crashes: Vec<(u64, usize)> = h.events.iter().filter_map(crash).collect();
     let fault_windows = FaultWindows::new(h);
-    // Any backlog that the faults left must be gone by then, as for SENDs in `progress`.
+    // Any backlog that the faults left must be gone by then, as for SENDs in `send_progress`.
     let recovery_start = h.events.iter().find(|(_, event)| *event == Event::RecoveryStarted);
     let recovered = recovery_start.map_or(u64::MAX, |(at, _)| at + CALL_DURATION_MAX + h.pause_max);
     let mut checked = 0;

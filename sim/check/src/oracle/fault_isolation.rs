@@ -1,4 +1,4 @@
-//! BYSTANDER: while one node stands still or is isolated, and nothing else is wrong, whoever does not need it is served within a second.
+//! FAULT-ISOLATION: while one node stands still or is isolated, and nothing else is wrong, whoever does not need it is served within a second.
 
 use super::{Logs, ObservedSend, conn_lifetimes, is_open_at, is_recipient, observed_sends, violation};
 use crate::clock::SEC;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use wukong_api::config::UserLimits;
 use wukong_proto::ReasonCode;
 
-const INVARIANT: &str = "BYSTANDER";
+const INVARIANT: &str = "FAULT-ISOLATION";
 const ACK_TIMEOUT: u64 = SEC;
 /// A push to a group may wait besides for the roll call of a slot that the node has lost.
 const DELIVERY_TIMEOUT: u64 = ACK_TIMEOUT + RECOVERY_MARGIN;

@@ -1,4 +1,4 @@
-//! STOP: a process that is told to stop answers what it owes, as far as its grace allows, and ends.
+//! SHUTDOWN: a process that is told to stop answers what it owes, as far as its grace allows, and ends.
 
 use super::{Logs, violation};
 use crate::clock::{MS, SEC};
@@ -54,7 +54,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 let pending = unacked.get(&conn).and_then(|o| o.iter().find(|(_, stored)| **stored < since));
                 if let Some((intent, _)) = pending.filter(|_| *at < since + GRACE) {
                     let message = format!("{} was closed without the answer to message {intent}", h.show_conn(conn));
-                    return violation("STOP", *at, message);
+                    return violation("SHUTDOWN", *at, message);
                 }
             }
             Event::Stopped { node } => {
@@ -70,7 +70,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 checked += 1;
                 if let Some(call) = pending.filter(|_| *at < since + GRACE) {
                     return violation(
-                        "STOP",
+                        "SHUTDOWN",
                         *at,
                         format!("the process ended and had not answered {:?}", call.request),
                     );
@@ -97,7 +97,7 @@ fn check_exit_time(h: &History, since: u64, at: u64) -> Result<(), Violation> {
     });
     if at > since + if disk_stalled { STALLED_DISK_EXIT_TIMEOUT } else { EXIT_TIMEOUT } + stalled_within(h, since, at) {
         return violation(
-            "STOP",
+            "SHUTDOWN",
             at,
             format!("the process still ran {} ms after it was told to stop", (at - since) / MS),
         );
@@ -123,10 +123,10 @@ mod tests {
             &[(1, send(0)), (1, stored(0, 1)), (2, STOPPING), (3, ack(0, 1)), (3, CLOSE), (4, STOPPED)],
             1,
         );
-        assert_events_violate(check, &[(1, send(0)), (1, stored(0, 1)), (2, STOPPING), (3, CLOSE)], 1, "STOP");
+        assert_events_violate(check, &[(1, send(0)), (1, stored(0, 1)), (2, STOPPING), (3, CLOSE)], 1, "SHUTDOWN");
         assert_events_pass(check, &[(1, send(0)), (1, stored(0, 1)), (2, STOPPING), (7, CLOSE)], 1);
-        assert_events_violate(check, &[(2, STOPPING), (9, STOPPED)], 0, "STOP");
-        assert_events_violate(check, &[(2, STOPPING), (3, CLOSE), (9, Event::RecoveryStarted)], 0, "STOP");
+        assert_events_violate(check, &[(2, STOPPING), (9, STOPPED)], 0, "SHUTDOWN");
+        assert_events_violate(check, &[(2, STOPPING), (3, CLOSE), (9, Event::RecoveryStarted)], 0, "SHUTDOWN");
         let mut disk_stalled = history(&[(2, STOPPING), (3, CLOSE), (10, Event::RecoveryStarted)]);
         disk_stalled.faults.push((FaultKind::DiskStall, 3 * SEC, 20 * SEC));
         assert_passes(check, &disk_stalled, &[]);
@@ -154,7 +154,7 @@ mod tests {
             });
             h
         };
-        assert_violates(check, &history_with(2, 4), &[], "STOP");
+        assert_violates(check, &history_with(2, 4), &[], "SHUTDOWN");
         // The grace was over; it was asked of the process before; it was refused.
         assert_passes(check, &history_with(2, 8), &[]);
         assert_passes(check, &history_with(0, 4), &[]);

@@ -1,5 +1,5 @@
 //! Reads of a channel's lists: who is certainly on a list is told, who certainly is not is not, and a list that is put in the place of
-//! another one is seen whole or not at all (docs/messenger.md, "Lists"; INV-46 of reads).
+//! another one is seen whole or not at all (docs/guide/messenger.md, "Lists"; INV-46 of reads).
 
 use super::{Logs, violation};
 use crate::history::{History, Violation};

@@ -23,7 +23,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                 if low_since.is_some_and(was_sent_after) {
                     let message =
                         format!("intent {intent} is stored as {}/{seq} although space is low", h.show_channel(channel));
-                    return violation("FULL", *at, message);
+                    return violation("LOW-SPACE", *at, message);
                 }
             }
             _ => {}
@@ -50,6 +50,6 @@ mod tests {
             &[(1, low(true)), (2, send(0)), (3, Event::Crash { node: 0, last_surviving_batch: 1 }), (4, stored(0, 1))],
             1,
         );
-        assert_events_violate(check, &[(1, low(true)), (2, send(0)), (3, stored(0, 1))], 1, "FULL");
+        assert_events_violate(check, &[(1, low(true)), (2, send(0)), (3, stored(0, 1))], 1, "LOW-SPACE");
     }
 }

@@ -1,4 +1,4 @@
-//! PACE: a user who sends more than their limits allow is slowed down, and refused nothing for it. BACKLOG: who is closed for what waits
+//! RATE-LIMIT: a user who sends more than their limits allow is slowed down, and refused nothing for it. OUTPUT-BUFFER: who is closed for what waits
 //! for all clients had a good part of it.
 
 use super::{Logs, violation};
@@ -36,9 +36,9 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
             Event::AckOut { conn, reason, .. } => {
                 checked += 1;
                 limited += u64::from(ReasonCode(reason) == ReasonCode::RATE_LIMIT);
-                // Of a cluster `served` says what may be refused.
+                // Of a cluster `availability` says what may be refused.
                 if h.fault_free && !h.is_cluster() && limited > h.overload_refusals {
-                    return violation("PACE", *at, format!("{} was refused for its pace", h.show_conn(conn)));
+                    return violation("RATE-LIMIT", *at, format!("{} was refused for its pace", h.show_conn(conn)));
                 }
                 let user = h.conns[conn as usize].user;
                 // System accounts have no limits.
@@ -56,7 +56,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                         h.show_conn(conn),
                         (usage.consumed_until - at) / SEC
                     );
-                    return violation("PACE", *at, message);
+                    return violation("RATE-LIMIT", *at, message);
                 }
             }
             Event::CloseOut { conn, reason: CloseReason::OutputBufferFull } => {
@@ -68,7 +68,7 @@ pub fn check(h: &History, _: &Logs) -> Result<u64, Violation> {
                         h.show_conn(conn),
                         h.shard_output_buffer_max
                     );
-                    return violation("BACKLOG", *at, message);
+                    return violation("OUTPUT-BUFFER", *at, message);
                 }
             }
             _ => {}
@@ -93,14 +93,14 @@ mod tests {
         };
         assert_passes(check, &history_with(1_000, SEC / 100), &[]);
         assert_passes(check, &history_with(5_000, SEC), &[]);
-        assert_violates(check, &history_with(1_100, SEC / 100), &[], "PACE");
+        assert_violates(check, &history_with(1_100, SEC / 100), &[], "RATE-LIMIT");
         let mut h = history_with(1, SEC);
         let limit = ReasonCode::RATE_LIMIT.0;
         h.events.push((
             2 * SEC,
             Event::AckOut { conn: 0, intent: 0, id: 1, seq: 0, reason: limit, violations: ViolationFlags::default() },
         ));
-        assert_violates(check, &h, &[], "PACE");
+        assert_violates(check, &h, &[], "RATE-LIMIT");
     }
 
     #[test]
@@ -111,6 +111,6 @@ mod tests {
             h
         };
         assert_passes(check, &history_with(51), &[]);
-        assert_violates(check, &history_with(50), &[], "BACKLOG");
+        assert_violates(check, &history_with(50), &[], "OUTPUT-BUFFER");
     }
 }

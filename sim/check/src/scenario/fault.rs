@@ -9,14 +9,14 @@ use wukong_api::store::{Family, Query};
 /// What goes wrong.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
-    /// The process dies, at once or after `after` more events of kind `of`; it starts again after `down`.
+    /// The process dies, at once or after `after` more events of kind `trigger`; it starts again after `down`.
     #[default]
     Crash,
     /// Graceful stop, then start after `down`.
     Shutdown,
     /// No sync completes.
     DiskStall,
-    /// Every sync takes `by` more.
+    /// Every sync takes `amount` more.
     SlowDisk,
     /// Writes are refused: no space.
     DiskFull,
@@ -24,7 +24,7 @@ pub enum FaultKind {
     SyncError,
     /// Reads fail.
     ReadError,
-    /// The calendar jumps by `by`.
+    /// The calendar jumps by `amount`.
     ClockJump,
     /// One shard (or all, `shard=255`) does nothing.
     Pause,
@@ -36,7 +36,7 @@ pub enum FaultKind {
     LowSpace,
     /// The next load that asks for certain `rows`, or the one `after` so many of them, cannot read them; then a list changes.
     LoadError,
-    /// Somebody sends `after` messages of `by` bytes at once, more than a connection may have unanswered.
+    /// Somebody sends `after` messages of `amount` bytes at once, more than a connection may have unanswered.
     Flood,
     /// Nothing passes between two nodes.
     Partition,
@@ -50,17 +50,17 @@ pub enum FaultKind {
     Delay,
     /// The connection of two nodes breaks, and comes back.
     Reset,
-    /// Latency between nodes is `by` times higher.
+    /// Latency between nodes is `amount` times higher.
     SlowNet,
     /// Clients and back ends pause: channels settle.
     Idle,
     /// The operator deletes channel `after`, and tries again until it is done.
     DeleteChannel,
-    /// All nodes stop gracefully and start again, one after the other. The next one waits until the cluster is whole, and `span` at least.
+    /// All nodes stop gracefully and start again, one after the other. The next one waits until the cluster is whole, and `duration` at least.
     RollingRestart,
     /// In the middle of a fan-out, when it has written `after` more RECVs, the node stands still.
     Hang,
-    /// Receiver or checker `to` treats a `share` of its calls as `how` says.
+    /// Receiver or checker `to` treats a `share` of its calls as `mode` says.
     Hook,
 }
 
@@ -178,19 +178,53 @@ impl Value for Target {
 }
 
 words! {
-    FaultKind: "crash" = FaultKind::Crash, "stop" = FaultKind::Shutdown, "stall" = FaultKind::DiskStall, "slow" = FaultKind::SlowDisk, "full" = FaultKind::DiskFull,
-        "io" = FaultKind::SyncError, "read" = FaultKind::ReadError, "jump" = FaultKind::ClockJump, "pause" = FaultKind::Pause, "storm" = FaultKind::Storm,
-        "freeze" = FaultKind::Freeze, "low" = FaultKind::LowSpace, "miss" = FaultKind::LoadError, "flood" = FaultKind::Flood,
-        "cut" = FaultKind::Partition, "one-way" = FaultKind::OneWay, "isolate" = FaultKind::Isolate, "late" = FaultKind::Delay,
-        "reset" = FaultKind::Reset, "slow-net" = FaultKind::SlowNet, "idle" = FaultKind::Idle, "delete" = FaultKind::DeleteChannel,
-        "roll" = FaultKind::RollingRestart, "hang" = FaultKind::Hang, "mail-cut" = FaultKind::BlockShardMsgs,
+    FaultKind:
+        "crash" = FaultKind::Crash,
+        "shutdown" = FaultKind::Shutdown,
+        "disk-stall" = FaultKind::DiskStall,
+        "slow-disk" = FaultKind::SlowDisk,
+        "disk-full" = FaultKind::DiskFull,
+        "sync-error" = FaultKind::SyncError,
+        "read-error" = FaultKind::ReadError,
+        "clock-jump" = FaultKind::ClockJump,
+        "pause" = FaultKind::Pause,
+        "storm" = FaultKind::Storm,
+        "freeze" = FaultKind::Freeze,
+        "low-space" = FaultKind::LowSpace,
+        "load-error" = FaultKind::LoadError,
+        "flood" = FaultKind::Flood,
+        "partition" = FaultKind::Partition,
+        "one-way" = FaultKind::OneWay,
+        "isolate" = FaultKind::Isolate,
+        "delay" = FaultKind::Delay,
+        "reset" = FaultKind::Reset,
+        "slow-net" = FaultKind::SlowNet,
+        "idle" = FaultKind::Idle,
+        "delete-channel" = FaultKind::DeleteChannel,
+        "rolling-restart" = FaultKind::RollingRestart,
+        "hang" = FaultKind::Hang,
+        "block-shard-msgs" = FaultKind::BlockShardMsgs,
         "hook" = FaultKind::Hook;
-    RowKind: "record" = RowKind::Record, "members" = RowKind::Members, "device" = RowKind::Device, "user" = RowKind::User,
-        "place" = RowKind::Assignment, "events" = RowKind::Events, "owed" = RowKind::Outbox, "head" = RowKind::Head, "log" = RowKind::Log,
-        "keys" = RowKind::Dedup;
-    Trigger: "outputs" = Trigger::Outputs, "persists" = Trigger::Persists, "syncs" = Trigger::Syncs, "acks" = Trigger::Acks,
-        "recvs" = Trigger::Recvs, "group-recvs" = Trigger::GroupRecvs, "mails" = Trigger::ShardMsgs;
-    CrashSurvival: "synced" = CrashSurvival::Synced, "all" = CrashSurvival::All, "some" = CrashSurvival::Prefix;
+    RowKind:
+        "record" = RowKind::Record,
+        "members" = RowKind::Members,
+        "device" = RowKind::Device,
+        "user" = RowKind::User,
+        "assignment" = RowKind::Assignment,
+        "events" = RowKind::Events,
+        "outbox" = RowKind::Outbox,
+        "head" = RowKind::Head,
+        "log" = RowKind::Log,
+        "dedup" = RowKind::Dedup;
+    Trigger:
+        "outputs" = Trigger::Outputs,
+        "persists" = Trigger::Persists,
+        "syncs" = Trigger::Syncs,
+        "acks" = Trigger::Acks,
+        "recvs" = Trigger::Recvs,
+        "group-recvs" = Trigger::GroupRecvs,
+        "shard-msgs" = Trigger::ShardMsgs;
+    CrashSurvival: "synced" = CrashSurvival::Synced, "all" = CrashSurvival::All, "prefix" = CrashSurvival::Prefix;
 }
 
 impl FaultKind {

@@ -33,9 +33,18 @@ pub enum HookFaultMode {
 }
 
 words! {
-    HookFaultMode: "down" = HookFaultMode::Down, "error" = HookFaultMode::Error, "slow" = HookFaultMode::Slow, "late" = HookFaultMode::Late, "mute" = HookFaultMode::NoResponse,
-        "deaf" = HookFaultMode::Ignore, "twice" = HookFaultMode::RespondTwice;
-    FeedKind: "stored" = FeedKind::Stored, "offline" = FeedKind::Offline, "status" = FeedKind::Status,
+    HookFaultMode:
+        "down" = HookFaultMode::Down,
+        "error" = HookFaultMode::Error,
+        "slow" = HookFaultMode::Slow,
+        "late" = HookFaultMode::Late,
+        "no-response" = HookFaultMode::NoResponse,
+        "ignore" = HookFaultMode::Ignore,
+        "respond-twice" = HookFaultMode::RespondTwice;
+    FeedKind:
+        "stored" = FeedKind::Stored,
+        "offline" = FeedKind::Offline,
+        "status" = FeedKind::Status,
         "stream" = FeedKind::Stream;
 }
 
@@ -77,7 +86,7 @@ lines! {
 
 lines! {
     /// Somebody who is asked before a message is accepted.
-    Interceptor "checker" {
+    Interceptor "interceptor" {
         to: u8 = 2,
         timeout: Nanos = Nanos(500 * MS),
         /// Per mille of the messages that it refuses, and of the calls in which it makes up a new payload.
@@ -187,13 +196,13 @@ impl Scenario {
 
     pub(super) fn check_hooks(&self) -> Result<(), String> {
         if self.feeds.iter().any(|f| f.batch == 0 || f.concurrency == 0) {
-            return Err("feed: batch and calls must be above 0".into());
+            return Err("feed: batch and concurrency must be above 0".into());
         }
         if self.feeds.iter().enumerate().any(|(i, f)| self.feeds[..i].iter().any(|o| o.id() == f.id())) {
             return Err("feed: two have the same `to` and `kind`".into());
         }
         if self.interceptors.iter().enumerate().any(|(i, c)| self.interceptors[..i].iter().any(|o| o.to == c.to)) {
-            return Err("checker: two have the same `to`".into());
+            return Err("interceptor: two have the same `to`".into());
         }
         Ok(())
     }

@@ -106,7 +106,12 @@ words! {
     bool: "off" = false, "on" = true;
     Size: "0" = Size::Zero, "small" = Size::Small, "large" = Size::Large;
     RecoveryLength: "short" = RecoveryLength::Short, "long" = RecoveryLength::Long;
-    PopulationKind: "chat" = PopulationKind::Chat, "hot" = PopulationKind::HotChannel, "storm" = PopulationKind::Storm, "roam" = PopulationKind::MultiDevice, "abuse" = PopulationKind::Abuse;
+    PopulationKind:
+        "chat" = PopulationKind::Chat,
+        "hot-channel" = PopulationKind::HotChannel,
+        "storm" = PopulationKind::Storm,
+        "multi-device" = PopulationKind::MultiDevice,
+        "abuse" = PopulationKind::Abuse;
 }
 
 /// A kind of line.

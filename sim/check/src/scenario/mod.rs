@@ -117,7 +117,7 @@ impl Node {
         }
     }
 
-    /// How much the shards do at once. Chunks of snapshots are as `log` says.
+    /// How much the shards do at once. Chunks of snapshots are as `log_entries` says.
     #[must_use]
     pub fn page_sizes(&self) -> PageSizes {
         let Some(size) = self.page_size.0 else { return PageSizes::default() };
@@ -358,7 +358,7 @@ impl Scenario {
             "hooks" => self.hooks.read(rest)?,
             "retention" => self.retention.read(rest)?,
             "feed" => self.feeds.push(line::parse_fields(rest)?),
-            "checker" => self.interceptors.push(line::parse_fields(rest)?),
+            "interceptor" => self.interceptors.push(line::parse_fields(rest)?),
             "fault" => self.faults.push(Fault::parse(rest)?),
             "device" => self.devices.push(DeviceLine::parse(rest)?),
             "at" => self.steps.push(ScriptStep::parse(rest)?),
@@ -375,7 +375,7 @@ impl Scenario {
             return Err("node: nodes must be between 1 and 9".into());
         }
         if self.node.page_size.0 == Some(0) {
-            return Err("node: pages must be above 0".into());
+            return Err("node: page_size must be above 0".into());
         }
         if self.node.slots == 0 {
             return Err("node: slots must be above 0".into());
@@ -385,7 +385,7 @@ impl Scenario {
             return Err(format!("no population has the number {index}"));
         }
         if self.groups.iter().any(|g| g.channel_type < 2) {
-            return Err("groups: kind must be between 2 and 255".into());
+            return Err("groups: channel_type must be between 2 and 255".into());
         }
         for step in &self.steps {
             if !self.devices.iter().any(|d| d.name == step.device) {
@@ -442,11 +442,11 @@ mod tests {
             ("seed 1", "line 1: a scenario begins"),
             ("wukong-scenario 1\nnode shards=0", "shards must be"),
             ("wukong-scenario 1\nnode shard=1", "`shard`"),
-            ("wukong-scenario 1\nnode pages=0", "pages must be"),
+            ("wukong-scenario 1\nnode page_size=0", "page_size must be"),
             ("wukong-scenario 1\nrun length=5", "5"),
             ("wukong-scenario 1\nfault quake at=1s", "quake"),
             ("wukong-scenario 1\nat 1s d1 connect", "no device"),
-            ("wukong-scenario 1\ngroups of=0", "no population"),
+            ("wukong-scenario 1\ngroups population=0", "no population"),
             ("wukong-scenario 1\npopulation kind=herd", "herd"),
         ] {
             let e = Scenario::parse(text).unwrap_err();

@@ -7,7 +7,7 @@ use super::line::{Line, Nanos, Value, lines, parse_fields, words};
 pub enum Action {
     #[default]
     Connect,
-    /// One message to `to`, with the key `no` (numbered if none is given).
+    /// One message to `to`, with the key `msg_no` (numbered if none is given).
     Send,
     /// Acknowledge what arrives (`on=off`: do not).
     Acks,
@@ -27,9 +27,18 @@ pub enum Action {
 }
 
 words! {
-    Action: "connect" = Action::Connect, "send" = Action::Send, "acks" = Action::Acks, "ping" = Action::Ping,
-        "cut" = Action::Abort, "bye" = Action::Disconnect, "garbage" = Action::Garbage, "freeze" = Action::Freeze,
-        "thaw" = Action::Unfreeze, "sync" = Action::Sync, "conversations" = Action::Conversations;
+    Action:
+        "connect" = Action::Connect,
+        "send" = Action::Send,
+        "acks" = Action::Acks,
+        "ping" = Action::Ping,
+        "abort" = Action::Abort,
+        "disconnect" = Action::Disconnect,
+        "garbage" = Action::Garbage,
+        "freeze" = Action::Freeze,
+        "unfreeze" = Action::Unfreeze,
+        "sync" = Action::Sync,
+        "conversations" = Action::Conversations;
 }
 
 impl Value for String {

@@ -126,7 +126,10 @@ impl<M: SimStateMachine> World<M> {
             }
             (request, Some(ApiResponse::Hooks(report))) => self.on_hook_report(&request, *report),
             (request, response) if self.phase == Phase::Checking => {
-                self.report_violation("LETTER", format!("nothing is wrong, and {request:?} is answered {response:?}"));
+                self.report_violation(
+                    "DEAD-LETTER",
+                    format!("nothing is wrong, and {request:?} is answered {response:?}"),
+                );
             }
             _ => {}
         }
@@ -145,14 +148,17 @@ impl<M: SimStateMachine> World<M> {
             (HookRequest::State { .. }, HookReport::State { feeds, .. }) => {
                 feeds.iter().for_each(|f| *self.history.hooks.lost.entry(f.feed).or_default() += f.counts.lost);
             }
-            (_, report) => self.report_violation("LETTER", format!("{request:?} is answered {report:?}")),
+            (_, report) => self.report_violation("DEAD-LETTER", format!("{request:?} is answered {report:?}")),
         }
     }
 
     fn record_dead_letter(&mut self, id: DeadLetterId, dead_letter: DeadLetter) {
         if let Some(record) = self.history.hooks.dead_letters.get(&id) {
             if record.dead_letter != dead_letter {
-                self.report_violation("LETTER", format!("{id} was {:?}, and is {dead_letter:?}", record.dead_letter));
+                self.report_violation(
+                    "DEAD-LETTER",
+                    format!("{id} was {:?}, and is {dead_letter:?}", record.dead_letter),
+                );
             }
             return;
         }

@@ -69,13 +69,13 @@ impl<M: SimStateMachine> World<M> {
                 *longest = (record.payload.len() as u64).max(*longest);
                 if record.is_tombstone() {
                     check_prunable(model, &head, seq)?;
-                    self.coverage.hit("a follower got a tombstone");
+                    self.coverage.hit("follower stored tombstone");
                 }
             }
             Write::Delete { family: Family::Log, key } => {
                 let (model, head) = self.model_for_log_key(n, key).ok_or("a row of another channel is pruned")?;
                 check_prunable(model, &head, keys::parse_log_seq(key).unwrap_or_default())?;
-                self.coverage.hit("rows were pruned");
+                self.coverage.hit("rows pruned");
             }
             _ => {}
         }

@@ -24,16 +24,16 @@ use wukong_proto::Text;
 
 /// What a sweep of such worlds has to reach.
 pub const REQUIRED: &[&str] = &[
-    "deleted by a call",
+    "deleted by API call",
     "deleted by count",
     "deleted by bytes",
     "deleted by age",
-    "deleted when expired",
-    "read over a hole",
-    "read below the floor",
-    "resend of a deleted message found it",
-    "resend of a pruned message was new",
-    "rows were pruned",
+    "deleted by expiry",
+    "read across deleted range",
+    "read from deleted prefix",
+    "resend of deleted message deduplicated",
+    "resend of pruned message stored again",
+    "rows pruned",
 ];
 const INVARIANT: &str = "INV-51";
 /// The numbers of these calls lie above those of all others.

@@ -128,9 +128,9 @@ impl ChannelModel {
             if seq != result.seq && !(is_deleted && now > self.sent[index].first_sent_at + delay * 9 / 10) {
                 return Err(format!("message {msg_no} is stored twice, as {seq} and {}", result.seq));
             } else if seq != result.seq {
-                coverage.hit("resend of a pruned message was new");
+                coverage.hit("resend of pruned message stored again");
             } else if is_deleted {
-                coverage.hit("resend of a deleted message found it");
+                coverage.hit("resend of deleted message deduplicated");
             }
         }
         let ack = self.acks.entry(result.seq).or_insert(Ack { index, id: result.message_id, at: now });
@@ -174,11 +174,11 @@ impl ChannelModel {
             };
             let (count, bytes) = self.max_usage_from(seq);
             let reasons = [
-                (self.delete_requests.iter().any(is_requested), "deleted by a call"),
+                (self.delete_requests.iter().any(is_requested), "deleted by API call"),
                 (self.rule.count > 0 && count > self.rule.count, "deleted by count"),
                 (self.rule.bytes > 0 && bytes > self.rule.bytes, "deleted by bytes"),
                 (is_older_than(self.rule.age_ms * MS), "deleted by age"),
-                (is_older_than(u64::from(message.expire) * SEC), "deleted when expired"),
+                (is_older_than(u64::from(message.expire) * SEC), "deleted by expiry"),
             ];
             let reason = reasons.into_iter().find(|(applies, _)| *applies);
             coverage.hit(
@@ -239,7 +239,7 @@ impl ChannelModel {
                     (1..=if q.start == 0 { last } else { q.start }).rev().collect()
                 };
                 if ascending && (1..=q.start).all(|seq| is_confirmed_deleted(&seq)) {
-                    coverage.hit("read below the floor");
+                    coverage.hit("read from deleted prefix");
                     if page.deleted_to < q.start && !returned.is_empty() {
                         return Err(format!("who reads from {} on is not told that this is deleted", q.start));
                     }
@@ -249,7 +249,7 @@ impl ChannelModel {
             _ => return Ok(()),
         };
         if returned.windows(2).any(|pair| (pair[0]..pair[1]).any(|seq| is_confirmed_deleted(&seq))) {
-            coverage.hit("read over a hole");
+            coverage.hit("read across deleted range");
         }
         // Whatever may have been there takes a place of the page.
         for seq in requested_seqs.into_iter().filter(|seq| !is_confirmed_deleted(seq)).take(limit) {

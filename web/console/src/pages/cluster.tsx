@@ -55,7 +55,7 @@ function Nodes({ status, slots }: View) {
           t("State"),
           (n) => (
             <>
-              <Badge tone={n.state === "ready" ? "good" : "bad"}>{STATES[n.state]}</Badge> {n.trouble}
+              <Badge tone={n.state === "ready" ? "good" : "bad"}>{STATES[n.state]}</Badge> {n.error}
             </>
           ),
         ],

@@ -19,7 +19,7 @@ interface State {
     lost: number;
     error: string;
   }[];
-  checkers: {
+  interceptors: {
     receiver: string;
     breaker_open: boolean;
     allowed: number;
@@ -43,7 +43,7 @@ interface Letter {
   id: string;
   receiver: string;
   event: string;
-  about: (Channel & { first_seq?: number }) | { uid: string };
+  subject: (Channel & { first_seq?: number }) | { uid: string };
   count: number;
   at: string;
   error: string;
@@ -73,7 +73,7 @@ async function retryAll() {
   while (after);
 }
 
-function Receivers({ feeds, checkers, warnings }: State) {
+function Receivers({ feeds, interceptors, warnings }: State) {
   const failure = ({ error }: { error: string }) => error && <Badge tone="bad">{error}</Badge>;
   return (
     <>
@@ -101,10 +101,10 @@ function Receivers({ feeds, checkers, warnings }: State) {
           ]}
         />
       </Card>
-      {checkers.length > 0 && (
+      {interceptors.length > 0 && (
         <Card title={t("Asked before")}>
           <Table
-            rows={checkers}
+            rows={interceptors}
             columns={[
               [
                 t("Receiver"),
@@ -130,7 +130,7 @@ const withoutRounded = (name: string, value: unknown) => (name === "message_id" 
 
 function Body({ id }: { id: string }) {
   return (
-    <Loaded from={useGet<{ bodies: unknown[] }>("/hooks/letter", { id })}>
+    <Loaded from={useGet<{ bodies: unknown[] }>("/hooks/dead_letter", { id })}>
       {({ bodies }) => <pre tabIndex={0}>{JSON.stringify(bodies, withoutRounded, 2)}</pre>}
     </Loaded>
   );
@@ -165,12 +165,12 @@ function Letters({ letters, reload }: { letters: Letter[]; reload(): void }) {
           [t("Event"), (l) => `${l.event} → ${l.receiver}`],
           [
             t("About"),
-            ({ about }) =>
-              "uid" in about ? (
-                <PersonLink uid={about.uid} />
+            ({ subject }) =>
+              "uid" in subject ? (
+                <PersonLink uid={subject.uid} />
               ) : (
                 <>
-                  <ChannelLink channel={about} /> {about.first_seq && `#${about.first_seq}`}
+                  <ChannelLink channel={subject} /> {subject.first_seq && `#${subject.first_seq}`}
                 </>
               ),
           ],
@@ -201,7 +201,7 @@ export function Hooks() {
       </Heading>
       <Loaded from={useGet<State>("/hooks", {}, LIVE_MS)}>{(state) => <Receivers {...state} />}</Loaded>
       <Card title={t("Dead letters")}>
-        <Paged<Letter> path="/hooks/letters" everyMs={LIVE_MS}>
+        <Paged<Letter> path="/hooks/dead_letters" everyMs={LIVE_MS}>
           {(letters, reload) => <Letters letters={letters} reload={reload} />}
         </Paged>
       </Card>

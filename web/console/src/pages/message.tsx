@@ -28,7 +28,7 @@ async function stored(id: string): Promise<Stored> {
 }
 
 async function gather({ id, place, message }: Stored, uid: string): Promise<Evidence> {
-  const trail = await get<Trail>("/trail", { message_id: id, uid });
+  const trail = await get<Trail>("/timeline", { message_id: id, uid });
   if (!uid || !place || pair(place)?.includes(uid) === false) return { uid, trail, message };
   // Commands go to the members of the channel that they belong to.
   const channel = { ...named(place), channel_id: place.channel_id.replace(/____cmd$/, "") };

@@ -173,7 +173,7 @@ function Positions({ uid, channels }: { uid: string; channels: Channel[] }) {
 export function Person({ query: { uid = "" } }: Routed) {
   const own = { channel_id: uid, channel_type: PERSON };
   const info = useGet<ChannelInfo>("/channel/info", own);
-  const trail = useGet<Trail>("/trail", { uid, limit: 50 });
+  const trail = useGet<Trail>("/timeline", { uid, limit: 50 });
   return (
     <>
       <Heading title={uid}>{info.data && <FlagBadges of={info.data} />}</Heading>

@@ -16,7 +16,9 @@ async function messages(q: string) {
   const isId = /^\d+$/.test(q) && BigInt(q) > 0n && BigInt(q) < 2n ** 63n;
   const [located, ...trails] = await Promise.all([
     get<Located>("/message/locate", { id: q }),
-    ...(isId ? ["message_id", "client_msg_no"] : ["client_msg_no"]).map((name) => get<Trail>("/trail", { [name]: q })),
+    ...(isId ? ["message_id", "client_msg_no"] : ["client_msg_no"]).map((name) =>
+      get<Trail>("/timeline", { [name]: q }),
+    ),
   ]);
   const found = new Map<string, Place | undefined>(located.items.map((place) => [place.message_idstr, place]));
   for (const { message_idstr: id } of trails.flatMap((trail) => trail.steps)) if (id) found.set(id, found.get(id));
@@ -27,7 +29,7 @@ async function messages(q: string) {
 async function people(q: string): Promise<User[]> {
   const [{ items }, { steps }] = await Promise.all([
     get<Page<User>>("/users", { prefix: q, limit: FOUND_ROWS }),
-    get<Trail>("/trail", { uid: q, limit: 1 }),
+    get<Trail>("/timeline", { uid: q, limit: 1 }),
   ]);
   return steps.length && items[0]?.uid !== q ? [{ uid: q, devices: [] }, ...items] : items;
 }

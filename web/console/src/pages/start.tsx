@@ -11,7 +11,7 @@ interface Problem {
   code: string;
   node_id: number;
   count: number;
-  sentence: string;
+  message: string;
 }
 interface Refusal {
   code: number;
@@ -21,7 +21,7 @@ interface Refusal {
 interface Figures {
   window_seconds: number;
   health: { state: "ok" | "degraded" | "down"; problems: Problem[] };
-  figures: Record<string, number | null>;
+  metrics: Record<string, number | null>;
   refusals: Refusal[];
   refusals_since_start: Refusal[];
 }
@@ -48,10 +48,10 @@ const PROBLEMS: Record<string, Phrase> = {
   node_unreachable: "Node {0} cannot be reached.",
   slots_leaderless: "{1} slots have no leader.",
   shard_stuck: "A shard of node {0} does not answer.",
-  damaged: "Data of node {0} is damaged.",
+  data_corrupt: "Data of node {0} is damaged.",
   writes_stalled: "Writes of node {0} are stalled.",
   sends_failing: "{1} messages failed at node {0}.",
-  checker_failing: "A checker of node {0} fails.",
+  interceptor_failing: "A checker of node {0} fails.",
   hook_failing: "A hook of node {0} fails, and {1} items wait.",
   disk_low: "Node {0} has only {1} MiB free.",
   slow: "Node {0} is slow: P99 is {1} ms.",
@@ -104,9 +104,9 @@ const TOPICS: { title: string; format: Format; figures: [string, string][]; char
   },
 ];
 
-function Now({ health, figures, window_seconds }: Figures) {
+function Now({ health, metrics, window_seconds }: Figures) {
   const [worst, ...others] = health.problems.map((p) =>
-    chinese && PROBLEMS[p.code] ? t(PROBLEMS[p.code], p.node_id, p.count) : p.sentence,
+    chinese && PROBLEMS[p.code] ? t(PROBLEMS[p.code], p.node_id, p.count) : p.message,
   );
   return (
     <>
@@ -121,11 +121,11 @@ function Now({ health, figures, window_seconds }: Figures) {
           <div>
             <dt>{title}</dt>
             <dd>
-              <b>{format(figures[name])}</b> {label}
+              <b>{format(metrics[name])}</b> {label}
             </dd>
             {second && (
               <dd>
-                <span>{format(figures[second[0]])}</span> {second[1]}
+                <span>{format(metrics[second[0]])}</span> {second[1]}
               </dd>
             )}
           </div>
@@ -180,8 +180,8 @@ function Refusals({ refusals, refusals_since_start, window_seconds }: Figures) {
 }
 
 export function Start({ query: { node_id, seconds = "900" } }: Routed) {
-  const now = useGet<Figures>("/figures", { node_id }, LIVE_MS);
-  const history = useGet<History>("/figures/history", { node_id, seconds, points: 180 }, HISTORY_MS);
+  const now = useGet<Figures>("/stats", { node_id }, LIVE_MS);
+  const history = useGet<History>("/stats/history", { node_id, seconds, points: 180 }, HISTORY_MS);
   return (
     <>
       <Heading title={t("Start")}>

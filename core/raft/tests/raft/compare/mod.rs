@@ -4,7 +4,7 @@
 //!     cargo test -p wukong-raft compare::                                        a thousand accepted scripts
 //!     COMPARE_SCRIPTS=10000 cargo test -p wukong-raft compare:: -- --nocapture
 //!     COMPARE_SEED=17 cargo test -p wukong-raft compare:: -- --nocapture         one of them, in full
-//!     cargo test -p wukong-raft compare::planted             the comparison itself
+//!     cargo test -p wukong-raft comparison_detects_mutants                       the comparison itself
 //!
 //! Votes never race: at most one node campaigns in a round, and time passes only as the script says. What may still depend on
 //! when messages arrive is judged by raft-rs: a script is rejected when raft-rs contradicts itself, because it ends differently

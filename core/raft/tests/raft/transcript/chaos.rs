@@ -137,8 +137,8 @@ pub fn random_fault(rng: &mut Rng, world: &World, step: usize) -> String {
         20..24 => format!("propose {} k{step}a k{step}b k{step}c", leader(rng)),
         24..45 => format!("time {}ms", 1 + rng.below(700)),
         45..48 => "time 2500ms".to_owned(),
-        48..52 => format!("cut {}", any_node(rng)),
-        52..56 => format!("{} {}>{}", rng.choose(&["cut", "hold"]), any_node(rng), any_node(rng)),
+        48..52 => format!("partition {}", any_node(rng)),
+        52..56 => format!("{} {}>{}", rng.choose(&["partition", "hold"]), any_node(rng), any_node(rng)),
         56..60 => format!("hold {}", any_node(rng)),
         60..64 => "heal".to_owned(),
         64..67 => "shuffle".to_owned(),
@@ -147,11 +147,11 @@ pub fn random_fault(rng: &mut Rng, world: &World, step: usize) -> String {
         73..79 if !down.is_empty() => format!("restart {}", rng.choose(&down)),
         79..82 => format!("disk {} {}", any_node(rng), rng.choose(&["hold", "ok", "ok"])),
         82 => format!("disk {} complete 1", rng.choose(&up)),
-        83 => format!("disk {} {}", rng.choose(&up), rng.choose(&["fail", "fail-reads 1", "spoil-snapshots 1"])),
+        83 => format!("disk {} {}", rng.choose(&up), rng.choose(&["fail", "fail-reads 1", "corrupt-snapshots 1"])),
         84..86 => format!("{} {}", rng.choose(&["pause", "resume", "resume"]), any_node(rng)),
         86..88 => format!("transfer {} {}", leader(rng), any_node(rng)),
         88..93 => {
-            let change = rng.choose(&["add-learner", "promote", "promote", "remove", "drop-learner", "replace"]);
+            let change = rng.choose(&["add-learner", "promote", "promote", "remove", "remove-learner", "replace"]);
             let target = if change == "replace" {
                 rng.choose(&["A,B,D", "B,C,D", "A,D", "A,B,C", "C,D,E"]).to_owned()
             } else {
@@ -162,7 +162,7 @@ pub fn random_fault(rng: &mut Rng, world: &World, step: usize) -> String {
         93..96 => format!("{} {} r{step}", rng.choose(&["read", "lease-read"]), leader(rng)),
         96..98 if !up.is_empty() => format!("snapshot {} size=9 keep={}", rng.choose(&up), rng.below(3)),
         98 if !stopped.is_empty() && !corrupt => {
-            format!("disk {} damage keep={}", rng.choose(&stopped), rng.below(4))
+            format!("disk {} corrupt keep={}", rng.choose(&stopped), rng.below(4))
         }
         _ => "stabilize".to_owned(),
     }

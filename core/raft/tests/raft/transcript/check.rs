@@ -68,7 +68,7 @@ impl Invariants {
                 Item::EpochMarker { epoch, at } => {
                     let first = *self.markers.entry(epoch.0).or_insert(*at);
                     if first != *at {
-                        self.fail(format!("{} writes mark {} at {at}, elsewhere it is at {first}", name(r), epoch.0));
+                        self.fail(format!("{} writes marker {} at {at}, elsewhere it is at {first}", name(r), epoch.0));
                     }
                 }
                 Item::Entry(e) => self.check_entry(r, Position { epoch: e.epoch, index: e.index }, &e.body),

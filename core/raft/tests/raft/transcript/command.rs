@@ -1,15 +1,15 @@
 //! The commands of a transcript. `A,B` stands for several replicas; `[..]` may be left out.
 //!
 //! - `cluster voters=A,B,C [learners=D] [mode=assigned] [lease=on] [preferred=A] [seed=1] [tail=, fetch=, uncommitted=, ..]`: a new
-//!   world. `join E`: one more, empty. `node A log=1x2,3x1 [epoch=5] [vote=B] [hw=1] [damaged]`: starts on two entries of epoch 1
+//!   world. `join E`: one more, empty. `node A log=1x2,3x1 [epoch=5] [vote=B] [hw=1] [corrupt]`: starts on two entries of epoch 1
 //!   and one of epoch 3. `alarms X`: what the script provokes.
 //! - `time 250ms [msgs]`: deadlines fire in order, everything is delivered. `stabilize [msgs]`: the same without time.
 //!   `timeout A`: A's next deadline, before those of others.
-//! - `deliver|drop|dup [A>B] [Kind] [n] [last]`: what is on the way, as it is now. `queue` prints it. `cut|hold A`, `A-B`, `A>B
+//! - `deliver|drop|dup [A>B] [Kind] [n] [last]`: what is on the way, as it is now. `queue` prints it. `partition|hold A`, `A-B`, `A>B
 //!   [Kind]`: lost, or kept; `heal [..]`. `send A>B Kind e=1 ..`: a message that nobody sent.
-//! - `disk A hold|ok|complete [n]|fail|fail-reads n|spoil-snapshots n|damage keep=3`; `crash A [keep=n]`: with n of the writes in
+//! - `disk A hold|ok|complete [n]|fail|fail-reads n|corrupt-snapshots n|corrupt keep=3`; `crash A [keep=n]`: with n of the writes in
 //!   flight done; `restart A`, `pause A`, `resume A`.
-//! - `propose A x [y ..]`: one batch. `read|lease-read A r1`, `transfer A B`, `config A add-learner|drop-learner|promote|remove D`,
+//! - `propose A x [y ..]`: one batch. `read|lease-read A r1`, `transfer A B`, `config A add-learner|remove-learner|promote|remove D`,
 //!   `config A replace B,C,D`, `snapshot A [size=] [keep=]`, `fence A epoch=2`, `assign A epoch=2 leader=B voters=.. [out=]
 //!   [learners=] [version=] [incarnation=]`, `handover A B`, `peer-up A B`.
 //! - `state [A]`, `log A`, and `expect ..` (see there).
@@ -78,7 +78,7 @@ pub fn run(world: &mut World, line: &str) {
             let lines: Vec<String> = world.net.iter().map(print::envelope).collect();
             lines.into_iter().for_each(|line| world.print_line(line));
         }
-        "cut" | "hold" | "heal" => cmd_links(world, &verb, &args),
+        "partition" | "hold" | "heal" => cmd_links(world, &verb, &args),
         "disk" => cmd_disk(world, &args),
         "crash" => {
             let keep = args.number("keep").unwrap_or(0) as usize;
@@ -162,7 +162,7 @@ fn cmd_node(world: &mut World, args: &Args) {
     stored.epoch = Epoch(args.number("epoch").unwrap_or(stored.log.end().epoch.0));
     stored.voted_for = args.key("vote").map(replica);
     stored.hw = args.number("hw").unwrap_or(0);
-    stored.corrupt = args.has("damaged");
+    stored.corrupt = args.has("corrupt");
     world.node_mut(r).disk = stored;
     world.start(r);
 }
@@ -226,7 +226,7 @@ fn cmd_links(world: &mut World, verb: &str, args: &Args) {
     for (from, to) in pairs {
         world.rules.retain(|r| (r.from, r.to) != (from, to) || (verb != "heal" && r.kind != kind));
         if verb != "heal" {
-            world.rules.push(LinkRule { from, to, kind: kind.clone(), lost: verb == "cut" });
+            world.rules.push(LinkRule { from, to, kind: kind.clone(), lost: verb == "partition" });
         }
     }
 }
@@ -253,15 +253,15 @@ fn cmd_disk(world: &mut World, args: &Args) {
                 }
             }
             "fail-reads" => world.node_mut(r).failing_reads = args.at(3).parse().expect("a count"),
-            "spoil-snapshots" => world.node_mut(r).corrupt_snapshots = args.at(3).parse().expect("a count"),
+            "corrupt-snapshots" => world.node_mut(r).corrupt_snapshots = args.at(3).parse().expect("a count"),
             // Down: what it acknowledged is gone from some place on, and it notices.
-            "damage" => {
+            "corrupt" => {
                 let node = world.node_mut(r);
-                assert!(node.group.is_none(), "only the disk of one that is down is damaged");
+                assert!(node.group.is_none(), "`disk corrupt` requires a crashed replica");
                 let index = args.number("keep").expect("keep");
                 let epoch = node.disk.log.epoch_of(index);
                 node.disk.truncate(Position { epoch, index });
-                node.disk.corrupt = !args.has("unnoticed");
+                node.disk.corrupt = !args.has("undetected");
             }
             other => panic!("unknown: disk {other}"),
         }
@@ -303,7 +303,7 @@ fn parse_input(world: &mut World, r: Replica, verb: &str, args: &Args) -> Input 
             let targets = args.get(3).map(replicas).unwrap_or_default();
             let change = match args.at(2) {
                 "add-learner" => ConfChange::AddLearner(targets[0]),
-                "drop-learner" => ConfChange::RemoveLearner(targets[0]),
+                "remove-learner" => ConfChange::RemoveLearner(targets[0]),
                 "promote" => ConfChange::Promote(targets[0]),
                 "remove" => ConfChange::RemoveVoter(targets[0]),
                 "replace" => ConfChange::ReplaceVoters(targets),

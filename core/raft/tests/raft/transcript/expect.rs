@@ -42,7 +42,7 @@ fn check(world: &World, args: &Args) -> Result<(), String> {
         // Logs, commit indexes and members, of all that run or those named.
         "equal" => {
             let nodes = named_nodes(world, args, 2);
-            let Some((first, group)) = nodes.first().copied() else { return Err("nobody".to_owned()) };
+            let Some((first, group)) = nodes.first().copied() else { return Err("no replica is running".to_owned()) };
             let same = |a: &Node| {
                 let tail = |n: &Node, from| n.memory.entries.range(from..).map(|(_, e)| e.clone()).collect::<Vec<_>>();
                 let base = a.memory.log.base.index.max(first.memory.log.base.index) + 1;
@@ -65,14 +65,14 @@ fn check(world: &World, args: &Args) -> Result<(), String> {
             c.leader() == Some(replica(args.at(2))) && matches!(c.role(), Role::Follower | Role::Corrupt)
         }),
         "members" => check_all(named_nodes(world, args, 3), |c| format_members(c.membership()) == args.at(2)),
-        "mark-open" => check_all(named_nodes(world, args, 2), |c| c.is_leader() && !c.is_epoch_committed()),
-        "settled" => check_all(named_nodes(world, args, 2), RaftGroup::is_quiesced),
+        "marker-uncommitted" => check_all(named_nodes(world, args, 2), |c| c.is_leader() && !c.is_epoch_committed()),
+        "quiesced" => check_all(named_nodes(world, args, 2), RaftGroup::is_quiesced),
         "awake" => check_all(named_nodes(world, args, 2), |c| !c.is_quiesced()),
-        "stopped" => check_all(named_nodes(world, args, 2), RaftGroup::is_transferring),
+        "transferring" => check_all(named_nodes(world, args, 2), RaftGroup::is_transferring),
         "log" => {
             check_all(named_nodes(world, args, 3), |c| print::log_summary(c.log()).replace(' ', ",") == args.at(2))
         }
-        "committed" | "unknown" | "refused" | "open" => {
+        "committed" | "unknown" | "refused" | "pending" => {
             let mismatches: Vec<String> = args
                 .starting_at(2)
                 .into_iter()
@@ -83,7 +83,7 @@ fn check(world: &World, args: &Args) -> Result<(), String> {
                             .invariants
                             .outcomes
                             .get(l)
-                            .map_or(if world.has_label(l) { "open" } else { "not asked" }, |o| o),
+                            .map_or(if world.has_label(l) { "pending" } else { "not requested" }, |o| o),
                     )
                 })
                 .filter(|(_, actual)| *actual != args.at(1))
@@ -94,7 +94,7 @@ fn check(world: &World, args: &Args) -> Result<(), String> {
         "served" | "unserved" | "waiting" => {
             let kind = |l: &str| match world.invariants.reads.get(l) {
                 None if world.has_label(l) => "waiting",
-                None => "not asked",
+                None => "not requested",
                 Some(None) => "unserved",
                 Some(Some(_)) => "served",
             };
@@ -118,9 +118,9 @@ fn check(world: &World, args: &Args) -> Result<(), String> {
         }
         "alarm" if world.invariants.alarms.iter().any(|a| a == args.at(2)) => Ok(()),
         "alarm" => Err(format!("alarms: {:?}", world.invariants.alarms)),
-        "quiet" if world.net.is_empty() => Ok(()),
-        "quiet" => Err(format!("{} messages are on the way", world.net.len())),
-        "idle" => check_all(named_nodes(world, args, 2), |c| c.deadline() == wukong_base::time::Instant::NEVER),
+        "no-messages" if world.net.is_empty() => Ok(()),
+        "no-messages" => Err(format!("{} messages are on the way", world.net.len())),
+        "no-timers" => check_all(named_nodes(world, args, 2), |c| c.deadline() == wukong_base::time::Instant::NEVER),
         other => panic!("cannot expect {other}"),
     }
 }

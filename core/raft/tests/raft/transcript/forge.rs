@@ -20,17 +20,17 @@ pub fn send(world: &mut World, args: &Args) {
         }
         "VoteResp" => Message::VoteResp { granted: args.has("yes") },
         "PreVoteReq" => Message::PreVoteReq { next_epoch: Epoch(epoch.0 + 1), pos },
-        "Beat" => Message::Heartbeat { seq: args.number("seq").unwrap_or(1), hw },
+        "Heartbeat" => Message::Heartbeat { seq: args.number("seq").unwrap_or(1), hw },
         "Wake" => Message::Wake,
-        "TransferNow" => Message::TimeoutNow { token: TransferToken { epoch, nonce: 7 } },
+        "TimeoutNow" => Message::TimeoutNow { token: TransferToken { epoch, nonce: 7 } },
         "Fetch" => Message::Fetch(Fetch {
             seq: args.number("seq").unwrap_or(1),
             pos,
             durable: args.key("dur").map_or(pos, parse_position),
             hw,
-            heartbeat_seq: args.number("beat").unwrap_or(0),
-            respond_now: args.has("now"),
-            corrupt: args.has("damaged"),
+            heartbeat_seq: args.number("heartbeat").unwrap_or(0),
+            respond_now: args.has("respond-now"),
+            corrupt: args.has("corrupt"),
         }),
         other => panic!("cannot forge {other}"),
     };

@@ -25,13 +25,13 @@ fn fields(m: &Message) -> String {
             )
         }
         Message::VoteResp { granted } => format!(" {}", yes_no(*granted)),
-        Message::BeginEpoch { marker_index, hw, .. } => format!(" mark@{marker_index} hw={hw}"),
+        Message::BeginEpoch { marker_index, hw, .. } => format!(" marker@{marker_index} hw={hw}"),
         Message::Heartbeat { seq, hw } => format!(" {seq} hw={hw}"),
         Message::Fetch(f) => {
-            let flags = [(f.respond_now, " now"), (f.corrupt, " damaged")];
+            let flags = [(f.respond_now, " respond-now"), (f.corrupt, " corrupt")];
             let flags: String = flags.iter().filter(|(on, _)| *on).map(|(_, text)| *text).collect();
             format!(
-                " {} pos={} dur={} hw={} beat={}{flags}",
+                " {} pos={} dur={} hw={} heartbeat={}{flags}",
                 f.seq,
                 format_position(f.pos),
                 format_position(f.durable),
@@ -53,12 +53,12 @@ fn fields(m: &Message) -> String {
             format!(" offset={offset} len={}{}", bytes.len(), if *last { " last" } else { "" })
         }
         Message::Refuse { kind, leader } => format!(" {kind:?} leader={}", or_none(leader)),
-        Message::EndEpoch { successors } => format!(" next={}", names(successors)),
+        Message::EndEpoch { successors } => format!(" successors={}", names(successors)),
         Message::TimeoutNow { token } => format!(" token=e{}", token.epoch.0),
         Message::ReadReq { .. } | Message::Fence | Message::Wake => String::new(),
         Message::ReadResp { index, .. } => index.map_or(" refused".to_owned(), |i| format!(" at={i}")),
         Message::FenceResp { durable, hw, corrupt } => {
-            format!(" dur={} hw={hw}{}", format_position(*durable), if *corrupt { " damaged" } else { "" })
+            format!(" dur={} hw={hw}{}", format_position(*durable), if *corrupt { " corrupt" } else { "" })
         }
         Message::Quiesce { pos, hw } => format!(" pos={} hw={hw}", format_position(*pos)),
         Message::QuiesceAck { pos } => format!(" pos={}", format_position(*pos)),
@@ -69,7 +69,7 @@ const fn yes_no(granted: bool) -> &'static str {
     if granted { "yes" } else { "no" }
 }
 
-/// `mark2@3 2.4=x 2.5=y`; long runs are cut short.
+/// `marker2@3 2.4=x 2.5=y`; long runs are cut short.
 pub fn items(list: &[Item]) -> String {
     let mut words: Vec<String> = list.iter().map(item).collect();
     if words.len() > 6 {
@@ -81,7 +81,7 @@ pub fn items(list: &[Item]) -> String {
 
 fn item(i: &Item) -> String {
     match i {
-        Item::EpochMarker { epoch, at } => format!("mark{}@{at}", epoch.0),
+        Item::EpochMarker { epoch, at } => format!("marker{}@{at}", epoch.0),
         Item::Entry(e) => format!("{}.{}={}", e.epoch.0, e.index, body(&e.body)),
     }
 }
@@ -124,13 +124,13 @@ pub fn report(r: &Report) -> String {
 pub fn op(op: &Op) -> Option<String> {
     match op {
         Op::HardState { .. } | Op::Append(_) | Op::CommitHint { .. } => None,
-        Op::Truncate(keep) => Some(format!("cuts its log to {}", format_position(*keep))),
+        Op::Truncate(keep) => Some(format!("truncates its log to {}", format_position(*keep))),
         Op::ApplySnapshot { snapshot, keep_log } => Some(format!(
-            "bases its log on {}{}",
+            "installs snapshot {}{}",
             format_position(snapshot.base),
-            if *keep_log { ", keeping it" } else { "" }
+            if *keep_log { ", keeping its log" } else { "" }
         )),
-        Op::Compact { base, .. } => Some(format!("drops its log up to {}", format_position(*base))),
+        Op::Compact { base, .. } => Some(format!("compacts its log up to {}", format_position(*base))),
     }
 }
 
@@ -175,13 +175,13 @@ pub fn state(node: &Node) -> String {
         format_members(group.membership()),
     );
     let flags = [
-        (group.is_leader() && !group.is_epoch_committed(), "mark-open".to_owned()),
-        (group.is_quiesced(), "settled".to_owned()),
-        (group.is_transferring(), "stopped".to_owned()),
+        (group.is_leader() && !group.is_epoch_committed(), "marker-uncommitted".to_owned()),
+        (group.is_quiesced(), "quiesced".to_owned()),
+        (group.is_transferring(), "transferring".to_owned()),
         (node.paused, "paused".to_owned()),
         (!node.writes.is_empty(), format!("writes={}", node.writes.len())),
         (group.held_message_count() > 0, format!("held={}", group.held_message_count())),
-        (group.pending_requests() > 0, format!("open={}", group.pending_requests())),
+        (group.pending_requests() > 0, format!("pending={}", group.pending_requests())),
     ];
     for (_, flag) in flags.iter().filter(|(on, _)| *on) {
         line += &format!(" {flag}");
@@ -199,12 +199,12 @@ pub fn log(group: &RaftGroup, node: &Node) -> String {
     let mut markers = group.log().markers().iter().peekable();
     for (index, entry) in &node.memory.entries {
         while let Some((epoch, at)) = markers.next_if(|(_, at)| at < index) {
-            words.push(format!("mark{}@{at}", epoch.0));
+            words.push(format!("marker{}@{at}", epoch.0));
         }
         words.push(format!("{}.{index}={}", entry.epoch.0, body(&entry.body)));
     }
     for (epoch, at) in markers {
-        words.push(format!("mark{}@{at}", epoch.0));
+        words.push(format!("marker{}@{at}", epoch.0));
     }
     format!("{} {}", name(node.me), words.join(" "))
 }

@@ -230,8 +230,8 @@ impl Run {
         let members = names(&self.slot.config.members());
         let members: Vec<String> = members.chars().map(String::from).collect();
         self.command(format!("expect equal {}", members.join(",")))?;
-        self.command(format!("expect settled {}", members.join(",")))?;
-        self.command(format!("expect idle {}", members.join(",")))
+        self.command(format!("expect quiesced {}", members.join(",")))?;
+        self.command(format!("expect no-timers {}", members.join(",")))
     }
 
     fn has_leader(&self) -> bool {

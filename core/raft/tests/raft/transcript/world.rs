@@ -242,7 +242,7 @@ impl World {
             }
             Output::Quiesced { lagging } => {
                 let lagging = if lagging.is_empty() { "none".to_owned() } else { names(&lagging) };
-                self.print_line(format!("{node_name} settles, lagging: {lagging}"));
+                self.print_line(format!("{node_name} quiesces, lagging: {lagging}"));
             }
             Output::Alarm(alarm) => {
                 self.print_line(format!("{node_name} ALARM {alarm:?}"));
@@ -274,15 +274,15 @@ impl World {
                 let outcome = if corrupt { Err(()) } else { Ok(last) };
                 if last {
                     self.print_line(format!(
-                        "{} has its snapshot, {}",
+                        "{} receives snapshot: {}",
                         name(r),
-                        if corrupt { "damaged" } else { "whole" }
+                        if corrupt { "corrupt" } else { "valid" }
                     ));
                 }
                 self.pending.push_back((r, Input::SnapshotWritten { id: snapshot.id, outcome }));
             }
             Output::Restore { snapshot } => {
-                self.print_line(format!("{} restores {}", name(r), snapshot.base.index));
+                self.print_line(format!("{} restores its state machine to {}", name(r), snapshot.base.index));
                 self.node_mut(r).memory.restored = snapshot.base.index;
                 self.pending.push_back((r, Input::Restored));
             }

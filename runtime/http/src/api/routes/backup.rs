@@ -1,4 +1,4 @@
-//! What `wukongim backup` asks of a node (docs/backup.md).
+//! What `wukongim backup` asks of a node (docs/operations/backup.md).
 
 use super::super::conn_limiter::ConnPermit;
 use super::{Api, HandlerResult, HttpError, RouteTable, cluster, response};

@@ -1,4 +1,4 @@
-//! Which node leads what, where clients belong, and whether this node serves (http-api 10, docs/cluster.md).
+//! Which node leads what, where clients belong, and whether this node serves (http-api 10, docs/operations/cluster.md).
 
 use super::super::input::parse_text_list;
 use super::{Api, Fields, HandlerResult, HttpError, Params, RouteTable, call_expect_done, node, response};
@@ -174,7 +174,7 @@ pub(super) async fn process_info(api: &Api) -> ProcessInfo {
 fn node_json(id: u64, peer_addr: &str, info: Result<ProcessInfo, String>) -> Value {
     let (state, mut row) = match info {
         Ok(info) => (if info.error.is_empty() { "ready" } else { "not ready" }, json!(info)),
-        Err(reason) => ("unreachable", json!({"trouble": reason})),
+        Err(reason) => ("unreachable", json!({"error": reason})),
     };
     (row["id"], row["state"], row["peer_addr"]) = (id.into(), state.into(), peer_addr.into());
     row

@@ -1,4 +1,4 @@
-//! The last calls to receivers, and one to try a webhook with (docs/hooks.md).
+//! The last calls to receivers, and one to try a webhook with (docs/guide/hooks.md).
 
 use super::rpc::ApiRpc;
 use super::{Api, HandlerResult, RouteTable, response};

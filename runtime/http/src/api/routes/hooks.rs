@@ -1,4 +1,4 @@
-//! How receivers do, and their dead letters (docs/hooks.md).
+//! How receivers do, and their dead letters (docs/guide/hooks.md).
 
 use super::rpc::ApiRpc;
 use super::{Api, Fields, HandlerResult, HttpError, Params, RouteTable, call_shard, response, unexpected_response};
@@ -59,8 +59,8 @@ impl Default for HookContext {
 pub(super) fn routes(table: RouteTable) -> RouteTable {
     table
         .get("/hooks", status)
-        .get("/hooks/letters", list_dead_letters)
-        .get("/hooks/letter", get_dead_letter)
+        .get("/hooks/dead_letters", list_dead_letters)
+        .get("/hooks/dead_letter", get_dead_letter)
         .post("/hooks/retry", |State(api), body| retry_or_drop(api, body, HookRequest::Retry))
         .post("/hooks/drop", |State(api), body| retry_or_drop(api, body, HookRequest::Drop))
 }
@@ -203,7 +203,7 @@ async fn status(State(api): State<Arc<Api>>) -> HandlerResult {
             "unanswered": state.unanswered, "error": state.error.as_str(),
         })
     });
-    let mut result = json!({"feeds": feeds.collect::<Value>(), "checkers": interceptors.collect::<Value>()});
+    let mut result = json!({"feeds": feeds.collect::<Value>(), "interceptors": interceptors.collect::<Value>()});
     if !warnings.is_empty() {
         result["warnings"] = warnings.into();
     }
@@ -234,14 +234,14 @@ pub(super) async fn metrics(api: &Api) -> Vec<Metric> {
         per_feed(counter("feed_calls", "Calls to the receiver."), |f| f.counts.calls),
         per_feed(counter("feed_failed_calls", "Calls that did not succeed."), |f| f.counts.failed_calls),
         per_feed(counter("feed_accepted", "Items that the receiver accepted."), |f| f.counts.accepted),
-        per_feed(counter("feed_dead", "Items that became dead letters."), |f| f.counts.dead_lettered),
+        per_feed(counter("feed_dead_lettered", "Items that became dead letters."), |f| f.counts.dead_lettered),
         per_feed(counter("feed_lost", "Items that were given up without a dead letter."), |f| f.counts.lost),
-        per_interceptor(gauge("checker_breaker_open", "1 while it is asked only now and then."), |state| {
+        per_interceptor(gauge("interceptor_breaker_open", "1 while it is asked only now and then."), |state| {
             state.breaker_open.into()
         }),
-        per_interceptor(counter("checker_allowed", "Questions that it answered with yes."), |state| state.allowed),
-        per_interceptor(counter("checker_denied", "Questions that it answered with no."), |state| state.denied),
-        per_interceptor(counter("checker_unanswered", "Questions without its answer."), |state| state.unanswered),
+        per_interceptor(counter("interceptor_allowed", "Questions that it answered with yes."), |state| state.allowed),
+        per_interceptor(counter("interceptor_denied", "Questions that it answered with no."), |state| state.denied),
+        per_interceptor(counter("interceptor_unanswered", "Questions without its answer."), |state| state.unanswered),
     ]
 }
 
@@ -301,16 +301,16 @@ fn dead_letter_json(api: &Api, id: DeadLetterId, dead_letter: &DeadLetter) -> Va
     };
     let cause = match dead_letter.cause {
         DeadLetterCause::Rejected => "rejected",
-        DeadLetterCause::MaxRetryAge => "horizon",
+        DeadLetterCause::MaxRetryAge => "max_retry_age",
         DeadLetterCause::Unreadable => "unreadable",
     };
     json!({
-        "id": id.to_string(), "receiver": (api.hooks.receiver_name)(task.feed.to), "event": task.feed.kind.event(), "about": subject,
+        "id": id.to_string(), "receiver": (api.hooks.receiver_name)(task.feed.to), "event": task.feed.kind.event(), "subject": subject,
         "count": task.pending_to.saturating_sub(task.delivered_to), "cause": cause, "at": rfc3339(dead_letter.at_ms), "error": dead_letter.error.as_str(),
     })
 }
 
-/// GET /hooks/letters
+/// GET /hooks/dead_letters
 async fn list_dead_letters(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = Params::from_uri(&uri);
     let limit = match params.number("limit") {
@@ -324,7 +324,7 @@ async fn list_dead_letters(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResu
     Ok(response::raw(&json!({"items": page.dead_letters, "next": format_cursor(page.next)})))
 }
 
-/// GET /hooks/letter
+/// GET /hooks/dead_letter
 async fn get_dead_letter(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let id = parse_dead_letter_id(&api, Params::from_uri(&uri).required("id")?)?;
     let HookReport::DeadLetter(dead_letter, items) = query_hooks(&api, HookRequest::DeadLetter(id)).await? else {

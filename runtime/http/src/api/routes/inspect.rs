@@ -1,4 +1,4 @@
-//! What an operator looks at: all channels and people, where a message lies, how the slots do (docs/console.md).
+//! What an operator looks at: all channels and people, where a message lies, how the slots do (docs/operations/console.md).
 
 use super::cluster::{remote_node, slot_leaders};
 use super::lookups::{CURSOR_SEPARATOR, channel_from_query};

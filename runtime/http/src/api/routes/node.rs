@@ -4,6 +4,7 @@ use super::cluster::{remote_node, slot_leaders};
 use super::rpc::ApiRpc;
 use super::stats::{SHARD_QUERY_TIMEOUT, collect_metrics, collect_shard_metrics};
 use super::{Api, Fields, HandlerResult, HttpError, Params, RouteTable, call_expect_done, response};
+use crate::metrics::MetricName;
 use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
@@ -301,24 +302,24 @@ pub async fn varz(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
 /// Those of this node.
 pub(super) async fn local_varz(api: &Api, params: &Params) -> Value {
     let node_metrics = collect_metrics(api).await;
-    let cpu = cpu_percent(api, node_metrics.sum("process_cpu_seconds_total"));
+    let cpu = cpu_percent(api, node_metrics.sum(MetricName::ProcessCpuSeconds));
     let count = |name| node_metrics.sum_u64(name).unwrap_or(0);
     let mut result = json!({
         "server_id": api.node_id.to_string(),
         "server_name": "WuKongIM",
         "version": env!("CARGO_PKG_VERSION"),
-        "connections": count("wukongim_connections"),
-        "user_handler_count": count("wukongim_users_online"),
-        "user_handler_conn_count": count("wukongim_connections"),
+        "connections": count(MetricName::Connections),
+        "user_handler_count": count(MetricName::UsersOnline),
+        "user_handler_conn_count": count(MetricName::Connections),
         "uptime": format_duration(api.started_at.elapsed()),
-        "goroutine": count("process_threads"),
-        "mem": count("process_resident_memory_bytes"),
+        "goroutine": count(MetricName::ProcessThreads),
+        "mem": count(MetricName::ProcessResidentMemoryBytes),
         "cpu": cpu,
-        "in_msgs": count("wukongim_sends_total"),
-        "out_msgs": count("wukongim_recvs_total"),
-        "in_bytes": count("wukongim_socket_read_bytes_total"),
-        "out_bytes": count("wukongim_socket_written_bytes_total"),
-        "slow_clients": count("wukongim_connections_lagging"),
+        "in_msgs": count(MetricName::Sends),
+        "out_msgs": count(MetricName::Recvs),
+        "in_bytes": count(MetricName::SocketReadBytes),
+        "out_bytes": count(MetricName::SocketWrittenBytes),
+        "slow_clients": count(MetricName::ConnectionsLagging),
         "retry_queue": 0,
         "tcp_addr": api.addresses.tcp_addr,
         "ws_addr": api.addresses.ws_addr,

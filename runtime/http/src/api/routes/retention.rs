@@ -1,4 +1,4 @@
-//! Rules of retention, and the routes that delete (docs/retention.md). Nothing that they do can be undone, so a member that is null or not known
+//! Rules of retention, and the routes that delete (docs/operations/retention.md). Nothing that they do can be undone, so a member that is null or not known
 //! is refused: a misspelt `dry_run` must not delete.
 
 use super::{

@@ -23,11 +23,11 @@ pub(super) enum ApiRpc {
     Connz(String),
     /// `/varz`, with the query string of the request.
     Varz(String),
-    /// The node's part of `/figures`.
+    /// The node's part of `/stats`.
     Stats,
-    /// The node's part of `/figures/history`.
+    /// The node's part of `/stats/history`.
     History(TimeRange),
-    /// The node's part of `/trail`.
+    /// The node's part of `/timeline`.
     Timeline(TimelineQuery),
     /// `/conn/kick` or `/conn/remove`.
     CloseConn { uid: String, conn_id: i64, kick: bool },
@@ -163,8 +163,8 @@ mod tests {
         ]
         .concat();
         names.sort();
-        let expected = "About Backup Card Connz End Figures History HookCalls Hooks Index Inspect Owed PluginChanges \
-            PluginFiles PluginNews PluginRoute Plugins Slots Trail Uninstall Varz";
+        let expected = "Backup CloseConn Connz History HookCalls Hooks Index IndexBacklog Inspect NodeInfo \
+            PluginChanges PluginFetch PluginFiles PluginRoute Plugins ProcessInfo Slots Stats Timeline Uninstall Varz";
         assert_eq!(names.join(" "), expected);
     }
 
@@ -173,7 +173,7 @@ mod tests {
         let decode = |json: &str| NodeRequest::decode(json.as_bytes());
         assert!(matches!(decode(r#"{"Varz":""}"#), Some(NodeRequest::Api(ApiRpc::Varz(_)))));
         assert!(matches!(decode(r#"{"Backup":{"Close":"a"}}"#), Some(NodeRequest::Backup(_))));
-        assert!(matches!(decode(r#""About""#), Some(NodeRequest::Cluster(ClusterRpc::ProcessInfo))));
+        assert!(matches!(decode(r#""ProcessInfo""#), Some(NodeRequest::Cluster(ClusterRpc::ProcessInfo))));
         assert!(matches!(decode(r#"{"PluginRoute":""}"#), Some(NodeRequest::Plugin(PluginRpc::PluginRoute(_)))));
         assert!(matches!(decode(r#"{"Index":""}"#), Some(NodeRequest::Search(SearchRpc::Index(_)))));
         assert!(decode(r#""Unknown""#).is_none());

@@ -1,4 +1,4 @@
-//! Search in a user's messages, and its index (docs/search.md).
+//! Search in a user's messages, and its index (docs/guide/search.md).
 
 use super::super::streaming::{self, ResponseReservation};
 use super::{Api, ChannelParam, Fields, HandlerResult, HttpError, RouteTable, response};

@@ -1,4 +1,4 @@
-//! The one place where a node's figures are gathered, and the routes that show them (docs/monitoring.md).
+//! The one place where a node's figures are gathered, and the routes that show them (docs/operations/monitoring.md).
 
 use super::super::middleware;
 use super::rpc::ApiRpc;
@@ -24,7 +24,7 @@ use wukong_net::inbox::ShardMetrics;
 pub(super) const SHARD_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) fn routes(table: RouteTable) -> RouteTable {
-    table.any("/metrics", metrics_page).get("/figures", current_stats).get("/figures/history", history)
+    table.any("/metrics", metrics_page).get("/stats", current_stats).get("/stats/history", history)
 }
 
 /// Those of the shards that answer, and whether all did.
@@ -106,13 +106,13 @@ pub(super) async fn query_nodes<T: DeserializeOwned + Send + 'static>(
     Ok(cluster.nodes().into_iter().map(|node| (node.0.into(), take_response(node))).collect())
 }
 
-/// This node's part of `/figures`.
+/// This node's part of `/stats`.
 pub(super) async fn local_report(api: &Api) -> Result<StatsReport, HttpError> {
     let (monitor, not_ready_reason) = (monitor(api)?, cluster::check_readiness(api).await.err());
     Ok(monitor.report(&collect_metrics(api).await, not_ready_reason.as_deref()))
 }
 
-/// GET /figures
+/// GET /stats
 async fn current_stats(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let responses =
         query_nodes(&api, Params::from_uri(&uri).number("node_id"), ApiRpc::Stats, local_report(&api)).await?;
@@ -122,25 +122,25 @@ async fn current_stats(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     });
     let recent: Vec<&Sample> = responses.values().flatten().flat_map(|report| &report.recent).collect();
     let nodes = responses.iter().filter_map(|(node, response)| {
-        Some(json!({"node_id": node, "figures": summarize(response.as_ref().ok()?.recent.as_ref().as_slice())}))
+        Some(json!({"node_id": node, "metrics": summarize(response.as_ref().ok()?.recent.as_ref().as_slice())}))
     });
     Ok(response::raw(&json!({
         "at_ms": unix_time().as_millis() as u64,
         "window_seconds": recent.iter().map(|sample| sample.duration_ms.div_ceil(1_000)).max().unwrap_or(0),
         "health": Health::new(responses.len(), problems.collect()),
-        "figures": summarize(&recent),
+        "metrics": summarize(&recent),
         "refusals": summarize_refusals(recent),
         "refusals_since_start": summarize_refusals(responses.values().flatten().flat_map(|report| &report.since_start)),
         "nodes": nodes.collect::<Value>(),
     })))
 }
 
-/// This node's part of `/figures/history`.
+/// This node's part of `/stats/history`.
 pub(super) async fn local_history(api: &Api, range: TimeRange) -> Result<Vec<Option<Sample>>, HttpError> {
     monitor(api)?.read_history(range).await.map_err(HttpError::new)
 }
 
-/// GET /figures/history
+/// GET /stats/history
 async fn history(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = Params::from_uri(&uri);
     let seconds = positive_param(&params, "seconds")?.unwrap_or(limits::RANGE_SECONDS_DEFAULT);

@@ -1,4 +1,4 @@
-//! What all nodes lately did with a message or for a person (docs/monitoring.md).
+//! What all nodes lately did with a message or for a person (docs/operations/monitoring.md).
 
 use super::rpc::ApiRpc;
 use super::stats::{monitor, positive_param, query_nodes};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use wukong_api::limits::TIMELINE_TEXT_MAX;
 
 pub(super) fn routes(table: RouteTable) -> RouteTable {
-    table.get("/trail", timeline).post("/trace", trace)
+    table.get("/timeline", timeline).post("/trace", trace)
 }
 
 /// This node's part.
@@ -39,7 +39,7 @@ async fn find_in_cluster(api: &Api, query: TimelineQuery) -> Result<(TimelineRes
     Ok((merged, summary))
 }
 
-/// GET /trail
+/// GET /timeline
 async fn timeline(State(api): State<Arc<Api>>, uri: Uri) -> HandlerResult {
     let params = Params::from_uri(&uri);
     let query = TimelineQuery {

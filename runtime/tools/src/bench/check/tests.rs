@@ -119,7 +119,7 @@ fn late_delivery_counts_as_overtaken_not_lost_or_duplicated() {
     fixture.recv(2, 3);
     assert_eq!(fixture.recv(1, 2), DeliveryOutcome::Violation);
     assert_eq!((fixture.pair.unacked(), fixture.pair.undelivered()), (0, 0));
-    assert_eq!(fixture.violation_kinds(), ["overtaken"]);
+    assert_eq!(fixture.violation_kinds(), ["delivered out of order"]);
 }
 
 #[test]
@@ -133,7 +133,13 @@ fn inconsistent_acks_and_deliveries_are_detected() {
     assert_eq!(fixture.ack(9, 1), AckOutcome::Violation);
     assert_eq!(fixture.recv(9, 4), DeliveryOutcome::Violation);
     let kinds = fixture.violation_kinds();
-    for kind in ["SENDACK and RECV differ", "no seq", "payload changed", "SENDACK of nothing", "RECV of nothing"] {
+    for kind in [
+        "SENDACK and RECV differ",
+        "no seq",
+        "payload changed",
+        "SENDACK for unknown message",
+        "RECV for unknown message",
+    ] {
         assert!(kinds.contains(&kind), "{kind} is not in {kinds:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! LETTER: a dead letter is earned, by five failures alone while the receiver took other things or by its age, and stays until the
+//! DEAD-LETTER: a dead letter is earned, by five failures alone while the receiver took other things or by its age, and stays until the
 //! operator takes it away. That nothing is given up without one is seen by the oracle of each feed.
 
 use super::{Fact, FactOutcome, fact_outcomes, task_facts};
@@ -11,7 +11,7 @@ use wukong_api::api::hooks::HookResult;
 use wukong_api::limits::HOOK_POISON_FAILURES_MAX;
 use wukong_api::store::hooks::DeadLetterCause;
 
-const INVARIANT: &str = "LETTER";
+const INVARIANT: &str = "DEAD-LETTER";
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let Some(end) = h.hooks.final_listing_at else { return Ok(0) };

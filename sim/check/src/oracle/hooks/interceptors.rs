@@ -1,6 +1,6 @@
 //! INV-52: a message exists only with the verdicts that were given for that very message, and with the payload that they left. Without a
 //! verdict the policy decides, within the time that checkers have; a checker is passed over only while its circuit breaker may be open.
-//! Order and resends are judged as ever (`fifo`, `refusal`, `idempotent`).
+//! Order and resends are judged as ever (`send_order`, `send_refusals`, `idempotent_acks`).
 
 use crate::clock::MS;
 use crate::history::fault_windows::FaultWindows;

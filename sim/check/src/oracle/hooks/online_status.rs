@@ -1,4 +1,4 @@
-//! STATUS: the lines of a user are true, in order and counted right. Every online line gets its offline line, after a crash before the
+//! ONLINE-STATUS: the lines of a user are true, in order and counted right. Every online line gets its offline line, after a crash before the
 //! user's newer lines, so that in the end a receiver knows who is there.
 
 use super::{Fact, FactOutcomes, StateLosses, fact_outcomes, feeds};
@@ -14,7 +14,7 @@ use wukong_api::limits::{STATUS_BATCH_DELAY, STATUS_LINES_MAX};
 use wukong_api::store::hooks::TaskSubject;
 use wukong_proto::Text;
 
-const INVARIANT: &str = "STATUS";
+const INVARIANT: &str = "ONLINE-STATUS";
 
 pub fn check(h: &History, logs: &Logs) -> Result<u64, Violation> {
     let mut checked = 0;

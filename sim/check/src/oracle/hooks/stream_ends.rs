@@ -1,4 +1,4 @@
-//! ENDED: every lane that has come to its end is told once, as readers see it, and none that is open.
+//! STREAM-END: every lane that has come to its end is told once, as readers see it, and none that is open.
 
 use super::{Fact, StateLosses, fact_outcomes, feeds};
 use crate::history::{History, Violation};
@@ -11,7 +11,7 @@ use wukong_api::store::Record;
 use wukong_api::store::events::Lane;
 use wukong_api::tables::events::FINISH_LANE;
 
-const INVARIANT: &str = "ENDED";
+const INVARIANT: &str = "STREAM-END";
 
 /// Lanes as they were read in the end, with their message and the type of its channel.
 fn final_lanes(h: &History) -> BTreeMap<Fact<'_>, (&Lane, &Record, u8)> {

@@ -1,0 +1,182 @@
+//! Data directories and backups that earlier versions wrote must open and serve (`tests/fixtures/README.md`).
+
+use serde_json::{Value, json};
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use wukong_tests::support::backup::{self, Repository, assert_contains, check_data, post, run};
+use wukong_tests::support::hooks::cluster::login;
+use wukong_tests::support::hooks::receiver::{Call, OK, Receiver, SharedState, shared_state};
+use wukong_tests::support::hooks::{text, with_fields};
+use wukong_tests::support::ports::Port;
+use wukong_tests::support::{Api, Cluster, Options, Server, TIMEOUT, TempDir, wait_for, wait_until};
+
+/// The folders of `tests/fixtures`.
+const VERSIONS: [&str; 1] = ["65439d4"];
+
+#[test]
+fn old_standalone_directory_opens_and_serves() {
+    for version in VERSIONS {
+        let fixture = Fixture::unpack(version, "standalone");
+        let mut server = Server::new(fixture.options());
+        fixture.install("node1", &mut server);
+        server.launch();
+        fixture.check(&server);
+        check_data(&mut server);
+    }
+}
+
+#[test]
+fn old_cluster_directories_open_and_serve() {
+    for version in VERSIONS {
+        let fixture = Fixture::unpack(version, "cluster");
+        // The node list overrides the peer addresses that the directories store.
+        let mut cluster = Cluster::with_node_list(3, &fixture.options());
+        for node in &mut cluster.nodes {
+            fixture.install(&format!("node{}", node.node_id()), node);
+        }
+        cluster.launch();
+        // Each node has its own search index.
+        cluster.nodes[1..].iter().for_each(|node| fixture.check_reads(node));
+        fixture.check(&cluster.nodes[0]);
+        for node in &mut cluster.nodes {
+            check_data(node);
+        }
+    }
+}
+
+#[test]
+fn old_backup_restores_and_serves() {
+    for version in VERSIONS {
+        let fixture = Fixture::unpack(version, "backup");
+        let location = fixture.dir.path().join("repository").display().to_string();
+        let repository = Repository { location, ..Repository::local() };
+        let mut server = Server::new(fixture.options());
+        repository.run_ok("verify", None);
+        repository.run_ok("restore", Some(&server.data_dir()));
+        assert_contains(&repository.run_ok("verify", Some(&server.data_dir())), "is equal to it");
+        server.launch();
+        fixture.check(&server);
+        check_data(&mut server);
+    }
+}
+
+/// An unpacked archive, and a backend that accepts its pending webhook events.
+struct Fixture {
+    dir: TempDir,
+    /// The content of `expected.json`.
+    expected: Value,
+    webhook_state: SharedState,
+    /// Listens before the server starts: an old event whose delivery fails may become a dead letter.
+    _receiver: Receiver,
+    webhook_port: Port,
+}
+
+impl Fixture {
+    fn unpack(version: &str, name: &str) -> Self {
+        let archive = wukong_tests::workspace_root().join(format!("tests/fixtures/{version}/{name}.tar.gz"));
+        let dir = TempDir::new();
+        run(Command::new("tar").arg("-xzmf").arg(archive).arg("-C").arg(dir.path()), 0);
+        let expected = read_json(&dir.path().join("expected.json"));
+        let (webhook_port, webhook_state) = (Port::claim(), shared_state(|_| OK));
+        let receiver = Receiver::start(webhook_port.number(), webhook_state.clone(), None);
+        Self { dir, expected, webhook_state, _receiver: receiver, webhook_port }
+    }
+
+    fn options(&self) -> Options {
+        let webhook = format!("--webhook-http-addr=http://127.0.0.1:{}/hook", self.webhook_port.number());
+        backup::options().arg("--search").arg("--webhook-stream-event").arg(webhook)
+    }
+
+    /// Makes the archive's folder `name` the data directory of a stopped server, and runs `check-data` on it.
+    fn install(&self, name: &str, server: &mut Server) {
+        fs::rename(self.dir.path().join(name), server.data_dir()).unwrap();
+        check_data(server);
+    }
+
+    /// Runs all checks. The last one adds a message, so the recorded reads no longer match afterwards.
+    fn check(&self, server: &Server) {
+        self.check_reads(server);
+        self.check_webhooks();
+        self.check_logins(server);
+        self.check_sends(&server.api());
+    }
+
+    fn check_reads(&self, server: &Server) {
+        let api = server.api();
+        for read in non_empty(&self.expected["reads"]) {
+            let (path, body, expected) = (text(&read["path"]), &read["body"], &read["response"]);
+            let actual = wait_for(&format!("a complete search index for {body}"), TIMEOUT, || {
+                let response = if body.is_null() { api.get(path) } else { api.post(path, body) };
+                assert_eq!(response.status, 200, "{path} {body}: {response:?}");
+                let actual = response.json();
+                // Only search is eventually consistent. All other reads must match at the first attempt.
+                let is_indexing = path.ends_with("/usersearch")
+                    && (actual["rebuilding"] == true || actual["total"].as_u64() < expected["total"].as_u64());
+                (!is_indexing).then_some(actual)
+            });
+            assert_eq!(&without_new_fields(actual, expected), expected, "{path} {body}");
+        }
+    }
+
+    fn check_webhooks(&self) {
+        for (event, msg_nos) in self.expected["webhooks"].as_object().unwrap() {
+            for msg_no in non_empty(msg_nos) {
+                wait_until(&format!("{event} of {msg_no}"), || {
+                    let state = self.webhook_state.lock().unwrap();
+                    let mut items = state.calls.iter().filter(|call| call.event == *event).flat_map(Call::items);
+                    items.any(|item| item["client_msg_no"] == *msg_no)
+                });
+            }
+        }
+    }
+
+    fn check_logins(&self, server: &Server) {
+        for device in non_empty(&self.expected["logins"]) {
+            let (uid, flag) = (text(&device["uid"]), u8::try_from(device["device_flag"].as_u64().unwrap()).unwrap());
+            assert!(login(server, uid, "wrong token", flag).is_none(), "{uid} logged in with a wrong token");
+            assert!(login(server, uid, text(&device["token"]), flag).is_some(), "login failed: {device}");
+        }
+    }
+
+    /// Checks that each resent message gets its original ack, and that a new message gets the next seq.
+    fn check_sends(&self, api: &Api) {
+        let id_and_seq = |ack: &Value| ["message_id", "message_seq"].map(|field| ack[field].as_u64().unwrap());
+        let send = |body: &Value| id_and_seq(&post(api, "/message/send", body)["data"]);
+        let sends = non_empty(&self.expected["sends"]);
+        for sent in sends {
+            assert_eq!(send(&sent["body"]), id_and_seq(&sent["ack"]), "resent {}", sent["body"]);
+        }
+        let last = sends.last().unwrap();
+        let [last_id, last_seq] = id_and_seq(&last["ack"]);
+        let [id, seq] = send(&with_fields(&last["body"], json!({"client_msg_no": "new"})));
+        assert_eq!(seq, last_seq + 1);
+        assert!(id > last_id, "the new message ID {id} is not above {last_id}");
+    }
+}
+
+fn read_json(file: &Path) -> Value {
+    serde_json::from_slice(&fs::read(file).unwrap()).unwrap()
+}
+
+#[track_caller]
+fn non_empty(list: &Value) -> &[Value] {
+    list.as_array().filter(|items| !items.is_empty()).expect("a non-empty list in expected.json")
+}
+
+/// Removes the object fields that `expected` lacks, at any depth, so that later versions may add fields to responses.
+fn without_new_fields(actual: Value, expected: &Value) -> Value {
+    match actual {
+        Value::Object(fields) => {
+            let known = fields.into_iter().filter_map(|(name, value)| {
+                let value = without_new_fields(value, expected.get(&name)?);
+                Some((name, value))
+            });
+            Value::Object(known.collect())
+        }
+        Value::Array(items) => {
+            items.into_iter().enumerate().map(|(index, item)| without_new_fields(item, &expected[index])).collect()
+        }
+        scalar => scalar,
+    }
+}
