@@ -16,10 +16,10 @@ const SHARED_SOURCES = ["build.mjs", "tsconfig.json"];
 const tool = (name, ...args) => execFileSync(`node_modules/.bin/${name}`, args, { stdio: "inherit" });
 const manifest = (folder) => JSON.parse(readFileSync(`${folder}/package.json`, "utf8"));
 
-function filesBelow(folder) {
+function listFiles(folder) {
   return readdirSync(folder, { withFileTypes: true })
     .filter(({ name }) => !name.startsWith(".") && name !== "node_modules")
-    .flatMap((entry) => (entry.isDirectory() ? filesBelow(`${folder}/${entry.name}`) : `${folder}/${entry.name}`));
+    .flatMap((entry) => (entry.isDirectory() ? listFiles(`${folder}/${entry.name}`) : `${folder}/${entry.name}`));
 }
 
 async function bundle(page) {
@@ -39,7 +39,7 @@ async function bundle(page) {
     },
   });
   const names = output.map((file) => file.fileName).sort();
-  if (names.join() !== BUNDLE.join()) throw new Error(`${page} must become ${BUNDLE}, and became ${names}`);
+  if (names.join() !== BUNDLE.join()) throw new Error(`${page}: expected output ${BUNDLE}, got ${names}`);
   return output;
 }
 
@@ -50,7 +50,7 @@ function packagesIn(output) {
   return [...new Set(folders)].sort();
 }
 
-function licence(folder) {
+function licenseText(folder) {
   const { name, version, license } = manifest(folder);
   const files = readdirSync(folder).filter((file) => /^(licen[cs]e|notice)(\.|$)/i.test(file));
   return [`${name} ${version} (${license})\n`, ...files.map((file) => readFileSync(`${folder}/${file}`))].join("\n");
@@ -58,7 +58,7 @@ function licence(folder) {
 
 function writeBuiltFrom(page, packages) {
   const list = `${page}/dist/built-from.txt`;
-  const files = [...SHARED_SOURCES, ...filesBelow(page)].filter((file) => file !== list).sort();
+  const files = [...SHARED_SOURCES, ...listFiles(page)].filter((file) => file !== list).sort();
   const lines = [
     ...files.map((file) => `${file} ${createHash("sha256").update(readFileSync(file)).digest("hex")}\n`),
     ...[...packages, "node_modules/vite"].map((folder) => `${folder} ${manifest(folder).version}\n`),
@@ -69,18 +69,18 @@ function writeBuiltFrom(page, packages) {
 process.chdir(fileURLToPath(new URL(".", import.meta.url)));
 const pages = readdirSync(".").filter((folder) => existsSync(`${folder}/index.html`));
 for (const page of process.argv.length > 2 ? process.argv.slice(2) : pages) {
-  if (!pages.includes(page)) throw new Error(`there is no page "${page}"; there are: ${pages.join(", ")}`);
+  if (!pages.includes(page)) throw new Error(`unknown page "${page}"; available pages: ${pages.join(", ")}`);
   tool("prettier", "--log-level=warn", "--write", page, "tests");
   tool("tsc", "--project", page);
   const output = await bundle(page);
   const packages = packagesIn(output);
-  const licences = { fileName: "licenses.txt", source: packages.map(licence).join("\n\n") };
+  const licenses = { fileName: "licenses.txt", source: packages.map(licenseText).join("\n\n") };
   mkdirSync(`${page}/dist`, { recursive: true });
-  for (const { fileName, code, source } of [...output, licences]) {
+  for (const { fileName, code, source } of [...output, licenses]) {
     const plain = Buffer.from(code ?? source);
-    const packed = gzipSync(plain, { level: 9 });
-    writeFileSync(`${page}/dist/${fileName}.gz`, packed);
-    console.log(`${page}/${fileName}: ${plain.length} bytes, ${packed.length} as delivered`);
+    const compressed = gzipSync(plain, { level: 9 });
+    writeFileSync(`${page}/dist/${fileName}.gz`, compressed);
+    console.log(`${page}/${fileName}: ${plain.length} bytes, ${compressed.length} gzipped`);
   }
   writeBuiltFrom(page, packages);
 }

@@ -1,27 +1,27 @@
 // What the start page costs with many channels. Its requests and bytes are checked; times are only printed.
 
 import assert from "node:assert/strict";
-import { api, payload, until, url } from "./console-world.mjs";
-import { browse, given } from "./harness.mjs";
+import { api, payload, waitUntil, url } from "./console-fixture.mjs";
+import { withBrowser, testParams } from "./harness.mjs";
 
 const BYTES_MAX = 80_000;
-const last = given.channels - 1;
+const last = testParams.channels - 1;
 
-let made = 0;
-async function make() {
-  for (let n; (n = made++) <= last;) {
+let nextIndex = 0;
+async function createChannels() {
+  for (let n; (n = nextIndex++) <= last;) {
     const group = { channel_id: `g${n}`, channel_type: 2 };
     await api("/channel", { ...group, subscribers: [`u${n}`] });
     await api("/message/send", { ...group, client_msg_no: `no-${n}`, payload: payload("hello") });
   }
 }
-await Promise.all(Array.from({ length: 64 }, make));
-await until("the last channel", async () => (await api(`/channels?prefix=g${last}`)).items[0]?.last_seq === 1);
+await Promise.all(Array.from({ length: 64 }, createChannels));
+await waitUntil("the last channel", async () => (await api(`/channels?prefix=g${last}`)).items[0]?.last_seq === 1);
 
-await browse(async (open) => {
+await withBrowser(async (open) => {
   for (let round = 0; round < 3; round++) {
     const page = await open(url);
-    const drawn = await page.waitForFunction(
+    const renderedAt = await page.waitForFunction(
       () => document.querySelectorAll("canvas").length === 6 && performance.now(),
     );
     const loaded = await page.evaluate(() =>
@@ -30,20 +30,21 @@ await browse(async (open) => {
         .filter((entry) => entry.initiatorType)
         .map((entry) => entry.toJSON()),
     );
-    const isCall = (entry) => entry.initiatorType === "fetch";
-    for (const { name } of loaded.filter(isCall))
+    const isApiCall = (entry) => entry.initiatorType === "fetch";
+    for (const { name } of loaded.filter(isApiCall))
       assert.match(new URL(name).pathname, /^\/(manager\/session|cluster\/status|stats|stats\/history)$/);
-    const bytes = loaded.filter((entry) => !isCall(entry)).reduce((sum, entry) => sum + entry.encodedBodySize, 0);
+    const bytes = loaded.filter((entry) => !isApiCall(entry)).reduce((sum, entry) => sum + entry.encodedBodySize, 0);
     assert.ok(bytes > 0 && bytes < BYTES_MAX, `${bytes} bytes`);
+    const renderMs = Math.round(await renderedAt.jsonValue());
     console.log(
-      `${given.channels} channels, empty cache: figures and charts after ${Math.round(await drawn.jsonValue())} ms; ${bytes} bytes of files`,
+      `${testParams.channels} channels, empty cache: rendered in ${renderMs} ms; ${bytes} bytes of static files`,
     );
     await page.close();
   }
 });
 
 for (const path of ["/channels?limit=25", "/users?limit=25", `/message/locate?id=no-${last}`]) {
-  const begun = performance.now();
+  const startedAt = performance.now();
   const { items } = await api(path);
-  console.log(`${path}: ${items.length} found in ${Math.round(performance.now() - begun)} ms`);
+  console.log(`${path}: ${items.length} found in ${Math.round(performance.now() - startedAt)} ms`);
 }

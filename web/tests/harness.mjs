@@ -13,24 +13,24 @@ import axe from "axe-core";
 import { chromium } from "playwright-core";
 
 /** How long anything is waited for. Only a test that fails waits so long. */
-const PATIENCE_MS = 90_000;
+const TIMEOUT_MS = 90_000;
 
 /** What the Rust side has said. */
-export const given = JSON.parse(process.env.GIVEN ?? "{}");
+export const testParams = JSON.parse(process.env.TEST_PARAMS ?? "{}");
 
-const beside = (path) => fileURLToPath(new URL(path, import.meta.url));
+const resolvePath = (path) => fileURLToPath(new URL(path, import.meta.url));
 
-function executable() {
-  const places = process.env.PATH.split(delimiter).map((folder) => join(folder, "chromium"));
-  return places.find(existsSync) ?? assert.fail("chromium is not on the PATH: `scripts/setup.sh smoke` installs it");
+function findChromium() {
+  const candidates = process.env.PATH.split(delimiter).map((folder) => join(folder, "chromium"));
+  return candidates.find(existsSync) ?? assert.fail("chromium is not on the PATH: `scripts/setup.sh smoke` installs it");
 }
 
-function serveFresh(page, name) {
+function serveFromDist(page, name) {
   return page.route(
     ({ pathname }) => ["/", "/page.js", "/page.css"].includes(pathname),
     async (route) => {
       const file = new URL(route.request().url()).pathname.slice(1) || "index.html";
-      const body = gunzipSync(readFileSync(beside(`../${name}/dist/${file}.gz`)));
+      const body = gunzipSync(readFileSync(resolvePath(`../${name}/dist/${file}.gz`)));
       await route.fulfill({ response: await route.fetch(), body });
     },
   );
@@ -40,25 +40,25 @@ function serveFresh(page, name) {
  * Runs `test(open)` with a browser. `open(url, options)` gives a window that shares nothing with the others; the options
  * are those of Playwright's contexts. An uncaught error in any window fails the test, and so does a breach of its policy.
  */
-export async function browse(test) {
+export async function withBrowser(test) {
   // To the browser, a page that did not come from the server is not of this machine.
-  const args = process.env.FRESH ? ["--disable-features=LocalNetworkAccessChecks"] : [];
-  const browser = await chromium.launch({ executablePath: executable(), args: ["--disable-gpu", ...args] });
+  const args = process.env.USE_DIST ? ["--disable-features=LocalNetworkAccessChecks"] : [];
+  const browser = await chromium.launch({ executablePath: findChromium(), args: ["--disable-gpu", ...args] });
   const errors = [];
   async function open(url, options = {}) {
     const defaults = { viewport: { width: 1200, height: 760 }, locale: "en-GB", reducedMotion: "reduce" };
     const context = await browser.newContext({ ...defaults, ...options });
-    context.setDefaultTimeout(PATIENCE_MS);
+    context.setDefaultTimeout(TIMEOUT_MS);
     context.on("weberror", (event) => errors.push(String(event.error().stack || event.error())));
     context.on("console", (line) => line.text().includes("Content Security Policy") && errors.push(line.text()));
-    if (process.env.FRESH) await serveFresh(context, process.env.FRESH);
+    if (process.env.USE_DIST) await serveFromDist(context, process.env.USE_DIST);
     const page = await context.newPage();
     await page.goto(url);
     return page;
   }
   try {
     await test(open);
-    assert.deepEqual(errors, [], "errors in the pages");
+    assert.deepEqual(errors, [], "uncaught errors or CSP violations");
   } catch (failure) {
     errors.forEach((error) => console.error(error));
     for (const page of browser.contexts().flatMap((context) => context.pages())) {
@@ -71,17 +71,17 @@ export async function browse(test) {
 }
 
 /** Fails when axe has anything against the page as it is now. */
-export async function accessible(page) {
+export async function assertAccessible(page) {
   if (!(await page.evaluate(() => "axe" in window))) await page.evaluate(axe.source);
   // To preload is to fetch the style sheets once more, which a page's policy need not allow.
   const { violations } = await page.evaluate(() => window.axe.run({ preload: false, resultTypes: ["violations"] }));
   const found = violations.flatMap(({ id, nodes }) => nodes.map((n) => `${id} at ${n.target}: ${n.failureSummary}`));
-  assert.deepEqual(found, [], `accessibility of ${page.url()}:\n${found.join("\n")}`);
+  assert.deepEqual(found, [], `accessibility violations on ${page.url()}:\n${found.join("\n")}`);
 }
 
 /** With UPDATE=1, keeps what the window shows as docs/pictures/NAME.png. */
-export async function picture(page, name, options = {}) {
+export async function screenshot(page, name, options = {}) {
   if (!process.env.UPDATE) return;
   // Playwright would hide the caret with an inline style.
-  await page.screenshot({ path: beside(`../../docs/pictures/${name}.png`), caret: "initial", ...options });
+  await page.screenshot({ path: resolvePath(`../../docs/pictures/${name}.png`), caret: "initial", ...options });
 }

@@ -155,7 +155,7 @@ impl<M: SimStateMachine> World<M> {
             // Each is for all shards of a node.
             Input::Shutdown if shard == 0 => drop(self.send_to_runtime(RuntimeCommand::Shutdown(node))),
             Input::DiskSpace { low } if shard == 0 => {
-                drop(self.send_to_runtime(RuntimeCommand::DiskSpace { node, low: *low }))
+                self.send_to_runtime(RuntimeCommand::DiskSpace { node, low: *low });
             }
             // The shell hears of everything else by itself.
             _ => {}

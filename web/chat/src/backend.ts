@@ -4,7 +4,7 @@
 // back end, which knows who is logged in and what they may see, and keep the manager token there.
 
 import { type Channel, type Message, SYSTEM, newId } from "./conversation";
-import { CALL_MS, CONVERSATIONS_MAX, MEMBERS_MAX, PAGE, WORD_MS } from "./limits";
+import { API_TIMEOUT_MS, CONVERSATIONS_MAX, MEMBERS_MAX, HISTORY_PAGE_SIZE, STREAM_DELAY_MS } from "./limits";
 import { decode, decodeText, encode, text } from "./payload";
 
 /** The bit of `setting` that a streamed message has. */
@@ -30,7 +30,7 @@ interface StoredConversation {
   recents: StoredMessage[];
 }
 
-const at = ({ id, type }: Channel) => ({ channel_id: id, channel_type: type });
+const channelFields = ({ id, type }: Channel) => ({ channel_id: id, channel_type: type });
 
 const toMessage = (stored: StoredMessage): Message => ({
   from: stored.from_uid || SYSTEM,
@@ -60,25 +60,25 @@ export class Backend {
 
   /** The page of messages that ends with the seq `last`; without one, the newest. */
   async history(channel: Channel, last = 0) {
-    const body = { ...at(channel), login_uid: this.uid, start_message_seq: last, limit: PAGE };
+    const body = { ...channelFields(channel), login_uid: this.uid, start_message_seq: last, limit: HISTORY_PAGE_SIZE };
     const page = await this.call<{ messages: StoredMessage[]; more: number }>("/channel/messagesync", body);
     return { messages: page.messages.map(toMessage), hasOlder: page.more === 1 };
   }
 
   async markRead(channel: Channel) {
-    await this.call("/conversations/clearUnread", { ...at(channel), uid: this.uid });
+    await this.call("/conversations/clearUnread", { ...channelFields(channel), uid: this.uid });
   }
 
   /** Up to which seq somebody else has read a channel, which is named as they name it. */
-  async readTo(uid: string, channel: Channel) {
-    const body = { uid, channels: [at(channel)], msg_count: 1 };
-    const [theirs] = await this.call<StoredConversation[]>("/conversation/syncByChannels", body);
-    return theirs.readed_to_msg_seq;
+  async readSeq(uid: string, channel: Channel) {
+    const body = { uid, channels: [channelFields(channel)], msg_count: 1 };
+    const [conversation] = await this.call<StoredConversation[]>("/conversation/syncByChannels", body);
+    return conversation.readed_to_msg_seq;
   }
 
   /** Makes the group, too, if there is none. */
   async addMember(group: Channel, uid: string) {
-    await this.call("/channel/subscriber_add", { ...at(group), subscribers: [uid] });
+    await this.call("/channel/subscriber_add", { ...channelFields(group), subscribers: [uid] });
   }
 
   async members({ id, type }: Channel) {
@@ -89,18 +89,18 @@ export class Backend {
 
   /** Writes as a bot does: an empty message, then an event for each word, then one that has the whole text stored. */
   async stream(channel: Channel, content: string) {
-    const message = { ...at(channel), from_uid: this.uid, client_msg_no: newId() };
+    const message = { ...channelFields(channel), from_uid: this.uid, client_msg_no: newId() };
     const event = (event_type: string, payload: object) =>
       this.call("/message/event", { ...message, event_id: newId(), event_type, payload });
 
     // With `check`, bans and lists hold as they do for a client.
     const empty = { ...message, is_stream: 1, check: true, header: { red_dot: 1 }, payload: encode(text("")) };
     const { data } = await this.call<{ data: { reason: number } }>("/message/send", empty);
-    if (data.reason !== 1) throw new Error(`The server refused the stream with reason ${data.reason}.`);
+    if (data.reason !== 1) throw new Error(`The server rejected the stream (reason code ${data.reason}).`);
     try {
       for (const delta of content.match(/\s*\S{1,8}/gu) ?? []) {
         await event("stream.delta", { kind: "text", delta });
-        await new Promise((resolve) => setTimeout(resolve, WORD_MS));
+        await new Promise((resolve) => setTimeout(resolve, STREAM_DELAY_MS));
       }
     } finally {
       // Deltas live in the memory of one node. With the snapshot, the text is whole even if that node has died.
@@ -108,19 +108,19 @@ export class Backend {
     }
   }
 
-  private async call<Answer>(path: string, body?: object): Promise<Answer> {
+  private async call<T>(path: string, body?: object): Promise<T> {
     const response = await fetch(this.url + path, {
       method: body ? "POST" : "GET",
       headers: this.managerToken ? { token: this.managerToken } : {},
       body: JSON.stringify(body),
-      signal: AbortSignal.timeout(CALL_MS),
+      signal: AbortSignal.timeout(API_TIMEOUT_MS),
     }).catch(() => {
       throw new Error(
-        `The HTTP API at ${this.url} does not answer this page, so history, new groups and streams are missing. ` +
-          "If it is elsewhere, name it in external.apiUrl.",
+        `The HTTP API at ${this.url} is unreachable, so history, new groups and streaming are unavailable. ` +
+          "If the API has a different address, set external.apiUrl.",
       );
     });
-    if (response.status === 401) throw new Error("History, new groups and streams need the right manager token.");
+    if (response.status === 401) throw new Error("History, new groups and streaming require a valid manager token.");
     if (!response.ok) throw new Error(`${path} failed: ${await response.text()}`);
     return response.json();
   }

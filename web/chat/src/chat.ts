@@ -3,8 +3,8 @@
 import { type EventNotification, ReasonCode, type RecvMessage, WKIM, WKIMEvent } from "easyjssdk";
 import type { Backend } from "./backend";
 import { type Channel, Conversation, type Message, SYSTEM, newId } from "./conversation";
-import { TYPING_EVERY_MS, TYPING_SHOWN_MS } from "./limits";
-import { COMMAND, type Payload, TEXT, checked, text } from "./payload";
+import { TYPING_INTERVAL_MS, TYPING_TIMEOUT_MS } from "./limits";
+import { COMMAND, type Payload, TEXT, parsePayload, text } from "./payload";
 
 export class Chat {
   readonly conversations = new Map<string, Conversation>();
@@ -12,12 +12,12 @@ export class Chat {
   current?: Conversation;
   connection: "online" | "connecting" | "offline" = "connecting";
   /** What went wrong last, in words for the person. */
-  problem = "";
+  error = "";
   /** Called whenever there is something else to show. */
   onChange = () => {};
 
   private readonly im: WKIM;
-  private typedAt = 0;
+  private typingSentAt = 0;
 
   constructor(
     url: string,
@@ -26,8 +26,8 @@ export class Chat {
     private readonly backend: Backend,
   ) {
     this.im = WKIM.init(url, { uid, token });
-    const on = <T>(event: WKIMEvent, handle: (what: T) => unknown) =>
-      this.im.on(event, (what: T) => this.run(() => handle(what)));
+    const on = <T>(event: WKIMEvent, handle: (data: T) => unknown) =>
+      this.im.on(event, (data: T) => this.run(() => handle(data)));
     on(WKIMEvent.Connect, () => this.catchUp());
     on(WKIMEvent.Message, (message: RecvMessage) => this.onMessage(message));
     on(WKIMEvent.CustomEvent, (event: EventNotification) => this.onStreamEvent(event));
@@ -42,13 +42,13 @@ export class Chat {
   }
 
   /** Does something, and has what comes of it shown: at once, and again when it has ended or failed. */
-  async run(work: () => unknown) {
+  async run(action: () => unknown) {
     try {
-      const done = work();
+      const done = action();
       this.onChange();
       await done;
     } catch (error) {
-      this.problem = (error as Error).message;
+      this.error = (error as Error).message;
     }
     this.onChange();
   }
@@ -58,7 +58,7 @@ export class Chat {
   send(to: Conversation, payload: Payload) {
     const message = { from: this.uid, clientMsgNo: newId(), timestamp: Date.now() / 1000, payload };
     to.add(message);
-    this.typedAt = 0;
+    this.typingSentAt = 0;
     return this.deliver(to, message);
   }
 
@@ -70,18 +70,18 @@ export class Chat {
       to.add({ ...message, seq: ack.messageSeq });
     } catch (error) {
       // Without a connection it waits for `catchUp`.
-      if (this.im.isConnected) message.failure = ReasonCode[Object(error).code] ?? "no answer";
+      if (this.im.isConnected) message.failure = ReasonCode[Object(error).code] ?? "no response";
     }
   }
 
   stream(to: Conversation, content: string) {
-    this.typedAt = 0;
+    this.typingSentAt = 0;
     return this.backend.stream(to, content);
   }
 
   typing(to: Conversation) {
-    if (Date.now() - this.typedAt < TYPING_EVERY_MS) return;
-    this.typedAt = Date.now();
+    if (Date.now() - this.typingSentAt < TYPING_INTERVAL_MS) return;
+    this.typingSentAt = Date.now();
     this.command(to, "typing", {});
   }
 
@@ -104,7 +104,7 @@ export class Chat {
       clientMsgNo: received.clientMsgNo || received.messageId,
       seq: received.messageSeq,
       timestamp: received.timestamp,
-      payload: checked(received.payload),
+      payload: parsePayload(received.payload),
       stream: received.setting?.stream ? "open" : undefined,
     });
     if (from === this.uid) return;
@@ -116,12 +116,12 @@ export class Chat {
   private async onCommand(conversation: Conversation, from: string, payload: unknown) {
     const { cmd, param } = Object(payload);
     if (from === this.uid) return;
-    if (cmd === "read") conversation.noteRead(from, Number(param?.seq));
+    if (cmd === "read") conversation.updateReadSeq(from, Number(param?.seq));
     if (cmd === "members" && conversation === this.current) await this.loadMembers(conversation);
     if (cmd === "typing") {
       this.endTyping(conversation, from);
       const end = () => this.run(() => this.endTyping(conversation, from));
-      conversation.typing.set(from, window.setTimeout(end, TYPING_SHOWN_MS));
+      conversation.typing.set(from, window.setTimeout(end, TYPING_TIMEOUT_MS));
     }
   }
 
@@ -139,8 +139,8 @@ export class Chat {
 
     if (data.event_key === "main") {
       // Events are never repeated, but the last one brings the whole text.
-      const whole = type === "stream.snapshot" ? data.payload?.text : data.payload?.snapshot?.text;
-      message.payload = text(String(whole ?? message.payload.content + (data.payload?.delta ?? "")));
+      const fullText = type === "stream.snapshot" ? data.payload?.text : data.payload?.snapshot?.text;
+      message.payload = text(String(fullText ?? message.payload.content + (data.payload?.delta ?? "")));
       if (data.stream_status !== "open") message.stream = "ended";
     }
     if (type === "stream.finish") message.stream = "ended";
@@ -151,10 +151,10 @@ export class Chat {
   /** The server pushes only to those who are there. After each login, ask for what came meanwhile. */
   private async catchUp() {
     this.connection = "online";
-    this.problem = "";
+    this.error = "";
     for (const conversation of this.conversations.values()) {
-      const waiting = conversation.messages.filter((message) => !message.seq && !message.failure);
-      waiting.forEach((message) => this.run(() => this.deliver(conversation, message)));
+      const pending = conversation.messages.filter((message) => !message.seq && !message.failure);
+      pending.forEach((message) => this.run(() => this.deliver(conversation, message)));
     }
     for (const { channel, unread, messages } of await this.backend.conversations()) {
       const conversation = this.conversation(channel);
@@ -165,7 +165,7 @@ export class Chat {
   }
 
   /** Opens a conversation that may be new. A group is joined for that. */
-  async begin(channel: Channel) {
+  async startConversation(channel: Channel) {
     const conversation = (this.current = this.conversation(channel));
     if (conversation.isGroup) await this.addMember(conversation, this.uid);
     if (conversation === this.current) await this.open(conversation);
@@ -179,7 +179,7 @@ export class Chat {
   private async loadNewest(conversation: Conversation) {
     const { messages, hasOlder } = await this.backend.history(conversation);
     // Between what we had and this page there may be a gap.
-    conversation.forgetBefore(messages[0]?.seq ?? 0);
+    conversation.dropBefore(messages[0]?.seq ?? 0);
     messages.forEach((message) => conversation.add(message));
     conversation.hasOlder = hasOlder;
     this.onChange();
@@ -197,10 +197,10 @@ export class Chat {
     if (!conversation || document.hidden) return;
     conversation.unread = 0;
     const seq = conversation.lastSeq;
-    if (seq <= conversation.markedTo) return;
-    conversation.markedTo = seq;
+    if (seq <= conversation.reportedReadSeq) return;
+    conversation.reportedReadSeq = seq;
     // No reason to trouble the reader: the next mark makes up for it.
-    await this.backend.markRead(conversation).catch(() => (conversation.markedTo = 0));
+    await this.backend.markRead(conversation).catch(() => (conversation.reportedReadSeq = 0));
     this.command(conversation, "read", { seq });
   }
 
@@ -217,7 +217,7 @@ export class Chat {
     const { id, type, isGroup } = conversation;
     conversation.members = isGroup ? await this.backend.members(conversation) : [id];
     for (const uid of conversation.members.filter((uid) => uid !== this.uid)) {
-      conversation.noteRead(uid, await this.backend.readTo(uid, { id: isGroup ? id : this.uid, type }));
+      conversation.updateReadSeq(uid, await this.backend.readSeq(uid, { id: isGroup ? id : this.uid, type }));
     }
   }
 

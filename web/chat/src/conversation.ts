@@ -31,7 +31,7 @@ export interface Message {
 export const newId = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
 
 /** "#team" is a group and "bob" a person: no uid has a "#". */
-export function channelNamed(name: string): Channel {
+export function parseChannelName(name: string): Channel {
   if (name.startsWith("#")) return { id: name.slice(1), type: WKIMChannelType.Group };
   return { id: name, type: WKIMChannelType.Person };
 }
@@ -42,10 +42,10 @@ export class Conversation implements Channel {
   hasOlder = false;
   unread = 0;
   /** Up to which seq we have said that we have read. */
-  markedTo = 0;
+  reportedReadSeq = 0;
   members: string[] = [];
   /** Up to which seq each of the others has read. */
-  readonly readTo = new Map<string, number>();
+  readonly readSeqs = new Map<string, number>();
   /** Who is typing, with the timer that ends it. */
   readonly typing = new Map<string, number>();
 
@@ -73,26 +73,26 @@ export class Conversation implements Channel {
   /** A message may come several times: pushed, pushed again, and in the history. Says whether it was new. */
   add(message: Message): boolean {
     // An imported history may have two messages under one name.
-    const known = this.messages.find(
+    const existing = this.messages.find(
       ({ from, clientMsgNo, seq }) =>
         from === message.from && clientMsgNo === message.clientMsgNo && (!seq || !message.seq || seq === message.seq),
     );
-    if (!known) this.messages.push(message);
-    else if (known.stream !== "ended") Object.assign(known, message, { failure: undefined });
-    const place = ({ seq }: Message) => seq ?? Number.MAX_SAFE_INTEGER;
-    this.messages.sort((a, b) => place(a) - place(b));
-    return !known;
+    if (!existing) this.messages.push(message);
+    else if (existing.stream !== "ended") Object.assign(existing, message, { failure: undefined });
+    const sortKey = ({ seq }: Message) => seq ?? Number.MAX_SAFE_INTEGER;
+    this.messages.sort((a, b) => sortKey(a) - sortKey(b));
+    return !existing;
   }
 
-  forgetBefore(first: number) {
+  dropBefore(first: number) {
     this.messages = this.messages.filter(({ seq }) => !seq || seq >= first);
   }
 
-  noteRead(uid: string, seq: number) {
-    if (seq > (this.readTo.get(uid) ?? 0)) this.readTo.set(uid, seq);
+  updateReadSeq(uid: string, seq: number) {
+    if (seq > (this.readSeqs.get(uid) ?? 0)) this.readSeqs.set(uid, seq);
   }
 
   readersOf(seq: number): string[] {
-    return [...this.readTo].flatMap(([uid, readTo]) => (readTo >= seq ? [uid] : [])).sort();
+    return [...this.readSeqs].flatMap(([uid, readSeq]) => (readSeq >= seq ? [uid] : [])).sort();
   }
 }

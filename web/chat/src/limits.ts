@@ -1,5 +1,5 @@
 /** Messages that are asked for at once. */
-export const PAGE = 30;
+export const HISTORY_PAGE_SIZE = 30;
 /** Conversations in the list after a login: those with the newest messages. */
 export const CONVERSATIONS_MAX = 50;
 /** Members of a group that are named, and whose read marks are asked for. */
@@ -11,9 +11,9 @@ export const IMAGE_SIDE_MAX = 1280;
 /** Characters of an image as a data URL. The server takes payloads of up to 700 KiB. */
 export const IMAGE_URL_MAX = 300_000;
 /** Whoever types says so this often, and is believed for somewhat longer. */
-export const TYPING_EVERY_MS = 3000;
-export const TYPING_SHOWN_MS = 5000;
+export const TYPING_INTERVAL_MS = 3000;
+export const TYPING_TIMEOUT_MS = 5000;
 /** The pause between two words of a stream. */
-export const WORD_MS = 90;
+export const STREAM_DELAY_MS = 90;
 /** How long the HTTP API is waited for. */
-export const CALL_MS = 30_000;
+export const API_TIMEOUT_MS = 30_000;

@@ -1,6 +1,6 @@
 import { render } from "preact";
 import type { Chat } from "./chat";
-import { findServer } from "./server";
+import { loadServerSettings } from "./server";
 import { Login } from "./view/Login";
 import { Room } from "./view/Room";
 import { Sidebar } from "./view/Sidebar";
@@ -8,7 +8,7 @@ import "./view/style.css";
 
 const root = document.getElementById("app")!;
 
-function show(chat: Chat) {
+function showChat(chat: Chat) {
   document.title = `${chat.uid} · WuKongIM chat`;
   document.addEventListener("visibilitychange", () => chat.run(() => chat.markRead()));
   chat.onChange = () =>
@@ -22,7 +22,7 @@ function show(chat: Chat) {
   chat.onChange();
 }
 
-findServer().then(
-  (server) => render(<Login server={server} onLogin={show} />, root),
-  () => render(<p role="alert">The server does not answer. Start it, and load this page again.</p>, root),
+loadServerSettings().then(
+  (server) => render(<Login server={server} onLogin={showChat} />, root),
+  () => render(<p role="alert">The server is not responding. Start it and reload this page.</p>, root),
 );

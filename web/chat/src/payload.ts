@@ -12,7 +12,7 @@ export type Payload =
 export const text = (content: string): Payload => ({ type: TEXT, content });
 
 /** Anybody can send anything, so nothing is taken on trust. What we do not know is shown as it came. */
-export function checked(payload: unknown): Payload {
+export function parsePayload(payload: unknown): Payload {
   const { type, content, url } = Object(payload);
   if (type === IMAGE && typeof url === "string") return { type, url };
   if (typeof content === "string") return text(content);
@@ -22,7 +22,7 @@ export function checked(payload: unknown): Payload {
 /** Makes the picture so small that it fits into the message. Your app would upload it, and send its address. */
 export async function image(file: File): Promise<Payload> {
   const bitmap = await createImageBitmap(file).catch(() => {
-    throw new Error(`${file.name} is no image that this browser can read. Try a PNG or a JPEG.`);
+    throw new Error(`${file.name} is not a supported image. Try a PNG or JPEG file.`);
   });
   const canvas = document.createElement("canvas");
   for (let scale = Math.min(1, IMAGE_SIDE_MAX / Math.max(bitmap.width, bitmap.height)); ; scale *= 0.6) {
@@ -47,7 +47,7 @@ export function decodeText(base64: string): string {
 export function decode(base64: string): Payload {
   const plain = decodeText(base64);
   try {
-    return checked(JSON.parse(plain));
+    return parsePayload(JSON.parse(plain));
   } catch {
     return text(plain);
   }

@@ -8,7 +8,7 @@ import { Card } from "./ui";
 
 const HEIGHT = 150;
 /** These stand out against both themes, so a chart need not be drawn again when the theme changes. */
-const COLOURS = ["#7367f0", "#12a08b", "#e0732c"];
+const COLORS = ["#7367f0", "#12a08b", "#e0732c"];
 const AXIS = {
   stroke: "#7b8496",
   grid: { stroke: "#7b849626", width: 1 },
@@ -28,15 +28,15 @@ function options({ lines, format }: Props, width: number): uPlot.Options {
     new Date(seconds * 1000).toLocaleTimeString(locale, { timeStyle: seconds % 60 ? "medium" : "short" });
   const series = lines.map(([label], n): uPlot.Series => ({
     label,
-    stroke: COLOURS[n],
-    fill: `${COLOURS[n]}14`,
+    stroke: COLORS[n],
+    fill: `${COLORS[n]}14`,
     width: 1.5,
     value: (_, value, __, index) => (index == null ? "" : format(value)),
     // A measurement between two gaps makes no line.
     points: {
       show: false,
       size: 4,
-      fill: COLOURS[n],
+      fill: COLORS[n],
       filter: (plot, s) =>
         [...plot.data[s]].flatMap((v, i, all) => (v != null && all[i - 1] == null && all[i + 1] == null ? i : [])),
     },
@@ -45,7 +45,7 @@ function options({ lines, format }: Props, width: number): uPlot.Options {
     width,
     height: HEIGHT,
     cursor: { y: false, drag: { x: false } },
-    scales: { y: { range: (_, __, most) => [0, (most || 1) * 1.1] } },
+    scales: { y: { range: (_, __, max) => [0, (max || 1) * 1.1] } },
     axes: [
       { ...AXIS, size: 24, space: 70, values: (_, ticks) => ticks.map(clock) },
       { ...AXIS, size: 56, values: (_, ticks) => ticks.map(format) },
@@ -56,32 +56,32 @@ function options({ lines, format }: Props, width: number): uPlot.Options {
 
 export function Chart(props: Props) {
   const { title, at, lines, format } = props;
-  const box = useRef<HTMLDivElement>(null);
+  const container = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot>();
   const data: uPlot.AlignedData = [at, ...lines.map(([, values]) => values)];
   useLayoutEffect(() => {
-    const made = (plot.current = new uPlot(options(props, box.current!.clientWidth), data, box.current!));
-    const sizes = new ResizeObserver(
+    const instance = (plot.current = new uPlot(options(props, container.current!.clientWidth), data, container.current!));
+    const observer = new ResizeObserver(
       ([
         {
           contentRect: { width },
         },
-      ]) => width !== made.width && made.setSize({ width, height: HEIGHT }),
+      ]) => width !== instance.width && instance.setSize({ width, height: HEIGHT }),
     );
-    sizes.observe(box.current!);
+    observer.observe(container.current!);
     return () => {
-      sizes.disconnect();
-      made.destroy();
+      observer.disconnect();
+      instance.destroy();
     };
   }, []);
   useLayoutEffect(() => plot.current!.setData(data), [at]);
   const summary = lines.map(([label, values]) => {
     const known = values.filter((value) => value != null);
-    return known.length ? t("{0}: at most {1}", label, format(Math.max(...known))) : t("{0}: not measured", label);
+    return known.length ? t("{0}: max {1}", label, format(Math.max(...known))) : t("{0}: no data", label);
   });
   return (
     <Card title={title}>
-      <div ref={box} class="chart" role="img" aria-label={summary.join("; ")} />
+      <div ref={container} class="chart" role="img" aria-label={summary.join("; ")} />
     </Card>
   );
 }

@@ -4,15 +4,15 @@ import { zh } from "./zh";
 
 export type Phrase = keyof typeof zh;
 
-export const chinese = (localStorage.getItem("language") ?? navigator.language).startsWith("zh");
-export const locale = chinese ? "zh-CN" : "en-GB";
+export const isChinese = (localStorage.getItem("language") ?? navigator.language).startsWith("zh");
+export const locale = isChinese ? "zh-CN" : "en-GB";
 
 export function switchLanguage() {
-  localStorage.setItem("language", chinese ? "en" : "zh");
+  localStorage.setItem("language", isChinese ? "en" : "zh");
   location.reload();
 }
 
 /** The phrase in the reader's language, with values in place of {0}, {1} and so on. */
 export function t(phrase: Phrase, ...values: (string | number)[]): string {
-  return (chinese ? zh[phrase] : phrase).replace(/\{(\d)\}/g, (_, n) => String(values[n]));
+  return (isChinese ? zh[phrase] : phrase).replace(/\{(\d)\}/g, (_, n) => String(values[n]));
 }

@@ -5,23 +5,23 @@ import "uplot/dist/uPlot.min.css";
 import "./style.css";
 import { type FunctionComponent, render } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import { Refused, signOut, useGet } from "./api";
-import { chinese, locale, switchLanguage, t } from "./i18n";
+import { ApiError, signOut, useGet } from "./api";
+import { isChinese, locale, switchLanguage, t } from "./i18n";
 import { ChannelPage, Channels, Messages } from "./pages/channels";
 import { Cluster } from "./pages/cluster";
 import { Hooks } from "./pages/hooks";
 import { Login } from "./pages/login";
 import { MessagePage } from "./pages/message";
-import { People, Person } from "./pages/people";
+import { Users, UserPage } from "./pages/users";
 import { Plugins } from "./pages/plugins";
 import { Search } from "./pages/search";
-import { Start } from "./pages/start";
-import { type Routed, go, href, useRoute } from "./route";
-import { Ask, Heading, Loaded, Permissions } from "./ui";
+import { Overview } from "./pages/overview";
+import { type PageProps, go, href, useRoute } from "./route";
+import { InlineForm, Heading, Loaded, Permissions } from "./ui";
 
 /** Each entry leads to the first of its pages. The icon is a path in a square of 24. */
-const MENU: { title: string; icon: string; pages: Record<string, FunctionComponent<Routed>> }[] = [
-  { title: t("Start"), icon: "M3 13h4l3-8 4 14 3-6h4", pages: { start: Start } },
+const MENU: { title: string; icon: string; pages: Record<string, FunctionComponent<PageProps>> }[] = [
+  { title: t("Overview"), icon: "M3 13h4l3-8 4 14 3-6h4", pages: { overview: Overview } },
   {
     title: t("Delivery"),
     icon: "M4 10a6 6 0 1 0 12 0 6 6 0 1 0-12 0m11 5 5 5",
@@ -34,9 +34,9 @@ const MENU: { title: string; icon: string; pages: Record<string, FunctionCompone
     pages: { channels: Channels, channel: ChannelPage },
   },
   {
-    title: t("People"),
+    title: t("Users"),
     icon: "M8 8a4 4 0 1 0 8 0 4 4 0 1 0-8 0M4 21c1-8 15-8 16 0",
-    pages: { people: People, person: Person },
+    pages: { users: Users, user: UserPage },
   },
   { title: t("Messages"), icon: "M4 5h16v11H9l-5 4z", pages: { messages: Messages } },
   { title: t("Hooks"), icon: "M4 8h15l-4-4m5 12H5l4 4", pages: { hooks: Hooks } },
@@ -54,8 +54,8 @@ function Preferences() {
   }
   return (
     <>
-      <button class="outline" lang={chinese ? "en" : "zh"} onClick={switchLanguage}>
-        {chinese ? "English" : "中文"}
+      <button class="outline" lang={isChinese ? "en" : "zh"} onClick={switchLanguage}>
+        {isChinese ? "English" : "中文"}
       </button>
       <button class="outline" onClick={switchTheme}>
         {theme === "dark" ? t("Light") : t("Dark")}
@@ -64,10 +64,10 @@ function Preferences() {
   );
 }
 
-function Frame({ username }: { username: string }) {
+function Layout({ username }: { username: string }) {
   const { page, query } = useRoute();
   const entry = MENU.find(({ pages }) => Object.hasOwn(pages, page));
-  const Page = entry?.pages[page] ?? Start;
+  const Page = entry?.pages[page] ?? Overview;
   const main = useRef<HTMLElement>(null);
   // Upon leaving a page, so that keyboard and screen reader go on at the top of the next.
   useLayoutEffect(
@@ -78,26 +78,26 @@ function Frame({ username }: { username: string }) {
     [page],
   );
   return (
-    <div class="frame">
+    <div class="layout">
       <header>
         <button class="skip" onClick={() => main.current!.focus()}>
-          {t("Skip to the content")}
+          {t("Skip to content")}
         </button>
         <a class="brand" href="#/">
           WuKongIM
         </a>
-        <Ask
+        <InlineForm
           id="search"
-          label={t("uid, channel, message id or client number")}
+          label={t("UID, channel, message ID or client_msg_no")}
           button={t("Search")}
           value={query.q}
-          onAsk={(q) => go("search", { q })}
+          onSubmit={(q) => go("search", { q })}
         />
         <div class="tools">
           <Preferences />
           {username && (
             <button class="outline" onClick={() => signOut().catch((error) => alert(error.message))}>
-              {t("Sign out {0}", username)}
+              {t("Sign out ({0})", username)}
             </button>
           )}
         </div>
@@ -116,7 +116,7 @@ function Frame({ username }: { username: string }) {
         <Page query={query} />
       </main>
       <footer>
-        <a href="licenses.txt">{t("Licences")}</a>
+        <a href="licenses.txt">{t("Licenses")}</a>
       </footer>
     </div>
   );
@@ -127,16 +127,16 @@ function App() {
   if (session.data)
     return (
       <Permissions.Provider value={session.data.permissions}>
-        <Frame username={session.data.username} />
+        <Layout username={session.data.username} />
       </Permissions.Provider>
     );
   if (!session.error) return null;
   return (
-    <main class="door">
+    <main class="login">
       <Heading title={t("Console")}>
         <Preferences />
       </Heading>
-      {session.error instanceof Refused && session.error.status === 401 ? (
+      {session.error instanceof ApiError && session.error.status === 401 ? (
         <Login onDone={session.reload} />
       ) : (
         <Loaded from={session}>{() => null}</Loaded>

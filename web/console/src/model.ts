@@ -51,12 +51,12 @@ export interface Message {
   payload: string;
   stream_data?: string;
 }
-export interface Place extends Channel {
+export interface MessageLocation extends Channel {
   message_seq: number;
   message_idstr: string;
 }
-export interface Located {
-  items: Place[];
+export interface LocateResponse {
+  items: MessageLocation[];
   complete: boolean;
 }
 export interface ClusterStatus {
@@ -75,19 +75,19 @@ export interface ClusterStatus {
 }
 
 /** Only what names it, for a query. */
-export const named = ({ channel_id, channel_type }: Channel): Channel => ({ channel_id, channel_type });
+export const channelKey = ({ channel_id, channel_type }: Channel): Channel => ({ channel_id, channel_type });
 
 /** The two whose chat it is, if it is one. */
-export function pair({ channel_id, channel_type }: Channel): string[] | undefined {
-  const both = channel_id.replace(/____cmd$/, "").split("@");
-  return [PERSON, AGENT].includes(channel_type) && both.length === 2 ? both.sort() : undefined;
+export function participants({ channel_id, channel_type }: Channel): string[] | undefined {
+  const uids = channel_id.replace(/____cmd$/, "").split("@");
+  return [PERSON, AGENT].includes(channel_type) && uids.length === 2 ? uids.sort() : undefined;
 }
 
 /** A channel as `uid` names it, in the form that is the same for everybody. */
-export function seenBy(uid: string, { channel_id, channel_type }: Channel): Channel {
+export function canonicalChannel(uid: string, { channel_id, channel_type }: Channel): Channel {
   const short = [PERSON, AGENT].includes(channel_type) && !channel_id.includes("@");
   return { channel_id: short ? `${uid}@${channel_id}` : channel_id, channel_type };
 }
 
 /** Asks for everything in a channel, also for what only some members see. */
-export const wholly = (channel: Channel) => ({ ...named(channel), login_uid: pair(channel)?.[0] ?? SYSTEM });
+export const unrestrictedQuery = (channel: Channel) => ({ ...channelKey(channel), login_uid: participants(channel)?.[0] ?? SYSTEM });

@@ -3,20 +3,20 @@
 import { useLayoutEffect, useState } from "preact/hooks";
 import { type Query, withQuery } from "./api";
 
-export interface Routed {
+export interface PageProps {
   query: Record<string, string | undefined>;
 }
 
 export const href = (page: string, query?: Query) => withQuery(`#/${page}`, query);
 export const go = (page: string, query?: Query) => location.assign(href(page, query));
 
-export function useRoute(): Routed & { page: string } {
+export function useRoute(): PageProps & { page: string } {
   const [hash, setHash] = useState(location.hash);
   useLayoutEffect(() => {
-    const follow = () => setHash(location.hash);
-    addEventListener("hashchange", follow);
-    return () => removeEventListener("hashchange", follow);
+    const onHashChange = () => setHash(location.hash);
+    addEventListener("hashchange", onHashChange);
+    return () => removeEventListener("hashchange", onHashChange);
   }, []);
   const [page, query] = hash.slice(2).split("?");
-  return { page: page || "start", query: Object.fromEntries(new URLSearchParams(query)) };
+  return { page: page || "overview", query: Object.fromEntries(new URLSearchParams(query)) };
 }

@@ -2,13 +2,13 @@
 
 import { type ComponentChildren as Children, createContext } from "preact";
 import { useContext, useLayoutEffect, useState } from "preact/hooks";
-import { type Loading, type Query, useGet } from "./api";
-import { channelName, personName } from "./format";
+import { type LoadState, type Query, useGet } from "./api";
+import { channelName, userName } from "./format";
 import { t } from "./i18n";
-import { type Channel, type ClusterStatus, type Flags, type Page, SYSTEM, named } from "./model";
+import { type Channel, type ClusterStatus, type Flags, type Page, SYSTEM, channelKey } from "./model";
 import { href } from "./route";
 
-export const PAGE_ROWS = 25;
+export const PAGE_SIZE = 25;
 export type Tone = "good" | "warn" | "bad" | "plain";
 
 /** Those of the session, as `resource:actions,...`. */
@@ -45,21 +45,21 @@ export const Banner = ({ tone, children }: { tone: Tone; children: Children }) =
     {children}
   </div>
 );
-export const PersonLink = ({ uid }: { uid: string }) =>
-  uid && uid !== SYSTEM ? <a href={href("person", { uid })}>{uid}</a> : <>{personName(uid)}</>;
+export const UserLink = ({ uid }: { uid: string }) =>
+  uid && uid !== SYSTEM ? <a href={href("user", { uid })}>{uid}</a> : <>{userName(uid)}</>;
 export const ChannelLink = ({ channel }: { channel: Channel }) => (
-  <a href={href("channel", named(channel))}>{channelName(channel)}</a>
+  <a href={href("channel", channelKey(channel))}>{channelName(channel)}</a>
 );
 export const MessageLink = ({ id, uid }: { id: string; uid?: string }) => (
   <a href={href("message", { id, uid })}>{id}</a>
 );
 
-export function FlagBadges({ of }: { of: Flags }) {
+export function FlagBadges({ flags }: { flags: Flags }) {
   const set = [
-    of.ban && t("banned"),
-    of.disband && t("disbanded"),
-    of.send_ban && t("sending banned"),
-    of.whitelist_only && t("allow list only"),
+    flags.ban && t("banned"),
+    flags.disband && t("disbanded"),
+    flags.send_ban && t("sending banned"),
+    flags.whitelist_only && t("allow list only"),
   ];
   return (
     <>
@@ -71,13 +71,13 @@ export function FlagBadges({ of }: { of: Flags }) {
 }
 
 /** Shows what was loaded, or why it was not. */
-export function Loaded<T>({ from, children }: { from: Loading<T>; children: (data: T) => Children }) {
+export function Loaded<T>({ from, children }: { from: LoadState<T>; children: (data: T) => Children }) {
   if (from.error) {
     return (
       <div class="banner bad" role="alert">
         {from.error.message}{" "}
         <button class="outline" onClick={from.reload}>
-          {t("Try again")}
+          {t("Retry")}
         </button>
       </div>
     );
@@ -104,7 +104,7 @@ export function Table<T>({
   empty?: string;
   rowKey?: (row: T) => string | number;
 }) {
-  if (!rows.length) return <Note>{empty ?? t("None.")}</Note>;
+  if (!rows.length) return <Note>{empty ?? t("None")}</Note>;
   // It takes the focus so that the arrow keys can scroll it.
   return (
     <div class="scroll" tabIndex={0}>
@@ -132,9 +132,9 @@ export function Table<T>({
   );
 }
 
-export const Facts = ({ of }: { of: [string, Children][] }) => (
+export const Properties = ({ items }: { items: [string, Children][] }) => (
   <dl>
-    {of.map(([name, value]) => (
+    {items.map(([name, value]) => (
       <div>
         <dt>{name}</dt>
         <dd>{value}</dd>
@@ -144,7 +144,7 @@ export const Facts = ({ of }: { of: [string, Children][] }) => (
 );
 
 /** Unlike a disabled button, one without `onClick` keeps the focus. */
-export const Step = ({ onClick, children }: { onClick?: () => void; children: Children }) => (
+export const PagerButton = ({ onClick, children }: { onClick?: () => void; children: Children }) => (
   <button class="outline" aria-disabled={!onClick} onClick={onClick}>
     {children}
   </button>
@@ -153,25 +153,25 @@ export const Step = ({ onClick, children }: { onClick?: () => void; children: Ch
 interface PagedProps<T> {
   path: string;
   query?: Query;
-  everyMs?: number;
+  refreshMs?: number;
   children: (items: T[], reload: () => void) => Children;
 }
 
 /** A route that answers page by page. Another query begins at the first page. */
-export const Paged = <T,>(props: PagedProps<T>) => <Pages key={JSON.stringify([props.path, props.query])} {...props} />;
+export const Paged = <T,>(props: PagedProps<T>) => <PagedList key={JSON.stringify([props.path, props.query])} {...props} />;
 
-function Pages<T>({ path, query, everyMs, children }: PagedProps<T>) {
+function PagedList<T>({ path, query, refreshMs, children }: PagedProps<T>) {
   const [cursors, setCursors] = useState<string[]>([]);
-  const page = useGet<Page<T>>(path, { limit: PAGE_ROWS, ...query, after: cursors.at(-1) }, everyMs);
+  const page = useGet<Page<T>>(path, { limit: PAGE_SIZE, ...query, after: cursors.at(-1) }, refreshMs);
   const next = page.data?.next;
   return (
     <>
       <Loaded from={page}>{({ items }) => children(items, page.reload)}</Loaded>
       {(next || cursors.length > 0) && (
         <div class="pager">
-          <Step onClick={cursors.length ? () => setCursors(cursors.slice(0, -1)) : undefined}>{t("Previous")}</Step>
+          <PagerButton onClick={cursors.length ? () => setCursors(cursors.slice(0, -1)) : undefined}>{t("Previous")}</PagerButton>
           <span aria-live="polite">{t("Page {0}", cursors.length + 1)}</span>
-          <Step onClick={next ? () => setCursors([...cursors, next]) : undefined}>{t("Next")}</Step>
+          <PagerButton onClick={next ? () => setCursors([...cursors, next]) : undefined}>{t("Next")}</PagerButton>
         </div>
       )}
     </>
@@ -179,27 +179,27 @@ function Pages<T>({ path, query, everyMs, children }: PagedProps<T>) {
 }
 
 /** One field and its button. */
-export function Ask({
+export function InlineForm({
   label,
   button,
   value = "",
   id,
-  onAsk,
+  onSubmit,
 }: {
   label: string;
   button: string;
   value?: string;
   id?: string;
-  onAsk(text: string): void;
+  onSubmit(text: string): void;
 }) {
   const [text, setText] = useState(value);
   useLayoutEffect(() => setText(value), [value]);
   return (
     <form
-      class="ask"
+      class="inline-form"
       onSubmit={(event) => {
         event.preventDefault();
-        onAsk(text.trim());
+        onSubmit(text.trim());
       }}
     >
       <input
@@ -216,19 +216,19 @@ export function Ask({
   );
 }
 
-export function Choice({
+export function Select({
   label,
   value,
   options,
-  onChoose,
+  onSelect,
 }: {
   label: string;
   value: string;
   options: [string | number, string][];
-  onChoose(value: string): void;
+  onSelect(value: string): void;
 }) {
   return (
-    <select aria-label={label} value={value} onChange={(e) => onChoose(e.currentTarget.value)}>
+    <select aria-label={label} value={value} onChange={(e) => onSelect(e.currentTarget.value)}>
       {options.map(([value, text]) => (
         <option value={value}>{text}</option>
       ))}
@@ -237,19 +237,19 @@ export function Choice({
 }
 
 /** Nothing for a node that is alone. `unchosen` says what is shown while no node is chosen. */
-export function NodeChoice({
+export function NodeSelect({
   value = "",
-  unchosen,
-  onChoose,
+  defaultLabel,
+  onSelect,
 }: {
   value?: string;
-  unchosen: string;
-  onChoose(node: string): void;
+  defaultLabel: string;
+  onSelect(node: string): void;
 }) {
   const nodes = useGet<ClusterStatus>("/cluster/status").data?.nodes ?? [];
   const options = nodes.map(({ id }): [number, string] => [id, t("Node {0}", id)]);
   return nodes.length > 1 ? (
-    <Choice label={t("Node")} value={value} options={[["", unchosen], ...options]} onChoose={onChoose} />
+    <Select label={t("Node")} value={value} options={[["", defaultLabel], ...options]} onSelect={onSelect} />
   ) : null;
 }
 
@@ -265,7 +265,7 @@ export function Action({
   run(): Promise<string | void>;
   children: Children;
 }) {
-  const [state, setState] = useState<{ busy?: boolean; said?: string | void; failed?: boolean }>({});
+  const [state, setState] = useState<{ busy?: boolean; message?: string | void; failed?: boolean }>({});
   const grants = useContext(Permissions)
     .split(",")
     .map((grant) => grant.split(":"));
@@ -275,8 +275,8 @@ export function Action({
     setState({ busy: true });
     setState(
       await run().then(
-        (said) => ({ said }),
-        (error) => ({ said: error.message, failed: true }),
+        (message) => ({ message }),
+        (error) => ({ message: error.message, failed: true }),
       ),
     );
   }
@@ -286,7 +286,7 @@ export function Action({
         {children}
       </button>
       <span aria-live="polite">
-        {state.said ? <Badge tone={state.failed ? "bad" : "good"}>{state.said}</Badge> : null}
+        {state.message ? <Badge tone={state.failed ? "bad" : "good"}>{state.message}</Badge> : null}
       </span>
     </span>
   );

@@ -215,7 +215,7 @@ impl PluginRecords {
         for Entry { made: (at, _), key, values } in &self.shared.entries {
             match key {
                 EntryKey::Binding { no: plugin_no, uid } => {
-                    drop(self.bindings.entry(plugin_no.clone()).or_default().insert(uid.clone(), *at))
+                    self.bindings.entry(plugin_no.clone()).or_default().insert(uid.clone(), *at);
                 }
                 EntryKey::Config { no: plugin_no } => {
                     let Some(plugin) = self.installed.get_mut(plugin_no) else { continue };

@@ -2,11 +2,11 @@ import { ReasonCode } from "easyjssdk";
 import { useState } from "preact/hooks";
 import { Backend } from "../backend";
 import { Chat } from "../chat";
-import { channelNamed } from "../conversation";
-import type { Server } from "../server";
-import { CHANNEL, UID } from "./parts";
+import { parseChannelName } from "../conversation";
+import type { ServerSettings } from "../server";
+import { CHANNEL_RULE, UID_RULE } from "./components";
 
-function whyNot(server: Server, uid: string, code?: ReasonCode) {
+function loginErrorMessage(server: ServerSettings, uid: string, code?: ReasonCode) {
   if (code === ReasonCode.AuthFail) {
     return `The server does not take this token for ${uid}. Register one with POST /user/token and "device_flag": 1.`;
   }
@@ -14,11 +14,11 @@ function whyNot(server: Server, uid: string, code?: ReasonCode) {
   return `There is no connection to ${server.wsUrl}. If the server runs and has allowedOrigins, add ${location.origin}.`;
 }
 
-export function Login({ server, onLogin }: { server: Server; onLogin: (chat: Chat) => void }) {
-  const [problem, setProblem] = useState("");
+export function Login({ server, onLogin }: { server: ServerSettings; onLogin: (chat: Chat) => void }) {
+  const [error, setError] = useState("");
   const [busy, setBusy] = useState(false);
   // A link only fills in the form. If it logged in, any site could have messages marked as read, or groups joined.
-  const link = new URLSearchParams(location.search);
+  const query = new URLSearchParams(location.search);
 
   async function submit(event: SubmitEvent) {
     event.preventDefault();
@@ -31,10 +31,10 @@ export function Login({ server, onLogin }: { server: Server; onLogin: (chat: Cha
       await chat.connect();
     } catch (error) {
       setBusy(false);
-      return setProblem(whyNot(server, uid, Object(error).code));
+      return setError(loginErrorMessage(server, uid, Object(error).code));
     }
     history.replaceState(null, "", `?${new URLSearchParams({ uid, to })}`);
-    chat.run(() => chat.begin(channelNamed(to)));
+    chat.run(() => chat.startConversation(parseChannelName(to)));
     onLogin(chat);
   }
 
@@ -48,33 +48,33 @@ export function Login({ server, onLogin }: { server: Server; onLogin: (chat: Cha
           Your name
           <input
             name="uid"
-            defaultValue={link.get("uid") ?? "alice"}
+            defaultValue={query.get("uid") ?? "alice"}
             autocapitalize="none"
             autofocus
             required
-            {...UID}
+            {...UID_RULE}
           />
         </label>
         <label>
           Write to a person or a #group
-          <input name="to" defaultValue={link.get("to") ?? "bob"} autocapitalize="none" required {...CHANNEL} />
+          <input name="to" defaultValue={query.get("to") ?? "bob"} autocapitalize="none" required {...CHANNEL_RULE} />
         </label>
-        {server.wantsToken && (
+        {server.requiresToken && (
           <label>
             Your token
             <input name="token" type="password" autocomplete="off" required />
           </label>
         )}
-        {server.wantsManagerToken && (
+        {server.requiresManagerToken && (
           <label>
             Manager token
             <input name="managerToken" type="password" autocomplete="off" />
             <small>Only for history, new groups and streams. It is not kept.</small>
           </label>
         )}
-        {problem && (
+        {error && (
           <p class="problem" role="alert">
-            {problem}
+            {error}
           </p>
         )}
         <button class="primary" disabled={busy}>

@@ -3,12 +3,12 @@ import type { Chat } from "../chat";
 import type { Conversation, Message } from "../conversation";
 import { TEXT_MAX } from "../limits";
 import { TEXT, image, text } from "../payload";
-import { Avatar, IconButton, NameForm, UID } from "./parts";
+import { Avatar, IconButton, NameForm, UID_RULE } from "./components";
 
-const SAMPLE =
-  "This message writes itself, word by word, as the answer of a bot does. Whoever comes later finds it whole.";
-const CLOCK = new Intl.DateTimeFormat(undefined, { timeStyle: "short" });
-const CALENDAR = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
+const SAMPLE_STREAM_TEXT =
+  "This message is streamed word by word, like a chatbot reply. Users who open it later see the full text.";
+const TIME_FORMAT = new Intl.DateTimeFormat(undefined, { timeStyle: "short" });
+const DATE_TIME_FORMAT = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
 
 interface Props {
   chat: Chat;
@@ -22,12 +22,12 @@ export function Room(props: Props) {
   const log = useRef<HTMLDivElement>(null);
   return (
     <section class="room" aria-label={conversation.name}>
-      <Head {...props} />
-      <Problems {...props} />
+      <Header {...props} />
+      <ErrorBanner {...props} />
       <div class="log" role="log" aria-label="Messages" tabIndex={0} ref={log}>
         <div>
-          {hasOlder && <button onClick={() => chat.run(() => chat.loadOlder(conversation))}>Earlier messages</button>}
-          {messages.length === 0 && <p class="empty">Say hello. One ✓ means that it is on the server's disk.</p>}
+          {hasOlder && <button onClick={() => chat.run(() => chat.loadOlder(conversation))}>Load older messages</button>}
+          {messages.length === 0 && <p class="empty">No messages yet. Say hello!</p>}
           {messages.map((message) => (
             <Bubble key={message} {...props} message={message} />
           ))}
@@ -41,7 +41,7 @@ export function Room(props: Props) {
   );
 }
 
-function Head({ chat, conversation }: Props) {
+function Header({ chat, conversation }: Props) {
   const { name, isGroup, members } = conversation;
   // In a window and not a tab, so that both people are in sight.
   const openOther = () =>
@@ -50,19 +50,19 @@ function Head({ chat, conversation }: Props) {
     <header>
       <IconButton icon="back" label="All conversations" onClick={() => chat.run(() => (chat.current = undefined))} />
       <Avatar name={name} />
-      <div class="lines">
+      <div class="summary">
         <h1>{name}</h1>
-        <small>{isGroup ? members.join(", ") : `You are ${chat.uid}`}</small>
+        <small>{isGroup ? members.join(", ") : `Logged in as ${chat.uid}`}</small>
       </div>
       {isGroup ? (
         <NameForm
-          label="Add a member"
+          label="Add member"
           action="Add"
-          rule={UID}
+          rule={UID_RULE}
           onName={(uid) => chat.run(() => chat.addMember(conversation, uid))}
         />
       ) : (
-        <button class="other" onClick={openOther}>
+        <button class="open-window" onClick={openOther}>
           Open {name}'s window
         </button>
       )}
@@ -70,20 +70,20 @@ function Head({ chat, conversation }: Props) {
   );
 }
 
-function Problems({ chat }: Props) {
+function ErrorBanner({ chat }: Props) {
   if (chat.connection !== "online") {
     return (
-      <p class="problem" role="alert">
-        The connection is lost. What you write is sent when it is back.
-        {chat.connection === "offline" && <button onClick={() => chat.run(() => chat.connect())}>Connect</button>}
+      <p class="error" role="alert">
+        Connection lost. Your messages will be sent after reconnecting.
+        {chat.connection === "offline" && <button onClick={() => chat.run(() => chat.connect())}>Reconnect</button>}
       </p>
     );
   }
-  if (!chat.problem) return null;
+  if (!chat.error) return null;
   return (
-    <p class="problem" role="alert">
-      {chat.problem}
-      <IconButton icon="close" label="Dismiss" onClick={() => chat.run(() => (chat.problem = ""))} />
+    <p class="error" role="alert">
+      {chat.error}
+      <IconButton icon="close" label="Dismiss" onClick={() => chat.run(() => (chat.error = ""))} />
     </p>
   );
 }
@@ -98,7 +98,7 @@ function Bubble(props: Props & { message: Message }) {
       {props.conversation.isGroup && !isOwn && <small>{from}</small>}
       <Content {...props.message} />
       <small>
-        {(isToday ? CLOCK : CALENDAR).format(time)} {isOwn && <Mark {...props} />}
+        {(isToday ? TIME_FORMAT : DATE_TIME_FORMAT).format(time)} {isOwn && <DeliveryStatus {...props} />}
       </small>
     </article>
   );
@@ -108,10 +108,10 @@ function Content({ payload, from }: Message) {
   if (payload.type === TEXT) return <p dir="auto">{payload.content}</p>;
   if (payload.url.startsWith("data:image/")) return <img src={payload.url} alt={`Sent by ${from}`} />;
   // To load it would tell its sender where we are.
-  return <p>An image at {payload.url}</p>;
+  return <p>External image: {payload.url}</p>;
 }
 
-function Mark({ chat, conversation, message }: Props & { message: Message }) {
+function DeliveryStatus({ chat, conversation, message }: Props & { message: Message }) {
   if (message.seq) {
     const readers = conversation.readersOf(message.seq);
     if (readers.length === 0) return <span>✓ Stored</span>;
@@ -121,7 +121,7 @@ function Mark({ chat, conversation, message }: Props & { message: Message }) {
   return (
     <span>
       Not confirmed: {message.failure}{" "}
-      <button onClick={() => chat.run(() => chat.deliver(conversation, message))}>Send again</button>
+      <button onClick={() => chat.run(() => chat.deliver(conversation, message))}>Retry</button>
     </span>
   );
 }
@@ -159,7 +159,7 @@ function Composer({ chat, conversation, onSend }: Props & { onSend: () => void }
         hidden
         onChange={() => chat.run(() => sendImage(picker.current!.files?.[0]))}
       />
-      <IconButton icon="image" label="Send an image" onClick={() => picker.current!.click()} />
+      <IconButton icon="image" label="Send image" onClick={() => picker.current!.click()} />
       <input
         ref={field}
         aria-label="Message"
@@ -171,8 +171,8 @@ function Composer({ chat, conversation, onSend }: Props & { onSend: () => void }
       />
       <button
         type="button"
-        title="Send it word by word, as a bot would"
-        onClick={() => chat.run(() => chat.stream(conversation, takeText() || SAMPLE))}
+        title="Stream the message word by word, like a chatbot reply"
+        onClick={() => chat.run(() => chat.stream(conversation, takeText() || SAMPLE_STREAM_TEXT))}
       >
         Stream
       </button>

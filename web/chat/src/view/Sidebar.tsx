@@ -1,7 +1,7 @@
 import type { Chat } from "../chat";
-import { type Conversation, channelNamed } from "../conversation";
+import { type Conversation, parseChannelName } from "../conversation";
 import { TEXT } from "../payload";
-import { Avatar, CHANNEL, NameForm } from "./parts";
+import { Avatar, CHANNEL_RULE, NameForm } from "./components";
 
 function preview({ messages }: Conversation) {
   const payload = messages.at(-1)?.payload;
@@ -16,17 +16,17 @@ export function Sidebar({ chat }: { chat: Chat }) {
     <nav class="sidebar" aria-label="Conversations">
       <header>
         <Avatar name={chat.uid} />
-        <div class="lines">
+        <div class="summary">
           <h1>{chat.uid}</h1>
           <small class={`connection ${chat.connection}`}>{chat.connection}</small>
         </div>
         <a href="./">Log out</a>
       </header>
       <NameForm
-        label="Person or #group"
-        action="Open the conversation"
-        rule={CHANNEL}
-        onName={(name) => chat.run(() => chat.begin(channelNamed(name)))}
+        label="User ID or #group"
+        action="Open conversation"
+        rule={CHANNEL_RULE}
+        onName={(name) => chat.run(() => chat.startConversation(parseChannelName(name)))}
       />
       <ul>
         {conversations.map((conversation) => (
@@ -36,7 +36,7 @@ export function Sidebar({ chat }: { chat: Chat }) {
               onClick={() => chat.run(() => chat.open(conversation))}
             >
               <Avatar name={conversation.name} />
-              <span class="lines">
+              <span class="summary">
                 <strong>{conversation.name}</strong>
                 <small>{preview(conversation)}</small>
               </span>

@@ -1,14 +1,14 @@
 // All channels, one of them, and the view that reads like a messenger.
 
 import { useGet } from "../api";
-import { Chat } from "../chat";
+import { MessageHistory } from "../history";
 import { channelName, number, typeName } from "../format";
 import { t } from "../i18n";
-import { type Channel, type ChannelInfo, type ListedChannel, named, pair, seenBy } from "../model";
-import { type Routed, go, href } from "../route";
-import { Ask, Badge, Card, ChannelLink, FlagBadges, Heading, Loaded, Note, Paged, PersonLink, Table } from "../ui";
+import { type Channel, type ChannelInfo, type ListedChannel, channelKey, participants, canonicalChannel } from "../model";
+import { type PageProps, go, href } from "../route";
+import { InlineForm, Badge, Card, ChannelLink, FlagBadges, Heading, Loaded, Note, Paged, UserLink, Table } from "../ui";
 
-const chosen = (query: Routed["query"]): Channel => ({
+const channelFromQuery = (query: PageProps["query"]): Channel => ({
   channel_id: query.channel_id ?? "",
   channel_type: Number(query.channel_type),
 });
@@ -22,12 +22,12 @@ export function ChannelTable({ channels }: { channels: ListedChannel[] }) {
           t("Channel"),
           (c) => (
             <>
-              <ChannelLink channel={c} /> <FlagBadges of={c} />
+              <ChannelLink channel={c} /> <FlagBadges flags={c} />
             </>
           ),
         ],
         [t("Type"), (c) => typeName(c.channel_type)],
-        [t("Members"), (c) => !pair(c) && number(c.subscriber_count), "right"],
+        [t("Members"), (c) => !participants(c) && number(c.subscriber_count), "right"],
         [t("Last seq"), (c) => number(c.last_seq), "right"],
         [t("Slot"), (c) => c.slot, "right"],
       ]}
@@ -35,15 +35,15 @@ export function ChannelTable({ channels }: { channels: ListedChannel[] }) {
   );
 }
 
-export function Channels({ query: { prefix } }: Routed) {
+export function Channels({ query: { prefix } }: PageProps) {
   return (
     <>
       <Heading title={t("Channels")}>
-        <Ask
-          label={t("Id begins with")}
+        <InlineForm
+          label={t("ID prefix")}
           button={t("Filter")}
           value={prefix}
-          onAsk={(prefix) => go("channels", { prefix })}
+          onSubmit={(prefix) => go("channels", { prefix })}
         />
       </Heading>
       <article>
@@ -55,87 +55,87 @@ export function Channels({ query: { prefix } }: Routed) {
   );
 }
 
-const Names = ({ uids }: { uids: string[] }) =>
+const UidList = ({ uids }: { uids: string[] }) =>
   uids.length ? (
-    <ul class="names">
+    <ul class="uid-list">
       {uids.map((uid) => (
         <li>
-          <PersonLink uid={uid} />
+          <UserLink uid={uid} />
         </li>
       ))}
     </ul>
   ) : (
-    <Note>{t("None.")}</Note>
+    <Note>{t("None")}</Note>
   );
 
-function List({ title, count, path, channel }: { title: string; count: number; path: string; channel: Channel }) {
+function UidListCard({ title, count, path, channel }: { title: string; count: number; path: string; channel: Channel }) {
   return (
     <Card title={title} tools={<Badge>{number(count)}</Badge>}>
       <Paged<{ uid: string }> path={path} query={channel}>
-        {(items) => <Names uids={items.map(({ uid }) => uid)} />}
+        {(items) => <UidList uids={items.map(({ uid }) => uid)} />}
       </Paged>
     </Card>
   );
 }
 
 /** Who may not write to a channel or a person, and who alone may. */
-export function Lists({ channel, info }: { channel: Channel; info: ChannelInfo }) {
+export function AccessLists({ channel, info }: { channel: Channel; info: ChannelInfo }) {
   return (
     <>
-      <List title={t("Deny list")} count={info.blacklist_count} path="/channel/blacklist" channel={channel} />
-      <List title={t("Allow list")} count={info.whitelist_count} path="/channel/whitelist" channel={channel} />
+      <UidListCard title={t("Deny list")} count={info.blacklist_count} path="/channel/blacklist" channel={channel} />
+      <UidListCard title={t("Allow list")} count={info.whitelist_count} path="/channel/whitelist" channel={channel} />
     </>
   );
 }
 
-export function ChannelPage({ query }: Routed) {
-  const channel = chosen(query);
-  const both = pair(channel);
+export function ChannelPage({ query }: PageProps) {
+  const channel = channelFromQuery(query);
+  const uids = participants(channel);
   const info = useGet<ChannelInfo>("/channel/info", channel);
   return (
     <>
       <Heading title={channelName(channel)}>
         <Badge>{typeName(channel.channel_type)}</Badge>
-        {info.data && <FlagBadges of={info.data} />}
+        {info.data && <FlagBadges flags={info.data} />}
       </Heading>
       <div class="split">
         <div>
-          {both ? (
+          {uids ? (
             <Card title={t("Members")}>
-              <Names uids={both} />
+              <UidList uids={uids} />
             </Card>
           ) : (
             <Loaded from={info}>
               {(info) => (
                 <>
-                  <List
+                  <UidListCard
                     title={t("Members")}
                     count={info.subscriber_count}
                     path="/channel/subscribers"
                     channel={channel}
                   />
-                  <Lists channel={channel} info={info} />
+                  <AccessLists channel={channel} info={info} />
                 </>
               )}
             </Loaded>
           )}
         </div>
         <Card title={t("Messages")}>
-          <Chat channel={channel} />
+          <MessageHistory channel={channel} />
         </Card>
       </div>
     </>
   );
 }
 
-export function Messages({ query }: Routed) {
+export function Messages({ query }: PageProps) {
   const { uid = "" } = query;
-  const open = chosen(query);
+  const selected = channelFromQuery(query);
   const entry = (channel: Channel) => (
     <a
-      href={href("messages", { uid, ...named(channel) })}
+      href={href("messages", { uid, ...channelKey(channel) })}
       aria-current={
-        channel.channel_id === open.channel_id && channel.channel_type === open.channel_type ? "true" : undefined
+        channel.channel_id === selected.channel_id && channel.channel_type === selected.channel_type ? "true" : undefined
       }
     >
       {channelName(channel)} <small>{typeName(channel.channel_type)}</small>
@@ -144,26 +144,26 @@ export function Messages({ query }: Routed) {
   return (
     <>
       <Heading title={t("Messages")}>
-        <Ask label={t("Chats of this uid")} button={t("Filter")} value={uid} onAsk={(uid) => go("messages", { uid })} />
+        <InlineForm label={t("Filter by UID")} button={t("Filter")} value={uid} onSubmit={(uid) => go("messages", { uid })} />
       </Heading>
       <div class="split">
-        <Card title={t("Chats")}>
+        <Card title={t("Conversations")}>
           <Paged<Channel> path={uid ? "/user/channels" : "/channels"} query={{ uid, limit: 12 }}>
             {(items) =>
               items.length ? (
-                <div class="chats">{items.map((channel) => entry(seenBy(uid, channel)))}</div>
+                <div class="conversations">{items.map((channel) => entry(canonicalChannel(uid, channel)))}</div>
               ) : (
-                <Note>{t("None.")}</Note>
+                <Note>{t("None")}</Note>
               )
             }
           </Paged>
         </Card>
-        {open.channel_id ? (
-          <Card title={channelName(open)}>
-            <Chat channel={open} />
+        {selected.channel_id ? (
+          <Card title={channelName(selected)}>
+            <MessageHistory channel={selected} />
           </Card>
         ) : (
-          <Note>{t("Choose a chat.")}</Note>
+          <Note>{t("Select a conversation.")}</Note>
         )}
       </div>
     </>

@@ -1,11 +1,11 @@
 // Nodes and slots: who leads, what moves, what is behind.
 
 import { useState } from "preact/hooks";
-import { LIVE_MS, get, post, useLoad } from "../api";
+import { REFRESH_MS, get, post, useLoad } from "../api";
 import { number } from "../format";
 import { t } from "../i18n";
 import type { ClusterStatus } from "../model";
-import { Action, Badge, Banner, Card, Facts, Heading, Loaded, Note, Table } from "../ui";
+import { Action, Badge, Banner, Card, Properties, Heading, Loaded, Note, Table } from "../ui";
 
 interface Slot {
   id: number;
@@ -16,21 +16,21 @@ interface Slot {
   behind: number[];
   moving_to: number;
 }
-interface View {
+interface ClusterView {
   status: ClusterStatus;
   slots: Slot[];
 }
 
-const COLOURS = 5;
+const COLORS = 5;
 const STATES: Record<string, string> = {
   ready: t("ready"),
   "not ready": t("not ready"),
   unreachable: t("unreachable"),
 };
 
-const colour = ({ nodes }: ClusterStatus, node: number) => `node-${nodes.findIndex(({ id }) => id === node) % COLOURS}`;
+const colorClass = ({ nodes }: ClusterStatus, node: number) => `node-${nodes.findIndex(({ id }) => id === node) % COLORS}`;
 
-function Summary({ status, slots }: View) {
+function Summary({ status, slots }: ClusterView) {
   const ready = status.nodes.filter(({ state }) => state === "ready").length;
   const [leaderless, moving, behind] = [
     status.slots.length - slots.length,
@@ -40,19 +40,19 @@ function Summary({ status, slots }: View) {
   return (
     <Banner tone={leaderless ? "bad" : behind || ready < status.nodes.length ? "warn" : "good"}>
       <b>{t("Nodes ready: {0} of {1}.", ready, status.nodes.length)}</b>{" "}
-      {t("Slots: {0} without a leader, {1} moving, {2} with a replica behind.", leaderless, moving, behind)}
+      {t("Slots: {0} leaderless, {1} transferring leadership, {2} with lagging replicas.", leaderless, moving, behind)}
     </Banner>
   );
 }
 
-function Nodes({ status, slots }: View) {
+function Nodes({ status, slots }: ClusterView) {
   return (
     <Table
       rows={status.nodes}
       columns={[
-        [t("Node"), (n) => <span class={`badge ${colour(status, n.id)}`}>{n.id}</span>],
+        [t("Node"), (n) => <span class={`badge ${colorClass(status, n.id)}`}>{n.id}</span>],
         [
-          t("State"),
+          t("Status"),
           (n) => (
             <>
               <Badge tone={n.state === "ready" ? "good" : "bad"}>{STATES[n.state]}</Badge> {n.error}
@@ -63,9 +63,9 @@ function Nodes({ status, slots }: View) {
         [t("Version"), (n) => n.version],
         [t("Uptime"), (n) => n.uptime],
         [t("Connections"), (n) => number(n.connections), "right"],
-        [t("Slots led"), (n) => n.slots_led, "right"],
+        [t("Leader slots"), (n) => n.slots_led, "right"],
         [
-          t("Slots behind"),
+          t("Lagging slots"),
           (n) => number(slots.length ? slots.filter((s) => s.behind.includes(n.id)).length : null),
           "right",
         ],
@@ -75,27 +75,27 @@ function Nodes({ status, slots }: View) {
 }
 
 function Details({ slot, reload }: { slot?: Slot; reload(): void }) {
-  if (!slot) return <Note>{t("No leader answers for this slot.")}</Note>;
-  const fit = slot.voters.filter((node) => node !== slot.leader_id && !slot.behind.includes(node));
+  if (!slot) return <Note>{t("This slot has no reachable leader.")}</Note>;
+  const transferTargets = slot.voters.filter((node) => node !== slot.leader_id && !slot.behind.includes(node));
   return (
     <>
-      <Facts
-        of={[
+      <Properties
+        items={[
           [t("Leader"), slot.moving_to ? `${slot.leader_id} → ${slot.moving_to}` : slot.leader_id],
           [t("Replicas"), slot.voters.join(", ")],
-          [t("Behind"), slot.behind.join(", ") || t("None.")],
+          [t("Lagging replicas"), slot.behind.join(", ") || t("None")],
           [t("Epoch"), slot.epoch],
           [t("Committed entries"), number(slot.committed)],
         ]}
       />
       <div class="tools">
-        {fit.map((node_id) => (
+        {transferTargets.map((node_id) => (
           <Action
             key={`${slot.id} ${node_id}`}
             resource="slotMigrate"
             run={() => post("/cluster/transfer", { slot: slot.id, node_id }).then(reload)}
           >
-            {t("Hand to node {0}", node_id)}
+            {t("Transfer to node {0}", node_id)}
           </Action>
         ))}
       </div>
@@ -103,13 +103,13 @@ function Details({ slot, reload }: { slot?: Slot; reload(): void }) {
   );
 }
 
-function SlotMap({ status, slots, chosen, choose }: View & { chosen: number; choose(id: number): void }) {
+function SlotMap({ status, slots, selected, select }: ClusterView & { selected: number; select(id: number): void }) {
   // Radio buttons, so that they are one stop for the Tab key and the arrows lead through them.
   const cell = ({ id }: { id: number }) => {
     const slot = slots.find((slot) => slot.id === id);
     return (
-      <label class={slot ? colour(status, slot.leader_id) : "bad"}>
-        <input type="radio" name="slot" checked={id === chosen} onChange={() => choose(id)} />
+      <label class={slot ? colorClass(status, slot.leader_id) : "bad"}>
+        <input type="radio" name="slot" checked={id === selected} onChange={() => select(id)} />
         <small>{id}</small>{" "}
         <b>
           {slot?.leader_id ?? "?"}
@@ -123,17 +123,17 @@ function SlotMap({ status, slots, chosen, choose }: View & { chosen: number; cho
       <div class="slots" role="radiogroup" aria-label={t("Slot")}>
         {status.slots.map(cell)}
       </div>
-      <Note>{t("Each slot with its leader. → it moves, ! a replica is behind, ? it has no leader.")}</Note>
+      <Note>{t("Each cell shows a slot and its leader node. → leadership transfer, ! lagging replica, ? no leader.")}</Note>
     </>
   );
 }
 
 export function Cluster() {
-  const [chosen, choose] = useState(0);
+  const [selected, select] = useState(0);
   const loading = useLoad(
     () => Promise.all([get<ClusterStatus>("/cluster/status"), get<Slot[]>("/cluster/slots")]),
     [],
-    LIVE_MS,
+    REFRESH_MS,
   );
   return (
     <>
@@ -147,10 +147,10 @@ export function Cluster() {
             </Card>
             <div class="split reverse">
               <Card title={t("Slots")}>
-                <SlotMap status={status} slots={slots} chosen={chosen} choose={choose} />
+                <SlotMap status={status} slots={slots} selected={selected} select={select} />
               </Card>
-              <Card title={t("Slot {0}", chosen)}>
-                <Details slot={slots.find(({ id }) => id === chosen)} reload={loading.reload} />
+              <Card title={t("Slot {0}", selected)}>
+                <Details slot={slots.find(({ id }) => id === selected)} reload={loading.reload} />
               </Card>
             </div>
           </>

@@ -1,13 +1,13 @@
 // How the back end is told and asked, and what could not be delivered to it.
 
 import { useState } from "preact/hooks";
-import { LIVE_MS, post, useGet } from "../api";
+import { REFRESH_MS, post, useGet } from "../api";
 import { millis, number, time } from "../format";
 import { t } from "../i18n";
 import type { Channel } from "../model";
-import { Action, Badge, Banner, Card, ChannelLink, Heading, Loaded, Paged, PersonLink, Table, type Tone } from "../ui";
+import { Action, Badge, Banner, Card, ChannelLink, Heading, Loaded, Paged, UserLink, Table, type Tone } from "../ui";
 
-interface State {
+interface HookStatus {
   feeds: {
     receiver: string;
     event: string;
@@ -39,7 +39,7 @@ interface Call {
   outcome: string;
   error: string;
 }
-interface Letter {
+interface DeadLetter {
   id: string;
   receiver: string;
   event: string;
@@ -55,16 +55,16 @@ const OUTCOMES: Record<string, [Tone, string]> = {
   allowed: ["good", t("allowed")],
   denied: ["warn", t("denied")],
   failed: ["bad", t("failed")],
-  timeout: ["bad", t("no answer in time")],
+  timeout: ["bad", t("timed out")],
 };
 
 async function sendTest(): Promise<string> {
   const calls = await post<Call[]>("/hooks/test");
-  const said = calls
+  const summary = calls
     .map((c) => `${c.receiver}: ${c.error || OUTCOMES[c.outcome][1]}, ${millis(c.took_us / 1000)}`)
     .join("; ");
-  if (calls.length && calls.every(({ outcome }) => outcome === "accepted")) return said;
-  throw new Error(said || t("No webhook is set. The setting is webhook.httpAddr."));
+  if (calls.length && calls.every(({ outcome }) => outcome === "accepted")) return summary;
+  throw new Error(summary || t("No webhook is configured. Set webhook.httpAddr to add one."));
 }
 
 async function retryAll() {
@@ -73,17 +73,17 @@ async function retryAll() {
   while (after);
 }
 
-function Receivers({ feeds, interceptors, warnings }: State) {
+function Receivers({ feeds, interceptors, warnings }: HookStatus) {
   const failure = ({ error }: { error: string }) => error && <Badge tone="bad">{error}</Badge>;
   return (
     <>
       {warnings?.map((warning) => (
         <Banner tone="warn">{warning}</Banner>
       ))}
-      <Card title={t("Told afterwards")}>
+      <Card title={t("Event delivery")}>
         <Table
           rows={feeds}
-          empty={t("No webhook is set. The setting is webhook.httpAddr.")}
+          empty={t("No webhook is configured. Set webhook.httpAddr to add one.")}
           columns={[
             [t("Receiver"), (f) => f.receiver],
             [
@@ -94,15 +94,15 @@ function Receivers({ feeds, interceptors, warnings }: State) {
                 </>
               ),
             ],
-            [t("Waiting"), (f) => number(f.waiting) + (f.more ? "+" : ""), "right"],
+            [t("Pending"), (f) => number(f.waiting) + (f.more ? "+" : ""), "right"],
             [t("Accepted"), (f) => number(f.accepted), "right"],
             [t("Failed calls"), (f) => number(f.failed_calls), "right"],
-            [t("Given up"), (f) => number(f.dead + f.lost), "right"],
+            [t("Abandoned"), (f) => number(f.dead + f.lost), "right"],
           ]}
         />
       </Card>
       {interceptors.length > 0 && (
-        <Card title={t("Asked before")}>
+        <Card title={t("Interceptors")}>
           <Table
             rows={interceptors}
             columns={[
@@ -110,13 +110,13 @@ function Receivers({ feeds, interceptors, warnings }: State) {
                 t("Receiver"),
                 (c) => (
                   <>
-                    {c.receiver} {c.breaker_open && <Badge tone="bad">{t("breaker open")}</Badge>} {failure(c)}
+                    {c.receiver} {c.breaker_open && <Badge tone="bad">{t("circuit breaker open")}</Badge>} {failure(c)}
                   </>
                 ),
               ],
               [t("Allowed"), (c) => number(c.allowed), "right"],
               [t("Denied"), (c) => number(c.denied), "right"],
-              [t("Unanswered"), (c) => number(c.unanswered), "right"],
+              [t("No response"), (c) => number(c.unanswered), "right"],
             ]}
           />
         </Card>
@@ -126,29 +126,29 @@ function Receivers({ feeds, interceptors, warnings }: State) {
 }
 
 /** Ids have more digits than a number holds, and rounded ones would mislead. `message_idstr` stands beside each. */
-const withoutRounded = (name: string, value: unknown) => (name === "message_id" ? undefined : value);
+const omitMessageId = (name: string, value: unknown) => (name === "message_id" ? undefined : value);
 
-function Body({ id }: { id: string }) {
+function DeadLetterBody({ id }: { id: string }) {
   return (
     <Loaded from={useGet<{ bodies: unknown[] }>("/hooks/dead_letter", { id })}>
-      {({ bodies }) => <pre tabIndex={0}>{JSON.stringify(bodies, withoutRounded, 2)}</pre>}
+      {({ bodies }) => <pre tabIndex={0}>{JSON.stringify(bodies, omitMessageId, 2)}</pre>}
     </Loaded>
   );
 }
 
-function Letters({ letters, reload }: { letters: Letter[]; reload(): void }) {
-  const [shown, show] = useState("");
-  const actions = ({ id }: Letter) => (
+function DeadLetters({ deadLetters, reload }: { deadLetters: DeadLetter[]; reload(): void }) {
+  const [expandedId, setExpandedId] = useState("");
+  const actions = ({ id }: DeadLetter) => (
     <div class="tools">
-      <button class="outline" aria-expanded={shown === id} onClick={() => show(shown === id ? "" : id)}>
-        {t("Show")}
+      <button class="outline" aria-expanded={expandedId === id} onClick={() => setExpandedId(expandedId === id ? "" : id)}>
+        {t("View")}
       </button>
       <Action resource="hooks" run={() => post("/hooks/retry", { id }).then(reload)}>
-        {t("Again")}
+        {t("Retry")}
       </Action>
       <Action
         resource="hooks"
-        confirm={t("The back end will never be told of this. Drop it?")}
+        confirm={t("Drop this dead letter? Its events will never be delivered.")}
         run={() => post("/hooks/drop", { id }).then(reload)}
       >
         {t("Drop")}
@@ -158,16 +158,16 @@ function Letters({ letters, reload }: { letters: Letter[]; reload(): void }) {
   return (
     <>
       <Table
-        rows={letters}
+        rows={deadLetters}
         rowKey={({ id }) => id}
         columns={[
           [t("Time"), (l) => time(Date.parse(l.at))],
           [t("Event"), (l) => `${l.event} → ${l.receiver}`],
           [
-            t("About"),
+            t("Subject"),
             ({ subject }) =>
               "uid" in subject ? (
-                <PersonLink uid={subject.uid} />
+                <UserLink uid={subject.uid} />
               ) : (
                 <>
                   <ChannelLink channel={subject} /> {subject.first_seq && `#${subject.first_seq}`}
@@ -178,11 +178,11 @@ function Letters({ letters, reload }: { letters: Letter[]; reload(): void }) {
           [t("Actions"), actions],
         ]}
       />
-      {letters.some(({ id }) => id === shown) && <Body id={shown} />}
-      {letters.length > 1 && (
+      {deadLetters.some(({ id }) => id === expandedId) && <DeadLetterBody id={expandedId} />}
+      {deadLetters.length > 1 && (
         <div class="pager">
           <Action resource="hooks" run={() => retryAll().then(reload)}>
-            {t("All again")}
+            {t("Retry all")}
           </Action>
         </div>
       )}
@@ -191,21 +191,21 @@ function Letters({ letters, reload }: { letters: Letter[]; reload(): void }) {
 }
 
 export function Hooks() {
-  const calls = useGet<Call[]>("/hooks/calls", {}, LIVE_MS);
+  const calls = useGet<Call[]>("/hooks/calls", {}, REFRESH_MS);
   return (
     <>
       <Heading title={t("Hooks")}>
         <Action resource="hooks" run={() => sendTest().finally(calls.reload)}>
-          {t("Send a test event")}
+          {t("Send test event")}
         </Action>
       </Heading>
-      <Loaded from={useGet<State>("/hooks", {}, LIVE_MS)}>{(state) => <Receivers {...state} />}</Loaded>
+      <Loaded from={useGet<HookStatus>("/hooks", {}, REFRESH_MS)}>{(state) => <Receivers {...state} />}</Loaded>
       <Card title={t("Dead letters")}>
-        <Paged<Letter> path="/hooks/dead_letters" everyMs={LIVE_MS}>
-          {(letters, reload) => <Letters letters={letters} reload={reload} />}
+        <Paged<DeadLetter> path="/hooks/dead_letters" refreshMs={REFRESH_MS}>
+          {(deadLetters, reload) => <DeadLetters deadLetters={deadLetters} reload={reload} />}
         </Paged>
       </Card>
-      <Card title={t("Last calls")}>
+      <Card title={t("Recent calls")}>
         <Loaded from={calls}>
           {(rows) => (
             <Table
@@ -215,7 +215,7 @@ export function Hooks() {
                 [t("Receiver"), (c) => c.receiver],
                 [t("Event"), (c) => c.event],
                 [
-                  t("Outcome"),
+                  t("Result"),
                   (c) => (
                     <>
                       <Badge tone={OUTCOMES[c.outcome][0]}>{OUTCOMES[c.outcome][1]}</Badge> {c.error}
@@ -223,7 +223,7 @@ export function Hooks() {
                   ),
                 ],
                 [t("Items"), (c) => number(c.items), "right"],
-                [t("Took"), (c) => millis(c.took_us / 1000), "right"],
+                [t("Duration"), (c) => millis(c.took_us / 1000), "right"],
                 [t("Node"), (c) => c.node_id, "right"],
               ]}
             />

@@ -1,15 +1,15 @@
 import { useState } from "preact/hooks";
-import { type Refused, signIn } from "../api";
+import { type ApiError, signIn } from "../api";
 import { t } from "../i18n";
 import { Card, Note } from "../ui";
 
-const REFUSALS: Record<number, string> = {
-  400: t("The name or the password is wrong."),
-  429: t("Too many wrong passwords. Wait a minute."),
+const ERRORS: Record<number, string> = {
+  400: t("Invalid username or password."),
+  429: t("Too many failed attempts. Try again in a minute."),
 };
 
 export function Login({ onDone }: { onDone(): void }) {
-  const [error, setError] = useState<Refused>();
+  const [error, setError] = useState<ApiError>();
   function submit(event: SubmitEvent) {
     event.preventDefault();
     const form = new FormData(event.target as HTMLFormElement);
@@ -19,7 +19,7 @@ export function Login({ onDone }: { onDone(): void }) {
     <Card title={t("Sign in to WuKongIM")}>
       <form onSubmit={submit}>
         <label>
-          {t("Name")}
+          {t("Username")}
           <input name="username" autocomplete="username" autocapitalize="off" required />
         </label>
         <label>
@@ -28,14 +28,14 @@ export function Login({ onDone }: { onDone(): void }) {
         </label>
         {error && (
           <div class="banner bad" role="alert">
-            {REFUSALS[error.status] ?? error.message}
+            {ERRORS[error.status] ?? error.message}
           </div>
         )}
         <button type="submit">{t("Sign in")}</button>
       </form>
       <Note>
         {t(
-          "There is no default password. Use an account of the setting auth.users, or managerUID with the managerToken.",
+          "There is no default password. Use an account from auth.users, or managerUID with managerToken as the password.",
         )}
       </Note>
     </Card>

@@ -1,91 +1,91 @@
 // One message, and what became of it for one recipient.
 
-import { LIVE_MS, get, post, useLoad } from "../api";
-import { Bubble, decoded } from "../chat";
+import { REFRESH_MS, get, post, useLoad } from "../api";
+import { Bubble, decodePayload } from "../history";
 import { yesNo } from "../format";
 import { t } from "../i18n";
-import { type Located, type Membership, type Message, type Place, SYSTEM, named, pair, wholly } from "../model";
-import { type Routed, go } from "../route";
-import { type Trail, TrailTable } from "../trail";
-import { Ask, Banner, Card, ChannelLink, Facts, Heading, Loaded, Note } from "../ui";
-import { type Evidence, notAccepted, offlineNotice, verdict } from "../verdict";
-import { Connections, Devices } from "./people";
+import { type LocateResponse, type Membership, type Message, type MessageLocation, SYSTEM, channelKey, participants, unrestrictedQuery } from "../model";
+import { type PageProps, go } from "../route";
+import { type Timeline, TimelineTable } from "../timeline";
+import { InlineForm, Banner, Card, ChannelLink, Properties, Heading, Loaded, Note } from "../ui";
+import { type DeliveryInfo, diagnoseUnstored, offlineNotification, diagnose } from "../diagnosis";
+import { Connections, Devices } from "./users";
 
-interface Stored {
+interface MessageLookup {
   id: string;
-  place?: Place;
+  location?: MessageLocation;
   message?: Message;
 }
 
-async function read(place: Place, login_uid: string): Promise<Message | undefined> {
-  const request = { ...named(place), login_uid, message_seqs: [place.message_seq] };
+async function readMessage(location: MessageLocation, login_uid: string): Promise<Message | undefined> {
+  const request = { ...channelKey(location), login_uid, message_seqs: [location.message_seq] };
   return (await post<{ messages: Message[] }>("/messages", request)).messages[0];
 }
 
-async function stored(id: string): Promise<Stored> {
-  const place = (await get<Located>("/message/locate", { id })).items.find((place) => place.message_idstr === id);
-  return { id, place, message: place && (await read(place, wholly(place).login_uid)) };
+async function lookUpMessage(id: string): Promise<MessageLookup> {
+  const location = (await get<LocateResponse>("/message/locate", { id })).items.find((location) => location.message_idstr === id);
+  return { id, location, message: location && (await readMessage(location, unrestrictedQuery(location).login_uid)) };
 }
 
-async function gather({ id, place, message }: Stored, uid: string): Promise<Evidence> {
-  const trail = await get<Trail>("/timeline", { message_id: id, uid });
-  if (!uid || !place || pair(place)?.includes(uid) === false) return { uid, trail, message };
+async function loadDeliveryInfo({ id, location, message }: MessageLookup, uid: string): Promise<DeliveryInfo> {
+  const timeline = await get<Timeline>("/timeline", { message_id: id, uid });
+  if (!uid || !location || participants(location)?.includes(uid) === false) return { uid, timeline, message };
   // Commands go to the members of the channel that they belong to.
-  const channel = { ...named(place), channel_id: place.channel_id.replace(/____cmd$/, "") };
+  const channel = { ...channelKey(location), channel_id: location.channel_id.replace(/____cmd$/, "") };
   const [membership, seen] = await Promise.all([
     get<Membership>("/user/membership", { ...channel, uid }),
-    read(place, uid),
+    readMessage(location, uid),
   ]);
   // It may have expired or been deleted since the page was opened.
-  const now = seen ?? (await read(place, wholly(place).login_uid));
-  return { uid, trail, message: now, membership, visible: !!seen, party: !!pair(place) };
+  const current = seen ?? (await readMessage(location, unrestrictedQuery(location).login_uid));
+  return { uid, timeline, message: current, membership, visible: !!seen, isParticipant: !!participants(location) };
 }
 
-function Content({ place, message }: Stored) {
-  if (!place || !message)
-    return <Note>{t("No stored message has this id. It was refused, not meant to be stored, or is gone.")}</Note>;
+function Content({ location, message }: MessageLookup) {
+  if (!location || !message)
+    return <Note>{t("No stored message has this ID. It was rejected, sent without persistence, or deleted.")}</Note>;
   return (
     <>
       <Bubble message={message} />
-      <Facts
-        of={[
-          [t("Channel"), <ChannelLink channel={place} />],
-          [t("Client number"), message.client_msg_no],
+      <Properties
+        items={[
+          [t("Channel"), <ChannelLink channel={location} />],
+          [t("Client message no."), message.client_msg_no],
         ]}
       />
       <details>
         <summary>{t("Payload")}</summary>
-        <pre tabIndex={0}>{decoded(message.payload)}</pre>
+        <pre tabIndex={0}>{decodePayload(message.payload)}</pre>
       </details>
     </>
   );
 }
 
-function Standing({ evidence, place }: { evidence: Evidence; place?: Place }) {
-  const { uid, membership } = evidence;
-  if (!uid) return <Note>{t("Name somebody to learn whether they got it, or why not.")}</Note>;
-  const facts: [string, string][] = [];
-  if (membership && place && !pair(place)) {
-    facts.push(
+function RecipientStatus({ delivery, location }: { delivery: DeliveryInfo; location?: MessageLocation }) {
+  const { uid, membership } = delivery;
+  if (!uid) return <Note>{t("Enter a UID to see the delivery status for that user.")}</Note>;
+  const properties: [string, string][] = [];
+  if (membership && location && !participants(location)) {
+    properties.push(
       [t("Member"), yesNo(membership.subscriber)],
       [t("Deny list"), yesNo(membership.blacklisted)],
       [t("Allow list"), yesNo(membership.whitelisted)],
     );
   }
-  if (membership?.position) facts.push([t("Read up to"), `#${membership.position.read_seq}`]);
-  if (membership?.position?.deleted_to) facts.push([t("Chat deleted up to"), `#${membership.position.deleted_to}`]);
-  return <Facts of={[...facts, [t("Offline notice"), offlineNotice(evidence)]]} />;
+  if (membership?.position) properties.push([t("Read up to"), `#${membership.position.read_seq}`]);
+  if (membership?.position?.deleted_to) properties.push([t("Conversation deleted up to"), `#${membership.position.deleted_to}`]);
+  return <Properties items={[...properties, [t("Offline notification"), offlineNotification(delivery)]]} />;
 }
 
-function Fate({ found, uid }: { found: Stored; uid: string }) {
-  const loading = useLoad(() => gather(found, uid), [found.id, uid], LIVE_MS);
-  const evidence = loading.data;
-  const said = evidence && ((!found.place && notAccepted(evidence.trail)) || (uid && verdict(evidence)));
+function DeliveryDetails({ found, uid }: { found: MessageLookup; uid: string }) {
+  const loading = useLoad(() => loadDeliveryInfo(found, uid), [found.id, uid], REFRESH_MS);
+  const delivery = loading.data;
+  const diagnosis = delivery && ((!found.location && diagnoseUnstored(delivery.timeline)) || (uid && diagnose(delivery)));
   return (
     <>
-      {said && (
-        <Banner tone={said[0]}>
-          <b>{said[1]}</b>
+      {diagnosis && (
+        <Banner tone={diagnosis[0]}>
+          <b>{diagnosis[1]}</b>
         </Banner>
       )}
       <div class="columns">
@@ -95,19 +95,19 @@ function Fate({ found, uid }: { found: Stored; uid: string }) {
         <Card
           title={t("Recipient")}
           tools={
-            <Ask
-              label={t("uid of the recipient")}
-              button={t("Explain")}
+            <InlineForm
+              label={t("Recipient UID")}
+              button={t("Diagnose")}
               value={uid}
-              onAsk={(uid) => go("message", { id: found.id, uid })}
+              onSubmit={(uid) => go("message", { id: found.id, uid })}
             />
           }
         >
-          {evidence && <Standing evidence={evidence} place={found.place} />}
+          {delivery && <RecipientStatus delivery={delivery} location={found.location} />}
         </Card>
       </div>
-      <Card title={t("What happened")}>
-        <Loaded from={loading}>{({ trail }) => <TrailTable trail={trail} />}</Loaded>
+      <Card title={t("Timeline")}>
+        <Loaded from={loading}>{({ timeline }) => <TimelineTable timeline={timeline} />}</Loaded>
       </Card>
       {uid && (
         <div class="columns">
@@ -119,14 +119,14 @@ function Fate({ found, uid }: { found: Stored; uid: string }) {
   );
 }
 
-export function MessagePage({ query: { id = "", uid } }: Routed) {
-  const other = ({ place, message }: Stored) =>
-    place && message && pair(place)?.findLast((one) => one !== (message.from_uid || SYSTEM));
+export function MessagePage({ query: { id = "", uid } }: PageProps) {
+  const defaultRecipient = ({ location, message }: MessageLookup) =>
+    location && message && participants(location)?.findLast((uid) => uid !== (message.from_uid || SYSTEM));
   return (
     <>
       <Heading title={t("Message {0}", id)} />
-      <Loaded from={useLoad(() => stored(id), [id])}>
-        {(found) => <Fate found={found} uid={uid ?? other(found) ?? ""} />}
+      <Loaded from={useLoad(() => lookUpMessage(id), [id])}>
+        {(found) => <DeliveryDetails found={found} uid={uid ?? defaultRecipient(found) ?? ""} />}
       </Loaded>
     </>
   );

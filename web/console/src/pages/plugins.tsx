@@ -1,11 +1,11 @@
 // The plugins of one node: whether each runs or why not, what it printed, and its configuration.
 
 import { useState } from "preact/hooks";
-import { LIVE_MS, get, post, useLoad } from "../api";
+import { REFRESH_MS, get, post, useLoad } from "../api";
 import { number, time } from "../format";
 import { t } from "../i18n";
-import { type Routed, go } from "../route";
-import { Action, Badge, Card, Facts, Heading, Loaded, NodeChoice, Note } from "../ui";
+import { type PageProps, go } from "../route";
+import { Action, Badge, Card, Properties, Heading, Loaded, NodeSelect, Note } from "../ui";
 
 type Config = Record<string, string | number | boolean | null>;
 interface Field {
@@ -34,7 +34,7 @@ interface PluginFile {
 const RUNNING = 1;
 
 /** A secret comes as a mask, and the server keeps the secret when it gets the mask back. */
-function Form({
+function ConfigForm({
   plugin: { no, node_id, config: stored, config_template },
   reload,
 }: {
@@ -86,7 +86,7 @@ function Form({
 }
 
 /** One that was started by hand has no file, and a file that fails at once never became a plugin. */
-function Entry({ plugin, file, reload }: { plugin?: Plugin; file?: PluginFile; reload(): void }) {
+function PluginCard({ plugin, file, reload }: { plugin?: Plugin; file?: PluginFile; reload(): void }) {
   const state =
     plugin?.status === RUNNING ? (
       <Badge tone="good">{t("running")}</Badge>
@@ -95,19 +95,19 @@ function Entry({ plugin, file, reload }: { plugin?: Plugin; file?: PluginFile; r
     ) : (
       <Badge tone="bad">{t("not running")}</Badge>
     );
-  const facts: [string, string | undefined][] = [
+  const properties: [string, string | undefined][] = [
     [t("File"), file?.name],
     [t("Version"), plugin?.version],
     [t("Methods"), plugin?.methods?.join(", ")],
-    [t("Starts"), file && number(file.starts)],
+    [t("Start count"), file && number(file.starts)],
     [t("Last error"), file?.last_error],
   ];
   return (
     <Card title={plugin?.no ?? file!.name} tools={state}>
       <div class="columns">
         <div>
-          <Facts of={facts.filter(([, value]) => value)} />
-          {plugin && <Form plugin={plugin} reload={reload} />}
+          <Properties items={properties.filter(([, value]) => value)} />
+          {plugin && <ConfigForm plugin={plugin} reload={reload} />}
         </div>
         {file?.output.length ? (
           <pre class="output" tabIndex={0}>
@@ -121,22 +121,22 @@ function Entry({ plugin, file, reload }: { plugin?: Plugin; file?: PluginFile; r
   );
 }
 
-export function Plugins({ query: { node_id } }: Routed) {
+export function Plugins({ query: { node_id } }: PageProps) {
   const loading = useLoad(
     () => Promise.all([get<Plugin[]>("/plugins", { node_id }), get<PluginFile[]>("/plugin/files", { node_id })]),
     [node_id],
-    LIVE_MS,
+    REFRESH_MS,
   );
   return (
     <>
       <Heading title={t("Plugins")}>
-        <NodeChoice value={node_id} unchosen={t("This node")} onChoose={(node_id) => go("plugins", { node_id })} />
+        <NodeSelect value={node_id} defaultLabel={t("This node")} onSelect={(node_id) => go("plugins", { node_id })} />
       </Heading>
       <Loaded from={loading}>
         {([plugins, files]) => (
           <>
             {plugins.map((plugin) => (
-              <Entry
+              <PluginCard
                 key={plugin.no}
                 plugin={plugin}
                 file={files.find(({ name }) => name === plugin.name)}
@@ -146,14 +146,14 @@ export function Plugins({ query: { node_id } }: Routed) {
             {files
               .filter((file) => !plugins.some(({ name }) => name === file.name))
               .map((file) => (
-                <Entry key={file.name} file={file} reload={loading.reload} />
+                <PluginCard key={file.name} file={file} reload={loading.reload} />
               ))}
           </>
         )}
       </Loaded>
       <Note>
         {t(
-          "A plugin is an executable file whose name ends with .wkp, in the directory plugin.dir. It is started by itself.",
+          "To install a plugin, put its executable .wkp file in the plugin.dir directory. The server starts it automatically.",
         )}
       </Note>
     </>

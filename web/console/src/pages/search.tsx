@@ -2,34 +2,34 @@
 
 import { get, useLoad } from "../api";
 import { t } from "../i18n";
-import type { ListedChannel, Located, Page, Place, User } from "../model";
-import type { Routed } from "../route";
-import type { Trail } from "../trail";
+import type { ListedChannel, LocateResponse, Page, MessageLocation, User } from "../model";
+import type { PageProps } from "../route";
+import type { Timeline } from "../timeline";
 import { Card, ChannelLink, Heading, Loaded, MessageLink, Note, Paged, Table } from "../ui";
 import { ChannelTable } from "./channels";
-import { PeopleTable } from "./people";
+import { UserTable } from "./users";
 
-const FOUND_ROWS = 10;
+const RESULTS_MAX = 10;
 
 /** Only the trail knows of messages that were refused, or sent without being stored. */
-async function messages(q: string) {
+async function findMessages(q: string) {
   const isId = /^\d+$/.test(q) && BigInt(q) > 0n && BigInt(q) < 2n ** 63n;
-  const [located, ...trails] = await Promise.all([
-    get<Located>("/message/locate", { id: q }),
+  const [located, ...timelines] = await Promise.all([
+    get<LocateResponse>("/message/locate", { id: q }),
     ...(isId ? ["message_id", "client_msg_no"] : ["client_msg_no"]).map((name) =>
-      get<Trail>("/timeline", { [name]: q }),
+      get<Timeline>("/timeline", { [name]: q }),
     ),
   ]);
-  const found = new Map<string, Place | undefined>(located.items.map((place) => [place.message_idstr, place]));
-  for (const { message_idstr: id } of trails.flatMap((trail) => trail.steps)) if (id) found.set(id, found.get(id));
+  const found = new Map<string, MessageLocation | undefined>(located.items.map((location) => [location.message_idstr, location]));
+  for (const { message_idstr: id } of timelines.flatMap((timeline) => timeline.steps)) if (id) found.set(id, found.get(id));
   return { found: [...found], complete: located.complete };
 }
 
 /** Nothing is stored of somebody who has only connected, or tried to. */
-async function people(q: string): Promise<User[]> {
+async function findUsers(q: string): Promise<User[]> {
   const [{ items }, { steps }] = await Promise.all([
-    get<Page<User>>("/users", { prefix: q, limit: FOUND_ROWS }),
-    get<Trail>("/timeline", { uid: q, limit: 1 }),
+    get<Page<User>>("/users", { prefix: q, limit: RESULTS_MAX }),
+    get<Timeline>("/timeline", { uid: q, limit: 1 }),
   ]);
   return steps.length && items[0]?.uid !== q ? [{ uid: q, devices: [] }, ...items] : items;
 }
@@ -38,30 +38,30 @@ function Results({ q }: { q: string }) {
   return (
     <>
       <Card title={t("Messages")}>
-        <Loaded from={useLoad(() => messages(q), [q])}>
+        <Loaded from={useLoad(() => findMessages(q), [q])}>
           {({ found, complete }) => (
             <>
               <Table
                 rows={found}
                 columns={[
-                  [t("Message id"), ([id]) => <MessageLink id={id} />],
+                  [t("Message ID"), ([id]) => <MessageLink id={id} />],
                   [
                     t("Channel"),
-                    ([, place]) => (place ? <ChannelLink channel={place} /> : t("not found in a channel")),
+                    ([, location]) => (location ? <ChannelLink channel={location} /> : t("not found in any channel")),
                   ],
-                  [t("Seq"), ([, place]) => place?.message_seq, "right"],
+                  [t("Seq"), ([, location]) => location?.message_seq, "right"],
                 ]}
               />
-              {!complete && <Note>{t("The search stopped at its limit. Try the message id.")}</Note>}
+              {!complete && <Note>{t("The search limit was reached, so results may be incomplete. Search by message ID instead.")}</Note>}
             </>
           )}
         </Loaded>
       </Card>
-      <Card title={t("People")}>
-        <Loaded from={useLoad(() => people(q), [q])}>{(users) => <PeopleTable users={users} />}</Loaded>
+      <Card title={t("Users")}>
+        <Loaded from={useLoad(() => findUsers(q), [q])}>{(users) => <UserTable users={users} />}</Loaded>
       </Card>
       <Card title={t("Channels")}>
-        <Paged<ListedChannel> path="/channels" query={{ prefix: q, limit: FOUND_ROWS }}>
+        <Paged<ListedChannel> path="/channels" query={{ prefix: q, limit: RESULTS_MAX }}>
           {(items) => <ChannelTable channels={items} />}
         </Paged>
       </Card>
@@ -69,7 +69,7 @@ function Results({ q }: { q: string }) {
   );
 }
 
-export function Search({ query: { q } }: Routed) {
+export function Search({ query: { q } }: PageProps) {
   if (q)
     return (
       <>
@@ -79,14 +79,14 @@ export function Search({ query: { q } }: Routed) {
     );
   return (
     <>
-      <Heading title={t("Why did this person not get this message?")} />
-      <Card title={t("Begin with whatever you have")}>
+      <Heading title={t("Troubleshoot message delivery")} />
+      <Card title={t("Find out why a user did not receive a message")}>
         <ol>
           <li>
-            {t("Type a uid, a channel, a message id or a client number into the field above. The key / leads there.")}
+            {t("Search for a UID, channel, message ID or client_msg_no. Press / to focus the search field.")}
           </li>
-          <li>{t("Open the message. In a chat, its number leads to it.")}</li>
-          <li>{t("Name the recipient. You get the answer in one sentence, with every step below it.")}</li>
+          <li>{t("Open the message. In a conversation, click its sequence number.")}</li>
+          <li>{t("Enter the recipient's UID to see the delivery status and the timeline.")}</li>
         </ol>
       </Card>
     </>

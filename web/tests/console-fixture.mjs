@@ -6,9 +6,9 @@ import { createServer } from "node:http";
 import { connect } from "node:net";
 import { text } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
-import { given } from "./harness.mjs";
+import { testParams } from "./harness.mjs";
 
-export const url = `http://${given.nodes[0].manager}/`;
+export const url = `http://${testParams.nodes[0].manager}/`;
 export const TOKEN = "the-secret-token";
 export const MARKUP = "<img src=x onerror=alert(1)>";
 export const TEAM = { channel_id: "team", channel_type: 2 };
@@ -16,43 +16,43 @@ export const TEAM = { channel_id: "team", channel_type: 2 };
 export const payload = (content) => Buffer.from(JSON.stringify({ type: 1, content })).toString("base64");
 
 export async function api(path, body) {
-  const answer = await fetch(
-    `http://${given.nodes[0].http}${path}`,
+  const response = await fetch(
+    `http://${testParams.nodes[0].http}${path}`,
     body && { method: "POST", body: JSON.stringify(body) },
   );
-  const said = await answer.text();
-  assert.equal(answer.status, 200, `${path}: ${said}`);
-  return JSON.parse(said);
+  const responseText = await response.text();
+  assert.equal(response.status, 200, `${path}: ${responseText}`);
+  return JSON.parse(responseText);
 }
 
-export async function until(what, holds) {
-  for (let tries = 0; !(await holds()); tries++) {
-    assert.ok(tries < 900, `waited in vain for ${what}`);
+export async function waitUntil(description, condition) {
+  for (let tries = 0; !(await condition()); tries++) {
+    assert.ok(tries < 900, `timed out waiting for ${description}`);
     await sleep(100);
   }
 }
 
 /** Waits until the page has loaded all its parts, and fails if one of them could not be. */
-export async function settled(page) {
+export async function waitUntilLoaded(page) {
   await page.waitForFunction(() => document.querySelector("h1") && !document.querySelector("[aria-busy=true]"));
   assert.deepEqual(await page.getByRole("alert").allInnerTexts(), []);
 }
 
-export const sees = (within, words) => within.getByText(words).first().waitFor();
+export const waitForText = (within, expected) => within.getByText(expected).first().waitFor();
 export const card = (page, name) => page.getByRole("article", { name, exact: true });
 export const row = (within, name) => within.getByRole("row", { name }).first();
 
 /** A client that speaks JSON-RPC over TCP. No text here holds a brace, so documents end where their braces do. */
-async function client(uid, node, { acknowledges = true } = {}) {
-  const [host, port] = given.nodes[node % given.nodes.length].tcp.split(":");
+async function connectClient(uid, node, { acknowledges = true } = {}) {
+  const [host, port] = testParams.nodes[node % testParams.nodes.length].tcp.split(":");
   const socket = connect(port, host).setEncoding("utf8").setNoDelay().setMaxListeners(100).unref();
   const write = (document) => socket.write(JSON.stringify({ jsonrpc: "2.0", ...document }));
-  let [document, depth, asked] = ["", 0, 0];
+  let [document, depth, requestCount] = ["", 0, 0];
   socket.on("data", (chunk) => {
-    for (const letter of chunk) {
-      document += letter;
-      if (letter === "{") depth++;
-      if (letter !== "}" || --depth) continue;
+    for (const character of chunk) {
+      document += character;
+      if (character === "{") depth++;
+      if (character !== "}" || --depth) continue;
       const { id, method, params, result, error } = JSON.parse(document);
       document = "";
       if (id) socket.emit(id, result ?? error);
@@ -60,37 +60,37 @@ async function client(uid, node, { acknowledges = true } = {}) {
         write({ method: "recvack", params: { messageId: params.messageId, messageSeq: params.messageSeq } });
     }
   });
-  async function ask(method, params) {
-    write({ id: `r${++asked}`, method, params });
-    return (await once(socket, `r${asked}`, { signal: AbortSignal.timeout(60_000) }))[0];
+  async function request(method, params) {
+    write({ id: `r${++requestCount}`, method, params });
+    return (await once(socket, `r${requestCount}`, { signal: AbortSignal.timeout(60_000) }))[0];
   }
-  assert.equal((await ask("connect", { uid, token: TOKEN, deviceId: `${uid}-phone`, deviceFlag: 0 })).reasonCode, 1);
+  assert.equal((await request("connect", { uid, token: TOKEN, deviceId: `${uid}-phone`, deviceFlag: 0 })).reasonCode, 1);
   setInterval(() => write({ id: "ping", method: "ping" }), 30_000).unref();
   return (channelId, content, clientMsgNo) =>
-    ask("send", { channelId, channelType: channelId === "team" ? 2 : 1, clientMsgNo, payload: payload(content) });
+    request("send", { channelId, channelType: channelId === "team" ? 2 : 1, clientMsgNo, payload: payload(content) });
 }
 
 /** It fails on calls that hold `rejects`, and keeps the others. */
-async function backEnd() {
-  const state = { rejects: "invoice-7", accepted: [] };
+async function startBackend() {
+  const state = { rejectText: "invoice-7", accepted: [] };
   const server = createServer(async (request, response) => {
     const call = `${request.url} ${await text(request).catch(String)}`;
-    if (state.rejects && call.includes(state.rejects)) return response.writeHead(500).end("no such invoice");
+    if (state.rejectText && call.includes(state.rejectText)) return response.writeHead(500).end("no such invoice");
     state.accepted.push(call);
     response.end();
   });
   server.keepAliveTimeout = 0;
   server
     .on("connection", (socket) => socket.unref())
-    .listen(given.backEnd, "127.0.0.1")
+    .listen(testParams.backendPort, "127.0.0.1")
     .unref();
   await once(server, "listening");
   return state;
 }
 
 /** In the team, Bob gets everything, Carol is offline, Dave's phone never acknowledges, Erin joins late and Mallory is no member. */
-export async function world() {
-  const told = await backEnd();
+export async function createFixture() {
+  const backend = await startBackend();
   await Promise.all(
     ["alice", "bob", "carol", "dave", "mallory"].map((uid) =>
       api("/user/token", { uid, token: TOKEN, device_flag: 0, device_level: 1 }),
@@ -108,10 +108,10 @@ export async function world() {
     ),
   );
   const [alice, bob, mallory] = await Promise.all([
-    client("alice", 0),
-    client("bob", 1),
-    client("mallory", 1),
-    client("dave", 0, { acknowledges: false }),
+    connectClient("alice", 0),
+    connectClient("bob", 1),
+    connectClient("mallory", 1),
+    connectClient("dave", 0, { acknowledges: false }),
   ]);
   await bob("team", MARKUP);
   await api("/conversations/clearUnread", { ...TEAM, uid: "carol" });
@@ -125,20 +125,20 @@ export async function world() {
     payload: payload("Who buys Carol's present?"),
   });
   assert.equal((await mallory("team", "Cheap watches", "spam-1")).code, 3);
-  await until("a later millisecond", () => Date.now() > lunchAt);
+  await waitUntil("a later millisecond", () => Date.now() > lunchAt);
   await api("/channel/subscriber_add", { ...TEAM, subscribers: ["erin"] });
   await Promise.all(Array.from({ length: 22 }, (_, n) => alice("bob", `Build ${n + 1} has passed.`)));
-  for (const [hers, his] of [
+  for (const [fromAlice, fromBob] of [
     ["Is the release ready?", "Yes, it went out ten minutes ago."],
     ["太好了，辛苦了！", "不客气"],
     ["I will tell the others.", "See you at lunch."],
   ]) {
-    await alice("bob", hers);
-    await bob("alice", his);
+    await alice("bob", fromAlice);
+    await bob("alice", fromBob);
   }
-  await until(
+  await waitUntil(
     "the lists",
     async () => (await api("/users")).items.length === 36 && (await api("/channels")).items.length === 32,
   );
-  return { told, alice, bob, mallory, lunch };
+  return { backend, alice, bob, mallory, lunch };
 }

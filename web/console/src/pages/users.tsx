@@ -1,6 +1,6 @@
 // All people, and everything about one of them.
 
-import { LIVE_MS, get, post, useGet, useLoad } from "../api";
+import { REFRESH_MS, get, post, useGet, useLoad } from "../api";
 import { deviceName, levelName, number, typeName } from "../format";
 import { t } from "../i18n";
 import {
@@ -11,12 +11,12 @@ import {
   type Membership,
   PERSON,
   type User,
-  seenBy,
+  canonicalChannel,
 } from "../model";
-import { type Routed, go } from "../route";
-import { type Trail, TrailTable } from "../trail";
-import { Ask, Badge, Card, ChannelLink, FlagBadges, Heading, Loaded, Note, Paged, PersonLink, Table } from "../ui";
-import { Lists } from "./channels";
+import { type PageProps, go } from "../route";
+import { type Timeline, TimelineTable } from "../timeline";
+import { InlineForm, Badge, Card, ChannelLink, FlagBadges, Heading, Loaded, Note, Paged, UserLink, Table } from "../ui";
+import { AccessLists } from "./channels";
 
 interface Connection {
   node_id: number;
@@ -28,19 +28,19 @@ interface Connection {
 }
 
 /** To find a person's connections, each node looks through all of its own. */
-const CONNECTIONS_MS = 15_000;
+const CONNECTIONS_REFRESH_MS = 15_000;
 
-export function PeopleTable({ users }: { users: User[] }) {
+export function UserTable({ users }: { users: User[] }) {
   const uids = users.map(({ uid }) => uid);
   const online = useLoad(
     async () => (uids.length ? post<{ uid: string }[]>("/user/onlinestatus", uids) : []),
     uids,
-    LIVE_MS,
+    REFRESH_MS,
   ).data;
   const state = ({ uid }: User) =>
     !online ? (
       "–"
-    ) : online.some((one) => one.uid === uid) ? (
+    ) : online.some((entry) => entry.uid === uid) ? (
       <Badge tone="good">{t("online")}</Badge>
     ) : (
       <Badge>{t("offline")}</Badge>
@@ -49,8 +49,8 @@ export function PeopleTable({ users }: { users: User[] }) {
     <Table
       rows={users}
       columns={[
-        ["uid", ({ uid }) => <PersonLink uid={uid} />],
-        [t("State"), state],
+        ["uid", ({ uid }) => <UserLink uid={uid} />],
+        [t("Status"), state],
         [
           t("Registered devices"),
           ({ devices }) => devices.map((d) => `${deviceName(d.device_flag)} (${levelName(d.device_level)})`).join(", "),
@@ -60,20 +60,20 @@ export function PeopleTable({ users }: { users: User[] }) {
   );
 }
 
-export function People({ query: { prefix } }: Routed) {
+export function Users({ query: { prefix } }: PageProps) {
   return (
     <>
-      <Heading title={t("People")}>
-        <Ask
-          label={t("Id begins with")}
+      <Heading title={t("Users")}>
+        <InlineForm
+          label={t("ID prefix")}
           button={t("Filter")}
           value={prefix}
-          onAsk={(prefix) => go("people", { prefix })}
+          onSubmit={(prefix) => go("users", { prefix })}
         />
       </Heading>
       <article>
         <Paged<User> path="/users" query={{ prefix }}>
-          {(items) => <PeopleTable users={items} />}
+          {(items) => <UserTable users={items} />}
         </Paged>
       </article>
     </>
@@ -90,14 +90,14 @@ export function Devices({ uid }: { uid: string }) {
             columns={[
               [t("Device"), (d) => deviceName(d.device_flag)],
               [t("Level"), (d) => levelName(d.device_level)],
-              [t("Token"), (d) => (d.has_token ? t("set, never shown") : t("signed out"))],
+              [t("Token"), (d) => (d.has_token ? t("set (hidden)") : t("signed out"))],
             ]}
           />
         )}
       </Loaded>
       <Note>
         {t(
-          "By default, webhooks call somebody offline unless a master device is connected. While tokens are not checked (tokenAuthOn), every device logs in as a slave.",
+          "By default, webhooks report a user as offline unless a master device is connected. If token authentication (tokenAuthOn) is off, every device logs in as a slave.",
         )}
       </Note>
     </Card>
@@ -106,21 +106,21 @@ export function Devices({ uid }: { uid: string }) {
 
 async function connections(uid: string) {
   const { nodes } = await get<ClusterStatus>("/cluster/status");
-  const ask = (node_id: number) =>
+  const query = (node_id: number) =>
     get<{ connections: Connection[] }>("/connz", { node_id, uid, exact: 1, limit: 100 }).catch(() => undefined);
-  const answers = await Promise.all(nodes.map(({ id, state }) => (state === "unreachable" ? undefined : ask(id))));
+  const responses = await Promise.all(nodes.map(({ id, state }) => (state === "unreachable" ? undefined : query(id))));
   return {
-    rows: answers.flatMap((answer) => answer?.connections ?? []),
-    silent: nodes.filter((_, n) => !answers[n]).map(({ id }) => id),
+    rows: responses.flatMap((response) => response?.connections ?? []),
+    unresponsive: nodes.filter((_, n) => !responses[n]).map(({ id }) => id),
   };
 }
 
 export function Connections({ uid }: { uid: string }) {
-  const loading = useLoad(() => connections(uid), [uid], CONNECTIONS_MS);
+  const loading = useLoad(() => connections(uid), [uid], CONNECTIONS_REFRESH_MS);
   return (
     <Card title={t("Connections")}>
       <Loaded from={loading}>
-        {({ rows, silent }) => (
+        {({ rows, unresponsive }) => (
           <>
             <Table
               rows={rows}
@@ -132,7 +132,7 @@ export function Connections({ uid }: { uid: string }) {
                 [t("Node"), (c) => c.node_id],
               ]}
             />
-            {silent.length > 0 && <Note>{t("These nodes did not answer: {0}.", silent.join(", "))}</Note>}
+            {unresponsive.length > 0 && <Note>{t("No response from these nodes: {0}.", unresponsive.join(", "))}</Note>}
           </>
         )}
       </Loaded>
@@ -140,9 +140,9 @@ export function Connections({ uid }: { uid: string }) {
   );
 }
 
-function Positions({ uid, channels }: { uid: string; channels: Channel[] }) {
+function ReadPositions({ uid, channels }: { uid: string; channels: Channel[] }) {
   const row = async (channel: Channel) => ({
-    channel: seenBy(uid, channel),
+    channel: canonicalChannel(uid, channel),
     ...(await get<Membership>("/user/membership", { ...channel, uid })),
     ...(await get<{ message_seq: number }>("/channel/max_message_seq", { ...channel, login_uid: uid })),
   });
@@ -170,34 +170,34 @@ function Positions({ uid, channels }: { uid: string; channels: Channel[] }) {
   );
 }
 
-export function Person({ query: { uid = "" } }: Routed) {
-  const own = { channel_id: uid, channel_type: PERSON };
-  const info = useGet<ChannelInfo>("/channel/info", own);
-  const trail = useGet<Trail>("/timeline", { uid, limit: 50 });
+export function UserPage({ query: { uid = "" } }: PageProps) {
+  const personChannel = { channel_id: uid, channel_type: PERSON };
+  const info = useGet<ChannelInfo>("/channel/info", personChannel);
+  const timeline = useGet<Timeline>("/timeline", { uid, limit: 50 });
   return (
     <>
-      <Heading title={uid}>{info.data && <FlagBadges of={info.data} />}</Heading>
+      <Heading title={uid}>{info.data && <FlagBadges flags={info.data} />}</Heading>
       <div class="columns">
         <Devices uid={uid} />
         <Connections uid={uid} />
       </div>
       <Card title={t("Channels")}>
         <Paged<Channel> path="/user/channels" query={{ uid, limit: 10 }}>
-          {(items) => <Positions uid={uid} channels={items} />}
+          {(items) => <ReadPositions uid={uid} channels={items} />}
         </Paged>
       </Card>
       <div class="columns">
-        <Loaded from={info}>{(info) => <Lists channel={own} info={info} />}</Loaded>
+        <Loaded from={info}>{(info) => <AccessLists channel={personChannel} info={info} />}</Loaded>
       </div>
       <Card
-        title={t("What happened")}
+        title={t("Timeline")}
         tools={
-          <button class="outline" onClick={trail.reload}>
+          <button class="outline" onClick={timeline.reload}>
             {t("Refresh")}
           </button>
         }
       >
-        <Loaded from={trail}>{(trail) => <TrailTable trail={trail} uid={uid} />}</Loaded>
+        <Loaded from={timeline}>{(timeline) => <TimelineTable timeline={timeline} uid={uid} />}</Loaded>
       </Card>
     </>
   );

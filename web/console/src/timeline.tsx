@@ -2,10 +2,10 @@
 
 import { deviceName, levelName, reasonText, time } from "./format";
 import { t } from "./i18n";
-import { Badge, type Column, MessageLink, Note, PersonLink, Table, type Tone } from "./ui";
+import { Badge, type Column, MessageLink, Note, UserLink, Table, type Tone } from "./ui";
 
 /** Which of the optional members it has depends on `step`. */
-export interface TrailStep {
+export interface TimelineStep {
   step: string;
   at_ms: number;
   node_id: number;
@@ -26,53 +26,53 @@ export interface TrailStep {
   outcome?: string;
   error?: string;
 }
-export interface Trail {
-  steps: TrailStep[];
+export interface Timeline {
+  steps: TimelineStep[];
   more: boolean;
   complete_since_ms: number | null;
 }
 
-export const device = (s: TrailStep) =>
+export const deviceLabel = (s: TimelineStep) =>
   s.device_flag === undefined ? "" : `${deviceName(s.device_flag)} ${s.device_id ?? ""}`.trim();
 
 const CAUSES: Record<string, string> = {
-  expired: t("it had expired"),
+  expired: t("the message had expired"),
   closing: t("the connection was closing"),
   lagging: t("the device reads too slowly"),
-  wrong_token: t("wrong token"),
+  wrong_token: t("invalid token"),
   no_token: t("no token is registered"),
   banned: t("banned"),
 };
-export const cause = ({ reason = "" }: TrailStep) => CAUSES[reason] ?? reason;
+export const causeText = ({ reason = "" }: TimelineStep) => CAUSES[reason] ?? reason;
 
-function words(s: TrailStep): [Tone, what: string, detail?: string] {
+function describeStep(s: TimelineStep): [Tone, label: string, detail?: string] {
   switch (s.step) {
     case "sent":
-      return ["plain", t("sent"), s.device_flag === undefined ? t("through the API") : ""];
+      return ["plain", t("sent"), s.device_flag === undefined ? t("via HTTP API") : ""];
     case "stored":
       return ["plain", t("stored"), `#${s.message_seq}`];
     case "accepted":
-      return ["plain", t("confirmed to the sender"), s.stored_as && t("a resend of {0}", s.stored_as)];
+      return ["plain", t("confirmed to sender"), s.stored_as && t("duplicate of {0}", s.stored_as)];
     case "refused":
-      return ["bad", t("refused"), reasonText(s.code!, s.reason!)];
+      return ["bad", t("rejected"), reasonText(s.code!, s.reason!)];
     case "pushed":
-      return s.is_retry ? ["warn", t("pushed again")] : ["plain", t("pushed")];
+      return s.is_retry ? ["warn", t("push retried")] : ["plain", t("pushed")];
     case "acknowledged":
       return ["good", t("acknowledged")];
     case "withheld":
-      return ["warn", t("withheld"), cause(s)];
+      return ["warn", t("not pushed"), causeText(s)];
     case "offline":
       return ["warn", t("offline"), s.uid ? "" : t("{0} members", s.count!)];
     case "connected":
       return ["good", t("connected"), levelName(s.device_level!)];
     case "disconnected":
-      return ["plain", t("disconnected"), cause(s)];
+      return ["plain", t("disconnected"), causeText(s)];
     case "login_refused":
-      return ["bad", t("login refused"), cause(s)];
+      return ["bad", t("login rejected"), causeText(s)];
     case "hook": {
       const detail = [`${s.event} → ${s.receiver}`, s.error].filter(Boolean).join(": ");
-      if (s.outcome === "accepted") return ["good", t("back end told"), detail];
-      return ["bad", s.outcome === "failed" ? t("call failed") : t("call given up"), detail];
+      if (s.outcome === "accepted") return ["good", t("hook delivered"), detail];
+      return ["bad", s.outcome === "failed" ? t("hook failed") : t("hook abandoned"), detail];
     }
     default:
       return ["plain", s.step];
@@ -80,29 +80,29 @@ function words(s: TrailStep): [Tone, what: string, detail?: string] {
 }
 
 /** With `uid` it is that person's, and names the messages. Without, it is a message's, and names the people. */
-export function TrailTable({ trail, uid }: { trail: Trail; uid?: string }) {
-  const about: Column<TrailStep> = uid
+export function TimelineTable({ timeline, uid }: { timeline: Timeline; uid?: string }) {
+  const subjectColumn: Column<TimelineStep> = uid
     ? [t("Message"), (s) => s.message_idstr && <MessageLink id={s.message_idstr} uid={uid} />]
-    : [t("Who"), (s) => s.uid && <PersonLink uid={s.uid} />];
+    : [t("User"), (s) => s.uid && <UserLink uid={s.uid} />];
   return (
     <>
       <Table
-        rows={uid ? trail.steps.toReversed() : trail.steps}
-        empty={t("Nothing is on record.")}
+        rows={uid ? timeline.steps.toReversed() : timeline.steps}
+        empty={t("No steps recorded.")}
         columns={[
           [t("Time"), (s) => time(s.at_ms, 3)],
-          [t("Step"), (s) => <Badge tone={words(s)[0]}>{words(s)[1]}</Badge>],
-          about,
-          [t("Device"), device],
-          [t("Details"), (s) => words(s)[2]],
+          [t("Step"), (s) => <Badge tone={describeStep(s)[0]}>{describeStep(s)[1]}</Badge>],
+          subjectColumn,
+          [t("Device"), deviceLabel],
+          [t("Details"), (s) => describeStep(s)[2]],
           [t("Node"), (s) => s.node_id, "right"],
         ]}
       />
       <Note>
-        {trail.more && t("Only the newest steps are shown.")}{" "}
-        {trail.complete_since_ms === null
-          ? t("Steps may be missing: a node does not answer, or keeps no trail.")
-          : t("The server remembers every step since {0}.", time(trail.complete_since_ms))}
+        {timeline.more && t("Only the most recent steps are shown.")}{" "}
+        {timeline.complete_since_ms === null
+          ? t("The timeline may be incomplete: a node is not responding or has its timeline disabled.")
+          : t("The timeline is complete since {0}.", time(timeline.complete_since_ms))}
       </Note>
     </>
   );

@@ -1,11 +1,11 @@
 // Is it healthy, and how much is going on. Nothing here asks for a list, so it costs the same with any number of channels.
 
-import { LIVE_MS, useGet } from "../api";
+import { REFRESH_MS, useGet } from "../api";
 import { Chart } from "../chart";
 import { type Format, bytes, millis, number, reasonText } from "../format";
-import { type Phrase, chinese, t } from "../i18n";
-import { type Routed, go } from "../route";
-import { Banner, Card, Choice, Heading, Loaded, NodeChoice, Note, Table } from "../ui";
+import { type Phrase, isChinese, t } from "../i18n";
+import { type PageProps, go } from "../route";
+import { Banner, Card, Select, Heading, Loaded, NodeSelect, Note, Table } from "../ui";
 
 interface Problem {
   code: string;
@@ -18,7 +18,7 @@ interface Refusal {
   reason: string;
   count: number;
 }
-interface Figures {
+interface Stats {
   window_seconds: number;
   health: { state: "ok" | "degraded" | "down"; problems: Problem[] };
   metrics: Record<string, number | null>;
@@ -31,47 +31,47 @@ interface History {
   unreachable: number[];
 }
 
-const HISTORY_MS = 10_000;
+const HISTORY_REFRESH_MS = 10_000;
 const RANGES: [number, string][] = [
-  [120, t("2 minutes")],
-  [900, t("15 minutes")],
-  [3_600, t("1 hour")],
-  [21_600, t("6 hours")],
-  [86_400, t("24 hours")],
+  [120, t("Last 2 minutes")],
+  [900, t("Last 15 minutes")],
+  [3_600, t("Last 1 hour")],
+  [21_600, t("Last 6 hours")],
+  [86_400, t("Last 24 hours")],
 ];
 const TONES = { ok: "good", degraded: "warn", down: "bad" } as const;
 
 /** For readers to whom the server's own sentence, which is English, says little. {0} is the node and {1} the count. */
 const PROBLEMS: Record<string, Phrase> = {
-  not_serving: "Node {0} does not serve.",
-  disk_full: "The disk of node {0} is full.",
-  node_unreachable: "Node {0} cannot be reached.",
+  not_serving: "Node {0} is not ready.",
+  disk_full: "Node {0}: the disk is full and messages are rejected.",
+  node_unreachable: "Node {0} is unreachable.",
   slots_leaderless: "{1} slots have no leader.",
-  shard_stuck: "A shard of node {0} does not answer.",
-  data_corrupt: "Data of node {0} is damaged.",
-  writes_stalled: "Writes of node {0} are stalled.",
-  sends_failing: "{1} messages failed at node {0}.",
-  interceptor_failing: "A checker of node {0} fails.",
-  hook_failing: "A hook of node {0} fails, and {1} items wait.",
-  disk_low: "Node {0} has only {1} MiB free.",
-  slow: "Node {0} is slow: P99 is {1} ms.",
+  shard_stuck: "Node {0}: a shard is not responding.",
+  data_corrupt: "Node {0}: data corruption detected.",
+  writes_stalled: "Node {0}: writes are stalled.",
+  sends_failing: "Node {0}: {1} messages failed to send.",
+  interceptor_failing: "Node {0}: an interceptor is failing.",
+  hook_failing: "Node {0}: hook delivery is failing, {1} events pending.",
+  disk_low: "Node {0}: only {1} MiB of disk space left.",
+  slow: "Node {0}: high latency, P99 is {1} ms.",
 };
 
 /** Each is a tile, whose large figure is the first, and a chart of all of them unless `charted` says fewer. */
-const TOPICS: { title: string; format: Format; figures: [string, string][]; charted?: number }[] = [
+const PANELS: { title: string; format: Format; metrics: [string, string][]; charted?: number }[] = [
   {
-    title: t("Messages a second"),
+    title: t("Messages per second"),
     format: number,
-    figures: [
+    metrics: [
       ["stored_per_second", t("stored")],
       ["recvs_per_second", t("pushed")],
-      ["refused_per_second", t("refused")],
+      ["refused_per_second", t("rejected")],
     ],
   },
   {
     title: "SEND → SENDACK",
     format: millis,
-    figures: [
+    metrics: [
       ["sendack_p50_ms", "P50"],
       ["sendack_p99_ms", "P99"],
     ],
@@ -79,7 +79,7 @@ const TOPICS: { title: string; format: Format; figures: [string, string][]; char
   {
     title: "SEND → RECV",
     format: millis,
-    figures: [
+    metrics: [
       ["recv_p50_ms", "P50"],
       ["recv_p99_ms", "P99"],
     ],
@@ -87,16 +87,16 @@ const TOPICS: { title: string; format: Format; figures: [string, string][]; char
   {
     title: t("Connections"),
     format: number,
-    figures: [
+    metrics: [
       ["connections", t("open")],
-      ["users_online", t("people")],
+      ["users_online", t("users")],
     ],
   },
-  { title: t("Hooks"), format: number, figures: [["hooks_waiting", t("waiting")]] },
+  { title: t("Hooks"), format: number, metrics: [["hooks_waiting", t("pending")]] },
   {
     title: t("Disk"),
     format: bytes,
-    figures: [
+    metrics: [
       ["disk_used_bytes", t("used")],
       ["disk_free_bytes", t("free")],
     ],
@@ -104,20 +104,20 @@ const TOPICS: { title: string; format: Format; figures: [string, string][]; char
   },
 ];
 
-function Now({ health, metrics, window_seconds }: Figures) {
+function CurrentStats({ health, metrics, window_seconds }: Stats) {
   const [worst, ...others] = health.problems.map((p) =>
-    chinese && PROBLEMS[p.code] ? t(PROBLEMS[p.code], p.node_id, p.count) : p.message,
+    isChinese && PROBLEMS[p.code] ? t(PROBLEMS[p.code], p.node_id, p.count) : p.message,
   );
   return (
     <>
       <Banner tone={TONES[health.state]}>
         <b>{worst ?? t("The server is healthy.")}</b>
-        {others.map((sentence) => (
-          <div>{sentence}</div>
+        {others.map((message) => (
+          <div>{message}</div>
         ))}
       </Banner>
       <dl class="tiles">
-        {TOPICS.map(({ title, format, figures: [[name, label], second] }) => (
+        {PANELS.map(({ title, format, metrics: [[name, label], second] }) => (
           <div>
             <dt>{title}</dt>
             <dd>
@@ -133,7 +133,7 @@ function Now({ health, metrics, window_seconds }: Figures) {
       </dl>
       <Note>
         {t(
-          "Rates and times are those of the last {0} seconds. A dash means that nothing was measured.",
+          "Rates and latencies cover the last {0} seconds. A dash means no data.",
           Math.round(window_seconds),
         )}
       </Note>
@@ -144,14 +144,14 @@ function Now({ health, metrics, window_seconds }: Figures) {
 function Charts({ at, series, unreachable }: History) {
   return (
     <>
-      {unreachable.length > 0 && <Note>{t("The charts lack these nodes: {0}.", unreachable.join(", "))}</Note>}
+      {unreachable.length > 0 && <Note>{t("The charts exclude these unreachable nodes: {0}.", unreachable.join(", "))}</Note>}
       <div class="charts">
-        {TOPICS.map(({ title, format, figures, charted }) => (
+        {PANELS.map(({ title, format, metrics, charted }) => (
           <Chart
             title={title}
             format={format}
             at={at}
-            lines={figures.slice(0, charted).map(([name, label]) => [label, series[name]])}
+            lines={metrics.slice(0, charted).map(([name, label]) => [label, series[name]])}
           />
         ))}
       </div>
@@ -159,12 +159,12 @@ function Charts({ at, series, unreachable }: History) {
   );
 }
 
-function Refusals({ refusals, refusals_since_start, window_seconds }: Figures) {
+function Refusals({ refusals, refusals_since_start, window_seconds }: Stats) {
   return (
-    <Card title={t("Refused messages")}>
+    <Card title={t("Rejected messages")}>
       <Table
         rows={refusals_since_start}
-        empty={t("None since the start.")}
+        empty={t("No messages rejected since startup.")}
         columns={[
           [t("Reason"), (r) => reasonText(r.code, r.reason)],
           [
@@ -172,37 +172,37 @@ function Refusals({ refusals, refusals_since_start, window_seconds }: Figures) {
             (r) => number(refusals.find(({ code }) => code === r.code)?.count ?? 0),
             "right",
           ],
-          [t("Since the start"), (r) => number(r.count), "right"],
+          [t("Since startup"), (r) => number(r.count), "right"],
         ]}
       />
     </Card>
   );
 }
 
-export function Start({ query: { node_id, seconds = "900" } }: Routed) {
-  const now = useGet<Figures>("/stats", { node_id }, LIVE_MS);
-  const history = useGet<History>("/stats/history", { node_id, seconds, points: 180 }, HISTORY_MS);
+export function Overview({ query: { node_id, seconds = "900" } }: PageProps) {
+  const stats = useGet<Stats>("/stats", { node_id }, REFRESH_MS);
+  const history = useGet<History>("/stats/history", { node_id, seconds, points: 180 }, HISTORY_REFRESH_MS);
   return (
     <>
-      <Heading title={t("Start")}>
-        <NodeChoice
+      <Heading title={t("Overview")}>
+        <NodeSelect
           value={node_id}
-          unchosen={t("All nodes")}
-          onChoose={(node_id) => go("start", { node_id, seconds })}
+          defaultLabel={t("All nodes")}
+          onSelect={(node_id) => go("overview", { node_id, seconds })}
         />
-        <Choice
+        <Select
           label={t("Time range")}
           value={seconds}
           options={RANGES}
-          onChoose={(seconds) => go("start", { node_id, seconds })}
+          onSelect={(seconds) => go("overview", { node_id, seconds })}
         />
       </Heading>
-      <Loaded from={now}>
-        {(figures) => (
+      <Loaded from={stats}>
+        {(current) => (
           <>
-            <Now {...figures} />
-            <Loaded from={history}>{(past) => <Charts {...past} />}</Loaded>
-            <Refusals {...figures} />
+            <CurrentStats {...current} />
+            <Loaded from={history}>{(data) => <Charts {...data} />}</Loaded>
+            <Refusals {...current} />
           </>
         )}
       </Loaded>

@@ -1,8 +1,8 @@
 // Small things that several views use.
 
 /** What a uid may be, and what names a person or a group. */
-export const UID = { pattern: "[^@#& ]+", title: "A name without spaces, @, # or &", maxLength: 64 };
-export const CHANNEL = { ...UID, pattern: `#?${UID.pattern}`, title: `${UID.title}; with # in front for a group` };
+export const UID_RULE = { pattern: "[^@#& ]+", title: "Must not contain spaces, @, # or &", maxLength: 64 };
+export const CHANNEL_RULE = { ...UID_RULE, pattern: `#?${UID_RULE.pattern}`, title: `${UID_RULE.title}, except for a leading # for a group` };
 
 const ICONS = {
   back: "M15 5l-7 7 7 7",
@@ -30,7 +30,7 @@ export function IconButton(props: { icon: keyof typeof ICONS; label: string; onC
 }
 
 export function Avatar({ name }: { name: string }) {
-  const hue = [...name].reduce((sum, letter) => (sum * 37 + letter.charCodeAt(0)) % 360, 0);
+  const hue = [...name].reduce((sum, character) => (sum * 37 + character.charCodeAt(0)) % 360, 0);
   return (
     <span class="avatar" style={{ "--hue": String(hue) }} aria-hidden="true">
       {[...name][0]?.toUpperCase()}
@@ -39,17 +39,17 @@ export function Avatar({ name }: { name: string }) {
 }
 
 /** One field for a name, and its button. */
-export function NameForm(props: { label: string; action: string; rule: typeof UID; onName: (name: string) => void }) {
+export function NameForm(props: { label: string; action: string; rule: typeof UID_RULE; onName: (name: string) => void }) {
   function submit(event: SubmitEvent) {
     event.preventDefault();
     const form = event.target as HTMLFormElement;
-    props.onName(String(new FormData(form).get("who")));
+    props.onName(String(new FormData(form).get("value")));
     form.reset();
   }
   return (
     <form class="name-form" onSubmit={submit}>
       <input
-        name="who"
+        name="value"
         aria-label={props.label}
         placeholder={props.label}
         autocomplete="off"

@@ -1,0 +1,87 @@
+// "Why did this person not get this message?" What was seen to happen counts before what follows from today's lists.
+
+import { reasonText, time } from "./format";
+import { t } from "./i18n";
+import type { Membership, Message } from "./model";
+import { type Timeline, causeText, deviceLabel } from "./timeline";
+import type { Tone } from "./ui";
+
+export interface DeliveryInfo {
+  uid: string;
+  timeline: Timeline;
+  /** Missing for a message that is not stored. */
+  message?: Message;
+  /** Missing also for a third person in a chat of two. */
+  membership?: Membership;
+  /** Whether the history shows the message to this person. */
+  visible?: boolean;
+  /** One of the two in a chat, which has no list of members. */
+  isParticipant?: boolean;
+}
+
+export type Diagnosis = [Tone, string];
+
+/** What holds for all recipients of a message that is not stored. */
+export function diagnoseUnstored({ steps }: Timeline): Diagnosis | undefined {
+  const refused = steps.find((s) => s.step === "refused");
+  const original = steps.find((s) => s.stored_as)?.stored_as;
+  if (refused) return ["bad", t("The server rejected this message: {0}.", reasonText(refused.code!, refused.reason!))];
+  if (original) return ["plain", t("This message is a duplicate. The original is stored as {0}.", original)];
+}
+
+function diagnoseFromTimeline({ uid, timeline }: DeliveryInfo): Diagnosis | undefined {
+  const [acknowledged, pushed, withheld, offline, sent] = ["acknowledged", "pushed", "withheld", "offline", "sent"].map(
+    (step) => timeline.steps.findLast((s) => s.step === step && s.uid === uid),
+  );
+  if (acknowledged)
+    return ["good", t("Delivered to {0}: {1} acknowledged it at {2}.", uid, deviceLabel(acknowledged), time(acknowledged.at_ms))];
+  if (pushed)
+    return [
+      "warn",
+      t("Pushed to {0} at {2}, but {1} has not acknowledged it.", uid, deviceLabel(pushed), time(pushed.at_ms)),
+    ];
+  if (withheld) return ["warn", t("{0} was connected, but the message was not pushed: {1}.", uid, causeText(withheld))];
+  if (sent) return ["plain", t("{0} is the sender.", uid)];
+  if (offline) return ["warn", t("{0} was offline at {1}, so the message was not pushed.", uid, time(offline.at_ms))];
+}
+
+function diagnoseFromMembership({ uid, timeline, message, membership, visible, isParticipant }: DeliveryInfo): Diagnosis | undefined {
+  if (!message) return;
+  if (message.from_uid === uid) return ["plain", t("{0} is the sender.", uid)];
+  const { subscriber, position, subscribed_at_ms } = membership ?? {};
+  if (!isParticipant && !subscriber && !position) return ["bad", t("{0} is not a member of this channel.", uid)];
+  if (!visible) return ["bad", t("This message has a restricted audience that does not include {0}.", uid)];
+  if (!isParticipant && !subscriber && !position?.live) return ["warn", t("{0} is no longer a member of this channel.", uid)];
+  // The message itself knows only its second.
+  const storedBy = timeline.steps.find((s) => s.step === "stored")?.at_ms ?? (message.timestamp + 1) * 1000;
+  if ((subscribed_at_ms ?? 0) > storedBy)
+    return ["warn", t("{0} was added to the channel after this message was sent.", uid)];
+}
+
+export function diagnose(delivery: DeliveryInfo): Diagnosis {
+  const {
+    uid,
+    timeline: { complete_since_ms: since, more, steps },
+  } = delivery;
+  const complete = since !== null && !more && steps.some((s) => s.step === "sent" && s.at_ms >= since);
+  return (
+    diagnoseFromTimeline(delivery) ??
+    diagnoseFromMembership(delivery) ??
+    (complete
+      ? ["warn", t("The message was not pushed to any device of {0}.", uid)]
+      : ["plain", t("Delivery status for {0} is unknown: the timeline does not cover this message.", uid)])
+  );
+}
+
+/** Whether the back end heard that the person was not there. It is the back end that would have woken their phone. */
+export function offlineNotification({ uid, timeline }: DeliveryInfo): string {
+  const calls = timeline.steps.filter((s) => s.event === "msg.offline" && [uid, ""].includes(s.uid));
+  const results = [...new Map(calls.map((s) => [s.receiver, s])).values()].map((s) => {
+    const outcome =
+      s.outcome === "accepted"
+        ? t("{0} accepted it at {1}", s.receiver!, time(s.at_ms))
+        : t("{0} failed: {1}", s.receiver!, s.error!);
+    return s.uid ? outcome : t("{0} (large recipient list; individual UIDs were not recorded)", outcome);
+  });
+  return results.join("; ") || t("none recorded");
+}

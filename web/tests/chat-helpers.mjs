@@ -1,0 +1,42 @@
+// What people do with the chat page, and what a back end does meanwhile.
+
+import assert from "node:assert/strict";
+import { testParams } from "./harness.mjs";
+
+export const clickButton = (page, name) => page.getByRole("button", { name, exact: true }).click();
+export const field = (page, label) => page.getByLabel(label, { exact: true });
+export const bubble = (page, text) => page.getByRole("article").filter({ hasText: text });
+export const texts = (page) => page.locator("article > p").allTextContents();
+export const waitForText = (where, text) => where.getByText(text).waitFor();
+
+export async function enter(page, label, text) {
+  await field(page, label).fill(text);
+  await page.keyboard.clickButton("Enter");
+}
+
+/** Writes, and waits for the check mark. */
+export async function sendMessage(page, text) {
+  await enter(page, "Message", text);
+  await waitForText(bubble(page, text), "✓");
+}
+
+export async function logIn(page) {
+  await clickButton(page, "Start chatting");
+  await page.getByRole("log").waitFor();
+  return page;
+}
+
+export async function api(path, body) {
+  const request = { method: "POST", headers: { token: testParams.managerToken ?? "" }, body: JSON.stringify(body) };
+  const response = await fetch(`http://${testParams.api}${path}`, request);
+  const json = await response.json();
+  assert.equal(response.status, 200, `${path}: ${JSON.stringify(json)}`);
+  return json;
+}
+
+/** Sends from one person to another through the HTTP API. */
+export async function sendViaApi(from_uid, channel_id, content, extra = {}) {
+  const payload = Buffer.from(JSON.stringify(content)).toString("base64");
+  const { data } = await api("/message/send", { from_uid, channel_id, channel_type: 1, payload, ...extra });
+  assert.equal(data.reason, 1);
+}
